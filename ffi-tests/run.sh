@@ -10,7 +10,7 @@
 #   valgrind     under memcheck
 #   arm64        the C and C++ programs for ARM64, under QEMU
 #
-# The last four need the static library alone. Each checker first has to catch a planted fault.
+# The last four need the static library alone. Each checker first has to catch an injected fault.
 # The durable programs run in memory and on SQLite. With `all`, they also run on each server whose URL is set
 # (ONCEFLIGHT_TEST_POSTGRES, ...: see scripts/servers.sh). Without HOW, only the one that forks does, and the others on Postgres.
 set -uo pipefail
@@ -30,11 +30,11 @@ c_builds=c11:static cpp_builds=c++17:static
 static="$libraries/libonceflight.a $(cat "$root/packaging/static-libs")"
 shared="-L$work -lonceflight -Wl,-rpath,$work -lpthread"
 c_tests="basics objects cache limits http_limits misuse lifetime queue keys sessions sessions_handle forked"
-cpp_tests="raii cache panics sessions_raii ending"
+cpp_tests="raii cache panics sessions_raii exit_waits"
 durable_tests="c/durable c/durable_leases c/durable_queue cpp/durable_raii c/durable_processes"
 urls="memory: sqlite:$work/durable.db" more_urls=
 linkage=static # of the durable programs, and of the examples' client
-faults= # planted ones, and how the checker calls them
+faults= # The injected faults, each with the text that the checker must print.
 limit="timeout --foreground 3600" # longer than any program takes on a busy machine; each test in it has an alarm of its own
 runner=$limit
 # The loader looks for the soname, which only an installation has as a file.
@@ -209,7 +209,7 @@ plugins() {
 }
 
 for fault in $faults; do # a checker that doesn't find these checks nothing
-    build c11:$linkage "$here/c/planted.c" && check "planted $fault" finds "${fault#*:}" $runner "$program" "${fault%:*}"
+    build c11:$linkage "$here/c/injected_faults.c" && check "injected $fault" finds "${fault#*:}" $runner "$program" "${fault%:*}"
 done
 c_and_cpp_programs
 [[ -n $how ]] || { build c11:static "$here/c/basics.c" && run c11:static; }
@@ -223,6 +223,6 @@ if [[ $how == @(|all) ]]; then
     check "C++14 gets one error" rejects_old_cpp
     headers
     plugins
-    build c++17:shared "$here/cpp/stuck.cpp" && check "exit with a destructor that hangs" ends 3 "$program"
+    build c++17:shared "$here/cpp/exit_timeout.cpp" && check "exit with a destructor that hangs" ends 3 "$program"
 fi
 report

@@ -1,4 +1,5 @@
-/* Versions, names of codes, the last error, options, opening tables, and the life of one key on one thread. */
+/* Versions, result codes, the last error, options, opening tables, and single-threaded use of
+ * one key. */
 #define _POSIX_C_SOURCE 200809L
 #include "support.h"
 
@@ -21,7 +22,7 @@ static const struct {
 };
 #define CODE_COUNT (sizeof CODES / sizeof *CODES)
 
-static void the_header_and_the_library_are_one_version(void)
+static void header_version_matches_library(void)
 {
     char expected[64];
     CHECK(onceflight_version_number() / 1000000 == ONCEFLIGHT_VERSION_MAJOR);
@@ -43,7 +44,7 @@ static void codes_keep_their_values(void)
         CHECK(CODES[i].code == pinned[i]);
 }
 
-static void every_code_has_a_name_and_a_text_of_its_own(void)
+static void every_code_has_a_distinct_name_and_description(void)
 {
     size_t i, j;
     for (i = 0; i < CODE_COUNT; i++) {
@@ -54,7 +55,7 @@ static void every_code_has_a_name_and_a_text_of_its_own(void)
     }
 }
 
-static void unknown_codes_have_a_name_too(void)
+static void unknown_code_has_a_name(void)
 {
     static const int32_t unknown[] = {6, 1000, -18, -19, -27, INT32_MAX, INT32_MIN};
     size_t i, j;
@@ -71,7 +72,7 @@ static void provoke_an_error(void)
     EXPECT(ONCEFLIGHT_E_INVALID, onceflight_table_open("no such store", NULL, &table));
 }
 
-static void the_last_error_is_told_into_a_buffer(void)
+static void last_error_is_copied_into_a_buffer(void)
 {
     char text[512], again[512], guard[8];
     size_t needed = 0, size;
@@ -108,7 +109,7 @@ static void *last_error_of_a_fresh_thread(void *size)
     return code == ONCEFLIGHT_OK && text[0] == '\0' ? size : NULL;
 }
 
-static void the_last_error_is_the_threads_own(void)
+static void last_error_is_thread_local(void)
 {
     pthread_t thread;
     void *result = NULL;
@@ -120,7 +121,7 @@ static void the_last_error_is_the_threads_own(void)
     CHECK(size == 1);
 }
 
-static void options_take_their_values_and_refuse_nonsense(void)
+static void options_accept_valid_and_reject_invalid_values(void)
 {
     static const setter numbers[] = {
         onceflight_options_set_completed_ttl_ms,    onceflight_options_set_lease_ms,
@@ -153,7 +154,7 @@ static void options_take_their_values_and_refuse_nonsense(void)
     onceflight_options_free(NULL);
 }
 
-static void a_url_names_the_store(void)
+static void url_selects_the_store(void)
 {
     static const char *const nowhere[] = {"sqlite:/nonexistent/directory/x.db", "postgres://nobody@localhost:1/x",
                                           "redis://localhost:1", "redis-cluster://localhost:1"};
@@ -179,7 +180,7 @@ static void a_url_names_the_store(void)
     }
 }
 
-static void a_completed_key_replays_within_its_window(void)
+static void completed_key_replays_within_ttl(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
     onceflight_lead lead = lead_of(table, "key");
@@ -196,7 +197,7 @@ static void a_completed_key_replays_within_its_window(void)
     onceflight_table_free(table);
 }
 
-static void without_a_window_a_completed_key_is_vacant(void)
+static void completed_key_is_vacant_without_ttl(void)
 {
     onceflight_table *table = new_table(NULL);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_of(table, "key"), 200, BYTES("body")));
@@ -205,7 +206,7 @@ static void without_a_window_a_completed_key_is_vacant(void)
     onceflight_table_free(table);
 }
 
-static void empty_and_binary_keys_and_bodies_are_values_like_others(void)
+static void keys_and_bodies_may_be_empty_or_binary(void)
 {
     static const uint8_t binary[] = {0xff, 0x00, 0xc3, 0x28, 0x00};
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
@@ -232,7 +233,7 @@ static void empty_and_binary_keys_and_bodies_are_values_like_others(void)
     onceflight_table_free(table);
 }
 
-static void a_response_lives_until_its_last_handle_is_freed(void)
+static void response_lives_until_its_last_handle_is_freed(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
     onceflight_response *response = NULL, *second;
@@ -246,7 +247,7 @@ static void a_response_lives_until_its_last_handle_is_freed(void)
     onceflight_response_free(second);
 }
 
-static void leads_never_repeat_and_never_are_zero(void)
+static void lead_ids_are_unique_and_nonzero(void)
 {
     onceflight_table *one = new_table(NULL), *two = new_table(NULL);
     onceflight_lead seen[64];
@@ -284,7 +285,7 @@ static void statistics_add_up(void)
     onceflight_table_free(table);
 }
 
-static void a_checkpoint_reaches_the_successor(void)
+static void checkpoint_reaches_the_successor(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_lead lead = lead_of(table, "key");
@@ -309,7 +310,7 @@ static void a_checkpoint_reaches_the_successor(void)
     onceflight_table_free(table);
 }
 
-static void a_response_that_is_dropped_takes_no_later_one_along(void)
+static void dropping_a_response_keeps_a_newer_one(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
     onceflight_response *first = NULL, *second = NULL;
@@ -329,14 +330,14 @@ static void a_response_that_is_dropped_takes_no_later_one_along(void)
     onceflight_table_free(table);
 }
 
-static void the_ttl_of_a_request_and_of_a_completion_override_the_tables(void)
+static void request_and_completion_override_table_ttl(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
     onceflight_request brief = request_for("brief");
     onceflight_lead lead = lead_of(table, "key");
     onceflight_response *response = NULL;
     caller follower;
-    caller_join_line(&follower, table, "key", 0);
+    caller_start_waiting(&follower, table, "key", 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete_for(table, lead, 3, BYTES("shared, not kept"), 0));
     CHECK(caller_got(&follower, ONCEFLIGHT_SHARED, 3, "shared, not kept"));
     EXPECT(ONCEFLIGHT_LEAD, probe(table, "key"));
@@ -355,22 +356,22 @@ static void the_ttl_of_a_request_and_of_a_completion_override_the_tables(void)
 
 int main(void)
 {
-    RUN(the_header_and_the_library_are_one_version);
+    RUN(header_version_matches_library);
     RUN(codes_keep_their_values);
-    RUN(every_code_has_a_name_and_a_text_of_its_own);
-    RUN(unknown_codes_have_a_name_too);
-    RUN(the_last_error_is_told_into_a_buffer);
-    RUN(the_last_error_is_the_threads_own);
-    RUN(options_take_their_values_and_refuse_nonsense);
-    RUN(a_url_names_the_store);
-    RUN(a_completed_key_replays_within_its_window);
-    RUN(without_a_window_a_completed_key_is_vacant);
-    RUN(empty_and_binary_keys_and_bodies_are_values_like_others);
-    RUN(a_response_lives_until_its_last_handle_is_freed);
-    RUN(a_checkpoint_reaches_the_successor);
-    RUN(a_response_that_is_dropped_takes_no_later_one_along);
-    RUN(the_ttl_of_a_request_and_of_a_completion_override_the_tables);
-    RUN(leads_never_repeat_and_never_are_zero);
+    RUN(every_code_has_a_distinct_name_and_description);
+    RUN(unknown_code_has_a_name);
+    RUN(last_error_is_copied_into_a_buffer);
+    RUN(last_error_is_thread_local);
+    RUN(options_accept_valid_and_reject_invalid_values);
+    RUN(url_selects_the_store);
+    RUN(completed_key_replays_within_ttl);
+    RUN(completed_key_is_vacant_without_ttl);
+    RUN(keys_and_bodies_may_be_empty_or_binary);
+    RUN(response_lives_until_its_last_handle_is_freed);
+    RUN(checkpoint_reaches_the_successor);
+    RUN(dropping_a_response_keeps_a_newer_one);
+    RUN(request_and_completion_override_table_ttl);
+    RUN(lead_ids_are_unique_and_nonzero);
     RUN(statistics_add_up);
     return check_done("basics");
 }

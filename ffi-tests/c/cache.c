@@ -41,7 +41,7 @@ static void running_flight_answers_followers_but_does_not_overwrite_insert(void)
     onceflight_table *table = caching_table(ONCEFLIGHT_DEFAULT);
     const onceflight_lead lead = lead_of(table, "key");
     caller follower;
-    caller_join_line(&follower, table, "key", 0);
+    caller_start_waiting(&follower, table, "key", 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_insert(table, BYTES("key"), 200, BYTES("new")));
     EXPECT(ONCEFLIGHT_REPLAYED, probe(table, "key"));
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("old")));
@@ -54,7 +54,7 @@ static void clear_removes_cached_and_running_results(void)
     onceflight_table *table = caching_table(ONCEFLIGHT_DEFAULT);
     const onceflight_lead lead = lead_of(table, "running");
     caller follower;
-    caller_join_line(&follower, table, "running", 0);
+    caller_start_waiting(&follower, table, "running", 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_insert(table, BYTES("cached"), 200, BYTES("body")));
     EXPECT(ONCEFLIGHT_OK, onceflight_clear(table));
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("old")));

@@ -1,7 +1,6 @@
-/* A test harness in one header, for C99 and later and for C++.
- *
- * A test is a function; RUN calls it and counts it as failed when a CHECK in it failed. CHECKs belong to the
- * main thread: other threads leave what they found where the main thread can check it after joining them. */
+/* A single-header test harness for C99 and later, and for C++. RUN calls a test function, and
+ * counts it as failed if any CHECK in it fails. Only the main thread may use CHECK: other
+ * threads store their results for it to check after joining them. */
 #ifndef CHECK_H
 #define CHECK_H
 
@@ -12,19 +11,19 @@
 
 #include "onceflight.h"
 
-/* Longer than any test takes on the slowest machine under valgrind: only a hang gets there. */
+/* Exceeds the duration of any test under Valgrind on a slow machine, so only a hang reaches it. */
 #define HANG_SECONDS 300
 
-static int check_passed, check_failed, check_broken;
+static int check_passed, check_failed, check_failures;
 
 #define CHECK(condition) \
     check_that((condition) ? 1 : 0, #condition, __FILE__, __LINE__)
 
-/* A result code, told by name when it is another. */
+/* Checks a result code, and prints both names if it differs. */
 #define EXPECT(code, call) \
     check_code((code), (call), #call, __FILE__, __LINE__)
 
-/* What the rest of the test stands on: no point in going on without it. */
+/* Like CHECK, but exits on failure, because the rest of the test depends on the condition. */
 #define REQUIRE(condition)                                                  \
     do {                                                                    \
         if (!check_that((condition) ? 1 : 0, #condition, __FILE__, __LINE__)) { \
@@ -38,7 +37,7 @@ static int check_passed, check_failed, check_broken;
 static inline int check_that(int holds, const char *what, const char *file, int line)
 {
     if (!holds) {
-        check_broken++;
+        check_failures++;
         fprintf(stderr, "%s:%d: failed: %s\n", file, line, what);
     }
     return holds;
@@ -48,7 +47,7 @@ static inline int check_code(int32_t expected, int32_t actual, const char *what,
 {
     if (expected == actual)
         return 1;
-    check_broken++;
+    check_failures++;
     fprintf(stderr, "%s:%d: %s: expected %s (%" PRId32 "), got %s (%" PRId32 ")\n", file, line, what,
             onceflight_err_name(expected), expected, onceflight_err_name(actual), actual);
     return 0;
@@ -56,11 +55,11 @@ static inline int check_code(int32_t expected, int32_t actual, const char *what,
 
 static inline void check_run(const char *name, void (*test)(void))
 {
-    int before = check_broken;
+    int before = check_failures;
     alarm(HANG_SECONDS);
     test();
     alarm(0);
-    if (check_broken == before) {
+    if (check_failures == before) {
         check_passed++;
     } else {
         check_failed++;

@@ -1,4 +1,4 @@
-/* Checks in a forked process. */
+/* Helpers that run checks in a forked process. */
 #ifndef CHILD_H
 #define CHILD_H
 
@@ -8,8 +8,8 @@
 
 #define CHILD_HANG_SECONDS (HANG_SECONDS / 5)
 
-/* Runs `child` in a forked process and tells how many checks broke there, or -1 if it didn't end well. */
-static inline int broken_in_child(void (*child)(void *), void *argument)
+/* Runs `child` in a forked process and returns its number of failed checks, or -1 if it crashed. */
+static inline int failures_in_child(void (*child)(void *), void *argument)
 {
     int status = 0;
     pid_t pid;
@@ -17,17 +17,17 @@ static inline int broken_in_child(void (*child)(void *), void *argument)
     pid = fork();
     REQUIRE(pid >= 0);
     if (pid == 0) {
-        check_broken = 0;
+        check_failures = 0;
         alarm(CHILD_HANG_SECONDS);
         child(argument);
         fflush(NULL);
-        _exit(check_broken > 100 ? 100 : check_broken);
+        _exit(check_failures > 100 ? 100 : check_failures);
     }
     REQUIRE(waitpid(pid, &status, 0) == pid);
     return WIFEXITED(status) ? WEXITSTATUS(status) : -1;
 }
 
-/* What a child has of its parent's. */
+/* The handles that a child inherits. */
 typedef struct {
     onceflight_table *table;
     onceflight_queue *queue;
@@ -35,7 +35,7 @@ typedef struct {
     onceflight_lead lead;
 } inherited;
 
-/* Whatever it asks of a table of its parent's. */
+/* Checks that every call on an inherited table returns ONCEFLIGHT_E_FORKED. */
 static inline void expect_forked(const inherited *from_parent)
 {
     const onceflight_table *table = from_parent->table;

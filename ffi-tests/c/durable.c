@@ -1,17 +1,17 @@
-/* durable URL: what a table promises its callers, unchanged over memory and every store. */
+/* Usage: durable URL. Tests the behaviour that in-memory tables and all stores have in common. */
 #define _POSIX_C_SOURCE 200809L
 #include "durable.h"
 
 #define LINE 3
 
-static void form_line(caller *line, const onceflight_table *table, const char *key)
+static void start_followers(caller *line, const onceflight_table *table, const char *key)
 {
     uint64_t i;
     for (i = 0; i < LINE; i++)
-        caller_join_line(&line[i], table, key, i);
+        caller_start_waiting(&line[i], table, key, i);
 }
 
-static void one_leads_some_share_and_the_rest_replay(void)
+static void followers_share_and_later_callers_replay(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
@@ -19,7 +19,7 @@ static void one_leads_some_share_and_the_rest_replay(void)
     onceflight_stats stats;
     caller line[LINE];
     int i;
-    form_line(line, table, key);
+    start_followers(line, table, key);
     stats = stats_of(table);
     CHECK(stats.in_flight == 1 && stats.waiting == LINE && stats.leads == 1);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, -7, BYTES("done")));
@@ -41,7 +41,7 @@ static void one_leads_some_share_and_the_rest_replay(void)
 }
 
 /* Keys and responses are any bytes, compared and given back whole. */
-static void bytes_are_kept_as_they_are(void)
+static void binary_keys_and_responses_round_trip(void)
 {
     onceflight_table *table = opened();
     onceflight_request request = request_for("");
@@ -81,7 +81,7 @@ static void bytes_are_kept_as_they_are(void)
     onceflight_table_free(table);
 }
 
-static void another_fingerprint_is_a_mismatch_before_anything_else(void)
+static void fingerprint_mismatch_takes_precedence(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_max_waiters, 1, NULL, 0);
     const char *key = new_key();
@@ -117,7 +117,7 @@ static void another_fingerprint_is_a_mismatch_before_anything_else(void)
     onceflight_table_free(table);
 }
 
-static void a_deadline_ends_one_wait_and_no_other(void)
+static void timeout_ends_only_its_own_wait(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
@@ -126,7 +126,7 @@ static void a_deadline_ends_one_wait_and_no_other(void)
     onceflight_response *response = GARBAGE;
     caller patient;
     double start;
-    caller_join_line(&patient, table, key, 0);
+    caller_start_waiting(&patient, table, key, 0);
     EXPECT(ONCEFLIGHT_E_TIMEOUT, probe(table, key));
     request.timeout_ms = 30;
     start = now_ms();
@@ -148,7 +148,7 @@ static void promotes_in_order_of_arrival(uint64_t ttl_ms)
     caller line[LINE];
     uint32_t i;
     CHECK(attempt_above(table, lead, &fence) == 1);
-    form_line(line, table, key);
+    start_followers(line, table, key);
     for (i = 0; i < LINE; i++) {
         EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
         EXPECT(ONCEFLIGHT_LEAD, caller_outcome(&line[i]));
@@ -168,24 +168,24 @@ static void promotes_in_order_of_arrival(uint64_t ttl_ms)
     onceflight_table_free(table);
 }
 
-static void a_cancel_promotes_in_order_of_arrival(void)
+static void cancel_promotes_in_order_of_arrival(void)
 {
     promotes_in_order_of_arrival(HOUR_MS);
 }
 
-static void a_cancel_promotes_though_nothing_is_retained(void)
+static void cancel_promotes_with_zero_ttl(void)
 {
     promotes_in_order_of_arrival(0);
 }
 
-static void a_cancel_fails_all_by_option(void)
+static void cancel_fails_followers_with_fail_all(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_on_cancel, ONCEFLIGHT_FAIL_ALL, NULL, 0);
     const char *key = new_key();
     onceflight_lead lead = lead_of(table, key);
     caller line[LINE];
     int i;
-    form_line(line, table, key);
+    start_followers(line, table, key);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
     for (i = 0; i < LINE; i++) {
         EXPECT(ONCEFLIGHT_E_CANCELLED, caller_outcome(&line[i]));
@@ -195,7 +195,7 @@ static void a_cancel_fails_all_by_option(void)
     onceflight_table_free(table);
 }
 
-static void an_abandoned_flight_passes_on(void)
+static void abandon_promotes_a_follower(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
@@ -203,8 +203,8 @@ static void an_abandoned_flight_passes_on(void)
     uint64_t fence = 0;
     caller first, second;
     CHECK(attempt_above(table, lead, &fence) == 1);
-    caller_join_line(&first, table, key, 0);
-    caller_join_line(&second, table, key, 1);
+    caller_start_waiting(&first, table, key, 0);
+    caller_start_waiting(&second, table, key, 1);
     EXPECT(ONCEFLIGHT_OK, onceflight_abandon(table, lead));
     EXPECT(ONCEFLIGHT_LEAD, caller_outcome(&first));
     CHECK(attempt_above(table, first.lead, &fence) == 2);
@@ -223,7 +223,7 @@ static void an_abandoned_flight_passes_on(void)
 }
 
 /* Those who wait have the response, and nobody else: the key is free, and its next leader the first. */
-static void a_cancel_with_a_response_gives_it_to_those_who_wait(void)
+static void cancel_with_shares_response_with_followers(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
@@ -232,7 +232,7 @@ static void a_cancel_with_a_response_gives_it_to_those_who_wait(void)
     caller line[LINE];
     int i;
     CHECK(attempt_above(table, lead, &fence) == 1);
-    form_line(line, table, key);
+    start_followers(line, table, key);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel_with(table, lead, 503, BYTES("not now")));
     for (i = 0; i < LINE; i++)
         CHECK(caller_got(&line[i], ONCEFLIGHT_SHARED, 503, "not now"));
@@ -247,7 +247,7 @@ static void a_cancel_with_a_response_gives_it_to_those_who_wait(void)
 }
 
 /* The same, but it may have happened: the next begin takes over, with what was left for it. */
-static void an_abandon_with_a_response_gives_it_to_those_who_wait(void)
+static void abandon_with_shares_response_with_followers(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
@@ -279,14 +279,14 @@ static void an_abandon_with_a_response_gives_it_to_those_who_wait(void)
 }
 
 /* Under HOLD nobody takes over, those who waited have the response all the same. */
-static void an_abandon_with_a_response_is_held_by_policy(void)
+static void abandon_with_blocks_key_under_hold(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_on_lease_expired, ONCEFLIGHT_HOLD, NULL, 0);
     const char *key = new_key();
     onceflight_request request = request_for(key);
     onceflight_lead lead = lead_of(table, key);
     caller follower;
-    caller_join_line(&follower, table, key, 0);
+    caller_start_waiting(&follower, table, key, 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_abandon_with(table, lead, 500, BYTES("broke")));
     CHECK(caller_got(&follower, ONCEFLIGHT_SHARED, 500, "broke"));
     EXPECT(ONCEFLIGHT_E_UNKNOWN, probe(table, key));
@@ -305,7 +305,7 @@ static void a_forgotten_flight_settles_with_a_response(int32_t (*settle)(const o
     const char *key = new_key();
     onceflight_lead lead = lead_of(table, key), since;
     caller follower;
-    caller_join_line(&follower, table, key, 0);
+    caller_start_waiting(&follower, table, key, 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_forget(table, (const uint8_t *)key, strlen(key)));
     since = lead_of(table, key);
     EXPECT(ONCEFLIGHT_OK, settle(table, lead, 500, BYTES("forgotten")));
@@ -321,14 +321,14 @@ static void forgotten_flights_settle_with_a_response(void)
     a_forgotten_flight_settles_with_a_response(onceflight_abandon_with);
 }
 
-static void a_declined_flight_lets_everybody_pass(void)
+static void decline_bypasses_all_followers(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
     onceflight_lead lead = lead_of(table, key);
     caller line[LINE];
     int i;
-    form_line(line, table, key);
+    start_followers(line, table, key);
     EXPECT(ONCEFLIGHT_OK, onceflight_decline(table, lead));
     for (i = 0; i < LINE; i++) {
         EXPECT(ONCEFLIGHT_BYPASS, caller_outcome(&line[i]));
@@ -340,7 +340,7 @@ static void a_declined_flight_lets_everybody_pass(void)
     onceflight_table_free(table);
 }
 
-static void what_is_too_large_leaves_the_lead_live(void)
+static void oversized_response_leaves_lead_unsettled(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_max_response_len, 8, onceflight_options_set_max_key_len, 64);
     const char *key = new_key();
@@ -349,7 +349,7 @@ static void what_is_too_large_leaves_the_lead_live(void)
     onceflight_lead_info info;
     uint8_t long_key[65] = {0};
     caller follower;
-    caller_join_line(&follower, table, key, 0);
+    caller_start_waiting(&follower, table, key, 0);
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, onceflight_complete(table, lead, 0, BYTES("123456789")));
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, onceflight_complete_for(table, lead, 0, BYTES("123456789"), 0));
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, onceflight_cancel_with(table, lead, 0, BYTES("123456789")));
@@ -364,7 +364,7 @@ static void what_is_too_large_leaves_the_lead_live(void)
     onceflight_table_free(table);
 }
 
-static void a_response_is_replayed_for_its_ttl_and_no_longer(void)
+static void response_is_replayed_for_its_ttl_and_no_longer(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_completed_ttl_ms, 300, NULL, 0);
     const char *key = new_key(), *longer = new_key(), *shorter = new_key();
@@ -383,7 +383,7 @@ static void a_response_is_replayed_for_its_ttl_and_no_longer(void)
     onceflight_table_free(table);
 }
 
-static void a_ttl_of_zero_shares_and_retains_nothing(void)
+static void ttl_of_zero_shares_and_retains_nothing(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
@@ -391,7 +391,7 @@ static void a_ttl_of_zero_shares_and_retains_nothing(void)
     uint64_t fence = 0;
     caller follower;
     CHECK(attempt_above(table, lead, &fence) == 1);
-    caller_join_line(&follower, table, key, 0);
+    caller_start_waiting(&follower, table, key, 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete_for(table, lead, 9, BYTES("once"), 0));
     CHECK(caller_got(&follower, ONCEFLIGHT_SHARED, 9, "once"));
     lead = lead_of(table, key);
@@ -416,7 +416,7 @@ static void forget_drops_a_response(void)
     onceflight_table_free(table);
 }
 
-static void limits_are_told(void)
+static void exceeded_limits_return_errors(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_max_in_flight, 1, onceflight_options_set_max_waiters, 1);
     const char *key = new_key(), *other = new_key();
@@ -424,7 +424,7 @@ static void limits_are_told(void)
     onceflight_response *response = GARBAGE;
     caller follower;
     EXPECT(ONCEFLIGHT_E_OVERLOADED, probe(table, other));
-    caller_join_line(&follower, table, key, 0);
+    caller_start_waiting(&follower, table, key, 0);
     EXPECT(ONCEFLIGHT_E_OVERLOADED,
            onceflight_begin(table, (const uint8_t *)key, strlen(key), FOREVER, &none, &response));
     CHECK(none == 0 && response == NULL);
@@ -435,7 +435,7 @@ static void limits_are_told(void)
     onceflight_table_free(table);
 }
 
-static void waiting_for_oneself_is_refused(void)
+static void waiting_for_own_lead_is_rejected(void)
 {
     onceflight_table *table = opened();
     onceflight_request request = request_for(new_key());
@@ -462,7 +462,7 @@ typedef struct ring_half {
     int32_t outcome;
 } ring_half;
 
-static void *close_half(void *argument)
+static void *lead_then_wait_for_other(void *argument)
 {
     ring_half *half = (ring_half *)argument;
     onceflight_lead lead = lead_by(half->table, half->own), other = 0;
@@ -475,7 +475,7 @@ static void *close_half(void *argument)
     return NULL;
 }
 
-static void a_ring_of_waits_is_broken_at_one_place(void)
+static void wait_cycle_fails_exactly_one_caller(void)
 {
     onceflight_table *table = opened();
     pthread_barrier_t both_lead;
@@ -491,8 +491,8 @@ static void a_ring_of_waits_is_broken_at_one_place(void)
     two.own = one.other;
     two.other = one.own;
     REQUIRE(pthread_barrier_init(&both_lead, NULL, 2) == 0);
-    REQUIRE(pthread_create(&thread, NULL, close_half, &one) == 0);
-    close_half(&two);
+    REQUIRE(pthread_create(&thread, NULL, lead_then_wait_for_other, &one) == 0);
+    lead_then_wait_for_other(&two);
     REQUIRE(pthread_join(thread, NULL) == 0);
     pthread_barrier_destroy(&both_lead);
     CHECK((one.outcome == ONCEFLIGHT_E_WOULD_DEADLOCK && two.outcome == ONCEFLIGHT_SHARED) ||
@@ -500,7 +500,7 @@ static void a_ring_of_waits_is_broken_at_one_place(void)
     onceflight_table_free(table);
 }
 
-static void a_lead_of_another_table_is_stale(void)
+static void lead_of_another_table_is_stale(void)
 {
     onceflight_table *table = opened(), *other = opened();
     const char *key = new_key();
@@ -515,14 +515,14 @@ static void a_lead_of_another_table_is_stale(void)
     onceflight_table_free(other);
 }
 
-static void close_wakes_who_waits_and_leads_still_settle(void)
+static void close_wakes_followers_and_leads_still_settle(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
     onceflight_lead lead = lead_of(table, key);
     caller line[LINE];
     int i;
-    form_line(line, table, key);
+    start_followers(line, table, key);
     EXPECT(ONCEFLIGHT_OK, onceflight_table_close(table));
     for (i = 0; i < LINE; i++) {
         EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&line[i]));
@@ -543,7 +543,7 @@ static void close_wakes_who_waits_and_leads_still_settle(void)
     onceflight_table_free(table);
 }
 
-static void free_wakes_who_is_blocked_and_abandons_what_is_led(void)
+static void free_wakes_followers_and_abandons_leads(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
@@ -552,7 +552,7 @@ static void free_wakes_who_is_blocked_and_abandons_what_is_led(void)
     caller line[LINE];
     int i;
     CHECK(attempt_above(table, lead, &fence) == 1);
-    form_line(line, table, key);
+    start_followers(line, table, key);
     onceflight_table_free(table);
     for (i = 0; i < LINE; i++)
         EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&line[i]));
@@ -565,9 +565,9 @@ static void free_wakes_who_is_blocked_and_abandons_what_is_led(void)
 }
 
 /* For transactions of a program's own. What the statements do is tested where there is such a program, in Python. */
-static void statements_are_given_as_text(void)
+static void sql_returns_statement_text(void)
 {
-    const char *statement = is("sqlite:") ? "look" : "claim", *parameter = is("sqlite:") ? ":token" : "$5";
+    const char *statement = has_scheme("sqlite:") ? "look" : "claim", *parameter = has_scheme("sqlite:") ? ":token" : "$5";
     char text[4096];
     size_t size = 0, needed;
     EXPECT(ONCEFLIGHT_E_BUFFER, onceflight_sql(url, statement, NULL, &size));
@@ -591,31 +591,31 @@ static void statements_are_given_as_text(void)
 int main(int argc, char **argv)
 {
     REQUIRE(has_url(argc, argv));
-    RUN(one_leads_some_share_and_the_rest_replay);
-    RUN(bytes_are_kept_as_they_are);
-    RUN(another_fingerprint_is_a_mismatch_before_anything_else);
-    RUN(a_deadline_ends_one_wait_and_no_other);
-    RUN(a_cancel_promotes_in_order_of_arrival);
-    RUN(a_cancel_promotes_though_nothing_is_retained);
-    RUN(a_cancel_fails_all_by_option);
-    RUN(an_abandoned_flight_passes_on);
-    RUN(a_cancel_with_a_response_gives_it_to_those_who_wait);
-    RUN(an_abandon_with_a_response_gives_it_to_those_who_wait);
-    RUN(an_abandon_with_a_response_is_held_by_policy);
+    RUN(followers_share_and_later_callers_replay);
+    RUN(binary_keys_and_responses_round_trip);
+    RUN(fingerprint_mismatch_takes_precedence);
+    RUN(timeout_ends_only_its_own_wait);
+    RUN(cancel_promotes_in_order_of_arrival);
+    RUN(cancel_promotes_with_zero_ttl);
+    RUN(cancel_fails_followers_with_fail_all);
+    RUN(abandon_promotes_a_follower);
+    RUN(cancel_with_shares_response_with_followers);
+    RUN(abandon_with_shares_response_with_followers);
+    RUN(abandon_with_blocks_key_under_hold);
     if (in_memory())
         RUN(forgotten_flights_settle_with_a_response);
-    RUN(a_declined_flight_lets_everybody_pass);
-    RUN(what_is_too_large_leaves_the_lead_live);
-    RUN(a_response_is_replayed_for_its_ttl_and_no_longer);
-    RUN(a_ttl_of_zero_shares_and_retains_nothing);
+    RUN(decline_bypasses_all_followers);
+    RUN(oversized_response_leaves_lead_unsettled);
+    RUN(response_is_replayed_for_its_ttl_and_no_longer);
+    RUN(ttl_of_zero_shares_and_retains_nothing);
     RUN(forget_drops_a_response);
-    RUN(limits_are_told);
-    RUN(waiting_for_oneself_is_refused);
-    RUN(a_ring_of_waits_is_broken_at_one_place);
-    RUN(a_lead_of_another_table_is_stale);
-    RUN(close_wakes_who_waits_and_leads_still_settle);
-    RUN(free_wakes_who_is_blocked_and_abandons_what_is_led);
-    if (is("sqlite:") || is("postgres:"))
-        RUN(statements_are_given_as_text);
+    RUN(exceeded_limits_return_errors);
+    RUN(waiting_for_own_lead_is_rejected);
+    RUN(wait_cycle_fails_exactly_one_caller);
+    RUN(lead_of_another_table_is_stale);
+    RUN(close_wakes_followers_and_leads_still_settle);
+    RUN(free_wakes_followers_and_abandons_leads);
+    if (has_scheme("sqlite:") || has_scheme("postgres:"))
+        RUN(sql_returns_statement_text);
     return check_done("durable");
 }

@@ -1,5 +1,6 @@
-/* What the programs share that are run on a URL: `memory:` or any store's. They test what a table promises over
- * all of them, so what differs by default (ttl, lease, heartbeat) is set, and every key is new: records stay. */
+/* Helpers for the tests that take a URL, which is `memory:` or that of a store. They set the
+ * options whose defaults differ (TTL, lease and heartbeat). Every key is unique, because records
+ * persist between runs. */
 #ifndef DURABLE_H
 #define DURABLE_H
 
@@ -12,7 +13,7 @@ static inline int in_memory(void)
     return strcmp(url, "memory:") == 0;
 }
 
-static inline int is(const char *scheme)
+static inline int has_scheme(const char *scheme)
 {
     return strncmp(url, scheme, strlen(scheme)) == 0;
 }
@@ -22,7 +23,7 @@ static inline int32_t open_with(const onceflight_options *options, onceflight_ta
     return onceflight_table_open(url, options, table);
 }
 
-/* Keeps responses and leases for an hour, and renews none; then one or two settings of the test's own. */
+/* Opens a table with a one-hour TTL and lease, no heartbeat, and up to two more options. */
 static inline onceflight_table *opened_with(setter first, uint64_t first_value, setter second, uint64_t second_value)
 {
     onceflight_options *options = onceflight_options_new();
@@ -50,7 +51,7 @@ static inline onceflight_table *opened(void)
     return opened_with(NULL, 0, NULL, 0);
 }
 
-/* A key that no run has had. Good until eight more are made. */
+/* Returns a key that is unique across runs. It is valid until eight more have been created. */
 static inline const char *new_key(void)
 {
     static char keys[8][64];
@@ -69,7 +70,7 @@ static inline onceflight_request with_fingerprint(onceflight_request request, co
     return request;
 }
 
-/* The lead of a request, or the end of the program. */
+/* Takes the lead for a request, or exits. */
 static inline onceflight_lead lead_by(const onceflight_table *table, onceflight_request request)
 {
     onceflight_lead lead = 0;
@@ -78,7 +79,7 @@ static inline onceflight_lead lead_by(const onceflight_table *table, onceflight_
     return lead;
 }
 
-/* Whether the key is replayed just so, to a caller that doesn't wait. */
+/* Returns whether a caller that does not wait is replayed this response. */
 static inline int replays(const onceflight_table *table, const char *key, int32_t status, const char *body)
 {
     onceflight_lead lead = 0;
@@ -89,7 +90,7 @@ static inline int replays(const onceflight_table *table, const char *key, int32_
     return holds;
 }
 
-/* The attempt of a lead; its fence must be higher than the last one's, which it becomes. */
+/* Returns a lead's attempt number. Its fence must exceed `*fence`, and replaces it. */
 static inline uint32_t attempt_above(const onceflight_table *table, onceflight_lead lead, uint64_t *fence)
 {
     onceflight_lead_info info = details_of(table, lead);
@@ -99,7 +100,7 @@ static inline uint32_t attempt_above(const onceflight_table *table, onceflight_l
     return info.attempt;
 }
 
-/* The URL a program was given. */
+/* Reads the URL from the command line. */
 static inline int has_url(int argc, char **argv)
 {
     if (argc < 2)

@@ -1,4 +1,5 @@
-/* durable_leases URL: leases, takeover, checkpoints, HOLD and RECOVER, unchanged over memory and every store. */
+/* Usage: durable_leases URL. Tests leases, takeover, checkpoints, HOLD and RECOVER, in memory
+ * and on every store. */
 #define _POSIX_C_SOURCE 200809L
 #include "durable.h"
 
@@ -18,7 +19,7 @@ static void expect_stale(const onceflight_table *table, onceflight_lead late)
     CHECK(stats_of(table).stale == before + 8);
 }
 
-static void a_passed_lease_is_taken_over_by_who_waits(void)
+static void follower_takes_over_expired_lease(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
@@ -47,7 +48,7 @@ static void a_passed_lease_is_taken_over_by_who_waits(void)
     onceflight_table_free(table);
 }
 
-static void a_passed_lease_is_taken_over_by_who_comes(void)
+static void new_caller_takes_over_expired_lease(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_lease_ms, 30, NULL, 0);
     const char *key = new_key();
@@ -65,7 +66,7 @@ static void a_passed_lease_is_taken_over_by_who_comes(void)
     onceflight_table_free(table);
 }
 
-static void a_renewed_lease_lasts_as_long_as_it_says(void)
+static void renew_sets_lease_duration(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
@@ -81,7 +82,7 @@ static void a_renewed_lease_lasts_as_long_as_it_says(void)
     EXPECT(ONCEFLIGHT_E_INVALID, onceflight_renew(table, lead, 0));
 
     /* One cut short reaches those who wait already. */
-    caller_join_line(&follower, table, key, 0);
+    caller_start_waiting(&follower, table, key, 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_renew(table, lead, 1));
     EXPECT(ONCEFLIGHT_LEAD, caller_outcome(&follower));
     EXPECT(ONCEFLIGHT_E_STALE, onceflight_renew(table, lead, HOUR_MS));
@@ -89,7 +90,7 @@ static void a_renewed_lease_lasts_as_long_as_it_says(void)
     onceflight_table_free(table);
 }
 
-static void a_heartbeat_renews_no_longer_than_max_lead(void)
+static void heartbeat_renews_no_longer_than_max_lead(void)
 {
     onceflight_options *options = onceflight_options_new();
     onceflight_table *table = NULL;
@@ -110,7 +111,7 @@ static void a_heartbeat_renews_no_longer_than_max_lead(void)
     onceflight_table_free(table);
 }
 
-static onceflight_table *holding(void)
+static onceflight_table *open_with_hold(void)
 {
     return opened_with(onceflight_options_set_on_lease_expired, ONCEFLIGHT_HOLD, NULL, 0);
 }
@@ -121,9 +122,9 @@ static void await_unknown(const onceflight_table *table, const char *key)
         sched_yield();
 }
 
-static void hold_answers_unknown_until_somebody_recovers(void)
+static void hold_returns_unknown_until_recovery(void)
 {
-    onceflight_table *table = holding();
+    onceflight_table *table = open_with_hold();
     const char *key = new_key();
     onceflight_request request = request_for(key), other;
     onceflight_lead late, lead = 0;
@@ -150,14 +151,14 @@ static void hold_answers_unknown_until_somebody_recovers(void)
     onceflight_table_free(table);
 }
 
-static void hold_holds_an_abandoned_flight_too(void)
+static void hold_blocks_abandoned_key(void)
 {
-    onceflight_table *table = holding();
+    onceflight_table *table = open_with_hold();
     const char *key = new_key();
     onceflight_request recover = request_for(key);
     onceflight_lead lead = lead_of(table, key);
     caller follower;
-    caller_join_line(&follower, table, key, 0);
+    caller_start_waiting(&follower, table, key, 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_abandon(table, lead));
     EXPECT(ONCEFLIGHT_E_UNKNOWN, caller_outcome(&follower));
     EXPECT(ONCEFLIGHT_E_UNKNOWN, probe(table, key));
@@ -169,9 +170,9 @@ static void hold_holds_an_abandoned_flight_too(void)
     onceflight_table_free(table);
 }
 
-static void until_somebody_takes_over_the_old_lead_may_go_on(void)
+static void expired_lead_is_valid_until_takeover(void)
 {
-    onceflight_table *table = holding();
+    onceflight_table *table = open_with_hold();
     const char *key = new_key();
     onceflight_request request = request_for(key);
     onceflight_lead lead;
@@ -190,12 +191,12 @@ static void until_somebody_takes_over_the_old_lead_may_go_on(void)
 int main(int argc, char **argv)
 {
     REQUIRE(has_url(argc, argv));
-    RUN(a_passed_lease_is_taken_over_by_who_waits);
-    RUN(a_passed_lease_is_taken_over_by_who_comes);
-    RUN(a_renewed_lease_lasts_as_long_as_it_says);
-    RUN(a_heartbeat_renews_no_longer_than_max_lead);
-    RUN(hold_answers_unknown_until_somebody_recovers);
-    RUN(hold_holds_an_abandoned_flight_too);
-    RUN(until_somebody_takes_over_the_old_lead_may_go_on);
+    RUN(follower_takes_over_expired_lease);
+    RUN(new_caller_takes_over_expired_lease);
+    RUN(renew_sets_lease_duration);
+    RUN(heartbeat_renews_no_longer_than_max_lead);
+    RUN(hold_returns_unknown_until_recovery);
+    RUN(hold_blocks_abandoned_key);
+    RUN(expired_lead_is_valid_until_takeover);
     return check_done("durable_leases");
 }

@@ -1,7 +1,7 @@
-/* durable_processes URL: what holds between processes, over every store; and after a fork, over memory too.
- *
- * The other process is this program again: a peer, which does what it reads from its standard input, one command a
- * line, and answers each with a line. It can be killed and stopped like any server. */
+/* Usage: durable_processes URL. Tests deduplication between processes on every store, and
+ * behaviour after a fork in memory too. The peer process is another instance of this program. It
+ * reads one command per line from its standard input and replies with one line. Tests may stop
+ * or kill it. */
 #define _POSIX_C_SOURCE 200809L
 #include <fcntl.h>
 #include <signal.h>
@@ -13,17 +13,17 @@
 
 static char *program;
 
-/* What a peer was told: its outcome or error by name, and what came with it ("-" for nothing). */
+/* A peer's reply: the name of its result code, and the accompanying text ("-" for nothing). */
 typedef struct {
     char outcome[40];
     uint64_t fence;
     unsigned attempt;
     char text[80];
-} answer;
+} peer_reply;
 
 /* ---- The peer. */
 
-static void put_answer(int32_t code, onceflight_lead_info info, const onceflight_response *response)
+static void print_reply(int32_t code, onceflight_lead_info info, const onceflight_response *response)
 {
     const char *text = response == NULL || onceflight_response_len(response) == 0
                            ? "-"
@@ -42,13 +42,13 @@ static onceflight_lead peer_begin(const onceflight_table *table, const char *key
     int32_t outcome = onceflight_begin(table, (const uint8_t *)key, strlen(key), FOREVER, &lead, &response);
     if (outcome == ONCEFLIGHT_LEAD)
         info = details_of(table, lead);
-    put_answer(outcome, info, outcome == ONCEFLIGHT_LEAD ? info.checkpoint : response);
+    print_reply(outcome, info, outcome == ONCEFLIGHT_LEAD ? info.checkpoint : response);
     onceflight_response_free(info.checkpoint);
     onceflight_response_free(response);
     return lead;
 }
 
-/* Leads and completes with the process's number, or tells the number of whoever did. */
+/* Leads and completes with the process's number, or reports the leader's number. */
 static void peer_race(const onceflight_table *table, const char *key)
 {
     onceflight_lead lead = 0;
@@ -62,35 +62,35 @@ static void peer_race(const onceflight_table *table, const char *key)
             outcome = ONCEFLIGHT_E_PANIC;
         info.attempt = 1;
     }
-    put_answer(outcome, info, response);
+    print_reply(outcome, info, response);
     onceflight_response_free(response);
 }
 
-static int be_peer(char **options)
+static int peer_main(char **options)
 {
     const onceflight_lead_info none = ONCEFLIGHT_LEAD_INFO_INIT;
     onceflight_table *table;
     onceflight_lead lead = 0;
-    char line[LINE_LENGTH], verb[24], text[80];
+    char line[LINE_LENGTH], command_name[24], text[80];
     alarm(HANG_SECONDS);
     table = opened_with(onceflight_options_set_lease_ms, strtoull(options[0], NULL, 10), onceflight_options_set_heartbeat,
                         strtoull(options[1], NULL, 10));
-    while (fgets(line, sizeof line, stdin) != NULL && sscanf(line, "%23s %79s", verb, text) == 2) {
+    while (fgets(line, sizeof line, stdin) != NULL && sscanf(line, "%23s %79s", command_name, text) == 2) {
         const uint8_t *data = (const uint8_t *)text;
-        if (strcmp(verb, "begin") == 0)
+        if (strcmp(command_name, "begin") == 0)
             lead = peer_begin(table, text);
-        else if (strcmp(verb, "race") == 0)
+        else if (strcmp(command_name, "race") == 0)
             peer_race(table, text);
-        else if (strcmp(verb, "checkpoint") == 0)
-            put_answer(onceflight_checkpoint(table, lead, data, strlen(text)), none, NULL);
-        else if (strcmp(verb, "complete") == 0)
-            put_answer(onceflight_complete(table, lead, 1, data, strlen(text)), none, NULL);
+        else if (strcmp(command_name, "checkpoint") == 0)
+            print_reply(onceflight_checkpoint(table, lead, data, strlen(text)), none, NULL);
+        else if (strcmp(command_name, "complete") == 0)
+            print_reply(onceflight_complete(table, lead, 1, data, strlen(text)), none, NULL);
     }
     onceflight_table_free(table);
     return 0;
 }
 
-/* ---- Its master. */
+/* ---- The controlling process. */
 
 typedef struct {
     pid_t pid;
@@ -121,35 +121,35 @@ static void peer_start(peer *self, const char *lease_ms, const char *heartbeat)
     REQUIRE(self->to != NULL && self->from != NULL);
 }
 
-static void tell(const peer *self, const char *verb, const char *text)
+static void peer_send(const peer *self, const char *command_name, const char *text)
 {
-    REQUIRE(fprintf(self->to, "%s %s\n", verb, text) > 0 && fflush(self->to) == 0);
+    REQUIRE(fprintf(self->to, "%s %s\n", command_name, text) > 0 && fflush(self->to) == 0);
 }
 
-static answer heard(const peer *self)
+static peer_reply peer_receive(const peer *self)
 {
-    answer told;
+    peer_reply reply;
     char line[LINE_LENGTH];
     REQUIRE(fgets(line, sizeof line, self->from) != NULL);
-    REQUIRE(sscanf(line, "%39s %" SCNu64 " %u %79s", told.outcome, &told.fence, &told.attempt, told.text) == 4);
-    return told;
+    REQUIRE(sscanf(line, "%39s %" SCNu64 " %u %79s", reply.outcome, &reply.fence, &reply.attempt, reply.text) == 4);
+    return reply;
 }
 
-static answer ask(const peer *self, const char *verb, const char *text)
+static peer_reply peer_call(const peer *self, const char *command_name, const char *text)
 {
-    tell(self, verb, text);
-    return heard(self);
+    peer_send(self, command_name, text);
+    return peer_receive(self);
 }
 
-static int was(answer told, const char *outcome, const char *text)
+static int reply_is(peer_reply reply, const char *outcome, const char *text)
 {
-    int holds = strcmp(told.outcome, outcome) == 0 && strcmp(told.text, text) == 0;
+    int holds = strcmp(reply.outcome, outcome) == 0 && strcmp(reply.text, text) == 0;
     if (!holds)
-        fprintf(stderr, "the peer was told %s \"%s\", not %s \"%s\"\n", told.outcome, told.text, outcome, text);
+        fprintf(stderr, "the peer was told %s \"%s\", not %s \"%s\"\n", reply.outcome, reply.text, outcome, text);
     return holds;
 }
 
-/* Its input's end lets it go; a killed one is gone. */
+/* Closes the peer's input, which makes it exit unless it was killed. */
 static void peer_end(peer *self)
 {
     int status;
@@ -160,15 +160,15 @@ static void peer_end(peer *self)
 
 /* ---- The tests. */
 
-static void a_response_outlives_its_process(void)
+static void response_outlives_its_process(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
     peer leader;
     peer_start(&leader, "60000", "1");
-    CHECK(was(ask(&leader, "begin", key), "ONCEFLIGHT_LEAD", "-"));
+    CHECK(reply_is(peer_call(&leader, "begin", key), "ONCEFLIGHT_LEAD", "-"));
     EXPECT(ONCEFLIGHT_E_TIMEOUT, probe(table, key));
-    CHECK(was(ask(&leader, "complete", "kept"), "ONCEFLIGHT_OK", "-"));
+    CHECK(reply_is(peer_call(&leader, "complete", "kept"), "ONCEFLIGHT_OK", "-"));
     peer_end(&leader);
     CHECK(replays(table, key, 1, "kept"));
     onceflight_table_free(table);
@@ -184,7 +184,7 @@ static void sleep_ms(long ms)
 
 /* Followers elsewhere are told, and needn't look for themselves, which they do once a second. Nothing shows when
  * another process waits, so it is given more time until it does. */
-static void a_follower_in_another_process_is_told(void)
+static void follower_in_another_process_is_notified(void)
 {
     onceflight_table *table = opened();
     double fastest = 1e9;
@@ -196,21 +196,21 @@ static void a_follower_in_another_process_is_told(void)
         const char *key = new_key();
         onceflight_lead lead = lead_of(table, key);
         double start;
-        answer told;
-        tell(&follower, "begin", key);
+        peer_reply reply;
+        peer_send(&follower, "begin", key);
         sleep_ms(head_start_ms);
         start = now_ms();
         EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 0, BYTES("told")));
-        told = heard(&follower);
-        if (strcmp(told.outcome, "ONCEFLIGHT_SHARED") == 0) {
+        reply = peer_receive(&follower);
+        if (strcmp(reply.outcome, "ONCEFLIGHT_SHARED") == 0) {
             shared++;
             if (now_ms() - start < fastest)
                 fastest = now_ms() - start;
         } else {
-            CHECK(strcmp(told.outcome, "ONCEFLIGHT_REPLAYED") == 0);
+            CHECK(strcmp(reply.outcome, "ONCEFLIGHT_REPLAYED") == 0);
             head_start_ms *= 2;
         }
-        CHECK(strcmp(told.text, "told") == 0);
+        CHECK(strcmp(reply.text, "told") == 0);
     }
     CHECK(fastest < 500);
     peer_end(&follower);
@@ -218,27 +218,27 @@ static void a_follower_in_another_process_is_told(void)
 }
 
 /* A cancel here has a follower in another process lead. */
-static void a_cancel_promotes_in_another_process(void)
+static void cancel_promotes_in_another_process(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
     onceflight_lead lead = lead_of(table, key);
     uint64_t fence = details_of(table, lead).fence;
     peer follower;
-    answer told;
+    peer_reply reply;
     peer_start(&follower, "60000", "1");
-    tell(&follower, "begin", key);
+    peer_send(&follower, "begin", key);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
-    told = heard(&follower);
-    CHECK(was(told, "ONCEFLIGHT_LEAD", "-") && told.fence > fence);
-    CHECK(was(ask(&follower, "complete", "instead"), "ONCEFLIGHT_OK", "-"));
+    reply = peer_receive(&follower);
+    CHECK(reply_is(reply, "ONCEFLIGHT_LEAD", "-") && reply.fence > fence);
+    CHECK(reply_is(peer_call(&follower, "complete", "instead"), "ONCEFLIGHT_OK", "-"));
     CHECK(replays(table, key, 1, "instead"));
     peer_end(&follower);
     onceflight_table_free(table);
 }
 
 /* What follows a leader that is gone: the lease lasts while its process does, and a successor has its checkpoint. */
-static onceflight_lead succeeded(const onceflight_table *table, const char *key, const answer *first)
+static onceflight_lead succeeded(const onceflight_table *table, const char *key, const peer_reply *first)
 {
     onceflight_lead lead = lead_of(table, key);
     onceflight_lead_info info = details_of(table, lead);
@@ -248,7 +248,7 @@ static onceflight_lead succeeded(const onceflight_table *table, const char *key,
     return lead;
 }
 
-static void a_killed_leader_is_succeeded_after_its_lease(void)
+static void killed_leader_is_succeeded_after_its_lease(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
@@ -256,11 +256,11 @@ static void a_killed_leader_is_succeeded_after_its_lease(void)
     onceflight_lead lead = 0;
     onceflight_response *response = NULL;
     peer leader;
-    answer first;
+    peer_reply first;
     peer_start(&leader, "600", "1");
-    first = ask(&leader, "begin", key);
-    CHECK(was(first, "ONCEFLIGHT_LEAD", "-") && first.attempt == 1);
-    CHECK(was(ask(&leader, "checkpoint", "half"), "ONCEFLIGHT_OK", "-"));
+    first = peer_call(&leader, "begin", key);
+    CHECK(reply_is(first, "ONCEFLIGHT_LEAD", "-") && first.attempt == 1);
+    CHECK(reply_is(peer_call(&leader, "checkpoint", "half"), "ONCEFLIGHT_OK", "-"));
     request.timeout_ms = 1500;
     EXPECT(ONCEFLIGHT_E_TIMEOUT, onceflight_begin_request(table, &request, &lead, &response));
     REQUIRE(kill(leader.pid, SIGKILL) == 0);
@@ -271,32 +271,32 @@ static void a_killed_leader_is_succeeded_after_its_lease(void)
     onceflight_table_free(table);
 }
 
-static void a_stopped_leader_that_comes_back_is_stale(void)
+static void resumed_leader_is_stale(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
     onceflight_lead lead;
     peer leader;
-    answer first;
+    peer_reply first;
     peer_start(&leader, "600", "1");
-    first = ask(&leader, "begin", key);
-    CHECK(was(first, "ONCEFLIGHT_LEAD", "-"));
-    CHECK(was(ask(&leader, "checkpoint", "half"), "ONCEFLIGHT_OK", "-"));
+    first = peer_call(&leader, "begin", key);
+    CHECK(reply_is(first, "ONCEFLIGHT_LEAD", "-"));
+    CHECK(reply_is(peer_call(&leader, "checkpoint", "half"), "ONCEFLIGHT_OK", "-"));
     REQUIRE(kill(leader.pid, SIGSTOP) == 0);
     lead = succeeded(table, key, &first);
     EXPECT(ONCEFLIGHT_OK, onceflight_renew(table, lead, HOUR_MS));
-    tell(&leader, "complete", "too-late");
+    peer_send(&leader, "complete", "too-late");
     REQUIRE(kill(leader.pid, SIGCONT) == 0);
-    CHECK(was(heard(&leader), "ONCEFLIGHT_E_STALE", "-"));
+    CHECK(reply_is(peer_receive(&leader), "ONCEFLIGHT_E_STALE", "-"));
     EXPECT(ONCEFLIGHT_E_TIMEOUT, probe(table, key));
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 2, BYTES("ours")));
     CHECK(replays(table, key, 2, "ours"));
-    CHECK(was(ask(&leader, "begin", key), "ONCEFLIGHT_REPLAYED", "ours"));
+    CHECK(reply_is(peer_call(&leader, "begin", key), "ONCEFLIGHT_REPLAYED", "ours"));
     peer_end(&leader);
     onceflight_table_free(table);
 }
 
-static void of_many_processes_one_leads(void)
+static void exactly_one_process_leads(void)
 {
     enum { PEERS = 4, ROUNDS = 10 };
     peer peers[PEERS];
@@ -307,26 +307,26 @@ static void of_many_processes_one_leads(void)
         const char *key = new_key();
         char number[24] = "";
         int leads = 0;
-        answer told[PEERS];
+        peer_reply reply[PEERS];
         for (i = 0; i < PEERS; i++)
-            tell(&peers[i], "race", key);
+            peer_send(&peers[i], "race", key);
         for (i = 0; i < PEERS; i++) {
-            told[i] = heard(&peers[i]);
-            if (strcmp(told[i].outcome, "ONCEFLIGHT_LEAD") == 0) {
+            reply[i] = peer_receive(&peers[i]);
+            if (strcmp(reply[i].outcome, "ONCEFLIGHT_LEAD") == 0) {
                 leads++;
                 snprintf(number, sizeof number, "%ld", (long)peers[i].pid);
             }
         }
         CHECK(leads == 1);
         for (i = 0; i < PEERS; i++)
-            CHECK(strcmp(told[i].outcome, "ONCEFLIGHT_LEAD") == 0 || strcmp(told[i].text, number) == 0);
+            CHECK(strcmp(reply[i].outcome, "ONCEFLIGHT_LEAD") == 0 || strcmp(reply[i].text, number) == 0);
     }
     for (i = 0; i < PEERS; i++)
         peer_end(&peers[i]);
 }
 
 /* Nothing happened, but for what the checkpoint says did: so it stays, and what it belongs to. */
-static void a_checkpoint_outlives_a_cancel(void)
+static void checkpoint_outlives_a_cancel(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
@@ -366,7 +366,7 @@ static void child_of_a_user(void *argument)
     onceflight_table *table = NULL;
     expect_forked(from_parent);
     EXPECT(ONCEFLIGHT_E_FORKED, onceflight_queue_next(from_parent->queue, FOREVER, &event));
-    if (is("sqlite:")) {
+    if (has_scheme("sqlite:")) {
         /* SQLite itself forbids it: its locks on the file are the parent's. */
         EXPECT(ONCEFLIGHT_E_FORKED, open_with(NULL, &table));
         CHECK(table == NULL);
@@ -383,7 +383,7 @@ static void child_of_a_user(void *argument)
     onceflight_table_free(from_parent->table);
 }
 
-static void a_forked_child_is_told_and_the_parent_is_unharmed(void)
+static void inherited_table_fails_only_in_child(void)
 {
     inherited mine = {NULL, NULL, NULL, 0};
     const char *key = new_key(), *done = new_key();
@@ -400,9 +400,9 @@ static void a_forked_child_is_told_and_the_parent_is_unharmed(void)
     mine.lead = lead_of(mine.table, key);
     EXPECT(ONCEFLIGHT_PENDING, onceflight_begin_async(mine.table, &request, mine.queue, 9, &none, &response));
     await_waiting(mine.table, 1);
-    caller_join_line(&follower, mine.table, key, 1);
+    caller_start_waiting(&follower, mine.table, key, 1);
 
-    CHECK(broken_in_child(child_of_a_user, &mine) == 0);
+    CHECK(failures_in_child(child_of_a_user, &mine) == 0);
 
     CHECK(stats_of(mine.table).in_flight == 1 && stats_of(mine.table).waiting == 2);
     EXPECT(ONCEFLIGHT_E_TIMEOUT, onceflight_queue_next(mine.queue, 0, &event));
@@ -421,17 +421,17 @@ int main(int argc, char **argv)
     REQUIRE(has_url(argc, argv));
     program = argv[0];
     if (argc == 4)
-        return be_peer(argv + 2);
+        return peer_main(argv + 2);
     if (!in_memory()) {
-        RUN(a_response_outlives_its_process);
-        RUN(a_follower_in_another_process_is_told);
-        RUN(a_cancel_promotes_in_another_process);
-        RUN(a_killed_leader_is_succeeded_after_its_lease);
-        RUN(a_stopped_leader_that_comes_back_is_stale);
-        RUN(of_many_processes_one_leads);
-        RUN(a_checkpoint_outlives_a_cancel);
+        RUN(response_outlives_its_process);
+        RUN(follower_in_another_process_is_notified);
+        RUN(cancel_promotes_in_another_process);
+        RUN(killed_leader_is_succeeded_after_its_lease);
+        RUN(resumed_leader_is_stale);
+        RUN(exactly_one_process_leads);
+        RUN(checkpoint_outlives_a_cancel);
         RUN(tables_of_one_process_share_a_store);
     }
-    RUN(a_forked_child_is_told_and_the_parent_is_unharmed);
+    RUN(inherited_table_fails_only_in_child);
     return check_done("durable_processes");
 }

@@ -1,5 +1,6 @@
-/* durable_queue URL: begin_async and the queue, unchanged over memory and every store. Over a store every answer
- * is PENDING, in memory only those that have to wait: `asked` makes one event of both. */
+/* Usage: durable_queue URL. Tests onceflight_begin_async and the queue, in memory and on every
+ * store. With a store every call returns PENDING, but in memory only followers do, so
+ * `outcome_as_event` converts both cases to an event. */
 #define _POSIX_C_SOURCE 200809L
 #include "durable.h"
 
@@ -12,7 +13,7 @@ static onceflight_queue *new_queue(void)
     return queue;
 }
 
-static void pend(const onceflight_table *table, onceflight_request request, const onceflight_queue *queue, uint64_t tag)
+static void begin_pending(const onceflight_table *table, onceflight_request request, const onceflight_queue *queue, uint64_t tag)
 {
     onceflight_lead lead = 77;
     onceflight_response *response = GARBAGE;
@@ -20,11 +21,11 @@ static void pend(const onceflight_table *table, onceflight_request request, cons
     CHECK(lead == 0 && response == NULL);
 }
 
-/* In line behind `ahead` others when this returns. */
+/* Returns once the request is waiting behind `ahead` other followers. */
 static void pend_in_line(const onceflight_table *table, const char *key, const onceflight_queue *queue, uint64_t tag,
                          uint64_t ahead)
 {
-    pend(table, request_for(key), queue, tag);
+    begin_pending(table, request_for(key), queue, tag);
     await_waiting(table, ahead + 1);
 }
 
@@ -45,8 +46,8 @@ static int is_empty(const onceflight_queue *queue)
            event.lead == 0 && event.response == NULL && !readable(onceflight_queue_fd(queue), 0);
 }
 
-/* A request's outcome, whether it is told at once or by an event. */
-static onceflight_event asked(const onceflight_table *table, onceflight_request request, const onceflight_queue *queue)
+/* Returns a request's outcome as an event, even if it was available immediately. */
+static onceflight_event outcome_as_event(const onceflight_table *table, onceflight_request request, const onceflight_queue *queue)
 {
     onceflight_event event = ONCEFLIGHT_EVENT_INIT;
     event.tag = 99;
@@ -66,17 +67,17 @@ static void every_outcome_arrives(void)
     onceflight_queue *queue = new_queue();
     onceflight_request request = with_fingerprint(request_for(new_key()), "one");
     onceflight_lead lead;
-    onceflight_event event = asked(table, request, queue);
+    onceflight_event event = outcome_as_event(table, request, queue);
     CHECK(event.outcome == ONCEFLIGHT_LEAD && event.lead != 0 && event.response == NULL);
     lead = event.lead;
     CHECK(details_of(table, lead).attempt == 1);
     request.timeout_ms = 0;
-    event = asked(table, request, queue);
+    event = outcome_as_event(table, request, queue);
     CHECK(event.outcome == ONCEFLIGHT_E_TIMEOUT && event.lead == 0 && event.response == NULL);
-    event = asked(table, with_fingerprint(request, "two"), queue);
+    event = outcome_as_event(table, with_fingerprint(request, "two"), queue);
     CHECK(event.outcome == ONCEFLIGHT_E_MISMATCH && event.lead == 0 && event.response == NULL);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 1, BYTES("done")));
-    event = asked(table, request, queue);
+    event = outcome_as_event(table, request, queue);
     CHECK(event.outcome == ONCEFLIGHT_REPLAYED && event.lead == 0 && response_is(event.response, 1, "done"));
     onceflight_response_free(event.response);
     CHECK(is_empty(queue));
@@ -84,7 +85,7 @@ static void every_outcome_arrives(void)
     onceflight_table_free(table);
 }
 
-static void those_in_line_share(void)
+static void queued_followers_share_response(void)
 {
     onceflight_table *table = opened();
     onceflight_queue *queue = new_queue();
@@ -94,7 +95,7 @@ static void those_in_line_share(void)
     caller blocking;
     pend_in_line(table, key, queue, 11, 0);
     pend_in_line(table, key, queue, UINT64_MAX, 1);
-    caller_join_line(&blocking, table, key, 2);
+    caller_start_waiting(&blocking, table, key, 2);
     CHECK(is_empty(queue));
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("body")));
     first = polled_event(queue);
@@ -111,7 +112,7 @@ static void those_in_line_share(void)
     onceflight_table_free(table);
 }
 
-static void every_other_settlement_arrives_too(void)
+static void every_settlement_delivers_an_event(void)
 {
     onceflight_table *table = opened();
     onceflight_table *failing = opened_with(onceflight_options_set_on_cancel, ONCEFLIGHT_FAIL_ALL, NULL, 0);
@@ -169,12 +170,12 @@ static void deadlines_and_leases_make_the_descriptor_readable(void)
     request.lease_ms = 300;
     late = lead_by(table, request);
     request.timeout_ms = 50;
-    pend(table, request, queue, 1);
+    begin_pending(table, request, queue, 1);
     event = polled_event(queue);
     CHECK(event.tag == 1 && event.outcome == ONCEFLIGHT_E_TIMEOUT && event.lead == 0 && event.response == NULL);
     CHECK(now_ms() - start >= 49 && stats_of(table).timeouts == 1);
     await_waiting(table, 0);
-    pend(table, request_for(key), queue, 2);
+    begin_pending(table, request_for(key), queue, 2);
     event = polled_event(queue);
     CHECK(event.tag == 2 && event.outcome == ONCEFLIGHT_LEAD && details_of(table, event.lead).attempt == 2);
     CHECK(now_ms() - start >= 299 && stats_of(table).takeovers == 1);
@@ -186,7 +187,7 @@ static void deadlines_and_leases_make_the_descriptor_readable(void)
 }
 
 /* Whoever finds that the time is up, of those who serve the queue. */
-static void a_timeout_is_counted_once(void)
+static void timeout_is_counted_once(void)
 {
     enum { ROUNDS = 100 };
     onceflight_table *table = opened();
@@ -196,7 +197,7 @@ static void a_timeout_is_counted_once(void)
     int i;
     request.timeout_ms = 5;
     for (i = 0; i < ROUNDS; i++) {
-        pend(table, request, queue, 1);
+        begin_pending(table, request, queue, 1);
         CHECK(polled_event(queue).outcome == ONCEFLIGHT_E_TIMEOUT);
         await_waiting(table, 0);
     }
@@ -206,7 +207,7 @@ static void a_timeout_is_counted_once(void)
     onceflight_table_free(table);
 }
 
-static void under_hold_a_passed_lease_arrives_as_unknown(void)
+static void expired_lease_delivers_unknown_under_hold(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_lease_ms, 100, onceflight_options_set_on_lease_expired,
                                           ONCEFLIGHT_HOLD);
@@ -214,11 +215,11 @@ static void under_hold_a_passed_lease_arrives_as_unknown(void)
     onceflight_request request = request_for(new_key());
     onceflight_event event;
     onceflight_lead late = lead_by(table, request);
-    pend(table, request, queue, 1);
+    begin_pending(table, request, queue, 1);
     event = polled_event(queue);
     CHECK(event.tag == 1 && event.outcome == ONCEFLIGHT_E_UNKNOWN && event.lead == 0);
     request.flags = ONCEFLIGHT_RECOVER;
-    event = asked(table, request, queue);
+    event = outcome_as_event(table, request, queue);
     CHECK(event.outcome == ONCEFLIGHT_LEAD);
     EXPECT(ONCEFLIGHT_E_STALE, onceflight_complete(table, late, 0, NULL, 0));
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, event.lead));
@@ -227,7 +228,7 @@ static void under_hold_a_passed_lease_arrives_as_unknown(void)
 }
 
 /* An offer nobody reads passes to the next in line, and who missed it is behind them. */
-static void an_unread_lead_lapses(void)
+static void unread_lead_offer_expires(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_offer_ms, 20, NULL, 0);
     onceflight_queue *queue = new_queue();
@@ -236,7 +237,7 @@ static void an_unread_lead_lapses(void)
     onceflight_event event = ONCEFLIGHT_EVENT_INIT;
     caller next;
     pend_in_line(table, key, queue, 1, 0);
-    caller_join_line(&next, table, key, 1);
+    caller_start_waiting(&next, table, key, 1);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
     EXPECT(ONCEFLIGHT_LEAD, caller_outcome(&next));
     CHECK(details_of(table, next.lead).attempt >= 2);
@@ -250,7 +251,7 @@ static void an_unread_lead_lapses(void)
     onceflight_table_free(table);
 }
 
-static void who_leaves_hears_nothing(void)
+static void leave_suppresses_event(void)
 {
     onceflight_table *table = opened();
     onceflight_queue *queue = new_queue();
@@ -272,7 +273,7 @@ static void who_leaves_hears_nothing(void)
 }
 
 /* A lead that is in nobody's hands but the queue's goes on with the queue's end. */
-static void a_freed_queue_passes_its_leads_on(void)
+static void freed_queue_promotes_next_follower(void)
 {
     onceflight_table *table = opened_with(onceflight_options_set_offer_ms, HOUR_MS, NULL, 0);
     onceflight_queue *queue = new_queue();
@@ -280,7 +281,7 @@ static void a_freed_queue_passes_its_leads_on(void)
     onceflight_lead lead = lead_of(table, key), waited_for = lead_of(table, other);
     caller next;
     pend_in_line(table, key, queue, 1, 0);
-    caller_join_line(&next, table, key, 1);
+    caller_start_waiting(&next, table, key, 1);
     pend_in_line(table, other, queue, 2, 2);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
     REQUIRE(readable(onceflight_queue_fd(queue), HANG_MS));
@@ -300,7 +301,7 @@ static void *read_one(void *argument)
     return &event;
 }
 
-static void a_freed_table_ends_what_is_pending(void)
+static void freed_table_ends_pending_waits(void)
 {
     onceflight_table *table = opened();
     onceflight_queue *queue = new_queue();
@@ -317,7 +318,7 @@ static void a_freed_table_ends_what_is_pending(void)
 }
 
 /* Many at once, more than there are threads for: each key has one lead, and everybody an outcome. */
-static void a_crowd_is_served(void)
+static void many_requests_each_get_an_outcome(void)
 {
     enum { KEYS = 10, EACH = 10 };
     onceflight_table *table = opened();
@@ -362,15 +363,15 @@ int main(int argc, char **argv)
 {
     REQUIRE(has_url(argc, argv));
     RUN(every_outcome_arrives);
-    RUN(those_in_line_share);
-    RUN(every_other_settlement_arrives_too);
+    RUN(queued_followers_share_response);
+    RUN(every_settlement_delivers_an_event);
     RUN(deadlines_and_leases_make_the_descriptor_readable);
-    RUN(a_timeout_is_counted_once);
-    RUN(under_hold_a_passed_lease_arrives_as_unknown);
-    RUN(an_unread_lead_lapses);
-    RUN(who_leaves_hears_nothing);
-    RUN(a_freed_queue_passes_its_leads_on);
-    RUN(a_freed_table_ends_what_is_pending);
-    RUN(a_crowd_is_served);
+    RUN(timeout_is_counted_once);
+    RUN(expired_lease_delivers_unknown_under_hold);
+    RUN(unread_lead_offer_expires);
+    RUN(leave_suppresses_event);
+    RUN(freed_queue_promotes_next_follower);
+    RUN(freed_table_ends_pending_waits);
+    RUN(many_requests_each_get_an_outcome);
     return check_done("durable_queue");
 }

@@ -1,4 +1,5 @@
-/* After fork a table or queue the child inherited says FORKED instead of hanging; the child opens its own. */
+/* After a fork, inherited handles return ONCEFLIGHT_E_FORKED instead of hanging, and the child
+ * can create its own. */
 #define _POSIX_C_SOURCE 200809L
 #include "child.h"
 
@@ -11,7 +12,7 @@ static void use_a_table_of_its_own(void)
     onceflight_event event = ONCEFLIGHT_EVENT_INIT;
     onceflight_queue *queue = NULL;
     caller follower;
-    caller_join_line(&follower, table, "key", 0);
+    caller_start_waiting(&follower, table, "key", 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
     EXPECT(ONCEFLIGHT_LEAD, caller_outcome(&follower));
     /* Timers run in the child too: a deadline on the queue, a lease, a window. */
@@ -29,7 +30,7 @@ static void use_a_table_of_its_own(void)
     onceflight_table_free(table);
 }
 
-static void child_of_a_quiet_parent(void *argument)
+static void child_of_idle_parent(void *argument)
 {
     const inherited *from_parent = (const inherited *)argument;
     onceflight_event event = ONCEFLIGHT_EVENT_INIT;
@@ -45,7 +46,7 @@ static void child_of_a_quiet_parent(void *argument)
     onceflight_table_free(from_parent->table);
 }
 
-static void a_child_is_told_and_the_parent_is_unharmed(void)
+static void inherited_handles_fail_only_in_child(void)
 {
     inherited mine = {NULL, NULL, NULL, 0};
     onceflight_request request = request_for("key");
@@ -59,9 +60,9 @@ static void a_child_is_told_and_the_parent_is_unharmed(void)
     EXPECT(ONCEFLIGHT_OK, onceflight_queue_new(&mine.queue));
     mine.lead = lead_of(mine.table, "key");
     EXPECT(ONCEFLIGHT_PENDING, onceflight_begin_async(mine.table, &request, mine.queue, 9, &none, &response));
-    caller_join_line(&follower, mine.table, "key", 1);
+    caller_start_waiting(&follower, mine.table, "key", 1);
 
-    CHECK(broken_in_child(child_of_a_quiet_parent, &mine) == 0);
+    CHECK(failures_in_child(child_of_idle_parent, &mine) == 0);
 
     CHECK(stats_of(mine.table).in_flight == 1 && stats_of(mine.table).waiting == 2);
     EXPECT(ONCEFLIGHT_E_TIMEOUT, onceflight_queue_next(mine.queue, 0, &event));
@@ -137,7 +138,7 @@ static void child_of_a_busy_parent(void *argument)
 }
 
 /* A fork may fall between any two instructions of another thread, one that holds a lock of the library included. */
-static void a_fork_in_the_middle_of_traffic_hangs_nobody(void)
+static void fork_under_load_does_not_hang(void)
 {
     onceflight_table *table = new_table(NULL);
     pthread_t threads[BUSY];
@@ -145,7 +146,7 @@ static void a_fork_in_the_middle_of_traffic_hangs_nobody(void)
     start_traffic(threads, table);
     while (stats_of(table).leads < 100)
         sched_yield();
-    for (i = 0; i < 20 && CHECK(broken_in_child(child_of_a_busy_parent, table) == 0); i++) {
+    for (i = 0; i < 20 && CHECK(failures_in_child(child_of_a_busy_parent, table) == 0); i++) {
     }
     end_traffic(threads);
     EXPECT(ONCEFLIGHT_LEAD, probe(table, "after"));
@@ -176,7 +177,7 @@ static void child_with_sessions(void *argument)
     onceflight_sessions_free(own);
 }
 
-static void *apply_for_ever(void *argument)
+static void *apply_until_stopped(void *argument)
 {
     onceflight_sessions *sessions = (onceflight_sessions *)argument;
     uint64_t seq;
@@ -190,7 +191,7 @@ static void *apply_for_ever(void *argument)
 }
 
 /* The fork may fall into a change, so the child has half a table: it must neither use nor drop it. */
-static void sessions_stay_with_the_parent(void)
+static void inherited_sessions_fail_in_child(void)
 {
     onceflight_sessions *sessions = NULL;
     onceflight_response *response = NULL;
@@ -198,17 +199,17 @@ static void sessions_stay_with_the_parent(void)
     int i;
     REQUIRE(onceflight_sessions_new(9, 1, FOREVER, &sessions) == ONCEFLIGHT_OK);
     EXPECT(ONCEFLIGHT_LEAD, onceflight_sessions_begin(sessions, BYTES("a"), 0, 1, 0, NULL, 0, &response));
-    CHECK(broken_in_child(child_with_sessions, sessions) == 0);
+    CHECK(failures_in_child(child_with_sessions, sessions) == 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_sessions_record(sessions, BYTES("a"), 0, 1, 0, NULL, 0));
 #ifndef __SANITIZE_ADDRESS__ /* as in main */
     __atomic_store_n(&traffic_over, 0, __ATOMIC_RELEASE);
-    REQUIRE(pthread_create(&thread, NULL, apply_for_ever, sessions) == 0);
-    for (i = 0; i < 20 && CHECK(broken_in_child(child_with_sessions, sessions) == 0); i++) {
+    REQUIRE(pthread_create(&thread, NULL, apply_until_stopped, sessions) == 0);
+    for (i = 0; i < 20 && CHECK(failures_in_child(child_with_sessions, sessions) == 0); i++) {
     }
     __atomic_store_n(&traffic_over, 1, __ATOMIC_RELEASE);
     REQUIRE(pthread_join(thread, NULL) == 0);
 #else
-    (void)apply_for_ever, (void)thread, (void)i;
+    (void)apply_until_stopped, (void)thread, (void)i;
 #endif
     onceflight_sessions_free(sessions);
 }
@@ -227,26 +228,26 @@ static void child_that_forks(void *argument)
     own.table = new_table(NULL);
     EXPECT(ONCEFLIGHT_OK, onceflight_queue_new(&own.queue));
     own.lead = lead_of(own.table, "key");
-    CHECK(broken_in_child(grandchild, &own) == 0);
+    CHECK(failures_in_child(grandchild, &own) == 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(own.table, own.lead, 0, NULL, 0));
     onceflight_queue_free(own.queue);
     onceflight_table_free(own.table);
 }
 
-static void a_child_may_fork_in_turn(void)
+static void child_can_fork_again(void)
 {
-    CHECK(broken_in_child(child_that_forks, NULL) == 0);
+    CHECK(failures_in_child(child_that_forks, NULL) == 0);
 }
 
 int main(void)
 {
-    RUN(a_child_is_told_and_the_parent_is_unharmed);
+    RUN(inherited_handles_fail_only_in_child);
 #ifndef __SANITIZE_ADDRESS__ /* whose allocator, unlike the C library's, doesn't guard its own locks over a fork */
-    RUN(a_fork_in_the_middle_of_traffic_hangs_nobody);
+    RUN(fork_under_load_does_not_hang);
 #else
-    (void)a_fork_in_the_middle_of_traffic_hangs_nobody;
+    (void)fork_under_load_does_not_hang;
 #endif
-    RUN(sessions_stay_with_the_parent);
-    RUN(a_child_may_fork_in_turn);
+    RUN(inherited_sessions_fail_in_child);
+    RUN(child_can_fork_again);
     return check_done("forked");
 }

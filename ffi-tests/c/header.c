@@ -1,4 +1,5 @@
-/* The header alone, in a program and in its plugin, which is compiled with PLUGIN; as every C and as C++11. */
+/* Checks that the header is self-contained in every C standard and in C++11, and links into both
+ * a program and its plugin. The plugin is compiled with PLUGIN. */
 #include "onceflight.h"
 #include "onceflight.h"
 

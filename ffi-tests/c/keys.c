@@ -1,4 +1,4 @@
-/* Request keys and fingerprints: equal for equal input, different for any other, whoever computes them. */
+/* Request keys and fingerprints are equal for equal input, and differ for any other. */
 #define _POSIX_C_SOURCE 200809L
 #include "support.h"
 
@@ -32,7 +32,7 @@ static digest fingerprint_of(const char *first, const char *second, const uint8_
     return result;
 }
 
-static void a_fingerprint_depends_on_every_field_and_its_bounds(void)
+static void fingerprint_depends_on_every_field_and_its_bounds(void)
 {
     digest reference = fingerprint_of("ab", "c", SECRET);
     CHECK(same(reference, fingerprint_of("ab", "c", SECRET)));
@@ -44,7 +44,7 @@ static void a_fingerprint_depends_on_every_field_and_its_bounds(void)
     CHECK(same(fingerprint_of("ab", "c", NULL), fingerprint_of("ab", "c", NULL)));
 }
 
-static void the_count_of_fields_is_part_of_a_fingerprint(void)
+static void count_of_fields_is_part_of_a_fingerprint(void)
 {
     onceflight_slice empty = {NULL, 0};
     digest none, one;
@@ -65,7 +65,7 @@ static digest request_key(const char *method, const char *url, const char *heade
     return result;
 }
 
-static void a_request_key_depends_on_every_part(void)
+static void request_key_depends_on_every_part(void)
 {
     digest reference = request_key("POST", "/pay", "accept: text/plain", "body", SECRET);
     CHECK(same(reference, request_key("POST", "/pay", "accept: text/plain", "body", SECRET)));
@@ -76,7 +76,7 @@ static void a_request_key_depends_on_every_part(void)
     CHECK(!same(reference, request_key("POST", "/pay", "accept: text/plain", "body", OTHER_SECRET)));
 }
 
-static void a_header_is_a_name_and_a_value(void)
+static void header_is_a_name_and_a_value(void)
 {
     static const char *const bad[] = {"no colon", ": no name", "name : blank", "split: a\r\nb: c", ""};
     digest reference = request_key("GET", "/", "Accept: text/plain", "", SECRET), out;
@@ -89,14 +89,14 @@ static void a_header_is_a_name_and_a_value(void)
     }
 }
 
-static void without_a_secret_one_is_drawn_for_the_process(void)
+static void default_secret_is_generated_per_process(void)
 {
     digest drawn = request_key("GET", "/", "a: b", "", NULL);
     CHECK(same(drawn, request_key("GET", "/", "a: b", "", NULL)));
     CHECK(!same(drawn, request_key("GET", "/", "a: b", "", SECRET)));
 }
 
-static void lengths_no_memory_has_are_refused(void)
+static void impossible_lengths_are_rejected(void)
 {
     onceflight_slice huge = {(const uint8_t *)"x", SIZE_MAX};
     digest out;
@@ -107,7 +107,7 @@ static void lengths_no_memory_has_are_refused(void)
     EXPECT(ONCEFLIGHT_E_INVALID, onceflight_request_key("GET", "/", NULL, 0, huge.data, huge.len, SECRET, out.bytes));
 }
 
-static void a_request_key_is_a_key(void)
+static void request_key_works_as_table_key(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
     digest key = request_key("GET", "/", "a: b", "", NULL);
@@ -122,12 +122,12 @@ static void a_request_key_is_a_key(void)
 
 int main(void)
 {
-    RUN(a_fingerprint_depends_on_every_field_and_its_bounds);
-    RUN(the_count_of_fields_is_part_of_a_fingerprint);
-    RUN(a_request_key_depends_on_every_part);
-    RUN(a_header_is_a_name_and_a_value);
-    RUN(without_a_secret_one_is_drawn_for_the_process);
-    RUN(lengths_no_memory_has_are_refused);
-    RUN(a_request_key_is_a_key);
+    RUN(fingerprint_depends_on_every_field_and_its_bounds);
+    RUN(count_of_fields_is_part_of_a_fingerprint);
+    RUN(request_key_depends_on_every_part);
+    RUN(header_is_a_name_and_a_value);
+    RUN(default_secret_is_generated_per_process);
+    RUN(impossible_lengths_are_rejected);
+    RUN(request_key_works_as_table_key);
     return check_done("keys");
 }

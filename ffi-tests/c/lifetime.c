@@ -1,4 +1,4 @@
-/* close and free, with others blocked inside; handles freed in any order. */
+/* Closing and freeing a table while callers are blocked in it, and freeing handles in any order. */
 #define _POSIX_C_SOURCE 200809L
 #include "support.h"
 
@@ -12,7 +12,7 @@ static void close_wakes_every_follower_and_leads_still_settle(void)
     caller line[LINE];
     int i;
     for (i = 0; i < LINE; i++)
-        caller_join_line(&line[i], table, "key", (uint64_t)i);
+        caller_start_waiting(&line[i], table, "key", (uint64_t)i);
     EXPECT(ONCEFLIGHT_OK, onceflight_table_close(table));
     for (i = 0; i < LINE; i++) {
         EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&line[i]));
@@ -28,31 +28,31 @@ static void close_wakes_every_follower_and_leads_still_settle(void)
     onceflight_table_free(table);
 }
 
-static void free_lets_those_blocked_inside_go(void)
+static void free_wakes_blocked_callers(void)
 {
     onceflight_table *table = new_table(NULL);
     caller line[LINE];
     int i;
     lead_of(table, "key");
     for (i = 0; i < LINE; i++)
-        caller_join_line(&line[i], table, "key", (uint64_t)i);
+        caller_start_waiting(&line[i], table, "key", (uint64_t)i);
     onceflight_table_free(table);
     for (i = 0; i < LINE; i++)
         EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&line[i]));
 }
 
-static void a_response_outlives_its_table(void)
+static void response_outlives_its_table(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_lead lead = lead_of(table, "key");
     caller follower;
-    caller_join_line(&follower, table, "key", 0);
+    caller_start_waiting(&follower, table, "key", 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 8, BYTES("outlives")));
     onceflight_table_free(table);
     CHECK(caller_got(&follower, ONCEFLIGHT_SHARED, 8, "outlives"));
 }
 
-static void a_checkpoint_outlives_its_table(void)
+static void checkpoint_outlives_its_table(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_lead lead = lead_of(table, "key");
@@ -64,7 +64,7 @@ static void a_checkpoint_outlives_its_table(void)
     onceflight_response_free(info.checkpoint);
 }
 
-static void options_are_no_longer_needed_once_the_table_is_made(void)
+static void table_outlives_its_options(void)
 {
     onceflight_options *options = onceflight_options_new();
     onceflight_table *one = NULL, *two = NULL;
@@ -93,7 +93,7 @@ static onceflight_queue *pending_on(const onceflight_table *table, const char *k
     return queue;
 }
 
-static void a_queue_may_go_before_its_table(void)
+static void queue_can_be_freed_before_table(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_lead lead = lead_of(table, "key");
@@ -104,7 +104,7 @@ static void a_queue_may_go_before_its_table(void)
     onceflight_table_free(table);
 }
 
-static void a_table_may_go_before_its_queue(void)
+static void table_can_be_freed_before_queue(void)
 {
     onceflight_table *table = new_table(NULL), *next = new_table(NULL);
     onceflight_lead lead = lead_of(table, "key");
@@ -125,7 +125,7 @@ static void a_table_may_go_before_its_queue(void)
     onceflight_queue_free(queue);
 }
 
-static void an_unread_response_on_a_queue_outlives_its_table(void)
+static void unread_response_on_a_queue_outlives_its_table(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_lead lead = lead_of(table, "key");
@@ -154,7 +154,7 @@ static void *begin_until_closed(void *argument)
     return NULL;
 }
 
-static void close_in_the_middle_of_traffic(void)
+static void close_under_load_ends_every_call(void)
 {
     onceflight_table *table = new_table(NULL);
     caller traffic[LINE];
@@ -176,13 +176,13 @@ static void close_in_the_middle_of_traffic(void)
 int main(void)
 {
     RUN(close_wakes_every_follower_and_leads_still_settle);
-    RUN(free_lets_those_blocked_inside_go);
-    RUN(a_response_outlives_its_table);
-    RUN(a_checkpoint_outlives_its_table);
-    RUN(options_are_no_longer_needed_once_the_table_is_made);
-    RUN(a_queue_may_go_before_its_table);
-    RUN(a_table_may_go_before_its_queue);
-    RUN(an_unread_response_on_a_queue_outlives_its_table);
-    RUN(close_in_the_middle_of_traffic);
+    RUN(free_wakes_blocked_callers);
+    RUN(response_outlives_its_table);
+    RUN(checkpoint_outlives_its_table);
+    RUN(table_outlives_its_options);
+    RUN(queue_can_be_freed_before_table);
+    RUN(table_can_be_freed_before_queue);
+    RUN(unread_response_on_a_queue_outlives_its_table);
+    RUN(close_under_load_ends_every_call);
     return check_done("lifetime");
 }

@@ -1,4 +1,4 @@
-/* Every limit answers with its own error, or evicts; memory is bounded at every instant. */
+/* Each limit either returns its own error or evicts, so that memory is always bounded. */
 #define _POSIX_C_SOURCE 200809L
 #include "support.h"
 
@@ -23,13 +23,13 @@ static void waiters_of_a_key_are_limited(void)
     onceflight_lead lead = lead_of(table, "key"), other, none = 0;
     onceflight_response *response = NULL;
     caller follower, elsewhere;
-    caller_join_line(&follower, table, "key", 0);
+    caller_start_waiting(&follower, table, "key", 0);
     EXPECT(ONCEFLIGHT_E_OVERLOADED, onceflight_begin(table, BYTES("key"), FOREVER, &none, &response));
     EXPECT(ONCEFLIGHT_E_OVERLOADED, onceflight_begin(table, BYTES("key"), 1, &none, &response));
     /* Who doesn't wait needs no place in the line. */
     EXPECT(ONCEFLIGHT_E_TIMEOUT, onceflight_begin(table, BYTES("key"), 0, &none, &response));
     other = lead_of(table, "other");
-    caller_join_line(&elsewhere, table, "other", 1);
+    caller_start_waiting(&elsewhere, table, "other", 1);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 0, NULL, 0));
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, other, 0, NULL, 0));
     CHECK(caller_got(&follower, ONCEFLIGHT_SHARED, 0, ""));
@@ -37,7 +37,7 @@ static void waiters_of_a_key_are_limited(void)
     onceflight_table_free(table);
 }
 
-static void completed_entries_are_limited_at_every_instant(void)
+static void cache_never_exceeds_entry_limit(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS,
                                          onceflight_options_set_max_completed, 10);
@@ -58,7 +58,7 @@ static void completed_entries_are_limited_at_every_instant(void)
     onceflight_table_free(table);
 }
 
-static void completed_bytes_are_limited_at_every_instant(void)
+static void cache_never_exceeds_byte_limit(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS,
                                          onceflight_options_set_max_completed_bytes, 1000);
@@ -97,7 +97,7 @@ static void *complete_many(void *argument)
 }
 
 /* Looked at once it is at rest: statistics are gathered shard by shard, so that traffic blurs them. */
-static void threads_do_not_fill_the_window_past_its_bound(void)
+static void concurrent_completions_respect_entry_limit(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS,
                                          onceflight_options_set_max_completed, 8);
@@ -131,7 +131,7 @@ static void responses_are_limited_in_length(void)
     onceflight_table *table = table_with(onceflight_options_set_max_response_len, 4, NULL, 0);
     onceflight_lead lead = lead_of(table, "key");
     caller follower;
-    caller_join_line(&follower, table, "key", 0);
+    caller_start_waiting(&follower, table, "key", 0);
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, onceflight_complete(table, lead, 0, BYTES("fiver")));
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, onceflight_complete_for(table, lead, 0, BYTES("fiver"), 0));
     CHECK(stats_of(table).waiting == 1 && stats_of(table).in_flight == 1);
@@ -160,7 +160,7 @@ static void oversized_response_is_declined_unless_at_most_once(void)
                                              onceflight_options_set_at_most_once, at_most_once);
         const onceflight_lead lead = lead_of(table, "key");
         caller follower;
-        caller_join_line(&follower, table, "key", 0);
+        caller_start_waiting(&follower, table, "key", 0);
         EXPECT(ONCEFLIGHT_OK, onceflight_complete_oversized(table, lead, 200));
         EXPECT(at_most_once ? ONCEFLIGHT_E_NOT_KEPT : ONCEFLIGHT_BYPASS, caller_outcome(&follower));
         EXPECT(at_most_once ? ONCEFLIGHT_E_NOT_KEPT : ONCEFLIGHT_LEAD, probe(table, "key"));
@@ -169,7 +169,7 @@ static void oversized_response_is_declined_unless_at_most_once(void)
 }
 
 /* Lengths no memory has: refused before a byte is read. */
-static void huge_lengths_are_refused(void)
+static void impossible_lengths_are_rejected(void)
 {
     static const size_t huge[] = {SIZE_MAX, SIZE_MAX - 1, SIZE_MAX / 2 + 1, SIZE_MAX / 2, UINT32_MAX};
     onceflight_table *table = new_table(NULL);
@@ -196,13 +196,13 @@ int main(void)
 {
     RUN(keys_in_flight_are_limited);
     RUN(waiters_of_a_key_are_limited);
-    RUN(completed_entries_are_limited_at_every_instant);
-    RUN(completed_bytes_are_limited_at_every_instant);
-    RUN(threads_do_not_fill_the_window_past_its_bound);
+    RUN(cache_never_exceeds_entry_limit);
+    RUN(cache_never_exceeds_byte_limit);
+    RUN(concurrent_completions_respect_entry_limit);
     RUN(keys_are_limited_in_length);
     RUN(responses_are_limited_in_length);
     RUN(response_has_no_default_limit);
     RUN(oversized_response_is_declined_unless_at_most_once);
-    RUN(huge_lengths_are_refused);
+    RUN(impossible_lengths_are_rejected);
     return check_done("limits");
 }

@@ -1,9 +1,9 @@
-/* Misuse is told, never undefined: NULL in every place, leads that are stale, foreign or zero, structs of other
- * sizes. And out-parameters never keep what they held before. */
+/* Misuse returns an error instead of causing undefined behaviour: NULL pointers; stale, foreign
+ * or zero leads; and structs of other sizes. Out-parameters are always overwritten. */
 #define _POSIX_C_SOURCE 200809L
 #include "support.h"
 
-static void null_is_refused_by_begin(void)
+static void begin_rejects_null(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_request request = request_for("key");
@@ -29,7 +29,7 @@ static void null_is_refused_by_begin(void)
     onceflight_table_free(table);
 }
 
-static void null_is_refused_by_everything_else(void)
+static void other_calls_reject_null(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_lead lead = lead_of(table, "key");
@@ -72,14 +72,14 @@ static void null_is_refused_by_everything_else(void)
     onceflight_table_free(table);
 }
 
-static void null_is_refused_by_opening_a_url(void)
+static void open_rejects_null(void)
 {
     onceflight_table *table = (onceflight_table *)(void *)GARBAGE;
     EXPECT(ONCEFLIGHT_E_NULL, onceflight_table_open(NULL, NULL, &table));
     CHECK(table == NULL);
 }
 
-static void null_is_freed_and_read_in_peace(void)
+static void free_and_accessors_accept_null(void)
 {
     onceflight_table_free(NULL);
     onceflight_options_free(NULL);
@@ -91,7 +91,7 @@ static void null_is_freed_and_read_in_peace(void)
     CHECK(onceflight_response_data(NULL) != NULL);
 }
 
-static void null_is_refused_by_the_queue(void)
+static void queue_rejects_null(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_queue *queue = NULL;
@@ -138,7 +138,7 @@ static void expect_stale(const onceflight_table *table, onceflight_lead lead)
     CHECK(stats_of(table).stale == before + 10);
 }
 
-static void a_lead_settles_once(void)
+static void lead_settles_once(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_lead lead = lead_of(table, "key");
@@ -174,7 +174,7 @@ static void zero_foreign_and_invented_leads_are_stale(void)
     onceflight_table_free(other);
 }
 
-static void a_lease_of_nothing_is_refused(void)
+static void zero_lease_is_rejected(void)
 {
     onceflight_options *options = onceflight_options_new();
     onceflight_table *table = new_table(NULL);
@@ -191,7 +191,7 @@ static void a_lease_of_nothing_is_refused(void)
     onceflight_options_free(options);
 }
 
-static void flags_nobody_knows_are_refused(void)
+static void unknown_flags_are_rejected(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_request request = request_for("key");
@@ -203,7 +203,7 @@ static void flags_nobody_knows_are_refused(void)
 }
 
 /* A program built with the first header runs for ever; one built with a later header runs too. */
-static void structs_tell_their_size(void)
+static void older_and_newer_struct_sizes_work(void)
 {
     struct {
         onceflight_request request;
@@ -254,7 +254,7 @@ static void structs_tell_their_size(void)
     onceflight_table_free(table);
 }
 
-static void events_tell_their_size(void)
+static void event_struct_size_is_checked(void)
 {
     onceflight_queue *queue = NULL;
     onceflight_event event = ONCEFLIGHT_EVENT_INIT;
@@ -272,7 +272,7 @@ static void events_tell_their_size(void)
     onceflight_queue_free(queue);
 }
 
-static void statistics_that_fail_are_zero(void)
+static void failed_stats_call_zeroes_output(void)
 {
     onceflight_stats stats = ONCEFLIGHT_STATS_INIT;
     stats.leads = 77;
@@ -289,7 +289,7 @@ static struct {
     size_t size;
 } leaving;
 
-static void fail_at_the_end(void *unused)
+static void fail_in_tls_destructor(void *unused)
 {
     (void)unused;
     leaving.at_the_end = onceflight_cancel(leaving.table, 12345);
@@ -297,7 +297,7 @@ static void fail_at_the_end(void *unused)
     leaving.detail = onceflight_last_error(NULL, &leaving.size);
 }
 
-static void *fail_and_leave(void *unused)
+static void *fail_and_exit_thread(void *unused)
 {
     (void)unused;
     leaving.before = onceflight_cancel(leaving.table, 12345);
@@ -305,12 +305,12 @@ static void *fail_and_leave(void *unused)
     return NULL;
 }
 
-static void a_thread_may_fail_while_it_ends(void)
+static void call_may_fail_during_thread_exit(void)
 {
     pthread_t thread;
     leaving.table = new_table(NULL);
-    REQUIRE(pthread_key_create(&leaving.key, fail_at_the_end) == 0);
-    REQUIRE(pthread_create(&thread, NULL, fail_and_leave, NULL) == 0);
+    REQUIRE(pthread_key_create(&leaving.key, fail_in_tls_destructor) == 0);
+    REQUIRE(pthread_create(&thread, NULL, fail_and_exit_thread, NULL) == 0);
     REQUIRE(pthread_join(thread, NULL) == 0);
     EXPECT(ONCEFLIGHT_E_STALE, leaving.before);
     EXPECT(ONCEFLIGHT_E_STALE, leaving.at_the_end);
@@ -323,18 +323,18 @@ static void a_thread_may_fail_while_it_ends(void)
 
 int main(void)
 {
-    RUN(null_is_refused_by_begin);
-    RUN(null_is_refused_by_everything_else);
-    RUN(null_is_refused_by_opening_a_url);
-    RUN(null_is_freed_and_read_in_peace);
-    RUN(null_is_refused_by_the_queue);
-    RUN(a_lead_settles_once);
+    RUN(begin_rejects_null);
+    RUN(other_calls_reject_null);
+    RUN(open_rejects_null);
+    RUN(free_and_accessors_accept_null);
+    RUN(queue_rejects_null);
+    RUN(lead_settles_once);
     RUN(zero_foreign_and_invented_leads_are_stale);
-    RUN(a_lease_of_nothing_is_refused);
-    RUN(flags_nobody_knows_are_refused);
-    RUN(structs_tell_their_size);
-    RUN(events_tell_their_size);
-    RUN(statistics_that_fail_are_zero);
-    RUN(a_thread_may_fail_while_it_ends);
+    RUN(zero_lease_is_rejected);
+    RUN(unknown_flags_are_rejected);
+    RUN(older_and_newer_struct_sizes_work);
+    RUN(event_struct_size_is_checked);
+    RUN(failed_stats_call_zeroes_output);
+    RUN(call_may_fail_during_thread_exit);
     return check_done("misuse");
 }

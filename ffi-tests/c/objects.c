@@ -1,4 +1,4 @@
-/* Leads that complete with an object: who gets it, and when it is destroyed. */
+/* Responses that carry an object: which callers receive it, and when it is destroyed. */
 #define _POSIX_C_SOURCE 200809L
 #include <semaphore.h>
 
@@ -34,7 +34,7 @@ static uint64_t complete(const onceflight_table *table, onceflight_lead lead, ob
 }
 
 /* The response of a key that has one. */
-static onceflight_response *kept(const onceflight_table *table, const char *key)
+static onceflight_response *cached_response(const onceflight_table *table, const char *key)
 {
     onceflight_lead lead = 0;
     onceflight_response *response = NULL;
@@ -42,7 +42,7 @@ static onceflight_response *kept(const onceflight_table *table, const char *key)
     return response;
 }
 
-static void everybody_gets_the_object(void)
+static void all_callers_receive_the_object(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
     onceflight_lead lead = lead_of(table, "key");
@@ -50,10 +50,10 @@ static void everybody_gets_the_object(void)
     onceflight_response *replayed;
     caller follower;
     make(&shared, NULL);
-    caller_join_line(&follower, table, "key", 0);
+    caller_start_waiting(&follower, table, "key", 0);
     CHECK(complete(table, lead, &shared) == 1);
     EXPECT(ONCEFLIGHT_SHARED, caller_outcome(&follower));
-    replayed = kept(table, "key");
+    replayed = cached_response(table, "key");
     CHECK(onceflight_response_object(follower.response) == &shared && onceflight_response_object(replayed) == &shared);
     CHECK(response_is(replayed, 0, ""));
     onceflight_response_free(replayed);
@@ -63,7 +63,7 @@ static void everybody_gets_the_object(void)
     CHECK(shared.alive == 0);
 }
 
-static void it_is_destroyed_when_nobody_can_get_it(void)
+static void object_is_destroyed_with_last_reference(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS,
                                          onceflight_options_set_max_completed, 1);
@@ -81,7 +81,7 @@ static void it_is_destroyed_when_nobody_can_get_it(void)
     CHECK(third.alive == 0);
 }
 
-static void it_is_destroyed_without_another_call_when_it_expires(void)
+static void expired_object_is_destroyed_in_background(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, 1, NULL, 0);
     object expiring;
@@ -92,7 +92,7 @@ static void it_is_destroyed_without_another_call_when_it_expires(void)
     onceflight_table_free(table);
 }
 
-static void it_is_destroyed_at_once_if_nobody_waits_and_it_is_not_kept(void)
+static void unshared_uncached_object_is_destroyed_immediately(void)
 {
     onceflight_table *table = new_table(NULL);
     object unseen;
@@ -102,7 +102,7 @@ static void it_is_destroyed_at_once_if_nobody_waits_and_it_is_not_kept(void)
     onceflight_table_free(table);
 }
 
-static void after_an_error_it_is_the_callers(void)
+static void caller_owns_object_after_error(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_lead lead = lead_of(table, "key");
@@ -119,7 +119,7 @@ static void after_an_error_it_is_the_callers(void)
     onceflight_table_free(table);
 }
 
-static void a_lead_that_is_abandoned_may_have_bytes_and_an_object(void)
+static void abandon_can_share_bytes_and_object(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_lead lead = lead_of(table, "key");
@@ -127,7 +127,7 @@ static void a_lead_that_is_abandoned_may_have_bytes_and_an_object(void)
     caller follower;
     uint64_t followers = 7;
     make(&thrown, NULL);
-    caller_join_line(&follower, table, "key", 0);
+    caller_start_waiting(&follower, table, "key", 0);
     EXPECT(ONCEFLIGHT_E_NULL, onceflight_abandon_with_object(table, lead, 5, BYTES("odd"), NULL, destroy, &followers));
     EXPECT(ONCEFLIGHT_E_STALE, onceflight_abandon_with_object(table, lead + 1, 5, BYTES("odd"), &thrown, destroy, &followers));
     CHECK(thrown.alive == 1 && followers == 0);
@@ -139,12 +139,12 @@ static void a_lead_that_is_abandoned_may_have_bytes_and_an_object(void)
     onceflight_table_free(table);
 }
 
-static void bytes_are_no_object(void)
+static void byte_response_has_no_object(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
     onceflight_response *response;
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_of(table, "key"), 0, BYTES("0123456789abcdef")));
-    response = kept(table, "key");
+    response = cached_response(table, "key");
     CHECK(onceflight_response_object(response) == NULL && onceflight_response_object(NULL) == NULL);
     onceflight_response_free(response);
     onceflight_table_free(table);
@@ -152,12 +152,12 @@ static void bytes_are_no_object(void)
 
 int main(void)
 {
-    RUN(everybody_gets_the_object);
-    RUN(it_is_destroyed_when_nobody_can_get_it);
-    RUN(it_is_destroyed_without_another_call_when_it_expires);
-    RUN(it_is_destroyed_at_once_if_nobody_waits_and_it_is_not_kept);
-    RUN(after_an_error_it_is_the_callers);
-    RUN(a_lead_that_is_abandoned_may_have_bytes_and_an_object);
-    RUN(bytes_are_no_object);
+    RUN(all_callers_receive_the_object);
+    RUN(object_is_destroyed_with_last_reference);
+    RUN(expired_object_is_destroyed_in_background);
+    RUN(unshared_uncached_object_is_destroyed_immediately);
+    RUN(caller_owns_object_after_error);
+    RUN(abandon_can_share_bytes_and_object);
+    RUN(byte_response_has_no_object);
     return check_done("objects");
 }

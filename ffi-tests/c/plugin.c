@@ -1,5 +1,5 @@
-/* A plugin that contains the static library, and is unloaded while that has work for a thread of its own: it is compiled with
- * PLUGIN. */
+/* Unloads a plugin that contains the static library while a background thread of that library
+ * has work pending. The plugin is compiled with PLUGIN. */
 #include <semaphore.h>
 
 #include "onceflight.h"

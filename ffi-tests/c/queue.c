@@ -1,5 +1,5 @@
-/* The queue: its file descriptor under poll and epoll, several readers, and deadlines that meet offers.
- * durable_queue.c has the outcomes, over memory and every store. */
+/* The queue's file descriptor with poll and epoll, concurrent readers, and timeouts that race
+ * with lead offers. durable_queue.c tests the outcomes. */
 #define _POSIX_C_SOURCE 200809L
 #include <sys/epoll.h>
 
@@ -23,7 +23,7 @@ static void pend_request(const onceflight_table *table, onceflight_request reque
     CHECK(lead == 0 && response == NULL);
 }
 
-static void pend(const onceflight_table *table, const char *key, const onceflight_queue *queue, uint64_t tag)
+static void begin_pending(const onceflight_table *table, const char *key, const onceflight_queue *queue, uint64_t tag)
 {
     pend_request(table, request_for(key), queue, tag);
 }
@@ -44,7 +44,7 @@ static int is_empty(const onceflight_queue *queue)
            event.lead == 0 && event.response == NULL && !readable(onceflight_queue_fd(queue), 0);
 }
 
-static void what_needs_no_waiting_is_answered_at_once(void)
+static void known_outcome_is_returned_immediately(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
     onceflight_queue *queue = new_queue();
@@ -72,17 +72,17 @@ static void what_needs_no_waiting_is_answered_at_once(void)
     onceflight_table_free(table);
 }
 
-static void a_completion_arrives_as_an_event(void)
+static void completion_arrives_as_an_event(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_queue *queue = new_queue();
     onceflight_lead lead = lead_of(table, "key");
     onceflight_event first, second;
     caller blocking;
-    pend(table, "key", queue, 11);
-    pend(table, "key", queue, UINT64_MAX);
+    begin_pending(table, "key", queue, 11);
+    begin_pending(table, "key", queue, UINT64_MAX);
     CHECK(stats_of(table).waiting == 2 && is_empty(queue));
-    caller_join_line(&blocking, table, "key", 2);
+    caller_start_waiting(&blocking, table, "key", 2);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("body")));
     first = polled_event(queue);
     CHECK(first.outcome == ONCEFLIGHT_SHARED && first.lead == 0 && response_is(first.response, 200, "body"));
@@ -100,7 +100,7 @@ static void a_completion_arrives_as_an_event(void)
 }
 
 /* As event loops do that read what they watch. */
-static void the_host_may_read_the_descriptor(void)
+static void event_loop_may_drain_the_descriptor(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_queue *queue = new_queue();
@@ -108,8 +108,8 @@ static void the_host_may_read_the_descriptor(void)
     int fd = onceflight_queue_fd(queue);
     uint64_t tag = 0;
     char byte;
-    pend(table, "key", queue, 1);
-    pend(table, "key", queue, 2);
+    begin_pending(table, "key", queue, 1);
+    begin_pending(table, "key", queue, 2);
     CHECK(read(fd, &byte, 1) == -1); /* it doesn't block */
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 0, NULL, 0));
     REQUIRE(readable(fd, HANG_MS) && read(fd, &byte, 1) == 1);
@@ -119,14 +119,14 @@ static void the_host_may_read_the_descriptor(void)
     EXPECT(ONCEFLIGHT_OK, onceflight_queue_take(queue, 0, &tag, NULL, NULL, NULL));
     CHECK(is_empty(queue));
     lead = lead_of(table, "key");
-    pend(table, "key", queue, 3);
+    begin_pending(table, "key", queue, 3);
     EXPECT(ONCEFLIGHT_OK, onceflight_decline(table, lead));
     CHECK(polled_event(queue).tag == 3 && is_empty(queue));
     onceflight_queue_free(queue);
     onceflight_table_free(table);
 }
 
-static void the_descriptor_works_with_epoll(void)
+static void descriptor_works_with_epoll(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_queue *queue = new_queue();
@@ -139,7 +139,7 @@ static void the_descriptor_works_with_epoll(void)
     interest.data.u64 = 42;
     REQUIRE(epoll >= 0 && epoll_ctl(epoll, EPOLL_CTL_ADD, onceflight_queue_fd(queue), &interest) == 0);
     for (round = 0; round < 3; round++) {
-        pend(table, "key", queue, (uint64_t)round);
+        begin_pending(table, "key", queue, (uint64_t)round);
         CHECK(epoll_wait(epoll, &ready, 1, 0) == 0);
         EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
         REQUIRE(epoll_wait(epoll, &ready, 1, HANG_MS) == 1);
@@ -154,7 +154,7 @@ static void the_descriptor_works_with_epoll(void)
     onceflight_table_free(table);
 }
 
-static void next_waits_as_long_as_it_is_told(void)
+static void next_honours_its_timeout(void)
 {
     onceflight_queue *queue = new_queue();
     onceflight_event event = ONCEFLIGHT_EVENT_INIT;
@@ -169,13 +169,13 @@ static onceflight_table *offering_table(void)
     return table_with(onceflight_options_set_offer_ms, 30, NULL, 0);
 }
 
-static void an_offer_nobody_reads_passes_to_who_comes(void)
+static void unread_offer_passes_to_new_caller(void)
 {
     onceflight_table *table = offering_table();
     onceflight_queue *idle = new_queue();
     onceflight_lead lead = lead_of(table, "key");
     onceflight_event event;
-    pend(table, "key", idle, 1);
+    begin_pending(table, "key", idle, 1);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
     lead = lead_of(table, "key");
     CHECK(is_empty(idle));
@@ -187,7 +187,7 @@ static void an_offer_nobody_reads_passes_to_who_comes(void)
     onceflight_table_free(table);
 }
 
-static void an_offer_that_was_read_does_not_lapse(void)
+static void read_offer_does_not_expire(void)
 {
     onceflight_table *table = NULL;
     onceflight_queue *queue = NULL;
@@ -201,7 +201,7 @@ static void an_offer_that_was_read_does_not_lapse(void)
         table = offering_table();
         queue = new_queue();
         none = lead_of(table, "key");
-        pend(table, "key", queue, 1);
+        begin_pending(table, "key", queue, 1);
         EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, none));
         onceflight_queue_next(queue, 1000, &event);
     }
@@ -211,7 +211,7 @@ static void an_offer_that_was_read_does_not_lapse(void)
     onceflight_table_free(table);
 }
 
-static void pend_for(const onceflight_table *table, const onceflight_queue *queue, uint64_t timeout_ms, uint32_t flags)
+static void begin_pending_with_timeout(const onceflight_table *table, const onceflight_queue *queue, uint64_t timeout_ms, uint32_t flags)
 {
     onceflight_request request = request_for("key");
     request.timeout_ms = timeout_ms;
@@ -228,14 +228,14 @@ static int timed_out_once(const onceflight_table *table, const onceflight_queue 
 }
 
 /* The wait's time is up while it holds an offer. The offer passes on, and the wait isn't forgotten. */
-static void a_deadline_that_passes_during_an_unread_offer_is_told(void)
+static void timeout_during_unread_offer_is_reported(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_offer_ms, 200, NULL, 0);
     onceflight_queue *idle = new_queue(), *next = new_queue();
     onceflight_lead lead = lead_of(table, "key");
     onceflight_event event;
-    pend_for(table, idle, 100, 0);
-    pend(table, "key", next, 8);
+    begin_pending_with_timeout(table, idle, 100, 0);
+    begin_pending(table, "key", next, 8);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
     event = polled_event(next);
     CHECK(event.tag == 8 && event.outcome == ONCEFLIGHT_LEAD);
@@ -247,13 +247,13 @@ static void a_deadline_that_passes_during_an_unread_offer_is_told(void)
 }
 
 /* The same, with nobody else in line: the offer has lapsed, and whoever begins next takes it. */
-static void a_deadline_that_passes_after_a_lapsed_offer_is_told(void)
+static void timeout_after_expired_offer_is_reported(void)
 {
     onceflight_table *table = offering_table();
     onceflight_queue *idle = new_queue();
     onceflight_lead lead = lead_of(table, "key");
     double start = now_ms();
-    pend_for(table, idle, 60, 0);
+    begin_pending_with_timeout(table, idle, 60, 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
     while (now_ms() - start < 70)
         poll(NULL, 0, 1);
@@ -266,7 +266,7 @@ static void a_deadline_that_passes_after_a_lapsed_offer_is_told(void)
 }
 
 /* Its event was due before the outcome came: reading it late doesn't change it. */
-static void a_timeout_that_is_read_late_is_still_one(void)
+static void timeout_event_survives_later_completion(void)
 {
     int forgotten;
     for (forgotten = 0; forgotten < 2; forgotten++) {
@@ -274,8 +274,8 @@ static void a_timeout_that_is_read_late_is_still_one(void)
         onceflight_queue *late = new_queue(), *other = new_queue();
         onceflight_lead lead = lead_of(table, "key");
         onceflight_event event;
-        pend_for(table, late, 1, 0);
-        pend(table, "key", other, 8);
+        begin_pending_with_timeout(table, late, 1, 0);
+        begin_pending(table, "key", other, 8);
         CHECK(readable(onceflight_queue_fd(late), HANG_MS));
         /* A forgotten flight that fails has its followers begin again: not one that is no follower any more. */
         if (forgotten)
@@ -293,7 +293,7 @@ static void a_timeout_that_is_read_late_is_still_one(void)
 
 /* HOLD: the one that may recover runs out of time with the offer in its hand. Those behind it learn that the
  * outcome is unknown, and who comes to recover leads. */
-static void under_hold_nobody_waits_for_a_recovery_that_timed_out(void)
+static void timed_out_recovery_releases_followers_under_hold(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_on_lease_expired, ONCEFLIGHT_HOLD,
                                          onceflight_options_set_offer_ms, 100);
@@ -301,8 +301,8 @@ static void under_hold_nobody_waits_for_a_recovery_that_timed_out(void)
     onceflight_lead lead = lead_of(table, "key");
     onceflight_request recover = request_for("key");
     onceflight_event event;
-    pend_for(table, recovering, 50, ONCEFLIGHT_RECOVER);
-    pend(table, "key", plain, 8);
+    begin_pending_with_timeout(table, recovering, 50, ONCEFLIGHT_RECOVER);
+    begin_pending(table, "key", plain, 8);
     EXPECT(ONCEFLIGHT_OK, onceflight_abandon(table, lead));
     event = polled_event(plain);
     CHECK(event.tag == 8 && event.outcome == ONCEFLIGHT_E_UNKNOWN && event.lead == 0);
@@ -332,7 +332,7 @@ static void *read_one(void *argument)
 }
 
 /* Many threads may read one queue: each event goes to exactly one of them. */
-static void an_event_goes_to_one_reader(void)
+static void event_goes_to_one_reader(void)
 {
     onceflight_table *table = new_table(NULL);
     onceflight_queue *queue = new_queue();
@@ -341,7 +341,7 @@ static void an_event_goes_to_one_reader(void)
     uint64_t seen = 0;
     int i;
     for (i = 0; i < 4; i++)
-        pend(table, "key", queue, (uint64_t)i);
+        begin_pending(table, "key", queue, (uint64_t)i);
     for (i = 0; i < 4; i++) {
         readers[i].queue = queue;
         REQUIRE(pthread_create(&readers[i].thread, NULL, read_one, &readers[i]) == 0);
@@ -411,18 +411,18 @@ static void every_wait_ends_in_exactly_one_event(void)
 
 int main(void)
 {
-    RUN(what_needs_no_waiting_is_answered_at_once);
-    RUN(a_completion_arrives_as_an_event);
-    RUN(the_host_may_read_the_descriptor);
-    RUN(the_descriptor_works_with_epoll);
-    RUN(next_waits_as_long_as_it_is_told);
-    RUN(an_offer_nobody_reads_passes_to_who_comes);
-    RUN(an_offer_that_was_read_does_not_lapse);
-    RUN(a_deadline_that_passes_during_an_unread_offer_is_told);
-    RUN(a_deadline_that_passes_after_a_lapsed_offer_is_told);
-    RUN(a_timeout_that_is_read_late_is_still_one);
-    RUN(under_hold_nobody_waits_for_a_recovery_that_timed_out);
-    RUN(an_event_goes_to_one_reader);
+    RUN(known_outcome_is_returned_immediately);
+    RUN(completion_arrives_as_an_event);
+    RUN(event_loop_may_drain_the_descriptor);
+    RUN(descriptor_works_with_epoll);
+    RUN(next_honours_its_timeout);
+    RUN(unread_offer_passes_to_new_caller);
+    RUN(read_offer_does_not_expire);
+    RUN(timeout_during_unread_offer_is_reported);
+    RUN(timeout_after_expired_offer_is_reported);
+    RUN(timeout_event_survives_later_completion);
+    RUN(timed_out_recovery_releases_followers_under_hold);
+    RUN(event_goes_to_one_reader);
     RUN(every_wait_ends_in_exactly_one_event);
     return check_done("queue");
 }

@@ -1,5 +1,6 @@
-/* Runs an example server as a program of its own and asks it, many clients at once: server_test PROGRAM LED, where LED
- * is how many of identical requests say that they led. An event loop's leader is a follower of its own flight: 0. */
+/* Usage: server_test PROGRAM LED. Starts an example server and sends it concurrent requests. LED
+ * is the number of identical requests that must report having led. It is 0 for an event loop,
+ * whose leader receives its response as a follower. */
 #define _POSIX_C_SOURCE 200809L
 #include <arpa/inet.h>
 #include <netinet/in.h>
@@ -83,7 +84,7 @@ static void *client_main(void *argument)
     return NULL;
 }
 
-static const char *ask(client *self, const char *request)
+static const char *send_request(client *self, const char *request)
 {
     self->start = NULL;
     self->request = request;
@@ -120,38 +121,38 @@ static void identical_requests_run_the_work_once(void)
     pthread_barrier_destroy(&start);
 }
 
-static void other_requests_run_on_their_own(void)
+static void distinct_requests_run_independently(void)
 {
     client one, two;
-    CHECK(strcmp(body_of(ask(&one, "GET /one HTTP/1.0\r\n\r\n")), "run 2 of GET /one\n") == 0);
-    CHECK(strcmp(body_of(ask(&two, "GET /two HTTP/1.0\r\n\r\n")), "run 3 of GET /two\n") == 0);
-    CHECK(strcmp(body_of(ask(&two, "GET /one HTTP/1.0\r\n\r\n")), "run 2 of GET /one\n") == 0);
+    CHECK(strcmp(body_of(send_request(&one, "GET /one HTTP/1.0\r\n\r\n")), "run 2 of GET /one\n") == 0);
+    CHECK(strcmp(body_of(send_request(&two, "GET /two HTTP/1.0\r\n\r\n")), "run 3 of GET /two\n") == 0);
+    CHECK(strcmp(body_of(send_request(&two, "GET /one HTTP/1.0\r\n\r\n")), "run 2 of GET /one\n") == 0);
     CHECK(strstr(two.answer, "\r\nOnceflight: replayed\r\n") != NULL);
 }
 
-static void bad_requests_are_refused(void)
+static void bad_requests_are_rejected(void)
 {
     client bad;
-    CHECK(strncmp(ask(&bad, "nonsense\r\n\r\n"), "HTTP/1.1 400 ", 13) == 0);
-    CHECK(strncmp(ask(&bad, "GET nonsense HTTP/1.1\r\n\r\n"), "HTTP/1.1 400 ", 13) == 0);
+    CHECK(strncmp(send_request(&bad, "nonsense\r\n\r\n"), "HTTP/1.1 400 ", 13) == 0);
+    CHECK(strncmp(send_request(&bad, "GET nonsense HTTP/1.1\r\n\r\n"), "HTTP/1.1 400 ", 13) == 0);
 }
 
-static void a_client_that_leaves_disturbs_nobody(void)
+static void client_disconnect_does_not_affect_others(void)
 {
     static const char request[] = "GET /left HTTP/1.1\r\n\r\n";
     client stays;
     int fd = connected();
     REQUIRE(fd >= 0 && send(fd, request, sizeof request - 1, MSG_NOSIGNAL) == (ssize_t)sizeof request - 1);
     close(fd);
-    CHECK(strcmp(body_of(ask(&stays, request)), "run 4 of GET /left\n") == 0);
+    CHECK(strcmp(body_of(send_request(&stays, request)), "run 4 of GET /left\n") == 0);
 }
 
 static void backend_failure_is_reported_and_not_cached(void)
 {
     static const char request[] = "GET /fail HTTP/1.1\r\n\r\n";
     client first, second;
-    CHECK(strncmp(ask(&first, request), "HTTP/1.1 502 ", 13) == 0);
-    CHECK(strcmp(body_of(ask(&second, request)), "run 6 of GET /fail failed\n") == 0);
+    CHECK(strncmp(send_request(&first, request), "HTTP/1.1 502 ", 13) == 0);
+    CHECK(strcmp(body_of(send_request(&second, request)), "run 6 of GET /fail failed\n") == 0);
 }
 
 static void sigterm_stops_it_cleanly(void)
@@ -171,9 +172,9 @@ int main(int count, char **arguments)
     expected_led = atoi(arguments[2]);
     start_server();
     RUN(identical_requests_run_the_work_once);
-    RUN(other_requests_run_on_their_own);
-    RUN(bad_requests_are_refused);
-    RUN(a_client_that_leaves_disturbs_nobody);
+    RUN(distinct_requests_run_independently);
+    RUN(bad_requests_are_rejected);
+    RUN(client_disconnect_does_not_affect_others);
     RUN(backend_failure_is_reported_and_not_cached);
     RUN(sigterm_stops_it_cleanly);
     return check_done(strrchr(program, '/') == NULL ? program : strrchr(program, '/') + 1);

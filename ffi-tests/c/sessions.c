@@ -1,10 +1,10 @@
-/* Sessions: what a request is told, by the states of its session and of its window. */
+/* The outcome of a session request in each state of its session and window. */
 #define _POSIX_C_SOURCE 200809L
 #include "sessions.h"
 
 static const uint8_t DIGEST[16] = {1, 2, 3}, OTHER_DIGEST[16] = {9};
 
-static void a_request_is_executed_once_and_then_replayed(void)
+static void request_is_executed_once_and_then_replayed(void)
 {
     onceflight_sessions *sessions = new_sessions();
     uint64_t a = registered(sessions, "a");
@@ -35,7 +35,7 @@ static void registering_is_idempotent_by_its_nonce(void)
     onceflight_sessions_free(sessions);
 }
 
-static void a_later_incarnation_fences_the_earlier(void)
+static void later_incarnation_fences_the_earlier(void)
 {
     onceflight_sessions *sessions = new_sessions();
     uint64_t first = registered_as(sessions, "a", "one", 0), second;
@@ -51,7 +51,7 @@ static void a_later_incarnation_fences_the_earlier(void)
     onceflight_sessions_free(sessions); /* with an entry open */
 }
 
-static void who_has_no_session_executes_nothing(void)
+static void request_without_session_is_not_executed(void)
 {
     onceflight_sessions *sessions = new_sessions();
     uint64_t a = registered(sessions, "a");
@@ -66,7 +66,7 @@ static void who_has_no_session_executes_nothing(void)
     onceflight_sessions_free(sessions);
 }
 
-static void the_window_takes_any_order_and_rises_with_ack(void)
+static void window_accepts_any_order_and_advances_with_ack(void)
 {
     onceflight_sessions *sessions = new_sessions();
     uint64_t a = registered(sessions, "a");
@@ -75,12 +75,12 @@ static void the_window_takes_any_order_and_rises_with_ack(void)
     EXPECT(ONCEFLIGHT_E_WINDOW_FULL, begin(sessions, "a", a, 5));
     EXPECT(ONCEFLIGHT_OK, peek(sessions, "a", a, 5)); /* which doesn't know what was acknowledged since */
     execute(sessions, "a", a, 1, "1");
-    EXPECT(ONCEFLIGHT_REPLAYED, told(sessions, "a", a, 4, 3, NO_DIGEST, 0));
+    EXPECT(ONCEFLIGHT_REPLAYED, outcome_of(sessions, "a", a, 4, 3, NO_DIGEST, 0));
     EXPECT(ONCEFLIGHT_E_SEQ_STALE, begin(sessions, "a", a, 2));
     EXPECT(ONCEFLIGHT_E_SEQ_STALE, peek(sessions, "a", a, 2));
     execute(sessions, "a", a, 6, "6");
     EXPECT(ONCEFLIGHT_E_WINDOW_FULL, begin(sessions, "a", a, 7));
-    EXPECT(ONCEFLIGHT_REPLAYED, told(sessions, "a", a, 4, 1, NO_DIGEST, 0)); /* the floor doesn't fall */
+    EXPECT(ONCEFLIGHT_REPLAYED, outcome_of(sessions, "a", a, 4, 1, NO_DIGEST, 0)); /* the floor doesn't fall */
     EXPECT(ONCEFLIGHT_E_SEQ_STALE, begin(sessions, "a", a, 1));
     execute(sessions, "a", a, 3, "3");
     CHECK(state_of(sessions).response_bytes == 3);
@@ -91,28 +91,28 @@ static void another_payload_under_the_same_number_is_a_conflict(void)
 {
     onceflight_sessions *sessions = new_sessions();
     uint64_t a = registered(sessions, "a");
-    EXPECT(ONCEFLIGHT_LEAD, told(sessions, "a", a, 1, 0, DIGEST, 0));
+    EXPECT(ONCEFLIGHT_LEAD, outcome_of(sessions, "a", a, 1, 0, DIGEST, 0));
     EXPECT(ONCEFLIGHT_OK, record(sessions, "a", a, 1, 0, "x"));
-    EXPECT(ONCEFLIGHT_REPLAYED, told(sessions, "a", a, 1, 0, DIGEST, 0));
-    EXPECT(ONCEFLIGHT_E_CONFLICT, told(sessions, "a", a, 1, 0, OTHER_DIGEST, 0));
-    EXPECT(ONCEFLIGHT_E_CONFLICT, told(sessions, "a", a, 1, 0, NO_DIGEST, 0));
+    EXPECT(ONCEFLIGHT_REPLAYED, outcome_of(sessions, "a", a, 1, 0, DIGEST, 0));
+    EXPECT(ONCEFLIGHT_E_CONFLICT, outcome_of(sessions, "a", a, 1, 0, OTHER_DIGEST, 0));
+    EXPECT(ONCEFLIGHT_E_CONFLICT, outcome_of(sessions, "a", a, 1, 0, NO_DIGEST, 0));
     execute(sessions, "a", a, 2, "x");
-    EXPECT(ONCEFLIGHT_E_CONFLICT, told(sessions, "a", a, 2, 0, DIGEST, 0));
+    EXPECT(ONCEFLIGHT_E_CONFLICT, outcome_of(sessions, "a", a, 2, 0, DIGEST, 0));
     onceflight_sessions_free(sessions);
 }
 
-static void a_request_that_contradicts_itself_is_malformed(void)
+static void inconsistent_request_is_malformed(void)
 {
     onceflight_sessions *sessions = new_sessions();
     uint64_t a = registered(sessions, "a");
     EXPECT(ONCEFLIGHT_E_MALFORMED, begin(sessions, "a", a, 0));
     EXPECT(ONCEFLIGHT_E_MALFORMED, begin(sessions, "a", a, UINT64_MAX));
-    EXPECT(ONCEFLIGHT_E_MALFORMED, told(sessions, "a", a, 1, 2, NO_DIGEST, 0));
-    EXPECT(ONCEFLIGHT_LEAD, told(sessions, "a", a, 1, 1, NO_DIGEST, 0));
+    EXPECT(ONCEFLIGHT_E_MALFORMED, outcome_of(sessions, "a", a, 1, 2, NO_DIGEST, 0));
+    EXPECT(ONCEFLIGHT_LEAD, outcome_of(sessions, "a", a, 1, 1, NO_DIGEST, 0));
     onceflight_sessions_free(sessions);
 }
 
-static void an_open_entry_refuses_every_other_change(void)
+static void open_entry_rejects_other_changes(void)
 {
     onceflight_sessions *sessions = new_sessions();
     uint64_t a = registered(sessions, "a"), number = 77;
@@ -154,15 +154,15 @@ static onceflight_session_limits small(void)
     return limits;
 }
 
-static void a_response_too_large_is_executed_and_never_again(void)
+static void oversized_response_is_not_executed_again(void)
 {
     onceflight_sessions *sessions = with_limits(small());
     uint64_t a = registered(sessions, "a");
-    EXPECT(ONCEFLIGHT_LEAD, told(sessions, "a", a, 1, 0, DIGEST, 0));
+    EXPECT(ONCEFLIGHT_LEAD, outcome_of(sessions, "a", a, 1, 0, DIGEST, 0));
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, record(sessions, "a", a, 1, 0, "12345"));
     EXPECT(ONCEFLIGHT_E_INVALID, record(sessions, "a", a, 1, 0, "it is closed"));
-    EXPECT(ONCEFLIGHT_E_TOO_LARGE, told(sessions, "a", a, 1, 0, DIGEST, 0));
-    EXPECT(ONCEFLIGHT_E_CONFLICT, told(sessions, "a", a, 1, 0, OTHER_DIGEST, 0));
+    EXPECT(ONCEFLIGHT_E_TOO_LARGE, outcome_of(sessions, "a", a, 1, 0, DIGEST, 0));
+    EXPECT(ONCEFLIGHT_E_CONFLICT, outcome_of(sessions, "a", a, 1, 0, OTHER_DIGEST, 0));
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, peek(sessions, "a", a, 1));
     /* Neither is one that its session has no room for. */
     execute(sessions, "a", a, 2, "1234");
@@ -174,7 +174,7 @@ static void a_response_too_large_is_executed_and_never_again(void)
     onceflight_sessions_free(sessions);
 }
 
-static void too_many_bytes_push_whole_sessions_out(void)
+static void byte_limit_evicts_whole_sessions(void)
 {
     onceflight_sessions *sessions = with_limits(small());
     uint64_t a = registered(sessions, "a"), b = registered(sessions, "b"), c = registered(sessions, "c");
@@ -188,7 +188,7 @@ static void too_many_bytes_push_whole_sessions_out(void)
     onceflight_sessions_free(sessions);
 }
 
-static void one_session_too_many_pushes_the_least_used_out(void)
+static void new_session_evicts_least_recently_used(void)
 {
     onceflight_sessions *sessions = NULL;
     uint64_t a, b, c;
@@ -204,25 +204,25 @@ static void one_session_too_many_pushes_the_least_used_out(void)
     onceflight_sessions_free(sessions);
 }
 
-static void sessions_expire_by_the_logs_time_alone(void)
+static void sessions_expire_only_by_log_time(void)
 {
     onceflight_sessions *sessions = new_sessions();
     uint64_t a = registered_as(sessions, "a", "n", 5000), b = registered_as(sessions, "b", "n", 5000);
     EXPECT(ONCEFLIGHT_OK, keep_alive(sessions, "a", a, 5400));
-    EXPECT(ONCEFLIGHT_LEAD, told(sessions, "b", b, 1, 0, NO_DIGEST, 100)); /* time doesn't go back */
+    EXPECT(ONCEFLIGHT_LEAD, outcome_of(sessions, "b", b, 1, 0, NO_DIGEST, 100)); /* time doesn't go back */
     EXPECT(ONCEFLIGHT_OK, record(sessions, "b", b, 1, 0, "x"));
     CHECK(state_of(sessions).now_ms == 5400);
-    EXPECT(ONCEFLIGHT_REPLAYED, told(sessions, "b", b, 1, 0, NO_DIGEST, 5800));
+    EXPECT(ONCEFLIGHT_REPLAYED, outcome_of(sessions, "b", b, 1, 0, NO_DIGEST, 5800));
     CHECK(expired_by(sessions, 6399) == 0);
     CHECK(expired_by(sessions, 6400) == 1);
     EXPECT(ONCEFLIGHT_E_EXPIRED, begin(sessions, "a", a, 1));
-    EXPECT(ONCEFLIGHT_E_EXPIRED, told(sessions, "b", b, 1, 0, NO_DIGEST, 6800)); /* gone before it is looked for */
+    EXPECT(ONCEFLIGHT_E_EXPIRED, outcome_of(sessions, "b", b, 1, 0, NO_DIGEST, 6800)); /* gone before it is looked for */
     CHECK(state_of(sessions).sessions == 0 && state_of(sessions).now_ms == 6800);
     CHECK(expired_by(sessions, FOREVER) == 0);
     onceflight_sessions_free(sessions);
 }
 
-static void a_timeout_may_be_the_default_or_none(void)
+static void timeout_may_be_the_default_or_none(void)
 {
     onceflight_sessions *hour = NULL, *ever = NULL;
     REQUIRE(onceflight_sessions_new(10, 64, ONCEFLIGHT_DEFAULT, &hour) == ONCEFLIGHT_OK);
@@ -235,7 +235,7 @@ static void a_timeout_may_be_the_default_or_none(void)
     onceflight_sessions_free(ever);
 }
 
-static void a_client_may_register_by_its_first_request(void)
+static void client_may_register_by_its_first_request(void)
 {
     onceflight_sessions *sessions = new_sessions();
     uint64_t seq;
@@ -248,7 +248,7 @@ static void a_client_may_register_by_its_first_request(void)
     onceflight_sessions_free(sessions);
 }
 
-static void a_late_end_leaves_the_next_incarnation_alone(void)
+static void delayed_unregister_keeps_newer_incarnation(void)
 {
     onceflight_sessions *sessions = new_sessions();
     uint64_t first = registered_as(sessions, "a", "1", 0);
@@ -260,11 +260,11 @@ static void a_late_end_leaves_the_next_incarnation_alone(void)
     onceflight_sessions_free(sessions);
 }
 
-static void a_peek_compares_the_payload(void)
+static void peek_compares_the_payload(void)
 {
     onceflight_sessions *sessions = new_sessions();
     onceflight_response *response = GARBAGE;
-    EXPECT(ONCEFLIGHT_LEAD, told(sessions, "a", 0, 1, 0, DIGEST, 0));
+    EXPECT(ONCEFLIGHT_LEAD, outcome_of(sessions, "a", 0, 1, 0, DIGEST, 0));
     EXPECT(ONCEFLIGHT_OK, record(sessions, "a", 0, 1, 0, "one"));
     EXPECT(ONCEFLIGHT_E_CONFLICT, onceflight_sessions_peek_request(sessions, BYTES("a"), 0, 1, OTHER_DIGEST, &response));
     EXPECT(ONCEFLIGHT_E_CONFLICT, onceflight_sessions_peek_request(sessions, BYTES("a"), 0, 1, NULL, &response));
@@ -275,7 +275,7 @@ static void a_peek_compares_the_payload(void)
     onceflight_sessions_free(sessions);
 }
 
-static void a_full_table_may_refuse_new_clients(void)
+static void full_table_can_reject_new_clients(void)
 {
     onceflight_session_limits limits = ONCEFLIGHT_SESSION_LIMITS_INIT, more = ONCEFLIGHT_SESSION_LIMITS_INIT;
     limits.max_sessions = limits.refuse_when_full = 1;
@@ -291,7 +291,7 @@ static void a_full_table_may_refuse_new_clients(void)
     onceflight_sessions_free(sessions);
 }
 
-static void a_leaders_clock_goes_on_from_the_log(void)
+static void leader_clock_continues_from_log(void)
 {
     onceflight_sessions *sessions = new_sessions();
     uint64_t now = 0, expired = 0;
@@ -306,23 +306,23 @@ static void a_leaders_clock_goes_on_from_the_log(void)
 
 int main(void)
 {
-    RUN(a_request_is_executed_once_and_then_replayed);
+    RUN(request_is_executed_once_and_then_replayed);
     RUN(registering_is_idempotent_by_its_nonce);
-    RUN(a_later_incarnation_fences_the_earlier);
-    RUN(who_has_no_session_executes_nothing);
-    RUN(the_window_takes_any_order_and_rises_with_ack);
+    RUN(later_incarnation_fences_the_earlier);
+    RUN(request_without_session_is_not_executed);
+    RUN(window_accepts_any_order_and_advances_with_ack);
     RUN(another_payload_under_the_same_number_is_a_conflict);
-    RUN(a_request_that_contradicts_itself_is_malformed);
-    RUN(an_open_entry_refuses_every_other_change);
-    RUN(a_response_too_large_is_executed_and_never_again);
-    RUN(too_many_bytes_push_whole_sessions_out);
-    RUN(one_session_too_many_pushes_the_least_used_out);
-    RUN(sessions_expire_by_the_logs_time_alone);
-    RUN(a_timeout_may_be_the_default_or_none);
-    RUN(a_client_may_register_by_its_first_request);
-    RUN(a_late_end_leaves_the_next_incarnation_alone);
-    RUN(a_peek_compares_the_payload);
-    RUN(a_full_table_may_refuse_new_clients);
-    RUN(a_leaders_clock_goes_on_from_the_log);
+    RUN(inconsistent_request_is_malformed);
+    RUN(open_entry_rejects_other_changes);
+    RUN(oversized_response_is_not_executed_again);
+    RUN(byte_limit_evicts_whole_sessions);
+    RUN(new_session_evicts_least_recently_used);
+    RUN(sessions_expire_only_by_log_time);
+    RUN(timeout_may_be_the_default_or_none);
+    RUN(client_may_register_by_its_first_request);
+    RUN(delayed_unregister_keeps_newer_incarnation);
+    RUN(peek_compares_the_payload);
+    RUN(full_table_can_reject_new_clients);
+    RUN(leader_clock_continues_from_log);
     return check_done("sessions");
 }

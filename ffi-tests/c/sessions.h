@@ -1,4 +1,4 @@
-/* What the tests of sessions share: calls that check what every answer must have, and give its code. */
+/* Helpers for the session tests. They check the invariants of every outcome and return its code. */
 #ifndef SESSIONS_H
 #define SESSIONS_H
 
@@ -13,7 +13,7 @@ static inline onceflight_sessions *with_limits(onceflight_session_limits limits)
     return sessions;
 }
 
-/* Room for many, W = 4, a second. */
+/* Creates a table with ample capacity, a window of 4 and a timeout of one second. */
 static inline onceflight_sessions *new_sessions(void)
 {
     onceflight_sessions *sessions = NULL;
@@ -40,8 +40,8 @@ static inline uint64_t registered(onceflight_sessions *sessions, const char *cli
     return registered_as(sessions, client, "nonce", 0);
 }
 
-/* What a request is told, with all there is to say; a response it gets is freed. */
-static inline int32_t told(onceflight_sessions *sessions, const char *client, uint64_t incarnation, uint64_t seq,
+/* Begins a request with every argument explicit, frees any response, and returns the code. */
+static inline int32_t outcome_of(onceflight_sessions *sessions, const char *client, uint64_t incarnation, uint64_t seq,
                            uint64_t ack, const uint8_t *digest, uint64_t now)
 {
     onceflight_response *response = GARBAGE;
@@ -54,7 +54,7 @@ static inline int32_t told(onceflight_sessions *sessions, const char *client, ui
 
 static inline int32_t begin(onceflight_sessions *sessions, const char *client, uint64_t incarnation, uint64_t seq)
 {
-    return told(sessions, client, incarnation, seq, 0, NO_DIGEST, 0);
+    return outcome_of(sessions, client, incarnation, seq, 0, NO_DIGEST, 0);
 }
 
 static inline int32_t record(onceflight_sessions *sessions, const char *client, uint64_t incarnation, uint64_t seq,
@@ -127,7 +127,7 @@ static inline int same_bytes(const onceflight_response *one, const onceflight_re
            memcmp(onceflight_response_data(one), onceflight_response_data(other), len) == 0;
 }
 
-/* Whether both give the same snapshot: all that they will ever answer stands in it. */
+/* Returns whether two tables have equal snapshots, which determine all their future outcomes. */
 static inline int same_state(const onceflight_sessions *one, const onceflight_sessions *other)
 {
     onceflight_response *first = snapshot_of(one), *second = snapshot_of(other);

@@ -1,4 +1,5 @@
-/* Tables of sessions as handles: snapshots, limits, names, NULLs, threads. */
+/* The handle of a session table: snapshots, rows, limits, client names, NULL arguments and
+ * threads. */
 #define _POSIX_C_SOURCE 200809L
 #include "sessions.h"
 
@@ -10,7 +11,7 @@ static void apply(onceflight_sessions *sessions, uint64_t turn, uint64_t end)
     for (; turn < end; turn++) {
         char client[] = {(char)('a' + turn % 7), '\0'};
         uint64_t seq = turn / 7 + 1, now = turn * 10, incarnation = registered_as(sessions, client, "n", now);
-        if (told(sessions, client, incarnation, seq, seq > 2 ? seq - 2 : 0, DIGEST, now) == ONCEFLIGHT_LEAD) {
+        if (outcome_of(sessions, client, incarnation, seq, seq > 2 ? seq - 2 : 0, DIGEST, now) == ONCEFLIGHT_LEAD) {
             char body[32];
             snprintf(body, sizeof body, "%s%d", client, (int)seq);
             EXPECT(ONCEFLIGHT_OK, record(sessions, client, incarnation, seq, (int32_t)seq, body));
@@ -18,7 +19,7 @@ static void apply(onceflight_sessions *sessions, uint64_t turn, uint64_t end)
     }
 }
 
-static void replicas_and_what_was_restored_stay_the_same(void)
+static void replicas_and_restored_tables_agree(void)
 {
     onceflight_sessions *one = new_sessions(), *other = new_sessions(), *copy;
     onceflight_response *bytes;
@@ -44,14 +45,14 @@ static void replicas_and_what_was_restored_stay_the_same(void)
 
 static int32_t restore(const uint8_t *data, size_t len)
 {
-    onceflight_sessions *sessions = (onceflight_sessions *)(void *)&check_broken;
+    onceflight_sessions *sessions = (onceflight_sessions *)(void *)&check_failures;
     int32_t code = onceflight_sessions_restore(data, len, &sessions);
     CHECK((sessions != NULL) == (code == ONCEFLIGHT_OK));
     onceflight_sessions_free(sessions);
     return code;
 }
 
-static void bytes_that_are_no_snapshot_are_refused(void)
+static void invalid_snapshot_is_rejected(void)
 {
     onceflight_sessions *sessions = new_sessions();
     onceflight_response *bytes;
@@ -139,7 +140,7 @@ static int32_t load(const database *from, onceflight_sessions **sessions)
     return onceflight_sessions_load(from->own.data, from->own.len, rows, count, sessions);
 }
 
-static void what_changed_is_saved_as_rows(void)
+static void save_returns_changed_rows(void)
 {
     onceflight_sessions *sessions = new_sessions(), *loaded = NULL;
     database rows;
@@ -160,7 +161,7 @@ static void what_changed_is_saved_as_rows(void)
     onceflight_sessions_free(sessions);
 
     /* A row that is corrupt, or missing. */
-    sessions = (onceflight_sessions *)(void *)&check_broken;
+    sessions = (onceflight_sessions *)(void *)&check_failures;
     rows.own.data[20] ^= 1;
     EXPECT(ONCEFLIGHT_E_FORMAT, load(&rows, &sessions));
     CHECK(sessions == NULL);
@@ -174,11 +175,11 @@ static void what_changed_is_saved_as_rows(void)
     free(rows.own.data);
 }
 
-static void rows_are_handles_of_their_own(void)
+static void rows_are_independent_handles(void)
 {
     static const onceflight_slice nothing = {NULL, 0};
-    onceflight_sessions *sessions = new_sessions(), *loaded = (onceflight_sessions *)(void *)&check_broken;
-    onceflight_rows *rows = NULL, *none = (onceflight_rows *)(void *)&check_broken;
+    onceflight_sessions *sessions = new_sessions(), *loaded = (onceflight_sessions *)(void *)&check_failures;
+    onceflight_rows *rows = NULL, *none = (onceflight_rows *)(void *)&check_failures;
     onceflight_slice client = {(const uint8_t *)"x", 1}, row = {(const uint8_t *)"x", 1};
     uint64_t empty = 0;
     EXPECT(ONCEFLIGHT_OK, onceflight_sessions_register(sessions, NULL, 0, NULL, 0, 0, &empty));
@@ -217,14 +218,14 @@ static void rows_are_handles_of_their_own(void)
 
 static int32_t made_with(onceflight_session_limits limits)
 {
-    onceflight_sessions *sessions = (onceflight_sessions *)(void *)&check_broken;
+    onceflight_sessions *sessions = (onceflight_sessions *)(void *)&check_failures;
     int32_t code = onceflight_sessions_with_limits(&limits, &sessions);
     CHECK((sessions != NULL) == (code == ONCEFLIGHT_OK));
     onceflight_sessions_free(sessions);
     return code;
 }
 
-static void limits_out_of_range_are_refused(void)
+static void out_of_range_limits_are_rejected(void)
 {
     const onceflight_session_limits init = ONCEFLIGHT_SESSION_LIMITS_INIT;
     onceflight_session_limits limits;
@@ -259,7 +260,7 @@ static void limits_out_of_range_are_refused(void)
     CHECK(sessions == NULL);
 }
 
-static void names_are_any_bytes_but_not_many(void)
+static void client_names_are_binary_and_limited_in_length(void)
 {
     static const uint8_t longest[256] = {0};
     onceflight_sessions *sessions = new_sessions();
@@ -287,12 +288,12 @@ static void names_are_any_bytes_but_not_many(void)
     onceflight_sessions_free(sessions);
 }
 
-static void null_is_refused(void)
+static void null_is_rejected(void)
 {
     onceflight_sessions *sessions = new_sessions();
     const onceflight_session_limits limits = ONCEFLIGHT_SESSION_LIMITS_INIT;
     onceflight_session_stats stats = {sizeof stats, 7, 7, 7};
-    onceflight_sessions *made = (onceflight_sessions *)(void *)&check_broken;
+    onceflight_sessions *made = (onceflight_sessions *)(void *)&check_failures;
     onceflight_response *response = GARBAGE;
     uint64_t number = 77;
     EXPECT(ONCEFLIGHT_E_NULL, onceflight_sessions_new(1, 1, 1, NULL));
@@ -346,7 +347,7 @@ static void null_is_refused(void)
     onceflight_sessions_free(sessions);
 }
 
-static void the_last_error_says_what_is_wrong(void)
+static void last_error_names_the_cause(void)
 {
     char detail[256];
     size_t size = sizeof detail;
@@ -368,7 +369,7 @@ typedef struct {
 
 static int log_over;
 
-static void *look_while_it_is_applied(void *argument)
+static void *read_during_apply(void *argument)
 {
     reader *self = (reader *)argument;
     while (!__atomic_load_n(&log_over, __ATOMIC_ACQUIRE)) {
@@ -392,7 +393,7 @@ static void *look_while_it_is_applied(void *argument)
     return NULL;
 }
 
-static void threads_may_look_and_snapshot_while_one_applies(void)
+static void peek_and_snapshot_are_safe_during_apply(void)
 {
     onceflight_sessions *sessions = new_sessions();
     reader readers[READERS];
@@ -404,10 +405,10 @@ static void threads_may_look_and_snapshot_while_one_applies(void)
         memset(&readers[i], 0, sizeof readers[i]);
         readers[i].sessions = sessions;
         readers[i].incarnation = a;
-        REQUIRE(pthread_create(&readers[i].thread, NULL, look_while_it_is_applied, &readers[i]) == 0);
+        REQUIRE(pthread_create(&readers[i].thread, NULL, read_during_apply, &readers[i]) == 0);
     }
     for (i = 0; i < READERS;) {
-        EXPECT(ONCEFLIGHT_LEAD, told(sessions, "b", b, seq, seq, NO_DIGEST, 0));
+        EXPECT(ONCEFLIGHT_LEAD, outcome_of(sessions, "b", b, seq, seq, NO_DIGEST, 0));
         EXPECT(ONCEFLIGHT_OK, record(sessions, "b", b, seq, 0, "x"));
         seq++;
         if (seq > ENTRIES) {
@@ -428,14 +429,14 @@ static void threads_may_look_and_snapshot_while_one_applies(void)
 
 int main(void)
 {
-    RUN(replicas_and_what_was_restored_stay_the_same);
-    RUN(bytes_that_are_no_snapshot_are_refused);
-    RUN(what_changed_is_saved_as_rows);
-    RUN(rows_are_handles_of_their_own);
-    RUN(limits_out_of_range_are_refused);
-    RUN(names_are_any_bytes_but_not_many);
-    RUN(null_is_refused);
-    RUN(the_last_error_says_what_is_wrong);
-    RUN(threads_may_look_and_snapshot_while_one_applies);
+    RUN(replicas_and_restored_tables_agree);
+    RUN(invalid_snapshot_is_rejected);
+    RUN(save_returns_changed_rows);
+    RUN(rows_are_independent_handles);
+    RUN(out_of_range_limits_are_rejected);
+    RUN(client_names_are_binary_and_limited_in_length);
+    RUN(null_is_rejected);
+    RUN(last_error_names_the_cause);
+    RUN(peek_and_snapshot_are_safe_during_apply);
     return check_done("sessions_handle");
 }

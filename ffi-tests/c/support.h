@@ -1,5 +1,5 @@
-/* What the C tests share: tables with options, callers on threads of their own, and waiting for a state
- * of the table by its statistics instead of by a sleep. */
+/* Helpers for the C tests: tables with options, callers on their own threads, and waits that
+ * poll the table's statistics instead of sleeping. */
 #ifndef SUPPORT_H
 #define SUPPORT_H
 
@@ -14,7 +14,7 @@
 #define FOREVER ONCEFLIGHT_FOREVER
 #define HOUR_MS UINT64_C(3600000)
 #define BYTES(text) ((const uint8_t *)(text)), (sizeof(text) - 1)
-#define GARBAGE ((onceflight_response *)(void *)&check_broken)
+#define GARBAGE ((onceflight_response *)(void *)&check_failures)
 
 static inline onceflight_table *new_table(const onceflight_options *options)
 {
@@ -25,7 +25,7 @@ static inline onceflight_table *new_table(const onceflight_options *options)
 
 typedef int32_t (*setter)(onceflight_options *, uint64_t);
 
-/* A table with one or two settings; pass NULL for the second where there is none. */
+/* Creates a table with one or two options. `second` may be NULL. */
 static inline onceflight_table *table_with(setter first, uint64_t first_value, setter second, uint64_t second_value)
 {
     onceflight_options *options = onceflight_options_new();
@@ -52,7 +52,7 @@ static inline double now_ms(void)
     return (double)now.tv_sec * 1e3 + (double)now.tv_nsec / 1e6;
 }
 
-/* A hang here ends by the alarm of RUN. */
+/* Waits until the table has `count` followers. The timeout in RUN ends a hang. */
 static inline void await_waiting(const onceflight_table *table, uint64_t count)
 {
     while (stats_of(table).waiting != count)
@@ -67,7 +67,7 @@ static inline onceflight_request request_for(const char *key)
     return request;
 }
 
-/* The lead of a key, or the end of the program. */
+/* Takes the lead of a key, or exits. */
 static inline onceflight_lead lead_of(const onceflight_table *table, const char *key)
 {
     onceflight_lead lead = 0;
@@ -77,7 +77,7 @@ static inline onceflight_lead lead_of(const onceflight_table *table, const char 
     return lead;
 }
 
-/* What a caller that doesn't wait is told; a lead or a response it gets is given back at once. */
+/* Returns the outcome of a begin that does not wait, and releases its lead or response. */
 static inline int32_t probe_request(const onceflight_table *table, onceflight_request request)
 {
     onceflight_lead lead = 0;
@@ -110,7 +110,7 @@ static inline int response_is(const onceflight_response *response, int32_t statu
            memcmp(onceflight_response_data(response), body, strlen(body)) == 0;
 }
 
-/* A caller on a thread of its own. */
+/* A caller that runs on its own thread. */
 typedef struct caller {
     pthread_t thread;
     const onceflight_table *table;
@@ -140,8 +140,8 @@ static inline void caller_start(caller *self, const onceflight_table *table, con
     caller_start_request(self, table, request_for(key));
 }
 
-/* The caller is known to be in line behind `ahead` others when this returns. */
-static inline void caller_join_line(caller *self, const onceflight_table *table, const char *key, uint64_t ahead)
+/* Starts a caller, and returns once it is waiting behind `ahead` other followers. */
+static inline void caller_start_waiting(caller *self, const onceflight_table *table, const char *key, uint64_t ahead)
 {
     caller_start(self, table, key);
     await_waiting(table, ahead + 1);
@@ -153,7 +153,7 @@ static inline int32_t caller_outcome(caller *self)
     return self->outcome;
 }
 
-/* The outcome of a caller that is to hold one response, freed here. */
+/* Joins a caller, returns whether it received this outcome and response, and frees the response. */
 static inline int caller_got(caller *self, int32_t outcome, int32_t status, const char *body)
 {
     int holds = caller_outcome(self) == outcome && self->lead == 0 && response_is(self->response, status, body);

@@ -1,4 +1,5 @@
-/* rustc's instrumentation calls these; gcc's TSan runtime doesn't have them, but watches the functions they stand for. */
+/* rustc's instrumentation calls these functions. GCC's TSan runtime lacks them, but intercepts
+ * the libc functions that they forward to. */
 #include <string.h>
 
 void *__tsan_memcpy(void *to, const void *from, size_t len);

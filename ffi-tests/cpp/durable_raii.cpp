@@ -1,4 +1,5 @@
-// durable_raii URL: the C++ layer over memory and every store. What the library itself does is tested in C.
+// Usage: durable_raii URL. Tests the C++ layer in memory and on every store. The C tests cover the
+// library's own behaviour.
 #include <csignal>
 #include <functional>
 #include <string>
@@ -68,7 +69,7 @@ void run_does_the_work_once()
     }
 }
 
-void an_object_is_refused_before_the_work_runs()
+void store_rejects_object_before_work_runs()
 {
     if (in_memory())
         return;
@@ -80,7 +81,7 @@ void an_object_is_refused_before_the_work_runs()
     CHECK(table.run(new_key(), [&] { ++ran; }).role() == Role::led && ran == 1);
 }
 
-void work_whose_result_is_too_large_is_done_once()
+void oversized_result_is_not_recomputed()
 {
     if (in_memory())
         return; // there, the others do their own work
@@ -91,7 +92,7 @@ void work_whose_result_is_too_large_is_done_once()
     EXPECT(ONCEFLIGHT_E_NOT_KEPT, thrown([&] { (void)table.run(key, [] { return "again"; }); }));
 }
 
-void what_python_did_not_keep_is_not_done_again()
+void python_not_kept_record_is_not_recomputed()
 {
     const auto table = opened();
     const auto key = new_key();
@@ -100,7 +101,7 @@ void what_python_did_not_keep_is_not_done_again()
     EXPECT(ONCEFLIGHT_E_NOT_KEPT, thrown([&] { (void)table.run(key, [] { return "again"; }); }));
 }
 
-void a_successor_can_ask_what_went_wrong()
+void successor_reads_last_failure()
 {
     const auto table = opened();
     const auto key = new_key();
@@ -116,7 +117,7 @@ void a_successor_can_ask_what_went_wrong()
     CHECK(table.begin(key).lead().last_failure().body() == "refused");
 }
 
-void a_successor_has_the_checkpoint()
+void successor_has_the_checkpoint()
 {
     const auto table = opened();
     const auto key = new_key();
@@ -136,7 +137,7 @@ void a_successor_has_the_checkpoint()
     EXPECT(ONCEFLIGHT_E_STALE, thrown([&] { second.lead().complete(0, "again"); }));
 }
 
-void an_exception_is_its_callers()
+void leader_receives_its_own_exception()
 {
     const auto table = opened();
     const auto key = new_key();
@@ -149,7 +150,7 @@ void an_exception_is_its_callers()
     CHECK(caught == "the work failed" && table.begin(key).lead().details().attempt == 2);
 }
 
-void a_queue_brings_events()
+void queue_delivers_events()
 {
     const auto table = opened();
     const Queue queue(table);
@@ -162,7 +163,7 @@ void a_queue_brings_events()
 }
 
 // Writes fail while files may have no more than a byte.
-void work_that_the_store_does_not_take_is_still_its_callers()
+void leader_gets_result_when_store_write_fails()
 {
     const auto table = Table::open(url, Options().store_timeout(1s));
     rlimit before{}, none{};
@@ -183,7 +184,7 @@ void work_that_the_store_does_not_take_is_still_its_callers()
     CHECK(table.run(new_key(), [] { return "x"; }).role() == Role::led);
 }
 
-void statements_are_text()
+void sql_returns_statement_text()
 {
     CHECK(sql(url, "complete").find("UPDATE") != std::string::npos);
     EXPECT(ONCEFLIGHT_E_INVALID, thrown([] { (void)sql(url, "no such statement"); }));
@@ -197,17 +198,17 @@ int main(int argc, char **argv)
     REQUIRE(argc == 2);
     url = argv[1];
     RUN(run_does_the_work_once);
-    RUN(an_object_is_refused_before_the_work_runs);
-    RUN(work_whose_result_is_too_large_is_done_once);
-    RUN(what_python_did_not_keep_is_not_done_again);
-    RUN(a_successor_can_ask_what_went_wrong);
-    RUN(a_successor_has_the_checkpoint);
-    RUN(an_exception_is_its_callers);
-    RUN(a_queue_brings_events);
+    RUN(store_rejects_object_before_work_runs);
+    RUN(oversized_result_is_not_recomputed);
+    RUN(python_not_kept_record_is_not_recomputed);
+    RUN(successor_reads_last_failure);
+    RUN(successor_has_the_checkpoint);
+    RUN(leader_receives_its_own_exception);
+    RUN(queue_delivers_events);
     const auto sqlite = url.rfind("sqlite:", 0) == 0;
     if (sqlite)
-        RUN(work_that_the_store_does_not_take_is_still_its_callers);
+        RUN(leader_gets_result_when_store_write_fails);
     if (sqlite || url.rfind("postgres:", 0) == 0)
-        RUN(statements_are_text);
+        RUN(sql_returns_statement_text);
     return check_done("durable_raii");
 }

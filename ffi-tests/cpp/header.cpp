@@ -1,4 +1,5 @@
-// The C++ header alone, in a program and in its plugin, which is compiled with PLUGIN. They share objects.
+// Checks that the C++ header is self-contained, and that a program can share objects with its
+// plugin. The plugin is compiled with PLUGIN.
 #include "onceflight.hpp"
 #include "onceflight.hpp"
 

@@ -1,4 +1,4 @@
-// The C++ layer with -fno-exceptions: each call that can fail returns its error.
+// The C++ layer with -fno-exceptions, where each fallible call returns its error.
 #include <thread>
 
 #include "../c/check.h"
@@ -17,7 +17,7 @@ std::int32_t code(const Expected<T> &result)
     return result ? ONCEFLIGHT_OK : result.error().code();
 }
 
-void run_returns_whatever_the_work_makes()
+void run_returns_any_result_type()
 {
     const Table table(Options().completed_ttl(1h));
     CHECK(table.run("text", [] { return "page"; })->body() == "page");
@@ -30,7 +30,7 @@ void run_returns_whatever_the_work_makes()
     EXPECT(ONCEFLIGHT_E_INVALID, code(table.run("number", [] { return "text"; })));
 }
 
-void the_error_of_the_work_is_everybodys_and_not_kept()
+void work_error_is_shared_but_not_cached()
 {
     const Table table(Options().completed_ttl(1h));
     std::optional<Error> theirs;
@@ -58,7 +58,7 @@ void cache_calls_return_their_errors()
     EXPECT(ONCEFLIGHT_E_INVALID, code(Table().insert("number", 7)));
 }
 
-void a_wrong_option_is_the_error_of_its_table()
+void invalid_option_fails_table_creation()
 {
     const auto wrong = Options().lease(0ms).max_waiters(1);
     const auto table = Table::create(wrong);
@@ -74,9 +74,9 @@ void leads_and_queues_return_their_errors()
     const auto table = Table::create(Options().max_response_len(4));
     const auto queue = Queue::create(*table);
     auto first = table->begin("key");
-    Request at_once("key");
-    at_once.timeout = 0ms;
-    EXPECT(ONCEFLIGHT_E_TIMEOUT, code(table->begin(at_once)));
+    Request without_waiting("key");
+    without_waiting.timeout = 0ms;
+    EXPECT(ONCEFLIGHT_E_TIMEOUT, code(table->begin(without_waiting)));
     CHECK(queue->begin("key", 7)->pending() && !queue->next().value());
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, code(first->lead().complete(0, "too long")));
     CHECK(first->lead().details()->attempt == 1 && first->lead().complete_counted(0, "ok").value() == 1);
@@ -110,10 +110,10 @@ void sessions_return_their_errors()
 
 int main()
 {
-    RUN(run_returns_whatever_the_work_makes);
-    RUN(the_error_of_the_work_is_everybodys_and_not_kept);
+    RUN(run_returns_any_result_type);
+    RUN(work_error_is_shared_but_not_cached);
     RUN(cache_calls_return_their_errors);
-    RUN(a_wrong_option_is_the_error_of_its_table);
+    RUN(invalid_option_fails_table_creation);
     RUN(leads_and_queues_return_their_errors);
     RUN(sessions_return_their_errors);
     return check_done("no_exceptions");

@@ -1,4 +1,5 @@
-// A program that unloads its plugins, which are compiled with PLUGIN. Its table has objects of theirs.
+// Unloads plugins whose objects are cached in the program's table. The plugins are compiled with
+// PLUGIN or CONSTRUCTOR.
 #include <atomic>
 #include <cstdlib>
 #include <string>
@@ -83,7 +84,7 @@ Function *function(void *plugin, const char *name)
 }
 
 /// What the program does with an interface is in the program and in the plugin, and the loader may take either.
-void a_plugin_stays_that_has_shared_objects()
+void plugin_that_shared_objects_stays_loaded()
 {
     std::atomic<int> alive{0};
     std::shared_ptr<const void> returned;
@@ -103,7 +104,7 @@ void a_plugin_stays_that_has_shared_objects()
 }
 
 /// The loader lets nobody else in until the constructors are done, and this one waits for an object.
-void a_plugin_can_wait_in_its_constructors()
+void plugin_can_wait_in_its_constructors()
 {
     void *plugin = dlopen(prices, RTLD_NOW | RTLD_LOCAL);
     std::thread leader(function<void()>(plugin, "configure"));
@@ -121,8 +122,8 @@ int main(int, char **arguments)
     setenv("TABLE", std::to_string(reinterpret_cast<std::uintptr_t>(&table)).c_str(), 1);
     prices = arguments[1];
     constructor = arguments[2];
-    RUN(a_plugin_can_wait_in_its_constructors);
-    RUN(a_plugin_stays_that_has_shared_objects);
+    RUN(plugin_can_wait_in_its_constructors);
+    RUN(plugin_that_shared_objects_stays_loaded);
     return check_done("plugin");
 }
 #endif

@@ -1,4 +1,5 @@
-// The C++ layer: ownership, exceptions, run, the queue. What the library itself does is tested in C.
+// Ownership, exceptions, Table::run and Queue in C++. The C tests cover the library's own
+// behaviour.
 #include <array>
 #include <atomic>
 #include <functional>
@@ -41,27 +42,27 @@ void await_waiting(const Table &table, std::uint64_t count)
         std::this_thread::yield();
 }
 
-Request at_once(std::string_view key)
+Request without_waiting(std::string_view key)
 {
     Request request(key);
     request.timeout = 0ms;
     return request;
 }
 
-void a_lead_that_is_dropped_abandons()
+void lead_that_is_dropped_abandons()
 {
     Table table;
     {
         auto outcome = table.begin("key");
         CHECK(outcome.leads() && outcome.code() == ONCEFLIGHT_LEAD && outcome.lead() && !outcome.response());
         CHECK(outcome.lead().details().attempt == 1);
-        EXPECT(ONCEFLIGHT_E_TIMEOUT, thrown([&] { (void)table.begin(at_once("key")); }));
+        EXPECT(ONCEFLIGHT_E_TIMEOUT, thrown([&] { (void)table.begin(without_waiting("key")); }));
     }
     auto next = table.begin("key");
     CHECK(next.leads() && next.lead().details().attempt == 2);
 }
 
-void a_lead_settles_once_and_then_is_empty()
+void lead_settles_once_and_then_is_empty()
 {
     Table table(Options().completed_ttl(1h));
     Lead lead = std::move(table.begin("key").lead());
@@ -75,7 +76,7 @@ void a_lead_settles_once_and_then_is_empty()
     CHECK(table.begin("key").leads());
 }
 
-void a_moved_lead_leaves_nothing_behind()
+void moved_from_lead_is_empty()
 {
     Table table;
     Lead first = std::move(table.begin("first").lead());
@@ -118,7 +119,7 @@ void every_settlement_reaches_a_follower()
     CHECK(follow([](Lead &lead) { lead.abandon(); }).lead().details().attempt == 2);
 }
 
-void leases_and_checkpoints()
+void lead_renews_lease_and_saves_checkpoint()
 {
     Table table(Options().lease(1h));
     Lead late = std::move(table.begin("key").lead());
@@ -133,7 +134,7 @@ void leases_and_checkpoints()
     successor.lead().cancel();
 }
 
-void a_response_counts_its_references()
+void response_counts_its_references()
 {
     Response kept;
     CHECK(!kept && kept.body().empty() && kept.status() == 0);
@@ -164,7 +165,7 @@ void leads_and_queues_may_outlive_their_table()
     lead.complete(0, "nobody waits any more");
 }
 
-void a_destroyed_table_lets_its_followers_go()
+void destroyed_table_wakes_followers()
 {
     auto table = std::make_unique<Table>();
     Lead lead = std::move(table->begin("key").lead());
@@ -182,7 +183,7 @@ void a_destroyed_table_lets_its_followers_go()
     EXPECT(ONCEFLIGHT_E_CLOSED, code);
 }
 
-void requests_carry_their_terms()
+void request_options_apply_to_the_call()
 {
     Table table(Options().on_lease_expired(OnLeaseExpired::hold));
     Request request("key");
@@ -228,7 +229,7 @@ void run_does_the_work_once()
     CHECK(table.stats().in_flight == 0);
 }
 
-void run_replays_within_the_window()
+void run_replays_within_ttl()
 {
     Table table(Options().completed_ttl(1h));
     const auto first = table.run("key", [] { return std::string("body"); });
@@ -284,7 +285,7 @@ const char *again()
     return "again";
 }
 
-void an_exception_is_everybodys_and_not_kept()
+void exception_is_shared_but_not_cached()
 {
     Table table(Options().completed_ttl(1h));
     CHECK(is_a<NoSuchLevel>(caught_by_both(table, []() -> std::string { throw NoSuchLevel("level 99"); }, again)));
@@ -292,14 +293,14 @@ void an_exception_is_everybodys_and_not_kept()
     CHECK(table.stats().in_flight == 0);
 }
 
-void an_error_that_the_work_returns_is_thrown()
+void error_that_the_work_returns_is_thrown()
 {
     Table table;
     CHECK(is_a<Error>(caught_by_both(table, []() -> Expected<std::string> { return Error(404, "no level"); }, again)));
     CHECK(table.run("key", []() -> Expected<std::string> { return "found"; }).body() == "found");
 }
 
-void a_caller_of_begin_gets_the_text_of_an_exception()
+void caller_of_begin_gets_the_text_of_an_exception()
 {
     Table table;
     const Queue queue(table);
@@ -313,7 +314,7 @@ void a_caller_of_begin_gets_the_text_of_an_exception()
     CHECK(queue.next(forever)->outcome.response().body() == "level 99");
 }
 
-void a_long_wait_is_logged()
+void long_wait_is_logged()
 {
     CHECK(!next_log_line());
     Table table(Options().log_wait_after(1ms));
@@ -324,7 +325,7 @@ void a_long_wait_is_logged()
     CHECK(line.find("a caller has waited ") == 0 && line.find("is led from the thread") != std::string::npos);
 }
 
-void a_table_that_holds_repeats_no_work_that_threw()
+void hold_does_not_repeat_work_that_threw()
 {
     Table table(Options().on_lease_expired(OnLeaseExpired::hold));
     try {
@@ -380,7 +381,7 @@ void run_shares_any_object()
     CHECK(Page::alive == 0);
 }
 
-void run_takes_whatever_can_be_called_and_returns_whatever_it_does()
+void run_accepts_any_callable_and_return_type()
 {
     Table table;
     int calls = 0;
@@ -401,7 +402,7 @@ void run_takes_whatever_can_be_called_and_returns_whatever_it_does()
     CHECK(table.run("member", &Lead::followers).role() == Role::led);
 }
 
-void the_longest_duration_of_any_type_is_for_ever()
+void max_duration_of_any_type_means_forever()
 {
     using std::chrono::hours, std::chrono::minutes, std::chrono::seconds, std::chrono::duration;
     Table table(Options().completed_ttl(hours::max()).lease(minutes::max()));
@@ -423,7 +424,7 @@ void the_longest_duration_of_any_type_is_for_ever()
     CHECK(request.raw().timeout_ms == 0);
 }
 
-void a_duration_that_cannot_be_stored_is_refused()
+void unrepresentable_duration_is_rejected()
 {
     using std::chrono::hours, std::chrono::seconds;
     const auto too_long = {hours::max() - 1h, hours(hours::max().count() / 3'600'000 + 1), hours::min()};
@@ -437,14 +438,14 @@ void a_duration_that_cannot_be_stored_is_refused()
     EXPECT(0, thrown([] { Options().completed_ttl(hours(hours::max().count() / 3'600'000)); }));
 }
 
-void a_function_may_take_what_run_returns()
+void run_result_can_be_a_function_argument()
 {
     Table table;
     const auto pages_of = [](const Page &page) { return page.pages; };
     CHECK(pages_of(*table.run("page", [] { return Page(42); })) == 42);
 }
 
-void a_program_may_loop_over_what_run_returns()
+void run_result_can_be_iterated()
 {
     Table table;
     const std::string name = "a sword with a rather long name";
@@ -456,7 +457,7 @@ void a_program_may_loop_over_what_run_returns()
     CHECK(shared->size() == 3 && shared->back() == name);
 }
 
-void an_object_is_kept_for_the_time_of_its_response()
+void object_is_cached_for_its_ttl()
 {
     Table table(Options().completed_ttl(1h).max_completed(2));
     const auto page = [&](const char *key, int pages) { return table.run(key, [&] { return Page(pages); }); };
@@ -483,7 +484,7 @@ void an_object_is_kept_for_the_time_of_its_response()
         std::this_thread::yield();
 }
 
-void an_object_that_expires_is_destroyed_without_another_call()
+void object_that_expires_is_destroyed_without_another_call()
 {
     Table table(Options().completed_ttl(1ms));
     (void)table.run("key", [] { return Page(1); });
@@ -491,7 +492,7 @@ void an_object_that_expires_is_destroyed_without_another_call()
         std::this_thread::yield();
 }
 
-void a_table_that_closes_can_wait_for_destructors()
+void table_that_closes_can_wait_for_destructors()
 {
     struct Slow {
         std::atomic<int> &stage;
@@ -519,14 +520,14 @@ void a_table_that_closes_can_wait_for_destructors()
     EXPECT(ONCEFLIGHT_E_WOULD_DEADLOCK, refused);
 }
 
-void an_exception_instead_of_an_object_is_everybodys()
+void object_work_shares_its_exception()
 {
     Table table;
     CHECK(is_a<NoSuchLevel>(caught_by_both(table, []() -> Page { throw NoSuchLevel("no page"); }, [] { return Page(1); })));
     CHECK(table.run("key", [] { return Page(2); })->pages == 2);
 }
 
-void the_work_can_ask_which_attempt_it_is()
+void work_can_ask_which_attempt_it_is()
 {
     Table table;
     { auto lost = table.begin("key"); }
@@ -542,7 +543,7 @@ Request payment(const std::string &order, const std::string &payload)
     return request;
 }
 
-void a_request_owns_what_it_is_made_of()
+void request_owns_its_data()
 {
     Table table(Options().completed_ttl(1h));
     const auto pay = [&](const std::string &order) { return table.run(payment(order, "100"), [&] { return order; }); };
@@ -552,7 +553,7 @@ void a_request_owns_what_it_is_made_of()
 }
 
 // A program that keeps what a temporary had used to read freed memory, and one customer got another's receipt.
-void what_a_temporary_has_outlives_it()
+void values_taken_from_temporaries_do_not_dangle()
 {
     const Table table;
     const auto ada = table.run("ada", [] { return std::string(100, 'a'); }).body();
@@ -573,7 +574,7 @@ struct Json {
     }
 };
 
-void what_also_converts_to_text_is_shared_as_an_object()
+void json_like_value_is_shared_as_object()
 {
     const Table table(Options().completed_ttl(1h));
     int charged = 0;
@@ -582,7 +583,7 @@ void what_also_converts_to_text_is_shared_as_an_object()
     EXPECT(1, charged);
 }
 
-void run_of_its_own_key_is_told()
+void recursive_run_reports_deadlock()
 {
     Table table;
     EXPECT(ONCEFLIGHT_E_WOULD_DEADLOCK, thrown([&] {
@@ -591,7 +592,7 @@ void run_of_its_own_key_is_told()
     CHECK(table.run("key", [] { return "free again"; }).body() == "free again");
 }
 
-void work_that_cannot_be_shared_is_still_its_callers()
+void leader_gets_result_that_cannot_be_shared()
 {
     Table table(Options().max_response_len(4).completed_ttl(1h));
     std::optional<Answer> bypassed;
@@ -613,7 +614,7 @@ void work_that_cannot_be_shared_is_still_its_callers()
     CHECK(overtaken.role() == Role::overtaken && overtaken.body() == "late");
 }
 
-void a_queue_brings_events()
+void queue_delivers_events()
 {
     Table table;
     Queue queue(table);
@@ -644,7 +645,7 @@ void a_queue_brings_events()
     CHECK(late && late->tag == 7 && late->outcome.failed() && late->outcome.code() == ONCEFLIGHT_E_TIMEOUT);
 }
 
-void errors_tell_what_happened()
+void errors_have_code_and_message()
 {
     EXPECT(ONCEFLIGHT_E_INVALID, thrown([] { (void)Table::open("no such store"); }));
     const auto nowhere = thrown([] { (void)Table::open("redis://localhost:1", Options()); });
@@ -657,7 +658,7 @@ void errors_tell_what_happened()
     EXPECT(ONCEFLIGHT_E_CLOSED, thrown([&] { (void)table.run("two", [] { return "x"; }); }));
 }
 
-void keys_and_fingerprints()
+void keys_and_fingerprints_depend_on_input()
 {
     const auto key = request_key("GET", "/", {"accept: text/plain", "cookie: a"}, "body");
     CHECK(key.size() == 16 && key == request_key("GET", "/", {"accept: text/plain", "cookie: a"}, "body"));
@@ -665,12 +666,12 @@ void keys_and_fingerprints()
     CHECK(fingerprint({"ab", "c"}) != fingerprint({"a", "bc"}) && fingerprint({}).size() == 16);
 }
 
-void a_table_can_be_moved()
+void table_can_be_moved()
 {
     Table table;
     auto lead = table.begin("key");
     Table moved = std::move(table);
-    EXPECT(ONCEFLIGHT_E_TIMEOUT, thrown([&] { (void)moved.begin(at_once("key")); }));
+    EXPECT(ONCEFLIGHT_E_TIMEOUT, thrown([&] { (void)moved.begin(without_waiting("key")); }));
     moved = Table();
     CHECK(moved.begin("key").leads());
     EXPECT(ONCEFLIGHT_E_NULL, thrown([&] { table.run("key", [] {}); })); // NOLINT: what is left of it is what is tested
@@ -682,42 +683,42 @@ void a_table_can_be_moved()
 
 int main()
 {
-    RUN(a_lead_that_is_dropped_abandons);
-    RUN(a_lead_settles_once_and_then_is_empty);
-    RUN(a_moved_lead_leaves_nothing_behind);
+    RUN(lead_that_is_dropped_abandons);
+    RUN(lead_settles_once_and_then_is_empty);
+    RUN(moved_from_lead_is_empty);
     RUN(every_settlement_reaches_a_follower);
-    RUN(leases_and_checkpoints);
-    RUN(a_response_counts_its_references);
+    RUN(lead_renews_lease_and_saves_checkpoint);
+    RUN(response_counts_its_references);
     RUN(leads_and_queues_may_outlive_their_table);
-    RUN(a_destroyed_table_lets_its_followers_go);
-    RUN(requests_carry_their_terms);
+    RUN(destroyed_table_wakes_followers);
+    RUN(request_options_apply_to_the_call);
     RUN(run_does_the_work_once);
-    RUN(run_replays_within_the_window);
-    RUN(an_exception_is_everybodys_and_not_kept);
-    RUN(an_error_that_the_work_returns_is_thrown);
-    RUN(a_caller_of_begin_gets_the_text_of_an_exception);
-    RUN(a_long_wait_is_logged);
-    RUN(a_table_that_holds_repeats_no_work_that_threw);
+    RUN(run_replays_within_ttl);
+    RUN(exception_is_shared_but_not_cached);
+    RUN(error_that_the_work_returns_is_thrown);
+    RUN(caller_of_begin_gets_the_text_of_an_exception);
+    RUN(long_wait_is_logged);
+    RUN(hold_does_not_repeat_work_that_threw);
     RUN(anything_can_be_thrown);
     RUN(run_shares_any_object);
-    RUN(run_takes_whatever_can_be_called_and_returns_whatever_it_does);
-    RUN(the_longest_duration_of_any_type_is_for_ever);
-    RUN(a_duration_that_cannot_be_stored_is_refused);
-    RUN(a_function_may_take_what_run_returns);
-    RUN(a_program_may_loop_over_what_run_returns);
-    RUN(an_object_is_kept_for_the_time_of_its_response);
-    RUN(an_object_that_expires_is_destroyed_without_another_call);
-    RUN(a_table_that_closes_can_wait_for_destructors);
-    RUN(an_exception_instead_of_an_object_is_everybodys);
-    RUN(the_work_can_ask_which_attempt_it_is);
-    RUN(a_request_owns_what_it_is_made_of);
-    RUN(what_a_temporary_has_outlives_it);
-    RUN(what_also_converts_to_text_is_shared_as_an_object);
-    RUN(run_of_its_own_key_is_told);
-    RUN(work_that_cannot_be_shared_is_still_its_callers);
-    RUN(a_queue_brings_events);
-    RUN(errors_tell_what_happened);
-    RUN(keys_and_fingerprints);
-    RUN(a_table_can_be_moved);
+    RUN(run_accepts_any_callable_and_return_type);
+    RUN(max_duration_of_any_type_means_forever);
+    RUN(unrepresentable_duration_is_rejected);
+    RUN(run_result_can_be_a_function_argument);
+    RUN(run_result_can_be_iterated);
+    RUN(object_is_cached_for_its_ttl);
+    RUN(object_that_expires_is_destroyed_without_another_call);
+    RUN(table_that_closes_can_wait_for_destructors);
+    RUN(object_work_shares_its_exception);
+    RUN(work_can_ask_which_attempt_it_is);
+    RUN(request_owns_its_data);
+    RUN(values_taken_from_temporaries_do_not_dangle);
+    RUN(json_like_value_is_shared_as_object);
+    RUN(recursive_run_reports_deadlock);
+    RUN(leader_gets_result_that_cannot_be_shared);
+    RUN(queue_delivers_events);
+    RUN(errors_have_code_and_message);
+    RUN(keys_and_fingerprints_depend_on_input);
+    RUN(table_can_be_moved);
     return check_done("raii");
 }

@@ -1,4 +1,5 @@
-// Sessions in C++: ownership, exceptions, apply. What the table itself does is tested in C.
+// Ownership, exceptions and Sessions::apply in C++. The C tests cover the session table's own
+// behaviour.
 #include <functional>
 #include <map>
 #include <type_traits>
@@ -26,7 +27,7 @@ std::int32_t thrown(const std::function<void()> &call)
     return 0;
 }
 
-void a_request_is_applied_once()
+void request_is_applied_once()
 {
     Sessions sessions;
     int balance = 0;
@@ -47,7 +48,7 @@ void a_request_is_applied_once()
     EXPECT(ONCEFLIGHT_E_CONFLICT, thrown([&] { (void)sessions.peek(other); }));
 }
 
-void begin_and_record_by_hand()
+void begin_and_record_work_without_apply()
 {
     Sessions sessions;
     const SessionRequest request{"client", 0, 1};
@@ -58,7 +59,7 @@ void begin_and_record_by_hand()
     CHECK(again && again->status() == 1 && again->body() == "body");
 }
 
-void an_exception_holds_up_nobody()
+void exception_does_not_block_later_requests()
 {
     Sessions sessions;
     const SessionRequest request{"client", 0, 1};
@@ -84,7 +85,7 @@ void an_exception_holds_up_nobody()
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, thrown([&] { (void)sessions.apply(next, 0ms, refuses); }));
 }
 
-void an_abandoned_entry_is_closed_and_never_executed_again()
+void abandoned_entry_is_closed_and_never_executed_again()
 {
     Sessions sessions;
     const SessionRequest request{"client", 0, 1};
@@ -95,7 +96,7 @@ void an_abandoned_entry_is_closed_and_never_executed_again()
     CHECK(!sessions.begin({"client", 0, 2}, 0ms));
 }
 
-void a_sequential_client_begins_at_any_number()
+void sequential_client_begins_at_any_number()
 {
     Sessions sessions;
     const auto apply = [&](std::uint64_t seq, std::string body) {
@@ -117,7 +118,7 @@ void digests_have_sixteen_bytes()
     EXPECT(ONCEFLIGHT_E_INVALID, thrown([&] { (void)sessions.begin({"client", 0, 2, 0, "short"}, 0ms); }));
 }
 
-void sessions_live_by_the_logs_time()
+void sessions_expire_by_log_time()
 {
     Sessions sessions(SessionLimits().timeout(1s).window(2).max_sessions(2));
     const auto a = sessions.register_client("a", "n", 0ms);
@@ -153,7 +154,7 @@ void limits_reach_the_table()
     EXPECT(0, thrown([] { Sessions(SessionLimits().timeout(forever)); }));
 }
 
-void a_snapshot_outlives_its_table_and_is_restored()
+void snapshot_outlives_its_table_and_is_restored()
 {
     std::optional<Sessions> first(std::in_place);
     const auto client = first->register_client("client", "nonce", 5ms);
@@ -168,7 +169,7 @@ void a_snapshot_outlives_its_table_and_is_restored()
     EXPECT(ONCEFLIGHT_E_FORMAT, thrown([] { (void)Sessions::restore("garbage"); }));
 }
 
-void rows_go_to_a_database_and_come_back()
+void saved_rows_round_trip()
 {
     std::string own;
     std::map<std::string, std::string, std::less<>> rows;
@@ -201,15 +202,15 @@ void rows_go_to_a_database_and_come_back()
 
 int main()
 {
-    RUN(a_request_is_applied_once);
-    RUN(begin_and_record_by_hand);
-    RUN(an_exception_holds_up_nobody);
-    RUN(an_abandoned_entry_is_closed_and_never_executed_again);
-    RUN(a_sequential_client_begins_at_any_number);
+    RUN(request_is_applied_once);
+    RUN(begin_and_record_work_without_apply);
+    RUN(exception_does_not_block_later_requests);
+    RUN(abandoned_entry_is_closed_and_never_executed_again);
+    RUN(sequential_client_begins_at_any_number);
     RUN(digests_have_sixteen_bytes);
-    RUN(sessions_live_by_the_logs_time);
+    RUN(sessions_expire_by_log_time);
     RUN(limits_reach_the_table);
-    RUN(a_snapshot_outlives_its_table_and_is_restored);
-    RUN(rows_go_to_a_database_and_come_back);
+    RUN(snapshot_outlives_its_table_and_is_restored);
+    RUN(saved_rows_round_trip);
     return check_done("sessions_raii");
 }

@@ -1,8 +1,9 @@
-/* Faults made on purpose: a checker that doesn't report them isn't there. Not a test; run.sh expects each to be caught. */
+/* Deliberate faults. run.sh requires each sanitizer to report its fault, which proves that the
+ * sanitizer is active. */
 #define _POSIX_C_SOURCE 200809L
 #include "support.h"
 
-static onceflight_response *kept_response(void)
+static onceflight_response *cached_response(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
     onceflight_lead lead = lead_of(table, "key");
@@ -16,7 +17,7 @@ static onceflight_response *kept_response(void)
 /* Memory of the library, read past its end. */
 static int overflow(void)
 {
-    onceflight_response *response = kept_response();
+    onceflight_response *response = cached_response();
     volatile uint8_t byte = onceflight_response_data(response)[onceflight_response_len(response) + 16];
     onceflight_response_free(response);
     (void)byte;
@@ -25,7 +26,7 @@ static int overflow(void)
 
 static int leak(void)
 {
-    onceflight_response *response = kept_response();
+    onceflight_response *response = cached_response();
     response = NULL;
     return response == NULL ? 0 : 1;
 }

@@ -1,4 +1,5 @@
-// A program that calls exit while it holds what a destructor on a thread of the library waits for. It ends nevertheless.
+// Checks that exit still terminates if the exiting thread blocks a destructor on one of the
+// library's threads.
 #include <atomic>
 #include <cstdlib>
 #include <mutex>

@@ -1,4 +1,4 @@
-// A program that ends while a thread of the library destroys an object: exit waits for the destructor.
+// Checks that exit waits for a destructor that is running on one of the library's threads.
 #include <atomic>
 #include <cstdio>
 #include <thread>
