@@ -492,12 +492,12 @@ int32_t onceflight_clear(const onceflight_table *table);
 #define ONCEFLIGHT_RECOVER 2
 
 /// After three consecutive refreshes of a stale response have failed, this caller receives the
-/// stale response instead of the lead, for a period that grows from 1 to 30 seconds. Only in-memory
-/// tables support this flag; others ignore it.
+/// stale response instead of the lead, for a period that grows from 1 to 30 seconds. With a store,
+/// each process counts its own failures.
 #define ONCEFLIGHT_BACK_OFF 8
 
 /// This caller receives a stale response, and never leads its refresh. It still leads if nothing is
-/// cached. Only in-memory tables support this flag; others ignore it.
+/// cached.
 #define ONCEFLIGHT_NO_REFRESH 16
 
 struct onceflight_http_name;

@@ -15,11 +15,11 @@ pub const ONCEFLIGHT_RECOVER: u32 = 2;
 /// Has no effect. It is accepted for compatibility.
 pub const ONCEFLIGHT_IN_TURN: u32 = 4;
 /// After three consecutive refreshes of a stale response have failed, this caller receives the
-/// stale response instead of the lead, for a period that grows from 1 to 30 seconds. Only in-memory
-/// tables support this flag; others ignore it.
+/// stale response instead of the lead, for a period that grows from 1 to 30 seconds. With a store,
+/// each process counts its own failures.
 pub const ONCEFLIGHT_BACK_OFF: u32 = 8;
 /// This caller receives a stale response, and never leads its refresh. It still leads if nothing is
-/// cached. Only in-memory tables support this flag; others ignore it.
+/// cached.
 pub const ONCEFLIGHT_NO_REFRESH: u32 = 16;
 
 /// A key, with options that apply to one call. Initialize it with ONCEFLIGHT_REQUEST_INIT.
