@@ -221,13 +221,13 @@ impl Error {
 
     /// Creates a store error for a server that does not respond. It may be starting.
     #[cfg(feature = "servers")]
-    pub(crate) fn away(detail: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn unavailable(detail: impl Into<Cow<'static, str>>) -> Self {
         Self { status: UNAVAILABLE, ..Self::store(detail) }
     }
 
     /// Returns whether the server was unreachable or had no connection to spare.
     #[cfg(feature = "store")]
-    pub(crate) fn is_away(&self) -> bool {
+    pub(crate) fn is_unavailable(&self) -> bool {
         self.kind == ErrorKind::Store && matches!(self.status, UNAVAILABLE | FULL)
     }
 
@@ -416,7 +416,7 @@ impl<E: fmt::Debug + fmt::Display> std::error::Error for RunError<E> {
 }
 
 /// Implements the error traits for a type that returns a rejected lead with its `error` field.
-macro_rules! refusal {
+macro_rules! impl_rejection {
     ($refused:ty $(; $($generics:tt)+)?) => {
         impl$(<$($generics)+>)? From<$refused> for $crate::error::Error {
             fn from(refused: $refused) -> Self {
@@ -437,7 +437,7 @@ macro_rules! refusal {
         }
     };
 }
-pub(crate) use refusal;
+pub(crate) use impl_rejection;
 
 #[cfg(test)]
 mod tests {

@@ -249,7 +249,7 @@ impl<K: Key, V: Value, S> fmt::Debug for OwnedLead<K, V, S> {
     }
 }
 
-crate::error::refusal!(OwnedRefused<K, V, S>; K: Key, V: Value, S);
+crate::error::impl_rejection!(OwnedRefused<K, V, S>; K: Key, V: Value, S);
 
 impl<K: Key, V: Value, S> fmt::Debug for OwnedRefused<K, V, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

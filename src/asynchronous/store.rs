@@ -369,4 +369,4 @@ impl fmt::Debug for StoreLead {
     }
 }
 
-crate::error::refusal!(StoreRefused);
+crate::error::impl_rejection!(StoreRefused);

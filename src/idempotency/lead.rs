@@ -308,4 +308,4 @@ impl fmt::Debug for Lead<'_> {
     }
 }
 
-crate::error::refusal!(Refused<'_>);
+crate::error::impl_rejection!(Refused<'_>);

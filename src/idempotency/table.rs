@@ -75,7 +75,9 @@ impl StoreTable {
         match store::open_within(url, Some(config.store_timeout), Duration::ZERO, || {
             sharing::store(url)
         }) {
-            Err(error) if error.is_away() => Ok(Self::new(store::open_late(url, &error), config)),
+            Err(error) if error.is_unavailable() => {
+                Ok(Self::new(store::open_late(url, &error), config))
+            }
             opened => Ok(Self::build(Some(url), opened?, config)),
         }
     }

@@ -286,7 +286,7 @@ pub struct RefusedIn<'t> {
     pub lead: Option<LeadIn<'t>>,
 }
 
-crate::error::refusal!(RefusedIn<'_>);
+crate::error::impl_rejection!(RefusedIn<'_>);
 
 impl Uncommitted<'_> {
     /// Commits the caller's transaction, and shares the response with all callers that wait.

@@ -80,8 +80,8 @@ pub(super) fn combine_errors(earlier: Option<Error>, last: Error) -> Error {
         // Prefer the error of a full server, which may soon accept a connection.
         Some(earlier) if earlier.is_full() => earlier,
         Some(_) if last.is_full() => last,
-        Some(earlier) if earlier.is_away() != last.is_away() => {
-            Error::away(format!("{earlier}. Another server: {last}")).with_source_of(&last)
+        Some(earlier) if earlier.is_unavailable() != last.is_unavailable() => {
+            Error::unavailable(format!("{earlier}. Another server: {last}")).with_source_of(&last)
         }
         _ => last,
     }

@@ -77,7 +77,9 @@ pub(crate) fn open_within(
                 }
                 thread::sleep(PAUSE / 3);
             }
-            Err(error) if error.is_away() && Instant::now() + PAUSE < until => thread::sleep(PAUSE),
+            Err(error) if error.is_unavailable() && Instant::now() + PAUSE < until => {
+                thread::sleep(PAUSE);
+            }
             opened => {
                 #[cfg(feature = "memcached")]
                 if let Ok(store) = &opened

@@ -312,7 +312,7 @@ pub struct Refused<'t, K: Key, V: Value> {
     pub lead: Option<Lead<'t, K, V>>,
 }
 
-crate::error::refusal!(Refused<'_, K, V>; K: Key, V: Value);
+crate::error::impl_rejection!(Refused<'_, K, V>; K: Key, V: Value);
 
 impl<K: Key, V: Value> fmt::Debug for Refused<'_, K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

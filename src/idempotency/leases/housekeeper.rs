@@ -419,7 +419,7 @@ impl Housekeeper {
                     match result {
                         Some(Ok(())) => {}
                         Some(Err(error))
-                            if !error.is_away()
+                            if !error.is_unavailable()
                                 && state.queues.get(&server).is_some_and(has_new) =>
                         {
                             state.unconfirmed(server, release);

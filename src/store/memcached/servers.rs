@@ -34,7 +34,7 @@ impl MemcachedServers {
                     match connection.check(several) {
                         Ok(()) => is_checked.store(true, Ordering::Relaxed),
                         Err(ConnectionFailure::Rejected(error)) => return Err(error),
-                        Err(ConnectionFailure::Broken(error)) if error.is_away() => {
+                        Err(ConnectionFailure::Broken(error)) if error.is_unavailable() => {
                             return Err(error);
                         }
                         // The call itself will report the problem.
@@ -60,7 +60,7 @@ impl MemcachedServers {
         let mut all_respond = true;
         for server in &self.0 {
             match server.pool.open_unpooled(deadline) {
-                Err(error) if error.is_away() => all_respond = false,
+                Err(error) if error.is_unavailable() => all_respond = false,
                 result => drop(result?),
             }
         }

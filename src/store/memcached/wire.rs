@@ -372,7 +372,7 @@ impl MemcachedConnection {
     fn broken(&self, error: io::Error) -> ConnectionFailure {
         let ended = error.kind() != io::ErrorKind::TimedOut;
         if ended && self.line.get_ref().may_want_tls() {
-            return ConnectionFailure::Broken(Error::away(format!(
+            return ConnectionFailure::Broken(Error::unavailable(format!(
                 "memcached at {} closed the connection without an answer; check whether it is running. If it has TLS on that port, \
                  begin the URL with memcacheds://",
                 self.server
@@ -431,7 +431,7 @@ fn failed(server: &str, error: io::Error) -> Error {
         }
         _ => format!("memcached at {server}: {error}"),
     };
-    Error::away(detail).with_source(error)
+    Error::unavailable(detail).with_source(error)
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ pub(super) fn refused(server: &str, error: &ServerError<'_>) -> SqlFault {
         1213 | 3101 => SqlFault::Conflict(Error::store(text)),
         1205 | 1317 | 1969 | 3024 | 3572 => SqlFault::Locked(Error::new(ErrorKind::Timeout, text)),
         // The node has not joined its cluster yet.
-        1047 => SqlFault::broken(Error::away(text)),
+        1047 => SqlFault::broken(Error::unavailable(text)),
         // The server is stopping, closed the connection or is read-only, or a claim was late.
         1040 | 1053 | 1226 | 1152..=1161 | 1203 | 1290 | 1690 | 1792 | 1836 | 1927 | 4031 => {
             SqlFault::broken(Error::store(text))

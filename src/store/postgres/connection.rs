@@ -104,7 +104,9 @@ impl Connection {
                 Ok(connection) => return Ok(connection),
                 // Keep an earlier error from the server itself, which is more informative.
                 Err(_)
-                    if failed.as_ref().is_some_and(|it: &Error| !it.is_away() || it.is_full()) => {}
+                    if failed
+                        .as_ref()
+                        .is_some_and(|it: &Error| !it.is_unavailable() || it.is_full()) => {}
                 Err(error) => failed = Some(error),
             }
         }

@@ -34,7 +34,7 @@ fn classify(server: &str, error: &tokio_postgres::Error) -> SqlFault {
         SqlState::LOCK_NOT_AVAILABLE | SqlState::QUERY_CANCELED => {
             SqlFault::Locked(Error::new(ErrorKind::Timeout, text))
         }
-        SqlState::CANNOT_CONNECT_NOW => SqlFault::broken(Error::away(text)), // The server is starting up.
+        SqlState::CANNOT_CONNECT_NOW => SqlFault::broken(Error::unavailable(text)), // The server is starting up.
         _ if breaks_connection(db_error) => SqlFault::broken(Error::store(text)),
         _ => SqlFault::Failed(ConnectionFailure::Rejected(Error::store(text))),
     }

@@ -77,7 +77,7 @@ impl RedisConnection {
                 Error::store(format!("Redis at {address} can't be used: {error}"))
                     .with_source(error)
             }
-            _ => Error::away(format!("Redis at {address} can't be reached: {error}"))
+            _ => Error::unavailable(format!("Redis at {address} can't be reached: {error}"))
                 .with_source(error),
         })?;
         Ok(Self {
@@ -123,7 +123,7 @@ impl RedisConnection {
             }
             if error.is_connection_dropped() && self.stream.get_ref().may_want_tls() {
                 // A container's port may be open before the server has started.
-                return Error::away(format!(
+                return Error::unavailable(format!(
                     "Redis at {address} closed the connection without an answer; check whether it is running. If it has TLS on that \
                      port, begin the URL with rediss://, rediss-cluster:// or rediss+sentinel://"
                 )).with_source(error);
@@ -275,13 +275,15 @@ fn check(address: &Address, settings: &RedisSettings, info: &Value) -> Result<Op
 /// Creates the error for a lost connection, a timeout or an unparsable reply.
 pub(super) fn lost(address: &Address, error: &redis::RedisError) -> Error {
     if error.is_timeout() {
-        Error::away(format!(
+        Error::unavailable(format!(
             "Redis at {address} didn't answer in time; check whether it is running, and try again"
         ))
         .with_source(error.clone())
     } else if error.is_io_error() {
-        Error::away(format!("the connection to Redis at {address} was lost: {error}; try again"))
-            .with_source(error.clone())
+        Error::unavailable(format!(
+            "the connection to Redis at {address} was lost: {error}; try again"
+        ))
+        .with_source(error.clone())
     } else {
         // The parser's error is omitted, even as the source, because it quotes the data it read.
         Error::store(format!(

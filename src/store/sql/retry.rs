@@ -39,7 +39,7 @@ impl SqlFault {
 
     /// Creates the fault for a connection that was lost or could not be established.
     pub fn lost(server: &str, cause: impl Display) -> Self {
-        Self::broken(Error::away(format!(
+        Self::broken(Error::unavailable(format!(
             "the connection to {server} failed: {cause}; check whether the server is running"
         )))
     }
@@ -60,7 +60,7 @@ impl SqlFault {
 
     /// Creates the fault for a server that did not respond before the deadline.
     pub fn late(server: &str) -> Self {
-        Self::broken(Error::away(format!(
+        Self::broken(Error::unavailable(format!(
             "{server} didn't answer in time; check whether it is running, or overloaded"
         )))
     }

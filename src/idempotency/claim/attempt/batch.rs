@@ -376,5 +376,5 @@ impl Member {
 
 /// Returns whether the whole server has failed, rather than one record.
 fn is_outage(error: &Error, deadline: Instant) -> bool {
-    error.is_away() || error.kind() == ErrorKind::Store && Instant::now() >= deadline
+    error.is_unavailable() || error.kind() == ErrorKind::Store && Instant::now() >= deadline
 }
