@@ -29,7 +29,7 @@ import onceflight.django
 from onceflight._once import leases
 from onceflight.django import decide, drop_answers, unknown_outcomes
 from onceflight.django.apps import check_settings
-from onceflight.django.decorators import terms_of
+from onceflight.django.decorators import policy_of
 
 from capi import until
 
@@ -565,7 +565,7 @@ class Settings(SimpleTestCase):
             return HttpResponse()
 
         view.actions = ["export"]  # a ViewSet has a dict there
-        self.assertFalse(terms_of(view, "GET").is_key_needed)
+        self.assertFalse(policy_of(view, "GET").is_key_needed)
 
     def test_each_mistake_has_a_way_out(self):
         ours, others = django_site.MIDDLEWARE[-1], django_site.MIDDLEWARE[:-1]

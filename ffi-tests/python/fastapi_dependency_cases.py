@@ -80,7 +80,7 @@ class Replays(Clinic):
 
     def test_a_response_is_replayed_after_a_crash_that_follows_its_commit(self):
         self.serve(atomic=True)
-        with mock.patch.object(leases, "LEASE", -1), mock.patch.object(leases, "chores"):
+        with mock.patch.object(leases, "LEASE", -1), mock.patch.object(leases, "scheduler"):
             with mock.patch.object(Work, "_settle", lambda work, *_: work._lease.end()):
                 self.book()
         self.assertEqual(self.book().json(), "booked")

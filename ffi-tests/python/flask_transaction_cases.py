@@ -11,7 +11,7 @@ from flask_app import DATABASE, HTML, Case, Mysql, Postgres, Site, on
 from sqlalchemy import event
 from sqlalchemy.exc import OperationalError
 
-from onceflight._once import leases, staff
+from onceflight._once import leases, recovery
 from onceflight._once import work as _work
 from onceflight._once.sqlalchemy import drivers, extra
 from onceflight._once.sqlalchemy import session as _sqlalchemy_session
@@ -73,7 +73,11 @@ class LateWorkers(Case):
 
     def setUp(self):
         super().setUp()
-        for target, name, value in (leases, "LEASE", -1), (staff, "QUIET", 0), (leases, "Lease", mock.Mock()):
+        for target, name, value in (
+            (leases, "LEASE", -1),
+            (recovery, "LISTING_DELAY", 0),
+            (leases, "Lease", mock.Mock()),
+        ):
             patch = mock.patch.object(target, name, value)
             patch.start()
             self.addCleanup(patch.stop)
@@ -238,7 +242,7 @@ class SnapshotsInMysql(Mysql, Case):
     def test_a_second_click_waits_for_the_first(self):
         with self.app.app_context():
             create_tables(self.db.session)
-        with mock.patch.object(extra.Extra, "turn", nullcontext):  # as in two processes
+        with mock.patch.object(extra.Extra, "serialized", nullcontext):  # as in two processes
             for order in range(10):
                 clicks = [Thread(self.app.test_client().post, f"/{order}") for _ in range(2)]
                 self.assertLessEqual({click.result().status_code for click in clicks}, {200, 409})
@@ -249,7 +253,7 @@ class Transactions(Case):
     def views(self, app):
         @app.post("/<how>")
         @once
-        def apart(how):
+        def transact(how):
             if how in ("slow", "savepoints"):
                 self.read(how)
             self.add(how)
@@ -377,7 +381,7 @@ class Transactions(Case):
 
         def away(use, **_):
             failures.append(use)
-            raise _work.Away
+            raise _work.Unavailable
 
         with mock.patch.object(_work.Work, "_settle", lambda work, verdict: settle(work, verdict, away)):
             self.assertEqual((self.post("/tea").text, len(failures)), ("ordered", 1))
@@ -404,7 +408,7 @@ class TransactionsThatTheAppBegins(Transactions):
 
     def test_a_claim_that_has_read_waits_for_the_lock(self):
         def overtake(connection, cursor, sql, *_):
-            if sql.startswith("SELECT state") and self.charged == ["tea"] and not drivers.has_sqlites_lock(connection):
+            if sql.startswith("SELECT state") and self.charged == ["tea"] and not drivers.has_write_lock(connection):
                 with closing(sqlite3.connect(engine.url.database)) as other, other:
                     other.execute("INSERT INTO 'order' (what) VALUES ('another')")
 
@@ -431,7 +435,7 @@ class TransactionsThatTheAppBegins(Transactions):
             orders.commit()
             return "ordered"
 
-        with mock.patch.object(_work.Work, "mark", side_effect=_work.Lost):
+        with mock.patch.object(_work.Work, "mark", side_effect=_work.LeaseLost):
             for how in "columns", "cursor":
                 self.post(f"/looks/{how}", how)
         self.assertEqual(self.orders(), [])
@@ -444,11 +448,11 @@ class TransactionsThatTheAppBegins(Transactions):
             connection.begin()
             # The other writer ends just as the question is asked.
             connection.connection.set_trace_callback(lambda sql: "_version" in sql and other.rollback())
-            self.assertFalse(drivers.has_sqlites_lock(connection))
+            self.assertFalse(drivers.has_write_lock(connection))
             other.execute("BEGIN IMMEDIATE")
             other.rollback()
             connection.exec_driver_sql("DELETE FROM 'order'")
-            self.assertTrue(drivers.has_sqlites_lock(connection))
+            self.assertTrue(drivers.has_write_lock(connection))
 
     def test_with_the_lock_no_balance_is_spent_twice(self):
         def spend():
@@ -459,8 +463,8 @@ class TransactionsThatTheAppBegins(Transactions):
             return "spent"
 
         ways = {"BEGIN": DATABASE, "BEGIN IMMEDIATE": {}}
-        for number, terms in enumerate(ways.values()):
-            self.app.post(f"/spend/{number}", endpoint=str(number))(once(**terms)(spend))
+        for number, policy in enumerate(ways.values()):
+            self.app.post(f"/spend/{number}", endpoint=str(number))(once(**policy)(spend))
         for number, begin in enumerate(ways):
             self.begin = begin
             self.assertEqual((self.post(f"/spend/{number}", str(number)).text, self.orders()), ("spent", ["tea"]))

@@ -45,15 +45,15 @@ def example(folder, module):
 def choose_bank(bank):
     """Changes an example's bank as $SHOP_BANK says. It has to be called before the example's views are imported."""
     from onceflight._once import leases
-    from onceflight._once.terms import Terms
+    from onceflight._once.policy import Policy
 
-    def without_repetition(terms):
-        if terms.lock is not None:
-            terms.__dict__.update(repeatable=False, atomic=True)
+    def without_repetition(policy):
+        if policy.lock is not None:
+            policy.__dict__.update(repeatable=False, atomic=True)
 
     kind, charge = os.environ.get("SHOP_BANK", ""), bank.charge
     if kind == "without keys":  # Payments then aren't repeatable, so a crash blocks the order.
-        Terms.__post_init__ = without_repetition
+        Policy.__post_init__ = without_repetition
         bank.charge = lambda card, what, idempotency_key: charge(card, what, idempotency_key=str(uuid.uuid4()))
     elif kind.startswith("unreliable"):
         leases.LEASE = 2

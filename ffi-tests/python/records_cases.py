@@ -12,18 +12,18 @@ from sqlalchemy.exc import OperationalError
 
 from onceflight._http.rules import KEEP, Verdict
 from onceflight._once.records import (
+    BLOCKED,
     DONE,
     FREE,
-    HELD,
     IN_PROGRESS,
     MISMATCH,
     UNKNOWN,
-    Kept,
+    Alias,
+    ExpiredLead,
     Name,
     Records,
-    Signpost,
-    Silent,
     SqlLead,
+    StoredResponse,
 )
 
 SCOPE = b"onceflight: routes"
@@ -54,22 +54,20 @@ class Sqlite(unittest.TestCase):
         with (engine or self.engine).begin() as connection:
             return getattr(Records(self.engine.dialect.name, execute), verb)(*arguments)
 
-    def claim(self, key=b"k", lease=600, payload=None, token=None, note="", signpost=None, is_repeatable=False):
-        return self.do(
-            "claim", Name(SCOPE, key, payload), token or os.urandom(16), lease, note, signpost, is_repeatable
-        )
+    def claim(self, key=b"k", lease=600, payload=None, token=None, note="", alias=None, is_repeatable=False):
+        return self.do("claim", Name(SCOPE, key, payload), token or os.urandom(16), lease, note, alias, is_repeatable)
 
     def test_a_lead_from_its_claim_to_its_replay(self):
         lead = self.claim()
         self.assertEqual([self.claim(token=lead.token), self.claim()], [lead, IN_PROGRESS])
         self.assertEqual(self.claim(payload=b"other"), MISMATCH)
         self.assertTrue(self.do("renew", lead, 900) and self.do("mark", lead) and self.do("settle", lead, PAID, 600))
-        self.assertEqual(self.claim(), Kept(201, PAID.data))
+        self.assertEqual(self.claim(), StoredResponse(201, PAID.data))
         self.assertEqual([self.do("drop_answers", scope, b"by 5", b"nobody") for scope in (b"other", SCOPE)], [0, 1])
         self.do("settle", self.claim(b"second"), PAID, 600)
         self.assertEqual(self.do("drop_answers", SCOPE, b"nobody", b"ond"), 1)
         self.do("purge")
-        self.assertEqual([self.claim(), self.claim(b"second")], [Kept(201, DONE.data)] * 2)
+        self.assertEqual([self.claim(), self.claim(b"second")], [StoredResponse(201, DONE.data)] * 2)
 
     def test_of_many_claims_one_leads_whatever_the_key_had(self):
         epochs = []
@@ -90,29 +88,32 @@ class Sqlite(unittest.TestCase):
 
     def test_a_signpost_leads_to_the_first_record_of_the_same_user(self):
         def claim(key, user=b""):
-            return self.claim(key, signpost=Signpost(b"uuid", user, 600))
+            return self.claim(key, alias=Alias(b"uuid", user, 600))
 
         self.do("settle", claim(b"gone"), FREE, None)
         first = claim(b"first", b"5")
         self.assertEqual(claim(b"second"), IN_PROGRESS)
         self.do("settle", first, PAID, None)
-        self.assertEqual(claim(b"second", b"5"), Kept(201, PAID.data, is_by_signpost=True))
+        self.assertEqual(claim(b"second", b"5"), StoredResponse(201, PAID.data, is_by_alias=True))
         self.assertIsInstance(claim(b"second", b"6"), SqlLead)
 
     def test_find_reports_the_outcome_of_a_claim_without_writing(self):
-        signpost = Signpost(b"uuid", b"", 600)
+        alias = Alias(b"uuid", b"", 600)
 
         def find(key=b"k", payload=None, token=None):
             self.sent.clear()
-            found = self.do("find", Name(SCOPE, key, payload), token or os.urandom(16), signpost)
+            found = self.do("find", Name(SCOPE, key, payload), token or os.urandom(16), alias)
             self.assertEqual([sql for sql in self.sent if re.search("INSERT|UPDATE|DELETE", sql)], [])
             return found
 
         self.assertIsNone(find())
-        lead = self.claim(signpost=signpost)
+        lead = self.claim(alias=alias)
         self.assertEqual([find(), find(payload=b"other"), find(token=lead.token)], [IN_PROGRESS, MISMATCH, None])
         self.do("settle", lead, PAID, 600)
-        self.assertEqual([find(), find(b"second")], [Kept(201, PAID.data), Kept(201, PAID.data, is_by_signpost=True)])
+        self.assertEqual(
+            [find(), find(b"second")],
+            [StoredResponse(201, PAID.data), StoredResponse(201, PAID.data, is_by_alias=True)],
+        )
 
     def test_a_completed_record_is_found_by_its_suffix_and_released(self):
         self.do("settle", self.claim(b"pay: order 7"), PAID, None)
@@ -128,19 +129,19 @@ class Sqlite(unittest.TestCase):
         self.assertFalse(self.do("mark", late))
         self.assertTrue(self.do("mark", self.claim(lease=0), PAID, 600))
         self.assertIsNone(self.do("recover", self.claim()))
-        self.assertEqual(self.claim(), Kept(201, PAID.data))
+        self.assertEqual(self.claim(), StoredResponse(201, PAID.data))
 
     def test_staff_decide_what_nobody_knows(self):
         lead = self.claim(note="POST /tée")
         self.assertFalse(self.do("decide", lead.epoch, FREE), "it lives")
         self.do("mark", lead)
-        self.do("settle", lead, HELD, None)
-        self.assertEqual(self.do("recover", Silent(lead.id, lead.epoch)), UNKNOWN)
+        self.do("settle", lead, BLOCKED, None)
+        self.assertEqual(self.do("recover", ExpiredLead(lead.id, lead.epoch)), UNKNOWN)
         (found,) = self.do("undecided", SCOPE, 60)
         told = [found[name] for name in ("epoch", "key", "note", "has_committed")]
         self.assertEqual(told, [lead.epoch, b"k", "POST /tée".encode(), 1])
         self.assertTrue(self.do("decide", lead.epoch, PAID))
-        self.assertEqual([self.do("mark", lead), self.claim()], [False, Kept(201, PAID.data)])
+        self.assertEqual([self.do("mark", lead), self.claim()], [False, StoredResponse(201, PAID.data)])
 
 
 class Server(Sqlite):
@@ -168,13 +169,13 @@ class Postgres(Server):
         return create_engine(self.url, connect_args=options, isolation_level="AUTOCOMMIT")
 
     def test_a_claim_and_a_replay_are_one_statement_each(self):
-        signpost = Signpost(b"uuid", b"5", 600)
+        alias = Alias(b"uuid", b"5", 600)
         self.sent.clear()
-        lead = self.claim(note="POST /pay", signpost=signpost)
+        lead = self.claim(note="POST /pay", alias=alias)
         self.assertEqual(len(self.sent), 1)
         self.assertTrue(self.do("settle", lead, PAID, None, engine=self.root), "with another search_path")
         self.sent.clear()
-        self.assertEqual((self.claim(signpost=signpost), len(self.sent)), (Kept(201, PAID.data), 1))
+        self.assertEqual((self.claim(alias=alias), len(self.sent)), (StoredResponse(201, PAID.data), 1))
 
 
 class Mysql(Server):

@@ -23,7 +23,7 @@ import killed
 from test_django import PATH
 from test_servers import Place
 
-from onceflight._once import staff
+from onceflight._once import recovery
 from onceflight._once.records import Records
 
 from stores import ALL, PATIENCE
@@ -93,7 +93,7 @@ class Shop(Place):
         with closing(sqlite3.connect(self.database)) as connection:
             self.assertEqual(connection.execute(self.PAYMENTS).fetchall(), [(order, 1) for order in orders])
             records = Records("sqlite", lambda sql, values: connection.execute(sql, values).fetchall())
-            self.assertEqual(staff.unknown_outcomes(records, str(self.database), 0), [])
+            self.assertEqual(recovery.unknown_outcomes(records, str(self.database), 0), [])
 
 
 class Django(Shop):

@@ -12,15 +12,15 @@ from unittest import mock
 
 from onceflight import NothingHappened, sql
 from onceflight._http.rules import Answer
-from onceflight._once import answers, leases, staff
+from onceflight._once import leases, recovery, responses
 from onceflight._once.bodies import of_bytes
 from onceflight._once.callers import caller_of
 from onceflight._once.forms import FORM, hidden_field
 from onceflight._once.naming import Head, NamedRequest
 from onceflight._once.options import Options
+from onceflight._once.policy import Policy, Route
 from onceflight._once.records import Records
-from onceflight._once.terms import Route, Terms
-from onceflight._once.work import Lost, Work
+from onceflight._once.work import LeaseLost, Work
 
 from stores import PATIENCE, Sqlite
 from support import onceflight
@@ -44,9 +44,9 @@ class Works(Sqlite, unittest.TestCase):
         self.connection = sqlite3.connect(self.path, isolation_level=None, timeout=0)
         self.connection.execute("PRAGMA synchronous = OFF")
         self.addCleanup(self.connection.close)
-        self.apart(Records.make_tables)
+        self.transact(Records.make_tables)
 
-    def apart(self, use, **_):
+    def transact(self, use, **_):
         self.connection.execute("BEGIN")
         with self.connection:
             return use(self.records)
@@ -56,51 +56,51 @@ class Works(Sqlite, unittest.TestCase):
         return cursor.rowcount if cursor.description is None else cursor.fetchall()
 
     def begin(self, key="k1", *, user=5, guest="", body=b"a=1", kind=FORM, token=None, **headers):
-        terms = Terms(
+        policy = Policy(
             **{name: headers.pop(name) for name in ("only_database", "repeatable", "lock") if name in headers}
         )
         head = Head("POST", "https", "shop.example", "/pay", "", headers.get)
         caller = caller_of(user, guest, headers.get, None if isinstance(key, Route) else key, guest)
-        request = NamedRequest(self.options, head, of_bytes(body, kind), caller, key, token, terms.lock)
-        work = Work(request, terms, self)
+        request = NamedRequest(self.options, head, of_bytes(body, kind), caller, key, token, policy.lock)
+        work = Work(request, policy, self)
         work.wait_for_lead()
-        if work.answer_instead is None:
+        if work.early_response is None:
             work.enter()
             self.addCleanup(work._lease.end)
         return work
 
     def problem(self, *key, **options):
-        return dict(self.begin(*key, **options).answer_instead.headers).get("Onceflight-Problem")
+        return dict(self.begin(*key, **options).early_response.headers).get("Onceflight-Problem")
 
     @contextlib.contextmanager
     def without_lease(self):
-        with mock.patch.object(leases, "LEASE", -1), mock.patch.object(leases, "chores"):
+        with mock.patch.object(leases, "LEASE", -1), mock.patch.object(leases, "scheduler"):
             yield
 
     def listed(self):
-        return staff.unknown_outcomes(self.records, self.file)
+        return recovery.unknown_outcomes(self.records, self.file)
 
     def test_one_leads_and_all_others_get_its_answer(self):
         work = self.begin()
         self.assertEqual(self.problem(), "in-progress")
         work.settle(PAID)
-        self.assertEqual(self.begin().answer_instead.body, b"paid")
-        self.assertEqual(self.begin(body=b"a=2", key="k1").answer_instead.code, 422)
-        self.assertIsNone(self.begin(user=6, key="k1").answer_instead)
+        self.assertEqual(self.begin().early_response.body, b"paid")
+        self.assertEqual(self.begin(body=b"a=2", key="k1").early_response.code, 422)
+        self.assertIsNone(self.begin(user=6, key="k1").early_response)
 
     def test_a_routes_key_is_everybodys_and_its_answer_one_callers(self):
         self.begin(ORDER).settle(Answer(302, [("Location", "/7/")], b""))
-        replayed = self.begin(ORDER, body=b"another card").answer_instead
+        replayed = self.begin(ORDER, body=b"another card").early_response
         self.assertEqual(replayed.headers, [("Location", "/7/"), ("Idempotent-Replayed", "true")])
-        other = self.begin(ORDER, user=6).answer_instead
+        other = self.begin(ORDER, user=6).early_response
         self.assertEqual((other.code, "Location" in dict(other.headers)), (409, False))
 
     def test_a_uuid_is_the_same_in_capitals(self):
         for first, again in (str.lower, str.upper), (str.upper, str.lower):
             key = str(uuid.uuid4())
             self.begin(first(key)).settle(PAID)
-            self.assertEqual(self.begin(again(key)).answer_instead.body, b"paid")
-            self.assertEqual(self.begin(again(key), body=b"a=2").answer_instead.code, 422)
+            self.assertEqual(self.begin(again(key)).early_response.body, b"paid")
+            self.assertEqual(self.begin(again(key), body=b"a=2").early_response.code, 422)
             self.assertEqual(self.problem(again(key), user=None, authorization="another"), "carried-out")
 
     def test_a_uuid_is_one_order_unless_another_user_sends_it(self):
@@ -108,13 +108,13 @@ class Works(Sqlite, unittest.TestCase):
         self.begin(key).settle(PAID)
         self.assertEqual(self.problem(key, user=None, body=b"a=2"), "carried-out", "after a logout")
         self.begin(key, user=6).settle(Answer(200, [], b"paid by 6"))
-        self.assertEqual([self.begin(key, user=user).answer_instead.body for user in (5, 6)], [b"paid", b"paid by 6"])
+        self.assertEqual([self.begin(key, user=user).early_response.body for user in (5, 6)], [b"paid", b"paid by 6"])
 
     def test_a_uuid_that_is_free_or_unknown_is_so_for_all_callers(self):
         key = str(uuid.uuid4())
         for name in "aba":
             work = self.begin(key, user=None, authorization=name)
-            self.assertIsNone(work.answer_instead)
+            self.assertIsNone(work.early_response)
             work.settle(Answer(402, [], b"declined"))
         self.begin(key, user=None, authorization="a").fail(ValueError())
         self.assertEqual([self.problem(key, user=None, authorization=name) for name in "ba"], ["outcome-unknown"] * 2)
@@ -125,7 +125,7 @@ class Works(Sqlite, unittest.TestCase):
 
         def page(body, kind):
             work = self.begin(key, user=None, body=body, kind=kind, token=token, accept="text/html")
-            return work.answer_instead.body.decode()
+            return work.early_response.body.decode()
 
         form = page(f"note=%22%3E%3Cb%3E&token=old&idempotency_key={key}".encode(), FORM)
         self.assertIn(f'{token}<input type="hidden" name="note" value="&quot;&gt;&lt;b&gt;"', form)
@@ -137,7 +137,7 @@ class Works(Sqlite, unittest.TestCase):
         guest = uuid.uuid4().hex
         key = re.search('value="(.+?)"', hidden_field(guest))[1]
         self.begin(key, guest=guest).settle(PAID)
-        self.assertEqual(self.begin(key, guest=guest).answer_instead.body, b"paid")
+        self.assertEqual(self.begin(key, guest=guest).early_response.body, b"paid")
         self.assertEqual(self.problem(key, user=None, guest=guest), "carried-out")
 
     def test_the_log_says_once_that_no_user_was_found(self):
@@ -149,10 +149,10 @@ class Works(Sqlite, unittest.TestCase):
 
     def test_nobody_is_told_to_send_a_routes_key_anew(self):
         self.begin(ORDER).fail(ValueError())
-        told = json.loads(self.begin(ORDER).answer_instead.body)
+        told = json.loads(self.begin(ORDER).early_response.body)
         self.assertIn("those who run the server can let you send it again", told["detail"])
         self.assertNotIn("key", told["detail"])
-        page = self.begin(ORDER, accept="text/html").answer_instead
+        page = self.begin(ORDER, accept="text/html").early_response
         self.assertIn(b"You may have been charged", page.body)
 
     def test_what_an_exception_leaves(self):
@@ -164,7 +164,7 @@ class Works(Sqlite, unittest.TestCase):
         ):
             with self.subTest(key, error=error):
                 self.begin(key=key, only_database=only_database).fail(error)
-                self.assertEqual(self.begin(key=key, only_database=only_database).answer_instead is None, is_free)
+                self.assertEqual(self.begin(key=key, only_database=only_database).early_response is None, is_free)
 
     def test_work_that_outlives_its_lease_is_in_progress_while_it_has_its_lock(self):
         with self.without_lease():
@@ -178,9 +178,9 @@ class Works(Sqlite, unittest.TestCase):
             late = self.begin(key="k1", only_database=True)
         late._lease.end()
         self.begin(key="k1", only_database=True).settle(PAID)
-        self.assertRaises(Lost, late.mark, self.records)
+        self.assertRaises(LeaseLost, late.mark, self.records)
         late.settle(Answer(200, [], b"late"))
-        self.assertEqual(self.begin().answer_instead.body, b"paid")
+        self.assertEqual(self.begin().early_response.body, b"paid")
 
     def test_a_mark_tells_what_a_dead_leader_has_said(self):
         def after(key, status):
@@ -190,14 +190,14 @@ class Works(Sqlite, unittest.TestCase):
                 work.note_answer(Answer(status, [], b"paid"))
             work.mark(self.records)
             work._lease.end()
-            return self.begin(key=key, only_database=True).answer_instead
+            return self.begin(key=key, only_database=True).early_response
 
         self.assertEqual((after("k1", 200).body, after("k2", 402), after("k3", None).code), (b"paid", None, 409))
 
-    def crash(self, key, status=None, **terms):
+    def crash(self, key, status=None, **policy):
         """Returns the provider key of a request that dies after the bank's response, or after committing a status."""
         with self.without_lease():
-            work = self.begin(key, **terms)
+            work = self.begin(key, **policy)
         sent = work.provider_key()
         if status is not None:
             work.note_answer(Answer(status, [], b"paid"))
@@ -206,11 +206,11 @@ class Works(Sqlite, unittest.TestCase):
         return sent
 
     def test_a_crash_changes_the_provider_key_only_if_the_result_was_committed(self):
-        terms = {"lock": "order 7", "repeatable": True}
+        policy = {"lock": "order 7", "repeatable": True}
         ends = ("k1", None), (None, None), ("k2", 402), ("k3", None), ("k4", 200), (None, None)
-        sent = [self.crash(key, status, **terms) for key, status in ends]
+        sent = [self.crash(key, status, **policy) for key, status in ends]
         self.assertEqual([sent.index(key) for key in sent], [0, 0, 0, 3, 3, 5])
-        self.assertEqual((self.begin("k4", **terms).answer_instead.body, self.listed()), (b"paid", []))
+        self.assertEqual((self.begin("k4", **policy).early_response.body, self.listed()), (b"paid", []))
 
     def test_a_leader_that_was_taken_over_cant_change_the_provider_key(self):
         with self.without_lease():
@@ -233,15 +233,15 @@ class Works(Sqlite, unittest.TestCase):
     def test_a_crash_blocks_a_lock_that_isnt_repeatable(self):
         self.crash("k1", lock="order 7")
         self.assertEqual([self.problem(key, lock="order 7") for key in ("k1", "k2", None)], ["outcome-unknown"] * 3)
-        self.assertEqual([it.key for it in staff.unknown_outcomes(self.records, self.file, 0)], ["order 7"])
+        self.assertEqual([it.key for it in recovery.unknown_outcomes(self.records, self.file, 0)], ["order 7"])
 
     def test_only_a_request_with_the_holders_key_is_offered_its_response(self):
         """Any other request has to be sent again in full, so that the view can run."""
         self.begin("k1", lock="order 7")
         pages = [self.begin(key, lock="order 7", token="", accept="text/html") for key in ("k1", "k2", None)]
-        self.assertEqual([page.answer_instead.code for page in pages], [409] * 3)
-        self.assertEqual([b"<form" in page.answer_instead.body for page in pages], [True, False, False])
-        self.assertIsNone(self.begin("k2", lock="order 8").answer_instead)
+        self.assertEqual([page.early_response.code for page in pages], [409] * 3)
+        self.assertEqual([b"<form" in page.early_response.body for page in pages], [True, False, False])
+        self.assertIsNone(self.begin("k2", lock="order 8").early_response)
 
     def test_a_guest_needs_the_cookies_that_the_first_request_arrived_or_left_with(self):
         cookies = [("Set-Cookie", "receipt=7; Path=/"), ("Set-Cookie", 'cart=""; Max-Age=0')]
@@ -252,18 +252,18 @@ class Works(Sqlite, unittest.TestCase):
             self.assertEqual(problems, [None, None, "carried-out", "carried-out"])
 
     def test_a_guests_response_that_was_stored_without_readers_is_replayed(self):
-        with mock.patch.object(answers, "ownership", return_value=[]):
+        with mock.patch.object(responses, "ownership", return_value=[]):
             self.begin(user=None, guest="g").settle(PAID)
-        self.assertEqual(self.begin(user=None, guest="g", cookie="a=1").answer_instead.body, b"paid")
+        self.assertEqual(self.begin(user=None, guest="g", cookie="a=1").early_response.body, b"paid")
 
     def test_a_template_is_rejected_only_if_all_its_values_are_none(self):
         names = {"user": None, "cart": 7}
-        self.assertEqual(Terms(lock="{user} {cart}").lock_name(names), "None 7")
-        self.assertEqual(Terms(lock="import").lock_name(names), "import")
+        self.assertEqual(Policy(lock="{user} {cart}").lock_name(names), "None 7")
+        self.assertEqual(Policy(lock="import").lock_name(names), "import")
         for template in "cart {user}", lambda user, cart: user:
-            self.assertRaises(ValueError, Terms(lock=template).lock_name, names)
-            self.assertRaises(ValueError, Terms(template).route, "pay", names)
-        self.assertRaisesRegex(TypeError, "either key= or lock=", Terms, key="a", lock="b")
+            self.assertRaises(ValueError, Policy(lock=template).lock_name, names)
+            self.assertRaises(ValueError, Policy(template).route, "pay", names)
+        self.assertRaisesRegex(TypeError, "either key= or lock=", Policy, key="a", lock="b")
 
     def test_no_renewal_meets_a_transaction_that_completes_the_record(self):
         """On another node of a cluster, it would abort that transaction."""
@@ -272,19 +272,19 @@ class Works(Sqlite, unittest.TestCase):
         def states():
             return self.execute("SELECT state FROM onceflight_records ORDER BY state", {})
 
-        with mock.patch.object(leases, "chores"):
+        with mock.patch.object(leases, "scheduler"):
             work = self.begin(key="k1", only_database=True)
             work.note_answer(PAID)
             self.in_background = renewals.append
-            work._lease._beat()
+            work._lease._heartbeat()
             work.mark(self.records)
-            work._lease._beat()
+            work._lease._heartbeat()
             self.assertEqual((len(renewals), states()), (1, [(2,)]))
 
             work = self.begin(key="k2", only_database=True)
             work.note_answer(PAID)
             self.in_background = lambda _: work.mark(self.records)  # while a renewal is on its way
-            work._lease._beat()
+            work._lease._heartbeat()
             self.assertEqual((work._has_mark, states()[0]), (True, (1,)))
 
     def test_staff_see_what_nobody_knows_and_decide(self):
@@ -293,20 +293,20 @@ class Works(Sqlite, unittest.TestCase):
         self.begin(key="k2").fail(ValueError())
         (found,) = self.listed()
         self.assertEqual((found.request, found.key, found.has_committed), ("POST /pay, user 5", "k2", False))
-        self.assertTrue(staff.decide(self.records, self.file, found, False))
+        self.assertTrue(recovery.decide(self.records, self.file, found, False))
         self.assertEqual(self.listed(), [])
-        self.assertIsNone(self.begin(key="k2").answer_instead)
+        self.assertIsNone(self.begin(key="k2").early_response)
 
     def test_a_key_of_two_views_isnt_decided(self):
         for view in "pay", "refund":
             self.begin(Route(view, "order 7", "shop")).fail(ValueError())
         with self.assertRaisesRegex(onceflight.InvalidArgument, "shop.refund: order 7; .*shop.pay: order 7"):
-            staff.decide(self.records, self.file, "order 7", True)
-        self.assertTrue(staff.decide(self.records, self.file, "pay: order 7", True))
+            recovery.decide(self.records, self.file, "order 7", True)
+        self.assertTrue(recovery.decide(self.records, self.file, "pay: order 7", True))
 
     def test_the_log_tells_of_work_that_doesnt_end(self):
         told = threading.Event()
-        with mock.patch.object(leases, "LONG", -1), mock.patch.object(leases, "LEASE", 0.03):
+        with mock.patch.object(leases, "SLOW_VIEW_WARNING", -1), mock.patch.object(leases, "LEASE", 0.03):
             with mock.patch.object(self.log, "warning", lambda *_: told.set()):
                 self.work = self.begin()
                 self.assertTrue(told.wait(PATIENCE))
@@ -323,7 +323,7 @@ class Works(Sqlite, unittest.TestCase):
         self.begin().settle(PAID)
         self.execute("UPDATE onceflight_records SET expires = 1", {})
         self.records.purge()
-        self.assertEqual(self.begin().answer_instead.body, b"paid")
+        self.assertEqual(self.begin().early_response.body, b"paid")
 
     def test_an_answer_that_mysql_refuses_costs_no_order(self):
         answer, kept = Answer(200, [], bytes(10 << 20)), []
@@ -346,7 +346,7 @@ class Works(Sqlite, unittest.TestCase):
         self.begin().settle(PAID)
         with self.table() as table:
             self.assertEqual(table.run("k", lambda: 1), 1)
-        self.assertEqual(self.begin().answer_instead.body, b"paid")
+        self.assertEqual(self.begin().early_response.body, b"paid")
 
     def test_texts_need_no_server(self):
         for statement in ("claim", "complete", "release", "abandon", "purge", "schema"):

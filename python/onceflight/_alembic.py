@@ -15,19 +15,19 @@ if TYPE_CHECKING:  # Alembic is still being imported when it loads its plugins
     from alembic.operations.ops import UpgradeOps
     from alembic.runtime.plugins import Plugin
 
-OURS = "onceflight_"
+TABLE_PREFIX = "onceflight_"
 
 
 def setup(plugin: Plugin) -> None:
-    plugin.add_autogenerate_comparator(overlook_ours, "autogenerate", priority=DispatchPriority.FIRST)
+    plugin.add_autogenerate_comparator(ignore_own_tables, "autogenerate", priority=DispatchPriority.FIRST)
 
 
-def overlook_ours(context: AutogenContext, upgrade: UpgradeOps) -> PriorityDispatchResult:
+def ignore_own_tables(context: AutogenContext, upgrade: UpgradeOps) -> PriorityDispatchResult:
     """As if ``include_name`` in ``env.py`` left them out."""
     includes = context.run_name_filters
 
     def include(name: Optional[str], kind: Any, parents: Any) -> bool:
-        return not (kind == "table" and name and name.startswith(OURS)) and includes(name, kind, parents)
+        return not (kind == "table" and name and name.startswith(TABLE_PREFIX)) and includes(name, kind, parents)
 
     setattr(context, "run_name_filters", include)  # noqa: B010 # which type checkers take for a method
     return PriorityDispatchResult.CONTINUE

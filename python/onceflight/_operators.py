@@ -58,8 +58,8 @@ class Operators(Base):
     def list_scope(self, scope: Union[str, bytes], max: Optional[int] = None) -> List[Record]:
         """Returns all records of any scope, or the first ``max``, without ``last_failure``."""
         name = to_scope(scope)
-        most = ctypes.c_size_t(-1).value if max is None else checks.whole("max", max, 100)
-        return self._records("list_scope", name, len(name), most)
+        limit = ctypes.c_size_t(-1).value if max is None else checks.whole("max", max, 100)
+        return self._records("list_scope", name, len(name), limit)
 
     def evict_scope(self, scope: Union[str, bytes]) -> int:
         """Evicts all records of a scope, and returns how many. Keys that are begun meanwhile may stay."""
@@ -70,7 +70,7 @@ class Operators(Base):
     def _records(self, call: str, *arguments: Any) -> List[Record]:
         with ResponseHandle() as found:
             self._call(call, *arguments, found._adopt())
-            return [_record(told) for told in json.loads(found.read()[1])]
+            return [_record(fields) for fields in json.loads(found.read()[1])]
 
 
 def to_scope(scope: object) -> bytes:
@@ -79,13 +79,13 @@ def to_scope(scope: object) -> bytes:
     return scope.encode() if isinstance(scope, str) else scope
 
 
-def _record(told: Any) -> Record:
-    since = told.get("since")
+def _record(fields: Any) -> Record:
+    since = fields.get("since")
     return Record(
-        bytes.fromhex(told["key"]),
-        bytes.fromhex(told["scope"]),
-        told["state"],
-        told["attempt"],
+        bytes.fromhex(fields["key"]),
+        bytes.fromhex(fields["scope"]),
+        fields["state"],
+        fields["attempt"],
         None if since is None else datetime.now(timezone.utc) - timedelta(seconds=since),
-        told["failure"],
+        fields["failure"],
     )

@@ -21,9 +21,9 @@ from fastapi import Header
 from typing_extensions import Annotated
 
 from ._http.pages import Problem
+from ._once.policy import Key, Policy
 from ._once.starlette.endpoint import KEY, decorate, with_parameter
 from ._once.starlette.lookup import user_of, with_lookup
-from ._once.terms import Key, Terms
 from .errors import NothingHappened
 from .sqlalchemy import UnknownOutcome, unknown_outcomes
 from .starlette import IdempotencyMiddleware, idempotency_key, provider_key
@@ -97,7 +97,7 @@ def once(
     A replay is sent after the route's ``dependencies=``, the user and the session, and before all other dependencies.
     Permission checks therefore belong in the route's ``dependencies=`` or in the dependency that finds the user.
     """
-    terms = Terms(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
+    policy = Policy(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorated(view: Callable[..., Any]) -> Callable[..., Any]:
         signature = inspect.signature(view)
@@ -105,7 +105,7 @@ def once(
             shown = inspect.Parameter(KEY, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=_KeyHeader)
             signature = with_parameter(signature, shown)
         caller = user or user_of(view)
-        return decorate(view, terms, with_lookup(view, terms, signature, caller), caller)
+        return decorate(view, policy, with_lookup(view, policy, signature, caller), caller)
 
     return decorated if view is None else decorated(view)
 

@@ -56,11 +56,11 @@ from ._once.callers import GUEST, caller_of
 from ._once.forms import FIELD, FORM, HAS_KEY, UPLOAD, Html, has_errors, hidden_field, is_form, outgoing
 from ._once.naming import Head, NamedRequest
 from ._once.options import Options
+from ._once.policy import DECLARED, DEFAULT_POLICY, POLICY, Key, Policy, check_order
 from ._once.readers import NO_SESSION
 from ._once.readers import Session as CallerSession
 from ._once.sqlalchemy.database import SqlalchemyDatabase
 from ._once.sqlalchemy.work import SessionWork
-from ._once.terms import DECLARED, HONOURED, TERMS, Key, Terms, check_order
 from ._wsgi_response import App, Collector, Environ, StartResponse, Write, changed, tell
 from .errors import NothingHappened
 from .sqlalchemy import UnknownOutcome, unknown_outcomes
@@ -75,9 +75,9 @@ REPLAY = "onceflight.replay"  # the answer that was kept
 BODY = "onceflight.body"
 WILL_SETTLE = "onceflight.outside"  # the request has come through _SettlingMiddleware
 
-SHORT = 500_000
+MAX_SEARCHED_FORM_LEN = 500_000
 """Bytes of a form that is read to look for a key before a view without ``@once``. It is Flask's limit, too."""
-MOST_PARTS = 10_000
+MAX_FORM_PARTS = 10_000
 
 log = logging.getLogger(__name__)
 
@@ -127,7 +127,7 @@ class Idempotency:
         if db is not None:
             self._db = db
         _add_template_global(app)
-        before_render_template.connect(_look_for_errors, app)
+        before_render_template.connect(_detect_form_errors, app)
         message_flashed.connect(_note_message, app)
         dispatch = app.dispatch_request
 
@@ -138,29 +138,29 @@ class Idempotency:
             check_order(view)
             if _has_once(view):
                 return dispatch(*arguments)
-            return self.run(HONOURED, {}, lambda: dispatch(*arguments))
+            return self.run(DEFAULT_POLICY, {}, lambda: dispatch(*arguments))
 
         setattr(app, "dispatch_request", dispatch_request)  # noqa: B010 # which type checkers take for a method
         setattr(app, "wsgi_app", _SettlingMiddleware(app, app.wsgi_app))  # noqa: B010
 
-    def run(self, terms: Terms, names: Mapping[str, Any], view: Callable[[], Any]) -> Any:
+    def run(self, policy: Policy, names: Mapping[str, Any], view: Callable[[], Any]) -> Any:
         """Calls a view if its request is the first one with its key. Otherwise returns the answer."""
         # A test may call a view by itself.
         if WILL_SETTLE not in request.environ or WORK in request.environ or requirement_of(request.method) == OFF:
             return view()
         try:
-            named = self._name_request(terms, names)
+            named = self._name_request(policy, names)
         except Refused as refused:
             return _response(refused.answer)
         if named is None:
             return view()
         bind, db_session = self._database()
-        work = _FlaskWork(named, terms, SqlalchemyDatabase(bind), db_session)
+        work = _FlaskWork(named, policy, SqlalchemyDatabase(bind), db_session)
         work.wait_for_lead()
-        if work.answer_instead is not None:
-            if rules.REPLAYED in work.answer_instead.headers:
-                request.environ[REPLAY] = work.answer_instead
-            return _response(work.answer_instead)
+        if work.early_response is not None:
+            if rules.REPLAYED in work.early_response.headers:
+                request.environ[REPLAY] = work.early_response
+            return _response(work.early_response)
         work.enter()
         request.environ[WORK] = work
         try:
@@ -188,16 +188,16 @@ class Idempotency:
         current: Session = getattr(db, "session", db)()
         return current.get_bind(), current
 
-    def _name_request(self, terms: Terms, names: Mapping[str, Any]) -> Optional[NamedRequest]:
+    def _name_request(self, policy: Policy, names: Mapping[str, Any]) -> Optional[NamedRequest]:
         """None: it has no key, and needs none. Raises Refused."""
         endpoint, header = request.endpoint or "", request.headers.get
         if hasattr(current_app.view_functions.get(endpoint), "view_class"):  # whose methods do different things
             endpoint += f".{request.method.lower()}"
-        route, lock, key = terms.route(endpoint, names), terms.lock_name(names), None
+        route, lock, key = policy.route(endpoint, names), policy.lock_name(names), None
         if route is None:
-            key = _key(terms)
+            key = _key(policy)
             length = "" if is_form(request.mimetype) else str(request.content_length or "")
-            if not self._options().rules.check(terms.requirement, request.method, key, length, header):
+            if not self._options().rules.check(policy.requirement, request.method, key, length, header):
                 if lock is None:
                     return None
                 key = None
@@ -265,7 +265,7 @@ def once(
     ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever, even a redirect
     to another form, so prefer ``lock``. The key includes the view's name, which ``name`` overrides.
     """
-    terms = Terms(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
+    policy = Policy(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorate(view: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(view)
@@ -275,9 +275,9 @@ def once(
             extension = current_app.extensions.get(EXTENSION)
             if extension is None:
                 raise RuntimeError("@once needs the extension: write Idempotency(app), from onceflight.flask")
-            return extension.run(terms, names, lambda: current_app.ensure_sync(view)(*arguments, **names))
+            return extension.run(policy, names, lambda: current_app.ensure_sync(view)(*arguments, **names))
 
-        setattr(run, TERMS, terms)
+        setattr(run, POLICY, policy)
         setattr(view, DECLARED, True)
         return run
 
@@ -332,17 +332,17 @@ def _has_once(view: Callable[..., Any]) -> bool:
     """Whether it gives its requests their keys itself, as the methods of a class can, too."""
     kind = getattr(view, "view_class", None)
     methods = (getattr(kind, name, None) for name in (request.method.lower(), "dispatch_request"))
-    return any(hasattr(it, TERMS) for it in (view, *methods))
+    return any(hasattr(it, POLICY) for it in (view, *methods))
 
 
 # What a request says
 
 
-def _key(terms: Terms) -> Optional[str]:
+def _key(policy: Policy) -> Optional[str]:
     """The header, or a form's hidden field."""
     header = key_of(request.headers.get)
-    is_short = request.mimetype == FORM and 0 < (request.content_length or 0) <= SHORT
-    may_have_field = request.method == "POST" and (is_short or is_form(request.mimetype) and terms.is_key_needed)
+    is_short = request.mimetype == FORM and 0 < (request.content_length or 0) <= MAX_SEARCHED_FORM_LEN
+    may_have_field = request.method == "POST" and (is_short or is_form(request.mimetype) and policy.is_key_needed)
     return _body().fields.get(FIELD, header) if may_have_field and not header else header
 
 
@@ -364,7 +364,7 @@ def _copy() -> Body:
     try:
         if request.mimetype != UPLOAD:
             return bodies.of_bytes(file.read(), request.headers.get("Content-Type", ""))
-        parser = FormDataParser(max_form_memory_size=bodies.LONGEST_FIELD, max_form_parts=MOST_PARTS)
+        parser = FormDataParser(max_form_memory_size=bodies.MAX_FIELD_LEN, max_form_parts=MAX_FORM_PARTS)
         _, form, files = parser.parse(file, UPLOAD, request.content_length, request.mimetype_params)
         with ExitStack() as opened:
             for _, upload in files.items(multi=True):
@@ -417,7 +417,7 @@ def _csrf_field() -> str:
 # What a view answers
 
 
-def _look_for_errors(app: Flask, context: Dict[str, Any], **_: Any) -> None:
+def _detect_form_errors(app: Flask, context: Dict[str, Any], **_: Any) -> None:
     work: Optional[_FlaskWork] = request.environ.get(WORK) if request else None
     if work is not None and has_errors(context.values()):
         work.shows_errors = True
@@ -428,7 +428,7 @@ def _note_message(app: Flask, category: str, **_: Any) -> None:
     if work is not None:
         work.flashed |= {category}
         # Usually a view with such a message redirects to the form, where the customer tries another card.
-        work.tells_of_an_error = bool(work.flashed & {"error", "danger"}) and "success" not in work.flashed
+        work.has_error_message = bool(work.flashed & {"error", "danger"}) and "success" not in work.flashed
 
 
 def _is_response(value: Any) -> bool:
@@ -464,7 +464,7 @@ class _SettlingMiddleware:
             return _no_write
 
         try:
-            pieces = self._app(environ, begin)
+            chunks = self._app(environ, begin)
         except BaseException as error:
             work: Optional[_FlaskWork] = environ.pop(WORK, None)
             if work is not None:
@@ -475,15 +475,15 @@ class _SettlingMiddleware:
 
             def application(_: Environ, start_collecting: StartResponse) -> Iterable[bytes]:
                 start_collecting(*begun[0])
-                return pieces
+                return chunks
 
             work.flask, work.environ = self._flask, environ
             return Collector(environ, start_response, work).collect(application)
         replay: Optional[Answer] = environ.pop(REPLAY, None)
         if replay is not None:  # as it was, with the session that it has set
-            getattr(pieces, "close", lambda: None)()
+            getattr(chunks, "close", lambda: None)()
             return tell(cors.granted(replay, begun[0][1]), environ, start_response)
-        return pieces
+        return chunks
 
 
 class _FlaskWork(SessionWork):
@@ -503,7 +503,7 @@ class _FlaskWork(SessionWork):
     def settle(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Answer:
         try:
             first = super().settle(answer, is_whole=is_whole, signs=signs)
-            if self.error is None or answer.body != _NO_ANSWER:
+            if self.error is None or answer.body != _DEFAULT_500_PAGE:
                 return first
         except Exception:
             if self._streams or not is_whole:  # only an answer that breaks off can say so
@@ -513,9 +513,9 @@ class _FlaskWork(SessionWork):
             return cors.granted(self.refuse(rules.NO_RESPONSE), answer.headers)
 
 
-_NO_ANSWER = InternalServerError().get_body().encode()
+_DEFAULT_500_PAGE = InternalServerError().get_body().encode()
 """Flask's own page, which doesn't say whether the customer has paid."""
 
 
-def _no_write(piece: bytes) -> None:
+def _no_write(chunk: bytes) -> None:
     raise RuntimeError("Flask returns its responses")

@@ -10,10 +10,10 @@ from typing import List, Union
 from sqlalchemy import Connection
 from sqlalchemy.orm import Session, scoped_session
 
-from ._once import staff
+from ._once import recovery
+from ._once.recovery import UnknownOutcome
 from ._once.sqlalchemy.database import make_tables, records_on
 from ._once.sqlalchemy.drivers import file_of
-from ._once.staff import UnknownOutcome
 
 __all__ = ["UnknownOutcome", "create_tables", "decide", "drop_answers", "unknown_outcomes"]
 
@@ -30,7 +30,7 @@ def unknown_outcomes(database: Database) -> List[UnknownOutcome]:
     ``await session.run_sync(unknown_outcomes)``.
     """
     connection = _connection(database)
-    return staff.unknown_outcomes(records_on(connection), file_of(connection))
+    return recovery.unknown_outcomes(records_on(connection), file_of(connection))
 
 
 def decide(
@@ -46,14 +46,14 @@ def decide(
     Commit afterwards.
     """
     connection = _connection(database)
-    return staff.decide(records_on(connection), file_of(connection), outcome, happened, even_if_finished)
+    return recovery.decide(records_on(connection), file_of(connection), outcome, happened, even_if_finished)
 
 
 def drop_answers(database: Database, user: Union[str, int]) -> int:
     """Drops the answers that are kept for the user with this id, and returns how many. Their orders stay done. Commit
     afterwards.
     """
-    return staff.drop_answers(records_on(_connection(database)), user)
+    return recovery.drop_answers(records_on(_connection(database)), user)
 
 
 def _connection(database: Database) -> Connection:

@@ -22,9 +22,9 @@ from ._http.pages import Problem
 from ._once.attempts import NO_PROVIDER_KEY
 from ._once.callers import GUEST
 from ._once.forms import HAS_KEY, Html, hidden_field
+from ._once.policy import Key, Policy
 from ._once.starlette.endpoint import decorate
 from ._once.starlette.middleware import EXCHANGE, IdempotencyMiddleware
-from ._once.terms import Key, Terms
 from .errors import NothingHappened
 from .sqlalchemy import UnknownOutcome, unknown_outcomes
 
@@ -85,10 +85,10 @@ def once(
     ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever, even a redirect
     to another form, so prefer ``lock``. The key includes the view's name, which ``name`` overrides.
     """
-    terms = Terms(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
+    policy = Policy(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorated(view: Callable[..., Any]) -> Callable[..., Any]:
-        return decorate(view, terms, inspect.signature(view))
+        return decorate(view, policy, inspect.signature(view))
 
     return decorated if view is None else decorated(view)
 

@@ -58,11 +58,11 @@ def split(asked: str) -> Tuple[str, List[str]]:
 
 class Cors:
     def __init__(self) -> None:
-        self._is_spoken: Optional[bool] = None  # by the application; None: nobody has asked
+        self._supports_cors: Optional[bool] = None  # by the application; None: nobody has asked
 
     def learn(self, headers: Headers) -> None:
         """Of a response that the application has made."""
-        self._is_spoken = _speaks(headers) or self._is_spoken
+        self._supports_cors = _has_cors_headers(headers) or self._supports_cors
 
     def allow(self, keys: List[str], answer: Answer) -> Answer:
         """Allows a page to send a key if the application has allowed it the rest."""
@@ -76,40 +76,40 @@ class Cors:
     async def readable(self, method: str, field: Field, answer: Answer, ask: Ask) -> Answer:
         """Makes an answer readable for the page that has asked, if the application allows that."""
         origin = field("origin")
-        if origin is None or method == "OPTIONS" or _is_own(origin, field):
+        if origin is None or method == "OPTIONS" or _is_same_origin(origin, field):
             return answer
         self.learn(answer.headers)
-        if _speaks(answer.headers):  # the library has left out what was for another origin
+        if _has_cors_headers(answer.headers):  # the library has left out what was for another origin
             return answer
         asked = [("origin", origin), (METHOD_ASKED, method)]
-        if self._is_spoken is None:
-            said = await ask(Preflight(asked, is_of_server=True))
-            self._is_spoken = _speaks(said.headers)  # of a 404, too
-        if not self._is_spoken:
+        if self._supports_cors is None:
+            reply = await ask(Preflight(asked, is_of_server=True))
+            self._supports_cors = _has_cors_headers(reply.headers)  # of a 404, too
+        if not self._supports_cors:
             return answer
         sent = [name for name in ("authorization", "content-type") if field(name) is not None]
-        said = await ask(Preflight([*asked, (HEADERS_ASKED, ",".join(sent))] if sent else asked))
-        return granted(answer, said.headers) if _grants(said) else answer
+        reply = await ask(Preflight([*asked, (HEADERS_ASKED, ",".join(sent))] if sent else asked))
+        return granted(answer, reply.headers) if _grants(reply) else answer
 
 
-def granted(answer: Answer, said: Headers) -> Answer:
+def granted(answer: Answer, reply: Headers) -> Answer:
     """Gives an answer of ours what the application has said to the same page."""
-    if _speaks(answer.headers) or not _speaks(said):
+    if _has_cors_headers(answer.headers) or not _has_cors_headers(reply):
         return answer
-    grants = [pair for pair in said if pair[0].lower() in GRANTS]
+    grants = [pair for pair in reply if pair[0].lower() in GRANTS]
     return answer._replace(headers=[*answer.headers, *grants, ("Vary", "Origin")])
 
 
-def _speaks(headers: Headers) -> bool:
+def _has_cors_headers(headers: Headers) -> bool:
     return any(name.lower() == ORIGIN for name, _ in headers)
 
 
-def _grants(said: Answer) -> bool:
+def _grants(reply: Answer) -> bool:
     """Whether the answer to a preflight request allows what was asked."""
-    return 200 <= said.code < 300 and _speaks(said.headers)
+    return 200 <= reply.code < 300 and _has_cors_headers(reply.headers)
 
 
-def _is_own(origin: str, field: Field) -> bool:
+def _is_same_origin(origin: str, field: Field) -> bool:
     """Whether the page is the server's own, which may read every response."""
     if field("sec-fetch-site") == "same-origin":  # a server behind a proxy may not know its own name
         return True

@@ -6,7 +6,7 @@ import sys
 from typing import Any, Dict, Union
 
 
-class Seen(Dict[str, Any]):
+class DetachedSession(Dict[str, Any]):
     """A session that was read. Django would give it a new name, or end it, if an earlier ``SECRET_KEY`` has signed it.
     Only the application can tell the browser about that."""
 
@@ -23,7 +23,7 @@ def caller(request: Any) -> str:
     from django.contrib.sessions.middleware import SessionMiddleware
 
     SessionMiddleware(lambda request: None).process_request(request)
-    request.session = Seen(request.session.items())
+    request.session = DetachedSession(request.session.items())
     user = get_user(request)
     return f"pk {user.pk}" if user.is_authenticated else ""
 

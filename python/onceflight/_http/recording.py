@@ -44,13 +44,13 @@ class Recording:
     """The body of an answer, as long as it can be kept."""
 
     def __init__(self, head: Answer, most: int) -> None:
-        self.head, self._most, self._body = head, most, io.BytesIO()
+        self.head, self._max_len, self._body = head, most, io.BytesIO()
 
-    def add(self, piece: bytes) -> bool:
+    def add(self, chunk: bytes) -> bool:
         """False: with this piece it would be too large."""
-        if self._body.tell() + len(piece) > self._most:
+        if self._body.tell() + len(chunk) > self._max_len:
             return False
-        self._body.write(piece)
+        self._body.write(chunk)
         return True
 
     def take(self) -> Answer:
@@ -64,9 +64,9 @@ class Stream:
     ``recording`` None: the key is settled already."""
 
     def __init__(
-        self, pieces: Iterator[bytes], close: Callable[[], object], keeper: StreamKeeper, recording: Optional[Recording]
+        self, chunks: Iterator[bytes], close: Callable[[], object], keeper: StreamKeeper, recording: Optional[Recording]
     ) -> None:
-        self._pieces, self._close, self._keeper, self._recording = pieces, close, keeper, recording
+        self._chunks, self._close, self._keeper, self._recording = chunks, close, keeper, recording
 
     @property
     def is_recorded(self) -> bool:
@@ -77,15 +77,15 @@ class Stream:
 
     def __next__(self) -> bytes:
         try:
-            piece = next(self._pieces)
+            chunk = next(self._chunks)
         except StopIteration:
             self.end()
             raise
         except BaseException as error:
             self.fail(error)
             raise
-        self.add(piece)
-        return piece
+        self.add(chunk)
+        return chunk
 
     def close(self) -> None:
         until = time.monotonic() + self._keeper.finish_within
@@ -96,8 +96,8 @@ class Stream:
         finally:
             self._close()
 
-    def add(self, piece: bytes) -> None:
-        if self._recording is not None and not self._recording.add(piece):
+    def add(self, chunk: bytes) -> None:
+        if self._recording is not None and not self._recording.add(chunk):
             self.end(is_whole=False)
 
     def end(self, *, is_whole: bool = True, signs: int = 0) -> None:

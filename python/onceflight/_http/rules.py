@@ -23,7 +23,7 @@ USUAL, OFF, OPTIONAL, REQUIRED, KEEP, NOTHING_HAPPENED, MAY_HAVE_HAPPENED = rang
 INCOMPLETE, CARRIED_OUT, LENGTH_REQUIRED, NOT_EXECUTED, NO_RESPONSE = 400, 409, 411, 503, 500
 SHOWS_ERRORS, TELLS_OF_AN_ERROR, HAS_WRITTEN, HAS_FAILED = 1, 2, 4, 8
 ONLY_DATABASE, AT_MOST_ONCE, HAS_BEGUN, BROKE_OFF = 16, 32, 64, 128
-UNKEPT = ctypes.c_size_t(-1).value
+NOT_STORED = ctypes.c_size_t(-1).value
 """The length of a body that is too large to keep."""
 
 REPLAYED = ("Idempotent-Replayed", "true")
@@ -36,7 +36,7 @@ SAYS = "onceflight-keep"
 ATTEMPT = "onceflight-attempt"
 """A onceflight proxy sends this header with each request that has a key."""
 
-LONG = 1 << 14  # bytes, which take longer to read than the GIL takes to hand over
+GIL_RELEASE_LEN = 1 << 14  # bytes, which take longer to read than the GIL takes to hand over
 
 _NAME_SIZE = ctypes.sizeof(_native.HttpName)
 _REQUEST_SIZE = ctypes.sizeof(_native.HttpRequest)
@@ -253,16 +253,16 @@ class Rules(_native.Handle):
             request = byref(to_request(method, field, key=header))
             code = quick.http_check_for(self._pointer, requirement, request, latin(length), response._adopt())
         if code == REFUSED:
-            raise Refused(self._shown(_answer(response)))
+            raise Refused(self._customised(_answer(response)))
         return check(code) != BYPASS
 
     def identify(self, request: _native.HttpRequest) -> Keyed:
         name, response = _native.HttpName(_NAME_SIZE), ResponseHandle()
         # A body that is packed may be long.
-        calls = lib if request.payload_len > LONG or request.content_encoding_len else quick
+        calls = lib if request.payload_len > GIL_RELEASE_LEN or request.content_encoding_len else quick
         code = calls.http_identify(self._pointer, byref(request), byref(name), response._adopt())
         if code == REFUSED:
-            raise Refused(self._shown(_answer(response)))
+            raise Refused(self._customised(_answer(response)))
         check(code)
         key = bytes(name)[_KEY + _SCOPE : _KEY + name.key_len].decode()
         return Keyed(key, name, request, name.is_from_another != 0)
@@ -271,23 +271,26 @@ class Rules(_native.Handle):
         self, lead: Lead, request: _native.HttpRequest, answer: Answer, is_whole: bool, keep: int, signs: int
     ) -> Verdict:
         """Settles the lead as the answer says. Whatever fails is the verdict's ``fault``."""
-        said, fault = _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict)), None
-        given = _given(answer, is_whole, keep, signs)
+        verdict, fault = _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict)), None
+        given = _native_response(answer, is_whole, keep, signs)
         try:
-            lead._settle("http_settle_answer", self._pointer, byref(request), byref(given), byref(said))
+            lead._settle("http_settle_answer", self._pointer, byref(request), byref(given), byref(verdict))
         except OnceflightError as error:
             fault = error.with_traceback(None)
-        return _verdict(said, answer.code, b"", fault)
+        return _verdict(verdict, answer.code, b"", fault)
 
     def judge(self, request: _native.HttpRequest, answer: Answer, is_whole: bool, keep: int, signs: int) -> Verdict:
         """Returns what an answer says about its request, and settles nothing."""
-        said, given = _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict)), _given(answer, is_whole, keep, signs)
-        result = quick.http_judge_answer(self._pointer, byref(request), byref(given), byref(said))
+        verdict, given = (
+            _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict)),
+            _native_response(answer, is_whole, keep, signs),
+        )
+        result = quick.http_judge_answer(self._pointer, byref(request), byref(given), byref(verdict))
         record = ResponseHandle()
-        record._cell = ctypes.c_void_p(said.record)
-        if not said.record:
+        record._cell = ctypes.c_void_p(verdict.record)
+        if not verdict.record:
             check(result)
-        return _verdict(said, *record.read(), _native.failure(result) if result else None)
+        return _verdict(verdict, *record.read(), _native.failure(result) if result else None)
 
     def replay_stored(self, request: _native.HttpRequest, code: int, data: bytes) -> Answer:
         """Makes the answer from what ``judge`` has returned to store."""
@@ -320,35 +323,35 @@ class Rules(_native.Handle):
         answer = _answer(response)
         if words is not None and DOCUMENT in answer.headers:
             answer = answer._replace(body=json.dumps({**json.loads(answer.body), **words}).encode())
-        return self._shown(answer, form)
+        return self._customised(answer, form)
 
     def _replayed(self, response: ResponseHandle) -> Answer:
         answer = _answer(response)
-        return answer if REPLAYED in answer.headers else self._shown(answer)
+        return answer if REPLAYED in answer.headers else self._customised(answer)
 
-    def _shown(self, refusal: Answer, form: str = "") -> Answer:
+    def _customised(self, rejection: Answer, form: str = "") -> Answer:
         """The server's own page or document, if it has a function for that."""
-        if PAGE not in refusal.headers:
-            if self._document is None or DOCUMENT not in refusal.headers:
-                return refusal
-            kept = [pair for pair in refusal.headers if pair[0].lower() not in ("content-type", "content-length")]
-            body = json.dumps(self._document(json.loads(refusal.body))).encode()
-            return refusal._replace(headers=[*kept, ("Content-Type", "application/json")], body=body)
+        if PAGE not in rejection.headers:
+            if self._document is None or DOCUMENT not in rejection.headers:
+                return rejection
+            kept = [pair for pair in rejection.headers if pair[0].lower() not in ("content-type", "content-length")]
+            body = json.dumps(self._document(json.loads(rejection.body))).encode()
+            return rejection._replace(headers=[*kept, ("Content-Type", "application/json")], body=body)
         if self._page is None or isinstance(self._page, str):
-            return refusal._replace(body=refusal.body.replace(pages.FORM, form.encode()))
-        return refusal._replace(body=self._page(pages.read(refusal.body, form)).encode())
+            return rejection._replace(body=rejection.body.replace(pages.FORM, form.encode()))
+        return rejection._replace(body=self._page(pages.read(rejection.body, form)).encode())
 
 
-def _given(answer: Answer, is_whole: bool, keep: int, signs: int) -> _native.HttpAnswer:
+def _native_response(answer: Answer, is_whole: bool, keep: int, signs: int) -> _native.HttpAnswer:
     head = "".join([f"{name}: {value}\r\n" for name, value in answer.headers]).encode("latin-1")
-    body, length = (answer.body, len(answer.body)) if is_whole else (None, UNKEPT)
+    body, length = (answer.body, len(answer.body)) if is_whole else (None, NOT_STORED)
     size = ctypes.sizeof(_native.HttpAnswer)
     return _native.HttpAnswer(size, answer.code, keep, head, len(head), body, length, None, 0, signs)
 
 
-def _verdict(said: _native.HttpVerdict, status: int, data: bytes, fault: Optional[Exception]) -> Verdict:
-    ttl = None if said.ttl_ms == DEFAULT else said.ttl_ms / 1000
-    return Verdict(said.keep, ttl, status, data, fault, bool(said.undoes), said.told.decode())
+def _verdict(verdict: _native.HttpVerdict, status: int, data: bytes, fault: Optional[Exception]) -> Verdict:
+    ttl = None if verdict.ttl_ms == DEFAULT else verdict.ttl_ms / 1000
+    return Verdict(verdict.keep, ttl, status, data, fault, bool(verdict.undoes), verdict.told.decode())
 
 
 def checked_fields(names: Iterable[str]) -> Tuple[str, ...]:

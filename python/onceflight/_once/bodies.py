@@ -11,8 +11,8 @@ from urllib.parse import parse_qsl, urlencode
 
 from .forms import FIELD, FORM, WAITS, media_type
 
-PIECE = 1 << 16
-LONGEST_FIELD = 16 << 20
+CHUNK_SIZE = 1 << 16
+MAX_FIELD_LEN = 16 << 20
 """Bytes of a form's field that our own look parses. A longer one counts by the request's length."""
 
 
@@ -41,11 +41,11 @@ def of_form(fields: Iterable[Tuple[str, str]], files: Iterable[Tuple[str, str, I
 
 
 def _digest(file: IO[bytes]) -> str:
-    digest, place = hashlib.sha256(), file.tell()
+    digest, position = hashlib.sha256(), file.tell()
     file.seek(0)
-    while piece := file.read(PIECE):
-        digest.update(piece)
-    file.seek(place)
+    while chunk := file.read(CHUNK_SIZE):
+        digest.update(chunk)
+    file.seek(position)
     return digest.hexdigest()
 
 
@@ -67,18 +67,18 @@ class Spool(SpooledTemporaryFile[bytes]):
 def copy(stream: Any) -> IO[bytes]:
     """All that is left of a stream, from its start."""
     file = Spool()
-    shutil.copyfileobj(stream, file, PIECE)
+    shutil.copyfileobj(stream, file, CHUNK_SIZE)
     file.seek(0)
     return file
 
 
 def peek(stream: Any) -> Tuple[bool, IO[bytes]]:
     """Whether an upload has the field with the key at its start, and a stream with all of it."""
-    start = stream.read(PIECE)
-    return f'name="{FIELD}"'.encode() in start, io.BufferedReader(_Joined(start, stream))
+    start = stream.read(CHUNK_SIZE)
+    return f'name="{FIELD}"'.encode() in start, io.BufferedReader(_ChainedReader(start, stream))
 
 
-class _Joined(io.RawIOBase):
+class _ChainedReader(io.RawIOBase):
     def __init__(self, start: bytes, rest: Any) -> None:
         self._start, self._rest = io.BytesIO(start), rest
 
@@ -86,6 +86,6 @@ class _Joined(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> int:
-        piece = self._start.read(len(buffer)) or self._rest.read(len(buffer))
-        buffer[: len(piece)] = piece
-        return len(piece)
+        chunk = self._start.read(len(buffer)) or self._rest.read(len(buffer))
+        buffer[: len(chunk)] = chunk
+        return len(chunk)

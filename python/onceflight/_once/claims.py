@@ -16,7 +16,7 @@ from . import leases
 from .attempts import Attempts
 from .database import Contention, Database
 from .naming import NamedRequest
-from .records import FREE, IN_PROGRESS, MISMATCH, UNKNOWN, Claimed, Kept, Name, Records, Silent, SqlLead
+from .records import FREE, IN_PROGRESS, MISMATCH, UNKNOWN, Claimed, ExpiredLead, Name, Records, SqlLead, StoredResponse
 
 SETTLE_WITHIN = 24 * 3600.0
 """Seconds for which a process tries to settle a key."""
@@ -43,7 +43,7 @@ class Blocked(NamedTuple):
     epoch: int
 
 
-Outcome = Union[Granted, Kept, Blocked, int, None]
+Outcome = Union[Granted, StoredResponse, Blocked, int, None]
 """An ``int`` is the reason for a rejection. None means that a lookup found no record."""
 Step = Callable[[Records], Union[Granted, Claimed, None]]
 
@@ -81,24 +81,24 @@ class Claimant:
     def find(self, records: Records) -> Optional[Claimed]:
         """Reads the record of the request's key."""
         self.is_at_lock = False
-        return self._by_each_name(lambda name: records.find(name, self.token, self._request.signpost))
+        return self._by_each_name(lambda name: records.find(name, self.token, self._request.alias))
 
     def withdraw(self, records: Records) -> None:
         """Releases whatever a failed claim may have obtained."""
         for name in filter(None, (self._request.lock, self._request.name)):
             records.withdraw(name, self.token)
 
-    def recover(self, silent: Silent) -> Optional[int]:
-        return self._database.apart(lambda records: records.recover(silent), needs_transaction=True)
+    def recover(self, expired: ExpiredLead) -> Optional[int]:
+        return self._database.transact(lambda records: records.recover(expired), needs_transaction=True)
 
     def _resolve(self, step: Step, *, needs_transaction: bool = False) -> Outcome:
         """Repeats ``step`` until its outcome is no longer a silent lead."""
         while True:
             try:
-                found = self._database.apart(step, needs_transaction=needs_transaction)
+                found = self._database.transact(step, needs_transaction=needs_transaction)
             except Contention:  # This is usually a second click, whose record exists by now.
-                found = self._database.apart(step, needs_transaction=needs_transaction)
-            if not isinstance(found, Silent):
+                found = self._database.transact(step, needs_transaction=needs_transaction)
+            if not isinstance(found, ExpiredLead):
                 assert not isinstance(found, SqlLead), "steps return their leads as Granted"
                 return found
             if leases.is_locked(self._database.file, found.epoch):
@@ -110,8 +110,8 @@ class Claimant:
             if reason is not None:
                 return self._blocked(found) if reason == UNKNOWN else reason
 
-    def _blocked(self, silent: Silent) -> Blocked:
-        return Blocked(lock_of(self._database.apart(lambda records: records.note(silent))) or silent.epoch)
+    def _blocked(self, expired: ExpiredLead) -> Blocked:
+        return Blocked(lock_of(self._database.transact(lambda records: records.note(expired))) or expired.epoch)
 
     def _claim_all(self, records: Records) -> Union[Granted, Claimed]:
         request, lock = self._request, None
@@ -127,7 +127,7 @@ class Claimant:
             lock = claimed
         note = request.note if lock is None else lock_note(lock.epoch)
         key = self._by_each_name(
-            lambda name: records.claim(name, self.token, lease, note, request.signpost, self._is_repeatable)
+            lambda name: records.claim(name, self.token, lease, note, request.alias, self._is_repeatable)
         )
         if key is not None and not isinstance(key, SqlLead):
             if lock is not None:
@@ -143,9 +143,9 @@ class Claimant:
         if request.name is None:
             return None
         claimed = by(request.name)
-        if claimed == MISMATCH and request.former_fingerprint is not None:
-            claimed = by(request.name._replace(fingerprint=request.former_fingerprint))
+        if claimed == MISMATCH and request.legacy_fingerprint is not None:
+            claimed = by(request.name._replace(fingerprint=request.legacy_fingerprint))
         for name in request.spellings:
-            if isinstance(claimed, Kept) and claimed.is_by_signpost:
+            if isinstance(claimed, StoredResponse) and claimed.is_by_alias:
                 claimed = by(name)
         return claimed

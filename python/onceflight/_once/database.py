@@ -10,7 +10,7 @@ from .records import Records
 T = TypeVar("T")
 
 
-class Away(Exception):
+class Unavailable(Exception):
     """There is no connection to the database."""
 
 
@@ -26,7 +26,7 @@ class Database(Protocol):
     def file(self) -> Optional[str]:
         """SQLite's, after the first transaction. None: a server. Empty: nobody else sees the records, as in a test."""
 
-    def apart(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
+    def transact(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
         """Calls ``use`` outside of the view's transaction, and commits. Raises Away and Contention."""
 
     def in_background(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:

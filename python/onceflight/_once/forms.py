@@ -19,7 +19,7 @@ GUESTS_KEY = re.compile(r"[0-9a-f-]{36}-guest-([0-9a-f-]{32,36})")
 
 HAS_KEY = "onceflight.has_key"
 """Marks a request whose page has a key in it."""
-FOR_CACHES = ("cdn-cache-control", "surrogate-control", "x-accel-expires")
+CDN_CACHE_HEADERS = ("cdn-cache-control", "surrogate-control", "x-accel-expires")
 """Headers that caches obey in place of ``Cache-Control``."""
 
 FORM = "application/x-www-form-urlencoded"
@@ -49,17 +49,17 @@ def hidden_field(guest: str = "") -> Html:
 def private(cache_control: str) -> str:
     """The header of a page with a key in it. If a cache shared the page, one order would be executed for all its
     visitors. The browser may keep it: after "Back", the form has to have the same key."""
-    said = [part.strip() for part in cache_control.split(",")]
+    directives = [part.strip() for part in cache_control.split(",")]
     shared = ("", "public", "private", "s-maxage")
-    return ", ".join(["private", *(part for part in said if part.partition("=")[0].lower() not in shared)])
+    return ", ".join(["private", *(part for part in directives if part.partition("=")[0].lower() not in shared)])
 
 
 def outgoing(head: Answer, has_key: bool, is_for_proxy: bool) -> Answer:
     """The head of any answer as it leaves the application. Only a onceflight proxy may read ``Onceflight-Keep``."""
     if has_key:
-        said = ",".join(value for name, value in head.headers if name.lower() == "cache-control")
-        others = [pair for pair in head.headers if pair[0].lower() not in ("cache-control", *FOR_CACHES)]
-        head = head._replace(headers=[*others, ("Cache-Control", private(said))])
+        directives = ",".join(value for name, value in head.headers if name.lower() == "cache-control")
+        others = [pair for pair in head.headers if pair[0].lower() not in ("cache-control", *CDN_CACHE_HEADERS)]
+        head = head._replace(headers=[*others, ("Cache-Control", private(directives))])
     return head if is_for_proxy else head.telling()
 
 
@@ -70,7 +70,7 @@ def waiting_form(token: str, key: str, fingerprint: bytes) -> str:
 <script>setTimeout(() => document.getElementById("wait").submit(), 2000)</script>"""
 
 
-def anew_form(token: str, sent: bytes) -> str:
+def resubmit_form(token: str, sent: bytes) -> str:
     """For the page "A request with this key was carried out": what was sent, with a new key and today's token."""
     try:
         fields = parse_qsl(sent.decode(), keep_blank_values=True, errors="strict")

@@ -14,13 +14,13 @@ from contextlib import suppress
 from threading import Lock
 from typing import IO, List, Optional
 
-from .chores import chores
 from .database import Database
 from .records import Records, SqlLead
+from .scheduler import scheduler
 
 LEASE = 6.0
 """Seconds after a leader's last sign of life from which on others take it for lost."""
-LONG = 100.0
+SLOW_VIEW_WARNING = 100.0
 """Seconds of work after which the log tells that a key is still taken."""
 
 
@@ -31,8 +31,8 @@ class Lease:
 
     def __init__(self, work: object, note: str, database: Database, leads: List[SqlLead]) -> None:
         self._work, self._note, self._database, self._leads = weakref.ref(work), note, database, leads
-        self._long = time.monotonic() + LONG
-        self._renewals, self._turn = 0, Lock()  # how many are on their way
+        self._warn_at = time.monotonic() + SLOW_VIEW_WARNING
+        self._renewals, self._lock = 0, Lock()  # how many are on their way
         self._files: List[IO[bytes]] = []
         if database.file:
             try:
@@ -42,16 +42,20 @@ class Lease:
             except OSError as error:
                 database.log.warning("%s: others can't see that it is at work: %s", note, error)
         if database.file != "":
-            chores.add(self._beat, LEASE / 3)
+            scheduler.add(self._heartbeat, LEASE / 3)
 
-    def _beat(self) -> None:
+    def _heartbeat(self) -> None:
         if self._work() is None or self._is_over:
             return
-        chores.add(self._beat, LEASE / 3)  # first: this one may hang on a connection that has died without a word
-        if time.monotonic() > self._long:
-            self._long = float("inf")
-            self._database.log.warning("%s has been at work for %d seconds, and still has its key", self._note, LONG)
-        with self._turn:
+        scheduler.add(
+            self._heartbeat, LEASE / 3
+        )  # first: this one may hang on a connection that has died without a word
+        if time.monotonic() > self._warn_at:
+            self._warn_at = float("inf")
+            self._database.log.warning(
+                "%s has been at work for %d seconds, and still has its key", self._note, SLOW_VIEW_WARNING
+            )
+        with self._lock:
             if self._is_stopped or self._database.file is not None:
                 return
             self._renewals += 1
@@ -60,7 +64,7 @@ class Lease:
         except Exception as error:
             self._database.log.warning("%s can't renew its lease: %s", self._note, error)
         finally:
-            with self._turn:
+            with self._lock:
                 self._renewals -= 1
 
     def _renew(self, records: Records) -> None:
@@ -69,7 +73,7 @@ class Lease:
 
     def stop_renewals(self) -> bool:
         """False: one is on its way, and they go on. It may need the caller's event loop, so this doesn't wait."""
-        with self._turn:
+        with self._lock:
             self._is_stopped = not self._renewals
             return self._is_stopped
 
@@ -78,7 +82,7 @@ class Lease:
 
     def end(self) -> None:
         self._is_over = True
-        chores.drop(self._beat)
+        scheduler.drop(self._heartbeat)
         for file in self._files:
             with suppress(OSError):  # also if a child of a fork has the lock, too
                 os.unlink(file.name)

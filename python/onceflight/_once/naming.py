@@ -17,16 +17,16 @@ from .bodies import Body
 from .callers import CLIENT, Caller, caller_of
 from .forms import GUESTS_KEY, WAITS
 from .options import Options
+from .policy import Route
 from .readers import NO_SESSION, Reader, Session
-from .records import LOCKS, REQUESTS, ROUTES, Name, Signpost
-from .terms import Route
+from .records import LOCKS, REQUESTS, ROUTES, Alias, Name
 
 NO_USER = (
     "%s %s has neither a user nor a session, so its answer belongs to the header Authorization. After a new login, a"
     " retry doesn't get it, and unless its key is a UUID, it is executed again. Name the user: in FastAPI by"
     " @once(user=...), in Flask by Idempotency(app, user=...), in Django by a middleware that sets request.user"
 )
-TWINS = "%s and %s have one name. Give each its own by @once(name=...), so that its keys outlast any change"
+DUPLICATE_NAME = "%s and %s have one name. Give each its own by @once(name=...), so that its keys outlast any change"
 
 RANDOM_UUID = re.compile(rb"[\da-f]{8}-[\da-f]{4}-[47][\da-f]{3}-[89ab][\da-f]{3}-[\da-f]{12}", re.IGNORECASE)
 
@@ -56,8 +56,8 @@ class NamedRequest:
     """Whether ``owner`` is a digest of the raw cookies. It is stored for earlier releases; ``reader`` replaces it."""
     name: Optional[Name] = None
     """None if the request has only a lock."""
-    signpost: Optional[Signpost] = None
-    former_fingerprint: Optional[bytes] = None
+    alias: Optional[Alias] = None
+    legacy_fingerprint: Optional[bytes] = None
     """What an earlier release has stored for this payload."""
     spellings: Tuple[Name, ...] = ()
     """The record's name if this caller has sent its UUID in small letters or in capitals before."""
@@ -80,7 +80,7 @@ class NamedRequest:
         """What staff and the log call it."""
         self.only_waits = key is not None and WAITS in body.fields
         """It comes from a page that waits: it asks for the answer, and the view mustn't run."""
-        self.is_of_route = isinstance(key, Route)
+        self.has_route_key = isinstance(key, Route)
         self.native = to_request(
             head.method,
             head.header,
@@ -104,8 +104,8 @@ class NamedRequest:
     @property
     def operation(self) -> Optional[Name]:
         """What the provider key is derived from. For a UUID, it stays the same when the caller's token changes."""
-        if self.lock is None and self.signpost is not None and not self.is_of_route:
-            return Name(REQUESTS, self.signpost.user + b"\n" + self.signpost.key)
+        if self.lock is None and self.alias is not None and not self.has_route_key:
+            return Name(REQUESTS, self.alias.user + b"\n" + self.alias.key)
         return self.lock or self.name
 
     def _by_route(self, route: Route) -> Name:
@@ -114,9 +114,9 @@ class NamedRequest:
             other = modules.setdefault(route.view, route.module)
             if other not in (route.module, None):
                 modules[route.view] = None
-                log.warning(TWINS, f"{other}.{route.view}", f"{route.module}.{route.view}")
+                log.warning(DUPLICATE_NAME, f"{other}.{route.view}", f"{route.module}.{route.view}")
             # Two views of one name have different paths.
-            self.signpost = Signpost(f"{route.view}: {route.key}\n{self.head.path}".encode(errors="replace"), b"", None)
+            self.alias = Alias(f"{route.view}: {route.key}\n{self.head.path}".encode(errors="replace"), b"", None)
         return Name(ROUTES, route.text.encode())
 
     def _by_clients_key(self) -> Name:
@@ -134,11 +134,11 @@ class NamedRequest:
             operation = keyed.operation or f"{self.key}\n{head.method} {head.path}".encode(errors="replace")
             user = caller.owner.encode() if caller.label.startswith("user ") else b""
             # It outlasts the answer, whose time begins when the work ends.
-            self.signpost = Signpost(operation, user, 2 * options.keep_for + 3600)
+            self.alias = Alias(operation, user, 2 * options.keep_for + 3600)
         if self.only_waits:
             payload = _unhex(self.body.fields[WAITS])
         else:
-            payload, self.former_fingerprint = bytes(record.fingerprint), bytes(record.earlier_fingerprint)
+            payload, self.legacy_fingerprint = bytes(record.fingerprint), bytes(record.earlier_fingerprint)
         name = Name(REQUESTS, keyed.name + f"\n{self.note}".encode(errors="replace"), payload)
         # A record has its key as it was sent, since earlier releases look for it so.
         if RANDOM_UUID.fullmatch(sent := self.key.encode()):

@@ -23,7 +23,7 @@ REQUESTS, ROUTES, LOCKS = SCOPES = b"onceflight: requests", b"onceflight: routes
 """The scopes of the records: those of a client's key, of ``key=`` and of ``lock=``."""
 
 FREE = Verdict(NOTHING_HAPPENED, None, 0, b"", None)
-HELD = Verdict(MAY_HAVE_HAPPENED, None, 0, b"", None)
+BLOCKED = Verdict(MAY_HAVE_HAPPENED, None, 0, b"", None)
 DONE = Verdict(KEEP, None, 200, b"\0", None)
 """It happened, and there is no answer to show."""
 
@@ -37,7 +37,7 @@ class Name(NamedTuple):
     """What tells payloads apart. None: they don't count."""
 
 
-class Signpost(NamedTuple):
+class Alias(NamedTuple):
     """A second name of a record."""
 
     key: bytes
@@ -56,22 +56,22 @@ class SqlLead(NamedTuple):
     """The table's schema, since the work may change its ``search_path``."""
 
 
-class Kept(NamedTuple):
+class StoredResponse(NamedTuple):
     """What the work came to."""
 
     status: int
     data: bytes
-    is_by_signpost: bool = False
+    is_by_alias: bool = False
 
 
-class Silent(NamedTuple):
+class ExpiredLead(NamedTuple):
     """A lead whose lease has passed."""
 
     id: bytes
     epoch: int
 
 
-Claimed = Union[SqlLead, Kept, Silent, int]
+Claimed = Union[SqlLead, StoredResponse, ExpiredLead, int]
 """An ``int`` is the reason for a refusal."""
 
 IN_PROGRESS, UNKNOWN, MISMATCH, BUSY = Timeout.code, Unknown.code, Mismatch.code, StoreFailed.code
@@ -105,30 +105,30 @@ class Records:
         self._call("tables")
 
     def claim(
-        self, name: Name, token: bytes, lease: float, note: str, signpost: Optional[Signpost], is_repeatable: bool
+        self, name: Name, token: bytes, lease: float, note: str, alias: Optional[Alias], is_repeatable: bool
     ) -> Claimed:
         """``token``: 16 random bytes; with the same ones, a claim may be sent again. ``note`` is for staff."""
         given = {"token": token, "lease": _ms(lease), "note": note, "is_repeatable": is_repeatable}
-        claimed = self._outcome("claim", name, signpost, **given)
+        claimed = self._outcome("claim", name, alias, **given)
         assert claimed is not None, "a claim always has an outcome"
         return claimed
 
-    def find(self, name: Name, token: bytes, signpost: Optional[Signpost]) -> Optional[Claimed]:
+    def find(self, name: Name, token: bytes, alias: Optional[Alias]) -> Optional[Claimed]:
         """Returns the outcome that a claim would have, without writing. None means that the claim would lead."""
-        return self._outcome("find", name, signpost, token=token)
+        return self._outcome("find", name, alias, token=token)
 
-    def _outcome(self, verb: str, name: Name, signpost: Optional[Signpost], **given: Any) -> Optional[Claimed]:
-        if signpost is not None:
-            given.update(signpost=signpost.key, signpost_user=signpost.user, signpost_ttl=_ms(signpost.ttl))
-        found = dict(self._call(verb, **name._asdict(), **given))
+    def _outcome(self, operation: str, name: Name, alias: Optional[Alias], **given: Any) -> Optional[Claimed]:
+        if alias is not None:
+            given.update(signpost=alias.key, signpost_user=alias.user, signpost_ttl=_ms(alias.ttl))
+        found = dict(self._call(operation, **name._asdict(), **given))
         if not found:
             return None
         outcome = found.pop("outcome")
         if outcome == b"completed":
-            return Kept(found["status"], found["body"], bool(found["is_by_signpost"]))
+            return StoredResponse(found["status"], found["body"], bool(found["is_by_signpost"]))
         if outcome == b"lead":
             return SqlLead(**found)
-        return Silent(**found) if outcome == b"silent" else _REASONS[outcome]
+        return ExpiredLead(**found) if outcome == b"silent" else _REASONS[outcome]
 
     def withdraw(self, name: Name, token: bytes) -> None:
         """Gives back what a claim may have got whose answer was lost."""
@@ -157,9 +157,9 @@ class Records:
         settings = {str(value).upper().replace("-", " ") for row in rows for value in row}
         return "READ COMMITTED" in settings or self.dialect in MYSQL and "ON" not in settings
 
-    def recover(self, silent: Silent) -> Optional[int]:
+    def recover(self, expired: ExpiredLead) -> Optional[int]:
         """Ends a silent lead if its mark tells how. None: claim again. Otherwise IN_PROGRESS or UNKNOWN."""
-        return _REASONS.get(dict(self._call("recover", **silent._asdict()))["outcome"])
+        return _REASONS.get(dict(self._call("recover", **expired._asdict()))["outcome"])
 
     def undecided(self, scope: bytes, quiet: float) -> List[Values]:
         """The leads that were abandoned, or whose lease passed ``quiet`` seconds ago. Each has five values: ``epoch``,
@@ -171,9 +171,9 @@ class Records:
         """Settles a silent lead for somebody who has found out what happened. False: it isn't open any more."""
         return self._is_done("decide", epoch=epoch, **_end(verdict, None))
 
-    def note(self, silent: Silent) -> bytes:
+    def note(self, expired: ExpiredLead) -> bytes:
         """Returns the note that the lead was claimed with."""
-        return bytes(dict(self._call("note", id=silent.id))["note"])
+        return bytes(dict(self._call("note", id=expired.id))["note"])
 
     def completed(self, scope: bytes, suffix: bytes) -> List[bytes]:
         """Returns the keys of the completed records that end with ``suffix``."""
@@ -204,13 +204,13 @@ class Records:
         """Drops all records, as between two tests."""
         self._call("empty")
 
-    def _is_done(self, verb: str, **arguments: Any) -> bool:
-        return bool(dict(self._call(verb, **arguments))["done"])
+    def _is_done(self, operation: str, **arguments: Any) -> bool:
+        return bool(dict(self._call(operation, **arguments))["done"])
 
-    def _call(self, verb: str, **arguments: Any) -> List[Tuple[str, Any]]:
+    def _call(self, operation: str, **arguments: Any) -> List[Tuple[str, Any]]:
         """Executes the queries of one of the library's verbs, and returns its results."""
         steps = ctypes.c_void_p()
-        check(quick.steps_new(self.dialect.encode(), verb.encode(), ctypes.byref(steps)))
+        check(quick.steps_new(self.dialect.encode(), operation.encode(), ctypes.byref(steps)))
         try:
             for name, value in arguments.items():
                 _put(steps, name.encode(), value)

@@ -53,23 +53,23 @@ from .._http.rules import (
     Verdict,
 )
 from ..errors import NothingHappened
-from . import answers, leases
+from . import leases, responses
 from .attempts import NO_PROVIDER_KEY, Attempts
-from .chores import chores
 from .claims import SETTLE_WITHIN, Blocked, Claimant, Granted, Outcome
-from .database import Away, Contention, Database, codes_of
+from .database import Contention, Database, Unavailable, codes_of
 from .naming import NamedRequest, log
-from .records import BUSY, FREE, HELD, IN_PROGRESS, MYSQL, UNKNOWN, Kept, Records, Silent, SqlLead
-from .terms import Terms
+from .policy import Policy
+from .records import BLOCKED, BUSY, FREE, IN_PROGRESS, MYSQL, UNKNOWN, ExpiredLead, Records, SqlLead, StoredResponse
+from .scheduler import scheduler
 
-PROVIDERS_FORGET = 30 * 24 * 3600.0
+PROVIDER_KEY_TTL = 30 * 24 * 3600.0
 """Seconds for which the count of a client key's attempts outlives its response. Providers forget their keys sooner."""
 INVITES_RETRY = (408, 409, 425, 429)
 """Statuses below 500 that don't finish an attempt, because a provider's charge may still be in progress behind them."""
-LARGEST, LARGEST_IN_MYSQL = 16 << 20, 8 << 20
+MAX_RESPONSE_LEN, MAX_MYSQL_RESPONSE_LEN = 16 << 20, 8 << 20
 """Bytes of an answer that is kept. MySQL takes a tenth of its redo log, 10 MB. MariaDB takes a packet of 16 MB, where
 quotes count twice."""
-OLDER_THAN_THE_TABLE = 1412
+ER_TABLE_DEF_CHANGED = 1412
 """MySQL's error for a transaction that has read before the first claim made the table. The transaction goes on."""
 
 HAS_COMMITTED = (
@@ -78,7 +78,7 @@ HAS_COMMITTED = (
 )
 
 
-class Lost(Exception):
+class LeaseLost(Exception):
     """Another request has taken over, or staff have decided. The work may commit nothing more."""
 
 
@@ -91,7 +91,7 @@ class Transaction(Protocol):
     def is_undone(self) -> bool:
         """The view has answered, and its framework rolls back what it has written."""
 
-    def end(self, *, undoes: bool, goes_on: bool = False) -> None:
+    def end(self, *, undoes: bool, is_streaming: bool = False) -> None:
         """Commits what waits for the answer, or undoes it. ``goes_on``: a stream follows."""
 
 
@@ -104,11 +104,11 @@ class Work:
     """What the view has raised."""
     shows_errors = False
     """The answer shows a form again, with its errors."""
-    tells_of_an_error = False
+    has_error_message = False
     """The view has left the customer a message of an error, and none of a success."""
 
     # The adapter reads these.
-    answer_instead: Optional[Answer] = None
+    early_response: Optional[Answer] = None
     """A replay or a refusal. The client gets it, and the view mustn't run."""
     answer: Optional[Answer] = None
     """The view's, from when it is known."""
@@ -117,22 +117,22 @@ class Work:
     has_waited_for_lock = False
     finish_within = VIEW.finish_within
 
-    def __init__(self, request: NamedRequest, terms: Terms, database: Database) -> None:
-        self.request, self.terms, self.database = request, terms, database
-        self.most = LARGEST_IN_MYSQL if database.dialect in MYSQL else LARGEST
-        self._ttl = None if request.is_of_route else request.options.keep_for
+    def __init__(self, request: NamedRequest, policy: Policy, database: Database) -> None:
+        self.request, self.policy, self.database = request, policy, database
+        self.most = MAX_MYSQL_RESPONSE_LEN if database.dialect in MYSQL else MAX_RESPONSE_LEN
+        self._ttl = None if request.has_route_key else request.options.keep_for
         self.attempts: Optional[Attempts] = None
-        if (terms.repeatable or terms.lock is not None) and request.operation is not None:
+        if (policy.repeatable or policy.lock is not None) and request.operation is not None:
             expires = request.lock is None and self._ttl is not None
             self.attempts = Attempts(
-                request.operation, request.options.keep_for + PROVIDERS_FORGET if expires else None
+                request.operation, request.options.keep_for + PROVIDER_KEY_TTL if expires else None
             )
-        self._claimant = Claimant(request, database, terms.is_repeatable, self.attempts)
+        self._claimant = Claimant(request, database, policy.is_repeatable, self.attempts)
         self._granted: Optional[Granted] = None
         self._blocked: Optional[int] = None  # the epoch under which operators see an unknown outcome
         self._lease: Optional[leases.Lease] = None
-        self._turn = Lock()  # between a claim in a thread, and a request that is cancelled
-        self._has_left = self._has_entered = False  # ``leave`` or ``enter``: only the first of them counts
+        self._lock = Lock()  # between a claim in a thread, and a request that is cancelled
+        self._is_cancelled = self._has_entered = False  # ``leave`` or ``enter``: only the first of them counts
         self._has_mark = False  # ``mark`` was called, though its transaction may not have committed
         self._has_binding_rows = False
         self._committed_unmarked = False  # repeatable work has binding rows, and a successor sees no mark
@@ -141,34 +141,34 @@ class Work:
     @property
     def is_repeatable(self) -> bool:
         """After a rollback, nothing has happened."""
-        return self.terms.is_repeatable and not self._has_binding_rows
+        return self.policy.is_repeatable and not self._has_binding_rows
 
     def refuse(self, reason: int) -> Answer:
-        has_lock, may_wait = self.terms.lock is not None, not self._claimant.is_at_lock
-        return answers.refusal(self.request, reason, has_lock=has_lock, may_wait=may_wait, blocked=self._blocked)
+        has_lock, may_wait = self.policy.lock is not None, not self._claimant.is_at_lock
+        return responses.rejection(self.request, reason, has_lock=has_lock, may_wait=may_wait, blocked=self._blocked)
 
     # Who does the work?
 
-    def pauses(self) -> Iterator[float]:
+    def backoff(self) -> Iterator[float]:
         """Call ``claim`` after each pause. When they end, the view may run, unless there is an ``answer_instead``."""
         until = time.monotonic() + (0 if self.request.only_waits else self.request.options.wait)
         for pause in itertools.chain((0, 0.05, 0.1, 0.2), itertools.repeat(0.3)):
             yield max(0, min(pause, until - time.monotonic()))
-            if self._lease is not None or self.answer_instead is not None:
+            if self._lease is not None or self.early_response is not None:
                 return
             if time.monotonic() >= until:
-                self.answer_instead = self.refuse(self._waits_for)
+                self.early_response = self.refuse(self._wait_reason)
                 return
 
     def wait_for_lead(self) -> None:
         """Has this thread take the ``pauses``."""
-        for pause in self.pauses():
+        for pause in self.backoff():
             time.sleep(pause)
             self.claim()
 
     @property
     def leads(self) -> bool:
-        return self._granted is not None and self.answer_instead is None
+        return self._granted is not None and self.early_response is None
 
     def claim(self) -> None:
         try:
@@ -177,9 +177,9 @@ class Work:
             outcome = BUSY
         except BaseException as error:
             self._withdraw()
-            if not isinstance(error, Away):
+            if not isinstance(error, Unavailable):
                 raise
-            return self._refuse_for(error)
+            return self._reject_unavailable(error)
         self._accept(outcome)
 
     def look_up(self) -> bool:
@@ -188,37 +188,37 @@ class Work:
             outcome = self._claimant.look_up()
         except Contention:
             outcome = BUSY
-        except Away as error:
-            self._refuse_for(error)
+        except Unavailable as error:
+            self._reject_unavailable(error)
             return True
         self._accept(outcome)
         return outcome is not None
 
-    def _refuse_for(self, error: Away) -> None:
+    def _reject_unavailable(self, error: Unavailable) -> None:
         self.database.log.error("%s is refused, because the database is away: %s", self.request.note, error)
-        self.answer_instead = self.refuse(BUSY)
+        self.early_response = self.refuse(BUSY)
 
     def _accept(self, outcome: Outcome) -> None:
         if isinstance(outcome, Granted):
             self._take(outcome)
-        elif isinstance(outcome, Kept):
-            self.answer_instead = answers.replay(self.request, outcome)
+        elif isinstance(outcome, StoredResponse):
+            self.early_response = responses.replay(self.request, outcome)
         elif isinstance(outcome, Blocked):
             self._blocked = outcome.epoch
-            self.answer_instead = self.refuse(UNKNOWN)
+            self.early_response = self.refuse(UNKNOWN)
         elif outcome == IN_PROGRESS or outcome == BUSY:
-            self._waits_for = outcome
+            self._wait_reason = outcome
             self.has_waited_for_lock = self.has_waited_for_lock or self._claimant.is_at_lock
         elif outcome is not None:
-            self.answer_instead = self.refuse(outcome)
+            self.early_response = self.refuse(outcome)
 
     def _take(self, granted: Granted) -> None:
         lease = leases.Lease(self, self.request.note, self.database, granted.leads)
-        with self._turn:
-            self._granted, self._lease, has_left = granted, lease, self._has_left
+        with self._lock:
+            self._granted, self._lease, has_left = granted, lease, self._is_cancelled
         if self.request.only_waits:  # for an answer that will never come
             # A repeatable view also releases its key after a failure that follows a charge.
-            self.answer_instead = self.refuse(NO_RESPONSE if self.terms.repeatable else NOT_EXECUTED)
+            self.early_response = self.refuse(NO_RESPONSE if self.policy.repeatable else NOT_EXECUTED)
         if has_left or self.request.only_waits:
             self._settle(FREE)
 
@@ -226,21 +226,21 @@ class Work:
         """A claim that has failed may have been granted, or may still be on its way."""
         if self.database.file is None:
             for after in (0, leases.LEASE):
-                _owe(self.database, self._claimant.withdraw, after)
+                _retry_in_background(self.database, self._claimant.withdraw, after)
 
     def enter(self) -> bool:
         """The view begins, unless its request was cancelled."""
-        with self._turn:
-            self._has_entered = not self._has_left
+        with self._lock:
+            self._has_entered = not self._is_cancelled
             return self._has_entered
 
     def leave(self) -> bool:
         """The request is cancelled. Waits for nothing. False: its view has begun."""
-        with self._turn:
-            self._has_left, granted = not self._has_entered, self._granted
-        if self._has_left and granted is not None:
-            chores.add(lambda: self._settle(FREE, self.database.in_background), 0)
-        return self._has_left
+        with self._lock:
+            self._is_cancelled, granted = not self._has_entered, self._granted
+        if self._is_cancelled and granted is not None:
+            scheduler.add(lambda: self._settle(FREE, self.database.in_background), 0)
+        return self._is_cancelled
 
     # While the view works
 
@@ -254,7 +254,7 @@ class Work:
         granted = self._granted
         if granted is None:
             return
-        verdict = HELD if self.answer is None else self._judge()
+        verdict = BLOCKED if self.answer is None else self._classify()
         is_first, self._has_mark = not self._has_mark, True
         is_ours = None
         if is_first and self.is_repeatable and granted.lock is None and verdict.keep == KEEP:
@@ -262,7 +262,7 @@ class Work:
         if is_ours is None:
             is_ours = all(records.mark(lead, its, self._ttl) for lead, its in granted.verdicts(verdict))
         if not is_ours:
-            raise Lost(f"{self.request.note} took too long: another request has taken over, or staff have decided")
+            raise LeaseLost(f"{self.request.note} took too long: another request has taken over, or staff have decided")
         is_finished = self._finishes_attempt(verdict)
         if self.attempts is not None and (is_finished or granted.lock is not None):
             self.attempts.new_version()
@@ -292,7 +292,7 @@ class Work:
         try:
             return records.settle(lead, verdict, self._ttl, has_mark=False)
         except Exception as error:
-            if OLDER_THAN_THE_TABLE not in codes_of(error.__cause__):
+            if ER_TABLE_DEF_CHANGED not in codes_of(error.__cause__):
                 raise
             self._lease.resume_renewals()
             return None
@@ -305,7 +305,7 @@ class Work:
     def note_answer(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Verdict:
         """Takes the view's answer, for a commit that comes before ``settle``."""
         self.answer, self._is_whole, self._signs = answer, is_whole, signs
-        return self._judge()
+        return self._classify()
 
     def begin(self, head: Answer) -> Answer:
         """A stream may tell of the order, so what waits for the answer commits now."""
@@ -313,7 +313,7 @@ class Work:
         if verdict.keep != KEEP:
             return self.settle(head, is_whole=False)
         self.answer = None  # no commit may store half of it
-        self._end_transaction(undoes=False, goes_on=True)
+        self._end_transaction(undoes=False, is_streaming=True)
         self.note_binding_rows()
         return head.telling(verdict.told)
 
@@ -324,7 +324,7 @@ class Work:
         verdict = self.note_answer(answer, is_whole=is_whole, signs=signs)
         try:
             self.conclude(verdict)
-        except Lost:
+        except LeaseLost:
             if not is_whole or self._has_binding_rows:
                 raise
             return cors.granted(self.refuse(BUSY), answer.headers)
@@ -332,31 +332,31 @@ class Work:
 
     def fail(self, error: BaseException) -> None:
         self.error = self.error or error
-        self.conclude(self._judge() if self._has_entered else FREE)
+        self.conclude(self._classify() if self._has_entered else FREE)
 
-    def _judge(self) -> Verdict:
+    def _classify(self) -> Verdict:
         """What the view's answer or its error says about the request. The C library decides, by the signs."""
         request, view, answer = self.request, self.transaction, self.answer or Answer(500, [], b"")
         view_is_undone = view is not None and view.is_undone
         signs = self._signs | rules.AT_MOST_ONCE | rules.ONLY_DATABASE * self.is_repeatable
         signs |= rules.SHOWS_ERRORS * self.shows_errors
-        signs |= rules.TELLS_OF_AN_ERROR * (self.tells_of_an_error and request.lock is None)
+        signs |= rules.TELLS_OF_AN_ERROR * (self.has_error_message and request.lock is None)
         signs |= rules.HAS_FAILED * (view_is_undone or self.error is not None)
         signs |= rules.HAS_WRITTEN * (view is None or not view_is_undone and view.has_written)
-        nothing_happened = isinstance(self.error, (NothingHappened, Lost)) and not self._has_binding_rows
+        nothing_happened = isinstance(self.error, (NothingHappened, LeaseLost)) and not self._has_binding_rows
         if nothing_happened:
             answer = answer._replace(headers=[(SAYS, "no")])
         elif isinstance(self.error, NothingHappened):
             log.warning(HAS_COMMITTED, request.note)
             answer = answer._replace(headers=[(SAYS, "unknown")])
         elif self.answer is not None:
-            answer = answer._replace(headers=[*answer.headers, *answers.ownership(request, answer)])
+            answer = answer._replace(headers=[*answer.headers, *responses.ownership(request, answer)])
         is_whole = self._is_whole and len(answer.body) <= self.most
         verdict = request.options.rules.judge(request.native, answer, is_whole, rules.USUAL, signs)
         if not nothing_happened and not verdict.undoes:
             return verdict
         # A rollback frees the key only if nothing has committed. The mark tells that to the next request.
-        return (HELD if self._has_mark and self.is_repeatable else verdict)._replace(undoes=True)
+        return (BLOCKED if self._has_mark and self.is_repeatable else verdict)._replace(undoes=True)
 
     def conclude(self, verdict: Verdict) -> None:
         """Ends the view's transaction, and then settles the record. Raises Lost."""
@@ -367,20 +367,20 @@ class Work:
         self._end_transaction(undoes=verdict.undoes or not self._has_entered)
         self._settle(verdict)
 
-    def _end_transaction(self, *, undoes: bool, goes_on: bool = False) -> None:
+    def _end_transaction(self, *, undoes: bool, is_streaming: bool = False) -> None:
         try:
             if self.transaction is not None:
-                self.transaction.end(undoes=undoes, goes_on=goes_on)
+                self.transaction.end(undoes=undoes, is_streaming=is_streaming)
         except BaseException:
-            self._settle(HELD if self._has_entered else FREE)  # its mark tells whether it was committed
+            self._settle(BLOCKED if self._has_entered else FREE)  # its mark tells whether it was committed
             raise
 
-    def _settle(self, verdict: Verdict, apart: Optional[Callable[..., bool]] = None) -> None:
-        with self._turn:
+    def _settle(self, verdict: Verdict, transact: Optional[Callable[..., bool]] = None) -> None:
+        with self._lock:
             granted, self._granted = self._granted, None
         if granted is None or self._lease is None:
             return
-        database, note, apart = self.database, self.request.note, apart or self.database.apart
+        database, note, transact = self.database, self.request.note, transact or self.database.transact
         ttl, has_mark, committed_unmarked = self._ttl, self._has_mark, self._committed_unmarked
         self.is_unknown = verdict.keep == MAY_HAVE_HAPPENED and not self.is_repeatable
         if self.is_unknown:
@@ -403,36 +403,36 @@ class Work:
 
         try:
             # The next leader must not see a released record together with the old count.
-            is_ours = apart(settle, needs_transaction=self.attempts is not None)
+            is_ours = transact(settle, needs_transaction=self.attempts is not None)
             if not is_ours and verdict.keep != NOTHING_HAPPENED and not has_mark:
                 database.log.error("%s took too long: another request has taken over, or staff have decided", note)
         except Exception as error:
             database.log.error("%s: its key is settled as soon as the database takes it: %s", note, error)
-            return _owe(database, settle, 0, self._lease.end)
+            return _retry_in_background(database, settle, 0, self._lease.end)
         self._lease.end()
         with suppress(Exception):  # other requests do both, too
             if verdict.keep == MAY_HAVE_HAPPENED and has_mark:  # an earlier release, which knows no marks, may be next
                 for lead in granted.leads:
-                    self._claimant.recover(Silent(lead.id, lead.epoch))
+                    self._claimant.recover(ExpiredLead(lead.id, lead.epoch))
             if self._claimant.token[0] < 3:  # by chance: a server's epochs may all be odd
-                apart(Records.purge)
+                transact(Records.purge)
 
 
-def _owe(
+def _retry_in_background(
     database: Database, use: Callable[[Records], object], after: float, then: Callable[[], None] = lambda: None
 ) -> None:
     """Calls ``use`` as soon as the database takes it."""
     since = time.monotonic()
 
-    def chore() -> None:
+    def task() -> None:
         try:
             database.in_background(use, needs_transaction=True)
-        except (Away, Contention):
+        except (Unavailable, Contention):
             waited = time.monotonic() - since
             if waited < SETTLE_WITHIN:
-                return chores.add(chore, min(0.2 + waited / 20, 30))
+                return scheduler.add(task, min(0.2 + waited / 20, 30))
         except Exception:
             database.log.exception("a key can't be settled")
         then()
 
-    chores.add(chore, after)
+    scheduler.add(task, after)

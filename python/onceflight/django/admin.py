@@ -13,7 +13,7 @@ from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 from django.utils.html import format_html
 
-from .._once import staff
+from .._once import recovery
 from .._once.records import SCOPES
 from .conf import database
 from .models import UnknownOutcome
@@ -132,8 +132,8 @@ class UnknownOutcomeAdmin(admin.ModelAdmin):
         return False
 
 
-def _listed(request: HttpRequest) -> Dict[int, staff.UnknownOutcome]:
-    listed: Dict[int, staff.UnknownOutcome] = request.__dict__.setdefault(LISTED, {})
+def _listed(request: HttpRequest) -> Dict[int, recovery.UnknownOutcome]:
+    listed: Dict[int, recovery.UnknownOutcome] = request.__dict__.setdefault(LISTED, {})
     return listed
 
 

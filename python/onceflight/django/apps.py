@@ -34,7 +34,7 @@ class OnceflightConfig(AppConfig):
         if TAGS not in Engine.default_builtins:
             Engine.default_builtins.append(TAGS)
         failures.watch()
-        database.watch_sqlites_log()
+        database.manage_checkpoints()
         post_migrate.connect(after_migration, sender=self)
         register(check_settings)
 

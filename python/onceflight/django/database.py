@@ -11,9 +11,9 @@ from django.core.signals import request_finished
 from django.db import DatabaseError, InterfaceError, OperationalError, connections, transaction
 from django.db.backends.signals import connection_created
 
-from .._once.database import Away, Contention, T, is_contention
+from .._once.database import Contention, T, Unavailable, is_contention
 from .._once.records import Records, Reply, Values
-from .._once.sqlite_log import Log
+from .._once.sqlite_wal import Checkpointer
 from .conf import database
 
 _PARAMETER = re.compile(r"(?<![:\w]):([a-z_]+)")
@@ -59,21 +59,21 @@ class DjangoDatabase:
         connection = connections[database()]
         self.dialect, self.file = connection.vendor, "" if connection.in_atomic_block else sqlite_file()
 
-    def apart(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
+    def transact(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
         try:
             return _in_short_transaction(use)
         except (DatabaseError, InterfaceError) as error:
             if is_contention(error.__cause__):
                 raise Contention(error) from error
-            if is_away(error):
-                raise Away(error) from error
+            if is_unavailable(error):
+                raise Unavailable(error) from error
             raise
 
     def in_background(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
         try:
-            return self.apart(use)
+            return self.transact(use)
         except (OperationalError, InterfaceError) as error:
-            raise Away(error) from error
+            raise Unavailable(error) from error
         finally:
             connections[database()].close()  # it is this thread's
 
@@ -100,7 +100,7 @@ def _in_short_transaction(use: Callable[[Records], T]) -> T:
     return result
 
 
-def is_away(error: BaseException) -> bool:
+def is_unavailable(error: BaseException) -> bool:
     """Whether there is no connection to the database's server."""
     connection = connections[database()]
     if not isinstance(error, (OperationalError, InterfaceError)) or connection.vendor == "sqlite":
@@ -108,20 +108,20 @@ def is_away(error: BaseException) -> bool:
     return connection.connection is None or not connection.is_usable()
 
 
-def watch_sqlites_log() -> None:
+def manage_checkpoints() -> None:
     """See ``_once/sqlite_log``."""
-    connection_created.connect(_take_over_log)
-    request_finished.connect(_keep_log_short)
+    connection_created.connect(_disable_autocheckpoint)
+    request_finished.connect(_checkpoint_if_large)
 
 
-_sqlites_log = Log()
+_checkpointer = Checkpointer()
 
 
-def _take_over_log(connection: Any, **_: Any) -> None:
+def _disable_autocheckpoint(connection: Any, **_: Any) -> None:
     if connection.vendor == "sqlite" and connection.alias == database():
         with closing(connection.connection.cursor()) as cursor:
-            _sqlites_log.take_over(cursor)
+            _checkpointer.disable_autocheckpoint(cursor)
 
 
-def _keep_log_short(**_: Any) -> None:
-    _sqlites_log.keep_short()
+def _checkpoint_if_large(**_: Any) -> None:
+    _checkpointer.checkpoint_if_large()

@@ -11,7 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest
 
 from .._once.attempts import NO_PROVIDER_KEY
-from .._once.terms import HONOURED, TERMS, Key, Terms
+from .._once.policy import DEFAULT_POLICY, POLICY, Key, Policy
 
 View = TypeVar("View", bound=Callable[..., Any])
 
@@ -61,7 +61,7 @@ def once(
 
     Put ``@once`` above decorators such as ``api_view``. For a class, use ``@method_decorator(once, name="dispatch")``.
     """
-    terms = Terms(key, only_database=only_database, name=name, lock=lock, repeatable=repeatable)
+    policy = Policy(key, only_database=only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorate(view: Callable[..., Any]) -> Callable[..., Any]:
         def check(arguments: Any) -> None:
@@ -69,7 +69,7 @@ def once(
             request = next(it for it in arguments if hasattr(it, "META"))
             request = getattr(request, "_request", request)
             # A test may call the view by itself. Then no route has led here.
-            if request.resolver_match is not None and getattr(request, TERMS, None) != terms:
+            if request.resolver_match is not None and getattr(request, POLICY, None) != policy:
                 raise ImproperlyConfigured(
                     f"@once has no effect on {view.__qualname__}. Is onceflight.django.IdempotencyMiddleware in"
                     " MIDDLEWARE? And does @once stand above all other decorators?"
@@ -93,7 +93,7 @@ def once(
                 return view(*arguments, **names)
 
             decorated = called
-        setattr(decorated, TERMS, terms)
+        setattr(decorated, POLICY, policy)
         return decorated
 
     return decorate if view is None else decorate(view)
@@ -113,11 +113,11 @@ def provider_key(request: HttpRequest) -> str:
     return str(work.provider_key())
 
 
-def terms_of(view: Callable[..., Any], method: str) -> Terms:
+def policy_of(view: Callable[..., Any], method: str) -> Policy:
     """Those of a function, of a class, or of the class's method that answers this request."""
     kind = _class_of(view)
     handler = None if kind is None else getattr(kind, _handler(view, method), None)
-    return getattr(view, TERMS, None) or getattr(handler, TERMS, HONOURED)
+    return getattr(view, POLICY, None) or getattr(handler, POLICY, DEFAULT_POLICY)
 
 
 def name_of(view: Callable[..., Any], method: str) -> Tuple[str, str]:

@@ -26,7 +26,7 @@ def shows_errors(context: Optional[Mapping[str, Any]]) -> bool:
     return False
 
 
-def tells_of_an_error(request: HttpRequest) -> bool:
+def has_error_message(request: HttpRequest) -> bool:
     """Whether the view has left a message of an error for the next page, and none of a success."""
     levels = {message.level for message in getattr(getattr(request, "_messages", None), "_queued_messages", ())}
     return ERROR in levels and SUCCESS not in levels
@@ -54,7 +54,7 @@ def _watched(render: Any) -> Any:
         work: Optional[DjangoWork] = getattr(request, WORK, None)
         if work is not None and request is not None:
             work.shows_errors = work.shows_errors or shows_errors(context)
-            work.tells_of_an_error = work.tells_of_an_error or tells_of_an_error(request)
+            work.has_error_message = work.has_error_message or has_error_message(request)
         return render(self, context, request)
 
     watched.is_watched = True  # type: ignore[attr-defined]

@@ -15,16 +15,16 @@ from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
 from .._http.rules import ATTEMPT, NO_RESPONSE, NOT_EXECUTED, OFF, SAYS, Refused, requirement_of, to_request
-from .._once.forms import FOR_CACHES, HAS_KEY, private
+from .._once.forms import CDN_CACHE_HEADERS, HAS_KEY, private
+from .._once.policy import POLICY, EmptyKey
 from .._once.records import BUSY
-from .._once.terms import TERMS, EmptyKey
-from .._once.work import Lost
+from .._once.work import LeaseLost
 from ..errors import NothingHappened
 from . import pages
 from .conf import database, options
-from .database import DjangoDatabase, is_away
-from .decorators import KEY_ERROR, WORK, terms_of
-from .failures import tells_of_an_error
+from .database import DjangoDatabase, is_unavailable
+from .decorators import KEY_ERROR, WORK, policy_of
+from .failures import has_error_message
 from .requests import name_request
 from .work import DjangoWork
 
@@ -94,21 +94,21 @@ class IdempotencyMiddleware:
         try:
             return self._begin(request, view, names)
         except Exception as error:
-            if not is_away(error):
+            if not is_unavailable(error):
                 raise
             log.error("%s %s is refused, because the database is away: %s", request.method, request.path, error)
-            return self._refuse(request, BUSY)
+            return self._reject(request, BUSY)
 
     def _begin(self, request: HttpRequest, view: Callable[..., Any], names: Any) -> Optional[HttpResponseBase]:
-        terms = terms_of(view, request.method or "")
-        setattr(request, TERMS, terms)
+        policy = policy_of(view, request.method or "")
+        setattr(request, POLICY, policy)
         if requirement_of(request.method or "") == OFF:
             return None
         uses_transaction = database() not in getattr(view, "_non_atomic_requests", ())
-        if terms.is_repeatable and not uses_transaction:
+        if policy.is_repeatable and not uses_transaction:
             raise ImproperlyConfigured(UNDOES)
         try:
-            named = name_request(request, view, terms, names)
+            named = name_request(request, view, policy, names)
         except EmptyKey as error:
             setattr(request, KEY_ERROR, error)
             return None
@@ -118,13 +118,13 @@ class IdempotencyMiddleware:
             return pages.answer(request, refused.answer)
         if named is None:
             return None
-        work = DjangoWork(named, terms, DjangoDatabase())
-        is_atomic = terms.is_key_needed or connections[database()].settings_dict["ATOMIC_REQUESTS"]
+        work = DjangoWork(named, policy, DjangoDatabase())
+        is_atomic = policy.is_key_needed or connections[database()].settings_dict["ATOMIC_REQUESTS"]
         work.start(uses_transaction=uses_transaction and is_atomic)
-        if work.answer_instead is not None:
+        if work.early_response is not None:
             # The first request has changed its session meanwhile. Django may save this one's copy.
             getattr(request, "session", request).__dict__.pop("_session_cache", None)
-            return pages.answer(request, work.answer_instead)
+            return pages.answer(request, work.early_response)
         setattr(request, WORK, work)
         return None
 
@@ -135,32 +135,34 @@ class IdempotencyMiddleware:
         if not isinstance(error, NothingHappened):
             return None
         response = error.response
-        return response if isinstance(response, HttpResponseBase) else self._refuse(request, NOT_EXECUTED)
+        return response if isinstance(response, HttpResponseBase) else self._reject(request, NOT_EXECUTED)
 
-    def _refuse(self, request: HttpRequest, reason: int) -> HttpResponseBase:
+    def _reject(self, request: HttpRequest, reason: int) -> HttpResponseBase:
         return pages.answer(request, options().rules.refuse(reason, to_request("", request.headers.get)))
 
     def _finish(self, request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
         work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
         if work is not None:
-            work.tells_of_an_error = work.tells_of_an_error or tells_of_an_error(request)
+            work.has_error_message = work.has_error_message or has_error_message(request)
             with suppress(Exception):  # Django's own middleware does the same later, too late for a replay to have them
                 request._messages.update(response)
             try:
                 work.finish(response)
-            except Lost:
-                return self._refuse(request, BUSY)
+            except LeaseLost:
+                return self._reject(request, BUSY)
             if work.is_unknown and response.status_code == 500 and not settings.DEBUG:
-                response = self._tell_unknown(request, work, response)
+                response = self._unknown_outcome_page(request, work, response)
         return _outgoing(request, response)
 
-    def _tell_unknown(self, request: HttpRequest, work: DjangoWork, response: HttpResponseBase) -> HttpResponseBase:
+    def _unknown_outcome_page(
+        self, request: HttpRequest, work: DjangoWork, response: HttpResponseBase
+    ) -> HttpResponseBase:
         """A person who may have paid gets another page than the site's own for errors, which invites another try."""
-        refusal = pages.answer(request, work.refuse(NO_RESPONSE))
-        if not refusal.headers["Content-Type"].startswith("text/html"):
+        rejection = pages.answer(request, work.refuse(NO_RESPONSE))
+        if not rejection.headers["Content-Type"].startswith("text/html"):
             return response
-        refusal._has_been_logged = True  # the error was
-        return refusal
+        rejection._has_been_logged = True  # the error was
+        return rejection
 
     def _abort(self, request: HttpRequest, error: BaseException) -> None:
         work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
@@ -171,7 +173,7 @@ class IdempotencyMiddleware:
 def _outgoing(request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
     if HAS_KEY in request.META:
         response.headers["Cache-Control"] = private(response.headers.get("Cache-Control", ""))
-        for name in FOR_CACHES:
+        for name in CDN_CACHE_HEADERS:
             response.headers.pop(name, None)
     if ATTEMPT not in request.headers:
         response.headers.pop(SAYS, None)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from django.db import models
 
-from .._once import staff
+from .._once import recovery
 
 
 class UnknownOutcome(models.Model):
@@ -15,7 +15,7 @@ class UnknownOutcome(models.Model):
     key = models.BinaryField()
     state = models.SmallIntegerField()
 
-    outcome: staff.UnknownOutcome
+    outcome: recovery.UnknownOutcome
     """The admin sets this on the records that it shows."""
 
     class Meta:

@@ -18,30 +18,30 @@ from .._once.bodies import Body
 from .._once.callers import GUEST, Caller, caller_of
 from .._once.forms import FIELD, FORM, UPLOAD, is_form
 from .._once.naming import Head, NamedRequest
+from .._once.policy import Policy
 from .._once.readers import Session
-from .._once.terms import Terms
 from . import pages
 from .conf import options
 from .decorators import name_of
 
 
-def name_request(request: HttpRequest, view: Callable[..., Any], terms: Terms, names: Any) -> Optional[NamedRequest]:
+def name_request(request: HttpRequest, view: Callable[..., Any], policy: Policy, names: Any) -> Optional[NamedRequest]:
     """None: it has no key, and needs none. Raises Refused and EmptyKey."""
     method, header = request.method or "", request.headers.get
     route, key, body = None, None, None
-    lock = terms.lock_name({**names, "request": request})
-    if terms.key is not None:
+    lock = policy.lock_name({**names, "request": request})
+    if policy.key is not None:
         module, name = name_of(view, method)
-        route = terms.route(name, {**names, "request": request}, module)
+        route = policy.route(name, {**names, "request": request}, module)
     # A view that is exempt from Django's own look into the form may want to read the upload as it comes.
-    reads_itself = getattr(view, "csrf_exempt", False) and not terms.is_key_needed and not hasattr(view, "cls")
+    reads_itself = getattr(view, "csrf_exempt", False) and not policy.is_key_needed and not hasattr(view, "cls")
     if route is None:
         key = key_of(header)
-        if not key and _may_have_field(request, terms, reads_itself):
+        if not key and _may_have_field(request, policy, reads_itself):
             body = _body(request, reads_itself)
             key = body.fields.get(FIELD, key)
         length = request.META.get("CONTENT_LENGTH") or "" if not is_form(request.content_type) else ""
-        if not options().rules.check(terms.requirement, method, key, length, header):
+        if not options().rules.check(policy.requirement, method, key, length, header):
             if lock is None:
                 return None
             key, body = None, Body()
@@ -52,13 +52,13 @@ def name_request(request: HttpRequest, view: Callable[..., Any], terms: Terms, n
     return NamedRequest(options(), head, body, caller, route or key, pages.TOKEN, lock, _session(request))
 
 
-def _may_have_field(request: HttpRequest, terms: Terms, reads_itself: bool) -> bool:
+def _may_have_field(request: HttpRequest, policy: Policy, reads_itself: bool) -> bool:
     if request.method != "POST" or not is_form(request.content_type):
         return False
     if hasattr(request, "_post"):
         return FIELD in request.POST
-    if terms.is_key_needed or reads_itself:
-        return terms.is_key_needed
+    if policy.is_key_needed or reads_itself:
+        return policy.is_key_needed
     if request.content_type == FORM or hasattr(request, "_body"):
         return True
     has_field, request._stream = bodies.peek(request._stream)

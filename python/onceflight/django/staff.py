@@ -6,15 +6,15 @@ from typing import List, Union
 
 from django.db import transaction
 
-from .._once import staff
-from .._once.staff import UnknownOutcome
+from .._once import recovery
+from .._once.recovery import UnknownOutcome
 from .conf import database
 from .database import records, sqlite_file
 
 
 def unknown_outcomes() -> List[UnknownOutcome]:
     """What staff have to look at, the latest first."""
-    return staff.unknown_outcomes(records(), sqlite_file())
+    return recovery.unknown_outcomes(records(), sqlite_file())
 
 
 def decide(outcome: Union[UnknownOutcome, str], *, happened: bool, even_if_finished: bool = False) -> bool:
@@ -27,9 +27,9 @@ def decide(outcome: Union[UnknownOutcome, str], *, happened: bool, even_if_finis
     Returns False if nothing was changed, because the request is resolved already or is still running.
     """
     with transaction.atomic(using=database()):
-        return staff.decide(records(), sqlite_file(), outcome, happened, even_if_finished)
+        return recovery.decide(records(), sqlite_file(), outcome, happened, even_if_finished)
 
 
 def drop_answers(user: Union[str, int]) -> int:
     """Drops the answers that are kept for the user with this id, and returns how many. Their orders stay done."""
-    return staff.drop_answers(records(), user)
+    return recovery.drop_answers(records(), user)

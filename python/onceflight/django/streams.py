@@ -17,7 +17,7 @@ def record(response: StreamingHttpResponse, head: Answer, keeper: StreamKeeper) 
     content, recording = response.streaming_content, Recording(head, keeper.most)
     if getattr(response, "is_async", False):
         relay = Relay(content, Stream(iter(()), lambda: None, keeper, recording), keeper.finish_within)
-        response.streaming_content = relay.pieces()
+        response.streaming_content = relay.chunks()
         return relay
     stream = Stream(iter(content), lambda: None, keeper, recording)
     response.streaming_content = stream
@@ -32,7 +32,7 @@ class Relay:
     def __init__(self, content: AsyncIterator[bytes], stream: Stream, finish_within: float) -> None:
         self._content, self._stream, self._finish_within = content, stream, finish_within
         self._task: Optional[asyncio.Task[None]] = None
-        self._has_left = False
+        self._is_cancelled = False
 
     def start(self) -> asyncio.Task[None]:
         """From now on it has ``finish_within`` seconds, unless a client reads."""
@@ -42,15 +42,15 @@ class Relay:
             self._time(self._task)
         return self._task
 
-    async def pieces(self) -> AsyncIterator[bytes]:
+    async def chunks(self) -> AsyncIterator[bytes]:
         task = self.start()
         self._timer.cancel()
         try:
-            while (piece := await self._queue.get()) is not None:
+            while (chunk := await self._queue.get()) is not None:
                 self._queue.task_done()
-                yield piece
+                yield chunk
         finally:
-            self._has_left = True
+            self._is_cancelled = True
             self._time(task)
             while not self._queue.empty():  # the task may wait for that
                 self._queue.get_nowait()
@@ -64,11 +64,11 @@ class Relay:
 
     async def _read(self) -> None:
         try:
-            async for piece in self._content:
-                await sync_to_async(self._stream.add)(piece)
-                self._queue.put_nowait(piece)
+            async for chunk in self._content:
+                await sync_to_async(self._stream.add)(chunk)
+                self._queue.put_nowait(chunk)
                 if not self._stream.is_recorded:  # it is too large to hold, so the client sets the pace
-                    if self._has_left:
+                    if self._is_cancelled:
                         return
                     await self._queue.join()
             await sync_to_async(self._stream.end)()

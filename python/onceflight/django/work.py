@@ -8,7 +8,7 @@ from django.db import DatabaseError, connections, transaction
 from django.http.response import HttpResponseBase
 
 from .._http.rules import HAS_BEGUN, KEEP, SAYS, Answer
-from .._once.work import Lost, Work
+from .._once.work import LeaseLost, Work
 from . import streams
 from .conf import database
 from .database import DjangoDatabase, records
@@ -25,7 +25,7 @@ class DjangoWork(Work):
     def start(self, *, uses_transaction: bool) -> None:
         """Afterwards the view may run, unless there is an ``answer_instead``."""
         self.wait_for_lead()
-        if self.answer_instead is None:
+        if self.early_response is None:
             self.transaction = view = ViewTransaction(self)
             try:
                 view.start(uses_transaction)
@@ -78,13 +78,13 @@ class ViewTransaction:
     def is_undone(self) -> bool:
         return self._atomic is not None and (self._is_rolled_back or transaction.get_rollback(using=database()))
 
-    def end(self, *, undoes: bool, goes_on: bool = False) -> None:
+    def end(self, *, undoes: bool, is_streaming: bool = False) -> None:
         error: Optional[BaseException] = self._work.error
         try:
             if self._atomic is None:
                 return
             if undoes or error is not None or self.is_undone:
-                return self._roll_back(error or Lost())
+                return self._roll_back(error or LeaseLost())
             try:
                 self._work.mark(records())
             except BaseException as failure:

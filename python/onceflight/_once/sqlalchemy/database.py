@@ -20,12 +20,12 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 from sqlalchemy.util import greenlet_spawn
 
-from ..database import Away, Contention, T, is_contention
+from ..database import Contention, T, Unavailable, is_contention
 from ..records import MYSQL, Records, Reply, Values, checked
-from .drivers import commits_by_itself, file_of, in_sqlite_transaction, unseen
+from .drivers import execute_raw, file_of, in_sqlite_transaction, is_autocommit
 from .extra import Extra, extra_of, extras
 
-IMPATIENT = """SELECT set_config('lock_timeout', '1s', true),
+SET_TIMEOUTS = """SELECT set_config('lock_timeout', '1s', true),
     set_config('idle_in_transaction_session_timeout', '10s', true)"""
 """A connection that has died without a word keeps its locks for hours."""
 
@@ -61,14 +61,14 @@ class SqlalchemyDatabase:
                 break
         return future.result()
 
-    def apart(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
+    def transact(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
         extra, locked = self._extra, self.locked
         try:
             if extra is None:
                 return self.call(lambda: self._in_a_test(use))
             if locked is not None:
-                return self.call(lambda: _with_views_lock(extra, locked, use))
-            with extra.turn():
+                return self.call(lambda: _on_locked_connection(extra, locked, use))
+            with extra.serialized():
                 try:
                     return self.call(lambda: self._on_extra(extra, use, needs_transaction))
                 except DBAPIError as error:
@@ -80,11 +80,11 @@ class SqlalchemyDatabase:
             cause = getattr(error, "orig", error)
             if is_contention(cause):
                 raise Contention(cause) from error
-            if is_away(error):
-                raise Away(cause) from error
+            if is_unavailable(error):
+                raise Unavailable(cause) from error
             raise
 
-    in_background = apart
+    in_background = transact
 
     def _in_a_test(self, use: Callable[[Records], T]) -> T:
         assert isinstance(self.bind, Connection), "an engine has an extra connection"
@@ -110,15 +110,15 @@ class SqlalchemyDatabase:
                 return use(records_on(connection.execution_options(isolation_level="AUTOCOMMIT")))
             if self.dialect != "sqlite":  # at any higher level, a claim that meets another one is refused
                 connection.execution_options(isolation_level="READ COMMITTED")
-            elif commits_by_itself(connection):
+            elif is_autocommit(connection):
                 connection.execution_options(isolation_level="SERIALIZABLE")
             with _short_transaction(connection) as records:
                 if self.dialect == "postgresql":
-                    records.execute(IMPATIENT, {})
-                return use(_waiting_for_lock(connection, records) if extra.file else records)
+                    records.execute(SET_TIMEOUTS, {})
+                return use(_restarting_before_write(connection, records) if extra.file else records)
 
 
-def _with_views_lock(extra: Extra, connection: Connection, use: Callable[[Records], T]) -> T:
+def _on_locked_connection(extra: Extra, connection: Connection, use: Callable[[Records], T]) -> T:
     records = records_on(connection)
     if not extra.has_tables:
         records.make_tables()
@@ -129,7 +129,7 @@ def _with_views_lock(extra: Extra, connection: Connection, use: Callable[[Record
     return result
 
 
-def _waiting_for_lock(connection: Connection, records: Records) -> Records:
+def _restarting_before_write(connection: Connection, records: Records) -> Records:
     """A transaction that has read can't wait for SQLite's lock. So it begins anew with its first write."""
     has_written = False
 
@@ -138,7 +138,7 @@ def _waiting_for_lock(connection: Connection, records: Records) -> Records:
         if not has_written and not sql.startswith("SELECT"):
             has_written = True
             if in_sqlite_transaction(connection):
-                unseen(connection, "COMMIT", "BEGIN")
+                execute_raw(connection, "COMMIT", "BEGIN")
         return records.execute(sql, values)
 
     return Records("sqlite", execute)
@@ -152,7 +152,7 @@ def records_on(connection: Connection) -> Records:
     return Records(connection.dialect.name, execute)
 
 
-def is_away(error: BaseException) -> bool:
+def is_unavailable(error: BaseException) -> bool:
     """Whether there is no connection to the database."""
     if isinstance(error, DBAPIError):
         return error.connection_invalidated or error.statement is None and not isinstance(error.orig, sqlite3.Error)
@@ -165,7 +165,7 @@ def _short_transaction(connection: Connection) -> Iterator[Records]:
     if not connection.in_transaction():
         begun: Any = connection.begin()
     else:
-        begun = nullcontext() if commits_by_itself(connection) else connection.begin_nested()
+        begun = nullcontext() if is_autocommit(connection) else connection.begin_nested()
     with begun:
         yield records_on(connection)
 

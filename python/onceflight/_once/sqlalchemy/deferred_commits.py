@@ -10,7 +10,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from ..records import MYSQL
-from .drivers import commits_by_itself, has_sqlites_lock, in_sqlite_transaction, unseen
+from .drivers import execute_raw, has_write_lock, in_sqlite_transaction, is_autocommit
 
 GUARD = "SAVEPOINT onceflight"
 """Follows the first commit that waits. To end a deadlock, MySQL drops a whole transaction, and the view may go on in a
@@ -37,17 +37,17 @@ class DeferredCommits:
         self._leave_autocommit()
         connection = self._connect()
         if locks and connection.dialect.name == "sqlite":
-            if is_shared and in_sqlite_transaction(connection) and not has_sqlites_lock(connection):
-                unseen(connection, "COMMIT")  # after a read, it couldn't wait for the lock
+            if is_shared and in_sqlite_transaction(connection) and not has_write_lock(connection):
+                execute_raw(connection, "COMMIT")  # after a read, it couldn't wait for the lock
             if not in_sqlite_transaction(connection):
                 connection.exec_driver_sql("BEGIN IMMEDIATE")  # else the end of the view's own savepoint would commit
                 end_changes(False)
 
     def _leave_autocommit(self) -> None:
         connection = self._connect()
-        if commits_by_itself(connection):
+        if is_autocommit(connection):
             self._autocommits = True
-            self._quietly(self._own["commit"])
+            self._without_expiry(self._own["commit"])
             self._connect(isolation_level=connection.default_isolation_level)
 
     def commit(self) -> None:
@@ -71,7 +71,7 @@ class DeferredCommits:
             self._own["rollback"]()
             self._leave_autocommit()
         else:
-            self._drop_the_rest()
+            self._roll_back_savepoints()
             self._set_savepoint()
         self._end_changes(False)
 
@@ -99,8 +99,8 @@ class DeferredCommits:
             if undoes:
                 session.rollback()
             elif self.has_commits:
-                self._drop_the_rest()
-                self._quietly(self._commit)
+                self._roll_back_savepoints()
+                self._without_expiry(self._commit)
         except BaseException:
             with suppress(Exception):
                 session.rollback()
@@ -125,12 +125,12 @@ class DeferredCommits:
         while (nested := self._session.get_nested_transaction()) is not None:
             nested.commit()
 
-    def _drop_the_rest(self) -> None:
+    def _roll_back_savepoints(self) -> None:
         while (nested := self._session.get_nested_transaction()) is not None:
             with suppress(DBAPIError):  # then the last commit fails
                 nested.rollback()
 
-    def _quietly(self, commit: Callable[[], None]) -> None:
+    def _without_expiry(self, commit: Callable[[], None]) -> None:
         """What the view has loaded stays, for a stream or a background task."""
         session = self._session
         chosen, session.expire_on_commit = session.expire_on_commit, False

@@ -9,10 +9,10 @@ from typing import Any, Optional
 from sqlalchemy import Connection
 from sqlalchemy.util import await_only
 
-SQLITE_REFUSES = (5, 6)  # SQLITE_BUSY, SQLITE_LOCKED
+SQLITE_LOCK_ERRORS = (5, 6)  # SQLITE_BUSY, SQLITE_LOCKED
 
 
-def commits_by_itself(connection: Connection) -> bool:
+def is_autocommit(connection: Connection) -> bool:
     """Whether it is in ``AUTOCOMMIT``."""
     driver: Any = connection.connection.dbapi_connection
     if connection.dialect.name == "sqlite":
@@ -22,7 +22,7 @@ def commits_by_itself(connection: Connection) -> bool:
     return getattr(driver, "autocommit", False) is True
 
 
-def unseen(connection: Connection, *statements: str) -> Any:
+def execute_raw(connection: Connection, *statements: str) -> Any:
     """Executes them past SQLAlchemy's listeners, and returns the rows of the last one."""
     with closing(connection.connection.cursor()) as cursor:
         for statement in statements:
@@ -32,7 +32,7 @@ def unseen(connection: Connection, *statements: str) -> Any:
 
 def file_of(connection: Connection) -> Optional[str]:
     """That of SQLite; empty in memory."""
-    return str(unseen(connection, "PRAGMA database_list")[0][2]) if connection.dialect.name == "sqlite" else None
+    return str(execute_raw(connection, "PRAGMA database_list")[0][2]) if connection.dialect.name == "sqlite" else None
 
 
 def in_sqlite_transaction(connection: Connection) -> bool:
@@ -50,14 +50,14 @@ def _sqlite(connection: Connection) -> Any:
     return connection.connection.driver_connection if is_open else None
 
 
-def has_sqlites_lock(connection: Connection) -> bool:
+def has_write_lock(connection: Connection) -> bool:
     """Whether it is the file's writer. Its transaction has read afterwards."""
     return in_sqlite_transaction(connection) and bool(file_of(connection)) and _writes(connection, "main")
 
 
 def writes_to_sqlite(connection: Connection) -> bool:
     """Whether it is the writer of any of its databases, attached and temporary ones included."""
-    return any(_writes(connection, name) for _, name, _ in unseen(connection, "PRAGMA database_list"))
+    return any(_writes(connection, name) for _, name, _ in execute_raw(connection, "PRAGMA database_list"))
 
 
 class _Stepped(Exception):
@@ -75,7 +75,7 @@ def _writes(connection: Connection, database: str) -> bool:
     driver: Any = connection.connection.driver_connection
     module: Any = sqlite3 if dialect.is_async else dialect.loaded_dbapi
     try:  # once it has read, no other writer can be the reason for a refusal
-        unseen(connection, f"PRAGMA {dialect.identifier_preparer.quote_identifier(database)}.schema_version")
+        execute_raw(connection, f"PRAGMA {dialect.identifier_preparer.quote_identifier(database)}.schema_version")
     except module.OperationalError:  # another writer keeps it from reading
         return False
     with closing(module.connect(":memory:", check_same_thread=False)) as target:
@@ -84,7 +84,7 @@ def _writes(connection: Connection, database: str) -> bool:
             if dialect.is_async:
                 await_only(backup)
         except _Stepped as step:
-            return step.args[0] in SQLITE_REFUSES
+            return step.args[0] in SQLITE_LOCK_ERRORS
         except module.OperationalError:  # SQLCipher makes no such backup
             pass
     return True  # it may be, so its transaction has to stay

@@ -15,9 +15,9 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.pool import ConnectionPoolEntry, Pool
 
 from ..._common import fork
-from ..sqlite_log import Log
+from ..sqlite_wal import Checkpointer
 
-STUCK = 2.0
+STALL_TIMEOUT = 2.0
 """Seconds without an end of any transaction, after which the extra connection gets a successor."""
 
 
@@ -29,22 +29,22 @@ class Extra:
 
     def __init__(self, engine: Engine) -> None:
         self.pool: Optional[Pool] = engine.pool.recreate()  # with the application's driver, settings and listeners
-        self._turn, self._taken, self._changing = Lock(), 0, Lock()
+        self._lock, self._taken, self._changing = Lock(), 0, Lock()
 
     @contextmanager
-    def turn(self) -> Iterator[None]:
+    def serialized(self) -> Iterator[None]:
         while True:
-            turn, taken = self._turn, self._taken
-            if turn.acquire(timeout=STUCK):
+            serialized, taken = self._lock, self._taken
+            if serialized.acquire(timeout=STALL_TIMEOUT):
                 break
             with self._changing:
-                if self._turn is turn and self._taken == taken:
-                    self._turn = Lock()
+                if self._lock is serialized and self._taken == taken:
+                    self._lock = Lock()
         self._taken += 1
         try:
             yield
         finally:
-            turn.release()
+            serialized.release()
 
     def connect(self, engine: Engine) -> Connection:
         if self.pool is None:
@@ -55,23 +55,23 @@ class Extra:
             raise DBAPIError.instance(None, None, error, engine.dialect.loaded_dbapi.Error) from error
 
     def close(self) -> None:
-        if self.pool is not None and self not in _of_parent:
+        if self.pool is not None and self not in _inherited:
             self.pool.dispose()
 
 
 extras: WeakKeyDictionary[Pool, Extra] = WeakKeyDictionary()
 _of_engine: WeakKeyDictionary[Engine, Extra] = WeakKeyDictionary()  # which has a new pool when it tells of a disposal
-_of_parent: List[Extra] = []  # closing them would end the parent's connections
-_making = Lock()
+_inherited: List[Extra] = []  # closing them would end the parent's connections
+_extras_lock = Lock()
 
 
 def extra_of(engine: Engine) -> Extra:
-    with _making:
+    with _extras_lock:
         extra = extras.get(engine.pool)
         if extra is None:
             if engine.dialect.driver in ("pysqlite", "aiosqlite"):
-                listen(engine.pool, "checkout", _take_over_log)
-                listen(engine.pool, "checkin", _keep_log_short)
+                listen(engine.pool, "checkout", _disable_autocheckpoint)
+                listen(engine.pool, "checkin", _checkpoint_if_large)
             extra = extras[engine.pool] = _of_engine[engine] = Extra(engine)
             listen(engine, "engine_disposed", _dispose)
             if not engine.dialect.is_async:
@@ -92,22 +92,22 @@ def _dispose(engine: Engine) -> None:
 
 
 def _reset_if_forked() -> None:
-    global _making
-    _making = Lock()
-    _of_parent.extend(extras.values())
+    global _extras_lock
+    _extras_lock = Lock()
+    _inherited.extend(extras.values())
     extras.clear()
 
 
 fork.in_child(_reset_if_forked)
 
 
-def _take_over_log(connection: Any, record: ConnectionPoolEntry, _: object) -> None:
+def _disable_autocheckpoint(connection: Any, record: ConnectionPoolEntry, _: object) -> None:
     if "onceflight" not in record.info:  # of one that was there before, too
         with closing(connection.cursor()) as cursor:
-            record.info["onceflight"] = log = Log()
-            log.take_over(cursor)
+            record.info["onceflight"] = checkpointer = Checkpointer()
+            checkpointer.disable_autocheckpoint(cursor)
 
 
-def _keep_log_short(connection: Any, record: ConnectionPoolEntry) -> None:
+def _checkpoint_if_large(connection: Any, record: ConnectionPoolEntry) -> None:
     if "onceflight" in record.info:
-        record.info["onceflight"].keep_short()
+        record.info["onceflight"].checkpoint_if_large()

@@ -14,7 +14,7 @@ from typing import Any, List
 from sqlalchemy import Connection
 from sqlalchemy.engine.cursor import FullyBufferedCursorFetchStrategy
 
-from .drivers import in_sqlite_transaction, unseen, writes_to_sqlite
+from .drivers import execute_raw, in_sqlite_transaction, writes_to_sqlite
 
 SAVEPOINT = re.compile(r"(SAVEPOINT|RELEASE SAVEPOINT|ROLLBACK TO SAVEPOINT) (\w+)$")
 
@@ -43,18 +43,18 @@ class LateBegin:
             return self.stay()
         # A cursor with rows left would take its read lock into the new transaction.
         context.cursor_fetch_strategy = FullyBufferedCursorFetchStrategy(cursor, cursor.description, cursor.fetchall())
-        unseen(connection, "COMMIT", *self._opening)
+        execute_raw(connection, "COMMIT", *self._opening)
         self.is_empty = True
 
     def stay(self, *_: Any) -> None:
         """From here on, the transaction is as the application has it."""
         self._stays, self.is_empty = True, False
 
-    def _note(self, verb: str, name: str) -> None:
+    def _note(self, operation: str, name: str) -> None:
         made = f"SAVEPOINT {name}"
-        if verb == "SAVEPOINT":
+        if operation == "SAVEPOINT":
             self._opening.append(made)
         elif made in self._opening:
-            del self._opening[self._opening.index(made) + verb.startswith("ROLLBACK") :]
+            del self._opening[self._opening.index(made) + operation.startswith("ROLLBACK") :]
         else:
             self.stay()

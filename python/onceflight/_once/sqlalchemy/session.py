@@ -27,7 +27,7 @@ from sqlalchemy.sql.expression import ReleaseSavepointClause, RollbackToSavepoin
 from ..work import Work
 from .database import SqlalchemyDatabase, records_on
 from .deferred_commits import DeferredCommits
-from .drivers import commits_by_itself, in_sqlite_transaction, rows_changed, unseen
+from .drivers import execute_raw, in_sqlite_transaction, is_autocommit, rows_changed
 from .extra import listen
 from .late_begin import LateBegin
 
@@ -59,7 +59,7 @@ class ViewSession:
     # | the transaction ends | are dropped | BEGUN to FAILED | False |
 
     def __init__(self, work: Work, database: SqlalchemyDatabase, session: Session) -> None:
-        defers = bool(work.terms.atomic or work.terms.is_repeatable)
+        defers = bool(work.policy.atomic or work.policy.is_repeatable)
         self._work, self._database, self._session, self._defers = work, database, session, defers
         transaction = session.get_transaction()
         # In a dependency's ``with session.begin()``, nobody commits before the answer.
@@ -83,7 +83,7 @@ class ViewSession:
         if session.in_transaction():
             self._watch(session, None, self._connect())
         if self._deferred is not None:
-            locks = self._work.terms.only_database
+            locks = self._work.policy.only_database
             self._deferred.start(self._end_changes, locks=locks, is_shared=bool(self._database.file))
 
     @property
@@ -127,12 +127,12 @@ class ViewSession:
         if self._deferred is not None:
             self._deferred.is_due = True
 
-    def end(self, *, undoes: bool, goes_on: bool = False) -> None:
-        self._database.call(lambda: self._end(undoes, goes_on))
+    def end(self, *, undoes: bool, is_streaming: bool = False) -> None:
+        self._database.call(lambda: self._end(undoes, is_streaming))
 
-    def _end(self, undoes: bool, goes_on: bool) -> None:
+    def _end(self, undoes: bool, is_streaming: bool) -> None:
         try:
-            if goes_on and self._has_uncommitted_writes:
+            if is_streaming and self._has_uncommitted_writes:
                 self.expects_answer()
             elif self._deferred is not None:
                 deferred, self._deferred = self._deferred, None
@@ -140,7 +140,7 @@ class ViewSession:
             elif undoes and self._session.in_transaction():
                 self._session.rollback()
         finally:
-            while self._listeners and not goes_on:
+            while self._listeners and not is_streaming:
                 event.remove(*self._listeners.pop())
 
     def _listen(self, target: Any, name: str, listener: Callable[..., None]) -> None:
@@ -157,11 +157,11 @@ class ViewSession:
             self._listen(connection, "commit", self._on_connection_commit)
             if is_new:
                 self._rows_changed = rows_changed(connection)
-            terms = self._work.terms
-            may_call_a_bank = terms.is_key_needed and terms.atomic is not False and not terms.only_database
-            if is_new and may_call_a_bank and terms.repeatable:
+            policy = self._work.policy
+            may_call_provider = policy.is_key_needed and policy.atomic is not False and not policy.only_database
+            if is_new and may_call_provider and policy.repeatable:
                 _begin_on_sqlite(connection)
-            if is_new and may_call_a_bank and self._database.file:
+            if is_new and may_call_provider and self._database.file:
                 self._late_begin = late = LateBegin(connection)
                 self._listen(connection, "after_cursor_execute", late.after)
                 self._listen(connection, "commit", late.stay)
@@ -175,7 +175,7 @@ class ViewSession:
         self._changes = max(self._changes, Changes.MAYBE)
         if cursor.description is None or "RETURNING" in sql.upper():
             self._changes = Changes.WRITTEN
-            if self._defers and commits_by_itself(connection):
+            if self._defers and is_autocommit(connection):
                 self._work.note_binding_rows()
 
     def _on_connection_commit(self, connection: Connection) -> None:
@@ -189,7 +189,7 @@ class ViewSession:
             self.last_commit = LastCommit.BEGUN
         session.flush()
         connection = self._connection
-        is_deferred = self._defers and connection is not None and not commits_by_itself(connection)
+        is_deferred = self._defers and connection is not None and not is_autocommit(connection)
         is_last = self.last_commit is not None and connection is not None
         if self._changes or self._has_changed_rows or is_deferred or is_last:
             self._is_marked = True
@@ -199,7 +199,7 @@ class ViewSession:
         if session.in_nested_transaction():
             return
         # Only a view that says ``atomic=False`` knows that its rows stay when it raises NothingHappened.
-        if self._changes is Changes.WRITTEN and not self._defers and self._work.terms.atomic is None:
+        if self._changes is Changes.WRITTEN and not self._defers and self._work.policy.atomic is None:
             self._work.note_binding_rows()
         if self.last_commit is not None:
             self.last_commit = LastCommit.SUCCEEDED
@@ -223,8 +223,8 @@ class ViewSession:
 def _begin_on_sqlite(connection: Connection) -> None:
     """Python's driver begins no transaction for a savepoint, so releasing the view's own savepoint would commit rows
     that a failure has to roll back. This BEGIN takes no lock."""
-    if connection.dialect.name == "sqlite" and not (in_sqlite_transaction(connection) or commits_by_itself(connection)):
-        unseen(connection, "BEGIN")
+    if connection.dialect.name == "sqlite" and not (in_sqlite_transaction(connection) or is_autocommit(connection)):
+        execute_raw(connection, "BEGIN")
 
 
 def _is_read(compiled: Any, sql: str) -> bool:

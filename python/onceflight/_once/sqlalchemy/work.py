@@ -9,13 +9,13 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from ..database import Away, Contention, codes_of, is_contention
+from ..database import Contention, Unavailable, codes_of, is_contention
 from ..naming import NamedRequest
-from ..records import BUSY, MISMATCH, Kept, Name, Records
-from ..terms import Terms
-from ..work import OLDER_THAN_THE_TABLE, Lost, Work
-from .database import SqlalchemyDatabase, is_away, records_on
-from .drivers import has_sqlites_lock, in_sqlite_transaction
+from ..policy import Policy
+from ..records import BUSY, MISMATCH, Name, Records, StoredResponse
+from ..work import ER_TABLE_DEF_CHANGED, LeaseLost, Work
+from .database import SqlalchemyDatabase, is_unavailable, records_on
+from .drivers import has_write_lock, in_sqlite_transaction
 from .reload import reload_objects
 from .session import ViewSession
 
@@ -38,15 +38,15 @@ class SessionWork(Work):
     """The lock's state before those dependencies ran, if ``look_up`` was able to read it."""
 
     def __init__(
-        self, request: NamedRequest, terms: Terms, database: SqlalchemyDatabase, session: Optional[Session]
+        self, request: NamedRequest, policy: Policy, database: SqlalchemyDatabase, session: Optional[Session]
     ) -> None:
-        if terms.is_repeatable and (session is None or terms.atomic is False):
-            option = "repeatable" if terms.repeatable else "only_database"
+        if policy.is_repeatable and (session is None or policy.atomic is False):
+            option = "repeatable" if policy.repeatable else "only_database"
             raise RuntimeError(
                 f"@once({option}=True) rolls back a view that fails, so it needs the view's session and can't be"
                 " combined with atomic=False"
             )
-        super().__init__(request, terms, database)
+        super().__init__(request, policy, database)
         self._session = session
 
     def claim(self) -> None:
@@ -61,15 +61,17 @@ class SessionWork(Work):
         except BaseException as error:
             with suppress(Exception):  # the first error tells why
                 self.fail(error)
-            if not (isinstance(error, Lost) or is_away(error) or is_contention(getattr(error, "orig", None))):
+            if not (
+                isinstance(error, LeaseLost) or is_unavailable(error) or is_contention(getattr(error, "orig", None))
+            ):
                 raise
-            self.answer_instead = self.refuse(BUSY)
+            self.early_response = self.refuse(BUSY)
 
     def _start(self) -> None:
         """Raises Lost if the request has read data that the previous holder of its lock may have changed since."""
         has_lock = self.request.lock is not None
         if has_lock and (self._has_outdated_checks() or self._has_outdated_snapshot()):
-            raise Lost
+            raise LeaseLost
         if self._session is not None:
             self.transaction = ViewSession(self, self.database, self._session)
             self.transaction.start()
@@ -93,31 +95,31 @@ class SessionWork(Work):
         try:
             return attempts.read(records_on(connection), granted.leads[0].place) != attempts.stored
         except DBAPIError as error:
-            if OLDER_THAN_THE_TABLE not in codes_of(error.orig):
+            if ER_TABLE_DEF_CHANGED not in codes_of(error.orig):
                 raise
             return True
 
     def look_up(self) -> bool:
-        if self.database.dialect == "sqlite" and self.database.call(self._look_up_with_sqlites_lock):
+        if self.database.dialect == "sqlite" and self.database.call(self._look_up_with_write_lock):
             return False
         if self.request.name is not None and super().look_up():
             return True
         if self.request.lock is not None:
-            with suppress(Away, Contention):  # The claim reports these.
-                self.database.apart(self._note_lock_version)
+            with suppress(Unavailable, Contention):  # The claim reports these.
+                self.database.transact(self._note_lock_version)
         return False
 
-    def _look_up_with_sqlites_lock(self) -> bool:
+    def _look_up_with_write_lock(self) -> bool:
         """Returns whether the session holds SQLite's write lock. If so, waiting would block the leader, so only a
         finished request is looked up, on the session's own connection."""
         connection = self._connection()
-        if connection is None or not has_sqlites_lock(connection):
-            _begin_anew(connection)
+        if connection is None or not has_write_lock(connection):
+            _restart_transaction(connection)
             return False
         records = records_on(connection)
         found = self._claimant.find(records) if records.has_tables() else None
-        if isinstance(found, Kept) or found == MISMATCH:
-            self._accept(found if isinstance(found, Kept) else MISMATCH)
+        if isinstance(found, StoredResponse) or found == MISMATCH:
+            self._accept(found if isinstance(found, StoredResponse) else MISMATCH)
         return True
 
     def _note_lock_version(self, records: Records) -> None:
@@ -130,26 +132,26 @@ class SessionWork(Work):
         A lock that dependencies had is taken again at once. If somebody has written in between, what they have checked
         may not hold any more, and the request is refused."""
         database = self.database
-        database.call(self._make_way)
+        database.call(self._prepare_for_claim)
         try:
             super().claim()
         finally:
             locked, database.locked = database.locked, None
         if locked is not None and self._granted is None:  # the leader needs it
-            database.call(lambda: _begin_anew(locked))
+            database.call(lambda: _restart_transaction(locked))
         elif self._version is not None and self._granted is not None:
             if locked is None or database.call(lambda: _version_of(locked)) != self._version:
-                database.call(lambda: _begin_anew(self._connection()))
-                self.fail(Lost())
-                self.answer_instead = self.refuse(BUSY)
+                database.call(lambda: _restart_transaction(self._connection()))
+                self.fail(LeaseLost())
+                self.early_response = self.refuse(BUSY)
 
-    def _make_way(self) -> None:
+    def _prepare_for_claim(self) -> None:
         connection = self._connection()
-        if connection is not None and has_sqlites_lock(connection):
+        if connection is not None and has_write_lock(connection):
             self.database.locked = connection
             self._version = _version_of(connection) if self._version is None else self._version
         else:
-            _begin_anew(connection)
+            _restart_transaction(connection)
 
     def _connection(self) -> Optional[Connection]:
         session, bind = self._session, self.database.bind
@@ -158,7 +160,7 @@ class SessionWork(Work):
         return session.connection(bind_arguments={"bind": bind})
 
 
-def _begin_anew(connection: Optional[Connection]) -> None:
+def _restart_transaction(connection: Optional[Connection]) -> None:
     """Without any lock."""
     if connection is not None and in_sqlite_transaction(connection):
         connection.exec_driver_sql("COMMIT")

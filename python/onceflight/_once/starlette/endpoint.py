@@ -17,9 +17,9 @@ from starlette.responses import Response
 from ..._asgi_response import encoded
 from ..._http.rules import NOT_EXECUTED, OFF, Answer, Refused, requirement_of
 from ...errors import NothingHappened
+from ..policy import DECLARED, POLICY, Policy
 from ..sqlalchemy.database import SqlalchemyDatabase
 from ..sqlalchemy.work import SessionWork
-from ..terms import DECLARED, TERMS, Terms
 from .exchange import running_loop
 from .middleware import EXCHANGE
 from .requests import name_request
@@ -32,7 +32,7 @@ CHECKS = "onceflight.checks"
 
 
 def decorate(
-    view: Callable[..., Any], terms: Terms, shown: inspect.Signature, user: Optional[str] = None
+    view: Callable[..., Any], policy: Policy, shown: inspect.Signature, user: Optional[str] = None
 ) -> Callable[..., Any]:
     """What ``@once`` makes of an endpoint. ``shown`` is the signature that the framework sees."""
     if inspect.isgeneratorfunction(view) or inspect.isasyncgenfunction(view):
@@ -53,11 +53,11 @@ def decorate(
         if request is None or "app" not in request.scope:  # a test calls it by itself
             return view(*arguments, **names)
         caller = bound.get(user) if user else None
-        return _run(view, terms, request, {**request.path_params, **bound}, caller, partial(view, *arguments, **names))
+        return _run(view, policy, request, {**request.path_params, **bound}, caller, partial(view, *arguments, **names))
 
     request = inspect.Parameter(REQUEST, inspect.Parameter.KEYWORD_ONLY, annotation=Request)
     setattr(run, "__signature__", with_parameter(shown, request))  # noqa: B010
-    setattr(run, TERMS, terms)
+    setattr(run, POLICY, policy)
     setattr(view, DECLARED, True)
     # Frameworks are to await what it returns.
     if sys.version_info >= (3, 12):
@@ -68,7 +68,7 @@ def decorate(
 
 async def _run(
     view: Callable[..., Any],
-    terms: Terms,
+    policy: Policy,
     request: Request,
     names: Mapping[str, Any],
     user: Any,
@@ -76,37 +76,37 @@ async def _run(
 ) -> Any:
     middleware, exchange = request.scope.get(EXCHANGE, (None, None))
     is_async = inspect.iscoroutinefunction(view)
-    if requirement_of(request.method) == OFF or exchange is not None and exchange.is_at_work:
+    if requirement_of(request.method) == OFF or exchange is not None and exchange.is_active:
         return await (call() if is_async else run_in_threadpool(call))
     if exchange is None:
         raise RuntimeError("@once needs the middleware: app.add_middleware(IdempotencyMiddleware)")
-    middleware.warn_of_twins(view, f"{view.__module__}.{view.__qualname__}", terms)
+    middleware.warn_of_duplicate_name(view, f"{view.__module__}.{view.__qualname__}", policy)
     bind, session = database_of(request, names, middleware.db)
     if bind is None:
         raise RuntimeError(
             "onceflight keeps its records in your database. Give the endpoint its session as an argument, or pass"
             " an engine: app.add_middleware(IdempotencyMiddleware, db=engine)"
         )
-    route, lock = terms.route(view.__qualname__, names, view.__module__), terms.lock_name(names)
+    route, lock = policy.route(view.__qualname__, names, view.__module__), policy.lock_name(names)
     try:
-        named = await name_request(middleware.options, request, terms, route, lock, user)
+        named = await name_request(middleware.options, request, policy, route, lock, user)
     except Refused as refused:
         return response_of(refused.answer)
-    work = SessionWork(named, terms, SqlalchemyDatabase(bind, running_loop()), session)
+    work = SessionWork(named, policy, SqlalchemyDatabase(bind, running_loop()), session)
     work.has_early_checks, work.lock_version = CHECKS in request.scope, request.scope.get(CHECKS)
     try:
         returned = await exchange.run(work, call, is_async=is_async)
     except NothingHappened as error:
         # Anything else would get the status of a success.
         return error.response if isinstance(error.response, Response) else response_of(work.refuse(NOT_EXECUTED))
-    return returned if work.answer_instead is None else response_of(work.answer_instead)
+    return returned if work.early_response is None else response_of(work.early_response)
 
 
 def with_parameter(signature: inspect.Signature, parameter: inspect.Parameter) -> inspect.Signature:
     """``**names`` stays last."""
     parameters = list(signature.parameters.values())
-    place = len(parameters) - any(it.kind is inspect.Parameter.VAR_KEYWORD for it in parameters)
-    return signature.replace(parameters=[*parameters[:place], parameter, *parameters[place:]])
+    index = len(parameters) - any(it.kind is inspect.Parameter.VAR_KEYWORD for it in parameters)
+    return signature.replace(parameters=[*parameters[:index], parameter, *parameters[index:]])
 
 
 def response_of(answer: Answer) -> Response:

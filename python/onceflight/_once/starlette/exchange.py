@@ -23,7 +23,7 @@ mustn't keep the customer waiting."""
 _check_cancelled: Callable[[], None] = getattr(from_thread, "check_cancelled", lambda: None)  # since AnyIO 4.1
 
 
-class AtWork(NamedTuple):
+class ActiveRequest(NamedTuple):
     work: SessionWork
     client: Client
     collector: Collector
@@ -32,23 +32,23 @@ class AtWork(NamedTuple):
 class Exchange:
     def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
         self._scope, self._receive, self._send = scope, receive, send
-        self._at_work: Optional[AtWork] = None
+        self._active: Optional[ActiveRequest] = None
         self._has_returned = False  # the endpoint
         self._late: Optional[Answer] = None  # which waits for the commit of a dependency
         self._early: Optional[asyncio.Task[None]] = None  # sends it, if that commit doesn't begin
-        self._is_told = False
-        self._turn, self._in_thread = Lock(), False
+        self._is_sent = False
+        self._lock, self._in_thread = Lock(), False
         self._cancelled: Optional[BaseException] = None
 
     # For @once
 
     @property
-    def is_at_work(self) -> bool:
-        return self._at_work is not None
+    def is_active(self) -> bool:
+        return self._active is not None
 
     @property
     def work(self) -> Optional[SessionWork]:
-        return None if self._at_work is None else self._at_work.work
+        return None if self._active is None else self._active.work
 
     async def run(self, work: SessionWork, endpoint: Callable[[], Any], *, is_async: bool) -> Any:
         """Calls the endpoint, unless the work gets an ``answer_instead``.
@@ -56,7 +56,7 @@ class Exchange:
         If the process dies between the claim and the endpoint, nobody knows whether that has run. So a thread that gets
         the key goes straight on to the endpoint, and waits for neither the event loop nor another thread."""
         client = Client(self._receive, self._send, work.finish_within)
-        it = AtWork(work, client, Collector(self._scope["method"], work, _aside, client))
+        it = ActiveRequest(work, client, Collector(self._scope["method"], work, _in_shielded_thread, client))
 
         def claim() -> Any:
             work.claim()
@@ -64,47 +64,47 @@ class Exchange:
 
         returned = None
         try:
-            for pause in work.pauses():
+            for pause in work.backoff():
                 await sleep(pause)
                 returned = await run_in_threadpool(claim)
-            if work.answer_instead is not None:
+            if work.early_response is not None:
                 return None
             if is_async and self._enter(it):
                 returned = await endpoint()
         except BaseException as error:
             work.error = error
-            with self._turn:
+            with self._lock:
                 if self._in_thread:
-                    self._cancelled, self._at_work = error, None
+                    self._cancelled, self._active = error, None
                 elif work.leave():
-                    self._at_work = None
+                    self._active = None
             raise
         self._has_returned = True
         context = getattr(returned, "context", None)
         work.shows_errors = isinstance(context, Mapping) and has_errors(context.values())
         return returned
 
-    def _enter(self, it: AtWork) -> bool:
+    def _enter(self, it: ActiveRequest) -> bool:
         if not it.work.enter():
             return False
-        self._at_work = it
+        self._active = it
         # The answer is to come as bytes, and not as the path of a file.
         extensions = self._scope.get("extensions") or {}
         kept = {name: value for name, value in extensions.items() if not name.startswith("http.response.")}
         self._scope["extensions"] = kept
         return True
 
-    def _call_in_thread(self, it: AtWork, endpoint: Callable[[], Any]) -> Any:
+    def _call_in_thread(self, it: ActiveRequest, endpoint: Callable[[], Any]) -> Any:
         """Nobody can stop a thread. If its request is cancelled, it keeps the key until it is done."""
         _check_cancelled()
-        with self._turn:
+        with self._lock:
             self._in_thread = self._enter(it)
             if not self._in_thread:
                 return None
         try:
             return endpoint()
         finally:
-            with self._turn:
+            with self._lock:
                 self._in_thread, cancelled = False, self._cancelled
             if cancelled is not None:
                 it.work.fail(cancelled)
@@ -114,83 +114,83 @@ class Exchange:
     async def receive(self) -> Message:
         """A stream doesn't hear that its client has left, so it is finished."""
         message = await self._receive()
-        it = self._at_work
+        it = self._active
         if message["type"] != "http.disconnect" or it is None or not self._has_returned or not running_loop():
             return message
         it.client.leave(is_closed=False)
         return await it.client.disconnect()
 
     async def send(self, message: Message) -> None:
-        it = self._at_work
+        it = self._active
         if it is None:
             await self._send(message)
         elif await it.collector.send(message):
             await self._take(it)
 
-    async def _take(self, it: AtWork) -> None:
+    async def _take(self, it: ActiveRequest) -> None:
         """The answer is whole."""
         answer, view = it.collector.whole(), it.work.transaction
         if answer is None or view is None or not view.awaits_commit or (verdict := it.work.note_answer(answer)).undoes:
-            await self._tell(it, answer)
+            await self._finish(it, answer)
             return
         view.expects_answer()
         self._late = answer
         if not it.collector.has_sent and not view.has_deferred_commits and running_loop():
-            self._early = asyncio.ensure_future(self._tell_early(it, answer.telling(verdict.told)))
+            self._early = asyncio.ensure_future(self._send_early(it, answer.telling(verdict.told)))
 
     async def end(self) -> None:
         """The application has returned."""
-        if self._early is not None and self._is_told:
+        if self._early is not None and self._is_sent:
             await self._early
         elif self._early is not None:
             self._early.cancel()
-        if self._at_work is not None and self._late is not None:
-            await self._tell(self._at_work, self._late)
-        elif self._at_work is not None:
+        if self._active is not None and self._late is not None:
+            await self._finish(self._active, self._late)
+        elif self._active is not None:
             await self.fail(RuntimeError("the application returned before its response was whole"))
 
     async def fail(self, error: BaseException) -> bool:
         """Returns whether the error is only the end of a stream that we have given up."""
-        it, self._at_work = self._at_work, None
+        it, self._active = self._active, None
         if it is None:
             return False
         it.client.end()
         if it.client.is_overdue and isinstance(error, Exception):
             await it.collector.break_off()
             return True
-        if self._early is not None and not self._is_told:
+        if self._early is not None and not self._is_sent:
             self._early.cancel()
-        await _aside(lambda: it.work.fail(error))
+        await _in_shielded_thread(lambda: it.work.fail(error))
         if isinstance(error, Exception):
-            await self._tell_lost(it, self._late)
+            await self._send_failure(it, self._late)
         return False
 
-    async def _tell_early(self, it: AtWork, answer: Answer) -> None:
+    async def _send_early(self, it: ActiveRequest, answer: Answer) -> None:
         await asyncio.sleep(GRACE)
         if it.work.transaction is not None and it.work.transaction.last_commit is None:
-            self._is_told = True
+            self._is_sent = True
             await tell(answer, self._scope["method"], it.client.send)
 
-    async def _tell(self, it: AtWork, answer: Optional[Answer]) -> None:
-        self._at_work = None
+    async def _finish(self, it: ActiveRequest, answer: Optional[Answer]) -> None:
+        self._active = None
         try:
             first = await it.collector.end(answer)
         except Exception:
-            await self._tell_lost(it, answer)
+            await self._send_failure(it, answer)
             raise
         else:
-            if first is not None and not self._is_told:
+            if first is not None and not self._is_sent:
                 await tell(first, self._scope["method"], self._send)
         finally:
             it.client.end()
 
-    async def _tell_lost(self, it: AtWork, answer: Optional[Answer]) -> None:
-        if not it.collector.has_sent and not self._is_told:
+    async def _send_failure(self, it: ActiveRequest, answer: Optional[Answer]) -> None:
+        if not it.collector.has_sent and not self._is_sent:
             lost = cors.granted(it.work.refuse(NO_RESPONSE), [] if answer is None else answer.headers)
             await tell(lost, self._scope["method"], self._send)
 
 
-async def _aside(call: Callable[[], T]) -> T:
+async def _in_shielded_thread(call: Callable[[], T]) -> T:
     """Ends a request also if it is cancelled, and while all of the framework's threads wait for its connection."""
     with CancelScope(shield=True):
         called = to_thread.run_sync(call, limiter=CapacityLimiter(1))

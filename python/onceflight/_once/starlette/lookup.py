@@ -20,9 +20,9 @@ from starlette.responses import Response
 from typing_extensions import Annotated, get_args, get_origin
 
 from ..._http.rules import OFF, Answer, Refused, requirement_of
+from ..policy import Policy
 from ..sqlalchemy.database import SqlalchemyDatabase
 from ..sqlalchemy.work import SessionWork
-from ..terms import Terms
 from .endpoint import CHECKS, LOOKUP, SESSION, database_of, is_session_type, response_of
 from .exchange import running_loop
 from .middleware import EXCHANGE
@@ -60,7 +60,7 @@ def user_of(view: Callable[..., Any]) -> Optional[str]:
     return next((name for name in USERS if name in names), None)
 
 
-def with_lookup(view: Callable[..., Any], terms: Terms, signature: Signature, user: Optional[str]) -> Signature:
+def with_lookup(view: Callable[..., Any], policy: Policy, signature: Signature, user: Optional[str]) -> Signature:
     """Returns the signature that FastAPI should see."""
     dependencies = {dependency.name: dependency for dependency in _dependencies(view)}
     session = next((name for name, dependency in dependencies.items() if dependency.is_session), None)
@@ -69,11 +69,11 @@ def with_lookup(view: Callable[..., Any], terms: Terms, signature: Signature, us
 
     async def look_up(request: Request) -> None:
         solved = _solved_dependencies()
-        if terms.lock is not None and late:
+        if policy.lock is not None and late:
             request.scope[CHECKS] = None
         if solved is not None and (user is None or user in solved) and _is_outermost(request, view):
             names = {name: value for name, value in request.path_params.items() if name not in late}
-            await _look_up(view, terms, request, {**names, **solved}, solved.get(user or ""))
+            await _look_up(view, policy, request, {**names, **solved}, solved.get(user or ""))
 
     added = [Parameter(LOOKUP, Parameter.KEYWORD_ONLY, default=params.Depends(look_up))]
     if session is None and (nested := _nested_session(view)) is not None:
@@ -87,36 +87,36 @@ def with_lookup(view: Callable[..., Any], terms: Terms, signature: Signature, us
 
 
 async def _look_up(
-    view: Callable[..., Any], terms: Terms, request: Request, names: Mapping[str, Any], user: Any
+    view: Callable[..., Any], policy: Policy, request: Request, names: Mapping[str, Any], user: Any
 ) -> None:
     middleware, exchange = request.scope.get(EXCHANGE, (None, None))
     handlers = request.scope.get("starlette.exception_handlers")
     if exchange is None or handlers is None or requirement_of(request.method) == OFF or not can_buffer_body(request):
         return
     bind, session = database_of(request, names, middleware.db)
-    if bind is None or callable(terms.key) or terms.is_repeatable and session is None:
+    if bind is None or callable(policy.key) or policy.is_repeatable and session is None:
         return
-    middleware.warn_of_twins(view, f"{view.__module__}.{view.__qualname__}", terms)
-    route = _if_known(lambda: terms.route(view.__qualname__, names, view.__module__))
-    if terms.key is not None and route is None:
+    middleware.warn_of_duplicate_name(view, f"{view.__module__}.{view.__qualname__}", policy)
+    route = _if_known(lambda: policy.route(view.__qualname__, names, view.__module__))
+    if policy.key is not None and route is None:
         return
-    needs_version = CHECKS in request.scope and not callable(terms.lock)
-    lock = _if_known(lambda: terms.lock_name(names)) if needs_version else None
+    needs_version = CHECKS in request.scope and not callable(policy.lock)
+    lock = _if_known(lambda: policy.lock_name(names)) if needs_version else None
     try:
-        named = await name_request(middleware.options, request, terms, route, lock, user)
+        named = await name_request(middleware.options, request, policy, route, lock, user)
     except Refused:  # The endpoint rejects it later, after FastAPI has validated the request.
         return
     if route is not None and named.caller.is_weak:
         # Anyone can guess a route's key, so a later dependency may be all that protects the stored response.
         return
-    work = SessionWork(named, terms, SqlalchemyDatabase(bind, running_loop()), session)
-    for pause in work.pauses():
+    work = SessionWork(named, policy, SqlalchemyDatabase(bind, running_loop()), session)
+    for pause in work.backoff():
         await sleep(pause)
         if not await run_in_threadpool(work.look_up):
             break
-    if work.answer_instead is not None:
+    if work.early_response is not None:
         handlers[0].setdefault(Replay, _respond)
-        raise Replay(work.answer_instead)
+        raise Replay(work.early_response)
     if needs_version:
         request.scope[CHECKS] = work.lock_version
 

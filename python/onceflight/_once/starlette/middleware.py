@@ -13,7 +13,7 @@ from ..._http.pages import Document, Page
 from ..._http.rules import ATTEMPT, OFF, VIEW, requirement_of
 from ..forms import HAS_KEY, outgoing
 from ..options import Options
-from ..terms import Terms, check_order
+from ..policy import Policy, check_order
 from .exchange import Exchange
 
 if TYPE_CHECKING:
@@ -78,11 +78,11 @@ class IdempotencyMiddleware:
         else:
             await exchange.end()
 
-    def warn_of_twins(self, view: Callable[..., Any], name: str, terms: Terms) -> None:
+    def warn_of_duplicate_name(self, view: Callable[..., Any], name: str, policy: Policy) -> None:
         """All endpoints that one function makes have the same name."""
-        if terms.key is None or terms.name is not None or getattr(terms.key, "__closure__", None):
+        if policy.key is None or policy.name is not None or getattr(policy.key, "__closure__", None):
             return
-        key = terms.key if isinstance(terms.key, str) else id(getattr(terms.key, "__code__", terms.key))
+        key = policy.key if isinstance(policy.key, str) else id(getattr(policy.key, "__code__", policy.key))
         if self._views.setdefault((name, key), view) is not view:
             text = f"two endpoints are called {name}, and share their keys, unless @once gives each a name="
             warnings.warn(text, RuntimeWarning, stacklevel=2)

@@ -15,13 +15,13 @@ from starlette.requests import Request
 from ..._asgi_response import Message, Receive, header_of
 from ..._http.rules import key_of
 from .. import bodies
-from ..bodies import PIECE, Body
+from ..bodies import CHUNK_SIZE, Body
 from ..callers import GUEST, caller_of
 from ..forms import FIELD, FORM, is_form
 from ..naming import Head, NamedRequest
 from ..options import Options
+from ..policy import Policy, Route
 from ..readers import NO_SESSION, Session
-from ..terms import Route, Terms
 
 IDENTITIES = ("id", "pk", "identity", "username", "sub", "email", "name")
 """What tells users apart: the first of these that a user has."""
@@ -30,19 +30,19 @@ DISPLAY_NAME = "name "
 """The prefix of an identity that several users may share."""
 BODY = "onceflight.body"  # in the scope, once it has been read
 SESSION = "onceflight.session"  # in the scope: a copy from before the endpoint's own dependencies ran
-LONGEST_BODY = 16 << 20
+MAX_BODY_LEN = 16 << 20
 
 
 async def name_request(
-    options: Options, request: Request, terms: Terms, route: Optional[Route], lock: Optional[str], user: Any
+    options: Options, request: Request, policy: Policy, route: Optional[Route], lock: Optional[str], user: Any
 ) -> NamedRequest:
     """``user`` is who a dependency has found. Raises Refused."""
     scope, header = request.scope, partial(header_of, request.scope)
     key, body = key_of(header), Body()
-    if route is None and (terms.lock is None or key is not None or is_form(header("content-type") or "")):
+    if route is None and (policy.lock is None or key is not None or is_form(header("content-type") or "")):
         body = scope[BODY] = scope.get(BODY) or await _body(request)
         key = key or body.fields.get(FIELD, key)
-        if not options.rules.check(terms.requirement, request.method, key, str(len(body.payload)), header):
+        if not options.rules.check(policy.requirement, request.method, key, str(len(body.payload)), header):
             key = None
     if user is None and "user" in scope and request.user.is_authenticated:
         user = request.user
@@ -61,7 +61,7 @@ def can_buffer_body(request: Request) -> bool:
     if hasattr(request, "_body") or getattr(request, "_form", None) is not None:
         return True
     length = request.headers.get("content-length", "0")
-    return "transfer-encoding" not in request.headers and length.isdecimal() and int(length) <= LONGEST_BODY
+    return "transfer-encoding" not in request.headers and length.isdecimal() and int(length) <= MAX_BODY_LEN
 
 
 def _session(request: Request) -> Session:
@@ -112,12 +112,12 @@ async def _read(request: Request) -> Optional[Body]:
     if content_type.lower().startswith(FORM):
         await request.body()
     file = bodies.Spool()
-    async for piece in request.stream():
-        file.write(piece)
+    async for chunk in request.stream():
+        file.write(chunk)
     rest = request.receive
-    request._receive, request._stream_consumed = _again(file, rest), False
+    request._receive, request._stream_consumed = _replaying_receive(file, rest), False
     try:
-        form = await _parse(Request(request.scope, _again(file, rest)))
+        form = await _parse(Request(request.scope, _replaying_receive(file, rest)))
     except (HTTPException, MultiPartException, AssertionError):  # the last one: nothing is installed that parses it
         return bodies.of_bytes(await request.body(), content_type) if hasattr(request, "_body") else None
     try:
@@ -128,24 +128,24 @@ async def _read(request: Request) -> Optional[Body]:
 
 async def _parse(copy: Request) -> FormData:
     try:
-        parsed = copy.form(max_part_size=bodies.LONGEST_FIELD)
+        parsed = copy.form(max_part_size=bodies.MAX_FIELD_LEN)
     except TypeError:  # an older Starlette has no such limit
         parsed = copy.form()
     return await parsed
 
 
-def _again(file: IO[bytes], rest: Receive) -> Receive:
+def _replaying_receive(file: IO[bytes], rest: Receive) -> Receive:
     """Gives the file from its start, and then what the server says."""
-    place, is_over = 0, False
+    position, is_over = 0, False
 
     async def receive() -> Message:
-        nonlocal place, is_over
+        nonlocal position, is_over
         if is_over:
             return await rest()
-        file.seek(place)
-        piece = file.read(PIECE)
-        place, is_over = place + len(piece), not piece
-        return {"type": "http.request", "body": piece, "more_body": not is_over}
+        file.seek(position)
+        chunk = file.read(CHUNK_SIZE)
+        position, is_over = position + len(chunk), not chunk
+        return {"type": "http.request", "body": chunk, "more_body": not is_over}
 
     return receive
 

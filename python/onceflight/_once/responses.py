@@ -6,9 +6,9 @@ from typing import List, Optional
 
 from .._http.rules import CARRIED_OUT, Answer, Headers
 from ..errors import NotKept
-from .forms import FORM, anew_form, media_type, waiting_form
+from .forms import FORM, media_type, resubmit_form, waiting_form
 from .naming import NamedRequest
-from .records import IN_PROGRESS, UNKNOWN, Kept
+from .records import IN_PROGRESS, UNKNOWN, StoredResponse
 from .references import reference
 
 OWNER = "Onceflight-Owner"
@@ -16,7 +16,7 @@ OWNER = "Onceflight-Owner"
 READERS = "Onceflight-Readers"
 """A stored header that is never sent. It lists the digests from ``readers`` if the owner's identity is weak."""
 
-OF_ROUTES = {
+ROUTE_PROBLEMS = {
     UNKNOWN: {
         "detail": "An earlier request may have been executed, so the server doesn't execute it again. Look for its"
         " effect. If it had none, those who run the server can let you send it again."
@@ -33,13 +33,13 @@ OF_ROUTES = {
 """What programs read where the key comes from the route, so that they can't choose another one."""
 
 
-def refusal(
+def rejection(
     request: NamedRequest, reason: int, *, has_lock: bool = False, may_wait: bool = True, blocked: Optional[int] = None
 ) -> Answer:
     """``reason`` is the ``code`` of an error such as Unknown, Timeout or StoreFailed; or ``NOT_EXECUTED`` or
     ``NO_RESPONSE``, if the view has failed. ``may_wait`` is False if the request has no response of its own to wait
     for. ``blocked`` is the epoch under which operators see the request."""
-    html, words = "", dict(OF_ROUTES.get(reason, {}) if request.is_of_route or has_lock else {})
+    html, words = "", dict(ROUTE_PROBLEMS.get(reason, {}) if request.has_route_key or has_lock else {})
     if reason == IN_PROGRESS and may_wait and request.token is not None and request.name is not None:
         html = waiting_form(request.token, request.key, request.name.fingerprint or b"")
     if blocked is not None:
@@ -56,20 +56,20 @@ def ownership(request: NamedRequest, answer: Answer) -> Headers:
     return headers
 
 
-def replay(request: NamedRequest, kept: Kept) -> Answer:
+def replay(request: NamedRequest, stored: StoredResponse) -> Answer:
     """A caller who may not read the answer only learns that the request was executed."""
     rules, body = request.options.rules, request.body
-    answer = rules.replay_stored(request.native, kept.status, kept.data)
+    answer = rules.replay_stored(request.native, stored.status, stored.data)
     owners, readers = _values(answer, OWNER), _values(answer, READERS)
-    is_anothers = bool(owners) and owners != [request.owner] and not (readers and request.is_owned_by_cookies)
+    has_other_owner = bool(owners) and owners != [request.owner] and not (readers and request.is_owned_by_cookies)
     has_other_session = bool(readers) and request.reader.arrived not in readers[-1].split()
-    if request.is_of_route:
-        if is_anothers or has_other_session:
-            return refusal(request, NotKept.code if is_anothers else CARRIED_OUT)
-    elif is_anothers or has_other_session or kept.is_by_signpost or not request.caller.may_read:
+    if request.has_route_key:
+        if has_other_owner or has_other_session:
+            return rejection(request, NotKept.code if has_other_owner else CARRIED_OUT)
+    elif has_other_owner or has_other_session or stored.is_by_alias or not request.caller.may_read:
         is_form = request.head.method == "POST" and media_type(body.content_type or "") == FORM
         has_button = is_form and not body.has_files and not request.only_waits
-        form = anew_form(request.token or "", body.payload) if has_button else ""
+        form = resubmit_form(request.token or "", body.payload) if has_button else ""
         return rules.refuse(CARRIED_OUT, request.native, form)
     internal = (OWNER.lower(), READERS.lower())
     return answer._replace(headers=[pair for pair in answer.headers if pair[0].lower() not in internal])

@@ -17,37 +17,37 @@ from typing import Any
 from ..statements import sql
 
 IS_OLD = sqlite3.sqlite_version_info < (3, 51, 3)
-PAUSE = 5.0  # seconds
-LONG = 4 << 20  # bytes
+CHECK_INTERVAL = 5.0  # seconds
+MAX_WAL_LEN = 4 << 20  # bytes
 
 
-class Log:
+class Checkpointer:
     """That of one file."""
 
     def __init__(self) -> None:
         self._file = ""
         self._next = 0.0
 
-    def take_over(self, cursor: Any) -> None:
+    def disable_autocheckpoint(self, cursor: Any) -> None:
         """From now on, the cursor's connection doesn't copy it."""
         if IS_OLD:
             cursor.execute(sql("sqlite:", "connection"))
             cursor.execute("PRAGMA database_list")
             self._file = cursor.fetchone()[2]
 
-    def keep_short(self) -> None:
+    def checkpoint_if_large(self) -> None:
         """To be called after whatever may have written."""
         if self._file and time.monotonic() >= self._next:
-            self._next = time.monotonic() + PAUSE
+            self._next = time.monotonic() + CHECK_INTERVAL
             try:
-                is_long = os.stat(f"{self._file}-wal").st_size >= LONG
+                is_long = os.stat(f"{self._file}-wal").st_size >= MAX_WAL_LEN
             except OSError:  # there is none
                 return
             if is_long:
-                Thread(target=copy_back, args=(self._file,), name="onceflight-log").start()
+                Thread(target=checkpoint, args=(self._file,), name="onceflight-log").start()
 
 
-def copy_back(file: str) -> None:
+def checkpoint(file: str) -> None:
     """Copies the log back into the file. If somebody writes, it is left for the next time."""
     with closing(_connect(file)) as writer, closing(_connect(file)) as copier:
         try:

@@ -1,4 +1,4 @@
-"""An application's own connections to a SQLite file, where Python has an old SQLite: onceflight/_once/sqlite_log.py."""
+"""An application's own connections to a SQLite file, where Python has an old SQLite: onceflight/_once/sqlite_wal.py."""
 
 import contextlib
 import os
@@ -6,7 +6,7 @@ import sqlite3
 import unittest
 from unittest import mock
 
-from onceflight._once import sqlite_log
+from onceflight._once import sqlite_wal
 
 from stores import Sqlite
 from support import onceflight, until
@@ -40,12 +40,12 @@ class TheLog(Sqlite, unittest.TestCase):
         until(lambda: self.size() > 10 * MEGABYTE, "the log is copied")
 
     def test_a_view_has_it_copied_without_a_table(self):
-        log = sqlite_log.Log()
-        with mock.patch.object(sqlite_log, "IS_OLD", True):
-            log.take_over(self.connection.cursor())
+        log = sqlite_wal.Checkpointer()
+        with mock.patch.object(sqlite_wal, "IS_OLD", True):
+            log.disable_autocheckpoint(self.connection.cursor())
         self.pay()
         self.assertLess(self.size(), MEGABYTE)
-        log.keep_short()
+        log.checkpoint_if_large()
         until(lambda: self.size() > 10 * MEGABYTE, "the log is copied")
 
     def test_it_is_left_alone_while_somebody_writes(self):
@@ -53,9 +53,9 @@ class TheLog(Sqlite, unittest.TestCase):
         self.pay()
         with contextlib.closing(sqlite3.connect(self.path, isolation_level=None)) as writer:
             writer.execute("BEGIN IMMEDIATE")
-            sqlite_log.copy_back(self.path)
+            sqlite_wal.checkpoint(self.path)
             self.assertLess(self.size(), MEGABYTE)
-        sqlite_log.copy_back(self.path)
+        sqlite_wal.checkpoint(self.path)
         self.assertGreater(self.size(), 10 * MEGABYTE)
 
 

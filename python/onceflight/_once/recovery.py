@@ -13,7 +13,7 @@ from .claims import lock_of
 from .records import DONE, FREE, LOCKS, REQUESTS, ROUTES, SCOPES, Name, Records, SqlLead, Values
 from .references import reference
 
-QUIET = 60.0
+LISTING_DELAY = 60.0
 """Seconds after its lease from which on staff see work that hasn't said that it failed. It may only have stalled."""
 
 
@@ -44,7 +44,7 @@ class UnknownOutcome(_Listed):
 
 def unknown_outcomes(records: Records, file: Optional[str], quiet: Optional[float] = None) -> List[UnknownOutcome]:
     """The latest first. ``file`` is SQLite's. A request with both a lock and a client key is listed once."""
-    quiet = QUIET if quiet is None else quiet
+    quiet = LISTING_DELAY if quiet is None else quiet
     found: Dict[int, UnknownOutcome] = {}
     for scope in LOCKS, ROUTES, REQUESTS:
         for lead in records.undecided(scope, quiet):
@@ -83,8 +83,8 @@ def decide(
     if even_if_finished and (happened or not isinstance(outcome, str)):
         raise InvalidArgument("even_if_finished releases a key: pass the key as a string, with happened=False")
     if isinstance(outcome, str):
-        key, silent = outcome, unknown_outcomes(records, file, 0)
-        named = [it for it in silent if key and _is_named(it, key)]
+        key, expired = outcome, unknown_outcomes(records, file, 0)
+        named = [it for it in expired if key and _is_named(it, key)]
         _check_unique(key, [it.request for it in named], "Pass one of the list")
         if not named:
             return even_if_finished and _release(records, key)

@@ -12,7 +12,7 @@ Key = Union[str, Callable[..., Any], None]
 
 DECLARED = "_onceflight_is_declared"
 """An attribute of the function below ``@once``, and not of what ``@once`` makes of it."""
-TERMS = "_onceflight_terms"
+POLICY = "_onceflight_terms"
 """An attribute of what ``@once`` makes of a view."""
 
 
@@ -29,7 +29,7 @@ class Route(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Terms:
+class Policy:
     key: Key = None
     atomic: Optional[bool] = None
     only_database: bool = False
@@ -90,11 +90,11 @@ def _fill(option: str, template: Union[str, Callable[..., Any]], names: Mapping[
     return text
 
 
-HONOURED = Terms(is_key_needed=False)
+DEFAULT_POLICY = Policy(is_key_needed=False)
 """Those of a view without ``@once``."""
 
 
 def check_order(view: Any) -> None:
     """Where the route has the function itself, ``@once`` would have no effect."""
-    if getattr(view, DECLARED, False) and not hasattr(view, TERMS):
+    if getattr(view, DECLARED, False) and not hasattr(view, POLICY):
         raise RuntimeError(f"@once has no effect on {view.__qualname__}: write it below the decorator with the route")
