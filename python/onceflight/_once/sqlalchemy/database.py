@@ -1,6 +1,6 @@
-"""Our own short transactions in an application's database, by SQLAlchemy.
+"""Runs onceflight's short transactions through SQLAlchemy.
 
-All of this is synchronous: with an asynchronous driver, a thread has the event loop run it.
+All of this code is synchronous. With an asynchronous driver, a worker thread submits it to the event loop.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ from .extra import Extra, extra_of, extras
 
 SET_TIMEOUTS = """SELECT set_config('lock_timeout', '1s', true),
     set_config('idle_in_transaction_session_timeout', '10s', true)"""
-"""A connection that has died without a word keeps its locks for hours."""
+"""Without these timeouts, a dead connection would keep its locks for hours."""
 
 _text: Callable[[str], TextClause] = lru_cache(maxsize=64)(text)
 
 
 class SqlalchemyDatabase:
-    """``bind`` is a connection where a test has one transaction around everything. ``loop``: that of the request."""
+    """``bind`` is a connection if a test wraps everything in one transaction. ``loop`` is the request's event loop."""
 
     log = logging.getLogger("onceflight.sqlalchemy")
     locked: Optional[Connection] = None
-    """The view's, while it has SQLite's lock: no other one could write."""
+    """The view's connection while it holds SQLite's write lock, since no other connection could write then."""
 
     def __init__(self, bind: Union[Engine, Connection], loop: Optional[asyncio.AbstractEventLoop] = None) -> None:
         self.bind, self.dialect, self._loop = bind, checked(bind.dialect.name), loop if bind.dialect.is_async else None
@@ -49,7 +49,7 @@ class SqlalchemyDatabase:
         return "" if self._extra is None else self._extra.file
 
     def call(self, function: Callable[[], T]) -> T:
-        """Calls what uses the driver."""
+        """Calls a function that uses the driver, on the event loop if the driver is asynchronous."""
         if self._loop is None:
             return function()
         if self._loop.is_closed():
@@ -74,7 +74,7 @@ class SqlalchemyDatabase:
                 except DBAPIError as error:
                     if not error.connection_invalidated:
                         raise
-                # It was idle while the server restarted. All queries may be sent again.
+                # The server restarted while the connection was idle. All queries are safe to repeat.
                 return self.call(lambda: self._on_extra(extra, use, needs_transaction))
         except Exception as error:
             cause = getattr(error, "orig", error)
@@ -88,7 +88,7 @@ class SqlalchemyDatabase:
 
     def _in_a_test(self, use: Callable[[Records], T]) -> T:
         assert isinstance(self.bind, Connection), "an engine has an extra connection"
-        if not self._has_tables:  # the last test's rollback may have dropped them
+        if not self._has_tables:  # The previous test's rollback may have dropped them.
             make_tables(self.bind)
             self._has_tables = True
         with _short_transaction(self.bind) as records:
@@ -100,15 +100,16 @@ class SqlalchemyDatabase:
             if extra.pool is not None and self.dialect == "sqlite":
                 with extra.connect(engine) as connection:
                     extra.file = file_of(connection)
-                if not extra.file:  # in memory, another connection has another database
+                if not extra.file:  # A second in-memory connection would open a different database.
                     extra.pool = None
             with extra.connect(engine) as connection:
                 make_tables(connection)
             extra.has_tables = True
         with extra.connect(engine) as connection:
-            if self.dialect == "postgresql" and not needs_transaction:  # so a statement is one round trip
+            # Autocommit saves the round trips of BEGIN and COMMIT.
+            if self.dialect == "postgresql" and not needs_transaction:
                 return use(records_on(connection.execution_options(isolation_level="AUTOCOMMIT")))
-            if self.dialect != "sqlite":  # at any higher level, a claim that meets another one is refused
+            if self.dialect != "sqlite":  # At a higher isolation level, concurrent claims fail.
                 connection.execution_options(isolation_level="READ COMMITTED")
             elif is_autocommit(connection):
                 connection.execution_options(isolation_level="SERIALIZABLE")
@@ -130,7 +131,7 @@ def _on_locked_connection(extra: Extra, connection: Connection, use: Callable[[R
 
 
 def _restarting_before_write(connection: Connection, records: Records) -> Records:
-    """A transaction that has read can't wait for SQLite's lock. So it begins anew with its first write."""
+    """Restarts the transaction before its first write, because one that has read can't wait for SQLite's write lock."""
     has_written = False
 
     def execute(sql: str, values: Values) -> Reply:
@@ -153,7 +154,7 @@ def records_on(connection: Connection) -> Records:
 
 
 def is_unavailable(error: BaseException) -> bool:
-    """Whether there is no connection to the database."""
+    """Returns whether an error means that the database can't be reached."""
     if isinstance(error, DBAPIError):
         return error.connection_invalidated or error.statement is None and not isinstance(error.orig, sqlite3.Error)
     return isinstance(error, (OSError, PoolTimeout))
@@ -161,7 +162,7 @@ def is_unavailable(error: BaseException) -> bool:
 
 @contextmanager
 def _short_transaction(connection: Connection) -> Iterator[Records]:
-    """It commits at once, unless the connection is in a transaction already."""
+    """Commits on exit, unless the connection is already in a transaction."""
     if not connection.in_transaction():
         begun: Any = connection.begin()
     else:
@@ -171,7 +172,7 @@ def _short_transaction(connection: Connection) -> Iterator[Records]:
 
 
 def make_tables(connection: Connection) -> None:
-    """Makes the tables, unless they are there."""
+    """Creates the tables if they don't exist."""
     dialect = connection.dialect.name
 
     def has_tables() -> bool:
@@ -181,23 +182,23 @@ def make_tables(connection: Connection) -> None:
     if has_tables():
         return
     try:
-        if dialect in MYSQL and connection.in_transaction():  # which making tables would end
+        if dialect in MYSQL and connection.in_transaction():  # In MySQL, DDL would commit that transaction.
             with extra_of(connection.engine).connect(connection.engine) as other:
                 return make_tables(other)
         with _short_transaction(connection) as records:
             if dialect == "postgresql":
                 records.execute("SELECT pg_advisory_xact_lock(7881299347898368)", {})
             elif dialect == "sqlite" and not in_sqlite_transaction(connection):
-                records.execute("BEGIN IMMEDIATE", {})  # Python's driver begins none for CREATE TABLE
+                records.execute("BEGIN IMMEDIATE", {})  # Python's driver begins no transaction for CREATE TABLE.
             records.make_tables()
     except DBAPIError:
-        if not has_tables():  # else another process has been quicker
+        if not has_tables():  # Another process may have created them first.
             raise
 
 
 @event.listens_for(MetaData, "after_drop")
 def _drop_keys(metadata: MetaData, connection: Any, *, tables: Any = (), **_: Any) -> None:
-    """A test calls ``drop_all``, and leaves no table of the application. So no order is left for keys to guard."""
+    """Deletes the records when a test's ``drop_all`` has removed all of the application's tables."""
     if tables and isinstance(connection, Connection) and connection.engine.pool in extras and _is_in_test():
         left = set(inspect(connection).get_table_names()) - {"alembic_version"}
         if "onceflight_records" in left and all(name.startswith("onceflight_") for name in left):
@@ -205,6 +206,6 @@ def _drop_keys(metadata: MetaData, connection: Any, *, tables: Any = (), **_: An
 
 
 def _is_in_test() -> bool:
-    """A shop at work may drop tables, too, and have its orders in another schema."""
+    """A production application may also drop tables, while its orders are in another schema."""
     modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_stack(None))
     return "PYTEST_CURRENT_TEST" in os.environ or any(name in ("unittest.case", "unittest.suite") for name in modules)

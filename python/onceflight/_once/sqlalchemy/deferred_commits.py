@@ -1,4 +1,4 @@
-"""If a view is repeatable or has ``atomic=True``, its commits wait for its answer: each only moves a savepoint."""
+"""Defers the commits of an atomic or repeatable view until its response is known, by turning them into savepoints."""
 
 from __future__ import annotations
 
@@ -13,23 +13,24 @@ from ..records import MYSQL
 from .drivers import execute_raw, has_write_lock, in_sqlite_transaction, is_autocommit
 
 GUARD = "SAVEPOINT onceflight"
-"""Follows the first commit that waits. To end a deadlock, MySQL drops a whole transaction, and the view may go on in a
-new one. That lacks what the view has committed, and this."""
+"""Detects a lost transaction. It is set at the first deferred commit. MySQL resolves a deadlock by rolling back a whole
+transaction, and the view may continue in a new one, which lacks both the deferred rows and this savepoint."""
 
 
 class DeferredCommits:
-    """Stands in for four methods of one session. What the view has committed lies before a savepoint."""
+    """Replaces four methods of one session. The rows that the view has committed precede the current savepoint."""
 
     is_due = False
-    """The next commit is final."""
+    """Whether the next commit is final."""
 
     def __init__(self, session: Session, connect: Callable[..., Connection]) -> None:
         self._session, self._connect = session, connect
         self.has_commits = self._is_closed = self._autocommits = False
 
     def start(self, end_changes: Callable[[bool], None], *, locks: bool, is_shared: bool) -> None:
-        """``end_changes`` hears whether the changes so far stay. ``locks``: the view calls no bank, so it may have
-        SQLite's lock. ``is_shared``: others write to the same file."""
+        """Installs the replacements. ``end_changes`` is called with whether the changes so far are kept. ``locks``
+        means that the view calls no provider and may hold SQLite's write lock. ``is_shared`` means that other
+        connections write to the same file."""
         self._end_changes, session = end_changes, self._session
         self._own = {name: getattr(session, name) for name in ("commit", "rollback", "close", "begin")}
         self._replaced = {name: session.__dict__[name] for name in self._own if name in session.__dict__}
@@ -38,9 +39,10 @@ class DeferredCommits:
         connection = self._connect()
         if locks and connection.dialect.name == "sqlite":
             if is_shared and in_sqlite_transaction(connection) and not has_write_lock(connection):
-                execute_raw(connection, "COMMIT")  # after a read, it couldn't wait for the lock
+                execute_raw(connection, "COMMIT")  # A transaction that has read can't wait for the lock.
             if not in_sqlite_transaction(connection):
-                connection.exec_driver_sql("BEGIN IMMEDIATE")  # else the end of the view's own savepoint would commit
+                # Otherwise, releasing the view's own savepoint would commit.
+                connection.exec_driver_sql("BEGIN IMMEDIATE")
                 end_changes(False)
 
     def _leave_autocommit(self) -> None:
@@ -78,7 +80,7 @@ class DeferredCommits:
     def close(self) -> None:
         if not self.has_commits:
             self._own["close"]()
-            if self._autocommits and not self.is_due:  # the view may go on with it
+            if self._autocommits and not self.is_due:  # The view may keep using the session.
                 self._is_closed = True
                 self._leave_autocommit()
         else:
@@ -90,7 +92,7 @@ class DeferredCommits:
         return self._own["begin"](nested=True) if nested else _Block(self)
 
     def end(self, undoes: bool) -> None:
-        """What the view hasn't committed is gone, as without us."""
+        """Restores the session and ends its transaction. Writes that the view didn't commit are discarded, as usual."""
         session = self._session
         for name in self._own:
             del session.__dict__[name]
@@ -127,11 +129,11 @@ class DeferredCommits:
 
     def _roll_back_savepoints(self) -> None:
         while (nested := self._session.get_nested_transaction()) is not None:
-            with suppress(DBAPIError):  # then the last commit fails
+            with suppress(DBAPIError):  # The final commit then fails.
                 nested.rollback()
 
     def _without_expiry(self, commit: Callable[[], None]) -> None:
-        """What the view has loaded stays, for a stream or a background task."""
+        """Commits without expiring loaded objects, which a stream or a background task may still use."""
         session = self._session
         chosen, session.expire_on_commit = session.expire_on_commit, False
         try:
@@ -141,7 +143,7 @@ class DeferredCommits:
 
 
 class _Block:
-    """What ``session.begin()`` returns while commits are deferred."""
+    """The context manager that ``session.begin()`` returns while commits are deferred."""
 
     def __init__(self, deferred: DeferredCommits) -> None:
         self.commit, self.rollback = deferred.commit, deferred.rollback

@@ -1,4 +1,4 @@
-"""What only the driver knows about a connection."""
+"""Connection state that only the DBAPI driver exposes."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ SQLITE_LOCK_ERRORS = (5, 6)  # SQLITE_BUSY, SQLITE_LOCKED
 
 
 def is_autocommit(connection: Connection) -> bool:
-    """Whether it is in ``AUTOCOMMIT``."""
+    """Returns whether the connection is in ``AUTOCOMMIT`` mode."""
     driver: Any = connection.connection.dbapi_connection
     if connection.dialect.name == "sqlite":
         return getattr(driver, "isolation_level", "") is None and not in_sqlite_transaction(connection)
-    if hasattr(driver, "get_autocommit"):  # of MySQL, where ``autocommit`` is a method that sets it
+    if hasattr(driver, "get_autocommit"):  # In MySQL drivers, ``autocommit`` is a setter method.
         return bool(driver.get_autocommit())
     return getattr(driver, "autocommit", False) is True
 
 
 def execute_raw(connection: Connection, *statements: str) -> Any:
-    """Executes them past SQLAlchemy's listeners, and returns the rows of the last one."""
+    """Executes statements without SQLAlchemy's listeners, and returns the rows of the last one."""
     with closing(connection.connection.cursor()) as cursor:
         for statement in statements:
             cursor.execute(statement)
@@ -31,17 +31,17 @@ def execute_raw(connection: Connection, *statements: str) -> Any:
 
 
 def file_of(connection: Connection) -> Optional[str]:
-    """That of SQLite; empty in memory."""
+    """Returns the path of the SQLite file, which is empty in memory, or None for other databases."""
     return str(execute_raw(connection, "PRAGMA database_list")[0][2]) if connection.dialect.name == "sqlite" else None
 
 
 def in_sqlite_transaction(connection: Connection) -> bool:
-    """Whether it has a transaction that may keep others from writing."""
+    """Returns whether the connection has a SQLite transaction, which may block other writers."""
     return (driver := _sqlite(connection)) is not None and bool(driver.in_transaction)
 
 
 def rows_changed(connection: Connection) -> int:
-    """By a connection to SQLite since it was opened, also past SQLAlchemy. 0 for any other."""
+    """Returns the rows changed since a SQLite connection was opened, even by raw cursors, or 0 for other databases."""
     return 0 if (driver := _sqlite(connection)) is None else int(driver.total_changes)
 
 
@@ -51,12 +51,12 @@ def _sqlite(connection: Connection) -> Any:
 
 
 def has_write_lock(connection: Connection) -> bool:
-    """Whether it is the file's writer. Its transaction has read afterwards."""
+    """Returns whether the connection holds SQLite's write lock. As a side effect, its transaction reads."""
     return in_sqlite_transaction(connection) and bool(file_of(connection)) and _writes(connection, "main")
 
 
 def writes_to_sqlite(connection: Connection) -> bool:
-    """Whether it is the writer of any of its databases, attached and temporary ones included."""
+    """Returns whether the connection is writing to any of its databases, including attached and temporary ones."""
     return any(_writes(connection, name) for _, name, _ in execute_raw(connection, "PRAGMA database_list"))
 
 
@@ -65,8 +65,8 @@ class _Stepped(Exception):
 
 
 def _writes(connection: Connection, database: str) -> bool:
-    """Python doesn't tell. But SQLite refuses a step of a backup from a connection that writes, and a backup only
-    reads: https://sqlite.org/c3ref/backup_finish.html#sqlite3backupstep."""
+    """Probes for a write transaction, which Python doesn't expose. A backup only reads, and SQLite rejects a backup
+    step from a connection that is writing: https://sqlite.org/c3ref/backup_finish.html#sqlite3backupstep."""
 
     def stop(status: int, *_: int) -> None:
         raise _Stepped(status)
@@ -74,9 +74,9 @@ def _writes(connection: Connection, database: str) -> bool:
     dialect = connection.dialect
     driver: Any = connection.connection.driver_connection
     module: Any = sqlite3 if dialect.is_async else dialect.loaded_dbapi
-    try:  # once it has read, no other writer can be the reason for a refusal
+    try:  # After a successful read, another writer can't be the cause of a rejection.
         execute_raw(connection, f"PRAGMA {dialect.identifier_preparer.quote_identifier(database)}.schema_version")
-    except module.OperationalError:  # another writer keeps it from reading
+    except module.OperationalError:  # Another writer blocks the read.
         return False
     with closing(module.connect(":memory:", check_same_thread=False)) as target:
         try:
@@ -85,6 +85,6 @@ def _writes(connection: Connection, database: str) -> bool:
                 await_only(backup)
         except _Stepped as step:
             return step.args[0] in SQLITE_LOCK_ERRORS
-        except module.OperationalError:  # SQLCipher makes no such backup
+        except module.OperationalError:  # SQLCipher doesn't support this backup.
             pass
-    return True  # it may be, so its transaction has to stay
+    return True  # The connection may be writing, so its transaction must be preserved.

@@ -1,6 +1,6 @@
-"""The one extra connection of a process, which the application's engine opens beside its pool.
+"""The one extra connection per process, which the application's engine opens outside its pool.
 
-So a request that holds a connection of the pool never waits for a second one.
+It ensures that a request that holds a pooled connection never waits for a second one.
 """
 
 from __future__ import annotations
@@ -18,33 +18,35 @@ from ..._common import fork
 from ..sqlite_wal import Checkpointer
 
 STALL_TIMEOUT = 2.0
-"""Seconds without an end of any transaction, after which the extra connection gets a successor."""
+"""The number of seconds without any finished transaction after which a replacement connection is opened."""
 
 
 class Extra:
-    """What a process has for the database behind one pool."""
+    """The extra connection and the cached state for the database behind one pool."""
 
     file: Optional[str] = None
     has_tables = False
 
     def __init__(self, engine: Engine) -> None:
-        self.pool: Optional[Pool] = engine.pool.recreate()  # with the application's driver, settings and listeners
+        # The copy has the application's driver, settings and listeners.
+        self.pool: Optional[Pool] = engine.pool.recreate()
         self._lock, self._taken, self._changing = Lock(), 0, Lock()
 
     @contextmanager
     def serialized(self) -> Iterator[None]:
+        """Runs one transaction at a time, but replaces the lock if its holder has stalled."""
         while True:
-            serialized, taken = self._lock, self._taken
-            if serialized.acquire(timeout=STALL_TIMEOUT):
+            lock, taken = self._lock, self._taken
+            if lock.acquire(timeout=STALL_TIMEOUT):
                 break
             with self._changing:
-                if self._lock is serialized and self._taken == taken:
+                if self._lock is lock and self._taken == taken:
                     self._lock = Lock()
         self._taken += 1
         try:
             yield
         finally:
-            serialized.release()
+            lock.release()
 
     def connect(self, engine: Engine) -> Connection:
         if self.pool is None:
@@ -60,8 +62,9 @@ class Extra:
 
 
 extras: WeakKeyDictionary[Pool, Extra] = WeakKeyDictionary()
-_of_engine: WeakKeyDictionary[Engine, Extra] = WeakKeyDictionary()  # which has a new pool when it tells of a disposal
-_inherited: List[Extra] = []  # closing them would end the parent's connections
+# An engine already has a new pool when it reports its disposal.
+_of_engine: WeakKeyDictionary[Engine, Extra] = WeakKeyDictionary()
+_inherited: List[Extra] = []  # These are inherited from a fork. Closing them would close the parent's connections.
 _extras_lock = Lock()
 
 
@@ -80,7 +83,7 @@ def extra_of(engine: Engine) -> Extra:
 
 
 def listen(target: Any, name: str, listener: Any) -> bool:
-    """False: it listens already."""
+    """Adds a listener, or returns False if it is already registered."""
     if is_new := not event.contains(target, name, listener):
         event.listen(target, name, listener)
     return is_new
@@ -102,7 +105,7 @@ fork.in_child(_reset_if_forked)
 
 
 def _disable_autocheckpoint(connection: Any, record: ConnectionPoolEntry, _: object) -> None:
-    if "onceflight" not in record.info:  # of one that was there before, too
+    if "onceflight" not in record.info:  # This also covers connections that predate the listener.
         with closing(connection.cursor()) as cursor:
             record.info["onceflight"] = checkpointer = Checkpointer()
             checkpointer.disable_autocheckpoint(cursor)

@@ -1,18 +1,18 @@
-"""A view's own SQLAlchemy session. It keeps its connection, its transaction and its locks.
+"""Observes a view's SQLAlchemy session, which keeps its own connection, transaction and locks.
 
-Listeners note what the view writes, and add the lead's mark to its commits. ``_once/work`` has the outcomes.
+Listeners track the view's writes and add the lead's mark to its commits. ``_once/work`` lists the outcomes.
 
-Take a view that adds a payment, calls ``commit()``, and answers:
+For a view that adds a payment, calls ``commit()`` and returns:
 
-| step | with plain ``@once`` | with ``atomic=True``, or repeatable |
+| Step | With plain ``@once`` | With ``atomic=True``, or repeatable |
 |-|-|-|
-| the INSERT | ``_after_execute`` notes the write | the same |
-| ``commit()`` | ``_mark`` adds the mark, and the rows are binding | ``DeferredCommits`` makes it a savepoint |
-| the answer | ``Work`` has it | the same |
-| ``end`` | nothing is left to commit | the real commit: ``_mark`` adds the mark, with the answer in it |
+| the INSERT | ``_after_execute`` records the write | the same |
+| ``commit()`` | ``_mark`` adds the mark, and the rows are binding | ``DeferredCommits`` turns it into a savepoint |
+| the response | ``Work`` receives it | the same |
+| ``end`` | nothing is left to commit | the real commit, in which ``_mark`` adds a mark with the response |
 
-Flask calls ``end`` after its teardown. In Starlette, a dependency may commit after the endpoint has answered, so its
-adapter alone asks ``awaits_commit`` first.
+Flask calls ``end`` after its teardown. In Starlette, a dependency may commit after the endpoint has returned, so that
+adapter checks ``awaits_commit`` first.
 """
 
 from __future__ import annotations
@@ -35,42 +35,43 @@ SAVEPOINTS = SavepointClause, ReleaseSavepointClause, RollbackToSavepointClause
 
 
 class Changes(IntEnum):
-    """What statements have done. ``MAYBE``: a text has returned rows, so it may have written or only read."""
+    """The effect of statements. ``MAYBE`` means that textual SQL returned rows, so it may or may not have written."""
 
     NONE, MAYBE, WRITTEN = range(3)
 
 
 class LastCommit(Enum):
-    """A *last commit* is one that begins when the answer is known. After one has succeeded, no other counts."""
+    """The state of a *last commit*, which is one that starts after the response is known. The first success
+    is final."""
 
     BEGUN, SUCCEEDED, FAILED = range(3)
 
 
 class ViewSession:
-    """It is the `Transaction` of its work."""
+    """Implements the `Transaction` protocol of a `Work`."""
 
-    # | event | _changes | last_commit | _is_marked |
+    # | Event | _changes | last_commit | _is_marked |
     # |-|-|-|-|
     # | a statement that may write, unless marked | rise to MAYBE or WRITTEN | | |
-    # | a commit begins | | None to BEGUN, if the answer is known | True, if it needs the mark |
-    # | it succeeds | go into _committed | SUCCEEDED, unless None | False |
-    # | DeferredCommits takes a commit | go into _committed | | |
-    # | DeferredCommits takes a rollback | are dropped | | |
+    # | a commit begins | | None to BEGUN, if the response is known | True, if it needs the mark |
+    # | the commit succeeds | move into _committed | SUCCEEDED, unless None | False |
+    # | DeferredCommits intercepts a commit | move into _committed | | |
+    # | DeferredCommits intercepts a rollback | are dropped | | |
     # | the transaction ends | are dropped | BEGUN to FAILED | False |
 
     def __init__(self, work: Work, database: SqlalchemyDatabase, session: Session) -> None:
         defers = bool(work.policy.atomic or work.policy.is_repeatable)
         self._work, self._database, self._session, self._defers = work, database, session, defers
         transaction = session.get_transaction()
-        # In a dependency's ``with session.begin()``, nobody commits before the answer.
+        # Inside a dependency's ``with session.begin()``, the commit already follows the response.
         is_begun = transaction is not None and transaction.origin is not SessionTransactionOrigin.AUTOBEGIN
         self._deferred = DeferredCommits(session, self._connect) if defers and not is_begun else None
         self._connection: Optional[Connection] = None
         self._late_begin: Optional[LateBegin] = None
-        self._rows_changed = 0  # as the transaction began
+        self._rows_changed = 0  # This is the count at the start of the transaction.
         self._listeners: List[Tuple[Any, str, Callable[..., None]]] = []
-        self._changes = Changes.NONE  # since the latest commit or rollback
-        self._committed: Optional[Changes] = None  # the greatest of all commits; None: the view hasn't committed
+        self._changes = Changes.NONE  # These are the changes since the latest commit or rollback.
+        self._committed: Optional[Changes] = None  # This is the maximum over all commits, or None before the first.
         self.last_commit: Optional[LastCommit] = None
         self._is_marked = False
 
@@ -96,12 +97,12 @@ class ViewSession:
 
     @property
     def awaits_commit(self) -> bool:
-        """Whether the key has to wait until the session has committed or was closed."""
+        """Whether settling must wait until the session has committed or closed."""
         if self._has_uncommitted_writes:
             return True
         if self._connection is None or self.has_deferred_commits:
             return False
-        # A view that hasn't committed may leave that to a dependency, also for what a function has written.
+        # A view that hasn't committed may leave that to a dependency, even if only a SQL function has written.
         if self._committed is None or self._connection is self._database.bind:
             return True
         is_empty = self._late_begin is not None and self._late_begin.is_empty and not self._has_changed_rows
@@ -109,7 +110,7 @@ class ViewSession:
 
     @property
     def _has_changed_rows(self) -> bool:
-        """SQLite also counts what the driver's own cursor has written."""
+        """SQLite's counter includes writes through the driver's raw cursor."""
         return self._connection is not None and rows_changed(self._connection) > self._rows_changed
 
     @property
@@ -119,11 +120,11 @@ class ViewSession:
 
     @property
     def has_deferred_commits(self) -> bool:
-        """What the view has committed can still be undone."""
+        """Whether the view has commits that can still be rolled back."""
         return self._deferred is not None and self._deferred.has_commits
 
     def expects_answer(self) -> None:
-        """The answer is known, so the next commit is final."""
+        """Makes the next commit final, because the response is known."""
         if self._deferred is not None:
             self._deferred.is_due = True
 
@@ -168,7 +169,7 @@ class ViewSession:
                 self._listen(connection, "rollback", late.stay)
 
     def _after_execute(self, connection: Connection, cursor: Any, sql: str, values: Any, context: Any, *_: Any) -> None:
-        """A text may do anything. One that only returns rows is no reason to keep an answer waiting."""
+        """Tracks writes. Textual SQL may do anything, but if it only returns rows, it doesn't delay the response."""
         compiled = getattr(context, "compiled", None)
         if self._is_marked or _is_read(compiled, sql) or isinstance(getattr(compiled, "statement", None), SAVEPOINTS):
             return
@@ -179,7 +180,7 @@ class ViewSession:
                 self._work.note_binding_rows()
 
     def _on_connection_commit(self, connection: Connection) -> None:
-        if self._changes and self._defers and not self._is_marked:  # past the session
+        if self._changes and self._defers and not self._is_marked:  # The commit bypassed the session.
             self._work.note_binding_rows()
 
     def _mark(self, session: Session) -> None:
@@ -198,7 +199,7 @@ class ViewSession:
     def _after_commit(self, session: Session) -> None:
         if session.in_nested_transaction():
             return
-        # Only a view that says ``atomic=False`` knows that its rows stay when it raises NothingHappened.
+        # Only a view with ``atomic=False`` expects its rows to survive NothingHappened.
         if self._changes is Changes.WRITTEN and not self._defers and self._work.policy.atomic is None:
             self._work.note_binding_rows()
         if self.last_commit is not None:
@@ -207,7 +208,7 @@ class ViewSession:
         self._end_changes(stay=True)
 
     def _end_changes(self, stay: bool) -> None:
-        """The view has committed its changes so far, or dropped them."""
+        """Records that the view has committed or discarded its changes so far."""
         if stay:
             self._committed = max(self._committed or Changes.NONE, self._changes)
         self._changes = Changes.NONE
@@ -228,7 +229,7 @@ def _begin_on_sqlite(connection: Connection) -> None:
 
 
 def _is_read(compiled: Any, sql: str) -> bool:
-    """``is_select`` only says that rows come back, as from ``text("UPDATE … RETURNING id").columns(…)``."""
+    """``is_select`` alone isn't enough: it is also true for ``text("UPDATE … RETURNING id").columns(…)``."""
     statement = getattr(compiled, "statement", None)
     if not getattr(statement, "is_select", False):
         return False

@@ -1,4 +1,4 @@
-"""The work of a view that may have a session. That session may be in a transaction before the key is claimed."""
+"""The `Work` of a view with an optional session, which may already be in a transaction when the key is claimed."""
 
 from __future__ import annotations
 
@@ -30,7 +30,8 @@ class LockVersion(NamedTuple):
 class SessionWork(Work):
     database: SqlalchemyDatabase
     transaction: Optional[ViewSession]
-    _version: Optional[int] = None  # of SQLite's file, while the view's dependencies had its lock
+    # This is SQLite's data version while the view's dependencies held the write lock.
+    _version: Optional[int] = None
 
     has_early_checks = False
     """Whether dependencies that may have checked the order ran before the lock was acquired."""
@@ -59,7 +60,7 @@ class SessionWork(Work):
         try:
             self.database.call(self._start)
         except BaseException as error:
-            with suppress(Exception):  # the first error tells why
+            with suppress(Exception):  # The first error is the one to report.
                 self.fail(error)
             if not (
                 isinstance(error, LeaseLost) or is_unavailable(error) or is_contention(getattr(error, "orig", None))
@@ -68,7 +69,7 @@ class SessionWork(Work):
             self.early_response = self.refuse(BUSY)
 
     def _start(self) -> None:
-        """Raises Lost if the request has read data that the previous holder of its lock may have changed since."""
+        """Raises LeaseLost if the request has read data that the previous holder of its lock may have changed."""
         has_lock = self.request.lock is not None
         if has_lock and (self._has_outdated_checks() or self._has_outdated_snapshot()):
             raise LeaseLost
@@ -127,17 +128,19 @@ class SessionWork(Work):
             self.lock_version = LockVersion(self.request.lock, self.attempts.read(records))
 
     def _claim_on_sqlite(self) -> None:
-        """It has one writer, and the key has to be safe before the view begins. So what came before commits.
+        """Commits the session's earlier writes, because SQLite has one writer and the claim must be durable before the
+        view starts.
 
-        A lock that dependencies had is taken again at once. If somebody has written in between, what they have checked
-        may not hold any more, and the request is refused."""
+        If dependencies held the write lock, it is reacquired immediately. If another connection has written in between,
+        their checks may be outdated, and the request is rejected.
+        """
         database = self.database
         database.call(self._prepare_for_claim)
         try:
             super().claim()
         finally:
             locked, database.locked = database.locked, None
-        if locked is not None and self._granted is None:  # the leader needs it
+        if locked is not None and self._granted is None:  # The leader needs the write lock.
             database.call(lambda: _restart_transaction(locked))
         elif self._version is not None and self._granted is not None:
             if locked is None or database.call(lambda: _version_of(locked)) != self._version:
@@ -161,12 +164,12 @@ class SessionWork(Work):
 
 
 def _restart_transaction(connection: Optional[Connection]) -> None:
-    """Without any lock."""
+    """Commits, and begins a new transaction that holds no lock."""
     if connection is not None and in_sqlite_transaction(connection):
         connection.exec_driver_sql("COMMIT")
         connection.exec_driver_sql("BEGIN")
 
 
 def _version_of(connection: Connection) -> int:
-    """It changes when another connection commits."""
+    """Returns SQLite's data version, which changes when another connection commits."""
     return int(connection.exec_driver_sql("PRAGMA data_version").scalar_one())
