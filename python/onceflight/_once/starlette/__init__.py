@@ -1,10 +1,6 @@
 """The adapter for Starlette and FastAPI.
 
-| file | |
-|-|-|
-| ``endpoint`` | ``@once`` begins the work where the framework calls the endpoint: its dependencies are there |
-| ``lookup`` | in FastAPI, replays a response before the endpoint's own dependencies run |
-| ``requests`` | reads the caller, the payload and the key |
-| ``middleware`` | ends the work where the response is whole, and before any of it is sent |
-| ``exchange`` | what ``endpoint`` and ``middleware`` share of one request |
+``endpoint`` claims the key when the framework calls the endpoint, because its dependencies are solved by then.
+``middleware`` settles the key once the response is complete and before it is sent. They share one ``exchange`` per
+request. In FastAPI, ``lookup`` replays a response before the endpoint's own dependencies run.
 """

@@ -1,4 +1,4 @@
-"""What ``@once`` makes of an endpoint of Starlette or FastAPI."""
+"""The wrapper that ``@once`` puts around a Starlette or FastAPI endpoint."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from .requests import name_request
 
 REQUEST = "onceflight_request"
 KEY, LOOKUP, SESSION = HIDDEN = "onceflight_key", "onceflight_lookup", "onceflight_session"
-"""Parameters that FastAPI fills for us."""
+"""The parameters that ``@once`` adds for FastAPI to fill."""
 CHECKS = "onceflight.checks"
 """A scope entry that exists if dependencies run before the lock is acquired. It holds their `LockVersion`, if known."""
 
@@ -34,9 +34,9 @@ CHECKS = "onceflight.checks"
 def decorate(
     view: Callable[..., Any], policy: Policy, shown: inspect.Signature, user: Optional[str] = None
 ) -> Callable[..., Any]:
-    """What ``@once`` makes of an endpoint. ``shown`` is the signature that the framework sees."""
+    """Wraps an endpoint. ``shown`` is the signature that the framework sees."""
     if inspect.isgeneratorfunction(view) or inspect.isasyncgenfunction(view):
-        raise TypeError(f"@once can't stand above {view.__qualname__}, which yields: return a StreamingResponse")
+        raise TypeError(f"@once can't decorate {view.__qualname__}, which yields: return a StreamingResponse")
     variable = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
     signature = inspect.signature(view)
     needed = [name for name, it in signature.parameters.items() if it.kind not in variable]
@@ -46,11 +46,12 @@ def decorate(
         request = names.pop(REQUEST, None)
         names = {name: value for name, value in names.items() if name not in HIDDEN}
         bound = signature.bind_partial(*arguments, **names).arguments
-        if request is not None:  # FastAPI gives it to one parameter alone, which is ours, and not to the endpoint's own
+        # FastAPI passes the request to only one parameter, so the endpoint's own needs a copy.
+        if request is not None:
             own = {name: request for name in needed if name not in bound}
             names, bound = {**names, **own}, {**bound, **own}
         request = request or next((value for value in bound.values() if isinstance(value, Request)), None)
-        if request is None or "app" not in request.scope:  # a test calls it by itself
+        if request is None or "app" not in request.scope:  # A test calls the endpoint directly.
             return view(*arguments, **names)
         caller = bound.get(user) if user else None
         return _run(view, policy, request, {**request.path_params, **bound}, caller, partial(view, *arguments, **names))
@@ -59,7 +60,7 @@ def decorate(
     setattr(run, "__signature__", with_parameter(shown, request))  # noqa: B010
     setattr(run, POLICY, policy)
     setattr(view, DECLARED, True)
-    # Frameworks are to await what it returns.
+    # The framework has to await the wrapper's result.
     if sys.version_info >= (3, 12):
         return inspect.markcoroutinefunction(run)
     setattr(run, "_is_coroutine", getattr(asyncio.coroutines, "_is_coroutine"))  # noqa: B009, B010
@@ -97,13 +98,13 @@ async def _run(
     try:
         returned = await exchange.run(work, call, is_async=is_async)
     except NothingHappened as error:
-        # Anything else would get the status of a success.
+        # FastAPI would send any other value with a success status.
         return error.response if isinstance(error.response, Response) else response_of(work.refuse(NOT_EXECUTED))
     return returned if work.early_response is None else response_of(work.early_response)
 
 
 def with_parameter(signature: inspect.Signature, parameter: inspect.Parameter) -> inspect.Signature:
-    """``**names`` stays last."""
+    """Appends a parameter, but keeps ``**names`` last."""
     parameters = list(signature.parameters.values())
     index = len(parameters) - any(it.kind is inspect.Parameter.VAR_KEYWORD for it in parameters)
     return signature.replace(parameters=[*parameters[:index], parameter, *parameters[index:]])
@@ -120,7 +121,8 @@ def database_of(
     request: Request, names: Mapping[str, Any], db: Any
 ) -> Tuple[Union[Engine, Connection, None], Optional[Session]]:
     given = [*names.values(), *getattr(request.state, "_state", {}).values()]
-    given += [part for value in given for part in getattr(value, "__dict__", {}).values()]  # of a repository
+    # A repository may hold the session.
+    given += [part for value in given for part in getattr(value, "__dict__", {}).values()]
     for value in given:
         if isinstance(value, scoped_session):
             value = value()
@@ -138,6 +140,6 @@ def is_session_type(kind: Any) -> bool:
 
 
 def _is(value: Any, name: str) -> bool:
-    """Whether it is of this class of SQLAlchemy's, which needs more packages than synchronous programs have."""
+    """Checks for a class of ``sqlalchemy.ext.asyncio`` without importing that module, which needs extra packages."""
     module = sys.modules.get("sqlalchemy.ext.asyncio")
     return module is not None and isinstance(value, getattr(module, name))

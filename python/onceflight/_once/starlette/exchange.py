@@ -1,4 +1,4 @@
-"""A request to Starlette or FastAPI, from its claim to its answer. One that waits for another holds no thread."""
+"""One Starlette or FastAPI request, from its claim to its response. A waiting request occupies no thread."""
 
 from __future__ import annotations
 
@@ -17,10 +17,11 @@ from ..forms import has_errors
 from ..sqlalchemy.work import SessionWork
 
 GRACE = 0.5
-"""Seconds that an answer waits for a dependency to begin its commit. FastAPI runs background tasks first, and those
-mustn't keep the customer waiting."""
+"""The number of seconds that a response waits for a dependency to start its commit. FastAPI runs background tasks
+first, and those must not delay the client."""
 
-_check_cancelled: Callable[[], None] = getattr(from_thread, "check_cancelled", lambda: None)  # since AnyIO 4.1
+# AnyIO has this function since version 4.1.
+_check_cancelled: Callable[[], None] = getattr(from_thread, "check_cancelled", lambda: None)
 
 
 class ActiveRequest(NamedTuple):
@@ -33,14 +34,15 @@ class Exchange:
     def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
         self._scope, self._receive, self._send = scope, receive, send
         self._active: Optional[ActiveRequest] = None
-        self._has_returned = False  # the endpoint
-        self._late: Optional[Answer] = None  # which waits for the commit of a dependency
-        self._early: Optional[asyncio.Task[None]] = None  # sends it, if that commit doesn't begin
+        self._has_returned = False  # This refers to the endpoint.
+        self._late: Optional[Answer] = None  # This response waits for a dependency's commit.
+        # This task sends the response if that commit doesn't start.
+        self._early: Optional[asyncio.Task[None]] = None
         self._is_sent = False
         self._lock, self._in_thread = Lock(), False
         self._cancelled: Optional[BaseException] = None
 
-    # For @once
+    # Called by @once
 
     @property
     def is_active(self) -> bool:
@@ -51,10 +53,11 @@ class Exchange:
         return None if self._active is None else self._active.work
 
     async def run(self, work: SessionWork, endpoint: Callable[[], Any], *, is_async: bool) -> Any:
-        """Calls the endpoint, unless the work gets an ``answer_instead``.
+        """Calls the endpoint, unless the request gets an ``early_response``.
 
-        If the process dies between the claim and the endpoint, nobody knows whether that has run. So a thread that gets
-        the key goes straight on to the endpoint, and waits for neither the event loop nor another thread."""
+        If the process dies between the claim and the endpoint, the outcome is unknown. To keep that window short, the
+        thread that obtains the lead calls the endpoint directly, without waiting for the event loop or another thread.
+        """
         client = Client(self._receive, self._send, work.finish_within)
         it = ActiveRequest(work, client, Collector(self._scope["method"], work, _in_shielded_thread, client))
 
@@ -88,14 +91,14 @@ class Exchange:
         if not it.work.enter():
             return False
         self._active = it
-        # The answer is to come as bytes, and not as the path of a file.
+        # Without these extensions, the response arrives as bytes and never as a file path.
         extensions = self._scope.get("extensions") or {}
         kept = {name: value for name, value in extensions.items() if not name.startswith("http.response.")}
         self._scope["extensions"] = kept
         return True
 
     def _call_in_thread(self, it: ActiveRequest, endpoint: Callable[[], Any]) -> Any:
-        """Nobody can stop a thread. If its request is cancelled, it keeps the key until it is done."""
+        """A thread can't be interrupted, so a cancelled request holds its key until the endpoint returns."""
         _check_cancelled()
         with self._lock:
             self._in_thread = self._enter(it)
@@ -109,10 +112,10 @@ class Exchange:
             if cancelled is not None:
                 it.work.fail(cancelled)
 
-    # For the middleware
+    # Called by the middleware
 
     async def receive(self) -> Message:
-        """A stream doesn't hear that its client has left, so it is finished."""
+        """Hides a disconnect from a streaming response, so that the stream runs to completion."""
         message = await self._receive()
         it = self._active
         if message["type"] != "http.disconnect" or it is None or not self._has_returned or not running_loop():
@@ -128,7 +131,7 @@ class Exchange:
             await self._take(it)
 
     async def _take(self, it: ActiveRequest) -> None:
-        """The answer is whole."""
+        """Handles a complete response."""
         answer, view = it.collector.whole(), it.work.transaction
         if answer is None or view is None or not view.awaits_commit or (verdict := it.work.note_answer(answer)).undoes:
             await self._finish(it, answer)
@@ -139,7 +142,7 @@ class Exchange:
             self._early = asyncio.ensure_future(self._send_early(it, answer.telling(verdict.told)))
 
     async def end(self) -> None:
-        """The application has returned."""
+        """Finishes the request after the application has returned."""
         if self._early is not None and self._is_sent:
             await self._early
         elif self._early is not None:
@@ -150,7 +153,8 @@ class Exchange:
             await self.fail(RuntimeError("the application returned before its response was whole"))
 
     async def fail(self, error: BaseException) -> bool:
-        """Returns whether the error is only the end of a stream that we have given up."""
+        """Settles a failed request. Returns True if the error only ends a stream that was abandoned after
+        its timeout."""
         it, self._active = self._active, None
         if it is None:
             return False
@@ -191,7 +195,8 @@ class Exchange:
 
 
 async def _in_shielded_thread(call: Callable[[], T]) -> T:
-    """Ends a request also if it is cancelled, and while all of the framework's threads wait for its connection."""
+    """Calls on a dedicated thread, so that a request settles even if it is cancelled, or if all of the framework's
+    threads are waiting for its connection."""
     with CancelScope(shield=True):
         called = to_thread.run_sync(call, limiter=CapacityLimiter(1))
         result = await (asyncio.shield(called) if running_loop() else called)
@@ -199,7 +204,7 @@ async def _in_shielded_thread(call: Callable[[], T]) -> T:
 
 
 def running_loop() -> Optional[asyncio.AbstractEventLoop]:
-    """None: the server runs on Trio."""
+    """Returns None if the server runs on Trio."""
     try:
         return asyncio.get_running_loop()
     except RuntimeError:

@@ -1,4 +1,4 @@
-"""Stands around the application, and gives each request that may have a key its `Exchange`."""
+"""The ASGI middleware that creates an `Exchange` for each request that may have a key."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ from .exchange import Exchange
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
 
-EXCHANGE = "onceflight.exchange"  # in the scope
+EXCHANGE = "onceflight.exchange"  # This is a key of the ASGI scope.
 
 
 class IdempotencyMiddleware:
-    """Has endpoints with ``@once`` run once for each key.
+    """Runs endpoints with ``@once`` once per key.
 
-    | option | default |
+    | Option | Default |
     |-|-|
-    | ``db``: an engine, or its URL, for endpoints that are given no session | the database of the endpoint's session |
-    | ``wait``: seconds that a request waits for another with its key | see docs/http.md |
-    | ``keep_for``: seconds for which an answer is kept | see docs/http.md |
-    | ``page``: what people read who are refused something: a template, or a function of a ``Problem`` | a plain one |
-    | ``document``: a function that turns the problem document, a dict, into the JSON that programs get | the document |
+    | ``db``: an engine or its URL, for endpoints without a session | the database of the endpoint's session |
+    | ``wait``: seconds that a request waits for another with the same key | see docs/http.md |
+    | ``keep_for``: seconds for which a response is stored | see docs/http.md |
+    | ``page``: the HTML of a rejection, as a template or a function of a ``Problem`` | a plain page |
+    | ``document``: a function that turns the problem document, a dict, into the JSON for API clients | unchanged |
     | ``secret``, ``aliases``, ``login_pages``, ``ignore_fields``, ``unique_keys``: see docs/http.md | |
     """
 
@@ -59,7 +59,7 @@ class IdempotencyMiddleware:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or "headers" not in scope:
             return await self.app(scope, receive, send)
-        shown: List[bool] = scope.setdefault(HAS_KEY, [])  # which copies of the scope share
+        shown: List[bool] = scope.setdefault(HAS_KEY, [])  # Copies of the scope share this list.
         is_for_proxy = header_of(scope, ATTEMPT) is not None
         send = changed(lambda head: outgoing(head, bool(shown), is_for_proxy), send)
         if requirement_of(scope["method"]) == OFF:
@@ -79,7 +79,7 @@ class IdempotencyMiddleware:
             await exchange.end()
 
     def warn_of_duplicate_name(self, view: Callable[..., Any], name: str, policy: Policy) -> None:
-        """All endpoints that one function makes have the same name."""
+        """Warns if two endpoints have the same name, as all endpoints from one factory function do."""
         if policy.key is None or policy.name is not None or getattr(policy.key, "__closure__", None):
             return
         key = policy.key if isinstance(policy.key, str) else id(getattr(policy.key, "__code__", policy.key))

@@ -1,4 +1,4 @@
-"""What a request of Starlette's says: its key, its caller and its body. The endpoint still gets to parse that."""
+"""Reads the key, the caller and the body of a Starlette request. The endpoint can still parse the body."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ from ..policy import Policy, Route
 from ..readers import NO_SESSION, Session
 
 IDENTITIES = ("id", "pk", "identity", "username", "sub", "email", "name")
-"""What tells users apart: the first of these that a user has."""
+"""The attributes that identify a user, in order of preference."""
 
 DISPLAY_NAME = "name "
 """The prefix of an identity that several users may share."""
-BODY = "onceflight.body"  # in the scope, once it has been read
-SESSION = "onceflight.session"  # in the scope: a copy from before the endpoint's own dependencies ran
+BODY = "onceflight.body"  # This scope entry caches the parsed body.
+SESSION = "onceflight.session"  # This scope entry is a copy from before the endpoint's own dependencies ran.
 MAX_BODY_LEN = 16 << 20
 
 
 async def name_request(
     options: Options, request: Request, policy: Policy, route: Optional[Route], lock: Optional[str], user: Any
 ) -> NamedRequest:
-    """``user`` is who a dependency has found. Raises Refused."""
+    """Names a request. ``user`` is the result of the user dependency. Raises Refused."""
     scope, header = request.scope, partial(header_of, request.scope)
     key, body = key_of(header), Body()
     if route is None and (policy.lock is None or key is not None or is_form(header("content-type") or "")):
@@ -80,17 +80,17 @@ def _identity(user: Any) -> str:
     for name in IDENTITIES:
         try:
             value = user.get(name) if isinstance(user, dict) else getattr(user, name, None)
-        except NotImplementedError:  # Starlette's users needn't have an identity
+        except NotImplementedError:  # Starlette's users don't have to implement ``identity``.
             continue
         if value not in (None, ""):
             return f"{name} {value}"
-    raise TypeError(f"@once can't tell {type(user).__qualname__} from others: it has none of {', '.join(IDENTITIES)}")
+    raise TypeError(f"@once can't identify a {type(user).__qualname__}: it has none of {', '.join(IDENTITIES)}")
 
 
 async def _body(request: Request) -> Body:
     try:
         body = await _read(request)
-    except HTTPException as error:  # as of a limit. It is the endpoint's to meet, if that reads the body
+    except HTTPException as error:  # An error such as a size limit is raised again if the endpoint reads the body.
         request._receive, body = partial(_raise, error), None
     return body or bodies.of_length(request.headers.get("content-length"))
 
@@ -100,12 +100,12 @@ async def _raise(error: Exception) -> Message:
 
 
 async def _read(request: Request) -> Optional[Body]:
-    """None: only the endpoint can read it."""
+    """Returns None if only the endpoint can read the body."""
     content_type = request.headers.get("content-type", "")
     form = getattr(request, "_form", None)
     if form is not None and is_form(content_type):
         return await run_in_threadpool(_of_form, form)
-    if request._stream_consumed and not hasattr(request, "_body"):  # by a dependency
+    if request._stream_consumed and not hasattr(request, "_body"):  # A dependency has consumed the stream.
         return None
     if not is_form(content_type):
         return bodies.of_bytes(await request.body(), content_type)
@@ -118,7 +118,8 @@ async def _read(request: Request) -> Optional[Body]:
     request._receive, request._stream_consumed = _replaying_receive(file, rest), False
     try:
         form = await _parse(Request(request.scope, _replaying_receive(file, rest)))
-    except (HTTPException, MultiPartException, AssertionError):  # the last one: nothing is installed that parses it
+    except (HTTPException, MultiPartException, AssertionError):
+        # AssertionError means that no form parser is installed.
         return bodies.of_bytes(await request.body(), content_type) if hasattr(request, "_body") else None
     try:
         return await run_in_threadpool(_of_form, form)
@@ -129,13 +130,13 @@ async def _read(request: Request) -> Optional[Body]:
 async def _parse(copy: Request) -> FormData:
     try:
         parsed = copy.form(max_part_size=bodies.MAX_FIELD_LEN)
-    except TypeError:  # an older Starlette has no such limit
+    except TypeError:  # Older versions of Starlette have no such limit.
         parsed = copy.form()
     return await parsed
 
 
 def _replaying_receive(file: IO[bytes], rest: Receive) -> Receive:
-    """Gives the file from its start, and then what the server says."""
+    """Returns a ``receive`` that yields the file from its start, and then the server's messages."""
     position, is_over = 0, False
 
     async def receive() -> Message:
