@@ -1,4 +1,4 @@
-"""The rules of @once that no framework has a part in: onceflight/_once."""
+"""The framework-independent rules of @once, in onceflight/_once."""
 
 import contextlib
 import json
@@ -80,7 +80,7 @@ class Works(Sqlite, unittest.TestCase):
     def listed(self):
         return recovery.unknown_outcomes(self.records, self.file)
 
-    def test_one_leads_and_all_others_get_its_answer(self):
+    def test_one_request_leads_and_the_others_get_its_response(self):
         work = self.begin()
         self.assertEqual(self.problem(), "in-progress")
         work.settle(PAID)
@@ -88,14 +88,14 @@ class Works(Sqlite, unittest.TestCase):
         self.assertEqual(self.begin(body=b"a=2", key="k1").early_response.code, 422)
         self.assertIsNone(self.begin(user=6, key="k1").early_response)
 
-    def test_a_routes_key_is_everybodys_and_its_answer_one_callers(self):
+    def test_a_route_key_is_shared_but_its_response_is_private(self):
         self.begin(ORDER).settle(Answer(302, [("Location", "/7/")], b""))
         replayed = self.begin(ORDER, body=b"another card").early_response
         self.assertEqual(replayed.headers, [("Location", "/7/"), ("Idempotent-Replayed", "true")])
         other = self.begin(ORDER, user=6).early_response
         self.assertEqual((other.code, "Location" in dict(other.headers)), (409, False))
 
-    def test_a_uuid_is_the_same_in_capitals(self):
+    def test_a_uuid_is_case_insensitive(self):
         for first, again in (str.lower, str.upper), (str.upper, str.lower):
             key = str(uuid.uuid4())
             self.begin(first(key)).settle(PAID)
@@ -110,7 +110,7 @@ class Works(Sqlite, unittest.TestCase):
         self.begin(key, user=6).settle(Answer(200, [], b"paid by 6"))
         self.assertEqual([self.begin(key, user=user).early_response.body for user in (5, 6)], [b"paid", b"paid by 6"])
 
-    def test_a_uuid_that_is_free_or_unknown_is_so_for_all_callers(self):
+    def test_a_released_or_blocked_uuid_applies_to_all_callers(self):
         key = str(uuid.uuid4())
         for name in "aba":
             work = self.begin(key, user=None, authorization=name)
@@ -133,29 +133,29 @@ class Works(Sqlite, unittest.TestCase):
         self.assertNotRegex(form, f'{key}|"old"')
         self.assertNotIn("<form", page(b"{}", "application/json"))
 
-    def test_what_a_user_has_ordered_by_a_guests_form_isnt_the_next_guests(self):
+    def test_a_users_response_to_a_guest_form_is_hidden_from_the_next_guest(self):
         guest = uuid.uuid4().hex
         key = re.search('value="(.+?)"', hidden_field(guest))[1]
         self.begin(key, guest=guest).settle(PAID)
         self.assertEqual(self.begin(key, guest=guest).early_response.body, b"paid")
         self.assertEqual(self.problem(key, user=None, guest=guest), "carried-out")
 
-    def test_the_log_says_once_that_no_user_was_found(self):
+    def test_a_missing_user_is_logged_once(self):
         self.options = Options(wait=0)
         with self.assertLogs("onceflight") as logged:
             for user in 5, None, None:
                 self.begin(user=user, key="k")
         self.assertEqual([record.args for record in logged.records], [("POST", "/pay")])
 
-    def test_nobody_is_told_to_send_a_routes_key_anew(self):
+    def test_rejections_of_a_route_key_never_suggest_a_new_key(self):
         self.begin(ORDER).fail(ValueError())
         told = json.loads(self.begin(ORDER).early_response.body)
-        self.assertIn("those who run the server can let you send it again", told["detail"])
+        self.assertIn("operator can allow you to send it again", told["detail"])
         self.assertNotIn("key", told["detail"])
         page = self.begin(ORDER, accept="text/html").early_response
         self.assertIn(b"You may have been charged", page.body)
 
-    def test_what_an_exception_leaves(self):
+    def test_an_exception_blocks_or_releases_the_key(self):
         for key, error, only_database, is_free in (
             ("k1", ValueError(), False, False),
             ("k2", ValueError(), True, True),
@@ -182,7 +182,7 @@ class Works(Sqlite, unittest.TestCase):
         late.settle(Answer(200, [], b"late"))
         self.assertEqual(self.begin().early_response.body, b"paid")
 
-    def test_a_mark_tells_what_a_dead_leader_has_said(self):
+    def test_a_mark_preserves_a_dead_leaders_verdict(self):
         def after(key, status):
             with self.without_lease():
                 work = self.begin(key=key, only_database=True)
@@ -265,7 +265,7 @@ class Works(Sqlite, unittest.TestCase):
             self.assertRaises(ValueError, Policy(template).route, "pay", names)
         self.assertRaisesRegex(TypeError, "either key= or lock=", Policy, key="a", lock="b")
 
-    def test_no_renewal_meets_a_transaction_that_completes_the_record(self):
+    def test_renewals_stop_before_the_view_completes_the_record(self):
         """On another node of a cluster, it would abort that transaction."""
         self.file, renewals = None, []
 
@@ -287,7 +287,7 @@ class Works(Sqlite, unittest.TestCase):
             work._lease._heartbeat()
             self.assertEqual((work._has_mark, states()[0]), (True, (1,)))
 
-    def test_staff_see_what_nobody_knows_and_decide(self):
+    def test_operators_list_and_decide_unknown_outcomes(self):
         self.begin()
         self.assertEqual(self.listed(), [], "it may still be going on")
         self.begin(key="k2").fail(ValueError())
@@ -304,14 +304,14 @@ class Works(Sqlite, unittest.TestCase):
             recovery.decide(self.records, self.file, "order 7", True)
         self.assertTrue(recovery.decide(self.records, self.file, "pay: order 7", True))
 
-    def test_the_log_tells_of_work_that_doesnt_end(self):
+    def test_a_long_running_view_is_logged(self):
         told = threading.Event()
         with mock.patch.object(leases, "SLOW_VIEW_WARNING", -1), mock.patch.object(leases, "LEASE", 0.03):
             with mock.patch.object(self.log, "warning", lambda *_: told.set()):
                 self.work = self.begin()
                 self.assertTrue(told.wait(PATIENCE))
 
-    def test_what_has_expired_is_dropped_by_the_way(self):
+    def test_requests_purge_expired_records(self):
         """By chance, since some servers draw only odd epochs, or none that end in 0."""
         for key in ("k1", "k2"):
             with mock.patch("os.urandom", return_value=bytes(15) + b"1"):
@@ -319,19 +319,19 @@ class Works(Sqlite, unittest.TestCase):
             self.execute("UPDATE onceflight_records SET expires = 1, lease_until = NULL", {})
         self.assertEqual(self.execute("SELECT count(*) FROM onceflight_records", {}), [(1,)])
 
-    def test_setting_the_clock_forgets_no_answer(self):
+    def test_a_clock_change_expires_no_response(self):
         self.begin().settle(PAID)
         self.execute("UPDATE onceflight_records SET expires = 1", {})
         self.records.purge()
         self.assertEqual(self.begin().early_response.body, b"paid")
 
-    def test_an_answer_that_mysql_refuses_costs_no_order(self):
+    def test_a_response_too_large_for_mysql_keeps_the_order(self):
         answer, kept = Answer(200, [], bytes(10 << 20)), []
         for self.dialect in "sqlite", "mysql":
             kept.append(len(self.begin(self.dialect).note_answer(answer).data) > len(answer.body))
         self.assertEqual(kept, [True, False])
 
-    def test_tables_that_were_dropped_are_told_each_time(self):
+    def test_dropped_tables_are_reported_on_each_request(self):
         """One exception for all requests would keep the frames of all of them."""
         self.connection.execute("DROP TABLE onceflight_records")
         self.connection.execute("DROP TABLE onceflight_meta")

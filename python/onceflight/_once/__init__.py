@@ -1,42 +1,33 @@
-"""``@once``: a view runs once for each key. Its record lies in the application's own database, so no table is involved.
+"""The framework-independent core of ``@once``. Its records are in the application's database, so it needs no table.
 
-A framework's adapter takes a request through four steps:
+A framework adapter takes each request through four steps:
 
-1. It reads who calls (``callers``), the payload (``bodies``) and the key. ``naming`` makes a record's name of them.
-2. ``work`` has ``claims`` claim the record, and that of its ``lock=``. One request gets the *lead*. All others wait,
-   and then get one of the ``answers``.
-3. The view runs, while ``leases`` shows that it lives. To each commit of its rows, ``work`` adds one, the *mark*.
-4. ``work`` *settles* the record: it keeps the answer, frees the key, or holds it until ``staff`` decide.
+1. The adapter reads the caller (``callers``), the payload (``bodies``) and the key. ``naming`` derives the record name.
+2. ``work`` uses ``claims`` to claim that record and the record of any ``lock=``. One request gets the *lead*. The
+   others wait, and then receive a replay or a rejection from ``responses``.
+3. The view runs while ``leases`` keeps its lease alive. ``work`` adds a marker row, the *mark*, to each of its commits.
+4. ``work`` *settles* the record: it stores the response, releases the key, or blocks it until an operator decides
+   (``recovery``).
 
-The claim and the settling have short transactions of their own, since the view may call a bank. The mark commits with
-the view's rows. A lead is *silent* once its lease has ended, as after a crash, or once its leader has left the key
-held. The next request then looks for the mark (``recover`` in ``src/store/sql/caller/recovery.rs``):
+Claiming and settling use separate short transactions, because the view may call a slow payment provider. The mark
+commits atomically with the view's rows. A lead is *expired* once its lease has run out, as after a crash, or once its
+leader has left the key blocked. The next request then reads the mark (``recover`` in
+``src/store/sql/caller/recovery.rs``):
 
-| a silent lead has | the next request |
+| The expired lead has | The next request |
 |-|-|
-| a mark with an answer | gets the replay |
+| a mark with a response | gets the replay |
 | a mark that says "nothing happened" | leads |
-| no mark, and is repeatable | *bars* the old leader, and leads |
-| anything else | gets 409, until staff decide or an old leader that still lives settles |
+| no mark, and is repeatable | fences the old leader, and leads |
+| anything else | gets 409 until an operator decides, or until an old leader that is still alive settles |
 
-To bar a leader, a request or staff insert its mark first. So at every isolation level its own insert fails (``Lost``),
-and it can't commit. On SQLite, a file lock replaces the heartbeat, whose write would make the view's transaction fail.
+To fence a leader, a request or an operator inserts that leader's mark first. The leader's own insert then fails at
+every isolation level (``LeaseLost``), so it can't commit. On SQLite, a file lock replaces the heartbeat, whose write
+would make the view's transaction fail.
 
-Earlier releases may share the database. For them, a repeatable view completes the record in its own commit
-where the isolation level allows. And a record keeps its caller in its name; a *signpost* leads a UUID to that record.
+Earlier releases may share the database. For their sake, a repeatable view completes the record in its own commit if
+the isolation level allows it, and a record's name still contains the caller. An *alias* row maps a UUID to that record.
 
-The adapters are ``onceflight.django``, ``onceflight.flask``, and ``starlette`` here, which also serves FastAPI. The
-last two reach the database through ``sqlalchemy``. The steps stand on these files:
-
-| file | |
-|-|-|
-| ``options``, ``terms`` | what an application has chosen; what the decorator says of one view |
-| ``forms`` | the hidden field with the key, and our own two forms |
-| ``attempts`` | the stored count of finished attempts, from which the provider key is derived |
-| ``readers`` | who may read a stored response if there is no verified user |
-| ``references`` | the code that identifies a blocked request to its customer and to operators |
-| ``records`` | the C library's queries, on one connection |
-| ``database`` | what an adapter offers for our own short transactions |
-| ``chores`` | what a process does later: renewals, and a second try to settle |
-| ``sqlite_log`` | guards against a fault of old versions of SQLite |
+The adapters are ``onceflight.django``, ``onceflight.flask`` and the ``starlette`` subpackage, which also serves
+FastAPI. The last two reach the database through the ``sqlalchemy`` subpackage.
 """

@@ -1,4 +1,4 @@
-"""A request's body, read without taking it from the view. The view's own parsers, limits and handlers get all of it."""
+"""Reads a request body without consuming it, so that the view's own parsers, limits and handlers still apply."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from .forms import FIELD, FORM, WAITS, media_type
 
 CHUNK_SIZE = 1 << 16
 MAX_FIELD_LEN = 16 << 20
-"""Bytes of a form's field that our own look parses. A longer one counts by the request's length."""
+"""The maximum size in bytes of a form field that is parsed. With a longer one, only the body's length is compared."""
 
 
 class Body(NamedTuple):
     payload: bytes = b""
-    """What tells it from another one with the same key."""
+    """The bytes that distinguish this request from another one with the same key."""
     content_type: Optional[str] = None
-    """None: the payload counts by its bytes."""
+    """If None, the payload is compared byte by byte."""
     fields: Mapping[str, str] = {}
-    """Ours among those of a form."""
+    """The form's fields. Only those that onceflight itself added are guaranteed to be present."""
     has_files: bool = False
 
 
@@ -34,7 +34,7 @@ def of_bytes(body: bytes, content_type: str) -> Body:
 
 
 def of_form(fields: Iterable[Tuple[str, str]], files: Iterable[Tuple[str, str, IO[bytes]]]) -> Body:
-    """Of a form that a framework has parsed. A file counts by its name and a digest, and stays for the view to read."""
+    """Describes a parsed form. Files are compared by name and digest, and remain readable for the view."""
     fields = list(fields)
     digests = [(field, f"{name} {_digest(file)}") for field, name, file in files]
     return Body(urlencode(fields + digests).encode(), FORM, dict(fields), bool(digests))
@@ -50,12 +50,12 @@ def _digest(file: IO[bytes]) -> str:
 
 
 def of_length(length: object) -> Body:
-    """Of a body that only the view may read."""
+    """Describes a body that only the view may read."""
     return Body(str(length or "").encode())
 
 
 class Spool(SpooledTemporaryFile[bytes]):
-    """A copy of a body. It lasts as long as its request, which may be read after its view has returned."""
+    """A copy of a body. It lives as long as its request, because the body may be read after the view has returned."""
 
     def __init__(self) -> None:
         super().__init__(1 << 20)
@@ -65,7 +65,7 @@ class Spool(SpooledTemporaryFile[bytes]):
 
 
 def copy(stream: Any) -> IO[bytes]:
-    """All that is left of a stream, from its start."""
+    """Copies the rest of a stream to a temporary file, and rewinds that file."""
     file = Spool()
     shutil.copyfileobj(stream, file, CHUNK_SIZE)
     file.seek(0)
@@ -73,7 +73,7 @@ def copy(stream: Any) -> IO[bytes]:
 
 
 def peek(stream: Any) -> Tuple[bool, IO[bytes]]:
-    """Whether an upload has the field with the key at its start, and a stream with all of it."""
+    """Returns whether the key's field is in the first chunk of an upload, and a stream with the complete upload."""
     start = stream.read(CHUNK_SIZE)
     return f'name="{FIELD}"'.encode() in start, io.BufferedReader(_ChainedReader(start, stream))
 

@@ -1,4 +1,4 @@
-"""Who calls: a user, a guest with a session, or a client that has only its header ``Authorization``."""
+"""Identifies the caller: a user, a guest with a session, or a client with only an ``Authorization`` header."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ..fingerprint import fingerprint
 from .forms import GUESTS_KEY
 
 GUEST = "_onceflight_guest"
-"""What a session calls a visitor who isn't logged in. Some kinds of sessions change their own name each time."""
+"""The session entry with the ID of an anonymous visitor. Some backends change the session's own ID on each request."""
 
 CLIENT = "client"
 """The label of a caller who is neither a user nor a guest."""
@@ -19,27 +19,28 @@ CLIENT = "client"
 class Caller(NamedTuple):
     principal: bytes
     label: str
-    """For staff."""
+    """A description for operators."""
     user: str = ""
-    """Who is logged in, where the principal is the guest who was shown the form."""
+    """The logged-in user, if the principal is the guest for which the form was rendered."""
     may_read: bool = True
-    """False: only its key says who it is, and a key may come from a log."""
+    """False if only the key identifies the caller, because a key may have leaked through a log."""
     is_weak: bool = True
     """Whether several people may share this identity, because it is only a session, a token or a display name."""
 
     @property
     def owner(self) -> str:
-        """What a kept answer calls this caller."""
+        """The digest that identifies this caller in a stored response."""
         return fingerprint(b"caller", self.principal).hex()
 
 
 def caller_of(
     user: Union[str, int, None], session: str = "", header: Field = no_field, key: Optional[str] = None, guest: str = ""
 ) -> Caller:
-    """``user`` and ``session`` are what the framework has verified, and ``guest`` is the session's ``GUEST``.
+    """Identifies a caller. The framework has verified ``user`` and ``session``; ``guest`` is the session's ``GUEST``.
 
-    A guest stays the caller of a form that was made for them, also after a login. A login ends some sessions, so a
-    session without a guest counts, too: nobody can guess a guest's name."""
+    A guest remains the caller of a form that was rendered for it, even after a login. Some logins replace the session,
+    so a session without a guest ID is accepted too. That is safe because guest IDs can't be guessed.
+    """
     found = GUESTS_KEY.fullmatch(key or "")
     if found and guest in (found[1], ""):
         name = "" if user is None else str(user)

@@ -3,7 +3,7 @@
 Both records are ordinary leads with the same token. They are marked in the same commit and settled in the same
 transaction, and after a crash each is recovered by its own mark. The lock is claimed first, so a request that dies
 while it waits for the lock leaves nothing behind. The note of the key's record then names the lock's epoch, which lets
-``staff`` present and decide the two as one.
+``recovery`` list and decide the two as one.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .naming import NamedRequest
 from .records import FREE, IN_PROGRESS, MISMATCH, UNKNOWN, Claimed, ExpiredLead, Name, Records, SqlLead, StoredResponse
 
 SETTLE_WITHIN = 24 * 3600.0
-"""Seconds for which a process tries to settle a key."""
+"""The number of seconds for which a process keeps trying to settle a record."""
 
 
 class Granted(NamedTuple):
@@ -58,7 +58,7 @@ def lock_of(note: bytes) -> Optional[int]:
 
 
 class Claimant:
-    """Its methods raise Away and Contention."""
+    """Claims and looks up the records of one request. Its methods raise Unavailable and Contention."""
 
     is_at_lock = False
     """Whether the latest outcome is that of the lock, rather than that of the request's own key."""
@@ -71,11 +71,11 @@ class Claimant:
         self.token = os.urandom(16)
 
     def claim(self) -> Outcome:
-        # With several statements, a failure in between must not leave a lead that nobody renews.
+        # A claim with several statements must be atomic, or a failure would leave a lead that is never renewed.
         return self._resolve(self._claim_all, needs_transaction=self._attempts is not None)
 
     def look_up(self) -> Outcome:
-        """Claims nothing. It writes only to recover the record of a crashed request."""
+        """Looks up the key without claiming it. It writes only to recover the record of a crashed request."""
         return self._resolve(self.find)
 
     def find(self, records: Records) -> Optional[Claimed]:
@@ -92,7 +92,7 @@ class Claimant:
         return self._database.transact(lambda records: records.recover(expired), needs_transaction=True)
 
     def _resolve(self, step: Step, *, needs_transaction: bool = False) -> Outcome:
-        """Repeats ``step`` until its outcome is no longer a silent lead."""
+        """Repeats ``step`` until its outcome is no longer an expired lead."""
         while True:
             try:
                 found = self._database.transact(step, needs_transaction=needs_transaction)

@@ -1,4 +1,4 @@
-"""Our own short transactions. An adapter runs them apart from the view's, on the application's own driver."""
+"""The interface for onceflight's short transactions, which run on the application's driver but outside the view's."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ T = TypeVar("T")
 
 
 class Unavailable(Exception):
-    """There is no connection to the database."""
+    """The database can't be reached."""
 
 
 class Contention(Exception):
-    """Another transaction is in the way of a short one, which may be tried again."""
+    """A short transaction conflicted with another transaction, and can be retried."""
 
 
 class Database(Protocol):
@@ -24,24 +24,25 @@ class Database(Protocol):
 
     @property
     def file(self) -> Optional[str]:
-        """SQLite's, after the first transaction. None: a server. Empty: nobody else sees the records, as in a test."""
+        """The path of the SQLite file, known after the first transaction. It is None for a server, and empty if no
+        other connection can see the records, as in a test."""
 
     def transact(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
-        """Calls ``use`` outside of the view's transaction, and commits. Raises Away and Contention."""
+        """Calls ``use`` outside the view's transaction, and commits. Raises Unavailable and Contention."""
 
     def in_background(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
-        """As ``apart``, on a thread that serves no request."""
+        """Like ``transact``, but for a thread that isn't serving a request."""
 
 
 def is_contention(error: Optional[BaseException]) -> bool:
-    """Of a driver's error. Postgres has states, MySQL numbers, and SQLite says that it is locked."""
+    """Returns whether a driver error is a lock conflict, by Postgres's SQLSTATE, MySQL's number or SQLite's message."""
     codes = codes_of(error)
     is_locked = any(isinstance(it, str) and it.startswith("database") and "locked" in it for it in codes)
     return is_locked or any(code in ("40001", "40P01", "55P03", 1020, 1205, 1213, 3572) for code in codes)
 
 
 def codes_of(error: Optional[BaseException]) -> List[object]:
-    """Each driver has its own place for an error's code."""
+    """Returns all candidates for an error's code, because each driver stores it in a different attribute."""
     first = error.args[0] if error is not None and error.args else None
     codes = [getattr(error, name, None) for name in ("sqlstate", "pgcode", "errno")]
     return [*codes, first.get("C") if isinstance(first, dict) else first]

@@ -1,7 +1,7 @@
-"""How others know that a view is still at work.
+"""Shows other processes that a view is still running.
 
-On a server, a chore renews the lease. On SQLite that would keep the view from writing. So there the leader locks a file
-beside the database, and that lock ends with its process.
+With a database server, a background task renews the lease. On SQLite, that write would make the view's transaction
+fail, so the leader locks a file beside the database instead. The lock is released when its process ends.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ from .records import Records, SqlLead
 from .scheduler import scheduler
 
 LEASE = 6.0
-"""Seconds after a leader's last sign of life from which on others take it for lost."""
+"""The number of seconds after a leader's last heartbeat at which other requests consider it dead."""
 SLOW_VIEW_WARNING = 100.0
-"""Seconds of work after which the log tells that a key is still taken."""
+"""The number of seconds after which a warning is logged about a view that is still running."""
 
 
 class Lease:
-    """Gives signs of life until its ``end``, or until nobody has the ``work`` any more."""
+    """Sends heartbeats until ``end`` is called or ``work`` is garbage-collected."""
 
     _is_over = _is_stopped = False
 
     def __init__(self, work: object, note: str, database: Database, leads: List[SqlLead]) -> None:
         self._work, self._note, self._database, self._leads = weakref.ref(work), note, database, leads
         self._warn_at = time.monotonic() + SLOW_VIEW_WARNING
-        self._renewals, self._lock = 0, Lock()  # how many are on their way
+        self._renewals, self._lock = 0, Lock()  # The count is that of the renewals in flight.
         self._files: List[IO[bytes]] = []
         if database.file:
             try:
@@ -40,20 +40,19 @@ class Lease:
                     self._files.append(open(_path(database.file, lead.epoch), "wb"))
                     fcntl.flock(self._files[-1], fcntl.LOCK_EX)
             except OSError as error:
-                database.log.warning("%s: others can't see that it is at work: %s", note, error)
+                database.log.warning("%s can't create the lock file that shows it is running: %s", note, error)
         if database.file != "":
             scheduler.add(self._heartbeat, LEASE / 3)
 
     def _heartbeat(self) -> None:
         if self._work() is None or self._is_over:
             return
-        scheduler.add(
-            self._heartbeat, LEASE / 3
-        )  # first: this one may hang on a connection that has died without a word
+        # The next heartbeat is scheduled first, because this one may hang on a dead connection.
+        scheduler.add(self._heartbeat, LEASE / 3)
         if time.monotonic() > self._warn_at:
             self._warn_at = float("inf")
             self._database.log.warning(
-                "%s has been at work for %d seconds, and still has its key", self._note, SLOW_VIEW_WARNING
+                "%s has run for %d seconds and still holds its key", self._note, SLOW_VIEW_WARNING
             )
         with self._lock:
             if self._is_stopped or self._database.file is not None:
@@ -72,7 +71,8 @@ class Lease:
             records.renew(lead, LEASE)
 
     def stop_renewals(self) -> bool:
-        """False: one is on its way, and they go on. It may need the caller's event loop, so this doesn't wait."""
+        """Stops the renewals, or returns False if one is in flight. It doesn't wait for that renewal, which may need
+        the caller's event loop."""
         with self._lock:
             self._is_stopped = not self._renewals
             return self._is_stopped
@@ -84,13 +84,13 @@ class Lease:
         self._is_over = True
         scheduler.drop(self._heartbeat)
         for file in self._files:
-            with suppress(OSError):  # also if a child of a fork has the lock, too
+            with suppress(OSError):  # Unlinking works even if a forked child shares the lock.
                 os.unlink(file.name)
             file.close()
 
 
 def is_locked(database: Optional[str], epoch: int) -> bool:
-    """Whether a leader has its lock beside this file of SQLite's. Removes what a dead leader has left."""
+    """Returns whether a leader holds its lock file beside this SQLite database. Removes the file of a dead leader."""
     try:
         if database:
             with open(_path(database, epoch), "rb") as file:

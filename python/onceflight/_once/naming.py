@@ -1,9 +1,9 @@
-"""Which record a request is about. Nothing here does I/O.
+"""Derives the name of a request's record, without any I/O.
 
-A client's key belongs to its caller, method, host and path. A route's key is the same for all callers, whatever the
-request says. A *signpost* is a second name of a record. By it, a UUID finds its record after the caller has changed,
-and a route's key finds its record after the view has moved to another module. A lock is a record of its own, which all
-callers and views share.
+A client key is scoped to its caller, method, host and path. A route key (``key=``) is the same for all callers and
+payloads. An *alias* is a second name for a record: it lets a UUID find its record after the caller has changed, and a
+route key find its record after the view has moved to another module. A lock is a separate record that all callers and
+views share.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from .readers import NO_SESSION, Reader, Session
 from .records import LOCKS, REQUESTS, ROUTES, Alias, Name
 
 NO_USER = (
-    "%s %s has neither a user nor a session, so its answer belongs to the header Authorization. After a new login, a"
-    " retry doesn't get it, and unless its key is a UUID, it is executed again. Name the user: in FastAPI by"
-    " @once(user=...), in Flask by Idempotency(app, user=...), in Django by a middleware that sets request.user"
+    "%s %s has neither a user nor a session, so its response is tied to the Authorization header. After a new login, a"
+    " retry won't receive it, and will be executed again unless its key is a UUID. Identify the user: in FastAPI with"
+    " @once(user=...), in Flask with Idempotency(app, user=...), in Django with a middleware that sets request.user"
 )
-DUPLICATE_NAME = "%s and %s have one name. Give each its own by @once(name=...), so that its keys outlast any change"
+DUPLICATE_NAME = "%s and %s have the same name. Name each with @once(name=...), so that its keys survive a refactoring"
 
 RANDOM_UUID = re.compile(rb"[\da-f]{8}-[\da-f]{4}-[47][\da-f]{3}-[89ab][\da-f]{3}-[\da-f]{12}", re.IGNORECASE)
 
@@ -34,13 +34,13 @@ log = logging.getLogger("onceflight")
 
 
 class Head(NamedTuple):
-    """What a request says before its body."""
+    """The request line and the headers."""
 
     method: str
     scheme: str
     host: str
     path: str
-    """Without its percent-encoding."""
+    """The percent-decoded path."""
     query: str
     header: Field
 
@@ -49,18 +49,18 @@ class NamedRequest:
     """A request with the name of its record."""
 
     key = ""
-    """The client's, unquoted."""
+    """The client key, unquoted."""
     owner = ""
-    """Who may read the answer, where the record's name doesn't say it."""
+    """The caller that may read the response, if the record name doesn't identify it."""
     is_owned_by_cookies = False
     """Whether ``owner`` is a digest of the raw cookies. It is stored for earlier releases; ``reader`` replaces it."""
     name: Optional[Name] = None
     """None if the request has only a lock."""
     alias: Optional[Alias] = None
     legacy_fingerprint: Optional[bytes] = None
-    """What an earlier release has stored for this payload."""
+    """The fingerprint that an earlier release would have stored for this payload."""
     spellings: Tuple[Name, ...] = ()
-    """The record's name if this caller has sent its UUID in small letters or in capitals before."""
+    """The names that the record has if this caller previously sent its UUID in lower or upper case."""
 
     def __init__(
         self,
@@ -73,13 +73,13 @@ class NamedRequest:
         lock: Optional[str] = None,
         session: Session = NO_SESSION,
     ) -> None:
-        """Raises Refused if the key can't be used. ``token`` is the HTML that a form needs against forgery. With None,
-        a person who has to wait gets no form."""
+        """Raises Refused if the key is invalid. ``token`` is the HTML of a CSRF field; if it is None, the
+        ``in-progress`` page has no polling form."""
         self.options, self.head, self.body, self.caller, self.token = options, head, body, caller, token
         self.note = f"{head.method} {head.path}, {caller.label}"
-        """What staff and the log call it."""
+        """The description of the request for operators and the log."""
         self.only_waits = key is not None and WAITS in body.fields
-        """It comes from a page that waits: it asks for the answer, and the view mustn't run."""
+        """Whether the request comes from a waiting page. It only polls for the response, and must not run the view."""
         self.has_route_key = isinstance(key, Route)
         self.native = to_request(
             head.method,
@@ -103,7 +103,7 @@ class NamedRequest:
 
     @property
     def operation(self) -> Optional[Name]:
-        """What the provider key is derived from. For a UUID, it stays the same when the caller's token changes."""
+        """The name from which the provider key is derived. For a UUID, it survives a change of the caller's token."""
         if self.lock is None and self.alias is not None and not self.has_route_key:
             return Name(REQUESTS, self.alias.user + b"\n" + self.alias.key)
         return self.lock or self.name
@@ -115,7 +115,7 @@ class NamedRequest:
             if other not in (route.module, None):
                 modules[route.view] = None
                 log.warning(DUPLICATE_NAME, f"{other}.{route.view}", f"{route.module}.{route.view}")
-            # Two views of one name have different paths.
+            # The path distinguishes two views with the same name.
             self.alias = Alias(f"{route.view}: {route.key}\n{self.head.path}".encode(errors="replace"), b"", None)
         return Name(ROUTES, route.text.encode())
 
@@ -126,21 +126,21 @@ class NamedRequest:
             log.warning(NO_USER, head.method, head.path)
         keyed = options.rules.identify(self.native)
         self.key, record = keyed.key, keyed.record
-        if keyed.is_unique and not caller.principal:  # its cookies may be a login that nobody has told us of
+        if keyed.is_unique and not caller.principal:  # The cookies may hold an unrecognised login.
             self.owner, self.is_owned_by_cookies = keyed.reader, True
         elif caller.user:
             self.owner = caller_of(caller.user).owner
         if keyed.is_unique or GUESTS_KEY.fullmatch(self.key):
             operation = keyed.operation or f"{self.key}\n{head.method} {head.path}".encode(errors="replace")
             user = caller.owner.encode() if caller.label.startswith("user ") else b""
-            # It outlasts the answer, whose time begins when the work ends.
+            # The alias must outlive the response, whose TTL starts only when the view finishes.
             self.alias = Alias(operation, user, 2 * options.keep_for + 3600)
         if self.only_waits:
             payload = _unhex(self.body.fields[WAITS])
         else:
             payload, self.legacy_fingerprint = bytes(record.fingerprint), bytes(record.earlier_fingerprint)
         name = Name(REQUESTS, keyed.name + f"\n{self.note}".encode(errors="replace"), payload)
-        # A record has its key as it was sent, since earlier releases look for it so.
+        # A record stores its key in the case that was sent, because earlier releases look it up that way.
         if RANDOM_UUID.fullmatch(sent := self.key.encode()):
             others = {sent.lower(), sent.upper()} - {sent}
             self.spellings = tuple(name._replace(key=name.key.replace(sent, other, 1)) for other in others)

@@ -1,4 +1,4 @@
-"""What an application has chosen for all its views. The adapters' help texts explain each option."""
+"""Application-wide options. The adapters' docstrings describe each option."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Options:
         self.wait = checks.seconds("wait", wait, 1)
         self.keep_for = checks.seconds("keep_for", keep_for, 86400)
         self.modules: Dict[str, Optional[str]] = {}
-        """Where the view of each name lives. None: the log has told of two."""
+        """The module of each view name, or None once a duplicate of that name has been logged."""
         if secret is not None:
             checks.secret("secret", secret)
         self.secret = secret

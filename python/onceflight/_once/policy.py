@@ -1,4 +1,4 @@
-"""What ``@once`` says of a view, whichever framework calls it."""
+"""The per-view settings that ``@once`` declares, in any framework."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from .._http.rules import OPTIONAL, REQUIRED
 Key = Union[str, Callable[..., Any], None]
 
 DECLARED = "_onceflight_is_declared"
-"""An attribute of the function below ``@once``, and not of what ``@once`` makes of it."""
+"""An attribute that marks the undecorated view. The wrapper is recognised by also having ``POLICY``."""
 POLICY = "_onceflight_terms"
-"""An attribute of what ``@once`` makes of a view."""
+"""The attribute in which the wrapper of ``@once`` stores its `Policy`."""
 
 
 class Route(NamedTuple):
-    """A key that the route gives. Only views of the same name share it."""
+    """The value of a ``key=``. Only views with the same name share it."""
 
     view: str
     key: str
@@ -52,7 +52,7 @@ class Policy:
         return REQUIRED if self.is_key_needed and self.lock is None else OPTIONAL
 
     def route(self, view: str, names: Mapping[str, Any], module: str = "") -> Optional[Route]:
-        """None: the client has to give a key."""
+        """Returns the route key, or None if the client has to supply a key."""
         if self.key is None:
             return None
         view, module = (self.name, "") if self.name else (view, module)
@@ -64,7 +64,7 @@ class Policy:
 
 
 class EmptyKey(ValueError):
-    """A key or lock would be the same for unrelated requests, typically for all visitors who aren't logged in."""
+    """A key or lock would be the same for unrelated requests, typically for all anonymous visitors."""
 
 
 def _fill(option: str, template: Union[str, Callable[..., Any]], names: Mapping[str, Any]) -> str:
@@ -91,10 +91,10 @@ def _fill(option: str, template: Union[str, Callable[..., Any]], names: Mapping[
 
 
 DEFAULT_POLICY = Policy(is_key_needed=False)
-"""Those of a view without ``@once``."""
+"""The policy of a view without ``@once``, which honours a key but doesn't require one."""
 
 
 def check_order(view: Any) -> None:
-    """Where the route has the function itself, ``@once`` would have no effect."""
+    """Raises if the route refers to the undecorated view, because ``@once`` would then have no effect."""
     if getattr(view, DECLARED, False) and not hasattr(view, POLICY):
         raise RuntimeError(f"@once has no effect on {view.__qualname__}: write it below the decorator with the route")

@@ -1,4 +1,4 @@
-"""Decides who may read a stored response when the framework has identified no user.
+"""Restricts access to a stored response when the framework has identified no user.
 
 Such an application may still have a login that onceflight doesn't know about. The response therefore stores digests of
 the first request's credentials and session, as they arrived and as they left, and a retry must match one of them.
@@ -68,7 +68,7 @@ class Reader:
         return hmac.new(self._options.secret or b"", text, "sha256").hexdigest()[:32]
 
     def _cookie_digest(self, cookies: Dict[str, str]) -> str:
-        """Asks the C library, which knows the analytics cookies that have to be ignored."""
+        """Delegates to the C library, which has the list of analytics cookies to ignore."""
         header = "; ".join(f"{name}={value}" for name, value in cookies.items() if name not in self._session.cookies)
         request = to_request("POST", key=_ANY_UUID, host=b"any", path=b"/", cookie=latin(header) or None)
         return self._options.rules.identify(request).reader

@@ -1,6 +1,6 @@
-"""Records in an application's own database, written by the application's own connections.
+"""Operations on the records in an application's database, executed on the application's own connections.
 
-The C library says which query comes next, and what its rows mean: ``src/store/sql/caller/leads.rs`` explains each verb.
+The C library generates each query and interprets its rows. ``src/store/sql/caller/leads.rs`` describes the operations.
 """
 
 from __future__ import annotations
@@ -15,49 +15,49 @@ from ..errors import InvalidArgument, Mismatch, StoreFailed, Timeout, Unknown
 
 Values = Dict[str, Any]
 Reply = Union[int, List[Tuple[Any, ...]]]
-"""The rows of a query that has any, or else how many rows it changed."""
+"""The rows that a query returned, or the number of rows that a statement changed."""
 
 MYSQL = ("mysql", "mariadb")
 
 REQUESTS, ROUTES, LOCKS = SCOPES = b"onceflight: requests", b"onceflight: routes", b"onceflight: locks"
-"""The scopes of the records: those of a client's key, of ``key=`` and of ``lock=``."""
+"""The scopes of the records for client keys, ``key=`` and ``lock=``."""
 
 FREE = Verdict(NOTHING_HAPPENED, None, 0, b"", None)
 BLOCKED = Verdict(MAY_HAVE_HAPPENED, None, 0, b"", None)
 DONE = Verdict(KEEP, None, 200, b"\0", None)
-"""It happened, and there is no answer to show."""
+"""The request took effect, but has no response to replay."""
 
 
 class Name(NamedTuple):
-    """Which record."""
+    """Identifies a record."""
 
     scope: bytes
     key: bytes
     fingerprint: Optional[bytes] = None
-    """What tells payloads apart. None: they don't count."""
+    """The payload's fingerprint, or None if payloads aren't compared."""
 
 
 class Alias(NamedTuple):
-    """A second name of a record."""
+    """A second name for a record."""
 
     key: bytes
     user: bytes
-    """Who the framework has verified, or empty. Two users don't share a signpost."""
+    """The verified user, or empty. Different users never share an alias."""
     ttl: Optional[float]
 
 
 class SqlLead(NamedTuple):
-    """The right to do the work, and to settle it."""
+    """The right to run the view and to settle its record."""
 
     id: bytes
     token: bytes
     epoch: int
     place: bytes = b""
-    """The table's schema, since the work may change its ``search_path``."""
+    """The table's schema, which is needed because the view may change its ``search_path``."""
 
 
 class StoredResponse(NamedTuple):
-    """What the work came to."""
+    """The response in a completed record."""
 
     status: int
     data: bytes
@@ -65,14 +65,14 @@ class StoredResponse(NamedTuple):
 
 
 class ExpiredLead(NamedTuple):
-    """A lead whose lease has passed."""
+    """A lead whose lease has expired."""
 
     id: bytes
     epoch: int
 
 
 Claimed = Union[SqlLead, StoredResponse, ExpiredLead, int]
-"""An ``int`` is the reason for a refusal."""
+"""An ``int`` is the reason for a rejection."""
 
 IN_PROGRESS, UNKNOWN, MISMATCH, BUSY = Timeout.code, Unknown.code, Mismatch.code, StoreFailed.code
 _REASONS = {b"in progress": IN_PROGRESS, b"unknown": UNKNOWN, b"mismatch": MISMATCH}
@@ -84,30 +84,30 @@ _MYSQL_ISOLATION = "SHOW VARIABLES WHERE variable_name IN ('innodb_snapshot_isol
 
 
 def checked(dialect: str) -> str:
-    """The name that Django or SQLAlchemy has for a database."""
+    """Validates the name that Django or SQLAlchemy gives to a database dialect."""
     if dialect not in ("sqlite", "postgresql", *MYSQL):
         raise InvalidArgument(f"records can be kept in SQLite, Postgres and MySQL, and this database is {dialect}")
     return dialect
 
 
 class Records:
-    """The records, as one connection has them. ``execute`` runs a query whose parameters are written ``:name``."""
+    """The records, accessed through one connection. ``execute`` runs a query with ``:name`` parameters."""
 
     def __init__(self, dialect: str, execute: Callable[[str, Values], Reply]) -> None:
         self.dialect, self.execute = checked(dialect), execute
 
     def has_tables(self) -> bool:
-        """Whether they are there, with all that belongs to them. Raises StoreFailed if they were dropped."""
+        """Returns whether the schema is complete. Raises StoreFailed if the tables were dropped."""
         return self._is_done("has_tables")
 
     def make_tables(self) -> None:
-        """Makes what is missing of them."""
+        """Creates the missing parts of the schema."""
         self._call("tables")
 
     def claim(
         self, name: Name, token: bytes, lease: float, note: str, alias: Optional[Alias], is_repeatable: bool
     ) -> Claimed:
-        """``token``: 16 random bytes; with the same ones, a claim may be sent again. ``note`` is for staff."""
+        """Claims a record. ``token`` is 16 random bytes that make the claim idempotent. ``note`` is for operators."""
         given = {"token": token, "lease": _ms(lease), "note": note, "is_repeatable": is_repeatable}
         claimed = self._outcome("claim", name, alias, **given)
         assert claimed is not None, "a claim always has an outcome"
@@ -119,7 +119,7 @@ class Records:
 
     def _outcome(self, operation: str, name: Name, alias: Optional[Alias], **given: Any) -> Optional[Claimed]:
         if alias is not None:
-            given.update(signpost=alias.key, signpost_user=alias.user, signpost_ttl=_ms(alias.ttl))
+            given.update({"signpost": alias.key, "signpost_user": alias.user, "signpost_ttl": _ms(alias.ttl)})
         found = dict(self._call(operation, **name._asdict(), **given))
         if not found:
             return None
@@ -131,25 +131,27 @@ class Records:
         return ExpiredLead(**found) if outcome == b"silent" else _REASONS[outcome]
 
     def withdraw(self, name: Name, token: bytes) -> None:
-        """Gives back what a claim may have got whose answer was lost."""
+        """Releases the lead that a claim may have obtained although its reply was lost."""
         self._call("withdraw", scope=name.scope, key=name.key, token=token)
 
     def renew(self, lead: SqlLead, lease: float) -> bool:
-        """False: the lead is over."""
+        """Extends the lease. Returns False if the lead has ended."""
         return self._is_done("renew", **lead._asdict(), lease=_ms(lease))
 
     def mark(self, lead: SqlLead, verdict: Optional[Verdict] = None, ttl: Optional[float] = None) -> bool:
-        """The last step of a transaction of the work. False: the lead is barred, so the transaction mustn't commit."""
+        """Writes the mark, as the last statement of a view's transaction. Returns False if the lead has been fenced, in
+        which case the transaction must not commit."""
         return self._is_done("mark", **lead._asdict(), **({} if verdict is None else _end(verdict, ttl)))
 
     def settle(self, lead: SqlLead, verdict: Verdict, ttl: Optional[float], *, has_mark: bool = True) -> bool:
-        """False: the lead is over. ``ttl``: for how many seconds a response is kept, unless the verdict says it; None:
-        for good."""
+        """Settles the record, or returns False if the lead has ended. ``ttl`` is the response's lifetime in seconds,
+        unless the verdict has its own; None means no expiry."""
         return self._is_done("settle", **lead._asdict(), **_end(verdict, ttl), has_mark=has_mark)
 
     def sees_renewals(self) -> bool:
-        """Whether the work's transaction can change a record that others have written since its first read. For the
-        end of that transaction: Postgres ends it if its connection then dies without a word."""
+        """Returns whether the view's transaction can update a record that was renewed after its first read. Call it
+        only at the end of that transaction, because it also sets Postgres's idle timeout in case the connection dies.
+        """
         if self.dialect == "sqlite":
             return True
         rows = self.execute(_MYSQL_ISOLATION if self.dialect in MYSQL else _POSTGRES_ISOLATION, {})
@@ -158,17 +160,18 @@ class Records:
         return "READ COMMITTED" in settings or self.dialect in MYSQL and "ON" not in settings
 
     def recover(self, expired: ExpiredLead) -> Optional[int]:
-        """Ends a silent lead if its mark tells how. None: claim again. Otherwise IN_PROGRESS or UNKNOWN."""
+        """Resolves an expired lead by its mark. Returns None if the claim should be retried, or IN_PROGRESS
+        or UNKNOWN."""
         return _REASONS.get(dict(self._call("recover", **expired._asdict()))["outcome"])
 
     def undecided(self, scope: bytes, quiet: float) -> List[Values]:
-        """The leads that were abandoned, or whose lease passed ``quiet`` seconds ago. Each has five values: ``epoch``,
-        ``key``, ``note``, ``since`` and ``has_committed``."""
+        """Returns the leads that were abandoned, or whose lease expired at least ``quiet`` seconds ago. Each has five
+        values: ``epoch``, ``key``, ``note``, ``since`` and ``has_committed``."""
         results = self._call("undecided", scope=scope, quiet=_ms(quiet))
         return [dict(results[at : at + 5]) for at in range(0, len(results), 5)]
 
     def decide(self, epoch: int, verdict: Verdict) -> bool:
-        """Settles a silent lead for somebody who has found out what happened. False: it isn't open any more."""
+        """Settles an expired lead with an operator's decision. Returns False if the lead is no longer open."""
         return self._is_done("decide", epoch=epoch, **_end(verdict, None))
 
     def note(self, expired: ExpiredLead) -> bytes:
@@ -192,23 +195,24 @@ class Records:
         self._call("put_row", scope=name.scope, key=name.key, **lead._asdict(), body=body, ttl=_ms(ttl))
 
     def drop_answers(self, scope: bytes, in_answer: bytes, in_key: bytes) -> int:
-        """Drops the answers that contain ``in_answer``, or whose key ends with ``in_key``. Returns how many."""
+        """Erases the responses that contain ``in_answer`` or whose key ends with ``in_key``, and returns
+        their count."""
         results = self._call("drop_answers", scope=scope, in_answer=in_answer, in_key=in_key, instead=DONE.data)
         return int(dict(results)["count"])
 
     def purge(self) -> None:
-        """Drops some of the records that have expired."""
+        """Deletes a batch of expired records."""
         self._call("purge")
 
     def empty(self) -> None:
-        """Drops all records, as between two tests."""
+        """Deletes all records, for example between tests."""
         self._call("empty")
 
     def _is_done(self, operation: str, **arguments: Any) -> bool:
         return bool(dict(self._call(operation, **arguments))["done"])
 
     def _call(self, operation: str, **arguments: Any) -> List[Tuple[str, Any]]:
-        """Executes the queries of one of the library's verbs, and returns its results."""
+        """Executes the queries of one of the C library's operations, and returns its results."""
         steps = ctypes.c_void_p()
         check(quick.steps_new(self.dialect.encode(), operation.encode(), ctypes.byref(steps)))
         try:
@@ -217,7 +221,7 @@ class Records:
             count = 0
             while check(quick.steps_next(steps, count)) == PENDING:
                 reply = self.execute(quick.steps_sql(steps).decode(), dict(_values(steps)))
-                # Some drivers count -1 rows for a statement that makes a table.
+                # Some drivers report a row count of -1 for CREATE TABLE.
                 count = max(reply, 0) if isinstance(reply, int) else len(reply)
                 for row in () if isinstance(reply, int) else reply:
                     for value in row:
@@ -256,12 +260,13 @@ def _put(steps: ctypes.c_void_p, name: Optional[bytes], value: Any) -> None:
         check(quick.steps_put(steps, name, _NULL if value is None else _INTEGER, value or 0, None, 0))
     else:
         is_binary = isinstance(value, (bytes, bytearray, memoryview))
-        data = bytes(value) if is_binary else str(value).encode("utf-8", "replace")  # a Decimal as its digits
+        # A Decimal is passed as its digits.
+        data = bytes(value) if is_binary else str(value).encode("utf-8", "replace")
         check(quick.steps_put(steps, name, _BYTES, 0, data, len(data)))
 
 
 def _values(steps: ctypes.c_void_p) -> List[Tuple[str, Any]]:
-    """The parameters of the query, or the results."""
+    """Returns the parameters of the pending query, or the results of a finished operation."""
     found: List[Tuple[str, Any]] = []
     value = _Value()
     while check(quick.steps_get(steps, len(found), ctypes.byref(value))):

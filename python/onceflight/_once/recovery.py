@@ -1,4 +1,4 @@
-"""What staff, and a bank's webhook, do with the records of ``@once``, in any framework."""
+"""Lists and resolves blocked requests, for operators and webhooks in any framework."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from .records import DONE, FREE, LOCKS, REQUESTS, ROUTES, SCOPES, Name, Records,
 from .references import reference
 
 LISTING_DELAY = 60.0
-"""Seconds after its lease from which on staff see work that hasn't said that it failed. It may only have stalled."""
+"""The seconds after its lease expires until a request without a reported failure is listed. It may only be stalled."""
 
 
 class _Listed(NamedTuple):
     request: str
-    """Such as ``POST /orders/7/pay, user 5``. A route's key follows it."""
+    """A description such as ``POST /orders/7/pay, user 5``, followed by the ``key=`` if there is one."""
     since: datetime
     number: int
 
 
 class UnknownOutcome(_Listed):
-    """A request of which nobody knows whether it took effect. Look at the bank's list, and then `decide`."""
+    """A request that may or may not have taken effect. Check with the payment provider, and then call `decide`."""
 
     key: str = ""
     """The client's key, or the view's ``lock=`` or ``key=``, such as ``order 7``."""
     has_committed: bool = False
-    """The view has committed something to your database."""
+    """Whether the view has committed anything to your database."""
     is_lock: bool = False
     """Whether ``key`` is a ``lock=``."""
     client_key: str = ""
@@ -43,7 +43,8 @@ class UnknownOutcome(_Listed):
 
 
 def unknown_outcomes(records: Records, file: Optional[str], quiet: Optional[float] = None) -> List[UnknownOutcome]:
-    """The latest first. ``file`` is SQLite's. A request with both a lock and a client key is listed once."""
+    """Lists blocked requests, newest first. One with both a lock and a client key appears once. ``file`` is the path of
+    the SQLite file, if any."""
     quiet = LISTING_DELAY if quiet is None else quiet
     found: Dict[int, UnknownOutcome] = {}
     for scope in LOCKS, ROUTES, REQUESTS:
@@ -64,7 +65,8 @@ def _listed(scope: bytes, lead: Values) -> UnknownOutcome:
         request, key = ", ".join(filter(None, (note, text))), text.partition(": ")[2]
     else:
         name, _, request = text.partition("\n")
-        key = name[32:].rpartition("@")[0] or name[32:]  # between the digits of its scope and its host
+        # The client key is between the scope's 32 digits and the host.
+        key = name[32:].rpartition("@")[0] or name[32:]
     outcome = UnknownOutcome(request, datetime.fromtimestamp(lead["since"], timezone.utc), lead["epoch"])
     outcome.key, outcome.has_committed = key, bool(lead["has_committed"])
     outcome.is_lock, outcome.client_key = scope == LOCKS, key if scope == REQUESTS else ""
@@ -105,7 +107,7 @@ def _names_view(text: str, key: str) -> bool:
 
 def _check_unique(key: str, requests: List[str], remedy: str) -> None:
     if len(requests) > 1:
-        raise InvalidArgument(f"the key {key!r} is that of several requests: {'; '.join(requests)}. {remedy}")
+        raise InvalidArgument(f"the key {key!r} matches several requests: {'; '.join(requests)}. {remedy}")
 
 
 def _decide_lock(records: Records, lock: UnknownOutcome, happened: bool) -> bool:
@@ -130,7 +132,7 @@ def _release(records: Records, key: str) -> bool:
 
 
 def drop_answers(records: Records, user: Union[str, int]) -> int:
-    # In FastAPI, an object has its attribute in its name.
+    # In FastAPI, the identity of a user object is prefixed with the name of its attribute.
     callers = [caller_of(name) for name in (user, f"id {user}", f"pk {user}")]
     signs = [(caller.owner.encode(), f", {caller.label}".encode()) for caller in callers]
     return sum(records.drop_answers(scope, in_answer, in_key) for in_answer, in_key in signs for scope in SCOPES)

@@ -1,4 +1,4 @@
-"""What a client gets in place of the view's answer: a replay, or a refusal."""
+"""Builds the replays and rejections that a client receives when the view doesn't run."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from .records import IN_PROGRESS, UNKNOWN, StoredResponse
 from .references import reference
 
 OWNER = "Onceflight-Owner"
-"""Is kept with an answer, and never sent: who may read it."""
+"""A stored header that is never sent. It identifies the caller that may read the response."""
 READERS = "Onceflight-Readers"
 """A stored header that is never sent. It lists the digests from ``readers`` if the owner's identity is weak."""
 
 ROUTE_PROBLEMS = {
     UNKNOWN: {
-        "detail": "An earlier request may have been executed, so the server doesn't execute it again. Look for its"
-        " effect. If it had none, those who run the server can let you send it again."
+        "detail": "An earlier request may have been executed, so the server won't execute it again. Check whether it"
+        " took effect. If it didn't, the server's operator can allow you to send it again."
     },
     NotKept.code: {
         "title": "Somebody else has done this already",
@@ -30,15 +30,15 @@ ROUTE_PROBLEMS = {
         " it was sent with. Look up the result, and don't send it again."
     },
 }
-"""What programs read where the key comes from the route, so that they can't choose another one."""
+"""Problem texts for a ``key=`` or ``lock=``. They differ from the defaults because the client can't pick a new key."""
 
 
 def rejection(
     request: NamedRequest, reason: int, *, has_lock: bool = False, may_wait: bool = True, blocked: Optional[int] = None
 ) -> Answer:
-    """``reason`` is the ``code`` of an error such as Unknown, Timeout or StoreFailed; or ``NOT_EXECUTED`` or
-    ``NO_RESPONSE``, if the view has failed. ``may_wait`` is False if the request has no response of its own to wait
-    for. ``blocked`` is the epoch under which operators see the request."""
+    """Builds a rejection. ``reason`` is the ``code`` of an error such as Unknown, Timeout or StoreFailed, or is
+    ``NOT_EXECUTED`` or ``NO_RESPONSE`` if the view failed. ``may_wait`` is False if the request has no response of its
+    own to wait for. ``blocked`` is the epoch under which operators see the request."""
     html, words = "", dict(ROUTE_PROBLEMS.get(reason, {}) if request.has_route_key or has_lock else {})
     if reason == IN_PROGRESS and may_wait and request.token is not None and request.name is not None:
         html = waiting_form(request.token, request.key, request.name.fingerprint or b"")
@@ -49,7 +49,7 @@ def rejection(
 
 
 def ownership(request: NamedRequest, answer: Answer) -> Headers:
-    """Returns the headers that are stored with a response to say who may read it."""
+    """Returns the headers that are stored with a response to restrict its readers."""
     headers = [(OWNER, request.owner)] if request.owner else []
     if request.arrived_as is not None:
         headers.append((READERS, f"{request.arrived_as} {request.reader.left(answer.headers)}"))
@@ -57,7 +57,7 @@ def ownership(request: NamedRequest, answer: Answer) -> Headers:
 
 
 def replay(request: NamedRequest, stored: StoredResponse) -> Answer:
-    """A caller who may not read the answer only learns that the request was executed."""
+    """Builds the replay. A caller that may not read the response learns only that the request was executed."""
     rules, body = request.options.rules, request.body
     answer = rules.replay_stored(request.native, stored.status, stored.data)
     owners, readers = _values(answer, OWNER), _values(answer, READERS)

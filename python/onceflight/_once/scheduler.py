@@ -1,4 +1,4 @@
-"""What a process does beside its requests, at a later time."""
+"""Background scheduler for lease renewals and retried settlements."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from typing import Callable, Dict
 from .._common import fork
 
 SHUTDOWN_TIMEOUT = 6.0
-"""Seconds that a process spends on its chores as it ends."""
+"""The number of seconds for which an exiting process keeps starting pending tasks."""
 
 Task = Callable[[], None]
-"""One that wants to be called again adds itself again."""
+"""A one-shot task. A periodic task reschedules itself."""
 
 
 class Scheduler:
-    """Calls them when they are due. Each call has a thread, so a connection that hangs holds up no other."""
+    """Runs tasks when they are due. Each task gets its own thread, so that a hung connection delays no other task."""
 
     def __init__(self) -> None:
         self._reset_if_forked()
@@ -54,7 +54,7 @@ class Scheduler:
     def _start_due_tasks(self) -> None:
         for task in [task for task, due in self._due.items() if due <= time.monotonic()]:
             del self._due[task]
-            with suppress(RuntimeError):  # Python starts no thread while it ends
+            with suppress(RuntimeError):  # Python can't start a thread during shutdown.
                 Thread(target=self._call, args=(task,), name="onceflight-task", daemon=True).start()
                 self._running += 1
 
@@ -67,14 +67,14 @@ class Scheduler:
                 self._changed.notify_all()
 
     def _drain(self) -> None:
-        """A worker that is replaced first tries to save what it still owes."""
+        """Runs the pending tasks at exit, so that a worker that is being replaced still settles its records."""
         with self._changed:
             self._changed.wait_for(lambda: not self._running, SHUTDOWN_TIMEOUT / 2)
             pending, self._due = list(self._due), {}
         until = time.monotonic() + SHUTDOWN_TIMEOUT
         for task in pending:
             if time.monotonic() < until:
-                with suppress(RuntimeError):  # of one that adds itself again
+                with suppress(RuntimeError):  # A task can't reschedule itself during shutdown.
                     task()
 
 

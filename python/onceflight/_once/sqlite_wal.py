@@ -1,8 +1,8 @@
-"""The write-ahead log of an application's own SQLite file, where Python has an old SQLite.
+"""Checkpoints the write-ahead log (WAL) of an application's SQLite file if Python links an old SQLite.
 
-Before version 3.51.3, SQLite can damage a file when it copies the log back just as another connection writes: see
-https://sqlite.org/wal.html#the_wal_reset_bug. It copies the log after commits, by itself. Here it doesn't, and a thread
-does it now and then, while nobody can write.
+Before version 3.51.3, SQLite can corrupt a file if a checkpoint races with a write on another connection: see
+https://sqlite.org/wal.html#the_wal_reset_bug. This module therefore disables automatic checkpoints, and occasionally
+runs one on a thread that holds the write lock.
 """
 
 from __future__ import annotations
@@ -22,33 +22,33 @@ MAX_WAL_LEN = 4 << 20  # bytes
 
 
 class Checkpointer:
-    """That of one file."""
+    """Manages the checkpoints of one database file."""
 
     def __init__(self) -> None:
         self._file = ""
         self._next = 0.0
 
     def disable_autocheckpoint(self, cursor: Any) -> None:
-        """From now on, the cursor's connection doesn't copy it."""
+        """Disables automatic checkpoints on the cursor's connection."""
         if IS_OLD:
             cursor.execute(sql("sqlite:", "connection"))
             cursor.execute("PRAGMA database_list")
             self._file = cursor.fetchone()[2]
 
     def checkpoint_if_large(self) -> None:
-        """To be called after whatever may have written."""
+        """Starts a checkpoint if the WAL is large. Call it after anything that may have written."""
         if self._file and time.monotonic() >= self._next:
             self._next = time.monotonic() + CHECK_INTERVAL
             try:
                 is_long = os.stat(f"{self._file}-wal").st_size >= MAX_WAL_LEN
-            except OSError:  # there is none
+            except OSError:  # There is no WAL file.
                 return
             if is_long:
                 Thread(target=checkpoint, args=(self._file,), name="onceflight-log").start()
 
 
 def checkpoint(file: str) -> None:
-    """Copies the log back into the file. If somebody writes, it is left for the next time."""
+    """Runs a checkpoint while holding the write lock, or skips it if another connection is writing."""
     with closing(_connect(file)) as writer, closing(_connect(file)) as copier:
         try:
             writer.execute("BEGIN IMMEDIATE")

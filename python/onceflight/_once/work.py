@@ -1,35 +1,37 @@
-"""The life of a request with a key, in any framework: who leads, what the view commits, what becomes of the key.
+"""The lifecycle of a request with a key or lock, in any framework: claiming, committing and settling.
 
-An adapter gives it two things. A `Database` runs our own short transactions. A `Transaction` is the view's, which stays
-as the view has it, except that it calls ``mark`` before each commit.
+An adapter provides a `Database`, which runs onceflight's short transactions, and a `Transaction`, which is the view's
+own. That transaction is unchanged, except that it calls ``mark`` before each commit.
 
-| stage | the adapter calls | ends when |
+| Stage | The adapter calls | The stage ends when |
 |-|-|-|
-| waiting | ``claim``, after each of the ``pauses`` | it has the lead, or an ``answer_instead`` |
-| leading | ``enter``; ``leave`` if the request is cancelled, which frees the key | the view begins |
-| running | the view; ``begin`` if a stream follows | the view has answered or raised |
-| ending | ``settle``, or ``fail`` without an answer | the transaction has ended, and then the lead |
+| waiting | ``claim``, after each delay from ``backoff`` | the request has the lead or an ``early_response`` |
+| leading | ``enter``, or ``leave`` to release the key of a cancelled request | the view starts |
+| running | the view, and ``begin`` if a stream follows | the view has returned or raised |
+| ending | ``settle``, or ``fail`` if there is no response | the transaction and then the lead have ended |
 
-``_judge`` asks the library; ``_http/__init__`` has the usual statuses. With ``atomic=True`` or a repeatable view, and
-in Django's transaction, rows *wait* for the answer. Rows that commit earlier are *binding*, unless the view says
-``atomic=False``, or is Django's and has no transaction. The first match decides:
+``_classify`` delegates to the C library; ``_http/__init__`` lists the usual statuses. With ``atomic=True``, in a
+repeatable view, and in Django's transaction, rows are *deferred*: they commit with the response. Rows that commit
+earlier are *binding*, unless the view has ``atomic=False`` or is a Django view without a transaction. The first
+matching row applies:
 
-| the view | rows that wait | the key |
+| The view | Deferred rows | The key |
 |-|-|-|
-| raises ``NothingHappened``, and no rows are binding | are rolled back | is free |
-| raises it, and rows are binding | commit (1) | is held |
-| answers 4xx, also by ``abort(404)``; redirects to a login; or shows a form with errors | commit (1) | is free |
-| raises, or answers 5xx; is repeatable and has no binding rows | are rolled back | is free |
-| raises, or answers 5xx | commit (1) | is held |
-| leaves an error message, as by ``flash(…, "error")`` | commit | is free; if it has written, replays for 10 s |
-| answers 2xx or 3xx | commit | replays the answer |
+| raises ``NothingHappened`` and has no binding rows | roll back | is released |
+| raises it and has binding rows | commit (1) | is blocked |
+| returns or raises a 4xx, redirects to a login, or shows a form with errors | commit (1) | is released |
+| raises or returns a 5xx, is repeatable, and has no binding rows | roll back | is released |
+| raises or returns a 5xx | commit (1) | is blocked |
+| queues an error message, as with ``flash(…, "error")`` | commit | is released; after a write, replays for 10 s first |
+| returns a 2xx or 3xx | commit | replays the response |
 
-(1) Django rolls them back if the view has raised.
+(1) Django rolls them back if the view raised.
 
-A lock is held whenever the key would be, and is released otherwise. With a lock, error messages are ignored.
+A lock is blocked whenever the key would be, and is released otherwise. With a lock, error messages are ignored.
 
-If the last commit fails, its error goes to the framework, and the mark tells the next request whether it took effect.
-If it raises ``Lost``, another request has the key: the client gets 503, or that error if rows are binding.
+If the final commit fails, the error propagates to the framework, and the mark shows the next request whether the commit
+took effect. ``LeaseLost`` means that another request has the key: the client gets 503, or that error if rows are
+binding.
 """
 
 from __future__ import annotations
@@ -67,53 +69,54 @@ PROVIDER_KEY_TTL = 30 * 24 * 3600.0
 INVITES_RETRY = (408, 409, 425, 429)
 """Statuses below 500 that don't finish an attempt, because a provider's charge may still be in progress behind them."""
 MAX_RESPONSE_LEN, MAX_MYSQL_RESPONSE_LEN = 16 << 20, 8 << 20
-"""Bytes of an answer that is kept. MySQL takes a tenth of its redo log, 10 MB. MariaDB takes a packet of 16 MB, where
-quotes count twice."""
+"""The maximum size in bytes of a stored response. MySQL accepts a tenth of its redo log, 10 MB. MariaDB accepts a
+packet of 16 MB, in which escaped quotes count twice."""
 ER_TABLE_DEF_CHANGED = 1412
-"""MySQL's error for a transaction that has read before the first claim made the table. The transaction goes on."""
+"""MySQL's error for a transaction whose snapshot predates the creation of the table. It doesn't abort the
+transaction."""
 
 HAS_COMMITTED = (
-    "%s has committed rows, and raised NothingHappened. Its key is held, or a retry would write them again."
-    " @once(atomic=True) rolls them back; with atomic=False they stay, and the key is free"
+    "%s committed rows and then raised NothingHappened. Its key is blocked, because a retry would write them again."
+    " @once(atomic=True) rolls them back; atomic=False keeps them and releases the key"
 )
 
 
 class LeaseLost(Exception):
-    """Another request has taken over, or staff have decided. The work may commit nothing more."""
+    """Another request has taken over or an operator has decided, so the view must not commit anything more."""
 
 
 class Transaction(Protocol):
     @property
     def has_written(self) -> bool:
-        """The view has written something that stays."""
+        """Whether the view has made a write that wasn't rolled back."""
 
     @property
     def is_undone(self) -> bool:
-        """The view has answered, and its framework rolls back what it has written."""
+        """Whether the framework rolls back the view's writes although the view returned a response."""
 
     def end(self, *, undoes: bool, is_streaming: bool = False) -> None:
-        """Commits what waits for the answer, or undoes it. ``goes_on``: a stream follows."""
+        """Commits or rolls back the deferred rows. ``is_streaming`` means that a streamed body follows."""
 
 
 class Work:
-    """It is also the `Keeper` of its request: see ``_http/recording``."""
+    """The state of one request. It also implements the `Keeper` protocol of ``_http/recording``."""
 
     # The adapter sets these.
     transaction: Optional[Transaction] = None
     error: Optional[BaseException] = None
-    """What the view has raised."""
+    """The exception that the view raised."""
     shows_errors = False
-    """The answer shows a form again, with its errors."""
+    """Whether the response shows a form with validation errors."""
     has_error_message = False
-    """The view has left the customer a message of an error, and none of a success."""
+    """Whether the view has queued an error message, and no success message."""
 
     # The adapter reads these.
     early_response: Optional[Answer] = None
-    """A replay or a refusal. The client gets it, and the view mustn't run."""
+    """A replay or a rejection. If it is set, the client receives it and the view must not run."""
     answer: Optional[Answer] = None
-    """The view's, from when it is known."""
+    """The view's response, once it is known."""
     is_unknown = False
-    """Nobody knows whether the view took effect."""
+    """Whether the request ended with an unknown outcome."""
     has_waited_for_lock = False
     finish_within = VIEW.finish_within
 
@@ -129,28 +132,29 @@ class Work:
             )
         self._claimant = Claimant(request, database, policy.is_repeatable, self.attempts)
         self._granted: Optional[Granted] = None
-        self._blocked: Optional[int] = None  # the epoch under which operators see an unknown outcome
+        self._blocked: Optional[int] = None  # Operators see an unknown outcome under this epoch.
         self._lease: Optional[leases.Lease] = None
-        self._lock = Lock()  # between a claim in a thread, and a request that is cancelled
-        self._is_cancelled = self._has_entered = False  # ``leave`` or ``enter``: only the first of them counts
-        self._has_mark = False  # ``mark`` was called, though its transaction may not have committed
+        self._lock = Lock()  # This orders a claim on a worker thread and a cancellation.
+        self._is_cancelled = self._has_entered = False  # Only the first call of ``leave`` or ``enter`` counts.
+        self._has_mark = False  # ``mark`` was called, though its transaction may not have committed.
         self._has_binding_rows = False
-        self._committed_unmarked = False  # repeatable work has binding rows, and a successor sees no mark
+        self._committed_unmarked = False  # A repeatable view has binding rows, but a successor would see no mark.
         self._is_whole, self._signs = True, 0
 
     @property
     def is_repeatable(self) -> bool:
-        """After a rollback, nothing has happened."""
+        """Whether a rollback undoes everything that the view has done."""
         return self.policy.is_repeatable and not self._has_binding_rows
 
     def refuse(self, reason: int) -> Answer:
         has_lock, may_wait = self.policy.lock is not None, not self._claimant.is_at_lock
         return responses.rejection(self.request, reason, has_lock=has_lock, may_wait=may_wait, blocked=self._blocked)
 
-    # Who does the work?
+    # Claiming
 
     def backoff(self) -> Iterator[float]:
-        """Call ``claim`` after each pause. When they end, the view may run, unless there is an ``answer_instead``."""
+        """Yields the delay before each ``claim``. Afterwards the view may run, unless there is an
+        ``early_response``."""
         until = time.monotonic() + (0 if self.request.only_waits else self.request.options.wait)
         for pause in itertools.chain((0, 0.05, 0.1, 0.2), itertools.repeat(0.3)):
             yield max(0, min(pause, until - time.monotonic()))
@@ -161,7 +165,7 @@ class Work:
                 return
 
     def wait_for_lead(self) -> None:
-        """Has this thread take the ``pauses``."""
+        """Blocks until the request has the lead or an ``early_response``."""
         for pause in self.backoff():
             time.sleep(pause)
             self.claim()
@@ -183,7 +187,8 @@ class Work:
         self._accept(outcome)
 
     def look_up(self) -> bool:
-        """Like ``claim``, but takes no lead. Returns False if the key has no record, which ends the ``pauses``."""
+        """Like ``claim``, but takes no lead. Returns False if the key has no record, so there is nothing to
+        wait for."""
         try:
             outcome = self._claimant.look_up()
         except Contention:
@@ -195,7 +200,7 @@ class Work:
         return outcome is not None
 
     def _reject_unavailable(self, error: Unavailable) -> None:
-        self.database.log.error("%s is refused, because the database is away: %s", self.request.note, error)
+        self.database.log.error("%s is rejected because the database is unavailable: %s", self.request.note, error)
         self.early_response = self.refuse(BUSY)
 
     def _accept(self, outcome: Outcome) -> None:
@@ -216,33 +221,33 @@ class Work:
         lease = leases.Lease(self, self.request.note, self.database, granted.leads)
         with self._lock:
             self._granted, self._lease, has_left = granted, lease, self._is_cancelled
-        if self.request.only_waits:  # for an answer that will never come
+        if self.request.only_waits:  # The response that the page is polling for will never come.
             # A repeatable view also releases its key after a failure that follows a charge.
             self.early_response = self.refuse(NO_RESPONSE if self.policy.repeatable else NOT_EXECUTED)
         if has_left or self.request.only_waits:
             self._settle(FREE)
 
     def _withdraw(self) -> None:
-        """A claim that has failed may have been granted, or may still be on its way."""
+        """Releases a failed claim, twice, because it may have been granted or may still be in flight."""
         if self.database.file is None:
             for after in (0, leases.LEASE):
                 _retry_in_background(self.database, self._claimant.withdraw, after)
 
     def enter(self) -> bool:
-        """The view begins, unless its request was cancelled."""
+        """Records that the view is starting, or returns False if the request was cancelled."""
         with self._lock:
             self._has_entered = not self._is_cancelled
             return self._has_entered
 
     def leave(self) -> bool:
-        """The request is cancelled. Waits for nothing. False: its view has begun."""
+        """Cancels the request without blocking. Returns False if the view has already started."""
         with self._lock:
             self._is_cancelled, granted = not self._has_entered, self._granted
         if self._is_cancelled and granted is not None:
             scheduler.add(lambda: self._settle(FREE, self.database.in_background), 0)
         return self._is_cancelled
 
-    # While the view works
+    # Running
 
     def provider_key(self) -> str:
         if self.attempts is None:
@@ -250,7 +255,7 @@ class Work:
         return self.attempts.provider_key()
 
     def mark(self, records: Records) -> None:
-        """For the view's transaction, just before it commits. Raises Lost."""
+        """Writes the mark in the view's transaction, immediately before it commits. Raises LeaseLost."""
         granted = self._granted
         if granted is None:
             return
@@ -262,7 +267,7 @@ class Work:
         if is_ours is None:
             is_ours = all(records.mark(lead, its, self._ttl) for lead, its in granted.verdicts(verdict))
         if not is_ours:
-            raise LeaseLost(f"{self.request.note} took too long: another request has taken over, or staff have decided")
+            raise LeaseLost(f"{self.request.note} took too long: another request took over, or an operator decided it")
         is_finished = self._finishes_attempt(verdict)
         if self.attempts is not None and (is_finished or granted.lock is not None):
             self.attempts.new_version()
@@ -282,11 +287,11 @@ class Work:
         return verdict.keep == KEEP
 
     def _settle_in_view(self, lead: SqlLead, verdict: Verdict, records: Records) -> Optional[bool]:
-        """Writes the answer into the record itself. An earlier release knows no marks, and repeats such work if its
-        record is still open. None: this transaction can't change the record."""
+        """Completes the record in the view's transaction, or returns None if that transaction can't update it. Earlier
+        releases don't read marks, and would repeat the view if its record were still open."""
         if self._lease is None or self.database.file == "" or not records.sees_renewals():
             return None
-        # On another node of a cluster, a renewal wouldn't wait for this transaction: it would abort it.
+        # A renewal on another node of a cluster would abort this transaction instead of waiting for it.
         if not self._lease.stop_renewals():
             return None
         try:
@@ -298,29 +303,29 @@ class Work:
             return None
 
     def note_binding_rows(self) -> None:
-        """Rows have committed that no failure undoes. So from now on, a failure holds the key."""
+        """Records that rows have committed irreversibly, so that any later failure blocks the key."""
         self._committed_unmarked = self._committed_unmarked or self.is_repeatable and not self._has_mark
         self._has_binding_rows = True
 
     def note_answer(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Verdict:
-        """Takes the view's answer, for a commit that comes before ``settle``."""
+        """Records the view's response for a commit that precedes ``settle``."""
         self.answer, self._is_whole, self._signs = answer, is_whole, signs
         return self._classify()
 
     def begin(self, head: Answer) -> Answer:
-        """A stream may tell of the order, so what waits for the answer commits now."""
+        """Starts a stream. Deferred rows commit first, because any chunk may confirm the order to the client."""
         verdict = self.note_answer(head, is_whole=False, signs=rules.HAS_BEGUN)
         if verdict.keep != KEEP:
             return self.settle(head, is_whole=False)
-        self.answer = None  # no commit may store half of it
+        self.answer = None  # No commit may store a partial response.
         self._end_transaction(undoes=False, is_streaming=True)
         self.note_binding_rows()
         return head.telling(verdict.told)
 
-    # How it ends
+    # Settling
 
     def settle(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Answer:
-        """Returns what the client gets."""
+        """Settles the record, and returns the response for the client."""
         verdict = self.note_answer(answer, is_whole=is_whole, signs=signs)
         try:
             self.conclude(verdict)
@@ -335,7 +340,7 @@ class Work:
         self.conclude(self._classify() if self._has_entered else FREE)
 
     def _classify(self) -> Verdict:
-        """What the view's answer or its error says about the request. The C library decides, by the signs."""
+        """Classifies the view's response or exception. The C library decides, based on the flags in ``signs``."""
         request, view, answer = self.request, self.transaction, self.answer or Answer(500, [], b"")
         view_is_undone = view is not None and view.is_undone
         signs = self._signs | rules.AT_MOST_ONCE | rules.ONLY_DATABASE * self.is_repeatable
@@ -355,11 +360,11 @@ class Work:
         verdict = request.options.rules.judge(request.native, answer, is_whole, rules.USUAL, signs)
         if not nothing_happened and not verdict.undoes:
             return verdict
-        # A rollback frees the key only if nothing has committed. The mark tells that to the next request.
+        # A rollback releases the key only if nothing has committed, which the next request learns from the mark.
         return (BLOCKED if self._has_mark and self.is_repeatable else verdict)._replace(undoes=True)
 
     def conclude(self, verdict: Verdict) -> None:
-        """Ends the view's transaction, and then settles the record. Raises Lost."""
+        """Ends the view's transaction, and then settles the record. Raises LeaseLost."""
         if self._granted is None:
             return
         if verdict.fault is not None:
@@ -372,7 +377,7 @@ class Work:
             if self.transaction is not None:
                 self.transaction.end(undoes=undoes, is_streaming=is_streaming)
         except BaseException:
-            self._settle(BLOCKED if self._has_entered else FREE)  # its mark tells whether it was committed
+            self._settle(BLOCKED if self._has_entered else FREE)  # The mark shows whether the commit took effect.
             raise
 
     def _settle(self, verdict: Verdict, transact: Optional[Callable[..., bool]] = None) -> None:
@@ -385,7 +390,7 @@ class Work:
         self.is_unknown = verdict.keep == MAY_HAVE_HAPPENED and not self.is_repeatable
         if self.is_unknown:
             self._blocked = granted.leads[0].epoch
-            database.log.error("%s: it isn't known whether this took effect", note)
+            database.log.error("%s: the outcome is unknown", note)
         is_finished = self._finishes_attempt(verdict)
         # A view that writes without its session leaves no mark, and must still change the version of its lock.
         changes_version = granted.lock is not None and self._has_entered and not has_mark
@@ -394,7 +399,8 @@ class Work:
         def settle(records: Records) -> bool:
             is_ours = True
             for lead, its in granted.verdicts(verdict):
-                if committed_unmarked and its.keep == MAY_HAVE_HAPPENED:  # else its work would count as undone
+                # Without a mark, the view would count as rolled back.
+                if committed_unmarked and its.keep == MAY_HAVE_HAPPENED:
                     records.mark(lead)
                 is_ours &= records.settle(lead, its, ttl, has_mark=has_mark)
             if is_ours and attempts is not None:
@@ -405,23 +411,26 @@ class Work:
             # The next leader must not see a released record together with the old count.
             is_ours = transact(settle, needs_transaction=self.attempts is not None)
             if not is_ours and verdict.keep != NOTHING_HAPPENED and not has_mark:
-                database.log.error("%s took too long: another request has taken over, or staff have decided", note)
+                database.log.error("%s took too long: another request took over, or an operator decided it", note)
         except Exception as error:
-            database.log.error("%s: its key is settled as soon as the database takes it: %s", note, error)
+            database.log.error("%s: settling its key failed and will be retried: %s", note, error)
             return _retry_in_background(database, settle, 0, self._lease.end)
         self._lease.end()
-        with suppress(Exception):  # other requests do both, too
-            if verdict.keep == MAY_HAVE_HAPPENED and has_mark:  # an earlier release, which knows no marks, may be next
+        with suppress(Exception):  # Later requests also recover and purge, so a failure here is harmless.
+            # The next request may reach an earlier release, which doesn't read marks.
+            if verdict.keep == MAY_HAVE_HAPPENED and has_mark:
                 for lead in granted.leads:
                     self._claimant.recover(ExpiredLead(lead.id, lead.epoch))
-            if self._claimant.token[0] < 3:  # by chance: a server's epochs may all be odd
+            # The token is sampled, not the epoch, because a server's epochs may all be odd.
+            if self._claimant.token[0] < 3:
                 transact(Records.purge)
 
 
 def _retry_in_background(
     database: Database, use: Callable[[Records], object], after: float, then: Callable[[], None] = lambda: None
 ) -> None:
-    """Calls ``use`` as soon as the database takes it."""
+    """Retries ``use`` with backoff until the database accepts it or ``SETTLE_WITHIN`` has passed, then
+    calls ``then``."""
     since = time.monotonic()
 
     def task() -> None:
@@ -432,7 +441,7 @@ def _retry_in_background(
             if waited < SETTLE_WITHIN:
                 return scheduler.add(task, min(0.2 + waited / 20, 30))
         except Exception:
-            database.log.exception("a key can't be settled")
+            database.log.exception("failed to settle a key")
         then()
 
     scheduler.add(task, after)
