@@ -1,10 +1,10 @@
-"""What pages of other origins may send and read (CORS).
+"""CORS headers for responses that the application didn't generate for this request.
 
-The application decides it. Only responses that it didn't make for this request need something here: refusals, and
-replays of what another origin was answered. Then the application is asked by a preflight request, as browsers ask.
+The application owns the CORS policy. For a rejection, or a replay of a response to another origin, this module learns
+the policy by sending the application a preflight request, as a browser would.
 
-An application without CORS of its own may take that question for an order, since some frameworks call a view by any
-method. So only one is asked that has been seen to answer other origins.
+Some frameworks call a view for any method, so an application without CORS support could execute a preflight as an
+order. A preflight for a view is therefore sent only after the application has been seen to emit CORS headers.
 """
 
 from __future__ import annotations
@@ -32,25 +32,25 @@ NOT_ASKED_WITH = frozenset(
         *KEYS,
     ]
 )
-"""Headers that browsers leave out when they ask about a request."""
+"""The headers that browsers omit from a preflight request."""
 
 
 class Preflight(NamedTuple):
-    """A question to the application."""
+    """A preflight request to the application."""
 
     headers: Headers
-    """What it has beside those of the request that it is about, apart from ``NOT_ASKED_WITH``."""
+    """The headers to add to those of the original request, from which ``NOT_ASKED_WITH`` is removed."""
     is_of_server: bool = False
-    """It is ``OPTIONS *``, which no view has to do with."""
+    """Whether the request is ``OPTIONS *``, which reaches no view."""
 
 
 Ask = Callable[[Preflight], Awaitable[Answer]]
 NOTHING = Answer(500, [], b"")
-"""The answer of an application that fails."""
+"""The result of a preflight request that raised an exception."""
 
 
 def split(asked: str) -> Tuple[str, List[str]]:
-    """Splits the headers that a page wants to send into the application's and those that have keys."""
+    """Splits ``Access-Control-Request-Headers`` into the application's headers and the idempotency key headers."""
     names = [name.strip() for name in asked.split(",")]
     keys = [name for name in names if name.lower() in KEYS]
     return ",".join(name for name in names if name not in keys), keys
@@ -58,14 +58,14 @@ def split(asked: str) -> Tuple[str, List[str]]:
 
 class Cors:
     def __init__(self) -> None:
-        self._supports_cors: Optional[bool] = None  # by the application; None: nobody has asked
+        self._supports_cors: Optional[bool] = None  # Whether the application emits CORS headers, or None if unknown.
 
     def learn(self, headers: Headers) -> None:
-        """Of a response that the application has made."""
+        """Notes whether a response from the application has CORS headers."""
         self._supports_cors = _has_cors_headers(headers) or self._supports_cors
 
     def allow(self, keys: List[str], answer: Answer) -> Answer:
-        """Allows a page to send a key if the application has allowed it the rest."""
+        """Adds the key headers to a preflight response in which the application has allowed the other headers."""
         self.learn(answer.headers)
         if not keys or not _grants(answer):
             return answer
@@ -74,17 +74,21 @@ class Cors:
         return answer._replace(headers=[*headers, ("Access-Control-Allow-Headers", ", ".join([*allowed, *keys]))])
 
     async def readable(self, method: str, field: Field, answer: Answer, ask: Ask) -> Answer:
-        """Makes an answer readable for the page that has asked, if the application allows that."""
+        """Adds the CORS headers that let the requesting origin read a response, if the application allows that."""
         origin = field("origin")
         if origin is None or method == "OPTIONS" or _is_same_origin(origin, field):
             return answer
         self.learn(answer.headers)
-        if _has_cors_headers(answer.headers):  # the library has left out what was for another origin
+        if _has_cors_headers(
+            answer.headers
+        ):  # The C library has already removed headers that were meant for another origin.
             return answer
         asked = [("origin", origin), (METHOD_ASKED, method)]
         if self._supports_cors is None:
             reply = await ask(Preflight(asked, is_of_server=True))
-            self._supports_cors = _has_cors_headers(reply.headers)  # of a 404, too
+            self._supports_cors = _has_cors_headers(
+                reply.headers
+            )  # Even a 404 shows whether the application supports CORS.
         if not self._supports_cors:
             return answer
         sent = [name for name in ("authorization", "content-type") if field(name) is not None]
@@ -93,7 +97,7 @@ class Cors:
 
 
 def granted(answer: Answer, reply: Headers) -> Answer:
-    """Gives an answer of ours what the application has said to the same page."""
+    """Copies to a onceflight response the CORS headers that the application sent to the same origin."""
     if _has_cors_headers(answer.headers) or not _has_cors_headers(reply):
         return answer
     grants = [pair for pair in reply if pair[0].lower() in GRANTS]
@@ -105,13 +109,13 @@ def _has_cors_headers(headers: Headers) -> bool:
 
 
 def _grants(reply: Answer) -> bool:
-    """Whether the answer to a preflight request allows what was asked."""
+    """Returns whether a preflight response allows the request."""
     return 200 <= reply.code < 300 and _has_cors_headers(reply.headers)
 
 
 def _is_same_origin(origin: str, field: Field) -> bool:
-    """Whether the page is the server's own, which may read every response."""
-    if field("sec-fetch-site") == "same-origin":  # a server behind a proxy may not know its own name
+    """Returns whether the request is same-origin, and so needs no CORS headers."""
+    if field("sec-fetch-site") == "same-origin":  # A server behind a proxy may not know its own host name.
         return True
     scheme, _, host = origin.lower().partition("://")
     port, asked = PORTS.get(scheme, ""), (field("x-forwarded-host") or field("host") or "").lower()

@@ -1,4 +1,4 @@
-"""The users of Django, as its sessions have them."""
+"""Identifies Django's users from their sessions, for a middleware that wraps Django."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Any, Dict, Union
 
 
 class DetachedSession(Dict[str, Any]):
-    """A session that was read. Django would give it a new name, or end it, if an earlier ``SECRET_KEY`` has signed it.
-    Only the application can tell the browser about that."""
+    """A detached copy of a session. Django would rotate or flush a session that was signed with an earlier
+    ``SECRET_KEY``, but only the application can send the new cookie to the browser."""
 
     def cycle_key(self) -> None:
         pass
@@ -18,7 +18,7 @@ class DetachedSession(Dict[str, Any]):
 
 
 def caller(request: Any) -> str:
-    """What identifies the user of a request. Empty: nobody is logged in."""
+    """Returns the identity of the request's user, or an empty string if the request is anonymous."""
     from django.contrib.auth import get_user
     from django.contrib.sessions.middleware import SessionMiddleware
 
@@ -29,12 +29,12 @@ def caller(request: Any) -> str:
 
 
 def has_users() -> bool:
-    """Whether this program has Django's users."""
+    """Returns whether this program uses Django's authentication."""
     return "django.contrib.auth.models" in sys.modules
 
 
 def known(user: Union[str, int]) -> str:
-    """What identifies the user with this name, or else with this number."""
+    """Returns the identity of the user with this username, or else with this primary key."""
     from django.contrib.auth import get_user_model
 
     model: Any = get_user_model()

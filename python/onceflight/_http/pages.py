@@ -1,44 +1,44 @@
-"""What people and programs read who are refused something. The C library has the texts, and the usual page."""
+"""Customisation of rejection pages and problem documents. The C library has the texts and the default page."""
 
 from __future__ import annotations
 
 from typing import Any, Callable, Dict, NamedTuple, Union
 
 PARTS = "{name}\n{status}\n{title}\n{payment}\n{advice}"
-"""A template that gives each part of a page a line."""
+"""A template that puts each part of a page on its own line."""
 FORM = b"<!-- form -->"
-"""What the library puts in place of ``{form}``."""
+"""The marker that the C library substitutes for ``{form}``."""
 
 
 class Problem(NamedTuple):
-    """Why a request was refused, in words for a customer."""
+    """The reason why a request was rejected, worded for a customer."""
 
     name: str
-    """Such as ``in-progress``: the last part of the problem's type, which docs/http.md lists."""
+    """The last part of the problem type, such as ``in-progress``. docs/http.md lists them."""
     status: int
     title: str
-    """What happened."""
+    """A summary of the problem."""
     payment: str
-    """Whether the customer has paid."""
+    """A statement on whether the customer has paid."""
     advice: str
-    """What to do."""
+    """The customer's next step."""
     form: str = ""
-    """HTML, and often empty: a button that asks for the answer again."""
+    """The HTML of a button that requests the response again. It is often empty."""
 
 
 Page = Union[str, Callable[[Problem], str]]
-"""A page as a template, with the names of a `Problem`'s parts in braces, or as a function."""
+"""A template with the names of `Problem`'s fields in braces, or a function that returns the page."""
 
 Document = Callable[[Dict[str, Any]], Any]
-"""Takes a problem document, and returns what programs get as JSON in its place."""
+"""A function that takes a problem document and returns the JSON value to send instead."""
 
 
 def template(page: Union[Page, None]) -> Union[str, None]:
-    """What the library is to fill in."""
+    """Returns the template for the C library to fill in."""
     return page if page is None or isinstance(page, str) else PARTS
 
 
 def read(parts: bytes, form: str = "") -> Problem:
-    """What the library has made of ``PARTS``."""
+    """Parses the C library's rendering of ``PARTS``."""
     name, status, title, payment, advice = parts.decode().split("\n")
     return Problem(name, int(status), title, payment, advice, form)

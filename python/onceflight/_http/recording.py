@@ -1,9 +1,9 @@
-"""An answer that is sent as it comes, and kept when it ends.
+"""Records a response while it is being sent, and stores it when it ends.
 
-An answer with a length is whole before its client has any of it. One without, such as a stream of events, goes to its
-client piece by piece; only its end waits for the record. If the client leaves, the answer is finished, since the client
-will come back for it. A list or a non-streaming Django response that a WSGI application returns counts as having a
-length. An answer that is too long to keep goes out piece by piece in any case.
+A response with a length is buffered completely before the client receives any of it. One without a length, such as an
+event stream, is forwarded chunk by chunk, and only its end waits for the record. If the client disconnects, the rest is
+still read, because the client will retry. A list or a non-streaming Django response from a WSGI application counts as
+having a length. A response that is too large to store is always forwarded chunk by chunk.
 """
 
 from __future__ import annotations
@@ -16,38 +16,38 @@ from .rules import BROKE_OFF, Answer
 
 
 class StreamKeeper(Protocol):
-    """What settles the key of a request. Its calls may wait for the store."""
+    """Settles the key of a request. Its methods may block on the store."""
 
     most: int
-    """Bytes of an answer that can be kept."""
+    """The maximum size in bytes of a stored response."""
     finish_within: float
-    """Seconds that a stream may go on after its client has left."""
+    """The number of seconds that a stream may continue after its client has disconnected."""
 
     def settle(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Answer:
-        """Returns what the client gets, if it has nothing yet."""
+        """Settles the key, and returns the response for a client that hasn't received anything yet."""
 
     def fail(self, error: BaseException) -> None:
-        """The application has raised this."""
+        """Settles the key after the application has raised an exception."""
 
 
 class Keeper(StreamKeeper, Protocol):
     def begin(self, head: Answer) -> Answer:
-        """The body is to be sent as it comes. Returns the head that the client gets."""
+        """Announces a streamed body, and returns the status and headers to send."""
 
 
 def has_no_length(method: str, head: Answer) -> bool:
-    """Whether an answer has a body, and doesn't say how long it is."""
+    """Returns whether a response has a body of unknown length."""
     return method != "HEAD" and head.is_unframed
 
 
 class Recording:
-    """The body of an answer, as long as it can be kept."""
+    """Buffers a response body up to the size limit."""
 
     def __init__(self, head: Answer, most: int) -> None:
         self.head, self._max_len, self._body = head, most, io.BytesIO()
 
     def add(self, chunk: bytes) -> bool:
-        """False: with this piece it would be too large."""
+        """Appends a chunk, or returns False if it would exceed the limit."""
         if self._body.tell() + len(chunk) > self._max_len:
             return False
         self._body.write(chunk)
@@ -59,9 +59,10 @@ class Recording:
 
 
 class Stream:
-    """The pieces of an answer whose head is sent. ``close`` reads what its client hasn't.
+    """The chunks of a response whose headers have been sent. ``close`` reads the chunks that the client hasn't.
 
-    ``recording`` None: the key is settled already."""
+    ``recording`` is None if the key is already settled.
+    """
 
     def __init__(
         self, chunks: Iterator[bytes], close: Callable[[], object], keeper: StreamKeeper, recording: Optional[Recording]

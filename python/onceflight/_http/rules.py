@@ -1,4 +1,4 @@
-"""The rules for ``Idempotency-Key``. The C library has them; this module adds the choices of a middleware."""
+"""Bindings for the C library's ``Idempotency-Key`` rules, combined with a middleware's options."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from . import pages
 
 Headers = List[Tuple[str, str]]
 Field = Callable[[str], Optional[str]]
-"""Finds a header of a request, by its name in lower case."""
+"""Looks up a request header by its lower-case name."""
 
-# As the header onceflight.h has them.
+# These values mirror onceflight.h.
 USUAL, OFF, OPTIONAL, REQUIRED, KEEP, NOTHING_HAPPENED, MAY_HAVE_HAPPENED = range(7)
 INCOMPLETE, CARRIED_OUT, LENGTH_REQUIRED, NOT_EXECUTED, NO_RESPONSE = 400, 409, 411, 503, 500
 SHOWS_ERRORS, TELLS_OF_AN_ERROR, HAS_WRITTEN, HAS_FAILED = 1, 2, 4, 8
 ONLY_DATABASE, AT_MOST_ONCE, HAS_BEGUN, BROKE_OFF = 16, 32, 64, 128
 NOT_STORED = ctypes.c_size_t(-1).value
-"""The length of a body that is too large to keep."""
+"""The length that stands for a body that is too large to store."""
 
 REPLAYED = ("Idempotent-Replayed", "true")
 PAGE = ("Content-Type", "text/html; charset=utf-8")
@@ -32,22 +32,22 @@ DOCUMENT = ("Content-Type", "application/problem+json")
 
 KEYS = ("idempotency-key", "x-idempotency-key")
 SAYS = "onceflight-keep"
-"""By this header an application decides about the key. Of all clients, only a onceflight proxy gets it."""
+"""The header with which an application overrides the verdict. Only a onceflight proxy receives it."""
 ATTEMPT = "onceflight-attempt"
 """A onceflight proxy sends this header with each request that has a key."""
 
-GIL_RELEASE_LEN = 1 << 14  # bytes, which take longer to read than the GIL takes to hand over
+GIL_RELEASE_LEN = 1 << 14  # Above this many bytes, hashing a body takes longer than releasing the GIL.
 
 _NAME_SIZE = ctypes.sizeof(_native.HttpName)
 _REQUEST_SIZE = ctypes.sizeof(_native.HttpRequest)
 _KEY = _native.HttpName.key.offset
 _NAME = _native.HttpName.name.offset
 _OPERATION = _native.HttpName.operation.offset
-_SCOPE = 32  # hexadecimal digits in front of the client's key
+_SCOPE = 32  # This many hexadecimal digits precede the client key.
 
 
 class Defaults(NamedTuple):
-    """In whole seconds. The C library has them, and docs/http.md lists them."""
+    """Default durations in whole seconds. They come from the C library, and docs/http.md lists them."""
 
     wait: float
     keep: float
@@ -65,13 +65,13 @@ MIDDLEWARE, VIEW, VIEW_IN_WORKER = map(Defaults.of, range(3))
 
 
 class Answer(NamedTuple):
-    """A whole response."""
+    """A complete HTTP response."""
 
     code: int
     headers: Headers
     body: bytes
     reason: str = ""
-    """The application's own words for the code, where they are sent; they aren't kept."""
+    """The application's reason phrase. It is sent where possible, but never stored."""
 
     @property
     def is_unframed(self) -> bool:
@@ -88,13 +88,13 @@ class Answer(NamedTuple):
         return self._replace(headers=[*self.headers, ("Content-Length", str(len(self.body)))])
 
     def telling(self, told: str = "") -> Answer:
-        """With this ``Onceflight-Keep`` in place of the application's; by default with none."""
+        """Replaces the application's ``Onceflight-Keep`` header with ``told``, or removes it if ``told`` is empty."""
         headers = [pair for pair in self.headers if pair[0].lower() != SAYS]
         return self._replace(headers=[*headers, ("Onceflight-Keep", told)] if told else headers)
 
 
 class Refused(Exception):
-    """The request isn't executed, and gets this answer."""
+    """The request is rejected with this response, and isn't executed."""
 
     def __init__(self, answer: Answer) -> None:
         super().__init__(answer.code)
@@ -102,42 +102,42 @@ class Refused(Exception):
 
 
 class Verdict(NamedTuple):
-    """What a response says about its request."""
+    """The classification of a response, which determines how its key is settled."""
 
     keep: int
     """``KEEP``, ``NOTHING_HAPPENED`` or ``MAY_HAVE_HAPPENED``."""
     ttl: Optional[float]
-    """Seconds that the response is kept. None: as long as any other."""
+    """The response's lifetime in seconds, or None for the default."""
     status: int
     data: bytes
-    """The record: ``Rules.replay_stored`` reads it."""
+    """The encoded record, which ``Rules.replay_stored`` decodes."""
     fault: Optional[Exception]
-    """Why the response can't be kept whole, or its ``Onceflight-Keep`` was ignored."""
+    """The reason why the response can't be stored completely, or why its ``Onceflight-Keep`` was ignored."""
     undoes: bool = False
-    """What the view has written is to be rolled back."""
+    """Whether the view's writes must be rolled back."""
     told: str = ""
-    """For ``Answer.telling``."""
+    """The ``Onceflight-Keep`` value to pass to ``Answer.telling``."""
 
 
 class Keyed(NamedTuple):
     """A request with a key."""
 
     key: str
-    """The client's, unquoted."""
+    """The client key, unquoted."""
     record: _native.HttpName
-    """What a begin asks for."""
+    """The key and the fingerprint to pass to ``begin``."""
     request: _native.HttpRequest
     is_from_another: bool
-    """Another caller has sent the same."""
+    """Whether another caller has sent the same request."""
 
     @property
     def name(self) -> bytes:
-        """The name with the caller in it. It is the record's, unless the key is unique."""
+        """The name that includes the caller. It is the record's name unless the key is unique."""
         return bytes(self.record)[_NAME : _NAME + self.record.name_len]
 
     @property
     def is_unique(self) -> bool:
-        """Whether the key names its operation, whoever calls."""
+        """Whether the key alone identifies the operation, regardless of the caller."""
         return bool(self.record.operation_len)
 
     @property
@@ -147,16 +147,16 @@ class Keyed(NamedTuple):
 
     @property
     def operation(self) -> bytes:
-        """The name without a caller. Empty, unless the key is unique."""
+        """The name without the caller. It is empty unless the key is unique."""
         return bytes(self.record)[_OPERATION : _OPERATION + self.record.operation_len]
 
 
 def no_field(name: str) -> None:
-    """Of a request without headers."""
+    """The `Field` of a request without headers."""
 
 
 def key_of(field: Field) -> Optional[str]:
-    """The header with the key. The rules refuse several that differ."""
+    """Returns the value of the key header. Conflicting values are joined, so that the rules reject them."""
     found = [value for value in map(field, KEYS) if value is not None]
     return ",".join(dict.fromkeys(found)) if found else None
 
@@ -164,10 +164,9 @@ def key_of(field: Field) -> Optional[str]:
 def to_request(
     method: str, field: Field = no_field, *, scheme: str = "", body_len: int = 0, **fields: Optional[bytes]
 ) -> _native.HttpRequest:
-    """A request as the library reads it, with a path that is decoded. Fields that are None aren't known, or aren't
-    there."""
+    """Builds the C library's request struct from a decoded path. A field that is None is unknown or absent."""
     request = _native.HttpRequest(_REQUEST_SIZE, method.encode())
-    # A proxy that says nothing of the scheme may have undone TLS.
+    # A proxy that doesn't report the scheme may have terminated TLS.
     is_guessed = scheme == "http" and any(map(field, ("x-forwarded-for", "x-real-ip", "via")))
     request.scheme = latin(field("x-forwarded-proto") or ("" if is_guessed else scheme)) or None
     request.body_len, request.path_is_decoded = body_len, True
@@ -237,7 +236,7 @@ class Rules(_native.Handle):
         length: str = "",
         field: Field = no_field,
     ) -> bool:
-        """Returns whether a request has a key that counts. Its other headers are read only if it may be refused."""
+        """Returns whether the request has a key to honour. Its other headers are read only to build a rejection."""
         header = None if key is None else latin(key)
         response = ResponseHandle()
         code = quick.http_check(
@@ -258,7 +257,7 @@ class Rules(_native.Handle):
 
     def identify(self, request: _native.HttpRequest) -> Keyed:
         name, response = _native.HttpName(_NAME_SIZE), ResponseHandle()
-        # A body that is packed may be long.
+        # A compressed body may expand to any size.
         calls = lib if request.payload_len > GIL_RELEASE_LEN or request.content_encoding_len else quick
         code = calls.http_identify(self._pointer, byref(request), byref(name), response._adopt())
         if code == REFUSED:
@@ -270,7 +269,7 @@ class Rules(_native.Handle):
     def settle(
         self, lead: Lead, request: _native.HttpRequest, answer: Answer, is_whole: bool, keep: int, signs: int
     ) -> Verdict:
-        """Settles the lead as the answer says. Whatever fails is the verdict's ``fault``."""
+        """Settles the lead according to the response. A failure is returned as the verdict's ``fault``."""
         verdict, fault = _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict)), None
         given = _native_response(answer, is_whole, keep, signs)
         try:
@@ -280,7 +279,7 @@ class Rules(_native.Handle):
         return _verdict(verdict, answer.code, b"", fault)
 
     def judge(self, request: _native.HttpRequest, answer: Answer, is_whole: bool, keep: int, signs: int) -> Verdict:
-        """Returns what an answer says about its request, and settles nothing."""
+        """Classifies a response without settling anything."""
         verdict, given = (
             _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict)),
             _native_response(answer, is_whole, keep, signs),
@@ -293,7 +292,7 @@ class Rules(_native.Handle):
         return _verdict(verdict, *record.read(), _native.failure(result) if result else None)
 
     def replay_stored(self, request: _native.HttpRequest, code: int, data: bytes) -> Answer:
-        """Makes the answer from what ``judge`` has returned to store."""
+        """Builds a replay from the data that ``judge`` returned for storage."""
         response = ResponseHandle()
         check(quick.http_replay_stored(self._pointer, byref(request), code, data, len(data), response._adopt()))
         return self._replayed(response)
@@ -305,7 +304,7 @@ class Rules(_native.Handle):
         return check(quick.http_first_status(self._pointer, method.encode(), code))
 
     def replay(self, request: _native.HttpRequest, kept: Response) -> Answer:
-        """Makes the answer from a response that was kept."""
+        """Builds a replay from a stored response."""
         response = ResponseHandle()
         pointer = kept._grant.event.response
         check(quick.http_replay_for(self._pointer, byref(request), pointer, response._adopt()))
@@ -314,10 +313,9 @@ class Rules(_native.Handle):
     def refuse(
         self, reason: int, request: _native.HttpRequest, form: str = "", words: Optional[Mapping[str, str]] = None
     ) -> Answer:
-        """Makes the answer for a request whose begin failed with this code; or for ``INCOMPLETE``,
-        ``CARRIED_OUT``, ``LENGTH_REQUIRED``, ``NOT_EXECUTED``, ``NO_RESPONSE``. People get a page.
-        ``form`` is HTML with a button for them. ``words`` stand in a problem document in place of the usual ones.
-        """
+        """Builds a rejection. ``reason`` is the error code of a failed begin, or one of ``INCOMPLETE``,
+        ``CARRIED_OUT``, ``LENGTH_REQUIRED``, ``NOT_EXECUTED`` and ``NO_RESPONSE``. Browsers get a page, which includes
+        the HTML in ``form``. ``words`` override fields of the problem document."""
         response = ResponseHandle()
         check(quick.http_refuse_for(self._pointer, byref(request), reason, response._adopt()))
         answer = _answer(response)
@@ -330,7 +328,7 @@ class Rules(_native.Handle):
         return answer if REPLAYED in answer.headers else self._customised(answer)
 
     def _customised(self, rejection: Answer, form: str = "") -> Answer:
-        """The server's own page or document, if it has a function for that."""
+        """Applies the application's custom page or document function, if it has one."""
         if PAGE not in rejection.headers:
             if self._document is None or DOCUMENT not in rejection.headers:
                 return rejection
@@ -355,12 +353,12 @@ def _verdict(verdict: _native.HttpVerdict, status: int, data: bytes, fault: Opti
 
 
 def checked_fields(names: Iterable[str]) -> Tuple[str, ...]:
-    """The option ``ignore_fields``."""
+    """Validates the ``ignore_fields`` option."""
     return checks._texts("ignore_fields", names, "a list of names", "sent_at", lambda name: name.isprintable())
 
 
 def latin(header: str) -> bytes:
-    """Encodes a header. A character that no header may have becomes a backslash and digits, which no key has."""
+    """Encodes a header value. A character outside Latin-1 becomes a backslash escape, which no valid key contains."""
     return header.encode("latin-1", "backslashreplace")
 
 
