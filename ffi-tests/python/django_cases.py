@@ -1,4 +1,4 @@
-"""What test_django.py has Django's own test runner run."""
+"""Cases that test_django.py runs with Django's own test runner."""
 
 import re
 import socket
@@ -134,7 +134,7 @@ class Keys(pay_once.Keys, pay_once.KeysWithoutOnce, Site):
 
 class Commits(pay_once.Commits, Site):
     if connection.vendor == "sqlite":  # in memory, where no other process finds anything
-        test_an_earlier_release_finds_what_has_committed_before_its_worker_died = None
+        test_an_earlier_release_sees_a_commit_that_preceded_a_crash = None
 
 
 class Payments(pay_once.Payments, Site):
@@ -154,7 +154,7 @@ class WeakIdentities(pay_once.WeakIdentities, Site):
 
 
 class Requests(Orders, TestCase):
-    def test_a_view_can_want_a_key(self):
+    def test_a_view_can_require_a_key(self):
         answer = self.post("/database/")
         self.assertEqual((answer.status_code, answer.json()["type"]), (400, "urn:onceflight:problem:key-missing"))
         self.assertContains(self.post("/", headers=HTML), "reload the page with the form", status_code=400)
@@ -191,7 +191,7 @@ class Requests(Orders, TestCase):
         self.assertEqual(stranger.post("/plain/", fields).status_code, 302)
         self.assertEqual([order.books for order in Order.objects.all()], [2, 2])
 
-    def test_a_webhook_settles_a_payment_and_a_customer_is_dropped(self):
+    def test_a_webhook_decides_a_payment_and_responses_are_erased(self):
         self.client.force_login(anna := User.objects.create(username="anna"))
         self.post("/fails/broken/", "order-7")
         self.assertEqual([it.request for it in unknown_outcomes()], [f"POST /fails/broken/, user {anna.pk}"])
@@ -200,7 +200,7 @@ class Requests(Orders, TestCase):
         self.assertEqual((drop_answers(anna.pk), self.post("/account/").status_code), (1, 409))
         self.count(1)
 
-    def test_what_a_failure_without_an_exception_says_of_the_key(self):
+    def test_a_failure_without_an_exception_settles_the_key(self):
         for how, charged, status in (
             ("500", 1, 409),  # it may have charged: nobody repeats it
             ("rolled back", 1, 409),
@@ -260,19 +260,19 @@ class Requests(Orders, TestCase):
         self.twice("/twice/", 1)
         self.assertEqual(self.post("/twice/").status_code, 400)
 
-    def test_a_form_with_errors_is_no_success(self):
+    def test_a_form_with_errors_releases_the_key(self):
         """With a key from the route, by a class and by render(); see also the shop."""
         self.assertContains(self.post("/book/a/", email="nobody"), "valid email")
         for email in ("anna@example.com", "other@example.com"):
             self.assertEqual(self.post("/book/a/", email=email).url, "/done/")
         self.count(1)
 
-    def test_a_message_of_an_error_is_no_success(self):
+    def test_an_error_message_releases_the_key(self):
         for card in ("0000", "4242", "5555"):
             self.assertEqual(self.post("/message/7/", card=card).url, "/done/")
         self.assertEqual(django_views.charges, ["4242"])
 
-    def test_a_lost_mail_is_no_reason_to_pay_again(self):
+    def test_a_failed_email_does_not_cause_a_second_charge(self):
         for order, fields in ((7, {}), (8, {"page": 1})):
             django_views.charges.clear()
             for card in ("0000", "4242", "5555"):
@@ -289,7 +289,7 @@ class Requests(Orders, TestCase):
             self.assertEqual([str(message) for message in CookieStorage(request)], ["paid"])
         self.assertEqual(django_views.charges, ["4242"])
 
-    def test_a_view_can_be_called_by_itself(self):
+    def test_a_view_can_be_called_directly(self):
         request = RequestFactory().post("/database/")
         self.assertEqual(django_views.database(request).content, b"ordered")
 
@@ -304,7 +304,7 @@ class Requests(Orders, TestCase):
                     self.assertEqual(answer.status_code, 422)
         self.count(3)
 
-    def test_an_upload_that_its_view_reads_by_itself(self):
+    def test_a_view_can_stream_its_upload(self):
         for _ in range(2):
             file = SimpleUploadedFile("a.txt", b"a file")
             answer = self.client.post("/stream/", {"file": file}, headers={"Idempotency-Key": "k1"})
@@ -316,7 +316,7 @@ class Requests(Orders, TestCase):
         self.assertNotEqual(*(re.search(rb'name="idempotency_key" value="(.+?)"', it.content)[1] for it in pages))
         self.assertEqual(pages[0].headers["Cache-Control"].split(",")[0], "private")
 
-    def test_once_says_when_it_has_no_effect(self):
+    def test_once_raises_when_it_has_no_effect(self):
         client = Client()
         with self.assertRaisesRegex(Exception, "@once has no effect on plain"):
             self.post("/misplaced/", client=client)
@@ -327,12 +327,12 @@ class Requests(Orders, TestCase):
             self.post("/undoable/", new_key(), client=client)
         self.count(0)
 
-    def test_forged_requests_get_no_answer(self):
+    def test_forged_requests_get_no_replay(self):
         client, key = Client(enforce_csrf_checks=True), new_key()
         self.assertEqual(self.post("/plain/", key, client).status_code, 403)
         self.count(0)
 
-    def test_login_and_admin_are_as_before(self):
+    def test_login_and_admin_are_unaffected(self):
         User.objects.create_superuser("staff", password="staff")
         fields = {"username": "staff", "password": "staff", "next": "/admin/"}
         for _ in range(2):
@@ -342,7 +342,7 @@ class Requests(Orders, TestCase):
             self.client.post("/admin/logout/")
         self.count(2)
 
-    def test_a_session_that_has_expired_is_no_order(self):
+    def test_a_login_redirect_releases_the_key(self):
         anna = User.objects.create(username="anna")
         self.assertIn("/admin/login/", self.post("/account/").url)
         self.client.force_login(anna)
@@ -364,7 +364,7 @@ class Asynchronous(Orders, TestCase):
         self.assertEqual(answers[0].content, answers[1].content)
         self.assertEqual(await Order.objects.acount(), 1)
 
-    async def test_a_stream_is_kept_although_nobody_begins_to_read_it(self):
+    async def test_an_unread_stream_is_stored(self):
         key = {"idempotency_key": new_key()}
         unread = await self.async_client.post("/pages/async/", key)
         while (again := await self.async_client.post("/pages/async/", key)).status_code == 409:
@@ -422,7 +422,7 @@ class Shop(Orders, TestCase):
 class Tables(TransactionTestCase):
     """Without a transaction around each test."""
 
-    def test_a_route_is_free_again_in_the_next_test(self):
+    def test_a_route_key_is_released_between_tests(self):
         for _ in range(2):
             self.client.post("/book/a/", {"books": 1, "email": "a@example.com"})
         self.assertEqual(Order.objects.count(), 1)
@@ -434,17 +434,17 @@ class Tables(TransactionTestCase):
         self.assertEqual(Order.objects.count(), 1, "the other one was rolled back")
         self.assertEqual(connection.execute_wrappers, [])
 
-    test_and_in_the_next_one = test_a_route_is_free_again_in_the_next_test
+    test_and_in_the_next_one = test_a_route_key_is_released_between_tests
 
     def test_a_view_without_once_gets_no_transaction(self):
         for _ in range(2):
             self.assertEqual(self.client.post("/durable/", headers={"Idempotency-Key": "k1"}).status_code, 302)
         self.assertEqual(Order.objects.count(), 1)
 
-    def test_keys_go_also_where_a_test_wants_no_signal(self):
-        self.test_a_route_is_free_again_in_the_next_test()
+    def test_flush_deletes_keys_without_post_migrate(self):
+        self.test_a_route_key_is_released_between_tests()
         call_command("flush", interactive=False, inhibit_post_migrate=True)
-        self.test_a_route_is_free_again_in_the_next_test()
+        self.test_a_route_key_is_released_between_tests()
 
 
 @skipUnless(connection.vendor in ("postgresql", "mysql"), "threads can't share a database in memory")
@@ -469,7 +469,7 @@ class LongViews(Orders, TransactionTestCase):
         with ThreadPoolExecutor() as self.pool:
             return super().run(result)
 
-    def test_a_view_at_work_is_left_alone(self):
+    def test_a_running_view_keeps_its_lease(self):
         key = new_key()
         with mock.patch.object(leases, "LEASE", 0):  # so only a renewal says that it lives
             first = self.request(key)
@@ -494,7 +494,7 @@ class LongViews(Orders, TransactionTestCase):
             for (other,) in cursor.fetchall():
                 cursor.execute(f"KILL {other}")
 
-    def test_one_whose_connection_breaks_is_lost(self):
+    def test_a_view_whose_connection_breaks_loses_its_lead(self):
         for only_database, status in ((False, 409), (True, 200)):
             with self.subTest(only_database=only_database):
                 key, path = new_key(), "/long/database/" if only_database else "/long/"
@@ -510,7 +510,7 @@ class LongViews(Orders, TransactionTestCase):
 
 @skipIf(connection.vendor == "sqlite", "a file isn't away")
 class Outage(Orders, TransactionTestCase):
-    def test_a_database_that_is_away_is_unavailable(self):
+    def test_an_unreachable_database_is_reported_as_unavailable(self):
         connection.close()
         with socket.socket() as closed, self.assertLogs("onceflight.django"):
             closed.bind(("127.0.0.1", 0))
@@ -542,11 +542,11 @@ class RestFramework(Orders, TestCase):
         answers = [self.order(f"/api/{path}/7/", "k1").json() for path in ("pay", "refund", "pay")]
         self.assertEqual(answers, ["paid", "refunded", "paid"])
 
-    def test_a_refused_entry_is_free(self):
+    def test_invalid_input_releases_the_key(self):
         self.assertEqual(self.order("/api/orders/", "k1", books="none").status_code, 400)
         self.assertEqual(self.order("/api/orders/", "k1").status_code, 201)
 
-    def test_its_users_are_told_apart(self):
+    def test_rest_framework_users_have_separate_keys(self):
         for name in ("anna", "bert"):
             User.objects.create(username=name)
         for name in ("anna", "bert", "anna", "bert"):
@@ -567,11 +567,11 @@ class Settings(SimpleTestCase):
         view.actions = ["export"]  # a ViewSet has a dict there
         self.assertFalse(policy_of(view, "GET").is_key_needed)
 
-    def test_each_mistake_has_a_way_out(self):
+    def test_each_configuration_error_names_its_remedy(self):
         ours, others = django_site.MIDDLEWARE[-1], django_site.MIDDLEWARE[:-1]
         self.assertEqual(self.faults(), "")
         self.assertIn(f'Add "{ours}"', self.faults(MIDDLEWARE=others))
-        self.assertIn("before django.contrib.sessions", self.faults(MIDDLEWARE=[ours, *others]))
+        self.assertIn("precedes django.contrib.sessions", self.faults(MIDDLEWARE=[ours, *others]))
         self.assertIn("no WAITS; there are", self.faults(ONCEFLIGHT={"WAITS": 1}))
         self.assertIn("wait='1 s': pass a number", self.faults(ONCEFLIGHT={"WAIT": "1 s"}))
         self.assertIn("No module named 'shop.errors'", self.faults(ONCEFLIGHT={"DOCUMENT": "shop.errors.document"}))
@@ -580,7 +580,7 @@ class Settings(SimpleTestCase):
 
 
 class Records(TestCase):
-    def test_the_table_is_the_librarys(self):
+    def test_the_table_has_the_librarys_schema(self):
         self.client.post("/plain/", headers={"Idempotency-Key": "k1"})
         with connection.cursor() as cursor:
             cursor.execute("SELECT state FROM onceflight_records")

@@ -1,4 +1,4 @@
-"""What @once does in every framework. django_cases.py, flask_app.py and fastapi_cases.py each give it a site.
+"""Cases for @once in every framework. django_cases.py, flask_app.py and fastapi_cases.py each give it a site.
 
 `Keys` and `KeysWithoutOnce` show how an adapter reads requests. `Commits` and `Payments` involve the view's rows, so
 they are also run on the servers. A site has the `OPTIONS`, and these:
@@ -87,7 +87,7 @@ class Keys(Views):
         first, again, other = (self.pay(path, file=file) for file in (b"one", b"one", b"two"))
         self.assertEqual((first.text, again.text, other.status, len(self.orders())), ("one 1", "one 1", 422, 1))
 
-    def test_only_a_proxy_hears_what_became_of_the_key(self):
+    def test_only_a_proxy_receives_the_keep_header(self):
         def view(what):
             answer = self.answer("", 200)
             answer.headers["Onceflight-Keep"] = "no"
@@ -97,7 +97,7 @@ class Keys(Views):
         answers = [self.pay(path, headers=headers) for headers in ({}, {"Onceflight-Attempt": "1"})]
         self.assertEqual([answer.headers.get("Onceflight-Keep") for answer in answers], [None, "no"])
 
-    def test_the_options_count(self):
+    def test_options_are_applied(self):
         path = self.serve(self.order)
         with mock.patch.object(Records, "settle", autospec=True, side_effect=Records.settle) as settle:
             self.assertEqual([self.pay(path, sent_at=at).text for at in "12"], ["tea 1"] * 2)
@@ -124,7 +124,7 @@ class Commits(Views):
         self.assertEqual((other.status, "sent before, with other details" in other.text), (422, True))
         self.assertEqual(len(self.orders()), 2)
 
-    def test_what_an_answer_says_of_the_key(self):
+    def test_the_response_status_settles_the_key(self):
         path = self.serve(self.fails, atomic=True)
         stays = not self.undoes_after_an_exception
         for how, charges, statuses, rows in (
@@ -153,7 +153,7 @@ class Commits(Views):
         said = [self.staff("decide", key, happened=True) for key in ("order-8", "order-7", "order-7")]
         self.assertEqual((said, self.pay(path, "order-7").status, len(self.charged)), ([False, True, False], 409, 2))
 
-    def test_only_the_database_is_undone_and_free(self):
+    def test_only_database_rolls_back_and_releases_the_key(self):
         def view(what):
             self.add(what)
             return self.answer("", {2: 503, 3: 200}[len(self.charged)])
@@ -161,7 +161,7 @@ class Commits(Views):
         path = self.serve(view, only_database=True)
         self.assertEqual(([self.pay(path).status for _ in range(4)], len(self.orders())), ([500, 503, 200, 200], 1))
 
-    def test_an_earlier_release_finds_what_has_committed_before_its_worker_died(self):
+    def test_an_earlier_release_sees_a_commit_that_preceded_a_crash(self):
         """It reads only the record, and repeats such work while that is open."""
         path = self.serve(self.order, only_database=True)
         self.pay(path, "0")  # makes the tables
@@ -170,7 +170,7 @@ class Commits(Views):
         self.assertEqual([state for (state,) in self.sql("SELECT state FROM onceflight_records")], [2, 2])
         self.assertEqual(self.pay(path).text, "tea 2")
 
-    def test_what_is_streamed_is_kept_when_it_ends(self):
+    def test_a_stream_is_stored_when_it_ends(self):
         path = self.serve(lambda what: self.add(what) or self.stream(iter(["one", "two"])))
         self.assertEqual(([self.pay(path).text for _ in range(2)], len(self.orders())), (["onetwo"] * 2, 1))
 

@@ -1,4 +1,4 @@
-"""Orders, payments and bookings in Django that happen once, however often the customer clicks.
+"""Protects orders, payments and bookings in Django against duplicate requests.
 
 # settings.py
 INSTALLED_APPS = [..., "onceflight.django"]
@@ -11,18 +11,7 @@ from onceflight.django import once, provider_key
 def pay(request, order):
     ...  # Unless the order is paid, call bank.charge(card, idempotency_key=provider_key(request)).
 
-docs/django.md has the rest. This folder is Django's adapter of ``_once``, whose head explains the steps.
-
-| file | |
-|-|-|
-| ``decorators``, ``middleware`` | what a view says of its key; runs it once |
-| ``requests``, ``failures`` | what a request says; how a view says that nothing was ordered |
-| ``work``, ``late_begin``, ``streams`` | a view's transaction; its start on SQLite; a streaming response |
-| ``pages``, ``templates/``, ``templatetags/`` | replays and refusals; the key in a form |
-| ``database`` | our own short transactions, on Django's connection |
-| ``tables``, ``migrations/``, ``management/`` | makes the tables; ``flush`` empties them |
-| ``staff``, ``models``, ``admin`` | lists and settles unknown outcomes |
-| ``apps``, ``conf`` | what Django does when it starts; the setting ``ONCEFLIGHT`` |
+See docs/django.md for the guide. This package is Django's adapter for ``_once``, whose docstring explains the steps.
 """
 
 from ..errors import NothingHappened

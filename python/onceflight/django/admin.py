@@ -20,7 +20,7 @@ from .models import UnknownOutcome
 from .staff import decide, unknown_outcomes
 
 LISTED = "_onceflight_listed"
-"""A request's attribute with the outcomes that it shows, by their epoch."""
+"""The request attribute that maps the epochs of the listed records to their outcomes."""
 CONFIRMED = "confirmed"
 """The field that the confirmation page adds to the action's form."""
 

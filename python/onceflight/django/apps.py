@@ -1,4 +1,4 @@
-"""What Django does when it starts: the tables, the template tag, the checks."""
+"""Startup configuration: the tables, the template tag and the system checks."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class OnceflightConfig(AppConfig):
         from . import database, failures
         from .tables import after_migration
 
-        # As {% csrf_token %}, the tag needs no {% load %}.
+        # Like {% csrf_token %}, the tag needs no {% load %}.
         if TAGS not in Engine.default_builtins:
             Engine.default_builtins.append(TAGS)
         failures.watch()
@@ -45,12 +45,14 @@ def check_settings(**_: Any) -> List[CheckMessage]:
     found: List[CheckMessage] = []
     order = list(settings.MIDDLEWARE)
     if MIDDLEWARE not in order:
-        found.append(Error("MIDDLEWARE lacks it", hint=f'Add "{MIDDLEWARE}" at its end.', id="onceflight.E001"))
+        found.append(Error("MIDDLEWARE lacks onceflight", hint=f'Add "{MIDDLEWARE}" at its end.', id="onceflight.E001"))
     else:
         late = [name for name in BEFORE if name in order[order.index(MIDDLEWARE) :]]
         if late:
             hint = f'Move "{MIDDLEWARE}" to the end.'
-            found.append(Error(f"In MIDDLEWARE it stands before {', '.join(late)}", hint=hint, id="onceflight.E002"))
+            found.append(
+                Error(f"In MIDDLEWARE, onceflight precedes {', '.join(late)}", hint=hint, id="onceflight.E002")
+            )
     try:
         options()
     except ImproperlyConfigured as error:

@@ -1,4 +1,4 @@
-"""The setting ``ONCEFLIGHT``. Everything in it has a default."""
+"""The ``ONCEFLIGHT`` setting, in which every entry is optional."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def choices() -> Dict[str, Any]:
 
 
 def database() -> str:
-    """The alias of the database that has the orders and the records."""
+    """Returns the alias of the database that holds both the application's rows and the records."""
     return str(choices()["DATABASE"])
 
 

@@ -1,4 +1,4 @@
-"""How the records' queries reach Django's own connection."""
+"""Runs the record queries on Django's own connection."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from .conf import database
 
 _PARAMETER = re.compile(r"(?<![:\w]):([a-z_]+)")
 
-# At any higher level, a claim that meets another one is refused. A connection that has died without a word would keep
-# its locks for hours.
+# At a higher isolation level, concurrent claims fail. Without the timeouts, a dead connection would keep its locks for
+# hours.
 BEGIN = {
     "postgresql": (
         "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1s';"
@@ -42,7 +42,7 @@ def execute(sql: str, values: Values) -> Reply:
 
 
 def sqlite_file() -> Optional[str]:
-    """None: the database is a server. Empty: it is in memory."""
+    """Returns the path of the SQLite file, which is empty in memory, or None for a database server."""
     connection = connections[database()]
     if connection.vendor != "sqlite":
         return None
@@ -51,7 +51,7 @@ def sqlite_file() -> Optional[str]:
 
 
 class DjangoDatabase:
-    """The request's own connection has no transaction before its view, nor after it. Except in tests."""
+    """Uses the request's own connection, which has no open transaction before or after the view, except in tests."""
 
     log = logging.getLogger("onceflight.django")
 
@@ -75,7 +75,7 @@ class DjangoDatabase:
         except (OperationalError, InterfaceError) as error:
             raise Unavailable(error) from error
         finally:
-            connections[database()].close()  # it is this thread's
+            connections[database()].close()  # The connection belongs to this background thread.
 
 
 def _in_short_transaction(use: Callable[[Records], T]) -> T:
@@ -94,14 +94,14 @@ def _in_short_transaction(use: Callable[[Records], T]) -> T:
         except (DatabaseError, InterfaceError):
             if connection.vendor != "sqlite":
                 connection.close()
-                with suppress(DatabaseError):  # as Django does after a rollback that has failed
+                with suppress(DatabaseError):  # Django also reconnects after a failed rollback.
                     connection.connect()
         raise
     return result
 
 
 def is_unavailable(error: BaseException) -> bool:
-    """Whether there is no connection to the database's server."""
+    """Returns whether an error means that the database server can't be reached."""
     connection = connections[database()]
     if not isinstance(error, (OperationalError, InterfaceError)) or connection.vendor == "sqlite":
         return False
@@ -109,7 +109,7 @@ def is_unavailable(error: BaseException) -> bool:
 
 
 def manage_checkpoints() -> None:
-    """See ``_once/sqlite_log``."""
+    """Installs the checkpoint handling of ``_once/sqlite_wal``."""
     connection_created.connect(_disable_autocheckpoint)
     request_finished.connect(_checkpoint_if_large)
 

@@ -1,4 +1,4 @@
-"""``@once``: what a view says of its key."""
+"""The ``@once`` decorator, which attaches a policy to a view for the middleware to apply."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from .._once.policy import DEFAULT_POLICY, POLICY, Key, Policy
 View = TypeVar("View", bound=Callable[..., Any])
 
 WORK = "_onceflight_work"
-"""A request's attribute while its view works."""
+"""The request attribute that holds the `DjangoWork` while the view runs."""
 KEY_ERROR = "_onceflight_key_error"
-"""A request's attribute with an EmptyKey error. ``@once`` raises it, so that a login check above it can run first."""
+"""The request attribute that holds an EmptyKey error. ``@once`` raises it, so that an outer login check runs first."""
 
 
 @overload
@@ -65,14 +65,14 @@ def once(
 
     def decorate(view: Callable[..., Any]) -> Callable[..., Any]:
         def check(arguments: Any) -> None:
-            # Of a method, the first one is the view itself. A request of Django REST framework has Django's.
+            # A method's first argument is the view instance. A REST framework request wraps Django's.
             request = next(it for it in arguments if hasattr(it, "META"))
             request = getattr(request, "_request", request)
-            # A test may call the view by itself. Then no route has led here.
+            # There is no resolver match if a test calls the view directly.
             if request.resolver_match is not None and getattr(request, POLICY, None) != policy:
                 raise ImproperlyConfigured(
                     f"@once has no effect on {view.__qualname__}. Is onceflight.django.IdempotencyMiddleware in"
-                    " MIDDLEWARE? And does @once stand above all other decorators?"
+                    " MIDDLEWARE? Is @once above all other decorators?"
                 )
             if hasattr(request, KEY_ERROR):
                 raise getattr(request, KEY_ERROR)
@@ -114,19 +114,19 @@ def provider_key(request: HttpRequest) -> str:
 
 
 def policy_of(view: Callable[..., Any], method: str) -> Policy:
-    """Those of a function, of a class, or of the class's method that answers this request."""
+    """Returns the policy of a function, a class, or the method that handles this request."""
     kind = _class_of(view)
     handler = None if kind is None else getattr(kind, _handler(view, method), None)
     return getattr(view, POLICY, None) or getattr(handler, POLICY, DEFAULT_POLICY)
 
 
 def name_of(view: Callable[..., Any], method: str) -> Tuple[str, str]:
-    """The module, and the function's name or that of the class and its method: Django calls all class-based views the
-    same."""
+    """Returns the view's module and name. Django gives all class-based views the same name, so their name is built from
+    the class and the method."""
     kind = _class_of(view)
     if kind is None:
         return view.__module__, view.__qualname__
-    # Django REST framework makes a class of a function, and gives it the function's name alone.
+    # REST framework wraps a function in a class, and copies only the function's ``__name__``.
     name = kind.__name__ if kind.__qualname__ == "WrappedAPIView" else kind.__qualname__
     return kind.__module__, f"{name}.{_handler(view, method)}"
 

@@ -1,6 +1,4 @@
-"""How views say that nothing was ordered, though they answer with status 200 or a redirect: a form comes back with its
-errors, or the customer is told of an error by ``messages``.
-"""
+"""Detects views that report a failure with status 200 or a redirect, through form errors or an error message."""
 
 from __future__ import annotations
 
@@ -16,7 +14,7 @@ from .work import DjangoWork
 
 
 def shows_errors(context: Optional[Mapping[str, Any]]) -> bool:
-    """Whether a page shows a form that was sent and found wrong. What nobody has checked yet isn't checked now."""
+    """Returns whether a context contains a bound form that failed validation. It never triggers validation itself."""
     for value in (context or {}).values():
         if isinstance(value, BaseForm) and value.is_bound and value._errors:
             return True
@@ -27,18 +25,18 @@ def shows_errors(context: Optional[Mapping[str, Any]]) -> bool:
 
 
 def has_error_message(request: HttpRequest) -> bool:
-    """Whether the view has left a message of an error for the next page, and none of a success."""
+    """Returns whether the view has queued an error message, and no success message."""
     levels = {message.level for message in getattr(getattr(request, "_messages", None), "_queued_messages", ())}
     return ERROR in levels and SUCCESS not in levels
 
 
-SUCCESS, ERROR = 25, 40  # of django.contrib.messages, which may not be installed
+SUCCESS, ERROR = 25, 40  # These are the levels of django.contrib.messages, which may not be installed.
 
 
 def watch() -> None:
-    """From now on, a view's work knows what the pages are made from that it renders for its request.
+    """Patches the template backends so that a request's `Work` sees the context of each template that it renders.
 
-    Django has no other place that sees this for ``render()``. Its own test client wraps a template's method, too.
+    Django has no other hook that covers ``render()``. Its own test client also wraps a template method.
     """
     for engine in "django", "jinja2":
         try:

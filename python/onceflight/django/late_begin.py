@@ -1,8 +1,8 @@
-"""On SQLite, a view's transaction begins with its first write.
+"""On SQLite, delays a view's transaction until its first write.
 
-Only one transaction can write at a time, and one that has read can't write any more once another has. So a transaction
-has to have the lock from its start. Begun with the view, it would keep all others from writing while a bank works: no
-customer could log in meanwhile. What the view reads before its first write it reads outside of any transaction.
+SQLite allows one writer at a time, and a transaction that has read can't write once another one has. A transaction must
+therefore hold the write lock from its start. If it started with the view, it would block all other writes, including
+logins, during the call to the provider. Reads before the first write run outside any transaction.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ READS = re.compile(r"\s*(SELECT|EXPLAIN|PRAGMA)\b", re.IGNORECASE)
 
 
 class LateBegin:
-    """Wraps what a connection executes, between the start of Django's ``atomic`` and its end."""
+    """An execute wrapper that is installed for the duration of Django's ``atomic`` block."""
 
     def __init__(self) -> None:
         self._waiting: List[str] = []
-        """The statements that have begun a transaction and its savepoints, but for the database."""
+        """The BEGIN and SAVEPOINT statements that haven't been sent to the database yet."""
         self._has_begun = False
 
     def __call__(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
@@ -31,7 +31,7 @@ class LateBegin:
         if words[0] == "RELEASE":
             self._waiting = self._waiting[: self._waiting.index(f"SAVEPOINT {words[-1]}")]
             return None
-        if words[0] == "ROLLBACK":  # to a savepoint, since which nothing was written
+        if words[0] == "ROLLBACK":  # Nothing has been written since that savepoint.
             return None
         connection = context["connection"]
         with connection.wrap_database_errors:

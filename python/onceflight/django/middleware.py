@@ -1,4 +1,4 @@
-"""The middleware: a view whose request has a key runs once."""
+"""The middleware that runs a view once per key."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ log = DjangoDatabase.log
 
 
 class IdempotencyMiddleware:
-    """Honours the keys of forms and the header ``Idempotency-Key``. It stands last in ``MIDDLEWARE``."""
+    """Honours the ``Idempotency-Key`` header and the key field of forms. It must be last in ``MIDDLEWARE``."""
 
     sync_capable = async_capable = True
 
@@ -49,7 +49,8 @@ class IdempotencyMiddleware:
             return self._call_async(request)
         try:
             response = self.get_response(request)
-        except BaseException as error:  # such as end a worker; all others are responses by now
+        except BaseException as error:
+            # Only exceptions such as SystemExit get here. Django turns all others into responses.
             self._abort(request, error)
             raise
         return self._finish(request, response)
@@ -61,7 +62,7 @@ class IdempotencyMiddleware:
         async def respond() -> Any:
             return await self.get_response(request), contextvars.copy_context()
 
-        # Django cancels a request when its client leaves. A payment is brought to its end first.
+        # Django cancels a request when its client disconnects, but a payment must finish first.
         task = asyncio.ensure_future(respond())
         cancelled: Optional[asyncio.CancelledError] = None
         while not task.done():
@@ -71,20 +72,21 @@ class IdempotencyMiddleware:
                 cancelled = error
         try:
             response, context = task.result()
-            for variable, value in context.items():  # such as the language
+            # Context variables such as the active language must reach the outer middleware.
+            for variable, value in context.items():
                 variable.set(value)
             work: Optional[DjangoWork] = getattr(request, WORK, None)
             response = await sync_to_async(self._finish)(request, response)
         except BaseException as error:
             await sync_to_async(self._abort)(request, error)
             raise
-        # At once: the client may leave before Django asks for the first piece.
+        # The relay starts immediately, because the client may disconnect before Django requests the first chunk.
         reading = work.relay.start() if work and work.relay and hasattr(request, "scope") else None
         if cancelled is not None:
             if reading is not None:
                 await asyncio.wait([reading])
             elif work is not None and response.streaming:
-                await sync_to_async(response.close)()  # which reads the rest
+                await sync_to_async(response.close)()  # Closing reads the rest of the stream.
             raise cancelled
         return response
 
@@ -96,7 +98,7 @@ class IdempotencyMiddleware:
         except Exception as error:
             if not is_unavailable(error):
                 raise
-            log.error("%s %s is refused, because the database is away: %s", request.method, request.path, error)
+            log.error("%s %s is rejected because the database is unavailable: %s", request.method, request.path, error)
             return self._reject(request, BUSY)
 
     def _begin(self, request: HttpRequest, view: Callable[..., Any], names: Any) -> Optional[HttpResponseBase]:
@@ -114,7 +116,7 @@ class IdempotencyMiddleware:
             return None
         except Refused as refused:
             hint = "Does the form have {% idempotency_key %}?"
-            log.warning("%s %s has no key that can be used. %s", request.method, request.path, hint)
+            log.warning("%s %s has no valid key. %s", request.method, request.path, hint)
             return pages.answer(request, refused.answer)
         if named is None:
             return None
@@ -122,7 +124,7 @@ class IdempotencyMiddleware:
         is_atomic = policy.is_key_needed or connections[database()].settings_dict["ATOMIC_REQUESTS"]
         work.start(uses_transaction=uses_transaction and is_atomic)
         if work.early_response is not None:
-            # The first request has changed its session meanwhile. Django may save this one's copy.
+            # The first request may have changed the session, so Django must not save this outdated copy.
             getattr(request, "session", request).__dict__.pop("_session_cache", None)
             return pages.answer(request, work.early_response)
         setattr(request, WORK, work)
@@ -144,7 +146,8 @@ class IdempotencyMiddleware:
         work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
         if work is not None:
             work.has_error_message = work.has_error_message or has_error_message(request)
-            with suppress(Exception):  # Django's own middleware does the same later, too late for a replay to have them
+            # Django's middleware stores the messages too late for them to be part of a replay.
+            with suppress(Exception):
                 request._messages.update(response)
             try:
                 work.finish(response)
@@ -157,11 +160,11 @@ class IdempotencyMiddleware:
     def _unknown_outcome_page(
         self, request: HttpRequest, work: DjangoWork, response: HttpResponseBase
     ) -> HttpResponseBase:
-        """A person who may have paid gets another page than the site's own for errors, which invites another try."""
+        """Replaces the site's 500 page, which would invite a customer who may have paid to try again."""
         rejection = pages.answer(request, work.refuse(NO_RESPONSE))
         if not rejection.headers["Content-Type"].startswith("text/html"):
             return response
-        rejection._has_been_logged = True  # the error was
+        rejection._has_been_logged = True  # Django has already logged the exception.
         return rejection
 
     def _abort(self, request: HttpRequest, error: BaseException) -> None:

@@ -1,4 +1,4 @@
-"""What staff see: requests of which nobody knows whether they took effect."""
+"""The unmanaged model behind the admin list of blocked requests."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from .._once import recovery
 
 
 class UnknownOutcome(models.Model):
-    """A record of the library's. Only those are listed here whose work has ended without a result."""
+    """A row of the records table. The admin lists only those whose view ended without a known outcome."""
 
     epoch = models.BigIntegerField(primary_key=True)
     scope = models.BinaryField()

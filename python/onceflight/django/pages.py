@@ -1,4 +1,4 @@
-"""Replays and refusals, in place of the view's answer. People get a page, and programs a problem document."""
+"""Converts replays and rejections to Django responses. Browsers get a page, and API clients a problem document."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from .._http.rules import Answer
 TEMPLATE = "onceflight/refused.html"
 
 PARTS = pages.PARTS + "\n{form}"
-"""What the library fills in, for the template."""
+"""The format in which the C library returns the values for the template."""
 
 TOKEN = '<input type="hidden" name="csrfmiddlewaretoken" value="">'
-"""Stands for a form's token until it is shown. Making one sets a cookie."""
+"""A placeholder for the CSRF field. The token is generated only when a form is shown, because that sets a cookie."""
 
 
 def answer(request: HttpRequest, answer: Answer) -> HttpResponse:
@@ -31,7 +31,7 @@ def answer(request: HttpRequest, answer: Answer) -> HttpResponse:
         body = _page(request, body).encode()
     response = HttpResponse(body, status=answer.code, headers=headers)
     if "Location" in headers:
-        response.url = headers["Location"]  # as redirects have it
+        response.url = headers["Location"]  # Django's redirect responses have this attribute.
     for name, value in answer.headers:
         if name.lower() == "set-cookie":
             response.cookies.update(SimpleCookie(value))
@@ -47,6 +47,6 @@ def _page(request: HttpRequest, parts: bytes) -> str:
     context = {"problem": problem}
     try:
         return str(render_to_string(TEMPLATE, context, request))
-    except TemplateDoesNotExist:  # the project's engines don't look into applications
+    except TemplateDoesNotExist:  # The project's template engines don't search application directories.
         own = Engine(dirs=[str(Path(__file__).parent / "templates")])
         return str(own.get_template(TEMPLATE).render(Context(context)))

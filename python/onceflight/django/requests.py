@@ -1,4 +1,4 @@
-"""What a request of Django's says: its key, its caller and its body."""
+"""Reads the key, the caller and the body of a Django request."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ from .decorators import name_of
 
 
 def name_request(request: HttpRequest, view: Callable[..., Any], policy: Policy, names: Any) -> Optional[NamedRequest]:
-    """None: it has no key, and needs none. Raises Refused and EmptyKey."""
+    """Returns None if the request has no key and needs none. Raises Refused and EmptyKey."""
     method, header = request.method or "", request.headers.get
     route, key, body = None, None, None
     lock = policy.lock_name({**names, "request": request})
     if policy.key is not None:
         module, name = name_of(view, method)
         route = policy.route(name, {**names, "request": request}, module)
-    # A view that is exempt from Django's own look into the form may want to read the upload as it comes.
+    # Django doesn't parse the form of a CSRF-exempt view, which may want to stream the upload.
     reads_itself = getattr(view, "csrf_exempt", False) and not policy.is_key_needed and not hasattr(view, "cls")
     if route is None:
         key = key_of(header)
@@ -66,7 +66,7 @@ def _may_have_field(request: HttpRequest, policy: Policy, reads_itself: bool) ->
 
 
 def _body(request: HttpRequest, reads_itself: bool) -> Body:
-    """The view still gets to parse it in its own way."""
+    """Reads the body in such a way that the view can still parse it."""
     length = request.META.get("CONTENT_LENGTH", "")
     try:
         if request.content_type != UPLOAD:
@@ -99,7 +99,7 @@ def _of_form(form: Any, files: Any) -> Body:
 
 
 def _caller(request: HttpRequest, view: Callable[..., Any], key: Optional[str]) -> Caller:
-    """The user, also one whom only Django REST framework knows; or else a guest by the session."""
+    """Identifies the user, including one that only REST framework authenticates, or else the guest's session."""
     user = getattr(request, "user", None)
     if not getattr(user, "is_authenticated", False):
         user = _user_of_rest_framework(request, view)
@@ -132,5 +132,5 @@ def _user_of_rest_framework(request: HttpRequest, view: Callable[..., Any]) -> A
     made.action_map, made.args, made.kwargs = getattr(view, "actions", None), (), {}
     try:
         return made.initialize_request(request).user
-    except Exception:  # the view refuses such a request
+    except Exception:  # The view rejects such a request.
         return None

@@ -1,4 +1,4 @@
-"""For staff, and for a bank's webhook."""
+"""Lists and resolves blocked requests, for operators and webhooks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .database import records, sqlite_file
 
 
 def unknown_outcomes() -> List[UnknownOutcome]:
-    """What staff have to look at, the latest first."""
+    """Returns the blocked requests, newest first."""
     return recovery.unknown_outcomes(records(), sqlite_file())
 
 
@@ -31,5 +31,5 @@ def decide(outcome: Union[UnknownOutcome, str], *, happened: bool, even_if_finis
 
 
 def drop_answers(user: Union[str, int]) -> int:
-    """Drops the answers that are kept for the user with this id, and returns how many. Their orders stay done."""
+    """Erases the responses that are stored for this user ID, and returns their count. The requests remain completed."""
     return recovery.drop_answers(records(), user)

@@ -1,4 +1,4 @@
-"""A streaming response of a view with a key. Its client gets each piece at once, and the key keeps all of them."""
+"""Records a streaming response. The client receives each chunk immediately, and the complete body is stored."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .._http.rules import BROKE_OFF, Answer
 
 
 def record(response: StreamingHttpResponse, head: Answer, keeper: StreamKeeper) -> Optional[Relay]:
-    """Returns what reads the content, if that is asynchronous."""
+    """Starts recording the content. Returns the relay that reads it if the content is asynchronous."""
     content, recording = response.streaming_content, Recording(head, keeper.most)
     if getattr(response, "is_async", False):
         relay = Relay(content, Stream(iter(()), lambda: None, keeper, recording), keeper.finish_within)
@@ -21,13 +21,13 @@ def record(response: StreamingHttpResponse, head: Answer, keeper: StreamKeeper) 
         return relay
     stream = Stream(iter(content), lambda: None, keeper, recording)
     response.streaming_content = stream
-    # Before the view's own generator is closed, which would look like its end.
+    # This must run before the view's generator is closed, which would look like the end of the stream.
     response._resource_closers.insert(0, stream.close)
     return None
 
 
 class Relay:
-    """Reads in a task of its own, because Django cancels the request's when the client leaves."""
+    """Reads the content in a separate task, because Django cancels the request's task when the client disconnects."""
 
     def __init__(self, content: AsyncIterator[bytes], stream: Stream, finish_within: float) -> None:
         self._content, self._stream, self._finish_within = content, stream, finish_within
@@ -35,7 +35,7 @@ class Relay:
         self._is_cancelled = False
 
     def start(self) -> asyncio.Task[None]:
-        """From now on it has ``finish_within`` seconds, unless a client reads."""
+        """Starts reading. The task is cancelled after ``finish_within`` seconds unless a client is consuming it."""
         if self._task is None:
             self._queue: asyncio.Queue[Optional[bytes]] = asyncio.Queue()
             self._task = asyncio.ensure_future(self._read())
@@ -52,7 +52,7 @@ class Relay:
         finally:
             self._is_cancelled = True
             self._time(task)
-            while not self._queue.empty():  # the task may wait for that
+            while not self._queue.empty():  # The task may be waiting for the queue to drain.
                 self._queue.get_nowait()
                 self._queue.task_done()
             await asyncio.wait([task])
@@ -67,7 +67,8 @@ class Relay:
             async for chunk in self._content:
                 await sync_to_async(self._stream.add)(chunk)
                 self._queue.put_nowait(chunk)
-                if not self._stream.is_recorded:  # it is too large to hold, so the client sets the pace
+                # The body is too large to store, so the client's backpressure applies.
+                if not self._stream.is_recorded:
                     if self._is_cancelled:
                         return
                     await self._queue.join()

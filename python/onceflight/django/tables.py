@@ -1,4 +1,4 @@
-"""The tables in the application's database. They are the library's own, so its programs can read them, too."""
+"""Creates and empties the tables in the application's database. They have the schema that the SQL stores use."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def make(alias: str) -> None:
 
 
 def after_migration(*, using: str, **_: Any) -> None:
-    """Makes the tables where tests run without migrations, and what they lack after a restore."""
+    """Creates the tables if tests run without migrations, and any parts that are missing after a restore."""
     if router.allow_migrate(using, "onceflight"):
         make(using)
 

@@ -1,4 +1,4 @@
-"""One view at work in Django. With ``@once``, what it writes and what it answers commit together, or neither does."""
+"""Runs one Django view. With ``@once``, its writes and its response commit atomically."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from .late_begin import LateBegin
 
 WRITES = ("INSERT", "UPDATE", "DELETE")
 SESSIONS = "django_session"
-"""Django's table of sessions. A write there is no sign that the view has done its work."""
+"""Django's session table. A write to it doesn't show that the view has done its work."""
 
 
 class DjangoWork(Work):
     relay: Optional[streams.Relay] = None
 
     def start(self, *, uses_transaction: bool) -> None:
-        """Afterwards the view may run, unless there is an ``answer_instead``."""
+        """Waits for the lead. Afterwards the view may run, unless there is an ``early_response``."""
         self.wait_for_lead()
         if self.early_response is None:
             self.transaction = view = ViewTransaction(self)
@@ -35,7 +35,7 @@ class DjangoWork(Work):
             self.enter()
 
     def finish(self, response: HttpResponseBase) -> None:
-        """Commits, and keeps the response if it is one to keep. Raises Lost if another request has taken over."""
+        """Commits and settles the record. Raises LeaseLost if another request has taken over."""
         headers = [*response.items(), *(("Set-Cookie", cookie.OutputString()) for cookie in response.cookies.values())]
         answer = Answer(response.status_code, headers, b"" if response.streaming else response.content)
         verdict = self.note_answer(answer, is_whole=not response.streaming, signs=HAS_BEGUN * response.streaming)
@@ -50,17 +50,17 @@ class DjangoWork(Work):
 
 
 class ViewTransaction:
-    """It is the `Transaction` of its work, on the request's own connection."""
+    """Implements the `Transaction` protocol of a `Work` on the request's own connection."""
 
     has_written = False
-    """It has written to the database, and not undone that by a savepoint."""
+    """Whether the view has made a write that wasn't rolled back to a savepoint."""
 
     def __init__(self, work: DjangoWork) -> None:
         self._work = work
         self._atomic: Optional[transaction.Atomic] = None
-        self._savepoints: Dict[str, bool] = {}  # with what has_written was
+        self._savepoints: Dict[str, bool] = {}  # This maps each savepoint to ``has_written`` at that point.
         self._wrappers: Tuple[Any, ...] = ()
-        self._is_rolled_back = False  # by ATOMIC_REQUESTS, within the transaction here
+        self._is_rolled_back = False  # ATOMIC_REQUESTS has rolled back its block inside this transaction.
 
     def start(self, uses_transaction: bool) -> None:
         connection = connections[database()]
@@ -102,21 +102,23 @@ class ViewTransaction:
         try:
             atomic.__exit__(type(error), error, error.__traceback__)
         except DatabaseError:
-            DjangoDatabase.log.exception("%s: the database is away, which undoes the view", self._work.request.note)
+            DjangoDatabase.log.exception(
+                "%s: the connection failed, which rolls the view back", self._work.request.note
+            )
 
     def _wrap(self, *wrappers: Any) -> None:
-        """Sees each statement of the view, before ``wrappers`` do."""
+        """Installs ``_watch`` so that it sees each of the view's statements before ``wrappers`` do."""
         self._wrappers = (self._watch, *wrappers)
         connections[database()].execute_wrappers.extend(self._wrappers)
 
     def _watch(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
-        text = sql if isinstance(sql, str) else ""  # drivers have types of their own, too
+        text = sql if isinstance(sql, str) else ""  # Drivers also accept their own query types.
         if text.startswith("SAVEPOINT "):
             self._savepoints[text.split()[-1]] = self.has_written
         elif text.startswith("ROLLBACK TO SAVEPOINT "):
             savepoint = text.split()[-1]
             self.has_written = self._savepoints.get(savepoint, False)
-            # ATOMIC_REQUESTS has put the first one around the view.
+            # ATOMIC_REQUESTS puts the first savepoint around the whole view.
             is_atomic = context["connection"].settings_dict["ATOMIC_REQUESTS"]
             self._is_rolled_back = self._is_rolled_back or is_atomic and savepoint == next(iter(self._savepoints), "")
         elif text.lstrip()[:6].upper() in WRITES and SESSIONS not in text:

@@ -1,4 +1,4 @@
-"""``{% idempotency_key %}``: a form's own key."""
+"""The ``{% idempotency_key %}`` tag, which renders a hidden field with a new key."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ register = template.Library()
 
 @register.simple_tag(takes_context=True)
 def idempotency_key(context: Context) -> Html:
-    """Each time that a page is made, its forms get new keys. A guest gets a session, which then owns them. No cache
-    shares the page."""
+    """Renders a new key, and keeps the page out of shared caches. A guest gets a session, which then owns the key."""
     request = context.get("request") or getattr(context, "request", None)
     if request is not None and hasattr(request, "META"):
         request.META[HAS_KEY] = True
-        getattr(request, "_request", request)._cache_update_cache = False  # for cache_page, which is inside of us
+        # This disables cache_page, which runs inside the middleware.
+        getattr(request, "_request", request)._cache_update_cache = False
     session = getattr(request, "session", None)
     is_guest = not getattr(getattr(request, "user", None), "is_authenticated", False)
     if session is not None and is_guest and GUEST not in session:

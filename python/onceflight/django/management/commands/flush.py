@@ -1,4 +1,4 @@
-"""Django's own command, which also empties the library's table. No model of Django's manages that."""
+"""Extends Django's ``flush`` to empty the records table, which no Django model manages."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from ...tables import after_flush
 
 class Command(flush.Command):
     def handle(self, **options: Any) -> None:
-        # The signal comes once all else is empty, and not if somebody has said no. Data migrations send it, too, to
-        # make permissions; so the tables listen only here.
+        # The signal is sent after all other tables are empty, and not if the user cancels. Data migrations also send it
+        # to create permissions, so the receiver is connected only for this command.
         config = apps.app_configs.get("onceflight")
-        if config is None:  # a test has other ``available_apps``
+        if config is None:  # A test has restricted ``available_apps``.
             super().handle(**options)
             return
-        if options.get("inhibit_post_migrate"):  # which only tests say
+        if options.get("inhibit_post_migrate"):  # Only tests set this option.
             super().handle(**options)
             after_flush(using=options["database"])
             return
