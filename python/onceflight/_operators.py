@@ -1,4 +1,4 @@
-"""What operators do with the records of a store: see docs/operating.md."""
+"""Methods with which operators inspect and evict a store's records. See docs/operating.md."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from ._table.base import Base
 
 
 class Record(NamedTuple):
-    """A key, as the store has it. ``table.evict`` takes it."""
+    """The stored state of a key. ``table.evict`` accepts it in place of a key."""
 
     key: bytes
     scope: bytes
-    """Keeps the keys of tenants or programs apart that share a store."""
+    """The namespace that separates tenants or programs that share a store."""
     state: str
-    """``in progress``, ``lost``, ``completed``, ``cancelled``, or ``unknown`` if somebody has to decide."""
+    """``in progress``, ``lost``, ``completed``, ``cancelled``, or ``unknown`` if an operator has to decide."""
     attempt: int
     since: Optional[datetime]
-    """When the attempt was lost, if somebody has to decide."""
+    """The time at which the attempt was lost, if an operator has to decide."""
     last_failure: Optional[str]
-    """What the attempt failed with, if its leader could say it."""
+    """The attempt's error message, if its leader was able to store one."""
 
 
 class Operators(Base):
-    """For tables over a store. In memory they raise ``Unsupported``."""
+    """These methods need a store. On an in-memory table they raise ``Unsupported``."""
 
     def look_up(self, key: object) -> Optional[Record]:
         """Returns the record of a key, in any state."""
@@ -37,19 +37,17 @@ class Operators(Base):
         return found[0] if found else None
 
     def records(self, max: int = 100) -> List[Record]:
-        """Returns some records of this table's keys, in any order and without ``last_failure``."""
+        """Returns up to ``max`` of this table's records, in any order and without ``last_failure``."""
         return self._records("inspect", None, 0, checks.whole("max", max, 100))
 
     def undecided(self, max: int = 100) -> List[Record]:
-        """Returns keys that wait for a decision, of all programs that share the store. With ``at_most_once``, callers
-        get ``Unknown`` for them. If the work wasn't done, ``evict`` the record, and the next caller does it.
-        """
+        """Returns the keys that await a decision, across all programs that share the store. With ``at_most_once``,
+        callers get ``Unknown`` for them. If the work wasn't done, ``evict`` the record, and the next caller runs it."""
         return self._records("undecided", checks.whole("max", max, 100))
 
     def evict(self, key: object) -> bool:
-        """Drops a record, even one in progress: its leader gets ``Stale``, and the next caller leads. Returns whether
-        there was one.
-        """
+        """Deletes a record, and returns whether it existed. If it was in progress, its leader gets ``Stale`` and the
+        next caller leads."""
         scope, name = (key.scope, key.key) if isinstance(key, Record) else (self._scope, self._name(key))
         if self._durable:
             self._revoke_renewals(scope, name)
@@ -62,7 +60,7 @@ class Operators(Base):
         return self._records("list_scope", name, len(name), limit)
 
     def evict_scope(self, scope: Union[str, bytes]) -> int:
-        """Evicts all records of a scope, and returns how many. Keys that are begun meanwhile may stay."""
+        """Evicts all records of a scope, and returns their count. Keys that are begun concurrently may remain."""
         name, count = to_scope(scope), ctypes.c_uint64()
         self._call("evict_scope", name, len(name), ctypes.byref(count))
         return count.value

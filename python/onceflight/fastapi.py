@@ -1,4 +1,4 @@
-"""Orders, payments and bookings in FastAPI that happen once, however often the client sends them.
+"""Protects orders, payments and bookings in FastAPI against duplicate requests.
 
 from onceflight.fastapi import IdempotencyMiddleware, once, provider_key
 
@@ -9,7 +9,7 @@ app.add_middleware(IdempotencyMiddleware)
 def pay(order: int, request: Request, user: CurrentUser, session: SessionDep):
     ...  # Unless the order is paid, call bank.charge(card, idempotency_key=provider_key(request)).
 
-The route's dependencies have found the user and the session before the work begins. docs/fastapi.md has the rest.
+The route's dependencies provide the user and the session before the key is claimed. See docs/fastapi.md for the guide.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ View = TypeVar("View", bound=Callable[..., Any])
 
 HEADER = Header(
     alias="Idempotency-Key",
-    description="Draw a new one, such as a UUID, for each order. Send the same one when you repeat the request.",
+    description="Generate a new key, such as a UUID, for each operation. Send the same key when you retry the request.",
 )
 
 
@@ -111,4 +111,4 @@ def once(
 
 
 _KeyHeader = Annotated[Optional[str], HEADER]
-"""So that the API's documentation has it."""
+"""The parameter type that adds the header to the OpenAPI document."""

@@ -1,4 +1,4 @@
-"""Orders, payments and bookings in Flask that happen once, however often the customer clicks.
+"""Protects orders, payments and bookings in Flask against duplicate requests.
 
 from onceflight.flask import Idempotency, once, provider_key
 
@@ -10,11 +10,11 @@ Idempotency(app)
 def pay(order):
     ...  # Unless the order is paid, call bank.charge(card, idempotency_key=provider_key()).
 
-docs/flask.md has the rest. Views without ``@once`` honour a key too, if their request has one.
+See docs/flask.md for the guide. Views without ``@once`` also honour a key if their request has one.
 
-Inside, a request takes the steps of ``_once`` in this order:
+Internally, a request takes the steps of ``_once`` in this order:
 
-1. ``Idempotency.run`` claims the key, leaves its work in the environ, and calls the view. It settles nothing.
+1. ``Idempotency.run`` claims the key, stores the work in the environ, and calls the view. It settles nothing.
 2. Flask makes the response, and runs ``after_request`` and teardown.
 3. ``_SettlingMiddleware`` takes the work from the environ. A ``Collector`` passes the response to its ``settle``.
 """
@@ -70,29 +70,29 @@ __all__ = ["Idempotency", "NothingHappened", "Problem", "UnknownOutcome", "once"
 View = TypeVar("View", bound=Callable[..., Any])
 
 EXTENSION = "onceflight"
-WORK = "onceflight.work"  # in the environ, while a view works
-REPLAY = "onceflight.replay"  # the answer that was kept
+WORK = "onceflight.work"  # This environ entry exists while a view runs.
+REPLAY = "onceflight.replay"  # This environ entry holds the stored response to replay.
 BODY = "onceflight.body"
-WILL_SETTLE = "onceflight.outside"  # the request has come through _SettlingMiddleware
+WILL_SETTLE = "onceflight.outside"  # The request has passed through _SettlingMiddleware.
 
 MAX_SEARCHED_FORM_LEN = 500_000
-"""Bytes of a form that is read to look for a key before a view without ``@once``. It is Flask's limit, too."""
+"""The maximum size in bytes of a form that is searched for a key before a view without ``@once``, as in Flask."""
 MAX_FORM_PARTS = 10_000
 
 log = logging.getLogger(__name__)
 
 
 class Idempotency:
-    """The extension. It finds the database of Flask-SQLAlchemy by itself.
+    """The Flask extension. It finds the database of Flask-SQLAlchemy automatically.
 
-    | option | default |
+    | Option | Default |
     |-|-|
-    | ``db``: an ``SQLAlchemy`` of Flask-SQLAlchemy, a ``scoped_session``, an ``Engine``, or its URL | that of the app |
-    | ``user()``: what identifies who is logged in, or None | Flask-Login's user; or ``session["user_id"]`` |
-    | ``wait``: seconds that a request waits for another with its key | see docs/http.md |
-    | ``keep_for``: seconds for which an answer is kept | see docs/http.md |
-    | ``page``: what people read who are refused something: a template, or a function of a ``Problem`` | a plain one |
-    | ``document``: a function that turns the problem document, a dict, into the JSON that programs get | the document |
+    | ``db``: an ``SQLAlchemy`` of Flask-SQLAlchemy, a ``scoped_session``, an ``Engine``, or its URL | the app's |
+    | ``user()``: returns the ID of the logged-in user, or None | Flask-Login's user, or ``session["user_id"]`` |
+    | ``wait``: seconds that a request waits for another with the same key | see docs/http.md |
+    | ``keep_for``: seconds for which a response is stored | see docs/http.md |
+    | ``page``: the HTML of a rejection, as a template or a function of a ``Problem`` | a plain page |
+    | ``document``: a function that turns the problem document, a dict, into the JSON for API clients | unchanged |
     | ``secret``, ``aliases``, ``login_pages``, ``ignore_fields``, ``unique_keys``: see docs/http.md | |
     """
 
@@ -114,7 +114,7 @@ class Idempotency:
     ) -> None:
         self._db, self._user = db, user
         chosen = (wait, keep_for, page, document, secret, aliases, login_pages, ignore_fields, unique_keys)
-        # At the first key, since an application's factory may still fill the lists.
+        # The options are built on first use, because an application factory may still fill the lists.
         self._options: Callable[[], Options] = lru_cache(maxsize=None)(lambda: Options(*chosen))
         self._engine: Callable[[str], Engine] = lru_cache(maxsize=None)(create_engine)
         if app is not None:
@@ -140,12 +140,12 @@ class Idempotency:
                 return dispatch(*arguments)
             return self.run(DEFAULT_POLICY, {}, lambda: dispatch(*arguments))
 
-        setattr(app, "dispatch_request", dispatch_request)  # noqa: B010 # which type checkers take for a method
+        setattr(app, "dispatch_request", dispatch_request)  # noqa: B010 # Type checkers reject assigning a method.
         setattr(app, "wsgi_app", _SettlingMiddleware(app, app.wsgi_app))  # noqa: B010
 
     def run(self, policy: Policy, names: Mapping[str, Any], view: Callable[[], Any]) -> Any:
-        """Calls a view if its request is the first one with its key. Otherwise returns the answer."""
-        # A test may call a view by itself.
+        """Calls the view if its request obtains the lead. Otherwise returns the replay or the rejection."""
+        # A test may call the view directly.
         if WILL_SETTLE not in request.environ or WORK in request.environ or requirement_of(request.method) == OFF:
             return view()
         try:
@@ -178,7 +178,7 @@ class Idempotency:
             return self._engine(db), None
         if isinstance(db, Engine):
             return db, None
-        if isinstance(db, sessionmaker):  # whose sessions only the views know
+        if isinstance(db, sessionmaker):  # Only the views have access to its sessions.
             return db().get_bind(), None
         if db is None:
             raise RuntimeError(
@@ -189,9 +189,10 @@ class Idempotency:
         return current.get_bind(), current
 
     def _name_request(self, policy: Policy, names: Mapping[str, Any]) -> Optional[NamedRequest]:
-        """None: it has no key, and needs none. Raises Refused."""
+        """Returns None if the request has no key and needs none. Raises Refused."""
         endpoint, header = request.endpoint or "", request.headers.get
-        if hasattr(current_app.view_functions.get(endpoint), "view_class"):  # whose methods do different things
+        # Each method of a class-based view is a separate operation.
+        if hasattr(current_app.view_functions.get(endpoint), "view_class"):
             endpoint += f".{request.method.lower()}"
         route, lock, key = policy.route(endpoint, names), policy.lock_name(names), None
         if route is None:
@@ -210,7 +211,7 @@ class Idempotency:
         return NamedRequest(self._options(), head, body, caller, route or key, token, lock, _session())
 
     def user(self) -> Optional[str]:
-        """What identifies who is logged in."""
+        """Returns the ID of the logged-in user, or None."""
         if self._user is not None:
             user = self._user()
         elif hasattr(current_app, "login_manager"):
@@ -299,22 +300,21 @@ def provider_key() -> str:
 
 
 def idempotency_key() -> Html:
-    """For templates: a form's hidden field with a key of its own. A guest gets a session, by which the key knows its
-    owner. No cache shares the page.
-    """
+    """Returns a hidden field with a new key for templates, and keeps the page out of shared caches. A guest gets a
+    session, which then owns the key."""
     request.environ[HAS_KEY] = True
     if current_app.extensions[EXTENSION].user() is not None:
         return hidden_field()
     if GUEST not in session:
         try:
             session[GUEST] = uuid4().hex
-        except RuntimeError:  # without a SECRET_KEY there are no sessions, and keys know nobody
+        except RuntimeError:  # Without a SECRET_KEY there are no sessions, so the key has no owner.
             log.debug("guests have no session")
     return hidden_field(session.get(GUEST, ""))
 
 
 def _add_template_global(app: Flask) -> None:
-    """Flask reads the templates' settings when it first needs them, and the app may not have made them yet."""
+    """Avoids creating the Jinja environment, because the app may not have configured its options yet."""
     if "jinja_env" in app.__dict__:
         app.add_template_global(idempotency_key)
         return
@@ -329,17 +329,17 @@ def _add_template_global(app: Flask) -> None:
 
 
 def _has_once(view: Callable[..., Any]) -> bool:
-    """Whether it gives its requests their keys itself, as the methods of a class can, too."""
+    """Returns whether the view, or the method that handles this request, has ``@once``."""
     kind = getattr(view, "view_class", None)
     methods = (getattr(kind, name, None) for name in (request.method.lower(), "dispatch_request"))
     return any(hasattr(it, POLICY) for it in (view, *methods))
 
 
-# What a request says
+# Reading the request
 
 
 def _key(policy: Policy) -> Optional[str]:
-    """The header, or a form's hidden field."""
+    """Returns the key from the header, or else from the form's hidden field."""
     header = key_of(request.headers.get)
     is_short = request.mimetype == FORM and 0 < (request.content_length or 0) <= MAX_SEARCHED_FORM_LEN
     may_have_field = request.method == "POST" and (is_short or is_form(request.mimetype) and policy.is_key_needed)
@@ -354,12 +354,12 @@ def _body() -> Body:
 
 
 def _copy() -> Body:
-    """Of a body that nobody has begun to read. The view may still set its own limits."""
+    """Copies a body that is still unread, so that the view can set its own limits."""
     environ, limit = request.environ, request.max_content_length
     if limit is not None and (request.content_length or 0) > limit:
         if key_of(request.headers.get) or not is_form(request.mimetype):
             return bodies.of_length(request.content_length)
-        raise RequestEntityTooLarge  # its key is within
+        raise RequestEntityTooLarge  # The key is inside the oversized body.
     file = environ["wsgi.input"] = bodies.copy(get_input_stream(environ, max_content_length=limit))
     try:
         if request.mimetype != UPLOAD:
@@ -377,7 +377,7 @@ def _copy() -> Body:
 
 
 def _rest() -> Body:
-    """A check against forgery may have read the form before."""
+    """Reads a body that a CSRF check may have parsed already."""
     if request.mimetype == UPLOAD:
         return _of_form(request.form, request.files)
     body = request.get_data()
@@ -406,7 +406,7 @@ def _session() -> CallerSession:
 
 
 def _csrf_field() -> str:
-    """What Flask-WTF wants in each form."""
+    """Returns the CSRF field that Flask-WTF requires in each form."""
     if "csrf" not in current_app.extensions:
         return ""
     from flask_wtf.csrf import generate_csrf
@@ -414,7 +414,7 @@ def _csrf_field() -> str:
     return f'<input type="hidden" name="csrf_token" value="{generate_csrf()}">'
 
 
-# What a view answers
+# Observing the response
 
 
 def _detect_form_errors(app: Flask, context: Dict[str, Any], **_: Any) -> None:
@@ -427,13 +427,13 @@ def _note_message(app: Flask, category: str, **_: Any) -> None:
     work: Optional[_FlaskWork] = request.environ.get(WORK)
     if work is not None:
         work.flashed |= {category}
-        # Usually a view with such a message redirects to the form, where the customer tries another card.
+        # A view with such a message usually redirects to the form, where the customer tries another card.
         work.has_error_message = bool(work.flashed & {"error", "danger"}) and "success" not in work.flashed
 
 
 def _is_response(value: Any) -> bool:
-    """Whether a view has chosen what its client gets: a response, a body with a status, or a page. Flask would send any
-    other text or data as a success."""
+    """Returns whether a value is an explicit response: a response object, a body with a status, or an HTML page. Flask
+    would send any other text or data with a success status."""
     if isinstance(value, tuple):
         return any(isinstance(part, (int, BaseResponse)) for part in value) or _is_response(value[0])
     return isinstance(value, BaseResponse) or isinstance(value, str) and value.lstrip().startswith("<")
@@ -444,7 +444,7 @@ def _response(answer: Answer) -> Response:
 
 
 class _SettlingMiddleware:
-    """Stands around the application, where a response is whole and its sessions are closed."""
+    """Wraps the application, so that it settles when the response is complete and the sessions are closed."""
 
     def __init__(self, flask: Flask, app: App) -> None:
         self._flask, self._app = flask, app
@@ -480,20 +480,20 @@ class _SettlingMiddleware:
             work.flask, work.environ = self._flask, environ
             return Collector(environ, start_response, work).collect(application)
         replay: Optional[Answer] = environ.pop(REPLAY, None)
-        if replay is not None:  # as it was, with the session that it has set
+        if replay is not None:  # The replay is sent unchanged, including the session cookie that it set.
             getattr(chunks, "close", lambda: None)()
             return tell(cors.granted(replay, begun[0][1]), environ, start_response)
         return chunks
 
 
 class _FlaskWork(SessionWork):
-    """Its customer learns that they may have paid if the view fails."""
+    """Replaces Flask's default 500 page with one that warns that the customer may have paid."""
 
     flashed: frozenset[str] = frozenset()
-    """The categories of the messages that the customer gets with the answer."""
+    """The categories of the messages that the view has flashed."""
     flask: Flask
     environ: Environ
-    """Both are for `settle`, which comes after Flask has left the request's context."""
+    """``settle`` needs the app and the environ, because it runs after Flask has left the request context."""
     _streams = False
 
     def begin(self, head: Answer) -> Answer:
@@ -506,15 +506,15 @@ class _FlaskWork(SessionWork):
             if self.error is None or answer.body != _DEFAULT_500_PAGE:
                 return first
         except Exception:
-            if self._streams or not is_whole:  # only an answer that breaks off can say so
+            if self._streams or not is_whole:  # A stream can report the failure only by breaking off.
                 raise
             self.flask.logger.exception("the view's transaction can't be committed")
-        with self.flask.request_context(self.environ):  # for a page of the application's own
+        with self.flask.request_context(self.environ):  # A custom page may need the request context.
             return cors.granted(self.refuse(rules.NO_RESPONSE), answer.headers)
 
 
 _DEFAULT_500_PAGE = InternalServerError().get_body().encode()
-"""Flask's own page, which doesn't say whether the customer has paid."""
+"""Flask's default 500 page, which doesn't say whether the customer has paid."""
 
 
 def _no_write(chunk: bytes) -> None:

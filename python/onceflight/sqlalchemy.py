@@ -1,6 +1,6 @@
-"""The records of requests in an application's own database, by SQLAlchemy: for staff, and for migrations.
+"""Operator and migration functions for the records of ``@once``, through SQLAlchemy.
 
-`onceflight.flask` and `onceflight.fastapi` make the tables when they are first needed, and Alembic leaves them alone.
+`onceflight.flask` and `onceflight.fastapi` create the tables on first use, and Alembic's autogenerate ignores them.
 """
 
 from __future__ import annotations
@@ -21,14 +21,13 @@ Database = Union[Session, "scoped_session[Session]", Connection]
 
 
 def create_tables(database: Database) -> None:
-    """For a migration, where the application itself may not make tables: ``create_tables(op.get_bind())``."""
+    """Creates the tables in a migration, if the application itself may not: ``create_tables(op.get_bind())``."""
     _connection(database)
 
 
 def unknown_outcomes(database: Database) -> List[UnknownOutcome]:
-    """What staff have to look at, the latest first. An application with asynchronous sessions calls this by
-    ``await session.run_sync(unknown_outcomes)``.
-    """
+    """Returns the blocked requests, newest first. With an ``AsyncSession``, call ``await
+    session.run_sync(unknown_outcomes)``."""
     connection = _connection(database)
     return recovery.unknown_outcomes(records_on(connection), file_of(connection))
 
@@ -50,9 +49,8 @@ def decide(
 
 
 def drop_answers(database: Database, user: Union[str, int]) -> int:
-    """Drops the answers that are kept for the user with this id, and returns how many. Their orders stay done. Commit
-    afterwards.
-    """
+    """Erases the responses that are stored for this user ID, and returns their count. The requests remain completed.
+    Commit afterwards."""
     return recovery.drop_answers(records_on(_connection(database)), user)
 
 

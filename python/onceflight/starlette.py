@@ -1,4 +1,4 @@
-"""Orders, payments and bookings in Starlette that happen once, however often the client sends them.
+"""Protects orders, payments and bookings in Starlette against duplicate requests.
 
 from onceflight.starlette import IdempotencyMiddleware, once
 
@@ -7,7 +7,7 @@ app.add_middleware(IdempotencyMiddleware)
 @once
 async def pay(request): ...
 
-`onceflight.fastapi` is the same for FastAPI. docs/fastapi.md has the rest.
+`onceflight.fastapi` is the equivalent for FastAPI. See docs/fastapi.md for the guide.
 """
 
 from __future__ import annotations
@@ -108,10 +108,12 @@ def provider_key(request: Request) -> str:
 
 
 def idempotency_key(request: Request) -> Html:
-    """For templates: a form's hidden field with a key of its own. With ``SessionMiddleware``, a guest gets a session,
-    by which the key knows its owner. ``templates.env.globals["idempotency_key"] = idempotency_key``
+    """Returns a hidden field with a new key. With ``SessionMiddleware``, a guest gets a session, which then owns the
+    key.
+
+    Register it with ``templates.env.globals["idempotency_key"] = idempotency_key``.
     """
-    request.scope.get(HAS_KEY, []).append(True)  # so no cache shares the page
+    request.scope.get(HAS_KEY, []).append(True)  # This keeps the page out of shared caches.
     if "session" in request.scope:
         request.session.setdefault(GUEST, uuid4().hex)
     return hidden_field()
