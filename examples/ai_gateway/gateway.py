@@ -1,4 +1,4 @@
-"""Streams one answer of a model to all who ask the same. It speaks OpenAI's protocol on both sides.
+"""Streams one model response to all clients that send the same request. It uses OpenAI's protocol on both sides.
 
 uvicorn model:app --port 8001
 OPENAI_BASE_URL=http://127.0.0.1:8001/v1 OPENAI_API_KEY=none uvicorn gateway:app
@@ -14,7 +14,7 @@ from onceflight import Table, dedupe
 
 app = FastAPI()
 model = AsyncOpenAI()
-table = Table(completed_ttl=60)  # an answer is finished, and kept for a minute
+table = Table(completed_ttl=60)  # A response runs to completion, and is then cached for a minute.
 
 
 @dedupe(table, key=lambda asked: asked)
@@ -31,7 +31,7 @@ async def chat(asked: Dict[str, Any]) -> StreamingResponse:
         raise HTTPException(400, 'this gateway only streams: send "stream": true')
     events = answer(asked)
     try:
-        first = await events.__anext__()  # before the status is sent
+        first = await events.__anext__()  # An error must surface before the status is sent.
     except APIError as error:
         raise HTTPException(502, error.message) from error
 

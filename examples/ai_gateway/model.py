@@ -1,4 +1,4 @@
-"""In place of a model: it repeats the question word by word, and says which answer this is."""
+"""A mock model that repeats the prompt word by word, and numbers its responses."""
 
 import asyncio
 import itertools

@@ -1,4 +1,4 @@
-"""A dashboard that never waits for its slow query, after the first time. All workers share the query.
+"""A dashboard that waits for its slow query only on the first request. All workers share the query.
 
 gunicorn --workers 4 dashboard:app
 """
@@ -18,11 +18,11 @@ FRESH_FOR = float(os.environ.get("DASHBOARD_FRESH_FOR", "10"))
 
 
 def query(region: str) -> int:
-    time.sleep(3)  # in place of a database
+    time.sleep(3)  # This simulates a slow database.
     return 1000 * len(region)
 
 
-# A background refresh is safe because `query` uses nothing of the request. If it used the request's database session,
+# A background refresh is safe because `query` doesn't depend on the request. If it used the request's database session,
 # this would need background=False.
 @dedupe(table, ttl=FRESH_FOR, stale_for=24 * 3600)
 def sales(region: str) -> Dict[str, Any]:
