@@ -1,4 +1,4 @@
-"""`alembic revision --autogenerate` leaves the tables of records alone. An installation tells Alembic about that."""
+"""`alembic revision --autogenerate` ignores the record tables, through the plugin that the package installs."""
 
 import re
 import sqlite3
@@ -57,7 +57,7 @@ class Alembic(unittest.TestCase):
         with closing(sqlite3.connect(self.file)) as connection:
             return {name for (name,) in connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
 
-    def test_it_neither_drops_nor_changes_them(self):
+    def test_autogenerate_neither_drops_nor_alters_the_tables(self):
         with Table(f"sqlite:{self.file}") as table:
             table.run("order 7", lambda: "paid")
         before, script = self.tables(), self.migrations / "env.py"
@@ -68,7 +68,7 @@ class Alembic(unittest.TestCase):
         self.assertLessEqual(before, self.tables())
         command.check(self.config)
 
-    def test_a_migration_can_make_them(self):
+    def test_a_migration_can_create_the_tables(self):
         made = Path(command.revision(self.config, "keys").path)
         made.write_text(made.read_text() + MIGRATION)
         command.upgrade(self.config, "head")

@@ -1,6 +1,5 @@
-"""Shops in Flask and Starlette that let pages of two other origins order. Prints what each page can read (a refusal,
-the first answer, and replays), and whether it may send a key.
-"""
+"""Flask and Starlette shops that accept orders from two other origins. Prints whether each origin may send a
+key, and whether it can read a rejection, the first response and replays."""
 
 import asyncio
 import sys

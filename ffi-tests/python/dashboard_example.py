@@ -43,7 +43,7 @@ class Examples(unittest.TestCase):
                 if had == 2:
                     self.assertEqual(browser.get("/sales/north").json["sales"], 2)
 
-    def test_a_decorated_function_travels_by_cloudpickle(self):
+    def test_a_decorated_function_survives_cloudpickle(self):
         """As Dask, Ray, Spark and joblib send the functions of a script or a notebook."""
         with Table(f"sqlite:{self.folder()}/once.db") as table:
 

@@ -1,4 +1,4 @@
-"""The settings of the shop with a bank that answers as soon as a file is there."""
+"""Settings for the example shop with a bank that responds once a file exists."""
 
 import os
 import time

@@ -1,7 +1,8 @@
-"""The shop's settings for servers whose workers die. An order's number says when its first attempt does.
+"""Settings for the example shop with workers that crash. An order's number selects the crash point of its first
+attempt.
 
-DJANGO_SITE_BROKEN takes a guarantee away. "once": views run as if there were no onceflight. "together": the rows commit
-first, and then the answer.
+DJANGO_SITE_BROKEN removes a guarantee. With "once", views run without onceflight. With "together", the rows commit
+before the response instead of with it.
 """
 
 import logging

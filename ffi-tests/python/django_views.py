@@ -1,4 +1,4 @@
-"""Views that go wrong in every way."""
+"""Views that fail in various ways."""
 
 import threading
 

@@ -1,4 +1,4 @@
-"""An app of FastAPI's with a table of orders, for fastapi_cases.py and fastapi_session_cases.py."""
+"""A FastAPI app with a table of orders, for the fastapi_*cases.py files."""
 
 import tempfile
 import unittest

@@ -1,4 +1,4 @@
-"""@once in FastAPI and Starlette: what it reads of a request, and what it answers. test_sqlalchemy.py runs it."""
+"""How @once reads requests and responds in FastAPI and Starlette. test_sqlalchemy.py runs this file."""
 
 import asyncio
 import contextvars
@@ -162,7 +162,7 @@ class Endpoints(Case):
         self.assertEqual(self.orders(), ["/", "/async"])
         self.assertEqual(self.mailed, [["/"]])  # tasks find the order, and run once
 
-    def test_two_at_once_are_one(self):
+    def test_concurrent_duplicates_execute_once(self):
         self.add_routes()
         entered, go = threading.Event(), threading.Event()
 
@@ -193,7 +193,7 @@ class Endpoints(Case):
         self.assertEqual(asyncio.run(both()), ["ordered"] * 60)
         self.assertEqual(self.orders(), ["tea"] * 3)
 
-    def test_the_thread_that_gets_the_key_goes_straight_on_to_the_endpoint(self):
+    def test_the_claiming_thread_calls_the_endpoint(self):
         """A worker that dies in between leaves an unknown outcome. A time limit that has passed leaves none."""
         claim, claimed, limits = Work.claim, contextvars.ContextVar("claimed"), []
 
@@ -221,7 +221,7 @@ class Endpoints(Case):
         self.assertEqual(self.charged, ["tea"])
         self.assertEqual(self.post("/thread").json(), ["tea", False])
 
-    def test_an_endpoint_meets_the_error_of_reading_its_body_itself(self):
+    def test_a_body_error_is_raised_in_the_endpoint(self):
         @self.app.post("/limit")
         @once
         async def limit(request: Request, session: Annotated[Session, Depends(self.get_session)]):
@@ -252,7 +252,7 @@ class Endpoints(Case):
         self.assertNotIn("parameters", paths["/plain"]["post"])
         self.assertEqual([it["name"] for it in paths["/orders/{number}/pay"]["post"]["parameters"]], ["number"])
 
-    def test_a_database_that_is_away_is_unavailable(self):
+    def test_an_unreachable_database_is_reported_as_unavailable(self):
         self.add_routes()
         with socket.socket() as closed, self.assertLogs("onceflight.sqlalchemy"):
             closed.bind(("127.0.0.1", 0))
@@ -261,7 +261,7 @@ class Endpoints(Case):
         self.assertEqual((answer.status_code, answer.headers["Onceflight-Problem"]), (503, "unavailable"))
         self.assertEqual(self.charged, [])
 
-    def test_an_endpoint_can_be_called_by_itself(self):
+    def test_an_endpoint_can_be_called_directly(self):
         @once
         def double(number: int):
             return 2 * number
@@ -280,7 +280,7 @@ class Endpoints(Case):
 
         self.assertEqual([answer.json() for answer in self.twice("/path")], ["/path"] * 2)
 
-    def test_endpoints_of_one_factory_are_told_that_they_share_keys(self):
+    def test_endpoints_from_one_factory_warn_about_shared_keys(self):
         def payable(kind, name=None):
             @self.app.post(f"/{kind}/{{number}}")
             @once(key="{number}", name=name)
@@ -295,7 +295,7 @@ class Endpoints(Case):
         with self.assertWarnsRegex(RuntimeWarning, "payable.<locals>.pay, and share their keys"):
             self.post("/invoice/7")
 
-    def test_an_endpoint_that_moves_keeps_its_keys_and_two_of_one_name_stay_apart(self):
+    def test_a_moved_endpoint_keeps_its_keys_and_namesakes_share_none(self):
         def deploy(*places):
             app = FastAPI()
             app.add_middleware(IdempotencyMiddleware, db=self.engine)
@@ -330,7 +330,7 @@ class Endpoints(Case):
             self.assertEqual((first.json(), second.headers["idempotent-replayed"]), (True, "true"))
             self.assertEqual(self.post(f"/reads/{how}", files={"drawing": (None, "y")}).status_code, 422)
 
-    def test_mistakes_are_named(self):
+    def test_configuration_errors_name_their_cause(self):
         bare = FastAPI()
         bare.post("/")(once(lambda: "ordered"))
         above = FastAPI()

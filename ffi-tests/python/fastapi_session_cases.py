@@ -1,4 +1,4 @@
-"""@once in FastAPI: the sessions that dependencies give an endpoint. test_sqlalchemy.py runs it."""
+"""How @once treats the sessions that FastAPI dependencies provide. test_sqlalchemy.py runs this file."""
 
 import asyncio
 import sqlite3
@@ -109,7 +109,7 @@ class Sessions(Case):
             self.assertEqual((answer.json(), answer.headers["x-hurry"]), ("ordered", "yes"))
         self.assertEqual(found, [["tea"]])
 
-    def test_an_answer_doesnt_wait_for_a_background_task(self):
+    def test_a_response_doesnt_wait_for_a_background_task(self):
         has_answer = threading.Event()
 
         def get_session():
@@ -129,7 +129,7 @@ class Sessions(Case):
         self.client = TestClient(app)
         self.assertEqual(([answer.json() for answer in self.twice()], self.orders()), (["ordered"] * 2, ["tea"]))
 
-    def test_an_answer_isnt_kept_if_a_dependency_cant_commit(self):
+    def test_a_response_isnt_stored_if_a_dependency_cant_commit(self):
         def get_session(how: str):
             with Session(self.engine) as session:
                 session.add(Order(what=how))
@@ -147,7 +147,7 @@ class Sessions(Case):
         for how in "loud", "quiet":
             self.assertEqual(self.twice(f"/{how}")[1].headers["Onceflight-Problem"], "outcome-unknown")
 
-    def test_a_mail_that_fails_undoes_no_order(self):
+    def test_a_failed_email_does_not_roll_back_the_order(self):
         for only_database in False, True:
 
             @self.app.post(f"/{only_database}")
@@ -208,7 +208,7 @@ class Sessions(Case):
             self.engine = engine
             self.assertEqual(([answer.json() for answer in self.twice()], self.orders()), (["tea"] * 2, ["tea"]))
 
-    def test_only_the_database_in_each_style(self):
+    def test_only_database_works_with_each_session_style(self):
         def commits():
             with Session(self.engine) as session:
                 yield session
@@ -263,7 +263,7 @@ class Sessions(Case):
         self.assertEqual([answer.json() for answer in self.twice()], ["ordered"] * 2)
         self.assertEqual(self.orders(), ["tea"])
 
-    def test_a_test_rolls_all_back(self):
+    def test_a_tests_rollback_removes_the_records(self):
         """The usual recipe for tests: one transaction around everything."""
         with self.engine.connect() as connection:
             connection.begin()
@@ -401,7 +401,7 @@ class SessionsOnPostgres(Case):
 
         self.assertEqual(self.all_at_once(30), ["ordered"] * 30)
 
-    def test_nobody_who_waits_for_a_bank_holds_a_connection(self):
+    def test_waiting_for_the_provider_holds_no_connection(self):
         at_the_bank = threading.Barrier(20)
 
         @self.app.post("/")
@@ -474,7 +474,7 @@ class Streams(Case):
 
         self.assertEqual([answer.text for answer in self.twice()], ["teatea"] * 2)
 
-    def test_what_a_stream_writes_commits_before_its_answer(self):
+    def test_a_streams_writes_commit_before_its_response(self):
         def sessions():
             with Session(self.engine) as session:
                 yield session
@@ -493,7 +493,7 @@ class Streams(Case):
 
         self.assertEqual(([answer.text for answer in self.twice()], self.orders()), (["onetwo"] * 2, ["tea"]))
 
-    def test_an_endpoint_that_yields_is_refused_at_the_start(self):
+    def test_a_generator_endpoint_is_rejected_when_decorated(self):
         with self.assertRaisesRegex(TypeError, "StreamingResponse"):
             once(lambda: (yield))
 

@@ -1,4 +1,4 @@
-"""An app of Flask's with Flask-SQLAlchemy, for flask_cases.py and flask_transaction_cases.py."""
+"""A Flask app with Flask-SQLAlchemy, for the flask_*cases.py files."""
 
 import io
 import sys

@@ -1,4 +1,4 @@
-"""@once in Flask: what it reads of a request, and what it answers. test_sqlalchemy.py runs it."""
+"""How @once reads requests and responds in Flask. test_sqlalchemy.py runs this file."""
 
 import io
 import os
@@ -219,7 +219,7 @@ class Requests(Case):
         self.assertEqual([visitor.result() for visitor in [Thread(visit) for _ in range(60)]], [200] * 60)
         self.assertEqual(len(self.orders()), 60)
 
-    def test_what_is_kept_of_a_customer_is_dropped_and_the_order_stays_done(self):
+    def test_erasing_a_users_responses_keeps_the_order_completed(self):
         for name in "ada", "bob":
             self.client.get(f"/login/{name}")
             self.post("/account")
@@ -265,7 +265,7 @@ class Requests(Case):
         self.assertEqual(self.post("/stream/breaks").headers["Onceflight-Problem"], "outcome-unknown")
         self.assertEqual(len(self.orders()), 1)
 
-    def test_a_login_that_has_expired_is_no_order(self):
+    def test_a_login_redirect_releases_the_key(self):
         self.assertEqual(self.post("/account").status_code, 401)
         self.client.get("/login/ada")
         for _ in range(2):
@@ -276,7 +276,7 @@ class Requests(Case):
         self.post("/account")
         self.assertEqual(len(self.orders()), 2)
 
-    def test_a_session_is_set_again_where_its_answer_was_lost(self):
+    def test_a_replay_sets_the_session_again(self):
         lost = self.app.test_client()
         self.client.get("/form")
         cookie = self.client.get_cookie("session").value
@@ -286,7 +286,7 @@ class Requests(Case):
         self.assertEqual(self.post("/basket").headers["Idempotent-Replayed"], "true")
         self.assertEqual(self.client.get("/basket").text, "empty")
 
-    def test_who_waits_gets_a_page_that_asks_again(self):
+    def test_a_waiting_browser_gets_a_polling_page(self):
         """So no worker is kept by a second click."""
         entered, go = threading.Event(), threading.Event()
         self.paying = lambda: entered.set() or go.wait(60)
@@ -363,7 +363,7 @@ class Forms(Case):
             self.add(request.form["card"])
             return redirect("/done")
 
-    def test_a_form_with_errors_is_no_success(self):
+    def test_a_form_with_errors_releases_the_key(self):
         self.assertIn("idempotency_key", self.client.get("/order/7").text)
         self.assertIn("not an address", unescape(self.client.post("/order/7", data={"email": "ada"}).text))
         for email in ("ada@example.org", "bob@example.org"):
@@ -375,7 +375,7 @@ class Forms(Case):
         self.assertEqual(answers, ["/form", "/done", "/done"])
         self.assertEqual(self.orders(), ["visa"])
 
-    def test_a_message_of_an_error_is_no_success(self):
+    def test_an_error_message_releases_the_key(self):
         answers = [self.client.post("/flash/7", data={"card": card}).location for card in ("empty", "visa", "other")]
         self.assertEqual(answers, ["/form", "/done", "/done"])
         self.assertEqual(self.orders(), ["visa"])  # whose mail couldn't be sent
@@ -391,7 +391,7 @@ class Forms(Case):
         self.assertEqual([self.post("/bill/7", key).text for key in ("1", "2")], ["paid", "paid"])
         self.assertEqual(self.orders(), ["bill 7"])
 
-    def test_a_view_can_be_called_by_itself(self):
+    def test_a_view_can_be_called_directly(self):
         with self.app.test_request_context("/cancel/7", method="POST"):
             self.assertEqual([self.app.view_functions["cancel"](7) for _ in range(2)], ["cancelled"] * 2)
 
@@ -413,7 +413,7 @@ class ForgedRequests(Case):
             self.add()
             return "ordered"
 
-    def test_they_order_nothing_and_a_page_that_waits_isnt_one(self):
+    def test_forged_requests_are_rejected_but_the_polling_form_is_not(self):
         self.app.config["WTF_CSRF_ENABLED"] = True
         self.assertEqual(self.post().status_code, 400)
         token = self.client.get("/form").text
@@ -428,7 +428,7 @@ class ForgedRequests(Case):
         self.assertEqual(other.post("/", data=fields).text, "ordered")
         self.assertEqual(self.orders(), ["tea"])
 
-    def test_other_entries_are_refused_though_the_check_has_read_them(self):
+    def test_a_changed_form_is_rejected_after_the_csrf_check_has_read_it(self):
         self.app.config["WTF_CSRF_ENABLED"] = True
         self.go.set()
         token = self.client.get("/form").text
@@ -447,7 +447,7 @@ class Mistakes(Case):
         with self.assertRaisesRegex(RuntimeError, "write it below the decorator with the route"):
             self.app.test_client().post("/")
 
-    def test_there_must_be_an_extension_and_a_database(self):
+    def test_once_requires_the_extension_and_a_database(self):
         def order():
             return ""
 
@@ -460,7 +460,7 @@ class Mistakes(Case):
             with self.assertRaisesRegex(RuntimeError, error):
                 app.test_client().post("/", headers={"Idempotency-Key": "1"})
 
-    def test_only_the_database_means_a_session_that_can_undo(self):
+    def test_only_database_requires_a_session_that_can_roll_back(self):
         """Else an order would stay after an error, and its key would be free for another one."""
         engine = create_engine("sqlite://")
         for db, terms in ((engine, {}), (scoped_session(sessionmaker(engine)), {"atomic": False})):
@@ -488,7 +488,7 @@ class Mistakes(Case):
 
 
 class Outage(unittest.TestCase):
-    def test_a_database_that_is_away_is_unavailable(self):
+    def test_an_unreachable_database_is_reported_as_unavailable(self):
         app = Flask("shop")
         with socket.socket() as closed:
             closed.bind(("127.0.0.1", 0))

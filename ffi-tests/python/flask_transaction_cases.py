@@ -1,4 +1,4 @@
-"""@once in Flask: what a view commits, in each database. test_sqlalchemy.py runs it."""
+"""How @once treats a Flask view's commits in each database. test_sqlalchemy.py runs this file."""
 
 import sqlite3
 import sys
@@ -36,7 +36,7 @@ class TablesInPostgres(Postgres, Case):
             self.add()
             return "paid"
 
-    def test_what_somebody_has_dropped_is_made_again(self):
+    def test_dropped_schema_objects_are_recreated(self):
         for count, dropped in enumerate(
             (
                 "ALTER TABLE onceflight_records DROP CONSTRAINT onceflight_records_pkey",
@@ -88,18 +88,18 @@ class LateWorkers(Case):
         self.meanwhile = lambda: Thread(meanwhile).result()
         return self.client.post(path).status_code
 
-    def test_a_successor_bars_it(self):
+    def test_a_successor_fences_a_late_leader(self):
         self.assertIn(self.late("/note/late", lambda: self.app.test_client().post("/note/next")), (500, 503))
         self.assertEqual((self.orders(), self.client.post("/note/third").text), (["next"], "next"))
 
-    def test_without_the_bar_it_orders_twice(self):
+    def test_an_unfenced_late_leader_orders_twice(self):
         if "SERIALIZABLE" in self.engine_options.values():
             self.skipTest("the server bars it")
         with mock.patch.object(_work.Work, "mark"):
             self.late("/note/late", lambda: self.app.test_client().post("/note/next"))
         self.assertEqual(self.orders(), ["next", "late"])
 
-    def test_staff_bar_it(self):
+    def test_a_decision_fences_a_late_leader(self):
         def free():
             with self.app.app_context():
                 self.assertTrue(decide(self.db.session, "7", happened=False))
@@ -108,13 +108,13 @@ class LateWorkers(Case):
         self.assertEqual((self.late("/pay/late", free), self.orders()), (500, []))
         self.assertEqual(self.client.post("/pay/next").text, "next")
 
-    def test_it_may_finish_if_nobody_has_decided(self):
+    def test_a_late_leader_may_finish_before_a_decision(self):
         def click():
             self.assertEqual(self.app.test_client().post("/pay/next").headers["Onceflight-Problem"], "outcome-unknown")
 
         self.assertEqual((self.late("/pay/late", click), self.client.post("/pay/next").text), (200, "late"))
 
-    def test_an_answer_that_has_committed_outlasts_its_worker(self):
+    def test_a_committed_response_survives_its_worker(self):
         self.meanwhile = lambda: None
         with mock.patch.object(_work.Work, "_settle"):
             self.client.post("/note/first")
@@ -122,7 +122,7 @@ class LateWorkers(Case):
             self.assertEqual(unknown_outcomes(self.db.session), [])
         self.assertEqual((self.client.post("/note/next").text, self.orders()), ("first", ["first"]))
 
-    def test_staff_read_that_a_view_has_committed(self):
+    def test_operators_see_that_a_view_has_committed(self):
         self.meanwhile = lambda: None
         with mock.patch.object(_work.Work, "_settle"):
             self.client.post("/pay/first")
@@ -220,7 +220,7 @@ class DeadlocksInMysql(Mysql, Case):
         self.others[0].result()
         self.assertEqual(self.orders(), orders)
 
-    def test_an_answer_isnt_kept_without_its_order(self):
+    def test_a_response_isnt_stored_without_its_order(self):
         self.check("after", (500, 409), ["one", "two"])
 
     def test_a_view_has_savepoints_of_its_own(self):
@@ -299,13 +299,13 @@ class Transactions(Case):
         with self.db.engine.connect() as other:
             return other.execute(self.db.text("SELECT count(*) FROM 'order'")).scalar()
 
-    def test_an_old_sqlite_does_not_copy_the_log(self):
+    def test_an_old_sqlite_does_not_checkpoint_automatically(self):
         self.twice("/seen")
         with self.app.app_context(), self.db.engine.connect() as connection:
             pages = connection.exec_driver_sql("PRAGMA wal_autocheckpoint").scalar()
         self.assertEqual(pages, 0 if sqlite3.sqlite_version_info < (3, 51, 3) else 1000)
 
-    def test_a_slow_bank_keeps_nobody_from_writing(self):
+    def test_a_slow_provider_blocks_no_writer(self):
         def order_something_else():
             with self.db.engine.begin() as other:
                 other.execute(self.db.text("INSERT INTO 'order' (what) VALUES ('another')"))
@@ -359,7 +359,7 @@ class Transactions(Case):
             self.twice(f"/atomic/{how}")
         self.assertEqual(self.orders(), ["dropped", "rolled back", "after it"])
 
-    def test_if_the_commit_fails_there_is_neither(self):
+    def test_a_failed_commit_leaves_neither_rows_nor_response(self):
         def commit(connection):
             if self.charged == ["tea"]:
                 self.charged.append("and the database has gone")
@@ -440,7 +440,7 @@ class TransactionsThatTheAppBegins(Transactions):
                 self.post(f"/looks/{how}", how)
         self.assertEqual(self.orders(), [])
 
-    def test_asking_for_the_lock_never_takes_it(self):
+    def test_probing_the_write_lock_never_acquires_it(self):
         with self.app.app_context(), self.db.engine.connect() as connection:
             other = sqlite3.connect(self.db.engine.url.database, timeout=0, isolation_level=None)
             self.addCleanup(other.close)

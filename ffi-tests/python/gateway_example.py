@@ -53,14 +53,14 @@ class Gateway(unittest.TestCase):
         )
         self.assertNotEqual([it.id for it in ask("milk")], [first.id])
 
-    def test_the_gateway_streams_one_answer_to_all(self):
+    def test_the_gateway_streams_one_response_to_all_clients(self):
         url, go_on = self.model()
         with mock.patch.dict(os.environ, OPENAI_BASE_URL=url, OPENAI_API_KEY="none"):
             import gateway
         with openai.OpenAI(base_url=self.serve(gateway.app), api_key="none", timeout=PATIENCE) as client:
             self.two_people_ask(client, go_on)
 
-    def test_openai_over_our_client_pays_for_one_answer(self):
+    def test_openai_over_our_client_sends_one_request(self):
         url, go_on = self.model()
         with openai.OpenAI(base_url=url, api_key="none", http_client=onceflight.httpx.Client()) as client:
             self.two_people_ask(client, go_on)

@@ -1,4 +1,4 @@
-"""Orders that come in while the workers of a web server are killed: at most one charge for each, and none is lost."""
+"""Sends orders while a web server's workers are killed, to check that each is charged at most once and none is lost."""
 
 import contextlib
 import http.client

@@ -1,4 +1,5 @@
-"""The verbs of onceflight/_once/records.py in each database, through SQLAlchemy. test_sqlalchemy.py runs this."""
+"""The operations of onceflight/_once/records.py in each database, through SQLAlchemy. test_sqlalchemy.py runs
+this file."""
 
 import os
 import re
@@ -57,7 +58,7 @@ class Sqlite(unittest.TestCase):
     def claim(self, key=b"k", lease=600, payload=None, token=None, note="", alias=None, is_repeatable=False):
         return self.do("claim", Name(SCOPE, key, payload), token or os.urandom(16), lease, note, alias, is_repeatable)
 
-    def test_a_lead_from_its_claim_to_its_replay(self):
+    def test_a_settled_lead_is_replayed(self):
         lead = self.claim()
         self.assertEqual([self.claim(token=lead.token), self.claim()], [lead, IN_PROGRESS])
         self.assertEqual(self.claim(payload=b"other"), MISMATCH)
@@ -69,7 +70,7 @@ class Sqlite(unittest.TestCase):
         self.do("purge")
         self.assertEqual([self.claim(), self.claim(b"second")], [StoredResponse(201, DONE.data)] * 2)
 
-    def test_of_many_claims_one_leads_whatever_the_key_had(self):
+    def test_one_concurrent_claim_leads_in_any_prior_state(self):
         epochs = []
         for verdict in FREE, PAID, FREE:
             with ThreadPoolExecutor(4) as pool:
@@ -86,7 +87,7 @@ class Sqlite(unittest.TestCase):
         self.do("withdraw", Name(SCOPE, b"k"), lead.token)
         self.assertIsInstance(self.claim(), SqlLead)
 
-    def test_a_signpost_leads_to_the_first_record_of_the_same_user(self):
+    def test_an_alias_resolves_to_the_same_users_first_record(self):
         def claim(key, user=b""):
             return self.claim(key, alias=Alias(b"uuid", user, 600))
 
@@ -123,7 +124,7 @@ class Sqlite(unittest.TestCase):
         self.assertEqual(released, [True, False])
         self.assertIsInstance(self.claim(b"pay: order 7"), SqlLead)
 
-    def test_a_silent_lead_ends_as_its_mark_says(self):
+    def test_an_expired_lead_is_recovered_by_its_mark(self):
         late = self.claim(lease=0, is_repeatable=True)
         self.assertIsNone(self.do("recover", self.claim()))
         self.assertFalse(self.do("mark", late))
@@ -131,7 +132,7 @@ class Sqlite(unittest.TestCase):
         self.assertIsNone(self.do("recover", self.claim()))
         self.assertEqual(self.claim(), StoredResponse(201, PAID.data))
 
-    def test_staff_decide_what_nobody_knows(self):
+    def test_operators_decide_unknown_outcomes(self):
         lead = self.claim(note="POST /tée")
         self.assertFalse(self.do("decide", lead.epoch, FREE), "it lives")
         self.do("mark", lead)

@@ -1,4 +1,4 @@
-"""What pages of other origins can send and read, behind the middlewares for WSGI and ASGI."""
+"""CORS behaviour of the WSGI and ASGI middlewares."""
 
 import asyncio
 import subprocess
@@ -16,7 +16,7 @@ PAGE = "https://shop.example"
 
 
 class Frameworks(unittest.TestCase):
-    def test_the_application_decides_it(self):
+    def test_the_application_decides_the_cors_policy(self):
         """Flask-CORS and Starlette's CORSMiddleware stand inside of the middleware."""
         found = wsgi_servers.python()
         if found is None:

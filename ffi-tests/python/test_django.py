@@ -1,4 +1,4 @@
-"""onceflight.django: its cases by Django's own test runner, and shops whose workers are killed while orders come in."""
+"""onceflight.django: runs its cases with Django's test runner, and kills a shop's workers under load."""
 
 import http.cookiejar
 import os
@@ -162,7 +162,7 @@ class Controls(Shops, unittest.TestCase):
         charged, _ = self.shop(DJANGO_SITE_BROKEN="once")
         self.assertIn(2, charged.values())
 
-    def test_an_answer_that_commits_apart_gets_lost(self):
+    def test_a_separately_committed_response_gets_lost(self):
         _, told = self.shop(DJANGO_SITE_BROKEN="together", SHOP_BANK="without keys")
         self.assertIn((409, True), told.values())
 

@@ -1,4 +1,4 @@
-"""The example for FastAPI, whose workers are killed. fastapi_cases.py has what one process tells."""
+"""Kills the workers of the FastAPI example. The single-process tests are in fastapi_cases.py."""
 
 import json
 import sqlite3

@@ -1,4 +1,4 @@
-"""The example for Flask under gunicorn. flask_cases.py has what one process tells."""
+"""Runs the Flask example under gunicorn. The single-process tests are in flask_cases.py."""
 
 import sqlite3
 import unittest

@@ -1,4 +1,4 @@
-"""What operators do with the records of a store, in Python."""
+"""Inspecting and evicting a store's records from Python."""
 
 import unittest
 import uuid
@@ -12,7 +12,7 @@ def fail():
 
 
 class Operators(Sqlite, unittest.TestCase):
-    def test_what_waits_for_a_decision_is_listed_and_freed(self):
+    def test_undecided_keys_are_listed_and_evicted(self):
         with onceflight.Table(self.url, at_most_once=True) as table:
             self.assertRaises(RuntimeError, table.run, "order 7", fail)
             self.assertRaises(onceflight.Unknown, table.run, "order 7", lambda: "paid")

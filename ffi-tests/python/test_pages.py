@@ -1,5 +1,4 @@
-"""What people get who are refused something. tests/http/conformance has what all servers do; here is what Python
-adds."""
+"""Python's options for rejection pages. tests/http/conformance covers the behaviour that all servers share."""
 
 import unittest
 
@@ -15,13 +14,13 @@ MISSING = '<p id="key-missing">400 You haven’t been charged.</p>'
 
 
 class Pages(test_wsgi.Case):
-    def test_the_usual_page(self):
+    def test_the_default_page_is_served(self):
         served = self.idempotency(test_wsgi.App())
         told = self.ask(served, key=None, HTTP_ACCEPT=BROWSER)
         self.assertEqual((told.code, told.header("Content-Type")), (400, "text/html; charset=utf-8"))
         self.assertIn("<h1>", told.body.decode())
 
-    def test_a_page_of_ones_own(self):
+    def test_a_custom_page_replaces_the_default(self):
         for kind, page in PAGES.items():
             with self.subTest(kind):
                 self.sent_key += "1"
@@ -31,13 +30,13 @@ class Pages(test_wsgi.Case):
                 answers = [self.ask(served, HTTP_ACCEPT=BROWSER, body=body) for body in (b"1", b"1", b"2")]
                 self.assertEqual([it.body[:11] for it in answers], [b"execution 1", b"execution 1", b'<p id="key-'])
 
-    def test_a_document_of_ones_own(self):
+    def test_a_custom_document_replaces_the_default(self):
         served = self.idempotency(test_wsgi.App(), document=lambda problem: {"error": problem["title"]})
         told = self.ask(served, key=None)
         self.assertEqual(told.header("Content-Type"), "application/json")
         self.assertEqual(told.body, b'{"error": "An Idempotency-Key is required"}')
 
-    def test_what_is_no_page(self):
+    def test_an_invalid_page_option_is_rejected(self):
         with self.assertRaisesRegex(TypeError, "page=7: pass a function"):
             self.idempotency(test_wsgi.App(), page=7)
 

@@ -1,7 +1,7 @@
-"""What stands on SQLAlchemy: the records, Alembic's plugin, and @once in Flask and FastAPI.
+"""Everything that depends on SQLAlchemy: the records, the Alembic plugin, and @once in Flask and FastAPI.
 
-The cases are in files of their own, since they need the Python that has the frameworks. One process of it runs them
-all: its imports take as long as fifty cases.
+The cases are in separate files, because they need the Python environment that has the frameworks. One process runs them
+all, because its imports take as long as fifty cases.
 """
 
 import json

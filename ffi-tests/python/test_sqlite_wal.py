@@ -1,4 +1,4 @@
-"""An application's own connections to a SQLite file, where Python has an old SQLite: onceflight/_once/sqlite_wal.py."""
+"""Checkpoints of an application's SQLite file when Python links an old SQLite: onceflight/_once/sqlite_wal.py."""
 
 import contextlib
 import os
@@ -30,7 +30,7 @@ class TheLog(Sqlite, unittest.TestCase):
     def size(self):
         return os.stat(self.path).st_size
 
-    def test_a_table_in_use_copies_it(self):
+    def test_an_active_table_checkpoints_the_wal(self):
         table = self.table()
         table.run("k", lambda: 1)
         before = self.size()
@@ -39,7 +39,7 @@ class TheLog(Sqlite, unittest.TestCase):
         self.assertLess(self.size(), before + MEGABYTE)
         until(lambda: self.size() > 10 * MEGABYTE, "the log is copied")
 
-    def test_a_view_has_it_copied_without_a_table(self):
+    def test_a_view_checkpoints_the_wal_without_a_table(self):
         log = sqlite_wal.Checkpointer()
         with mock.patch.object(sqlite_wal, "IS_OLD", True):
             log.disable_autocheckpoint(self.connection.cursor())
@@ -48,7 +48,7 @@ class TheLog(Sqlite, unittest.TestCase):
         log.checkpoint_if_large()
         until(lambda: self.size() > 10 * MEGABYTE, "the log is copied")
 
-    def test_it_is_left_alone_while_somebody_writes(self):
+    def test_a_checkpoint_is_skipped_during_a_write(self):
         self.connection.execute("PRAGMA wal_autocheckpoint = 0")
         self.pay()
         with contextlib.closing(sqlite3.connect(self.path, isolation_level=None)) as writer:
