@@ -87,3 +87,11 @@ fn google_click_parameters_are_ignored_by_default() {
         assert_eq!(backend.seen(), 1, "{name}");
     }
 }
+
+#[test]
+fn empty_name_to_ignore_is_accepted() {
+    for flag in ["--ignore-cookie", "--ignore-parameter"] {
+        let output = run(&["proxy", "--backend", "unix:/site", flag, "", "--check"]);
+        assert!(output.status.success(), "{flag}: {output:?}");
+    }
+}

@@ -373,7 +373,7 @@ struct IdentityArgs {
     ///
     /// _ab* matches every name with that prefix. Analytics and load-balancer cookies are already
     /// ignored. The last flag that matches a name wins.
-    #[arg(long, value_name = "NAME", value_parser = values::cookie)]
+    #[arg(long, value_name = "NAME", value_parser = values::ignorable_cookie)]
     ignore_cookie: Vec<String>,
     /// Like --count-header, for a cookie (repeatable)
     #[arg(long, value_name = "NAME", value_parser = values::cookie)]
@@ -381,7 +381,7 @@ struct IdentityArgs {
     /// Like --ignore-header, for a query parameter (repeatable)
     ///
     /// Tracking parameters such as utm_source and gclid are already ignored.
-    #[arg(long, value_name = "NAME", value_parser = values::parameter)]
+    #[arg(long, value_name = "NAME", value_parser = values::ignorable_parameter)]
     ignore_parameter: Vec<String>,
     /// Like --count-header, for a query parameter (repeatable)
     #[arg(long, value_name = "NAME", value_parser = values::parameter)]

@@ -50,6 +50,16 @@ pub fn parameter(text: &str) -> Parsed<String> {
     name.ok_or("expected one parameter name, such as page, or a prefix followed by *")
 }
 
+/// Also accepts an empty name, as from an unset shell variable. Ignoring nothing is always safe.
+pub fn ignorable_cookie(text: &str) -> Parsed<String> {
+    if text.is_empty() { Ok(String::new()) } else { cookie(text) }
+}
+
+/// Also accepts an empty name, like [`ignorable_cookie`].
+pub fn ignorable_parameter(text: &str) -> Parsed<String> {
+    if text.is_empty() { Ok(String::new()) } else { parameter(text) }
+}
+
 /// Accepts a name, or a prefix followed by `*`.
 fn pattern(text: &str, separators: &[char]) -> Option<String> {
     let prefix = text.strip_suffix('*').unwrap_or(text);
