@@ -21,7 +21,7 @@ POINTS = ("never", "before the charge", "after the charge", "before the commit",
 
 
 def shop():
-    """For a server that loads it once, and forks its workers."""
+    """Builds the application for a server that preloads it and then forks its workers."""
     from django.core.management import call_command
     from django.db import connections
     from shop.wsgi import application
@@ -33,7 +33,7 @@ def shop():
 
 
 def die(order, point):
-    """If this is when that order's first attempt dies."""
+    """Kills the worker if this is the crash point of the order's first attempt."""
     mark = PLACE / f"order {order} has died"
     if POINTS[order % len(POINTS)] == point and not mark.exists():
         mark.touch()

@@ -24,7 +24,7 @@ from shop.models import Order
 from onceflight.django import once
 
 charges = []
-"""What the bank was asked for."""
+"""The charges that the bank has received."""
 
 
 def create(request):
@@ -109,7 +109,7 @@ def long(request):
 
 @once
 def late(request):
-    """Says after each step whether the database has begun a transaction, which would lock a file of SQLite's."""
+    """Reports after each step whether a transaction has begun, which would lock a SQLite file."""
     states = []
 
     def note():
@@ -146,7 +146,7 @@ def message(request, order):
 
 @once(key="order {order}")
 def unmailed(request, order):
-    """Takes back what it has written for a declined card. After a charge, the mail fails."""
+    """Rolls back its writes if the card is declined. After a charge, sending the email fails."""
     try:
         with transaction.atomic():
             create(request)
@@ -169,7 +169,7 @@ def member(request):
 
 
 def expire(request):
-    """What becomes of a session by itself after some weeks."""
+    """Simulates the expiry of a session."""
     request.session.flush()
     return HttpResponse("expired")
 
@@ -189,7 +189,7 @@ def upload(request):
 
 @csrf_exempt
 def stream(request):
-    """Reads an upload by itself."""
+    """Reads the upload stream directly."""
     request.upload_handlers = request.upload_handlers[:1]
     return HttpResponse(request.FILES["file"].read())
 
@@ -220,7 +220,7 @@ def account(request):
 
 
 def misplaced(view):
-    """A decorator that hides what ``once`` has said."""
+    """A decorator that hides the policy of ``once``."""
     return lambda *arguments: view(*arguments)
 
 

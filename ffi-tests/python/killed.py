@@ -24,7 +24,7 @@ FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 
 
 def flask_site():
-    """It is loaded before the server forks, so it leaves its workers no connection."""
+    """The app is loaded before the server forks, so the workers must not inherit a connection."""
     app = example("flask_site", "app")
     with app.app_context():
         app.extensions["sqlalchemy"].engine.dispose()
@@ -36,7 +36,7 @@ def fastapi_orders():
 
 
 def example(folder, module):
-    """An app of examples/, for a server."""
+    """Loads an app from examples/ for a server to run."""
     sys.path.insert(0, str(ROOT / "examples" / folder))
     choose_bank(importlib.import_module("bank"))
     return importlib.import_module(module).app
@@ -101,13 +101,13 @@ def free_port():
 
 
 def workers(server):
-    """The processes that a server has started to answer requests."""
+    """Returns the worker processes of a server."""
     children = Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text().split()
     return [int(pid) for pid in children if b"resource_tracker" not in Path(f"/proc/{pid}/cmdline").read_bytes()]
 
 
 def ask(port, method, path, headers, body=b""):
-    """Sends a request until it is answered for good."""
+    """Retries a request until it gets a final response."""
     until = time.monotonic() + PATIENCE
     while time.monotonic() < until:
         connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
@@ -125,7 +125,7 @@ def ask(port, method, path, headers, body=b""):
 
 
 def until_grown(file, size):
-    """Waits for a charge after those that were there."""
+    """Waits for a new charge."""
     until(lambda: file.stat().st_size > size, "a charge")
 
 

@@ -12,7 +12,7 @@ they are also run on the servers. A site has the `OPTIONS`, and these:
 | `show_form()` | gets a page with a key that its view calls public, and returns its headers and its text |
 | `add(what)`, `orders()` | charges, writes and commits an order; lists the orders |
 | `provider_key()` | returns the provider key of the request in progress |
-| `staff(name, ...)` | calls that function for staff, and commits |
+| `staff(name, ...)` | calls that operator function, and commits |
 | `undoes_after_an_exception` | says whether the framework rolls back what a view has written then |
 | `sql(text)` | returns the rows of a query |
 | `answer(text, status)`, `redirect(path)`, `stream(pieces)`, `deny()` | the framework's responses, and its 403 |
@@ -105,7 +105,7 @@ class Keys(Views):
 
 
 class KeysWithoutOnce(Views):
-    """Django's middleware and Flask's extension honour a key by themselves."""
+    """Django's middleware and Flask's extension honour a key without @once."""
 
     def test_a_view_without_once_honours_a_key_and_needs_none(self):
         path = self.serve_plain(self.order)
@@ -128,7 +128,7 @@ class Commits(Views):
         path = self.serve(self.fails, atomic=True)
         stays = not self.undoes_after_an_exception
         for how, charges, statuses, rows in (
-            ("broken", 1, [500, 409], 1 * stays),  # it may have charged
+            ("broken", 1, [500, 409], 1 * stays),  # The view may have charged.
             ("declined", 2, [402, 402], 2),
             ("denied", 2, [403, 403], 2 * stays),
             ("nothing", 2, [503, 503], 0),
@@ -149,7 +149,7 @@ class Commits(Views):
         self.assertEqual(found.has_committed, not self.undoes_after_an_exception)
         self.assertLess(abs(found.since.timestamp() - time.time()), 600)
         self.assertEqual((self.staff("decide", found, happened=False), self.staff("unknown_outcomes")), (True, []))
-        self.assertEqual(self.pay(path, "order-7").status, 500)  # it was called again
+        self.assertEqual(self.pay(path, "order-7").status, 500)  # The view ran again.
         said = [self.staff("decide", key, happened=True) for key in ("order-8", "order-7", "order-7")]
         self.assertEqual((said, self.pay(path, "order-7").status, len(self.charged)), ([False, True, False], 409, 2))
 
@@ -162,9 +162,9 @@ class Commits(Views):
         self.assertEqual(([self.pay(path).status for _ in range(4)], len(self.orders())), ([500, 503, 200, 200], 1))
 
     def test_an_earlier_release_sees_a_commit_that_preceded_a_crash(self):
-        """It reads only the record, and repeats such work while that is open."""
+        """An earlier release reads only the record, and repeats the view while that record is open."""
         path = self.serve(self.order, only_database=True)
-        self.pay(path, "0")  # makes the tables
+        self.pay(path, "0")  # This creates the tables.
         with mock.patch.object(Work, "_settle"):
             self.pay(path)
         self.assertEqual([state for (state,) in self.sql("SELECT state FROM onceflight_records")], [2, 2])

@@ -280,10 +280,8 @@ class Rules(_native.Handle):
 
     def judge(self, request: _native.HttpRequest, answer: Answer, is_whole: bool, keep: int, signs: int) -> Verdict:
         """Classifies a response without settling anything."""
-        verdict, given = (
-            _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict)),
-            _native_response(answer, is_whole, keep, signs),
-        )
+        verdict = _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict))
+        given = _native_response(answer, is_whole, keep, signs)
         result = quick.http_judge_answer(self._pointer, byref(request), byref(given), byref(verdict))
         record = ResponseHandle()
         record._cell = ctypes.c_void_p(verdict.record)
