@@ -107,6 +107,24 @@ class InMemory(unittest.TestCase):
         api.batch_free(unseen.pointer)
         self.assertEqual([begin(table, key).code for key in (b"named", b"unseen")], [CODES["E_UNKNOWN"], LEAD])
 
+    def test_no_refresh_takes_the_stale_response_but_leads_a_vacant_key(self) -> None:
+        options, table, no_refresh, hour = api.options_new(), c_void_p(), 16, 3_600_000
+        self.assertEqual(api.options_set(options, b"completed_ttl_ms", hour), OK)
+        self.assertEqual(api.table_open(self.url(), options, byref(table)), OK)
+        api.options_free(options)
+        self.addCleanup(api.table_free, table)
+
+        def begin_with(flags: int) -> Outcome:
+            asked, lead, response = request(b"key", flags=flags), c_uint64(), c_void_p()
+            asked.renew_before_ms = hour  # The response is stale as soon as it is cached.
+            code = api.begin_request(table, byref(asked), byref(lead), byref(response))
+            return Outcome(code, lead.value, response.value)
+
+        complete(table, begin_with(no_refresh).lead, b"old")
+        stale = begin_with(no_refresh)
+        self.assertEqual((stale.code, stale.data), (REPLAYED, b"old"))
+        self.assertEqual(begin_with(0).code, LEAD)
+
     def test_what_is_null_is_refused(self) -> None:
         table, out, count = self.table(), c_void_p(), c_size_t()
         batch = self.batch(table, b"key")

@@ -5,14 +5,16 @@ use std::fmt::Display;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use super::store::{Hold, begin};
 use super::{StoreBegin, StoreLead};
 use crate::error::{Error, RunError};
-use crate::idempotency::internal::WorkOfKey;
+use crate::idempotency::internal::{ClaimRequest, WorkOfKey};
 use crate::idempotency::{IdempotencyTable, Request};
 use crate::platform::clock::FOREVER;
 use crate::store::Response;
-use crate::table::internal::{Share, SharedWork, renew_async};
+use crate::table::internal::{Refresh, Runtime, Share, SharedWork};
 use crate::table::{Outcome, Role};
 
 impl IdempotencyTable {
@@ -93,13 +95,16 @@ impl Request<'_, '_> {
         W: Future<Output = Result<Response, E>> + Send + 'static,
         E: Display + Send + Sync + 'static,
     {
-        let (shared, claim_request) = (Arc::clone(self.shared()), self.claim_request());
-        let wait = self.begin_async();
+        let (hold, request) = (Hold::on(self.shared()), self.claim_request());
         async move {
-            let claim_request = claim_request?;
-            let of_key = WorkOfKey::new(shared, &claim_request)?;
-            let share = Share::new(of_key.work(), claim_request.timeout)?;
-            let mut wait = pin!(wait);
+            let (shared, refresher) = (&hold.0, &hold.0.refresher);
+            // Without a runtime the refresh is in the foreground, where the limit does not apply.
+            let refresh = Runtime::current().map_or(Refresh::BackOff, |_| refresher.policy());
+            let request = ClaimRequest { refresh, ..request? };
+            let (of_key, timeout) =
+                (WorkOfKey::new(Arc::clone(shared), &request)?, request.timeout);
+            let share = Share::new(of_key.work(), timeout)?;
+            let mut wait = pin!(begin(shared, request));
             let begun = match poll_fn(|cx| share.follow(wait.as_mut(), cx)).await {
                 Ok(begun) => begun?,
                 Err((error, begun)) => {
@@ -111,12 +116,22 @@ impl Request<'_, '_> {
             };
             let (value, role) = match begun {
                 StoreBegin::Lead(lead) => {
-                    if let Some(old) = lead.stale() {
-                        return renew_async(old, || attempt(lead, Arc::default(), work)).await;
+                    if let Some(old) = lead.stale()
+                        && let Some(runtime) = Runtime::current()
+                    {
+                        // Other tasks may have reached the limit while this one awaited the store.
+                        if refresher.policy() == Refresh::Never {
+                            lead.pass();
+                        } else {
+                            let share = Share::new(of_key.work(), Duration::ZERO)?;
+                            let refresh = attempt(lead, of_key.work(), work);
+                            refresher.spawn_task(&runtime, share, refresh, of_key);
+                        }
+                        return Ok(Outcome { value: old, role: Role::Replayed });
                     }
                     // No timeout limits a leader, so from now on this wait may be a part of a ring.
                     let as_leader;
-                    let share = if claim_request.timeout == FOREVER {
+                    let share = if timeout == FOREVER {
                         &share
                     } else {
                         as_leader = Share::new(of_key.work(), FOREVER)?;
@@ -147,7 +162,9 @@ async fn attempt<E: Display + Send + Sync + 'static>(
         Err(error) => {
             let (text, error) = (format!("{error:#}"), Arc::new(error));
             // It is refused if the lead is another caller's by now. Then the others wait for that one.
-            if lead.show(|lead| lead.set_failure(&text)).is_ok() {
+            // The error of a refresh isn't shared, because the other callers may be about to
+            // receive the stale response.
+            if lead.show(|lead| lead.set_failure(&text)).is_ok() && lead.stale().is_none() {
                 callers.fail(&error);
             }
             // If the store is away, this process tells it later.

@@ -18,14 +18,14 @@ use crate::idempotency::{Begin, Lead, Refused, Request};
 use crate::platform::signals;
 use crate::platform::sync::Mutex;
 use crate::store::Response;
-use crate::table::internal::{Waker, renew_on_thread};
+use crate::table::internal::Waker;
 use crate::table::{Outcome, Role};
 
 /// Holds a table open: the last hold that goes closes it.
-struct Hold(Arc<StoreTable>);
+pub(super) struct Hold(pub Arc<StoreTable>);
 
 impl Hold {
-    fn on(shared: &Arc<StoreTable>) -> Self {
+    pub fn on(shared: &Arc<StoreTable>) -> Self {
         shared.acquire_handle();
         Self(Arc::clone(shared))
     }
@@ -45,17 +45,23 @@ impl Drop for Hold {
 
 impl Request<'_, '_> {
     /// [`run`](Self::run) for work that owns what it uses. A thread of its own renews a [stale](Self::stale_for) response, so this caller
-    /// gets the old one at once, too. That thread holds the table open.
+    /// gets the old one at once, too. That thread holds the table open. While 64 refreshes of the table
+    /// are running in the background, callers receive the stale response without starting another.
     pub fn run_detached(
         self,
         work: impl FnOnce() -> Response + Send + 'static,
     ) -> Result<Outcome<Response>, Error> {
-        let begun = self.begin_as(ClaimRequest { thread: 0, ..self.claim_request()? })?;
+        let refresher = &self.shared().refresher;
+        let refresh = refresher.policy();
+        let begun = self.begin_as(ClaimRequest { thread: 0, refresh, ..self.claim_request()? })?;
         let old = if let Begin::Lead(lead) = &begun { lead.stale() } else { None };
         Ok(match (begun, old) {
             (Begin::Lead(lead), Some(value)) => {
                 let lead = StoreLead::new(self.shared(), lead.into_granted());
-                renew_on_thread(move || drop(lead.publish(work())));
+                refresher.spawn_thread(move || {
+                    let response = work();
+                    lead.publish_blocking(response);
+                });
                 Outcome { value, role: Role::Replayed }
             }
             (begun, _) => begun.run(work),
@@ -68,22 +74,27 @@ impl Request<'_, '_> {
     /// # Errors
     /// As [`begin`](Self::begin).
     pub fn begin_async(self) -> impl Future<Output = Result<StoreBegin, Error>> + Send + use<> {
-        let hold = Hold::on(self.shared());
-        let request = self.claim_request().map(|request| ClaimRequest { thread: 0, ..request });
-        async move {
-            let request = request?;
-            let begun = match at_once(&hold.0, &request) {
-                Some(begun) => begun,
-                None => by_threads(&hold.0, request)?.await,
-            };
-            Ok(match begun? {
-                Begun::Lead(granted) => StoreBegin::Lead(StoreLead::new(&hold.0, granted)),
-                Begun::Shared(response) => StoreBegin::Shared(response),
-                Begun::Replayed(response) => StoreBegin::Replayed(response),
-                Begun::Bypass => StoreBegin::Bypass,
-            })
-        }
+        let (hold, request) = (Hold::on(self.shared()), self.claim_request());
+        async move { begin(&hold.0, request?).await }
     }
+}
+
+/// Leads, or waits for the outcome, without blocking the thread.
+pub(super) async fn begin(
+    shared: &Arc<StoreTable>,
+    request: ClaimRequest,
+) -> Result<StoreBegin, Error> {
+    let request = ClaimRequest { thread: 0, ..request };
+    let begun = match at_once(shared, &request) {
+        Some(begun) => begun,
+        None => by_threads(shared, request)?.await,
+    };
+    Ok(match begun? {
+        Begun::Lead(granted) => StoreBegin::Lead(StoreLead::new(shared, granted)),
+        Begun::Shared(response) => StoreBegin::Shared(response),
+        Begun::Replayed(response) => StoreBegin::Replayed(response),
+        Begun::Bypass => StoreBegin::Bypass,
+    })
 }
 
 /// The outcome, if nobody has to be waited for, neither a store nor another caller.
@@ -312,6 +323,12 @@ impl StoreLead {
     pub(super) fn publish(self, response: Response) -> BlockingTask<Role> {
         self.note_result(&response, None);
         self.settle(move |lead| publish(lead, response))
+    }
+
+    /// Like [`publish`](Self::publish), but calls the store on this thread.
+    fn publish_blocking(mut self, response: Response) {
+        let granted = self.granted.take().expect("a lead is settled once");
+        publish(Lead::new(&self.hold.0, granted), response);
     }
 
     /// Passes the lead on, as if it had never been taken.

@@ -69,7 +69,7 @@ impl IdempotencyTable {
             if !Arc::ptr_eq(request.shared(), shared) {
                 return Err(many::of_another_table());
             }
-            request.same_thread().claim_request()
+            request.for_run().claim_request()
         };
         let all: Vec<_> = requests.into_iter().map(claim_request).collect();
         let groups = all.iter().enumerate().map(|(at, it)| {

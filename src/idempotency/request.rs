@@ -17,7 +17,7 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{FOREVER, Moment, ending};
 use crate::platform::thread;
 use crate::store::{Claim, Claimed, Grant, Held, RecordKey, Response, Token};
-use crate::table::internal::{Arrived, Staleness, TableConfig, stale_options};
+use crate::table::internal::{Arrived, Refresh, Staleness, TableConfig, stale_options};
 use crate::table::{OnLeaseExpired, Outcome, Role};
 
 impl IdempotencyTable {
@@ -125,6 +125,7 @@ pub struct Request<'t, 'r> {
     lease: Option<Duration>,
     ttl: Option<Duration>,
     staleness: Staleness,
+    refresh: Refresh,
     recover: bool,
     at_most_once: bool,
     hook: Option<&'r dyn HookFactory>,
@@ -142,6 +143,7 @@ impl<'t, 'r> Request<'t, 'r> {
             lease: None,
             ttl: None,
             staleness: shared.config.staleness,
+            refresh: Refresh::Always,
             recover: false,
             at_most_once: shared.config.on_lease_expired == OnLeaseExpired::Hold,
             hook: None,
@@ -212,6 +214,13 @@ impl<'t, 'r> Request<'t, 'r> {
         self
     }
 
+    /// Marks a request of a blocking `run`, which settles its lead on this thread and backs off
+    /// after failed refreshes.
+    pub(super) fn for_run(mut self) -> Self {
+        self.refresh = Refresh::BackOff;
+        self.same_thread()
+    }
+
     /// Leads, or waits for the response.
     ///
     /// # Errors
@@ -241,7 +250,7 @@ impl<'t, 'r> Request<'t, 'r> {
     /// stored, this caller gets it anyway: see [`Role::NotKept`], [`Role::Overtaken`] and
     /// [`Role::Unrecorded`].
     pub fn run(self, work: impl FnOnce() -> Response) -> Result<Outcome<Response>, Error> {
-        Ok(self.same_thread().begin()?.run(work))
+        Ok(self.for_run().begin()?.run(work))
     }
 
     pub(crate) fn shared(&self) -> &'t Arc<StoreTable> {
@@ -254,13 +263,16 @@ impl<'t, 'r> Request<'t, 'r> {
         check_len("key", self.key.len(), limit, remedy)?;
         check_len("fingerprint", self.fingerprint.unwrap_or_default().len(), limit, remedy)?;
         check_lease(self.lease)?;
+        let key = RecordKey::new(self.scope.unwrap_or(&config.scope), self.key)?;
+        let renewal = ClaimRequest::renewal(self.shared, &key, self.staleness, self.at_most_once)?;
         Ok(ClaimRequest {
-            key: Arc::new(RecordKey::new(self.scope.unwrap_or(&config.scope), self.key)?),
+            key: Arc::new(key),
             fingerprint: self.fingerprint.map(Into::into),
             timeout: self.timeout,
             lease: ending(self.lease.unwrap_or(config.lease)),
             ttl: self.ttl.unwrap_or(ClaimRequest::default_ttl(config, self.at_most_once)),
-            renewal: ClaimRequest::renewal(self.staleness, self.at_most_once)?,
+            renewal,
+            refresh: self.refresh,
             recover: self.recover,
             at_most_once: self.at_most_once,
             hook: self.hook.and_then(|factory| factory.create(self.shared, self.at_most_once)),
@@ -323,6 +335,7 @@ pub(crate) struct ClaimRequest {
     pub ttl: Duration,
     /// Present if the caller accepts outdated responses.
     pub renewal: Option<Arc<Renewal>>,
+    pub refresh: Refresh,
     pub recover: bool,
     pub at_most_once: bool,
     pub hook: Option<Box<dyn Hook>>,
@@ -339,11 +352,13 @@ impl ClaimRequest {
 
     /// Validates `staleness`, and returns the value of the field `renewal`.
     pub fn renewal(
+        table: &StoreTable,
+        key: &RecordKey,
         staleness: Staleness,
         at_most_once: bool,
     ) -> Result<Option<Arc<Renewal>>, Error> {
         staleness.check(at_most_once)?;
-        Ok(staleness.is_set().then(|| Renewal::new(staleness)))
+        Ok(staleness.is_set().then(|| Arc::new(Renewal::new(staleness, key.id(), &table.backoffs))))
     }
 
     /// Returns whether this caller may lead after a lost leader.

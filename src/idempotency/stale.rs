@@ -2,120 +2,165 @@
 //! when a response is outdated (*stale* in the public API), and which callers get it.
 //!
 //! A key's record expires when its response becomes outdated, so a refresh is an ordinary lead with
-//! a lease and a fence. A *copy* of the response is kept for longer in an auxiliary record. Only
-//! callers that find the key in progress read the copy.
+//! a lease and a fence. A *copy* of the response is kept for longer in an auxiliary record (see
+//! `stale/copies.rs`). Callers read the copy if they find the key in progress, or skip its refresh.
 //!
-//! A leader replaces the copy just before it completes. Callers that arrive in between find no
-//! copy, and wait for the completion.
+//! A leader replaces the copy just before it completes, so that the copy is never older than a
+//! response that a caller has seen. Callers that arrive in between find no copy, and wait for the
+//! completion.
+
+mod backoffs;
+pub(super) mod copies;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use super::aux_keys::{AuxRecord, internal_claim};
-use crate::error::Error;
-use crate::platform::clock::{self, ENDLESS, FOREVER};
-use crate::platform::sync::Mutex;
-use crate::store::{Claim, Claimed, Held, RecordKey, Response, Store, Token};
-use crate::table::internal::{Staleness, log_failed_renewal};
+pub(super) use backoffs::Backoffs;
+use copies::{CopyWrite, Outdated};
 
-/// The lease of the claims in this file, each of which is settled within a few calls.
-const CLAIM_LEASE: Duration = Duration::from_secs(60);
+use super::leases::ActiveLead;
+use crate::error::{Error, ErrorKind};
+use crate::platform::clock::{self, ENDLESS, FOREVER, Span};
+use crate::platform::sync::Mutex;
+use crate::store::{RecordId, Response, Settled, Store};
+use crate::table::internal::{Refresh, Staleness, log_failed_renewal};
+
+/// Number of times to retry replacing the copy before completing without it. The copy may be on
+/// another server than the key's own record.
+const MAX_COPY_RETRIES: u32 = 3;
 
 /// The state of a request that accepts outdated responses. Its lead takes it over.
+///
+/// If a lead has found an outdated response and hasn't replaced it, dropping this state counts as a
+/// failed refresh.
 pub(crate) struct Renewal {
     staleness: Staleness,
+    record: RecordId,
+    backoffs: Arc<Backoffs>,
     /// The response that the lead refreshes.
-    pub(super) outdated: Mutex<Option<Response>>,
+    outdated: Mutex<Option<Outdated>>,
+    /// Whether the lead has nothing left to do for the copy.
     is_done: AtomicBool,
+    copy_failures: AtomicU32,
 }
 
 impl Renewal {
-    pub(super) fn new(staleness: Staleness) -> Arc<Self> {
-        Arc::new(Self { staleness, outdated: Mutex::default(), is_done: AtomicBool::new(false) })
+    pub(super) fn new(staleness: Staleness, record: RecordId, backoffs: &Arc<Backoffs>) -> Self {
+        Self {
+            staleness,
+            record,
+            backoffs: Arc::clone(backoffs),
+            outdated: Mutex::default(),
+            is_done: AtomicBool::new(false),
+            copy_failures: AtomicU32::new(0),
+        }
     }
 
     pub fn outdated(&self) -> Option<Response> {
-        self.outdated.lock().clone()
+        self.outdated.lock().as_ref().map(|it| it.response.clone())
     }
 
-    /// Replaces the copy, and returns the TTL for the key's own record.
+    pub(super) fn set_outdated(&self, outdated: Option<Outdated>) {
+        *self.outdated.lock() = outdated;
+    }
+
+    /// Returns whether a caller with this policy takes an outdated response instead of leading.
+    pub(super) fn skips(&self, policy: Refresh) -> bool {
+        self.backoffs.get(self.record).skips(policy, clock::now())
+    }
+
+    /// Ends the series of failed refreshes, because the key has a fresh response.
+    pub(super) fn reset_backoff(&self) {
+        self.backoffs.reset(self.record);
+    }
+
+    pub(super) fn mark_done(&self) {
+        self.is_done.store(true, Ordering::Relaxed);
+        self.reset_backoff();
+    }
+
+    /// Returns the TTL of the key's own record, for a response whose requested TTL is `ttl`.
+    pub(super) fn record_ttl(&self, response: &Response, ttl: Duration) -> Duration {
+        if response.is_kept() {
+            duration(self.staleness.lifetime(clock::span(ttl)).0)
+        } else if self.outdated().is_some() {
+            // A record without a body must not hide the outdated response.
+            Duration::ZERO
+        } else {
+            ttl
+        }
+    }
+
+    /// Returns the write that must precede the completion of `lead`, if there is one.
+    pub(super) fn copy_write<'a>(
+        &self,
+        lead: &'a ActiveLead,
+        response: &'a Response,
+        ttl: Duration,
+    ) -> Option<CopyWrite<'a>> {
+        let (_, lifetime) = self.staleness.lifetime(clock::span(ttl));
+        let is_due = lifetime != 0 && response.is_kept() && !self.is_done.load(Ordering::Relaxed);
+        is_due.then(|| {
+            CopyWrite::new(lead, response, duration(lifetime), self.outdated.lock().clone())
+        })
+    }
+
+    /// Replaces the copy of a single lead, and returns the TTL for the key's own record.
+    ///
+    /// # Errors
+    /// `Store` if the completion should be retried, and `TooLarge` if the outdated response stays
+    /// in place.
     pub(super) fn before_complete(
         &self,
-        copy: &StaleCopy<'_>,
-        held: Held,
+        store: &dyn Store,
+        lead: &ActiveLead,
         response: &Response,
         ttl: Duration,
-    ) -> Duration {
-        let duration = |span| if span == ENDLESS { FOREVER } else { Duration::from_nanos(span) };
-        let (fresh, copy_ttl) = self.staleness.lifetime(clock::span(ttl));
-        if copy_ttl == 0 || !response.is_kept() {
-            return ttl;
+        deadline: Instant,
+    ) -> Result<Duration, Error> {
+        if let Some(write) = self.copy_write(lead, response, ttl) {
+            let replaced =
+                match store.renew(&lead.key, lead.held, lead.state.lease.duration, deadline)? {
+                    Settled::Done => copies::replace(store, &[write], &|| deadline),
+                    Settled::Stale => Ok(()),
+                };
+            match replaced {
+                Ok(()) => self.mark_done(),
+                Err(error) => self.on_copy_error(error)?,
+            }
         }
-        if !self.is_done.swap(true, Ordering::Relaxed)
-            && let Err(error) = copy.replace(held, response, duration(copy_ttl))
-        {
-            log::warn!(target: "onceflight", "the store hasn't taken the copy of a result, so callers will wait for its renewal: {error}");
+        Ok(self.record_ttl(response, ttl))
+    }
+
+    /// Returns the error if it fails the completion too.
+    fn on_copy_error(&self, error: Error) -> Result<(), Error> {
+        match error.kind() {
+            ErrorKind::TooLarge if self.outdated().is_some() => Err(error),
+            ErrorKind::TooLarge => Ok(()),
+            ErrorKind::Store
+                if self.copy_failures.fetch_add(1, Ordering::Relaxed) < MAX_COPY_RETRIES =>
+            {
+                Err(error)
+            }
+            _ => {
+                log::warn!(target: "onceflight", "the store has rejected the stale copy of a result, so during its next refresh callers will wait or get an earlier result: {error}");
+                self.mark_done();
+                Ok(())
+            }
         }
-        duration(fresh)
     }
 }
 
 impl Drop for Renewal {
     fn drop(&mut self) {
         if !self.is_done.load(Ordering::Relaxed) && self.outdated().is_some() {
+            self.backoffs.record_failure(self.record);
             log_failed_renewal();
         }
     }
 }
 
-pub(super) struct StaleCopy<'a> {
-    pub store: &'a dyn Store,
-    /// The key of the record that the copy belongs to.
-    pub key: &'a RecordKey,
-    pub fingerprint: Option<&'a [u8]>,
-    pub deadline: Instant,
-}
-
-impl StaleCopy<'_> {
-    pub fn read(&self) -> Result<Option<Response>, Error> {
-        let record = self.store.read(&AuxRecord::StaleCopy.key_of(self.key), self.deadline)?;
-        let record = record.filter(|record| record.fingerprint.as_deref() == self.fingerprint);
-        Ok(record.and_then(|record| record.response))
-    }
-
-    /// Replaces the copy. `forget` marks the key's record before it evicts the copy, so a
-    /// concurrent `forget` is either detected here or ends the claim on the copy.
-    fn replace(&self, lead: Held, response: &Response, copy_ttl: Duration) -> Result<(), Error> {
-        let Self { store, deadline, .. } = *self;
-        // A superseded leader must not overwrite its successor's copy.
-        if store.read(self.key, deadline)?.is_none_or(|record| record.epoch != lead.epoch) {
-            return Ok(());
-        }
-        let (key, claim) = (AuxRecord::StaleCopy.key_of(self.key), self.claim()?);
-        store.evict(&key, deadline)?;
-        let Claimed::Lead(grant) = store.claim(&key, &claim, deadline)? else { return Ok(()) };
-        if !self.is_current(lead)? {
-            return store.withdraw(&key, claim.token, deadline);
-        }
-        let held = Held { token: claim.token, epoch: grant.epoch };
-        store.complete(&key, held, response, copy_ttl, deadline).map(drop)
-    }
-
-    /// Returns whether the lead still holds its key, and the key wasn't forgotten. Only a claim
-    /// reveals a `forget`, by reporting a later epoch.
-    fn is_current(&self, lead: Held) -> Result<bool, Error> {
-        let claim = self.claim()?;
-        match self.store.claim(self.key, &claim, self.deadline)? {
-            Claimed::InProgress { epoch, .. } => Ok(epoch == lead.epoch),
-            Claimed::Lead(_) => {
-                self.store.withdraw(self.key, claim.token, self.deadline).map(|()| false)
-            }
-            Claimed::Completed(_) | Claimed::Mismatch | Claimed::Unknown => Ok(false),
-        }
-    }
-
-    fn claim(&self) -> Result<Claim<'_>, Error> {
-        Ok(internal_claim(Token::draw()?, self.fingerprint, Some(CLAIM_LEASE)))
-    }
+fn duration(span: Span) -> Duration {
+    if span == ENDLESS { FOREVER } else { Duration::from_nanos(span) }
 }

@@ -11,6 +11,7 @@ use super::group::LocalGroups;
 use super::leases::{Heartbeat, Housekeeper, LeadDriver};
 use super::listener::Listener;
 use super::pool::WorkerPool;
+use super::stale::Backoffs;
 use crate::error::{Error, ErrorKind};
 use crate::hash::RandomState;
 use crate::platform::clock::from_now;
@@ -19,7 +20,7 @@ use crate::store::health::StoreHealth;
 use crate::store::legacy::ReusedKeyWarning;
 use crate::store::{self, RecordKey, Store, Undecided};
 use crate::table::Stats;
-use crate::table::internal::{SharedWork, TableConfig};
+use crate::table::internal::{Refresher, SharedWork, TableConfig};
 
 pub(crate) struct StoreTable {
     pub store: Arc<dyn Store>,
@@ -39,6 +40,8 @@ pub(crate) struct StoreTable {
     pub(super) pending: Mutex<Option<HashMap<u64, Weak<dyn PendingCaller>>>>,
     /// The shared work of the callers of `run_async`.
     pub(super) work: Mutex<WorkByKey>,
+    pub refresher: Refresher,
+    pub(super) backoffs: Arc<Backoffs>,
     /// The number of claims that wait for another connection's transaction.
     pub(super) lock_waiters: AtomicUsize,
     /// The guard from [`Store::attach_table`], until the table is closed and has no leads.
@@ -116,6 +119,8 @@ impl StoreTable {
             hasher: RandomState::new(),
             pending: Mutex::new(Some(HashMap::new())),
             work: Mutex::default(),
+            refresher: Refresher::default(),
+            backoffs: Arc::default(),
             lock_waiters: AtomicUsize::new(0),
             attachment: Mutex::new(attachment),
             handles: AtomicUsize::new(1),

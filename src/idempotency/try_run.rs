@@ -18,7 +18,8 @@ impl IdempotencyTable {
     /// If `work` returns an error, the callers of `try_run` and
     /// [`try_run_async`](Self::try_run_async) that were waiting for it in this process receive that
     /// error in an [`Arc`], so `E` need not be `Clone`. The error is never cached, and a
-    /// [stale](super::Builder::stale_for) response stays in place.
+    /// [stale](super::Builder::stale_for) response stays in place. The error of a refresh goes only
+    /// to the caller that ran it.
     ///
     /// The key is abandoned, and the error's text becomes its [`last_failure`](Self::last_failure).
     /// Any other caller then runs the work again or, with
@@ -81,7 +82,7 @@ impl Request<'_, '_> {
         self,
         work: impl FnOnce() -> Result<Response, E>,
     ) -> Result<Outcome<Response>, RunError<E>> {
-        let request = self.same_thread();
+        let request = self.for_run();
         let (shared, claim_request) = (request.shared(), request.claim_request()?);
         // The caller registers before it begins, so that it cannot miss an error. It never polls
         // asynchronous work, so with a zero timeout it is not part of a cycle of tasks.
@@ -100,7 +101,9 @@ impl Request<'_, '_> {
                 Err(error) => {
                     let (text, error) = (format!("{error:#}"), Arc::new(error));
                     // After a takeover this fails, and the followers wait for the new leader.
-                    if lead.set_failure(&text).is_ok() {
+                    // The error of a refresh isn't shared, because the other callers may be about
+                    // to receive the stale response.
+                    if lead.set_failure(&text).is_ok() && lead.stale().is_none() {
                         share.work().fail(&error);
                     }
                     // If the store is unavailable, the table retries in the background.

@@ -51,6 +51,8 @@ impl Store for LateStore {
         fn claim_many(claims: &[(&RecordKey, Claim<'_>)]) -> Vec<Option<Claimed>>;
         fn renew_many(leads: &[(&RecordKey, Held)], lease: Option<Duration>) -> Vec<bool>;
         fn complete_many(completions: &[Completion<'_>]) -> Vec<bool>;
+        fn read_many(keys: &[&RecordKey]) -> Vec<Option<Record>>;
+        fn evict_many(keys: &[&RecordKey]) -> Vec<bool>;
         fn release(key: &RecordKey, held: Held, release: Release) -> Settled;
         fn withdraw(key: &RecordKey, token: Token) -> ();
         fn forget(key: &RecordKey) -> bool;

@@ -2,9 +2,10 @@
 //!
 //! Such a call is a quick path: it does for a key what the call for that key alone would do, or leaves the key to that call.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::{Held, RecordKey, Response, Store};
+use super::{Held, Record, RecordKey, Response, Store};
+use crate::error::{Error, ErrorKind};
 
 /// The arguments of [`Store::complete`] for one of many keys.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +58,49 @@ pub(crate) fn parts<'a>(
     parts
 }
 
+/// Reads records with as few calls as possible. `deadline` returns the deadline of each call.
+///
+/// After an outage, the remaining keys of that server get its error, because each call would wait
+/// for its own timeout.
+pub(crate) fn read_all(
+    store: &dyn Store,
+    keys: &[&RecordKey],
+    deadline: &dyn Fn() -> Instant,
+) -> Vec<Result<Option<Record>, Error>> {
+    let mut results: Vec<_> = keys.iter().map(|_| Ok(None)).collect();
+    let mut outage: Option<(u64, Error)> = None;
+    for Part { server, places } in parts(store, keys.iter().map(|key| (*key, 0))) {
+        outage = outage.filter(|(failed, _)| *failed == server);
+        let mut records = Vec::new().into_iter();
+        if places.len() > 1 && outage.is_none() {
+            let (batch, deadline): (Vec<_>, _) =
+                (places.iter().map(|at| keys[*at]).collect(), deadline());
+            match store.read_many(&batch, deadline) {
+                Ok(read) => records = read.into_iter(),
+                Err(error) => outage = is_outage(&error, deadline).then_some((server, error)),
+            }
+        }
+        for at in places {
+            results[at] = match (records.next(), &outage) {
+                (Some(record), _) => Ok(record),
+                (None, Some((_, error))) => Err(error.clone()),
+                (None, None) => {
+                    let deadline = deadline();
+                    store.read(keys[at], deadline).inspect_err(|error| {
+                        outage = is_outage(error, deadline).then(|| (server, error.clone()));
+                    })
+                }
+            };
+        }
+    }
+    results
+}
+
+/// Returns whether the whole server has failed, rather than one record.
+pub(crate) fn is_outage(error: &Error, deadline: Instant) -> bool {
+    error.is_unavailable() || error.kind() == ErrorKind::Store && Instant::now() >= deadline
+}
+
 /// The methods of [`Store`] for many keys, for a store that has them in its own `many.rs`.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite"))]
 macro_rules! takes_many {
@@ -84,6 +128,18 @@ macro_rules! takes_many {
             deadline: Instant,
         ) -> Result<Vec<bool>, Error> {
             many::complete(self, completions, deadline)
+        }
+
+        fn read_many(
+            &self,
+            keys: &[&RecordKey],
+            deadline: Instant,
+        ) -> Result<Vec<Option<$crate::store::Record>>, Error> {
+            many::read(self, keys, deadline)
+        }
+
+        fn evict_many(&self, keys: &[&RecordKey], deadline: Instant) -> Result<Vec<bool>, Error> {
+            many::evict(self, keys, deadline)
         }
     };
 }

@@ -229,6 +229,26 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         Ok(Vec::new())
     }
 
+    /// Calls [`read`](Self::read) for many different keys in one round trip, and returns a result
+    /// for each, in their order.
+    ///
+    /// By default it returns an empty list. Then, and after an error, the table calls `read`.
+    fn read_many(
+        &self,
+        _keys: &[&RecordKey],
+        _deadline: Instant,
+    ) -> Result<Vec<Option<Record>>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// Calls [`evict`](Self::evict) for many different keys in few round trips, and returns for
+    /// each whether it is done, which includes keys that had no record.
+    ///
+    /// By default it does nothing. For the other keys, and after an error, the table calls `evict`.
+    fn evict_many(&self, _keys: &[&RecordKey], _deadline: Instant) -> Result<Vec<bool>, Error> {
+        Ok(Vec::new())
+    }
+
     /// Ends a lead without a response. If the record is gone, that counts as done.
     fn release(
         &self,

@@ -89,16 +89,18 @@ use values::{Borrowed, Hooks, ValueTable};
 
 pub(crate) mod internal {
     //! What the C ABI, tables over a store and sessions build on.
+    pub(crate) use super::backoff::Backoff;
     pub(crate) use super::begin::{Arrived, Follow, Granted, MemoryAsk, MemoryBegun, Query};
     pub(crate) use super::bytes::{BytesKey, BytesQuery};
     pub(crate) use super::config::{TableConfig, config_options, stale_options};
     pub(crate) use super::entries::lead_id;
     pub(crate) use super::entry::{Refresh, StoredResponse, Terms};
-    pub(crate) use super::flight::{Age, Staleness};
+    pub(crate) use super::flight::Staleness;
     pub(crate) use super::follower::Waiter;
+    pub(crate) use super::refresh::{Refresher, Runtime};
     pub(crate) use super::settle::{Completion, Settle};
     pub(crate) use super::shared::SharedValue;
-    pub(crate) use super::stale::{log_failed_renewal, renew_async, renew_on_thread};
+    pub(crate) use super::stale::log_failed_renewal;
     pub(crate) use super::table::MemoryTable;
     pub(crate) use super::waiters::Waker;
     pub(crate) use super::work::{Share, SharedWork};

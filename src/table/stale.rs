@@ -2,7 +2,6 @@
 //!
 //! Such a result is kept like any other, and its renewal is an ordinary flight beside it. So a renewal that fails has nothing to restore.
 
-use std::pin::Pin;
 use std::sync::atomic::Ordering;
 
 use super::entry::{Entry, StoredKey, StoredResponse, Terms};
@@ -11,7 +10,6 @@ use super::kept::Kept;
 use super::shards::Shard;
 use super::slab::Slab;
 use super::table::MemoryTable;
-use super::{Outcome, Role};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock;
 
@@ -121,32 +119,4 @@ pub(crate) fn log_failed_renewal() {
         target: "onceflight",
         "a renewal has ended without a result to keep; the old result stays until its end, and a later caller tries again"
     );
-}
-
-/// Calls `renew` on a thread of its own. Without a thread it is dropped, with its lead, and the log says that it has failed.
-pub(crate) fn renew_on_thread(renew: impl FnOnce() + Send + 'static) {
-    // Not `signals::spawn`: the work is the user's, and programs that it starts would inherit the blocked signals.
-    let _ = std::thread::Builder::new().name("onceflight-renew".into()).spawn(renew);
-}
-
-/// Makes the renewal a task of the tokio runtime that runs here, and returns `old`. Without a runtime, it awaits the renewal.
-///
-/// No other caller polls a renewal, or gets its error. It is boxed, so that the futures of all other calls stay small.
-#[inline(never)]
-#[allow(unused_variables)] // without the feature `tokio`
-pub(crate) fn renew_async<V: Send + 'static, E: Send + 'static, F>(
-    old: V,
-    renew: impl FnOnce() -> F + Send,
-) -> Pin<Box<impl Future<Output = Result<Outcome<V>, E>> + Send>>
-where
-    F: Future<Output = Result<(V, Role), E>> + Send + 'static,
-{
-    Box::pin(async move {
-        #[cfg(all(feature = "tokio", not(onceflight_shuttle)))]
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            drop(runtime.spawn(renew()));
-            return Ok(Outcome { value: old, role: Role::Replayed });
-        }
-        renew().await.map(|(value, role)| Outcome { value, role })
-    })
 }

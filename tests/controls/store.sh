@@ -256,9 +256,11 @@ broken stale-for-nobody table stale::one_caller_renews_and_the_others_get_the_ol
     's/Self::Stale => others_lead/Self::Stale => others_lead \&\& false/'
 broken stale-for-ever table stale::a_stale_value_ends_though_its_renewal_goes_on src/table/flight.rs \
     's/ttl\.saturating_add\(self\.stale_for\)/ttl.saturating_add(self.stale_for).max(1 << 50)/'
-broken stale-for-another-payload store stale::sqlite::other_programs_and_other_payloads_never_get_a_stale_result src/idempotency/stale.rs \
-    's/record\.fingerprint\.as_deref\(\) == self\.fingerprint/record.epoch > 0/'
-broken stale-after-forget store stale::sqlite::forget_drops_the_old_result_and_the_renewal src/idempotency/stale.rs \
-    's/if !self\.is_current\(lead\)\? \{/if !self.is_current(lead)? \&\& false {/'
+broken stale-for-another-payload store stale::sqlite::other_programs_and_other_payloads_never_get_a_stale_result src/idempotency/stale/copies.rs \
+    's/it\.fingerprint\.as_deref\(\) == request\.fingerprint\.as_deref\(\)/it.epoch > 0 || request.recover/'
+broken stale-after-forget store stale::sqlite::forget_drops_the_old_result_and_the_renewal src/idempotency/stale/copies.rs \
+    's/if epoch == write\.lead\.held\.epoch/if epoch >= write.lead.held.epoch/'
+broken busy-batch-is-offered-the-permit idempotency refresh::free_key_does_not_wait_for_busy_batches src/idempotency/claim/attempt/batch.rs \
+    's/self\.set_paused\(true\)/self.set_paused(false)/'
 broken stale-outlasts-its-tenant store stale::sqlite::a_tenants_old_results_go_with_its_keys src/idempotency/scopes.rs \
     's/scope_of\(scope\)/scope_of(b"nobody")/'

@@ -37,6 +37,7 @@ mod polled;
 #[path = "../support/random.rs"]
 #[allow(dead_code, reason = "shared")]
 mod random;
+mod refresh;
 mod regressions;
 mod round_trips;
 mod run;

@@ -20,6 +20,8 @@ use crate::harness::*;
 suite!(
     each_key_gets_what_run_would,
     keys_take_a_few_calls,
+    stale_copies_take_a_few_calls,
+    read_many_and_evict_many_match_the_single_calls,
     callers_that_overlap_do_each_key_once,
     a_response_that_is_not_kept_reaches_a_batch_that_worked_meanwhile,
     work_that_fails_abandons_its_keys,
@@ -150,6 +152,52 @@ fn keys_take_a_few_calls(world: &World) {
     if takes_many(world) {
         assert!(store.singles.load(Ordering::Relaxed) < 10); // a slow server may call a claim late
     }
+}
+
+fn stale_copies_take_a_few_calls(world: &World) {
+    if !takes_many(world) {
+        return;
+    }
+    let store = Counted::before(world);
+    let options = options(world).lease(LONG).ttl(LONG).renew_before(LONG);
+    let [one, other] = [(); 2].map(|()| options.clone().over(store.clone()).unwrap());
+    let keys = names(100);
+    let singles = || store.singles.swap(0, Ordering::Relaxed);
+    all_are(&one.run_many(&keys, answers), &keys, Role::Led);
+    assert!(singles() < 10);
+    let refreshed = one.run_many(&keys, |missing| {
+        // Postgres and MySQL claim expired records one by one.
+        singles();
+        for table in [&one, &other] {
+            all_are(&table.run_many(&keys, |_| panic!("all are stale")), &keys, Role::Replayed);
+        }
+        assert!(singles() < 10);
+        answers(missing)
+    });
+    all_are(&refreshed, &keys, Role::Led);
+    // MySQL keeps the row of an evicted record, so it claims the copies one by one too.
+    assert!(singles() < if world.backend.name == "mysql" { 110 } else { 10 });
+}
+
+fn read_many_and_evict_many_match_the_single_calls(world: &World) {
+    if !takes_many(world) {
+        return;
+    }
+    let store = world.store();
+    let keys = ["completed", "expired", "led", "missing", "other"].map(|name| world.key(name));
+    let held = [0, 1, 2, 4].map(|at| store.lead(&keys[at], &claim()).held);
+    assert_eq!(store.complete(&keys[0], held[0], b"kept", LONG), Settled::Done);
+    assert_eq!(store.complete(&keys[1], held[1], b"gone", Duration::ZERO), Settled::Done);
+    eventually("its expiry", || store.read(&keys[1]).is_none().then_some(()));
+    let batch = &keys.each_ref()[..4];
+    let records = store.0.read_many(batch, soon()).unwrap();
+    assert_eq!(records.len(), 4);
+    for (key, record) in batch.iter().zip(records) {
+        assert_eq!(essence(record), essence(store.read(key)));
+    }
+    assert_eq!(store.0.evict_many(batch, soon()).unwrap(), [true; 4]);
+    assert_eq!(store.complete(&keys[2], held[2], b"late", LONG), Settled::Stale);
+    assert_eq!(keys.map(|key| store.read(&key).is_some()), [false, false, false, false, true]);
 }
 
 fn leases_are_renewed_together(world: &World) {
@@ -363,7 +411,7 @@ fn takes_many(world: &World) -> bool {
 #[derive(Debug)]
 struct Counted {
     store: Arc<dyn Store>,
-    /// Claims and completions of one key.
+    /// Claims, completions, reads and evictions of one key.
     singles: AtomicUsize,
     /// Leases.
     renewed: AtomicUsize,
@@ -406,9 +454,11 @@ impl Store for Counted {
         release(key: &RecordKey, held: Held, how: Release) -> Settled;
         withdraw(key: &RecordKey, token: Token) -> ();
         forget(key: &RecordKey) -> bool;
-        read(key: &RecordKey) -> Option<Record>;
+        read(key: &RecordKey) -> Option<Record>, singles;
+        read_many(keys: &[&RecordKey]) -> Vec<Option<Record>>;
         list(scope: &[u8], after: Option<RecordId>, max: usize) -> Vec<Record>;
-        evict(key: &RecordKey) -> bool;
+        evict(key: &RecordKey) -> bool, singles;
+        evict_many(keys: &[&RecordKey]) -> Vec<bool>;
         purge(max: usize) -> usize;
         listen() -> Box<dyn News>;
     }

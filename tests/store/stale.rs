@@ -14,6 +14,9 @@ suite!(
     one_process_renews_and_all_others_get_the_old_result,
     the_old_result_outlasts_every_failed_renewal,
     a_stale_result_ends,
+    late_completion_replaces_the_stale_copy,
+    oversized_refresh_leaves_the_old_result,
+    batch_refreshes_stale_keys_while_other_batches_get_the_old_results,
     of_a_crowd_one_renews_and_nobody_waits;
     alone:
     forget_drops_the_old_result_and_the_renewal,
@@ -104,6 +107,56 @@ fn a_stale_result_ends(world: &World) {
         renewal.complete(number(2)).unwrap();
         assert_eq!(follower.join().unwrap().value, number(2));
     });
+}
+
+/// Stores accept a completion after the lease and the record have expired, if nobody took over.
+fn late_completion_replaces_the_stale_copy(world: &World) {
+    let table = builder(world).ttl(SHORT).stale_for(LONG).heartbeat(false);
+    let table = table.over(world.another().0).unwrap();
+    let is_expired = || table.look_up("k").unwrap().is_none();
+    table.run("k", || number(1)).unwrap();
+    until("its ttl ends", is_expired);
+    let late = lead(table.request("k").lease(SHORT).begin());
+    until("its record expires", is_expired);
+    // On a slow machine the store may have purged the record, or the lease may expire once more.
+    if late.complete(number(2)).is_ok() {
+        until("its ttl ends", is_expired);
+        assert_ne!(lead(table.begin("k")).stale(), Some(number(1)));
+    }
+}
+
+fn oversized_refresh_leaves_the_old_result(world: &World) {
+    let table = builder(world).ttl(2 * LONG).renew_before(2 * LONG).max_response_len(10);
+    let table = table.over(world.another().0).unwrap();
+    let large = || Response::new(2, &[0; 11]);
+    table.run_many(["a", "b"], |_| vec![number(1); 2]);
+    assert_eq!(table.run("a", large).unwrap().role, Role::NotKept);
+    for outcome in table.run_many(["a", "b"], |_| vec![large(); 2]) {
+        assert_eq!(outcome.unwrap().role, Role::NotKept);
+    }
+    for key in ["a", "b"] {
+        assert_eq!(lead(table.begin(key)).stale(), Some(number(1)));
+    }
+}
+
+fn batch_refreshes_stale_keys_while_other_batches_get_the_old_results(world: &World) {
+    let (one, other) = (process(world), process(world));
+    let keys = ["a", "b", "forgotten"];
+    let numbers = |first| (first..first + 3).map(number).collect::<Vec<_>>();
+    one.run_many(keys, |_| numbers(10));
+    one.run_many(keys, |_| {
+        for table in [&one, &other] {
+            let old = table.run_many(keys, |_| panic!("all keys are being refreshed"));
+            assert_eq!(
+                old.into_iter().map(|it| it.unwrap().value).collect::<Vec<_>>(),
+                numbers(10)
+            );
+        }
+        other.forget("forgotten").unwrap();
+        numbers(20)
+    });
+    let stale = keys.map(|key| lead(other.begin(key)).stale());
+    assert_eq!(stale, [Some(number(20)), Some(number(21)), None]);
 }
 
 /// Catches an old price that comes back as the stale one. The process that forgets knows nothing of `stale_for`.

@@ -57,13 +57,15 @@ impl StoreBackend {
         };
         let staleness = request.staleness(config).unwrap_or(config.staleness);
         let at_most_once = config.on_lease_expired == OnLeaseExpired::Hold;
+        let renewal = ClaimRequest::renewal(&self.table, &key, staleness, at_most_once)?;
         let converted = ClaimRequest {
             key: Arc::new(key),
             fingerprint: request.fingerprint.map(Into::into),
             timeout: request.timeout,
             lease: ending(request.lease.unwrap_or(config.lease)),
             ttl: request.ttl.unwrap_or(ClaimRequest::default_ttl(config, at_most_once)),
-            renewal: ClaimRequest::renewal(staleness, at_most_once)?,
+            renewal,
+            refresh: request.refresh,
             recover: request.recover,
             at_most_once,
             hook: None,

@@ -2,7 +2,8 @@
 //!
 //! | state | the caller | next |
 //! |-|-|-|
-//! | `Joining` | looks for the group of its key | `Following` if there is one; otherwise it gets the permit: `Claiming` |
+//! | `Joining` | looks for the group of its key | `Following` if there is one; otherwise it gets the permit: `Claiming`; `Peeking` if it neither waits nor leads |
+//! | `Peeking` | reads the record without claiming it | an outcome; or `Joining`, if it has found no outdated response |
 //! | `Following` | waits for the holder of the permit | the group's outcome; or it gets the permit: `Claiming` |
 //! | `Claiming` | claims the key in the store | an outcome, such as a lead or a response; `Watching` if another process leads |
 //! | `Watching` | waits for a notification, the end of the lease, an unavailable store, or a locked record | `Claiming` |
@@ -31,14 +32,14 @@ use crate::idempotency::group::{
 use crate::idempotency::hook::{LeadHook, Review, StoreWriter};
 use crate::idempotency::leases::{Lease, Reservation};
 use crate::idempotency::request::{Begun, ClaimRequest, PERMANENT_TTL};
-use crate::idempotency::stale::StaleCopy;
+use crate::idempotency::stale::copies::{self, Outdated};
 use crate::idempotency::table::StoreTable;
 use crate::platform::clock::{self, Moment, NEVER, from_now};
 use crate::platform::runtime;
-use crate::store::{Claimed, Grant, RecordKey, RecordState, Token};
+use crate::store::{Claimed, Grant, Record, RecordKey, RecordState, Token};
 use crate::table::internal::{
-    Age, Arrived, BytesKey, BytesQuery, Follow, Granted, MemoryAsk, MemoryBegun, SharedValue,
-    Terms, Waiter, Waker,
+    Arrived, BytesKey, BytesQuery, Follow, Granted, MemoryAsk, MemoryBegun, SharedValue, Terms,
+    Waiter, Waker,
 };
 
 /// Minimum timeout for the first store request. The caller's deadline limits waiting for a leader,
@@ -63,6 +64,8 @@ pub(crate) struct ClaimAttempt {
     /// The real timeout and deadline of a caller that accepts outdated responses. Its first pass
     /// doesn't wait.
     deferred_timeout: Option<(Duration, Moment)>,
+    /// Whether it has yet to decide if it takes an outdated response instead of leading.
+    may_skip_refresh: bool,
     /// When its wait is logged.
     log_wait_at: Moment,
     /// The last store request that was sent before this caller began. Only later results are valid
@@ -89,6 +92,7 @@ type GroupFollower = Waiter<BytesKey, SharedValue<SequencedOutcome>>;
 
 enum ClaimState {
     Joining,
+    Peeking,
     Following(Box<GroupFollower>),
     Claiming(ClaimPermit),
     /// Carries the time of the next claim, unless a notification arrives earlier.
@@ -118,6 +122,7 @@ impl ClaimAttempt {
             hash: shared.hasher.hash(&group_key),
             deadline: from_now(request.timeout),
             deferred_timeout: timeout.map(|timeout| (timeout, from_now(timeout))),
+            may_skip_refresh: true,
             log_wait_at: from_now(shared.config.log_wait_after),
             began_after: shared.groups.last_sequence(&request.key),
             awaited: None,
@@ -187,7 +192,7 @@ impl ClaimAttempt {
             // The wait is over once the outcome or the permit has arrived.
             ClaimState::Following(waiter) => !waiter.is_told() || waiter.has_timed_out(),
             ClaimState::Watching(..) => true,
-            ClaimState::Claiming(_) | ClaimState::Over => false,
+            ClaimState::Peeking | ClaimState::Claiming(_) | ClaimState::Over => false,
         }
     }
 
@@ -212,8 +217,20 @@ impl ClaimAttempt {
 
     /// Makes one transition. Returns the outcome once there is one.
     fn advance(&mut self) -> Option<Result<Begun, Error>> {
+        let outcome = self.transition()?;
+        let copy = self.needs_copy(&outcome).then(|| {
+            let deadline = || self.shared.driver.deadline();
+            copies::read(&*self.shared.store, &[&self.request], &deadline).remove(0)
+        });
+        self.conclude(outcome, copy.unwrap_or(Ok(None)))
+    }
+
+    /// Makes one transition. Returns the outcome of this pass, which must be given to
+    /// [`conclude`](Self::conclude).
+    fn transition(&mut self) -> Option<Result<Begun, Error>> {
         let (state, step) = match mem::replace(&mut self.state, ClaimState::Over) {
             ClaimState::Joining => self.join(),
+            ClaimState::Peeking => done(self.peek()),
             ClaimState::Following(waiter) => self.follow(waiter),
             ClaimState::Claiming(permit) => self.claim(permit),
             ClaimState::Watching(permit, until) => self.watch(permit, until),
@@ -226,24 +243,64 @@ impl ClaimAttempt {
                 self.is_idle = true;
                 None
             }
-            ClaimStep::Done(outcome) => {
-                match (self.or_outdated(outcome), self.deferred_timeout.take()) {
-                    // Another caller leads and there is no outdated response, so the real wait
-                    // begins.
-                    (Err(error), Some(timeout)) if error.kind() == ErrorKind::Timeout => {
-                        (self.request.timeout, self.deadline) = timeout;
-                        self.state = ClaimState::Joining;
-                        None
-                    }
-                    (outcome, _) => Some(outcome),
+            ClaimStep::Done(outcome) => Some(outcome),
+        }
+    }
+
+    /// Returns whether [`conclude`](Self::conclude) needs the stale copy for this outcome.
+    fn needs_copy(&self, outcome: &Result<Begun, Error>) -> bool {
+        self.request.renewal.is_some()
+            && match outcome {
+                Ok(begun) => matches!(begun, Begun::Lead(_)),
+                Err(error) => error.kind() == ErrorKind::Timeout,
+            }
+    }
+
+    /// Replaces `Timeout` with an outdated response, if the caller accepts one. Its first pass
+    /// doesn't wait, so `Timeout` means that another caller leads, or that it skips the refresh.
+    ///
+    /// Returns `None` if there is no such response, and a second pass begins.
+    fn conclude(
+        &mut self,
+        outcome: Result<Begun, Error>,
+        copy: Result<Option<Outdated>, Error>,
+    ) -> Option<Result<Begun, Error>> {
+        let Some(renewal) = &self.request.renewal else { return Some(outcome) };
+        match &outcome {
+            // The caller leads even if the copy can't be read.
+            Ok(Begun::Lead(_)) => renewal.set_outdated(copy.unwrap_or_default()),
+            Ok(Begun::Replayed(_)) => renewal.reset_backoff(),
+            Err(error) if error.kind() == ErrorKind::Timeout => {
+                if let Some(copy) = copy.transpose() {
+                    return Some(
+                        copy.and_then(|it| require_body(&it.response)).map(Begun::Replayed),
+                    );
+                }
+                if let Some(timeout) = self.deferred_timeout.take() {
+                    (self.request.timeout, self.deadline) = timeout;
+                    self.state = ClaimState::Joining;
+                    return None;
                 }
             }
+            _ => {}
         }
+        Some(outcome)
+    }
+
+    fn skips_refresh(&self) -> bool {
+        let Self { shared, request, .. } = self;
+        request.renewal.as_ref().is_some_and(|renewal| renewal.skips(request.refresh))
+            && !shared.driver.registry.is_closed()
     }
 
     fn join(&mut self) -> Transition {
         if let Err(error) = self.shared.driver.check_fork() {
             return done(Err(error));
+        }
+        if mem::take(&mut self.may_skip_refresh) && self.skips_refresh() {
+            // Without an outdated response, the second pass leads or follows as usual.
+            self.deferred_timeout.get_or_insert((self.request.timeout, self.deadline));
+            return (ClaimState::Peeking, ClaimStep::Continue);
         }
         let options = self.join_options();
         let query = BytesQuery { key: &self.group_key, hash: self.hash };
@@ -254,7 +311,9 @@ impl ClaimAttempt {
                 (ClaimState::Following(Box::new(waiter)), ClaimStep::Continue)
             }
             Ok(MemoryBegun::Replayed(_)) => unreachable!("a group's outcome is never cached"),
-            Err(error) if error.kind() == ErrorKind::Timeout => done(self.peek()),
+            Err(error) if error.kind() == ErrorKind::Timeout => {
+                (ClaimState::Peeking, ClaimStep::Continue)
+            }
             Err(error) => done(Err(error)),
         }
     }
@@ -548,10 +607,12 @@ impl ClaimAttempt {
     /// Reads the record without claiming it, for a caller that can neither wait for its group nor
     /// lead.
     fn peek(&self) -> Result<Begun, Error> {
-        let request = &self.request;
-        let Some(record) = self.shared.store.read(&request.key, self.store_deadline(false))? else {
-            return Err(ErrorKind::Timeout.into());
-        };
+        self.on_record(self.shared.store.read(&self.request.key, self.store_deadline(false))?)
+    }
+
+    /// Returns the outcome of [`peek`](Self::peek) for the record that it has read.
+    fn on_record(&self, record: Option<Record>) -> Result<Begun, Error> {
+        let (request, record) = (&self.request, record.ok_or(ErrorKind::Timeout)?);
         let stored = record.fingerprint.as_deref();
         if record.binds_key() && stored != request.fingerprint.as_deref() {
             let is_certain =
@@ -565,30 +626,6 @@ impl ClaimAttempt {
             None if is_lost && !request.may_take_over() => Err(ErrorKind::Unknown.into()),
             None => Err(ErrorKind::Timeout.into()),
         }
-    }
-
-    /// Replaces `Timeout` with an outdated response, if the caller accepts one. Its first pass
-    /// doesn't wait, so `Timeout` means that another caller leads.
-    fn or_outdated(&self, outcome: Result<Begun, Error>) -> Result<Begun, Error> {
-        let Self { shared, request, .. } = self;
-        let Some(renewal) = &request.renewal else { return outcome };
-        let (key, fingerprint) = (&*request.key, request.fingerprint.as_deref());
-        let copy = StaleCopy {
-            store: &*shared.store,
-            key,
-            fingerprint,
-            deadline: shared.driver.deadline(),
-        };
-        let others_lead = matches!(&outcome, Err(error) if error.kind() == ErrorKind::Timeout);
-        if Age::Stale.answers(others_lead) {
-            return copy.read()?.map_or(outcome, |old| require_body(&old).map(Begun::Replayed));
-        }
-        if matches!(outcome, Ok(Begun::Lead(_))) {
-            // The caller leads even if the copy can't be read.
-            let outdated = copy.read().ok().flatten();
-            *renewal.outdated.lock() = outdated;
-        }
-        outcome
     }
 
     fn warn_of_reused_key(&self, claimed: &Result<Claimed, Error>) {

@@ -35,7 +35,6 @@ use crate::error::{Error, ErrorKind};
 use crate::idempotency::group::{GroupOutcome, LocalGroups, Sequence, SequencedOutcome};
 use crate::idempotency::hook::{SettledLead, Settlement, StoreWriter};
 use crate::idempotency::pool::{Timer, WorkerPool};
-use crate::idempotency::stale::StaleCopy;
 use crate::platform::{clock, fork};
 use crate::store::health::StoreHealth;
 use crate::store::{Record, Release, Response, Settled, Store};
@@ -282,11 +281,6 @@ impl LeadDriver {
         let sequence = self.groups.next_sequence(&lead.key);
         let completed = self.write(lead, Event::Completed, false, |deadline| {
             self.check_response_len(response)?;
-            let ttl = lead.renewal.as_ref().map_or(ttl, |renewal| {
-                let (key, fingerprint) = (&*lead.key, lead.fingerprint.as_deref());
-                let copy = StaleCopy { store: &*self.store, key, fingerprint, deadline };
-                renewal.before_complete(&copy, lead.held, response, ttl)
-            });
             self.store_response(lead, response, ttl, deadline)
         })?;
         self.after_complete(completed, response, ttl, sequence);
@@ -420,6 +414,10 @@ impl LeadDriver {
         deadline: Instant,
     ) -> Result<Settled, Error> {
         let (store, key, held) = (&*self.store, &*lead.key, lead.held);
+        let ttl = match &lead.renewal {
+            Some(renewal) => renewal.before_complete(store, lead, response, ttl, deadline)?,
+            None => ttl,
+        };
         match &lead.hook {
             Some(hook) => {
                 hook.complete(&mut StoreWriter { store, deadline }, key, held, response, ttl)

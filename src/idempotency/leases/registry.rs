@@ -5,7 +5,7 @@
 //!
 //! Lock order: the registry's lock is a leaf.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,11 +137,6 @@ impl LeaseRegistry {
     /// Returns the IDs of the leads that satisfy `filter`, which runs under the lock.
     pub fn ids(&self, filter: impl Fn(&ActiveLead) -> bool) -> Vec<u64> {
         self.lock().leads.values().filter(|lead| filter(lead)).map(|lead| lead.id).collect()
-    }
-
-    /// Returns the records that this process leads.
-    pub fn records(&self) -> HashSet<RecordId> {
-        self.lock().leads.values().map(|lead| lead.key.id()).collect()
     }
 
     pub fn count(&self) -> usize {

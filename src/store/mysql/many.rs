@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::store::sql::rows::{self, Cells};
 use crate::store::sql::{self, SqlParam, SqlParams, ops};
 use crate::store::{
-    Claim, Claimed, Completion, Held, MysqlStatement, RecordId, RecordKey, RecordState,
+    Claim, Claimed, Completion, Held, MysqlStatement, Record, RecordId, RecordKey, RecordState,
 };
 
 /// Selects the columns of `Find`, then the scope and key, which `claim` compares itself.
@@ -25,6 +25,12 @@ const READ: &str = "SELECT state, epoch, attempt, taken_over, token, 1, fingerpr
     watched, coalesce(status, 0) < 0, checkpoint IS NOT NULL, checkpoint, status, body, scope, `key`, id FROM onceflight_records WHERE id IN ";
 
 const LOOK: &str = "SELECT token, epoch, state, attempt, id FROM onceflight_records WHERE id IN ";
+
+/// The columns of `Read`.
+const RECORDS: &str = "SELECT id, scope, `key`, state, fingerprint, epoch, attempt, nullif(lease_until, {never}) - {now},
+    nullif(expires_at, {never}) - {now}, status, body, checkpoint FROM onceflight_records WHERE state <> 4 AND id IN ";
+
+const EPOCHS: &str = "SELECT epoch, id FROM onceflight_records WHERE state <> 4 AND id IN ";
 
 const INSERT: &str = "INSERT INTO onceflight_records
     (id, scope, `key`, fingerprint, state, token, attempt, taken_over, lease_until, keep, expires_at, watched, created_at) VALUES ";
@@ -94,6 +100,43 @@ pub(super) fn complete(
         ]
     };
     settle(store, &leads, MysqlStatement::Complete, params, RecordState::Completed, deadline)
+}
+
+pub(super) fn read(
+    store: &MysqlStore,
+    keys: &[&RecordKey],
+    deadline: Instant,
+) -> Result<Vec<Option<Record>>, Error> {
+    let read = fill(RECORDS) + &ids(keys.iter().copied());
+    let mut reply = store.pool.with(deadline, |connection| connection.query(&read, deadline))?;
+    ops::records(keys, &reply.results.pop().unwrap_or_default())
+}
+
+/// Reads each record's epoch first, so that a delayed message deletes no newer record.
+pub(super) fn evict(
+    store: &MysqlStore,
+    keys: &[&RecordKey],
+    deadline: Instant,
+) -> Result<Vec<bool>, Error> {
+    let look = EPOCHS.to_owned() + &ids(keys.iter().copied());
+    let epochs = || store.pool.with(deadline, |it| it.query(&look, deadline)).map(by_id);
+    let mut found = epochs()?;
+    let mut changes = String::new();
+    for key in keys {
+        let id = key.id();
+        let Some(row) = found.get(&id) else { continue };
+        let epoch = SqlParam::Int(Cells { row, id }.number(0)?);
+        let params = [("id", (&id.0).into()), ("epoch", epoch)];
+        let values = store.texts.in_order(MysqlStatement::Evict, &params);
+        write_with(&mut changes, store.texts.own(MysqlStatement::Evict), &values);
+        changes.push(';');
+    }
+    if changes.pop().is_some() {
+        // The result of `change` can't tell evicted records from a text that was too long to send.
+        change(store, &changes, "SELECT 1", false, deadline)?;
+        found = epochs()?;
+    }
+    Ok(keys.iter().map(|key| !found.contains_key(&key.id())).collect())
 }
 
 /// Runs the single-call statement for each lead. Returns, for each, whether its record is now in

@@ -14,7 +14,7 @@ use super::PostgresStore;
 use super::template::Schema;
 use crate::error::Error;
 use crate::store::sql::{SqlParam, ops};
-use crate::store::{Claim, Claimed, Completion, Grant, Held, RecordKey};
+use crate::store::{Claim, Claimed, Completion, Grant, Held, Record, RecordKey};
 
 /// Batches with more keys than this are split in two.
 const SPLIT_THRESHOLD: usize = 500;
@@ -23,6 +23,9 @@ pub(super) struct BatchTexts {
     claim: String,
     renew: String,
     complete: String,
+    read: String,
+    epochs: String,
+    evict: String,
 }
 
 impl BatchTexts {
@@ -42,7 +45,14 @@ impl BatchTexts {
             let mut texts = all.split("-- name: ");
             schema.fill(texts.find_map(|text| text.strip_prefix(name)).expect("it is in the file"))
         };
-        Self { claim: named("claim"), renew: named("renew"), complete: named("complete") }
+        Self {
+            claim: named("claim"),
+            renew: named("renew"),
+            complete: named("complete"),
+            read: named("read"),
+            epochs: named("epochs"),
+            evict: named("evict"),
+        }
     }
 }
 
@@ -127,6 +137,45 @@ fn complete_half(
         array(all, Type::INT8_ARRAY, |it| it.ttl.into()),
     ];
     Ok(changed(&query(store, &store.many.complete, &arrays, None, deadline)?, all.len()))
+}
+
+pub(super) fn read(
+    store: &PostgresStore,
+    keys: &[&RecordKey],
+    deadline: Instant,
+) -> Result<Vec<Option<Record>>, Error> {
+    let ids: Vec<_> = keys.iter().map(|key| key.id().0).collect();
+    let arrays = [array(&ids, Type::BYTEA_ARRAY, Into::into)];
+    ops::records(keys, &query(store, &store.many.read, &arrays, None, deadline)?)
+}
+
+/// Reads each record's epoch first, so that a delayed message deletes no newer record.
+pub(super) fn evict(
+    store: &PostgresStore,
+    keys: &[&RecordKey],
+    deadline: Instant,
+) -> Result<Vec<bool>, Error> {
+    let ids: Vec<_> = keys.iter().map(|key| key.id().0).collect();
+    let id_array = || array(&ids, Type::BYTEA_ARRAY, Into::into);
+    let mut epochs = vec![None; keys.len()];
+    for row in query(store, &store.many.epochs, &[id_array()], None, deadline)? {
+        if let Some(epoch) = column(&row, "place").and_then(index).and_then(|at| epochs.get_mut(at))
+        {
+            *epoch = column::<i64>(&row, "epoch");
+        }
+    }
+    if epochs.iter().all(Option::is_none) {
+        return Ok(vec![true; keys.len()]);
+    }
+    let epoch_array =
+        array(&epochs, Type::INT8_ARRAY, |it| it.map_or(SqlParam::Null, SqlParam::Int));
+    let rows = query(store, &store.many.evict, &[id_array(), epoch_array], None, deadline)?;
+    let deleted = changed(&rows, keys.len());
+    Ok(deleted
+        .into_iter()
+        .zip(&epochs)
+        .map(|(deleted, epoch)| deleted || epoch.is_none())
+        .collect())
 }
 
 fn in_halves<T: Sync, A: Send>(

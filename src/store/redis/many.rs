@@ -10,9 +10,9 @@ use super::connection::TILL;
 use super::names::Keys;
 use super::script::Script;
 use super::server::RedisServer;
-use super::{RedisStore, claim_args, layout, reply, ttl_millis};
+use super::{RedisStore, claim_args, flag, layout, reply, ttl_millis};
 use crate::error::Error;
-use crate::store::{Claim, Claimed, Completion, Held, RecordKey};
+use crate::store::{Claim, Claimed, Completion, Held, Record, RecordKey};
 
 pub(super) fn claim(
     store: &RedisStore,
@@ -58,6 +58,44 @@ pub(super) fn complete(
         )
     });
     Ok(are_done(&run(store, &store.scripts.complete, calls, deadline)?))
+}
+
+pub(super) fn read(
+    store: &RedisStore,
+    keys: &[&RecordKey],
+    deadline: Instant,
+) -> Result<Vec<Option<Record>>, Error> {
+    let calls = keys.iter().map(|key| (*key, vec![flag(true).into()]));
+    let replies = run(store, &store.scripts.read, calls, deadline)?;
+    let Some(replies) = replies.into_iter().collect::<Option<Vec<_>>>() else {
+        return Ok(Vec::new());
+    };
+    let record = |(key, reply): (&&RecordKey, Value)| {
+        let Some(record) = reply::record(key.id(), reply, true)? else { return Ok(None) };
+        key.check(record.key.scope(), record.key.key())?;
+        Ok(Some(record))
+    };
+    keys.iter().zip(replies).map(record).collect()
+}
+
+/// Reads each record's lead first, so that a delayed message deletes no newer record.
+pub(super) fn evict(
+    store: &RedisStore,
+    keys: &[&RecordKey],
+    deadline: Instant,
+) -> Result<Vec<bool>, Error> {
+    let script = &store.scripts.evict;
+    let leads = run(store, script, keys.iter().map(|key| (*key, Vec::new())), deadline)?;
+    let mut done: Vec<_> = leads.iter().map(|lead| *lead == Some(Value::Nil)).collect();
+    let found = leads.into_iter().enumerate().filter_map(|(at, lead)| match lead {
+        Some(Value::BulkString(lead)) => Some((at, (keys[at], vec![lead]))),
+        _ => None,
+    });
+    let (indexes, calls): (Vec<_>, Vec<_>) = found.unzip();
+    for (at, deleted) in indexes.into_iter().zip(run(store, script, calls.into_iter(), deadline)?) {
+        done[at] = deleted == Some(Value::Int(1));
+    }
+    Ok(done)
 }
 
 fn are_done(replies: &[Option<Value>]) -> Vec<bool> {

@@ -1,6 +1,7 @@
 //! Store operations, generic over how statements are executed: on a pooled connection or inside the
 //! caller's transaction.
 
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -221,6 +222,19 @@ pub(in crate::store) fn read(
 ) -> Result<Option<Record>, Error> {
     let rows = run.rows(Read, &[("id", (&key.id().0).into())])?;
     Ok(rows.first().map(|row| rows::read(row, key)).transpose()?.filter(is_unexpired))
+}
+
+/// Returns the record of each key, given the rows of `Read` for all of them.
+pub(in crate::store) fn records(
+    keys: &[&RecordKey],
+    found: &[impl SqlRow],
+) -> Result<Vec<Option<Record>>, Error> {
+    let by_id = found.iter().map(|row| Ok((rows::id_at(row, 0)?, row)));
+    let by_id = by_id.collect::<Result<HashMap<_, _>, Error>>()?;
+    let record = |key: &&RecordKey| {
+        Ok(by_id.get(&key.id()).map(|row| rows::read(*row, key)).transpose()?.filter(is_unexpired))
+    };
+    keys.iter().map(record).collect()
 }
 
 pub(in crate::store) fn list(

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::ops::Decision;
 use super::{OwnedClaim, SqliteStore};
 use crate::error::Error;
-use crate::store::{Claim, Claimed, Completion, Held, RecordKey, Settled};
+use crate::store::{Claim, Claimed, Completion, Held, Record, RecordKey, Settled};
 
 pub(super) fn claim(
     store: &SqliteStore,
@@ -31,6 +31,25 @@ pub(super) fn claim(
         }
     }
     Ok(results)
+}
+
+pub(super) fn read(
+    store: &SqliteStore,
+    keys: &[&RecordKey],
+    deadline: Instant,
+) -> Result<Vec<Option<Record>>, Error> {
+    store.read(deadline, |verbs| keys.iter().map(|key| verbs.read(key)).collect())
+}
+
+pub(super) fn evict(
+    store: &SqliteStore,
+    keys: &[&RecordKey],
+    deadline: Instant,
+) -> Result<Vec<bool>, Error> {
+    let keys: Vec<_> = keys.iter().map(|key| (*key).clone()).collect();
+    store.write(deadline, move |verbs| {
+        keys.iter().map(|key| verbs.evict(key).map(|_| true)).collect()
+    })
 }
 
 pub(super) fn renew(

@@ -2,7 +2,8 @@
 //!
 //! Each request is an ordinary attempt: it takes its group's permit, and handles the store's result
 //! like a single caller. A batch holds no permit while it works or waits for another key, because
-//! other callers would wait for it. It remembers the epoch that it follows instead.
+//! other callers would wait for it. It remembers the epoch that it follows instead. For the same
+//! reason, it is paused in the queue of every local group except the one that it is waiting for.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -15,15 +16,13 @@ use crate::idempotency::group::{ClaimPermit, Sequence, require_body};
 use crate::idempotency::leases::Reservation;
 use crate::idempotency::notify::Notify;
 use crate::idempotency::request::{Begun, ClaimRequest};
+use crate::idempotency::stale::copies;
 use crate::idempotency::table::StoreTable;
 use crate::platform::clock::{self, Moment, NEVER};
 use crate::platform::runtime;
-use crate::store::many::parts;
+use crate::store::many::{is_outage, parts, read_all};
 use crate::store::{Claim, Claimed};
 use crate::table::many::Round;
-
-/// A response with a shorter TTL may have expired by the time the batch comes back for it.
-const SHORT_TTL: Duration = Duration::from_secs(3600);
 
 pub(crate) struct ClaimBatch {
     shared: Arc<StoreTable>,
@@ -42,6 +41,8 @@ struct Member {
     /// TTL of zero.
     follows: Option<u64>,
     outcome: Option<Result<Begun, Error>>,
+    /// Whether `outcome` has passed [`ClaimAttempt::conclude`].
+    is_concluded: bool,
 }
 
 /// A claim that has no result yet.
@@ -60,7 +61,7 @@ impl ClaimBatch {
         let notify = Arc::new(Notify::default());
         let member = |(index, request)| {
             let attempt = ClaimAttempt::new(shared, request, Some(Arc::clone(&notify) as _));
-            Member { index, attempt, follows: None, outcome: None }
+            Member { index, attempt, follows: None, outcome: None, is_concluded: false }
         };
         let mut open: Vec<_> = requests.into_iter().map(member).collect();
         open.sort_by_cached_key(|it| it.attempt.request.key.id());
@@ -80,7 +81,13 @@ impl ClaimBatch {
         if mem::replace(&mut self.has_begun, true) && !self.wait(until) {
             return Vec::new();
         }
-        self.advance_all();
+        loop {
+            self.claim_all();
+            self.peek_all();
+            if self.conclude_all() {
+                break;
+            }
+        }
         let mut round = Vec::new();
         self.open.retain_mut(|member| {
             let Some(outcome) = member.outcome.take() else { return true };
@@ -97,6 +104,7 @@ impl ClaimBatch {
         let Some(member) = self.open.first_mut() else { return false };
         // Only a blocking attempt detects deadlocks.
         member.attempt.waker = (until != NEVER).then(|| Arc::clone(&self.notify) as _);
+        member.set_paused(false);
         while member.outcome.is_none() {
             match member.attempt.take_permit() {
                 Some(permit) if permit.awaited.is_none() && member.follows.is_some() => {
@@ -106,7 +114,7 @@ impl ClaimBatch {
                     }
                 }
                 Some(permit) => member.advance_normally(permit),
-                None => member.outcome = member.attempt.advance(),
+                None => member.outcome = member.attempt.transition(),
             }
             if mem::take(&mut member.attempt.is_idle) {
                 if clock::passed(until) {
@@ -119,8 +127,8 @@ impl ClaimBatch {
         true
     }
 
-    /// Advances all requests as far as possible without waiting for another caller.
-    fn advance_all(&mut self) {
+    /// Claims all keys that can be claimed without waiting for another caller.
+    fn claim_all(&mut self) {
         let shared = Arc::clone(&self.shared);
         let keys = self.open.iter().map(|member| {
             let ClaimRequest { key, fingerprint, .. } = &member.attempt.request;
@@ -134,20 +142,38 @@ impl ClaimBatch {
             }
             self.claim_on_server(&shared, &part.places, &mut outage);
         }
-        // A follower is offered the permit when its holder leaves, and later followers would wait
-        // while the batch is busy. A request therefore stays queued only if it could otherwise miss
-        // the response.
-        let mut led_here = None;
-        for Member { attempt, .. } in &mut self.open {
-            if matches!(attempt.state, ClaimState::Following(_))
-                && attempt.request.ttl >= SHORT_TTL
-                && !led_here
-                    .get_or_insert_with(|| shared.driver.registry.records())
-                    .contains(&attempt.request.key.id())
-            {
-                attempt.state = ClaimState::Joining;
-            }
+    }
+
+    /// Reads the records of the requests that neither wait nor lead.
+    fn peek_all(&mut self) {
+        let shared = &self.shared;
+        let peeking = self.open.iter_mut().filter(|it| it.is_peeking());
+        let peeking: Vec<_> = peeking.collect();
+        let keys: Vec<_> = peeking.iter().map(|it| &*it.attempt.request.key).collect();
+        let records = read_all(&*shared.store, &keys, &|| shared.driver.deadline());
+        for (member, record) in peeking.into_iter().zip(records) {
+            let outcome = record.and_then(|record| member.attempt.on_record(record));
+            member.transition(done(outcome));
         }
+    }
+
+    /// Reads the stale copies that the new outcomes need, and concludes those. Returns `false` if
+    /// some requests have begun their second pass instead.
+    fn conclude_all(&mut self) -> bool {
+        let shared = &self.shared;
+        let requests = self.open.iter().filter(|it| it.needs_copy()).map(|it| &it.attempt.request);
+        let requests: Vec<_> = requests.collect();
+        let mut copies =
+            copies::read(&*shared.store, &requests, &|| shared.driver.deadline()).into_iter();
+        let mut are_concluded = true;
+        for member in self.open.iter_mut().filter(|it| !it.is_concluded) {
+            let copy = if member.needs_copy() { copies.next() } else { None };
+            let Some(outcome) = member.outcome.take() else { continue };
+            member.outcome = member.attempt.conclude(outcome, copy.unwrap_or(Ok(None)));
+            member.is_concluded = member.outcome.is_some();
+            are_concluded &= member.is_concluded;
+        }
+        are_concluded
     }
 
     /// Claims keys on one server. After an `outage`, the remaining keys get its error, because each
@@ -264,15 +290,32 @@ impl Drop for ClaimBatch {
 }
 
 impl Member {
-    /// Returns the group's permit, unless the request follows another caller or has an outcome.
+    /// Returns the group's permit, unless the request follows another caller, only peeks, or has
+    /// an outcome.
     fn acquire_permit(&mut self) -> Option<ClaimPermit> {
-        while self.outcome.is_none() && !mem::take(&mut self.attempt.is_idle) {
+        while self.outcome.is_none() && !self.is_peeking() && !mem::take(&mut self.attempt.is_idle)
+        {
             if let Some(permit) = self.attempt.take_permit() {
                 return Some(permit);
             }
-            self.outcome = self.attempt.advance();
+            self.outcome = self.attempt.transition();
         }
+        self.set_paused(true);
         None
+    }
+
+    fn set_paused(&mut self, is_paused: bool) {
+        if let ClaimState::Following(waiter) = &mut self.attempt.state {
+            waiter.set_paused(is_paused);
+        }
+    }
+
+    fn is_peeking(&self) -> bool {
+        matches!(self.attempt.state, ClaimState::Peeking)
+    }
+
+    fn needs_copy(&self) -> bool {
+        !self.is_concluded && self.outcome.as_ref().is_some_and(|it| self.attempt.needs_copy(it))
     }
 
     fn release_permit(&mut self) {
@@ -294,9 +337,8 @@ impl Member {
     ) -> Result<OpenClaim<'a>, ClaimPermit> {
         let request = &self.attempt.request;
         let sequence = shared.groups.next_sequence(&self.attempt.sequence_key);
-        let is_batchable = request.hook.is_none()
-            && request.renewal.is_none()
-            && shared.pool.grace_after_suspension(request.lease).is_none();
+        let is_batchable =
+            request.hook.is_none() && shared.pool.grace_after_suspension(request.lease).is_none();
         if !is_batchable || shared.driver.registry.unrecorded(&request.key).is_some() {
             return Err(permit);
         }
@@ -313,7 +355,7 @@ impl Member {
 
     fn advance_normally(&mut self, permit: ClaimPermit) {
         self.attempt.state = ClaimState::Claiming(permit);
-        self.outcome = self.attempt.advance();
+        self.outcome = self.attempt.transition();
     }
 
     /// Sends one claim. Returns its error if that indicates an outage.
@@ -372,9 +414,4 @@ impl Member {
             self.outcome = Some(outcome);
         }
     }
-}
-
-/// Returns whether the whole server has failed, rather than one record.
-fn is_outage(error: &Error, deadline: Instant) -> bool {
-    error.is_unavailable() || error.kind() == ErrorKind::Store && Instant::now() >= deadline
 }

@@ -2,13 +2,14 @@
 //! back to single calls.
 
 use std::mem;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::LeadDriver;
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::group::Sequence;
 use crate::idempotency::leases::registry::ActiveLead;
 use crate::idempotency::leases::state::{Action, Event, MIN_HEARTBEAT_INTERVAL};
+use crate::idempotency::stale::copies::{self, CopyWrite};
 use crate::platform::clock;
 use crate::store::many::parts;
 use crate::store::{Completion, Response};
@@ -30,14 +31,23 @@ impl Drop for BatchedWrite<'_> {
 }
 
 impl BatchedWrite<'_> {
-    /// Returns whether completing the lead takes exactly one store call.
+    /// Returns whether completing the lead takes one store call, apart from its stale copy.
     fn is_batchable(&self) -> bool {
         let lead = &self.lead;
-        lead.renewal.is_none()
-            && lead.hook.is_none()
+        lead.hook.is_none()
             && !lead.state.write.is_in_doubt()
             && !lead.has_recovered
             && !LeadDriver::affects_failure_message(lead)
+    }
+
+    /// Returns the write of the stale copy, if that must still precede the completion.
+    fn copy_write(&self) -> Option<CopyWrite<'_>> {
+        self.lead.renewal.as_ref()?.copy_write(&self.lead, self.response, self.lead.ttl)
+    }
+
+    fn record_ttl(&self) -> Duration {
+        let ActiveLead { renewal, ttl, .. } = &self.lead;
+        renewal.as_ref().map_or(*ttl, |renewal| renewal.record_ttl(self.response, *ttl))
     }
 
     fn succeed(self) {
@@ -65,7 +75,12 @@ impl LeadDriver {
                 outage = None;
             }
             let part = part.places.into_iter().filter_map(|at| writes[at].take());
-            let (mut batch, others): (Vec<_>, Vec<_>) = part.partition(BatchedWrite::is_batchable);
+            let (mut batch, mut others): (Vec<_>, Vec<_>) =
+                part.partition(BatchedWrite::is_batchable);
+            if outage.is_none() {
+                outage = self.replace_copies(&batch).err();
+            }
+            others.extend(batch.extract_if(.., |write| write.copy_write().is_some()));
             if outage.is_none() && batch.len() > 1 {
                 outage = self.send_completions(&mut batch).err();
             }
@@ -100,14 +115,35 @@ impl LeadDriver {
         Ok(BatchedWrite { driver: self, index, lead, response, sequence })
     }
 
+    /// Replaces the stale copies of the leads that the store renews in one call. Single completions
+    /// replace the others. Returns an error if the store timed out.
+    fn replace_copies(&self, batch: &[BatchedWrite<'_>]) -> Result<(), Error> {
+        let due = batch.iter().filter_map(|write| Some((&write.lead, write.copy_write()?)));
+        let mut due: Vec<_> = due.collect();
+        let [(first, _), _, ..] = due[..] else { return Ok(()) };
+        let lease = first.state.lease.duration;
+        due.retain(|(lead, _)| lead.state.lease.duration == lease);
+        let held: Vec<_> = due.iter().map(|(lead, _)| (&*lead.key, lead.held)).collect();
+        let deadline = self.deadline();
+        let accepted = self.accepted(self.store.renew_many(&held, lease, deadline), deadline)?;
+        let renewed = due.into_iter().zip(accepted).filter_map(|(it, ok)| ok.then_some(it));
+        let (leads, writes): (Vec<_>, Vec<_>) = renewed.unzip();
+        if copies::replace(&*self.store, &writes, &|| self.deadline()).is_ok() {
+            for renewal in leads.into_iter().filter_map(|lead| lead.renewal.as_ref()) {
+                renewal.mark_done();
+            }
+        }
+        Ok(())
+    }
+
     /// Removes the writes that the store accepts from `batch`. Returns an error if the store timed
     /// out.
     fn send_completions(&self, batch: &mut Vec<BatchedWrite<'_>>) -> Result<(), Error> {
-        let completions = batch.iter().map(|BatchedWrite { lead, response, .. }| Completion {
-            key: &lead.key,
-            held: lead.held,
-            response,
-            ttl: lead.ttl,
+        let completions = batch.iter().map(|write| Completion {
+            key: &write.lead.key,
+            held: write.lead.held,
+            response: write.response,
+            ttl: write.record_ttl(),
         });
         let deadline = self.deadline();
         let result = self.store.complete_many(&completions.collect::<Vec<_>>(), deadline);

@@ -56,7 +56,12 @@ impl LeadDriver {
 
     /// Releases a lead whose work never started, so that the next caller leads.
     pub fn release_unused(&self, id: u64) {
-        let taken_over = self.registry.get(id).is_some_and(|lead| lead.taken_over);
+        let lead = self.registry.get(id);
+        if let Some(renewal) = lead.as_ref().and_then(|lead| lead.renewal.as_ref()) {
+            // A refresh that never started hasn't failed.
+            renewal.set_outdated(None);
+        }
+        let taken_over = lead.is_some_and(|lead| lead.taken_over);
         // A withheld takeover is withdrawn, so that it doesn't count as an attempt.
         if taken_over || self.settle(id, Settle::Cancel).is_err() {
             self.reclaim(id, self.cleanup_deadline());

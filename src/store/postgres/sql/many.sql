@@ -69,3 +69,26 @@ WITH saved AS (
     RETURNING place
 )
 SELECT array_agg(place) AS places FROM saved
+
+-- name: read
+-- $1 ids. The columns are those of `read.sql`.
+SELECT id, scope, key, state, fingerprint, epoch, attempt,
+    (extract(epoch FROM lease_until) - extract(epoch FROM clock_timestamp()))::double precision AS lease_left,
+    (extract(epoch FROM expires_at) - extract(epoch FROM clock_timestamp()))::double precision AS expires_in,
+    status, body, checkpoint
+FROM {schema}.onceflight_records WHERE id = ANY ($1::bytea[])
+
+-- name: epochs
+-- $1 ids
+SELECT place, epoch
+FROM unnest($1::bytea[]) WITH ORDINALITY AS my (my_id, place) JOIN {schema}.onceflight_records ON id = my_id
+
+-- name: evict
+-- $1 ids  $2 epochs: as in `evict.sql`
+WITH deleted AS (
+    DELETE FROM {schema}.onceflight_records
+    USING unnest($1::bytea[], $2::bigint[]) WITH ORDINALITY AS my (my_id, my_epoch, place)
+    WHERE id = my_id AND epoch = my_epoch
+    RETURNING place, {tell} AS told
+)
+SELECT array_agg(place) AS places FROM deleted

@@ -1,0 +1,173 @@
+//! Reads and replaces the copies of responses. Each step is one store call for all keys, or one per
+//! key if the store has no batch operation.
+
+use std::time::{Duration, Instant};
+
+use crate::error::{Error, ErrorKind};
+use crate::idempotency::aux_keys::{AuxRecord, internal_claim};
+use crate::idempotency::leases::ActiveLead;
+use crate::idempotency::request::ClaimRequest;
+use crate::platform::clock::{self, Moment, NEVER};
+use crate::store::many::read_all;
+use crate::store::{Claim, Claimed, Completion, Held, RecordKey, Response, Store, Token};
+
+/// The lease of the claims in this file, each of which is settled within a few calls.
+const CLAIM_LEASE: Duration = Duration::from_secs(60);
+
+/// Returns the deadline of a store call that starts now.
+type Deadline<'a> = &'a dyn Fn() -> Instant;
+
+/// A response that was read from a copy.
+#[derive(Clone)]
+pub(crate) struct Outdated {
+    pub response: Response,
+    expires_at: Moment,
+}
+
+/// The new copy of a lead that is about to complete.
+pub(crate) struct CopyWrite<'a> {
+    lead: &'a ActiveLead,
+    /// The key of the copy.
+    key: RecordKey,
+    response: &'a Response,
+    ttl: Duration,
+    /// The copy that is restored if the store can't hold the new one.
+    previous: Option<Outdated>,
+}
+
+impl<'a> CopyWrite<'a> {
+    pub(super) fn new(
+        lead: &'a ActiveLead,
+        response: &'a Response,
+        ttl: Duration,
+        previous: Option<Outdated>,
+    ) -> Self {
+        Self { lead, key: AuxRecord::StaleCopy.key_of(&lead.key), response, ttl, previous }
+    }
+
+    fn claim(&self) -> Result<Claim<'a>, Error> {
+        Ok(internal_claim(Token::draw()?, self.lead.fingerprint.as_deref(), Some(CLAIM_LEASE)))
+    }
+
+    fn complete(&self, store: &dyn Store, held: Held, deadline: Instant) -> Result<(), Error> {
+        let result = store.complete(&self.key, held, self.response, self.ttl, deadline).map(drop);
+        if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::TooLarge) {
+            match &self.previous {
+                Some(Outdated { response, expires_at }) => {
+                    let left = clock::left_until(*expires_at);
+                    let _ = store.complete(&self.key, held, response, left, deadline)?;
+                }
+                None => store.withdraw(&self.key, held.token, deadline)?,
+            }
+        }
+        result
+    }
+}
+
+/// Reads the copy for each request. A copy with another fingerprint counts as missing.
+pub(crate) fn read(
+    store: &dyn Store,
+    requests: &[&ClaimRequest],
+    deadline: Deadline<'_>,
+) -> Vec<Result<Option<Outdated>, Error>> {
+    let keys: Vec<_> = requests.iter().map(|it| AuxRecord::StaleCopy.key_of(&it.key)).collect();
+    let records = read_all(store, &keys.iter().collect::<Vec<_>>(), deadline);
+    let copies = records.into_iter().zip(requests).map(|(record, request)| {
+        let record =
+            record?.filter(|it| it.fingerprint.as_deref() == request.fingerprint.as_deref());
+        Ok(record.and_then(|record| {
+            let expires_at = record.expires_in.map_or(NEVER, clock::from_now);
+            Some(Outdated { response: record.response?, expires_at })
+        }))
+    });
+    copies.collect()
+}
+
+/// Replaces copies. After an error, the call can be repeated for any of them.
+///
+/// The store must just have renewed each lead. That shows that it will accept the completion, even
+/// if the lease and the record had expired, and keeps a superseded leader away from its successor's
+/// copy.
+///
+/// `forget` marks the key's record before it evicts the copy, so a concurrent `forget` either is
+/// detected here or ends the claim on the copy.
+pub(crate) fn replace(
+    store: &dyn Store,
+    writes: &[CopyWrite<'_>],
+    deadline: Deadline<'_>,
+) -> Result<(), Error> {
+    let keys: Vec<_> = writes.iter().map(|write| &write.key).collect();
+    let evicted = batched(&keys, |keys| store.evict_many(keys, deadline()));
+    for key in skipped(&keys, &evicted) {
+        store.evict(key, deadline())?;
+    }
+
+    let claims = writes.iter().map(|write| Ok((&write.key, write.claim()?)));
+    let claims = claims.collect::<Result<Vec<_>, Error>>()?;
+    let mut granted = Vec::new();
+    let results = claim_all(store, &claims, deadline)?;
+    for ((write, (_, claim)), claimed) in writes.iter().zip(&claims).zip(results) {
+        if let Claimed::Lead(grant) = claimed {
+            granted.push((write, Held { token: claim.token, epoch: grant.epoch }));
+        }
+    }
+
+    let current = retain_current(store, granted, deadline)?;
+    let completions = current.iter().map(|&(write, held)| Completion {
+        key: &write.key,
+        held,
+        response: write.response,
+        ttl: write.ttl,
+    });
+    let completions: Vec<_> = completions.collect();
+    let completed = batched(&completions, |all| store.complete_many(all, deadline()));
+    skipped(&current, &completed).try_for_each(|(it, held)| it.complete(store, *held, deadline()))
+}
+
+/// Returns the writes whose leads still hold their keys and weren't forgotten, and withdraws the
+/// claims of the others. Only a claim reveals a `forget`, by reporting a later epoch.
+fn retain_current<'w, 'a>(
+    store: &dyn Store,
+    granted: Vec<(&'w CopyWrite<'a>, Held)>,
+    deadline: Deadline<'_>,
+) -> Result<Vec<(&'w CopyWrite<'a>, Held)>, Error> {
+    let probes = granted.iter().map(|(write, _)| Ok((&*write.lead.key, write.claim()?)));
+    let probes = probes.collect::<Result<Vec<_>, Error>>()?;
+    let results = claim_all(store, &probes, deadline)?;
+    let mut current = Vec::new();
+    for (((write, held), (key, probe)), claimed) in granted.into_iter().zip(probes).zip(results) {
+        match claimed {
+            Claimed::InProgress { epoch, .. } if epoch == write.lead.held.epoch => {
+                current.push((write, held));
+                continue;
+            }
+            Claimed::Lead(_) => store.withdraw(key, probe.token, deadline())?,
+            _ => {}
+        }
+        store.withdraw(&write.key, held.token, deadline())?;
+    }
+    Ok(current)
+}
+
+fn claim_all(
+    store: &dyn Store,
+    claims: &[(&RecordKey, Claim<'_>)],
+    deadline: Deadline<'_>,
+) -> Result<Vec<Claimed>, Error> {
+    let mut results = batched(claims, |claims| store.claim_many(claims, deadline())).into_iter();
+    let result = |(key, claim): &(&RecordKey, Claim<'_>)| {
+        results.next().flatten().map_or_else(|| store.claim(key, claim, deadline()), Ok)
+    };
+    claims.iter().map(result).collect()
+}
+
+/// Makes a batch call if there are several items. An error leaves all of them to single calls,
+/// because one key may have caused it.
+fn batched<T, R>(items: &[T], call: impl FnOnce(&[T]) -> Result<Vec<R>, Error>) -> Vec<R> {
+    if items.len() > 1 { call(items).unwrap_or_default() } else { Vec::new() }
+}
+
+/// Returns the items that a batch call has left to single calls.
+fn skipped<'a, T>(items: &'a [T], done: &'a [bool]) -> impl Iterator<Item = &'a T> {
+    items.iter().enumerate().filter(|(at, _)| done.get(*at) != Some(&true)).map(|(_, item)| item)
+}
