@@ -266,7 +266,10 @@ impl ClaimPermit {
         // seen.
         let remotely = self.has_successor.then_some(self.last_in_progress);
         let invalidated_at = [locally, remotely].into_iter().flatten().min();
-        let outcome = SequencedOutcome { outcome, sequence, epoch: self.awaited };
+        // The forgotten lead may be any successor of the awaited one. Later callers therefore follow
+        // no epoch, or the store would give them its response.
+        let epoch = self.awaited.filter(|_| locally.is_none());
+        let outcome = SequencedOutcome { outcome, sequence, epoch };
         self.subscription = None;
         self.groups.resolve(mem::take(&mut self.group), outcome.invalidated_at(invalidated_at));
     }

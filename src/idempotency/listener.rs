@@ -179,7 +179,8 @@ impl Listener {
             .iter()
             .filter(|subscriber| Arc::ptr_eq(&subscriber.closed, &self.1))
         {
-            *subscriber.invalidated_at.lock() = Some(at);
+            let mut first = subscriber.invalidated_at.lock();
+            *first = Some(first.map_or(at, |first| first.min(at)));
         }
     }
 
@@ -220,7 +221,7 @@ impl WeakListener {
 }
 
 impl Subscription {
-    /// Returns when the key was forgotten on this table, if that happened during the subscription.
+    /// Returns when the key was first forgotten on this table, if that happened during the subscription.
     pub fn invalidated_at(&self) -> Option<Sequence> {
         *self.subscriber.invalidated_at.lock()
     }

@@ -173,3 +173,47 @@ fn a_forget_leaves_another_process_its_lead() {
     assert_eq!(ErrorKind::Timeout, kind(two.look("k")));
     work.complete(response(2)).unwrap();
 }
+
+#[test]
+fn later_caller_does_not_share_the_forgotten_successor_of_the_awaited_lead() {
+    let [one, two] = processes(|table| table.store_timeout(PATIENCE));
+    let first = two.begin("k").lead();
+    thread::scope(|scope| {
+        let watcher = watch(scope, &one, "k");
+        let claim = one.wire.hold_next(Verb::Claim);
+        claim.wait_arrived(1);
+        first.abandon().unwrap();
+        let successor = two.begin("k").lead();
+        one.forget("k").unwrap();
+        let later = follow(scope, &one, "k");
+        successor.complete(response(2)).unwrap();
+        claim.open();
+        assert_eq!(watcher.join().unwrap().shared(), 2);
+        later.join().unwrap().lead().cancel().unwrap();
+    });
+}
+
+#[test]
+fn second_forget_does_not_undo_the_first() {
+    let [one, two] = processes(usual);
+    for (key, leader) in [("local", &one), ("remote", &two)] {
+        let lead = leader.begin(key).lead();
+        thread::scope(|scope| {
+            let earlier = (key == "remote").then(|| {
+                // The watcher has subscribed by the end of its second claim.
+                let claims = one.wire.ended(Verb::Claim);
+                let watcher = watch(scope, &one, key);
+                one.wire.wait_ended(Verb::Claim, claims + 2);
+                watcher
+            });
+            one.forget(key).unwrap();
+            let later = follow(scope, &one, key);
+            one.forget(key).unwrap();
+            lead.complete(response(1)).unwrap();
+            if let Some(earlier) = earlier {
+                assert_eq!(earlier.join().unwrap().shared(), 1);
+            }
+            later.join().unwrap().lead().cancel().unwrap();
+        });
+    }
+}

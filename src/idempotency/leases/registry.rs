@@ -158,10 +158,10 @@ impl LeaseRegistry {
         }
     }
 
-    /// Records on all leads of a key that it was forgotten.
+    /// Records on all leads of a key that it was forgotten. The earliest `forget` counts.
     pub(super) fn invalidate(&self, key: &RecordKey, at: Sequence) {
         for lead in self.lock().leads.values_mut().filter(|lead| *lead.key == *key) {
-            lead.invalidated_at = Some(at);
+            lead.invalidated_at = Some(lead.invalidated_at.map_or(at, |first| first.min(at)));
         }
     }
 
