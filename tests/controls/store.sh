@@ -260,6 +260,10 @@ broken stale-for-another-payload store stale::sqlite::other_programs_and_other_p
     's/it\.fingerprint\.as_deref\(\) == request\.fingerprint\.as_deref\(\)/it.epoch > 0 || request.recover/'
 broken stale-after-forget store stale::sqlite::forget_drops_the_old_result_and_the_renewal src/idempotency/stale/copies.rs \
     's/if epoch == write\.lead\.held\.epoch/if epoch >= write.lead.held.epoch/'
+broken model-stale-after-forget model tables_over_memory_store_conform src/idempotency/stale/copies.rs \
+    's/if epoch == write\.lead\.held\.epoch/if epoch >= write.lead.held.epoch/'
+broken model-stale-for-nobody model in_memory_table_conforms src/table/flight.rs \
+    's/Self::Stale => others_lead/Self::Stale => others_lead \&\& false/'
 broken busy-batch-is-offered-the-permit idempotency refresh::free_key_does_not_wait_for_busy_batches src/idempotency/claim/attempt/batch.rs \
     's/self\.set_paused\(true\)/self.set_paused(false)/'
 broken stale-outlasts-its-tenant store stale::sqlite::a_tenants_old_results_go_with_its_keys src/idempotency/scopes.rs \
