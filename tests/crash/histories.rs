@@ -1,6 +1,8 @@
 //! Everything at once, at random: workers are killed, stopped and cut off, servers hang, restart and fail over, and clocks are set.
 //!
-//! What is judged stands in [`caller`](crate::caller). `ONCEFLIGHT_FAULTS` says how many faults there are.
+//! What is judged stands in [`caller`](crate::caller) and [`combined`]. `ONCEFLIGHT_FAULTS` says how many faults there are.
+
+mod combined;
 
 use std::process::Command;
 use std::time::Duration;
@@ -8,6 +10,7 @@ use std::{env, thread};
 
 use onceflight::IdempotencyTable;
 
+use self::combined::Log;
 use crate::caller::{self, Caller, Tally};
 use crate::harness::{Place, Random, amount, eventually, on_every_store, seed};
 use crate::kills::Task;
@@ -66,6 +69,8 @@ fn no_rule_is_broken(place: &Place) {
     let (fate, tally) = (Fate::none(), Tally::default());
     let caller = Caller { table: &table, ledger: &ledger, fate: &fate, random, tally: &tally };
     println!("{}: {:?}", place.store, caller::judge(caller, &path, reached() + 1));
+    let is_sharded = matches!(place.store, "memcached" | "redis_cluster");
+    Log::open(&place.dir.path).judge(&table, is_sharded);
 }
 
 /// A worker's life.
@@ -73,7 +78,9 @@ fn work(place: &Place, url: &str, task: &Task<Point>, ledger: &Ledger) {
     let table = caller::terms(IdempotencyTable::builder()).scope(&place.scope);
     let table = eventually("a table", || table.clone().open(url).ok());
     let (fate, tally) = (Fate::none(), Tally::default());
+    let log = Log::open(&place.dir.path);
     thread::scope(|threads| {
+        threads.spawn(|| log.work(&table, Random(!task.seed)));
         for thread in 0..2 {
             let mut random = Random(task.seed ^ thread);
             let own = Random(random.next());

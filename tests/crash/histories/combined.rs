@@ -1,0 +1,159 @@
+//! The batches and stale results of a fault history.
+//!
+//! All workers append events to one file, whose length serves as their common clock. The rules:
+//!
+//! - A key that is cached permanently has one value, whether a batch or a single call returns it.
+//! - A key that is always stale never goes back in time: after a leader has been told that its
+//!   value is stored, no later call gets a value that was made before that leader began. This
+//!   doesn't hold for a sharded store, where a leader completes even if the server of the stale
+//!   copy is down.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::fs::{self, File, OpenOptions};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+use onceflight::{ErrorKind, IdempotencyTable, Response, Role};
+use serde::{Deserialize, Serialize};
+
+use crate::harness::{Random, eventually, response};
+
+const LONG: Duration = Duration::from_secs(3600);
+const STALE_KEYS: u64 = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+enum Key {
+    Permanent(u64),
+    Stale(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Value {
+    key: Key,
+    /// When the call that made it began.
+    began_at: u64,
+    made_at: u64,
+    nonce: u64,
+}
+
+/// A value that the store has accepted or returned.
+#[derive(Debug, Serialize, Deserialize)]
+struct Event {
+    began_at: u64,
+    ended_at: u64,
+    has_led: bool,
+    value: Value,
+}
+
+pub struct Log {
+    path: PathBuf,
+    file: File,
+}
+
+impl Log {
+    pub fn open(directory: &Path) -> Self {
+        let path = directory.join("combined");
+        Self { file: OpenOptions::new().create(true).append(true).open(&path).unwrap(), path }
+    }
+
+    fn now(&self) -> u64 {
+        self.file.metadata().unwrap().len()
+    }
+
+    /// Appends an event with one write, so that the lines of several processes don't mix.
+    fn append(&self, event: &Event) {
+        let line = serde_json::to_string(event).unwrap() + "\n";
+        assert_eq!((&self.file).write(line.as_bytes()).unwrap(), line.len());
+    }
+
+    fn events(&self) -> Vec<Event> {
+        let text = fs::read_to_string(&self.path).unwrap();
+        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    /// Makes calls until the process is killed.
+    pub fn work(&self, table: &IdempotencyTable, mut random: Random) -> ! {
+        loop {
+            let (is_stale, len) = (random.one_in(2), random.within(1..STALE_KEYS + 1));
+            // The permanent keys advance with the clock, so that all workers compete for new ones.
+            let first = self.now() / 2000 + random.below(STALE_KEYS);
+            let key = |at| if is_stale { Key::Stale(at % STALE_KEYS) } else { Key::Permanent(at) };
+            self.call(table, &(first..first + len).map(key).collect::<Vec<_>>(), &mut random);
+            thread::sleep(Duration::from_millis(random.within(5..30)));
+        }
+    }
+
+    fn call(&self, table: &IdempotencyTable, keys: &[Key], random: &mut Random) {
+        let names: Vec<_> = keys.iter().map(|key| format!("{key:?}")).collect();
+        let timeout = Duration::from_millis(random.within(0..100));
+        let request = |at: usize| {
+            let request = table.request(&names[at]).ttl(LONG).timeout(timeout);
+            if matches!(keys[at], Key::Stale(_)) { request.renew_before(LONG) } else { request }
+        };
+        let began_at = self.now();
+        let mut make = |at: usize| {
+            let value =
+                Value { key: keys[at], began_at, made_at: self.now(), nonce: random.next() };
+            thread::sleep(Duration::from_millis(random.below(20)));
+            response(serde_json::to_vec(&value).unwrap())
+        };
+        let outcomes = if keys.len() == 1 {
+            vec![request(0).run(|| make(0))]
+        } else {
+            let Ok(outcomes) = table.try_run_many((0..keys.len()).map(request), |missing| {
+                Ok::<_, Infallible>(missing.iter().map(|at| make(*at)).collect())
+            });
+            outcomes
+        };
+        for (key, outcome) in keys.iter().zip(outcomes) {
+            match outcome {
+                Ok(it) if matches!(it.role, Role::Overtaken | Role::Unrecorded) => {}
+                Ok(it) => {
+                    let (value, has_led) = (value_of(&it.value), it.role == Role::Led);
+                    assert_eq!(value.key, *key);
+                    self.append(&Event { began_at, ended_at: self.now(), has_led, value });
+                }
+                Err(error) => {
+                    assert!(
+                        matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Store),
+                        "{error}"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Checks the rules, once all workers are dead.
+    pub fn judge(&self, table: &IdempotencyTable, is_sharded: bool) {
+        let mut by_key = HashMap::<_, Vec<_>>::new();
+        for event in self.events() {
+            by_key.entry(event.value.key).or_default().push(event);
+        }
+        let (mut permanent_keys, mut stale_replays) = (0, 0);
+        for (key, events) in &by_key {
+            if let Key::Permanent(_) = key {
+                let read = || table.look_up(format!("{key:?}")).ok()??.response;
+                let stored = value_of(&eventually("a stored response", read));
+                assert!(events.iter().all(|it| it.value == stored), "{stored:?}, but {events:?}");
+                permanent_keys += 1;
+                continue;
+            }
+            for event in events.iter().filter(|it| !it.has_led) {
+                let mut earlier =
+                    events.iter().filter(|it| it.has_led && it.ended_at < event.began_at);
+                let newer = earlier.find(|it| event.value.made_at < it.began_at);
+                assert!(is_sharded || newer.is_none(), "{event:?} has gone back behind {newer:?}");
+                stale_replays += usize::from(event.value.made_at < event.began_at);
+            }
+        }
+        println!("{permanent_keys} keys in batches, and {stale_replays} stale results");
+        assert!(permanent_keys > 0 && stale_replays > 0, "the history shows nothing");
+    }
+}
+
+fn value_of(response: &Response) -> Value {
+    serde_json::from_slice(response.data()).unwrap()
+}
