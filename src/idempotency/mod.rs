@@ -127,9 +127,9 @@ impl IdempotencyTable {
     /// process. Returns whether there was anything to invalidate.
     ///
     /// A leader that is working continues, and no other caller leads meanwhile. Its response goes
-    /// to the callers that already wait, and isn't stored. Later callers wait, and then lead. (In
-    /// another process, callers that join a local leader or local followers may still get its
-    /// response.)
+    /// to the callers that already wait, and isn't stored. Later callers wait, and then lead. (A
+    /// later caller that joins earlier callers of its process may still share that response, if the
+    /// leader or the `forget` was in another process, or the leader's lease had expired.)
     pub fn forget(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         self.shared.forget(&self.record_key(key.as_ref())?)
     }
