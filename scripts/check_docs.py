@@ -1,11 +1,13 @@
 #!/usr/bin/env python3
-"""Checks the pages at the root and in docs/: their C, C++ and Python examples run, and their links lead somewhere,
-those of the README also in the published crate. And the files that comments in the source name exist.
+"""Checks the manual: its examples print what it says, and its links and the paths in source comments exist.
 
     scripts/check_docs.py [--lib-dir DIR] [PAGE...]
 
-An example says in a comment what it prints, "prints: ...", a line each. DIR (target/release) has libonceflight.a and
-libonceflight.so. Rust examples aren't run here: they are documentation tests, by src/lib.rs.
+An example's expected output is the code block after it, if that block has the language `output`. Otherwise it is in
+the example's own comments, one "prints: ..." for each line. Rust and shell blocks run here only if an `output` block
+follows them; src/lib.rs runs the other Rust blocks as documentation tests.
+
+DIR (target/release) must contain libonceflight.a, libonceflight.so, libonceflight.rlib and the program onceflight.
 """
 
 from __future__ import annotations
@@ -18,12 +20,14 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = [
     *(ROOT / name for name in ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "python/README.md")),
+    *sorted((ROOT / "examples").glob("README.md")),
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
 PYTHON = ROOT / "target" / "tools" / "bin" / "python"  # has the libraries that examples import
@@ -33,9 +37,8 @@ MAY_HAVE_FRAGMENTS = {
     *(ROOT / "docs" / f"{name}.md" for name in ("pay-once", "django", "flask", "fastapi")),
 }
 
-EXAMPLE = re.compile(r"^```(c|cpp|python)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PRINTS = re.compile(r"^(?://|#|/\*) prints: (.*?)(?: \*/)?$", re.MULTILINE)
-BLOCK = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
+BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(f"{BLOCK.pattern}|`[^`\n]*`", BLOCK.flags)
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 PATH = re.compile(r"\b(?:src|tests|ffi-tests|docs|examples|python/onceflight)/[\w./-]+\.(?:rs|py|md|sh|sql|lua|txt)\b")
@@ -43,12 +46,15 @@ HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 
 WARNINGS = ["-Wall", "-Wextra", "-Wpedantic", "-Werror"]
 COMPILERS = {"c": ["gcc", "-std=c11", *WARNINGS], "cpp": ["g++", "-std=c++17", *WARNINGS]}
+ALWAYS_RUN = {"c", "cpp", "python"}
+TIMEOUT = 300  # seconds; an example that deadlocks must fail the check instead of blocking it
 
 
 class Example(NamedTuple):
     place: str
     language: str
     text: str
+    expected: list[str]
 
 
 def place(page: Path, text: str, offset: int) -> str:
@@ -58,34 +64,61 @@ def place(page: Path, text: str, offset: int) -> str:
 
 def examples(page: Path) -> Iterator[Example]:
     text = page.read_text(encoding="utf-8")
-    for found in EXAMPLE.finditer(text):
-        if page not in MAY_HAVE_FRAGMENTS or PRINTS.search(found[2]):
-            yield Example(place(page, text, found.start()), found[1], found[2])
+    blocks = list(BLOCK.finditer(text))
+    for block, following in zip_longest(blocks, blocks[1:]):
+        language, code = block.groups()
+        where = place(page, text, block.start())
+        if following and following[1] == "output":
+            yield Example(where, language, code, following[2].splitlines())
+        elif language in ALWAYS_RUN and (page not in MAY_HAVE_FRAGMENTS or PRINTS.search(code)):
+            yield Example(where, language, code, PRINTS.findall(code))
+
+
+def commands(language: str, source: Path, lib_dir: Path) -> list[list[str]]:
+    """Returns the commands that build and run an example, or none for an unsupported language."""
+    program = str(source.with_suffix(""))
+    if language in COMPILERS:
+        libraries = (ROOT / "packaging" / "static-libs").read_text(encoding="utf-8").split()
+        inputs = [f"-I{ROOT}/include", str(source), f"{lib_dir}/libonceflight.a", *libraries]
+        return [[*COMPILERS[language], *inputs, "-o", program], [program]]
+    if language == "rust":
+        crate = ["--extern", f"onceflight={lib_dir}/libonceflight.rlib", "-L", f"dependency={lib_dir}/deps"]
+        return [["rustc", "--edition=2024", "-Dwarnings", *crate, str(source), "-o", program], [program]]
+    if language == "python":
+        return [[str(PYTHON if PYTHON.exists() else sys.executable), str(source)]]
+    if language == "sh":
+        return [["bash", "-e", str(source)]]
+    return []
 
 
 def fault_of(example: Example, lib_dir: Path) -> str | None:
-    """Builds the example, if it has to be built, and runs it. Returns what is wrong with it."""
-    expected = PRINTS.findall(example.text)
-    if not expected:
-        return 'no comment says what it prints ("prints: ...")'
+    """Builds and runs the example in an empty directory. Returns what is wrong with it."""
+    if not example.expected:
+        return 'neither an `output` block nor a comment ("prints: ...") says what it prints'
+    environment = os.environ | {
+        "PATH": os.pathsep.join([str(lib_dir), os.environ["PATH"]]),
+        "PYTHONPATH": f"{ROOT}/python",
+        "ONCEFLIGHT_LIBRARY": f"{lib_dir}/libonceflight.so",
+    }
     with tempfile.TemporaryDirectory() as work:
         source = Path(work, f"example.{example.language}")
         source.write_text(example.text, encoding="utf-8")
         Path(work, "target").mkdir()
         Path(work, "target", "release").symlink_to(lib_dir)  # where programs on the pages find the library
-        command = [str(PYTHON if PYTHON.exists() else sys.executable), str(source)]
-        if example.language in COMPILERS:
-            libraries = (ROOT / "packaging" / "static-libs").read_text(encoding="utf-8").split()
-            build = [*COMPILERS[example.language], f"-I{ROOT}/include", str(source), f"{lib_dir}/libonceflight.a"]
-            command = [f"{work}/example"]
-            built = subprocess.run([*build, *libraries, "-o", *command], capture_output=True, text=True, check=False)
-            if built.returncode != 0:
-                return built.stderr
-        library = {"PYTHONPATH": f"{ROOT}/python", "ONCEFLIGHT_LIBRARY": f"{lib_dir}/libonceflight.so"}
-        ran = subprocess.run(command, capture_output=True, text=True, check=False, cwd=work, env=os.environ | library)
-    if ran.returncode != 0 or ran.stdout.splitlines() != expected:
-        return f"exit code {ran.returncode}; it printed\n{ran.stdout}{ran.stderr}"
-    return None
+        if example.language == "sh":
+            environment["HOME"] = work  # The program's default store is in the home directory.
+        printed = ""
+        for command in commands(example.language, source, lib_dir):
+            try:
+                ran = subprocess.run(
+                    command, capture_output=True, text=True, check=False, cwd=work, env=environment, timeout=TIMEOUT
+                )
+            except subprocess.TimeoutExpired as error:
+                return str(error)
+            if ran.returncode != 0:
+                return f"exit code {ran.returncode}; it printed\n{ran.stdout}{ran.stderr}"
+            printed = ran.stdout
+    return None if printed.splitlines() == example.expected else f"it printed\n{printed}"
 
 
 def anchors(page: Path) -> set[str]:
