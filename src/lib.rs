@@ -23,7 +23,7 @@
 //!
 //! Use [`try_run`](DedupTable::try_run) for work that can fail, and a [`Builder`] to cache results.
 //!
-//! | you have | start at | feature |
+//! | Use case | Entry point | Feature |
 //! |-|-|-|
 //! | threads or tasks in one process | [`DedupTable`] | |
 //! | several processes, or results that must survive a crash | `IdempotencyTable` | `sqlite`, `postgres`, `mysql`, `redis`, `memcached` |
@@ -31,10 +31,12 @@
 //! | an HTTP client | `client` | `ureq` |
 //! | a replicated state machine | [`SessionTable`] | |
 //!
-//! For asynchronous work there is [`run_async`](DedupTable::run_async), on any runtime: see the module [`asynchronous`].
+//! For asynchronous work on any runtime, use [`run_async`](DedupTable::run_async); see the
+//! [`asynchronous`] module.
 
 #![cfg_attr(not(feature = "capi-core"), deny(unsafe_code))]
-// What only some features need is in every build that could have it. With all features, dead code is found.
+// Helpers that only some features use are compiled unconditionally, so dead code is reported only
+// in a build with all features.
 #![cfg_attr(
     any(
         onceflight_shuttle,
@@ -56,10 +58,10 @@ pub mod idempotency;
 #[cfg(feature = "tower")]
 pub mod layers;
 mod platform;
-// Responses are blocks of memory that C holds by a pointer.
+// A response is a manually allocated block that C refers to by pointer.
 #[allow(unsafe_code)]
 mod response;
-#[cfg(not(onceflight_shuttle))] // it has no model, and would only take time to compile
+#[cfg(not(onceflight_shuttle))] // Sessions have no model, so this saves compile time.
 pub mod session;
 #[cfg(feature = "store")]
 pub mod store;
@@ -89,7 +91,7 @@ pub mod model {
     pub use crate::platform::clock::model::{advance, reset};
 }
 
-/// The Rust of the README and of the pages in docs/ runs as tests.
+/// Runs the Rust examples in the README and in docs/ as doctests.
 #[cfg(doctest)]
 mod pages {
     #[doc = include_str!("../README.md")]

@@ -1,5 +1,7 @@
-//! Followers as futures, and leads that own their table. An owned lead has the parts of a borrowed one, which can't live in a task,
-//! and makes that anew for each call.
+//! Async support for the in-memory table: followers as futures, and leads that own their table.
+//!
+//! A borrowed lead cannot move into a task, so an owned lead stores its parts and reconstructs it
+//! for each call.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -35,7 +37,8 @@ where
     V: Clone + Value,
     S: BuildHasher,
 {
-    /// Leads, or waits for the leader, without blocking the thread. For a timeout, use that of your runtime.
+    /// Becomes the leader for `key`, or waits for the current leader without blocking the thread.
+    /// To limit the wait, use your runtime's timeout.
     ///
     /// ```
     /// # pollster::block_on(async {
@@ -43,7 +46,7 @@ where
     ///
     /// let table: DedupTable<String, u64> = DedupTable::new();
     /// if let Begin::Lead(lead) = table.begin_async("answer").await? {
-    ///     lead.complete(42)?; // await what you need before
+    ///     lead.complete(42)?; // await the work first
     /// }
     /// # Ok::<(), onceflight::Error>(())
     /// # }).unwrap();
@@ -61,8 +64,9 @@ where
         }
     }
 
-    /// Does what [`begin_async`](Self::begin_async) does, for a task of its own: the future and the lead hold the table by an
-    /// `Arc`. The [module](crate::asynchronous) has an example.
+    /// Like [`begin_async`](Self::begin_async), but the future and the lead hold the table in an
+    /// `Arc`, so they can move to another task. See the [module documentation](crate::asynchronous)
+    /// for an example.
     pub fn begin_owned<Q>(
         self: &Arc<Self>,
         key: &Q,
@@ -85,7 +89,7 @@ where
     }
 }
 
-/// What [`DedupTable::begin_owned`] returns: see the example of [the module](crate::asynchronous).
+/// The result of [`DedupTable::begin_owned`].
 ///
 /// ```
 /// use onceflight::DedupTable;
@@ -100,17 +104,19 @@ where
 #[must_use = "a dropped lead abandons its flight"]
 #[derive(Debug)]
 pub enum OwnedBegin<K: Key, V: Value, S = RandomState> {
-    /// This caller does the work, and settles the lead.
+    /// This caller is the leader. It must do the work and settle the lead.
     Lead(OwnedLead<K, V, S>),
-    /// The value of the leader that this caller waited for.
+    /// The value produced by the leader that this caller waited for.
     Shared(V),
-    /// A value that was kept.
+    /// A cached value.
     Replayed(V),
-    /// The leader declined to share its value. Do the work yourself; there is nothing to settle.
+    /// The leader declined to share its value. This caller must do the work itself, and has no lead
+    /// to settle.
     Bypass,
 }
 
-/// A [`Lead`] that holds its table, so that it can go to another task. Its methods are the same, and none blocks.
+/// A [`Lead`] that keeps its table alive, so that it can move to another task. It has the same
+/// methods, none of which blocks.
 ///
 /// ```
 /// use onceflight::DedupTable;
@@ -126,11 +132,11 @@ pub enum OwnedBegin<K: Key, V: Value, S = RandomState> {
 #[must_use = "a dropped lead abandons its flight"]
 pub struct OwnedLead<K: Key, V: Value, S = RandomState> {
     table: Arc<DedupTable<K, V, S>>,
-    /// `None` once it is settled.
+    /// `None` once the lead is settled.
     parts: Option<LeadParts>,
 }
 
-/// A completion that failed. It gives back the value.
+/// The error of a rejected completion. See [`Refused`].
 ///
 /// ```
 /// use onceflight::DedupTable;
@@ -146,7 +152,7 @@ pub struct OwnedLead<K: Key, V: Value, S = RandomState> {
 /// # Ok::<(), onceflight::Error>(())
 /// ```
 pub struct OwnedRefused<K: Key, V: Value, S = RandomState> {
-    /// Why it failed.
+    /// The reason for the rejection.
     pub error: Error,
     /// The value that wasn't shared.
     pub value: V,
@@ -154,7 +160,7 @@ pub struct OwnedRefused<K: Key, V: Value, S = RandomState> {
     pub lead: Option<OwnedLead<K, V, S>>,
 }
 
-#[allow(clippy::redundant_closure_for_method_calls)] // a method itself is one lifetime's
+#[allow(clippy::redundant_closure_for_method_calls)] // A method path would fix one lifetime.
 impl<K: Key, V: Value, S> OwnedLead<K, V, S> {
     pub(crate) fn new(table: Arc<DedupTable<K, V, S>>, parts: LeadParts) -> Self {
         Self { table, parts: Some(parts) }
@@ -174,22 +180,22 @@ impl<K: Key, V: Value, S> OwnedLead<K, V, S> {
 
     /// See [`Lead::renew`].
     pub fn renew(&self, lease: Duration) -> Result<(), Error> {
-        self.lend().renew(lease)
+        self.as_lead().renew(lease)
     }
 
     /// See [`Lead::fence`].
     pub fn fence(&self) -> u64 {
-        self.lend().fence()
+        self.as_lead().fence()
     }
 
     /// See [`Lead::attempt`].
     pub fn attempt(&self) -> u32 {
-        self.lend().attempt()
+        self.as_lead().attempt()
     }
 
     /// See [`Lead::followers`].
     pub fn followers(&self) -> usize {
-        self.lend().followers()
+        self.as_lead().followers()
     }
 
     /// See [`Lead::stale`].
@@ -197,37 +203,37 @@ impl<K: Key, V: Value, S> OwnedLead<K, V, S> {
     where
         V: Clone,
     {
-        self.lend().stale()
+        self.as_lead().stale()
     }
 
     /// See [`Lead::checkpoint`].
     pub fn checkpoint(&self) -> Result<Option<Arc<[u8]>>, Error> {
-        self.lend().checkpoint()
+        self.as_lead().checkpoint()
     }
 
     /// See [`Lead::set_checkpoint`].
     pub fn set_checkpoint(&self, bytes: &[u8]) -> Result<(), Error> {
-        self.lend().set_checkpoint(bytes)
+        self.as_lead().set_checkpoint(bytes)
     }
 
-    /// The lead, while this one stays what it is.
-    fn lend(&self) -> ManuallyDrop<Lead<'_, K, V>> {
+    /// Returns a borrowed lead that does not abandon the flight when it is dropped.
+    fn as_lead(&self) -> ManuallyDrop<Lead<'_, K, V>> {
         let parts = self.parts.expect("a lead that was settled is gone");
         ManuallyDrop::new(Lead::of_parts(&self.table, parts))
     }
 
-    fn settle<T>(mut self, verb: impl FnOnce(Lead<'_, K, V>) -> T) -> T {
+    fn settle<T>(mut self, operation: impl FnOnce(Lead<'_, K, V>) -> T) -> T {
         let parts = self.parts.take().expect("a lead is settled once");
-        verb(Lead::of_parts(&self.table, parts))
+        operation(Lead::of_parts(&self.table, parts))
     }
 
     fn finish(
         self,
-        verb: impl FnOnce(Lead<'_, K, V>) -> Result<(), Refused<'_, K, V>>,
+        operation: impl FnOnce(Lead<'_, K, V>) -> Result<(), Refused<'_, K, V>>,
     ) -> Result<(), OwnedRefused<K, V, S>> {
         let table = Arc::clone(&self.table);
         let refused = self.settle(|lead| {
-            let Refused { error, value, lead } = verb(lead).err()?;
+            let Refused { error, value, lead } = operation(lead).err()?;
             Some((error, value, lead.map(Lead::into_parts)))
         });
         let Some((error, value, parts)) = refused else { return Ok(()) };
@@ -245,7 +251,7 @@ impl<K: Key, V: Value, S> Drop for OwnedLead<K, V, S> {
 
 impl<K: Key, V: Value, S> fmt::Debug for OwnedLead<K, V, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.lend().fmt(f)
+        self.as_lead().fmt(f)
     }
 }
 

@@ -1,23 +1,24 @@
-//! The tables in asynchronous programs, with any runtime.
+//! Using the tables from async code, on any runtime.
 //!
-//! | in memory: [`DedupTable`](crate::DedupTable) | |
+//! | [`DedupTable`](crate::DedupTable) | Purpose |
 //! |-|-|
-//! | [`run_async`](crate::DedupTable::run_async), [`try_run_async`](crate::DedupTable::try_run_async) | await the work once, for all callers. Start here |
-//! | [`begin_async`](crate::DedupTable::begin_async) | leads, or waits without blocking the thread |
-//! | [`Follower`](crate::Follower) | is a future: `try_begin` gives one, and so does a [`request`](crate::DedupTable::request) with terms of its own |
-//! | [`begin_owned`](crate::DedupTable::begin_owned) | the same for a task of its own: the future and the [`OwnedLead`] hold the table by an `Arc` |
+//! | [`run_async`](crate::DedupTable::run_async), [`try_run_async`](crate::DedupTable::try_run_async) | Awaits the work once for all callers. Start here. |
+//! | [`begin_async`](crate::DedupTable::begin_async) | Leads, or waits without blocking the thread. |
+//! | [`Follower`](crate::Follower) | A future returned by `try_begin`, on the table or on a [`request`](crate::DedupTable::request). |
+//! | [`begin_owned`](crate::DedupTable::begin_owned) | Like `begin_async`, but the future and the [`OwnedLead`] hold the table in an `Arc`, so they can be spawned. |
 //!
-//! | over a store: `IdempotencyTable` | |
+//! | `IdempotencyTable` | Purpose |
 //! |-|-|
-//! | `run_async`, `try_run_async` | await the work once, for all processes |
-//! | `request(key).begin_async()` | leads, or waits. The future and its `StoreLead` hold the table open, and can go to other tasks |
-//! | the methods of `StoreLead` | settle, renew and leave checkpoints |
+//! | `run_async`, `try_run_async` | Awaits the work once for all processes. |
+//! | `request(key).begin_async()` | Leads or waits. The future and its `StoreLead` keep the table open, and can move to other tasks. |
+//! | `StoreLead` | Settles, renews the lease and saves checkpoints. |
 //!
-//! Stores block. They are called on threads of the table, which are started when they are needed, and end when they have nothing to do.
-//! So each verb has one implementation.
+//! Store operations block, so they run on the table's thread pool. Its threads start on demand and
+//! exit when idle.
 //!
-//! Dropping a future that waits leaves the queue and disturbs nobody. Dropping a lead abandons it. At the end of a program, drop
-//! the table last: that tells the store what was abandoned, and the table's threads end with the program.
+//! Dropping a waiting future removes it from the queue without affecting other callers. Dropping a
+//! lead abandons it. At shutdown, drop the table last: this reports abandoned leads to the store,
+//! which the table's threads cannot do once the process exits.
 //!
 //! ```
 //! use onceflight::asynchronous::OwnedBegin;
@@ -44,26 +45,32 @@
 //!
 //! # With axum
 //!
-//! The feature `tower` has layers for `Idempotency-Key` and for coalescing GETs; `examples/axum.rs` is a whole service. In a handler of
-//! your own, the table is part of the state, as in `examples/tokio_service.rs`.
+//! The `tower` feature provides layers for `Idempotency-Key` and for coalescing GET requests;
+//! `examples/axum.rs` is a complete service. To use a table in your own handlers, put it in the
+//! application state, as `examples/tokio_service.rs` does.
 //!
 //! # Calls that block
 //!
-//! A call such as `run` or `begin` that has to wait on a worker of tokio first hands the worker's other tasks to another thread, as
-//! `block_in_place` does. That is the feature `tokio`, which is on by default. It has limits:
+//! With the default `tokio` feature, a call such as `run` or `begin` that must wait on a tokio
+//! worker first moves the worker's other tasks to another thread, using `block_in_place`. This has
+//! limits:
 //!
-//! - Each caller that waits takes one of the runtime's blocking threads (tokio has 512), and a runtime with one thread has none. If a
-//!   task leads and no thread is left for it, callers get [`WouldDeadlock`](crate::ErrorKind::WouldDeadlock) after a second.
-//! - Other futures of the same task, as in `join!`, and the tasks of a `LocalSet` stand still meanwhile.
+//! - Each waiting caller occupies one of the runtime's blocking threads (512 by default), and a
+//!   current-thread runtime cannot move its tasks at all. If the leader is a task and no thread is
+//!   left to run it, callers get [`WouldDeadlock`](crate::ErrorKind::WouldDeadlock) after one
+//!   second.
+//! - Other futures in the same task, as in `join!`, and the tasks of a `LocalSet` make no progress
+//!   during the wait.
 //!
-//! Work that blocks belongs on a thread that may:
+//! Run blocking work with `spawn_blocking`:
 //!
 //! ```ignore
 //! let work = async move { tokio::task::spawn_blocking(move || build(&page)).await };
 //! let outcome = table.try_run_async(&name, work).await?;
 //! ```
 
-/// Methods that settle a lead as those of the same name do, on the synchronous one that `settle` has.
+/// Defines methods that forward to the synchronous lead's methods of the same name, through
+/// `settle`.
 macro_rules! settles {
     ($result:ty: $($name:ident($($argument:ident: $type:ty)?)),+) => {$(
         #[doc = concat!("See [`Lead::", stringify!($name), "`].")]
@@ -90,7 +97,7 @@ pub(crate) use crate::idempotency::internal::BlockingTask;
 use crate::platform::signals::survive;
 use crate::table::internal::Waker;
 
-/// A task's runtime may panic, and that must not keep others from being woken.
+/// Catches panics from the runtime's waker, so that the remaining followers are still woken.
 impl Waker for task::Waker {
     fn wake(&self) {
         let _ = survive(|| self.wake_by_ref());

@@ -1,65 +1,67 @@
-//! What time it is, and when a wait ends.
+//! The monotonic clock for leases, TTLs and deadlines.
 //!
-//! One clock for leases, windows and deadlines. Nobody can set it, and on Linux it goes on while the machine sleeps. Under the
-//! model checker it stands still until the model moves it.
+//! It cannot be set, and on Linux it keeps running while the machine is suspended. Under the model
+//! checker it advances only when the model moves it.
 
 use std::time::Duration;
 
-/// A time on that clock, in nanoseconds. [`NEVER`] doesn't come.
+/// A point in time on this clock, in nanoseconds.
 pub(crate) type Moment = u64;
 
-/// Later than every other moment.
+/// A deadline that never passes.
 pub(crate) const NEVER: Moment = Moment::MAX;
 
-/// A duration that never ends.
+/// An infinite duration.
 pub(crate) const FOREVER: Duration = Duration::MAX;
 
-/// A time as stores have it: `None` doesn't end.
+/// Converts a duration to the form that stores use, in which `None` is infinite.
 pub(crate) fn ending(time: Duration) -> Option<Duration> {
     (time != FOREVER).then_some(time)
 }
 
-/// A duration in nanoseconds. [`ENDLESS`] doesn't end.
+/// A duration in nanoseconds.
 pub(crate) type Span = u64;
 
-/// Longer than every other span.
+/// An infinite duration in nanoseconds.
 pub(crate) const ENDLESS: Span = Span::MAX;
 
 pub(crate) fn span(duration: Duration) -> Span {
     u64::try_from(duration.as_nanos()).unwrap_or(ENDLESS)
 }
 
-/// The moment `span` from now. The clock isn't read for an endless one.
+/// Returns the time `span` from now, without reading the clock if `span` is infinite.
 #[inline]
 pub(crate) fn after(span: Span) -> Moment {
     if span == ENDLESS { NEVER } else { now().saturating_add(span) }
 }
 
-/// The moment `time` from now.
+/// Returns the deadline that is `time` from now.
 pub(crate) fn from_now(time: Duration) -> Moment {
     after(span(time))
 }
 
-/// How long it is until `moment`. Zero once that has passed.
+/// Returns the time remaining until a deadline, or zero if it has passed.
 pub(crate) fn left_until(moment: Moment) -> Duration {
     Duration::from_nanos(moment.saturating_sub(now()))
 }
 
-/// As [`after`], for what speaks of `Instant`s; a time too far away is a century from now.
+/// Like [`from_now`], but returns an `Instant`. The duration is capped at a century to avoid
+/// overflow.
 pub(crate) fn instant_after(time: Duration) -> std::time::Instant {
     const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
     std::time::Instant::now() + time.min(CENTURY)
 }
 
-/// Whether `deadline` has come. [`NEVER`] costs no look at the clock.
+/// Returns whether `deadline` has passed, without reading the clock for [`NEVER`].
 pub(crate) fn passed(deadline: Moment) -> bool {
     deadline != NEVER && now() >= deadline
 }
 
-/// `!passed(deadline)`, for a deadline that is far away as a rule.
+/// Equivalent to `!passed(deadline)`, but faster for distant deadlines.
 ///
-/// The exact clock costs as much as the rest of a replay. So the clock of the kernel's ticks is read first, which is never
-/// ahead and usually a few milliseconds behind. With less than a second left, the exact clock decides.
+/// Reading the precise clock costs as much as the rest of a cache hit. This function first reads
+/// the coarse clock, which usually lags by a few milliseconds, and uses the precise one only if
+/// less than a second remains.
 #[inline(always)]
 pub(crate) fn before(deadline: Moment) -> bool {
     const CLOSE: u64 = 1_000_000_000;
@@ -86,18 +88,20 @@ mod real {
         read(libc::CLOCK_BOOTTIME)
     }
 
-    /// The kernel has no clock that is both quick and counts the time that the machine has slept. So a thread looks that time up
-    /// once a tick. No thread sees one tick before and after a sleep: the clock goes on while the kernel puts them all to sleep.
+    /// Returns the coarse time. Linux has no coarse clock that includes suspension, so each thread
+    /// measures the suspended time once per tick. A tick never spans a suspension, because the
+    /// clock advances while the kernel freezes the threads.
     #[inline]
     pub(super) fn ticks() -> Moment {
         std::thread_local! {
-            /// The last tick that this thread has seen, and how long the machine had slept by then.
+            /// The last tick that this thread saw, and the total suspended time at that tick.
             static LAST: Cell<(Moment, Span)> = const { Cell::new((0, 0)) };
         }
         let tick = read(libc::CLOCK_MONOTONIC_COARSE);
         let (last, mut slept) = LAST.get();
         if tick != last {
-            // In this order: if the thread is put off between the two, the ticks are ahead, and the exact clock decides.
+            // In this order, preemption between the two reads overestimates the time, which only
+            // makes the caller use the precise clock.
             let awake = read(libc::CLOCK_MONOTONIC);
             slept = now().saturating_sub(awake);
             LAST.set((tick, slept));
@@ -107,14 +111,14 @@ mod real {
 }
 
 #[cfg(unix)]
-#[allow(unsafe_code)] // the standard library offers neither the clock of the ticks nor that of a boot
+#[allow(unsafe_code)] // The standard library has no coarse or boot-time clock.
 #[inline]
 fn read(clock: libc::clockid_t) -> Moment {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is ours to write for the call. The clocks exist in every system that Rust
-    // supports, so it can't fail; if it did, the time would stand still at 0.
+    // SAFETY: `time` is valid for writes. The clocks exist on every system that Rust supports, so
+    // the call cannot fail; if it did, the time would stay 0.
     unsafe { libc::clock_gettime(clock, &raw mut time) };
-    // Neither is negative, and the sum lasts 584 years.
+    // Neither field is negative, and the sum overflows only after 584 years.
     #[allow(clippy::cast_sign_loss, clippy::unnecessary_cast)]
     let nanos = (time.tv_sec as u64).wrapping_mul(1_000_000_000) + time.tv_nsec as u64;
     nanos
@@ -128,7 +132,7 @@ mod real {
 
     pub(crate) fn now() -> Moment {
         static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-        // Not 0, so that no moment is before every other.
+        // Adding 1 keeps 0 earlier than every real time.
         span(START.elapsed()) + 1
     }
 
@@ -137,8 +141,8 @@ mod real {
     }
 }
 
-/// Nanoseconds since the machine booted: one clock for all its processes, which nobody sets. On Linux
-/// it goes on while the machine sleeps; on other Unixes it may not, and elsewhere it is the wall clock.
+/// Returns the nanoseconds since boot, on a monotonic clock shared by all processes. It includes
+/// suspension on Linux, but may not on other Unixes. Other systems use the wall clock.
 #[cfg(feature = "sqlite")]
 pub(crate) fn uptime() -> u64 {
     #[cfg(target_os = "linux")]
@@ -149,7 +153,7 @@ pub(crate) fn uptime() -> u64 {
     return span(std::time::UNIX_EPOCH.elapsed().unwrap_or_default());
 }
 
-/// Which boot [`uptime`] counts from. Zeros where the system doesn't tell: not on Linux.
+/// Identifies the boot from which [`uptime`] counts. Returns zeros on systems other than Linux.
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot_id() -> std::io::Result<[u8; 16]> {
     if cfg!(not(target_os = "linux")) {
@@ -163,9 +167,8 @@ pub(crate) fn boot_id() -> std::io::Result<[u8; 16]> {
 
 /// The virtual clock of a model, and its timed waiters.
 ///
-/// Plain `std` state, not the model's: it is no part of what is explored. One clock an OS thread,
-/// since all threads of a model run on the one that checks it: so models don't share a clock and
-/// can be checked side by side.
+/// This is plain `std` state, which the checker does not explore. All threads of a model run on one
+/// OS thread, so a thread-local clock lets models be checked in parallel.
 #[cfg(onceflight_shuttle)]
 pub(crate) mod model {
     use super::{Moment, span};
@@ -211,22 +214,22 @@ pub(crate) mod model {
         }
     }
 
-    /// Begins a new execution: the clock is back at its start.
+    /// Resets the clock for a new execution.
     pub fn reset() {
         drop(CLOCK.take());
     }
 
-    /// Moves the clock, and has every timed wait woken whose deadline that passes.
+    /// Advances the clock, and wakes every timed wait whose deadline has passed.
     pub fn advance(by: Duration) {
         with(|clock| clock.elapsed += by);
         if !due().is_empty() {
-            // In a thread of its own: what else happens at that time doesn't wait for the sleepers.
+            // A separate thread lets other events at this time interleave with the wake-ups.
             shuttle::thread::spawn(wake);
         }
     }
 
-    /// A waiter that has told its deadline but isn't asleep yet would miss one notification, so it
-    /// is repeated until all of them have left.
+    /// Notifies due waiters until all have left. A waiter that has registered its deadline but is
+    /// not yet asleep would miss a single notification.
     fn wake() {
         loop {
             let due = due();

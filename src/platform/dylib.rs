@@ -1,9 +1,9 @@
-//! Code that `dlclose` may take away, since it is in a plugin. What a thread or an object needs later stays loaded from its first
-//! use on.
+//! Pins shared libraries whose code a thread or an object may need after `dlclose`.
 //!
-//! It stays for good. Who holds a plugin only as long as its objects calls the loader between a result and those who wait for
-//! it, and the loader may be waiting for one of them: a constructor of a plugin that is being loaded.
-//! And no flag of a compiler says for sure whose copy of a template the loader takes.
+//! A pinned module is never unloaded. Releasing it with its last object would call the loader
+//! between a result and its followers, and the loader may be waiting for one of them in the
+//! constructor of another plugin. Also, no compiler flag reliably determines which module's copy of
+//! a template the loader uses.
 
 #[cfg(unix)]
 #[allow(unsafe_code)] // the standard library has no dynamic loader
@@ -11,51 +11,52 @@ mod loader {
     use std::ffi::{c_char, c_int, c_void};
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    /// Addresses in modules that stay. 0: there is room.
-    static KEPT: [AtomicUsize; 512] = [const { AtomicUsize::new(0) }; 512];
+    /// Addresses in modules that are already pinned. Zero marks a free slot.
+    static PINNED: [AtomicUsize; 512] = [const { AtomicUsize::new(0) }; 512];
 
-    /// From now on, the module that has this address stays loaded. `false`: the loader doesn't do that.
+    /// Pins the module that contains `address`. Returns `false` if the loader rejects that.
     pub(crate) fn keep(address: *const c_void) -> bool {
         let here = address.addr();
-        // If there is no room, the loader is asked each time.
-        let known = KEPT.iter().map(|kept| kept.load(Ordering::Relaxed));
-        if known.take_while(|kept| *kept != 0).any(|kept| kept == here) {
+        // Once the cache is full, other addresses query the loader every time.
+        let known = PINNED.iter().map(|pinned| pinned.load(Ordering::Relaxed));
+        if known.take_while(|pinned| *pinned != 0).any(|pinned| pinned == here) {
             return true;
         }
         let Some((start, file)) = module_of(address) else { return true };
-        let kept = is_kept(start) || stay(file);
-        if kept {
+        let pinned = is_pinned(start) || pin(file);
+        if pinned {
             add(start);
             add(here);
         }
-        kept
+        pinned
     }
 
-    /// This library, with the plugin that may contain it: its threads outlive a `dlclose`.
+    /// Pins the module that contains this library, because its threads outlive a `dlclose`.
     pub(crate) fn keep_this() {
-        keep(KEPT.as_ptr().cast());
+        keep(PINNED.as_ptr().cast());
     }
 
-    fn is_kept(address: usize) -> bool {
-        KEPT.iter().any(|kept| kept.load(Ordering::Relaxed) == address)
+    fn is_pinned(address: usize) -> bool {
+        PINNED.iter().any(|pinned| pinned.load(Ordering::Relaxed) == address)
     }
 
     fn add(address: usize) {
-        for kept in &KEPT {
-            match kept.compare_exchange(0, address, Ordering::Relaxed, Ordering::Relaxed) {
+        for pinned in &PINNED {
+            match pinned.compare_exchange(0, address, Ordering::Relaxed, Ordering::Relaxed) {
                 Err(other) if other != address => {}
                 _ => return,
             }
         }
     }
 
-    fn stay(file: *const c_char) -> bool {
-        let how = libc::RTLD_LAZY | libc::RTLD_NOLOAD | libc::RTLD_NODELETE;
-        // SAFETY: the module is loaded, since its code has called this library, and so its name is valid.
-        unsafe { file.is_null() || !libc::dlopen(file, how).is_null() }
+    fn pin(file: *const c_char) -> bool {
+        let flags = libc::RTLD_LAZY | libc::RTLD_NOLOAD | libc::RTLD_NODELETE;
+        // SAFETY: The module has called this library, so it is loaded and its name is valid.
+        unsafe { file.is_null() || !libc::dlopen(file, flags).is_null() }
     }
 
-    /// Where a module starts, and the name under which it was loaded. The program itself has none, and stays.
+    /// Returns the start address and name of the module that contains `address`. The name is null
+    /// for the main program, which is never unloaded.
     #[cfg(target_os = "linux")]
     fn module_of(address: *const c_void) -> Option<(usize, *const c_char)> {
         struct Search {
@@ -68,35 +69,38 @@ mod loader {
             _: usize,
             search: *mut c_void,
         ) -> c_int {
-            // SAFETY: the loader passes a module, and the `Search` below, which nobody else uses meanwhile.
+            // SAFETY: The loader passes a valid module and the `Search` below, which is not
+            // otherwise borrowed.
             let (module, search) = unsafe { (&*module, &mut *search.cast::<Search>()) };
-            // SAFETY: a module has so many of them, as long as it is loaded.
-            let parts = unsafe {
+            // SAFETY: A loaded module has `dlpi_phnum` program headers.
+            let segments = unsafe {
                 std::slice::from_raw_parts(module.dlpi_phdr, usize::from(module.dlpi_phnum))
             };
             let size = |number| usize::try_from(number).unwrap_or(0);
             let start = |address| size(module.dlpi_addr.wrapping_add(address));
-            let mut loaded = parts.iter().filter(|part| part.p_type == libc::PT_LOAD);
-            let first = loaded.clone().next().map_or(0, |part| start(part.p_vaddr));
-            let has_it = loaded
-                .any(|part| search.address.wrapping_sub(start(part.p_vaddr)) < size(part.p_memsz));
-            if has_it {
-                // The loader begins with the program. In musl it tells a name for it by which `dlopen` finds nothing.
+            let mut loaded = segments.iter().filter(|segment| segment.p_type == libc::PT_LOAD);
+            let first = loaded.clone().next().map_or(0, |segment| start(segment.p_vaddr));
+            let contains = loaded.any(|segment| {
+                search.address.wrapping_sub(start(segment.p_vaddr)) < size(segment.p_memsz)
+            });
+            if contains {
+                // The first module is the main program, for which musl reports a name that `dlopen`
+                // cannot find.
                 let name = if search.is_first { std::ptr::null() } else { module.dlpi_name };
                 search.found = Some((first, name));
             }
             search.is_first = false;
-            c_int::from(has_it)
+            c_int::from(contains)
         }
         let mut search = Search { address: address.addr(), is_first: true, found: None };
-        // SAFETY: `visit` gets what it expects, for this call.
+        // SAFETY: `visit` expects a `Search`, which outlives the call.
         unsafe { libc::dl_iterate_phdr(Some(visit), (&raw mut search).cast()) };
         search.found
     }
 
     #[cfg(not(target_os = "linux"))]
     fn module_of(address: *const c_void) -> Option<(usize, *const c_char)> {
-        // SAFETY: any bytes are a valid `Dl_info`, each pointer in it may be NULL, and it is a local.
+        // SAFETY: All-zero bytes are a valid `Dl_info`, and `dladdr` writes only to that local.
         unsafe {
             let mut here: libc::Dl_info = std::mem::zeroed();
             (libc::dladdr(address, &raw mut here) != 0)
@@ -106,7 +110,7 @@ mod loader {
 
     #[cfg(all(test, target_os = "linux"))]
     mod tests {
-        /// Catches a program whose objects can't be shared, since the loader looks for it by its name.
+        /// Pinning the main program by name would fail on musl, so its objects could not be shared.
         #[test]
         fn the_program_has_no_name() {
             let here: fn() = the_program_has_no_name;

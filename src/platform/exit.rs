@@ -1,9 +1,10 @@
-//! Before the process ends in good order: by the end of `main`, or by `exit`.
+//! Handlers that run on a normal exit, when `main` returns or `exit` is called.
 
 #[cfg(unix)]
-#[allow(unsafe_code)] // the one call that the standard library doesn't offer
+#[allow(unsafe_code)] // The standard library has no exit handlers.
 pub(crate) fn first(call: extern "C" fn()) {
-    // SAFETY: the function is a plain one, and the library stays loaded until the end. A failure (out of memory) leaves it out.
+    // SAFETY: The function takes no arguments, and the library stays loaded until exit. If memory
+    // runs out, the handler is not registered.
     unsafe { libc::atexit(call) };
 }
 

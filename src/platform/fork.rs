@@ -1,22 +1,21 @@
-//! On which side of a `fork` are we?
+//! Fork detection.
 //!
-//! A child inherits the memory of every table but none of the threads: a lock that another thread
-//! held stays held for ever, a leader never settles. So each table and queue remembers the
-//! generation it was made in, and says `Forked` in any other. The generation is counted by a
-//! `pthread_atfork` handler: asking for it costs a load of one static, where `getpid` would be a
-//! system call.
+//! A child inherits every table's memory but none of the other threads, so a held lock stays locked
+//! and a leader never settles. Each table and queue therefore records the *generation* in which it
+//! was created, and returns `Forked` in any other. A `pthread_atfork` handler increments the
+//! generation, so a check costs one load where `getpid` would need a system call.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A `std` atomic even under the model checker: it isn't part of any model.
+/// This is a `std` atomic even under the model checker, because no model forks.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 
-/// How many forks lie between this process and the one that loaded the library.
+/// Returns the number of forks between the process that loaded the library and this one.
 pub(crate) fn generation() -> u64 {
     GENERATION.load(Ordering::Relaxed)
 }
 
-/// The generation of an object that is being made now.
+/// Installs the fork handler if necessary, and returns the generation for a new object.
 pub(crate) fn enrol() -> u64 {
     #[cfg(unix)]
     watch::install();
@@ -24,7 +23,7 @@ pub(crate) fn enrol() -> u64 {
 }
 
 #[cfg(unix)]
-#[allow(unsafe_code)] // the one call that the standard library doesn't offer
+#[allow(unsafe_code)] // The standard library has no fork handlers.
 mod watch {
     use super::{GENERATION, Ordering};
     use std::sync::atomic::AtomicBool;
@@ -36,13 +35,12 @@ mod watch {
     }
 
     pub(super) fn install() {
-        // Not a once-cell: a child forked while another thread is inside one waits for ever. Two
-        // threads may install it twice, and forks then count twice, which is as good.
+        // A once-cell would hang a child that was forked during its initialization. Two threads may
+        // both install the handler, which harmlessly counts each fork twice.
         if !INSTALLED.load(Ordering::Acquire) {
-            // SAFETY: the handler is a plain function that lives as long as the library and does
-            // one atomic addition, which is async-signal-safe: nothing else may run in the child
-            // of a threaded process. A failure (out of memory) leaves forks unnoticed; glibc and
-            // musl allocate a few bytes here once.
+            // SAFETY: The handler lives as long as the library and performs one atomic addition,
+            // which is async-signal-safe, as the child of a threaded process requires. If
+            // registration runs out of memory, forks go undetected.
             unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
             INSTALLED.store(true, Ordering::Release);
         }

@@ -1,16 +1,17 @@
-//! A wait on a thread that others need: a worker of tokio, or one of rayon.
+//! Blocking waits on the worker threads of tokio and rayon.
 //!
-//! | the thread is | what is done | why |
+//! | Thread | Handling | Reason |
 //! |-|-|-|
-//! | a worker of tokio | it hands its other tasks on before it blocks | the leader may be one of them |
-//! | the last one that its runtime has | the wait is refused, if the leader is a task there | nothing can run that task any more |
-//! | a worker of rayon | parallel work gets threads of its own, by `isolate` | rayon can't hand on what lies lower on a thread's stack |
+//! | A tokio worker | Hands off its other tasks before blocking | The leader may be one of them |
+//! | The last thread of a runtime | Rejects the wait if the leader is a task there | No thread could run that task |
+//! | A rayon worker | `isolate` gives parallel work its own pool | rayon cannot hand off jobs lower on a thread's stack |
 
 use crate::platform::clock::Moment;
 
-/// Blocks until `until` at the latest. `sleep` blocks until the moment that it gets, or until the thread is woken.
+/// Blocks until woken or until `until`, by calling `sleep` with a deadline. Returns `false` if the
+/// wait would deadlock the runtime.
 ///
-/// `leader` returns the thread that began the lead, if nothing but that lead can end the wait. `false`: the wait can't end.
+/// `leader` returns the thread that began the lead, if only that lead can end the wait.
 #[cfg_attr(not(feature = "tokio"), allow(unused_variables))]
 pub(crate) fn block(
     until: Moment,
@@ -27,14 +28,15 @@ pub(crate) fn block(
     true
 }
 
-/// Calls `work` in a pool of rayon that runs nothing else, and blocks until it returns. Put it around work that is parallel itself,
-/// if the callers of its key are jobs of rayon, too.
+/// Runs `work` in a dedicated rayon pool and blocks until it returns. Use it for work that uses
+/// rayon when the callers of its key are rayon jobs too.
 ///
-/// A thread of rayon that waits for a part of the work takes another job meanwhile. If that job needs the same key, it waits for
-/// the work that its own thread has interrupted. In a pool of its own the work meets no such job.
+/// A rayon thread that waits for part of the work steals other jobs in the meantime. If a stolen
+/// job needs the same key, it waits for the work that its own thread has interrupted. A dedicated
+/// pool has no such jobs to steal.
 ///
-/// Each call starts as many threads as the caller's pool has, and ends them, which is too much for tiny work. The work must not
-/// ask for its own key: that wait isn't noticed.
+/// Each call starts and stops as many threads as the caller's pool has, which is too expensive for
+/// very small work. The work must not request its own key, because that deadlock is not detected.
 ///
 /// ```
 /// use onceflight::{DedupTable, isolate};
@@ -47,14 +49,17 @@ pub(crate) fn block(
 /// ```
 ///
 /// # Panics
-/// If `work` does, or the system has no more threads to give.
+///
+/// Panics if `work` panics or the threads cannot be started.
 #[cfg(feature = "rayon")]
 pub fn isolate<T: Send>(work: impl FnOnce() -> T + Send) -> T {
-    // Outside of a pool, the question would start the global one. 0 is rayon's default.
+    // Outside a pool, `current_num_threads` would start the global one. Zero selects rayon's
+    // default size.
     let size = rayon_core::current_thread_index().map_or(0, |_| rayon_core::current_num_threads());
     let pool = rayon_core::ThreadPoolBuilder::new().num_threads(size).build();
-    let pool = pool.expect("the system has no threads for the pool of `isolate`");
-    // By a plain thread: a worker that calls `install` takes jobs of its own pool while it waits.
+    let pool = pool.expect("failed to start the thread pool for `isolate`");
+    // A plain thread calls `install`, because a worker would steal jobs from its own pool while it
+    // waits.
     let ended = std::thread::scope(|scope| scope.spawn(|| pool.install(work)).join());
     ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
@@ -101,8 +106,10 @@ mod compat {
 
 #[cfg(feature = "tokio")]
 mod worker {
-    //! A lead may have been sent to another thread, and nothing tells. So a wait is refused only if the thread that began the lead waits,
-    //! too, and the runtime has stood still for a second.
+    //! Detects waits that stall a tokio runtime.
+    //!
+    //! A lead can move to another thread unnoticed. A wait is therefore rejected only if the thread
+    //! that began the lead is waiting too, and the runtime has made no progress for a second.
 
     use std::cell::RefCell;
     use std::collections::BTreeMap;
@@ -116,28 +123,29 @@ mod worker {
     use crate::platform::sync::{StaticMutex, static_mutex};
     use crate::platform::thread;
 
-    const PATIENCE: Span = 1_000_000_000;
+    const STALL_TIMEOUT: Span = 1_000_000_000;
 
-    /// The workers that wait, by their serial numbers.
+    /// The blocked workers, by serial number.
     static BLOCKED: StaticMutex<BTreeMap<u32, Blocked>> = static_mutex!(BTreeMap::new());
 
     struct Blocked {
         runtime: u64,
-        /// The thread that began the lead, at the last look.
+        /// The thread that began the lead, as of the latest check.
         leader: Option<u32>,
-        is_refused: bool,
+        is_rejected: bool,
     }
 
     thread_local! {
-        /// It outlasts a wait: once a runtime stands still, the tasks behind the first one needn't wait a second each.
+        /// The probe outlives a wait, so that later tasks of a stalled runtime need not wait a
+        /// second each.
         static PROBE: RefCell<Option<Probe>> = const { RefCell::new(None) };
     }
 
-    /// What a runtime that goes on would have run by `due`.
+    /// Empty tasks that a runtime would have run by `due` if it were making progress.
     struct Probe {
         due: Moment,
         task: JoinHandle<()>,
-        /// In a runtime that can start threads. One that is only busy still runs this.
+        /// A blocking task, which a multi-threaded runtime still runs if it is merely busy.
         on_new_thread: Option<JoinHandle<()>>,
     }
 
@@ -150,32 +158,33 @@ mod worker {
         let me = thread::serial();
         let has_threads = runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
         let wait = || loop {
-            if leader_waits(me, leader()) && stands_still(runtime, has_threads) {
-                refuse_all(runtime_id(runtime));
+            if leader_waits(me, leader()) && is_stalled(runtime, has_threads) {
+                reject_all(runtime_id(runtime));
             }
-            if BLOCKED.lock().get(&me).is_some_and(|own| own.is_refused) {
+            if BLOCKED.lock().get(&me).is_some_and(|own| own.is_rejected) {
                 return false;
             }
-            let next_look = until.min(clock::after(PATIENCE));
-            sleep(next_look);
-            if !clock::passed(next_look) {
-                PROBE.take(); // another thread has woken this one, so things go on
+            let next_check = until.min(clock::after(STALL_TIMEOUT));
+            sleep(next_check);
+            if !clock::passed(next_check) {
+                PROBE.take(); // Being woken shows that other threads make progress.
                 return true;
             }
-            if next_look == until {
+            if next_check == until {
                 return true;
             }
         };
-        let blocked = Blocked { runtime: runtime_id(runtime), leader: None, is_refused: false };
+        let blocked = Blocked { runtime: runtime_id(runtime), leader: None, is_rejected: false };
         BLOCKED.lock().insert(me, blocked);
-        // It panics if the system has no thread to give.
-        let handed_on = has_threads.then(|| survive(|| block_in_place(wait))).flatten();
-        let may_end = handed_on.unwrap_or_else(wait);
+        // `block_in_place` panics if it cannot start a thread.
+        let handed_off = has_threads.then(|| survive(|| block_in_place(wait))).flatten();
+        let may_end = handed_off.unwrap_or_else(wait);
         BLOCKED.lock().remove(&me);
         may_end
     }
 
-    /// Notes which thread a worker waits for. Returns whether that thread is a worker of the same runtime, and waits.
+    /// Records which thread a worker waits for. Returns whether that thread is a blocked worker of
+    /// the same runtime.
     fn leader_waits(worker: u32, leader: Option<u32>) -> bool {
         let mut blocked = BLOCKED.lock();
         blocked.entry(worker).and_modify(|own| own.leader = leader);
@@ -189,17 +198,18 @@ mod worker {
         blocked.get(leader).is_some_and(|leader| leader.runtime == *runtime)
     }
 
-    /// All at once: the next task would take a single thread that came free, and the runtime would run one task a second.
-    fn refuse_all(runtime: u64) {
+    /// Rejects all stuck waits of a runtime at once. A single freed thread would be taken by the
+    /// next task, and the runtime would run one task per second.
+    fn reject_all(runtime: u64) {
         let mut blocked = BLOCKED.lock();
         let of_runtime = blocked.iter().filter(|(_, it)| it.runtime == runtime).map(|(at, _)| *at);
         let stuck: Vec<_> = of_runtime.filter(|worker| is_stuck(&blocked, *worker)).collect();
         for worker in stuck {
-            blocked.entry(worker).and_modify(|it| it.is_refused = true);
+            blocked.entry(worker).and_modify(|it| it.is_rejected = true);
         }
     }
 
-    fn stands_still(runtime: &Handle, has_threads: bool) -> bool {
+    fn is_stalled(runtime: &Handle, has_threads: bool) -> bool {
         PROBE.with_borrow_mut(|probe| {
             if let Some(Probe { due, task, on_new_thread }) = probe
                 && !task.is_finished()
@@ -208,7 +218,7 @@ mod worker {
                 return clock::passed(*due);
             }
             *probe = survive(|| Probe {
-                due: clock::after(PATIENCE),
+                due: clock::after(STALL_TIMEOUT),
                 task: runtime.spawn(async {}),
                 on_new_thread: has_threads.then(|| runtime.spawn_blocking(|| ())),
             });

@@ -34,7 +34,8 @@ pub(crate) fn detect() {
                 Ordering::Relaxed,
             );
         }
-        // SAFETY: the call has no preconditions. It keeps the program from seeing our failed lookup.
+        // SAFETY: the call has no preconditions. It keeps the program from seeing our failed
+        // lookup.
         unsafe { libc::dlerror() };
         DETECTED.store(true, Ordering::Release);
     }

@@ -1,14 +1,17 @@
-//! Threads of ours. They take no signals: a program that counts on its own threads' masks must not find its handlers run on
-//! threads it doesn't know. And they live on when others' code panics.
+//! Helpers for the library's background threads.
+//!
+//! These threads block all signals, so that a program's handlers run only on its own threads. They
+//! also catch panics from foreign code.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Calls what isn't ours: a driver, a waker, a destructor. If it panics, others still need this thread.
+/// Calls foreign code such as a driver, waker or destructor. Returns `None` if it panics, so that
+/// the calling thread keeps running.
 pub(crate) fn survive<T>(call: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(call)).ok()
 }
 
-/// Calls `start` with every signal blocked; a thread that it starts inherits that.
+/// Calls `start` with every signal blocked. A thread that it starts inherits the mask.
 #[cfg(unix)]
 #[allow(unsafe_code)] // the standard library has no signal masks
 pub(crate) fn blocked<T>(start: impl FnOnce() -> T) -> T {
@@ -16,15 +19,15 @@ pub(crate) fn blocked<T>(start: impl FnOnce() -> T) -> T {
 
     let mut all = MaybeUninit::<libc::sigset_t>::uninit();
     let mut before = MaybeUninit::<libc::sigset_t>::uninit();
-    // SAFETY: sigfillset fills the set it is given, so it is a valid one; pthread_sigmask writes the
-    // mask of this thread, and nothing else, to `before`.
+    // SAFETY: `sigfillset` initializes `all`, and `pthread_sigmask` writes only the previous mask
+    // to `before`.
     let masked = unsafe {
         libc::sigfillset(all.as_mut_ptr()) == 0
             && libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), before.as_mut_ptr()) == 0
     };
     let started = start();
     if masked {
-        // SAFETY: the call above succeeded, so `before` holds the mask that this puts back.
+        // SAFETY: The call above succeeded, so `before` is initialized.
         unsafe {
             libc::pthread_sigmask(libc::SIG_SETMASK, before.as_ptr(), std::ptr::null_mut());
         }
@@ -37,14 +40,14 @@ pub(crate) fn blocked<T>(start: impl FnOnce() -> T) -> T {
     start()
 }
 
-/// Starts a thread of ours, and leaves it to itself.
+/// Starts a detached background thread.
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     #[cfg(test)]
     refused::check(name)?;
     crate::platform::thread::ordinary::spawn(name, work)
 }
 
-/// A system that has no more threads to give, for tests.
+/// Simulates failures to start a thread, for tests.
 #[cfg(test)]
 pub(crate) mod refused {
     use std::cell::Cell;
@@ -54,7 +57,7 @@ pub(crate) mod refused {
         static NAME: Cell<Option<&'static str>> = const { Cell::new(None) };
     }
 
-    /// From now on the calling thread can't start threads of that name.
+    /// Makes the calling thread's attempts to start threads with this name fail.
     pub(crate) fn set(name: Option<&'static str>) {
         NAME.set(name);
     }

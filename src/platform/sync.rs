@@ -1,19 +1,19 @@
-//! Every lock and condition variable of the crate, and the atomics that decide something, named here and nowhere else. Counters,
-//! and what a lock protects anyway, are `std`'s atomics.
+//! The crate's locks, condition variables and synchronizing atomics. Counters, and atomics that a
+//! lock already protects, use `std` directly.
 //!
-//! | name | what it is | for |
+//! | Type | Implementation | Use |
 //! |-|-|-|
-//! | [`ByteMutex`] | `parking_lot`'s mutex, whose lock is one byte | the shard of a key |
-//! | [`Mutex`], [`Condvar`] | `std`'s, which are one futex word each | what followers block on |
-//! | [`StaticMutex`] | a [`Mutex`] per generation of forks | process-wide state |
+//! | [`ByteMutex`] | `parking_lot`'s one-byte mutex | Shards |
+//! | [`Mutex`], [`Condvar`] | `std`'s, one futex word each | Blocking followers |
+//! | [`StaticMutex`] | One [`Mutex`] per fork generation | Process-wide state |
 //!
-//! Followers don't wait on `parking_lot`'s condvar, for two reasons. Its `notify_all` hands the waiters through their mutex
-//! one after the other, so 512 followers take 3 to 7 times as long to wake. And a child of a fork inherits its table of parked
-//! threads, which crashes the child.
+//! Followers avoid `parking_lot`'s condvar for two reasons. Its `notify_all` passes the waiters
+//! through their mutex one at a time, so 512 followers take 3 to 7 times as long to wake. Also, the
+//! child of a fork inherits its table of parked threads, which crashes the child.
 //!
-//! Under `--cfg onceflight_shuttle` all are the model checker's, so that the very code that ships
-//! is what gets explored. A timed wait can't be modelled as time: there it ends when the model's
-//! virtual clock is moved past its deadline (see `clock`).
+//! Under `--cfg onceflight_shuttle`, these types are the model checker's, so it explores the
+//! production code. A timed wait then ends when the virtual clock passes its deadline (see
+//! `clock`).
 
 #[cfg(not(onceflight_shuttle))]
 mod real {
@@ -26,10 +26,11 @@ mod real {
 
     pub(crate) type ByteGuard<'a, T> = parking_lot::MutexGuard<'a, T>;
 
-    /// `parking_lot`'s mutex, whose lock takes one byte.
+    /// A one-byte mutex that is safe to use after a fork.
     ///
-    /// `parking_lot` keeps the parked threads of the process in one table. The child of a fork inherits that table, with
-    /// entries of threads that it doesn't have, so a thread that parks there may never wake. A child waits without parking.
+    /// `parking_lot` keeps all parked threads in one table. A child inherits entries for threads
+    /// that it does not have, so a thread that parks there may never wake. A child therefore spins
+    /// and sleeps instead of parking.
     #[derive(Debug, Default)]
     pub(crate) struct ByteMutex<T>(parking_lot::Mutex<T>);
 
@@ -52,7 +53,7 @@ mod real {
                 if tries < 100 {
                     yield_now();
                 } else {
-                    // A yield lets no thread of lower priority go on.
+                    // Yielding alone would not let a lower-priority lock holder run.
                     std::thread::sleep(Duration::from_micros(50));
                 }
             }
@@ -62,8 +63,9 @@ mod real {
 
     pub(crate) use super::blocking::{Condvar, Mutex, MutexGuard};
 
-    /// A lock for a static, one a generation of forks: a child must not meet one that another
-    /// thread of its parent held. Eight outlast any chain of forks that nobody exec'd.
+    /// A mutex for statics, with one instance per fork generation, so that a child never uses a
+    /// lock that a thread of its parent held. Eight instances cover any realistic chain of forks
+    /// without an exec.
     pub(crate) struct StaticMutex<T>(pub(crate) [Mutex<T>; 8]);
 
     impl<T> StaticMutex<T> {
@@ -72,7 +74,7 @@ mod real {
         }
     }
 
-    /// A [`StaticMutex`] over a constant.
+    /// Creates a [`StaticMutex`] from a constant expression.
     macro_rules! static_mutex {
         ($value:expr) => {
             $crate::platform::sync::StaticMutex(
@@ -91,7 +93,7 @@ mod blocking {
 
     use crate::platform::clock::{self, Moment, NEVER};
 
-    /// `std`'s, which keeps nothing outside itself and so works in the child of a fork.
+    /// The standard mutex, which has no global state and so works in the child of a fork.
     #[derive(Debug, Default)]
     pub(crate) struct Mutex<T>(std::sync::Mutex<T>);
 
@@ -100,7 +102,8 @@ mod blocking {
             Self(std::sync::Mutex::new(value))
         }
 
-        /// No user code runs under a lock, so what a panicking thread leaves behind is whole.
+        /// Ignores poisoning: no user code runs under a lock, so a panic leaves the data
+        /// consistent.
         pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
             self.0.lock().unwrap_or_else(PoisonError::into_inner)
         }
@@ -139,15 +142,16 @@ mod blocking {
             if deadline == NEVER {
                 return self.0.wait(guard).unwrap_or_else(PoisonError::into_inner);
             }
-            // The time of a wait stands still while the machine sleeps. So a wait is a minute late at most after that.
+            // Timeouts do not advance during suspension, so the cap limits the delay after a resume
+            // to one minute.
             let left = clock::left_until(deadline).min(std::time::Duration::from_secs(60));
             self.0.wait_timeout(guard, left).unwrap_or_else(PoisonError::into_inner).0
         }
     }
 }
 
-/// `parking_lot`'s in their place for ThreadSanitizer, which sees only what is compiled with it, and
-/// `std` isn't: what its locks order would look like races.
+/// ThreadSanitizer builds use `parking_lot`, because `std` is not instrumented and accesses ordered
+/// by its locks would be reported as races.
 #[cfg(all(onceflight_tsan, not(onceflight_shuttle)))]
 mod blocking {
     pub(crate) use parking_lot::MutexGuard;
@@ -217,8 +221,8 @@ mod model {
     pub(crate) type ByteMutex<T> = Mutex<T>;
     pub(crate) type ByteGuard<'a, T> = MutexGuard<'a, T>;
 
-    /// For statics, which outlive an execution and so can't be the model's: nothing inside such a
-    /// lock may yield to it.
+    /// Statics outlive an execution, so they use a real mutex. Code that holds it must not yield to
+    /// the model checker.
     #[derive(Debug)]
     pub(crate) struct StaticMutex<T>(pub(crate) std::sync::Mutex<T>);
 
@@ -283,14 +287,14 @@ pub(crate) use model::*;
 #[cfg(not(onceflight_shuttle))]
 pub(crate) use real::*;
 
-/// An order between threads that is made by a fence, as both `Arc`s make it, told to `ThreadSanitizer`, which
-/// doesn't know fences. Nothing for anybody else.
+/// Makes a fence-based ordering, such as that of `Arc`, visible to `ThreadSanitizer`, which does
+/// not support fences. It does nothing in other builds.
 #[derive(Default)]
 pub(crate) struct Order(#[cfg(onceflight_tsan)] std::sync::atomic::AtomicUsize);
 
 #[cfg_attr(not(onceflight_tsan), allow(clippy::unused_self))]
 impl Order {
-    /// What this thread has done comes before what those do who see it.
+    /// Orders this thread's earlier accesses before those of threads that later call `see`.
     #[inline(always)]
     pub(crate) fn tell(&self) {
         #[cfg(onceflight_tsan)]
@@ -315,17 +319,18 @@ mod tests {
     use std::time::Duration;
     use std::{fs, panic, thread};
 
-    /// Catches a child whose threads park among those of its parent, which it doesn't have.
+    /// A child's threads must not park in the table of parked threads inherited from the parent.
     #[test]
-    fn threads_of_a_child_wait_for_each_other() {
+    fn contended_lock_works_after_fork() {
         fork::enrol();
-        // SAFETY: the child uses no lock that another thread of its parent may hold, and ends without unwinding into the harness.
+        // SAFETY: The child uses no lock that another thread of its parent may hold, and exits
+        // without unwinding into the harness.
         #[allow(unsafe_code)]
         let forked = || unsafe {
             match libc::fork() {
                 0 => {
                     libc::alarm(60);
-                    // Its threads get the stacks of its parent's, one after the other.
+                    // The child's threads reuse the stacks of the parent's threads.
                     let rounds = || (0..10).for_each(|_| while_threads_wait(16, || ()));
                     libc::_exit(i32::from(panic::catch_unwind(rounds).is_err()));
                 }
@@ -340,7 +345,7 @@ mod tests {
         assert!(status.success(), "{status}");
     }
 
-    /// Has so many threads wait for a lock each.
+    /// Runs `work` while `count` threads are each parked on a lock.
     fn while_threads_wait<T>(count: usize, work: impl FnOnce() -> T) -> T {
         let locks: Vec<_> = (0..count).map(|_| ByteMutex::new(())).collect();
         let (tell, told) = mpsc::channel();
@@ -356,7 +361,7 @@ mod tests {
             for waiting in told.iter().take(count) {
                 let stat = Path::new("/proc").join(waiting).join("stat");
                 while !fs::read_to_string(&stat).unwrap().contains(") S ") {
-                    thread::sleep(Duration::from_millis(1)); // nothing tells that a thread has parked
+                    thread::sleep(Duration::from_millis(1)); // Parking raises no event.
                 }
             }
             let done = work();

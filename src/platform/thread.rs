@@ -1,13 +1,12 @@
-//! Which thread is this: a small number from 1 on, for what each thread has of its own in a table.
+//! Thread identifiers.
 //!
-//! No two threads that live have the same number, and the numbers of threads that ended are given
-//! out again, the lowest first: they index arrays that are as long as there were ever threads at
-//! once. A thread that ends hands its number on through a lock, so whoever gets it sees what its
-//! predecessor did.
+//! Each live thread has a small, unique *number*, starting at 1, which indexes per-thread state.
+//! Numbers of exited threads are reused, lowest first, so arrays need only cover the peak thread
+//! count. A number changes owner under a lock, so the new owner sees its predecessor's writes. The
+//! child of a fork starts numbering afresh.
 //!
-//! The child of a fork counts anew: its one thread keeps no number of the parent.
-//!
-//! A lead may outlive its thread, so it names that by a [`serial`] number, which is never given again.
+//! A lead may outlive its thread, so it refers to the thread by a [`serial`] number, which is never
+//! reused.
 
 pub(crate) mod join;
 pub(crate) mod ordinary;
@@ -22,14 +21,15 @@ use crate::platform::fork;
 struct Numbers {
     free: BTreeSet<u32>,
     last: u32,
-    /// By its number, less one: the serial number of a thread, and what the system calls it. Zeros once it has ended.
+    /// The serial number and OS thread ID of each thread, indexed by its number minus one. Both are
+    /// zero after it exits.
     names: Vec<(u32, u32)>,
 }
 
 impl Numbers {
-    const NONE_YET: Self = Self { free: BTreeSet::new(), last: 0, names: Vec::new() };
+    const EMPTY: Self = Self { free: BTreeSet::new(), last: 0, names: Vec::new() };
 
-    fn give(&mut self, name: (u32, u32)) -> u32 {
+    fn allocate(&mut self, name: (u32, u32)) -> u32 {
         let number = self.free.pop_first().unwrap_or_else(|| {
             self.names.push((0, 0));
             self.last += 1;
@@ -39,7 +39,7 @@ impl Numbers {
         number
     }
 
-    fn take_back(&mut self, number: u32) {
+    fn release(&mut self, number: u32) {
         self.names[number as usize - 1] = (0, 0);
         self.free.insert(number);
     }
@@ -48,35 +48,37 @@ impl Numbers {
 #[cfg(not(onceflight_shuttle))]
 fn numbers<T>(with: impl FnOnce(&mut Numbers) -> T) -> T {
     use crate::platform::sync::{StaticMutex, static_mutex};
-    static NUMBERS: StaticMutex<Numbers> = static_mutex!(Numbers::NONE_YET);
+    static NUMBERS: StaticMutex<Numbers> = static_mutex!(Numbers::EMPTY);
     with(&mut NUMBERS.lock())
 }
 
-/// One book for each model: all its threads run on the OS thread that checks it.
+/// Each model has its own registry, since all its threads run on one OS thread.
 #[cfg(onceflight_shuttle)]
 fn numbers<T>(with: impl FnOnce(&mut Numbers) -> T) -> T {
     std::thread_local! {
         static NUMBERS: std::cell::RefCell<Numbers> =
-            const { std::cell::RefCell::new(Numbers::NONE_YET) };
+            const { std::cell::RefCell::new(Numbers::EMPTY) };
     }
     NUMBERS.with_borrow_mut(with)
 }
 
-/// No number: it has none yet.
+/// The thread has no number yet.
 const NONE: u64 = u64::MAX;
-/// It had one: its destructors run, and no number may be taken that nobody would give back.
+/// The thread is running its destructors. It must not take a new number, which would never be
+/// released.
 const ENDED: u64 = u64::MAX - 1;
 
-/// In one variable, since a shared library has to look for each.
+/// The thread's identifiers. They share one variable, because each thread-local costs a lookup in a
+/// shared library.
 struct Own {
-    /// Generation of forks and number.
+    /// The fork generation in the high half, and the thread number in the low half.
     number: Cell<u64>,
     serial: Cell<u32>,
     mark: Cell<u32>,
 }
 
 crate::platform::sync::thread_local! {
-    /// Without a destructor, so that it can always be read.
+    /// This has no destructor, so it stays readable while the thread exits.
     static OWN: Own = const { Own { number: Cell::new(NONE), serial: Cell::new(0), mark: Cell::new(0) } };
 }
 
@@ -84,7 +86,7 @@ crate::platform::sync::thread_local! {
     static RETURN: Return = const { Return(Cell::new(NONE)) };
 }
 
-/// Gives the number back as the thread ends.
+/// Releases the thread's number when it exits.
 struct Return(Cell<u64>);
 
 impl Drop for Return {
@@ -92,27 +94,27 @@ impl Drop for Return {
         let _ = OWN.try_with(|own| own.number.set(ENDED));
         let (generation, number) = split(self.0.get());
         if generation == fork::generation() {
-            numbers(|numbers| numbers.take_back(number));
+            numbers(|numbers| numbers.release(number));
         }
     }
 }
 
-/// This thread's number; `None` while it ends.
+/// Returns this thread's number, or `None` if it is exiting.
 pub(crate) fn number() -> Option<NonZero<u32>> {
     let own = OWN.try_with(|own| own.number.get()).unwrap_or(ENDED);
     let (generation, number) = split(own);
     if generation == fork::generation() { NonZero::new(number) } else { take(own) }
 }
 
-/// How far this thread's number is above that of the first thread in a generation of forks. It is large for a thread that has no
-/// number yet, or one of another generation.
+/// Returns this thread's offset from `first`, a result of [`first`]. The offset is very large if
+/// the thread has no number in that fork generation.
 #[inline(always)]
 pub(crate) fn above(first: u64) -> usize {
     let own = OWN.try_with(|own| own.number.get()).unwrap_or(ENDED);
     usize::try_from(own.wrapping_sub(first)).unwrap_or(usize::MAX)
 }
 
-/// The first thread in a generation of forks.
+/// Returns the packed identifier of thread number 1 in a fork generation.
 pub(crate) fn first(generation: u64) -> u64 {
     generation << 32 | 1
 }
@@ -124,63 +126,66 @@ fn split(own: u64) -> (u64, u32) {
 
 #[cold]
 fn take(own: u64) -> Option<NonZero<u32>> {
-    // Asking for the destructor first: where that is refused, the thread is ending.
+    // The destructor is registered first. If that fails, the thread is exiting.
     if own == ENDED || RETURN.try_with(|_| ()).is_err() {
         return None;
     }
     let name = (serial(), system::id());
-    let number = numbers(|numbers| numbers.give(name));
+    let number = numbers(|numbers| numbers.allocate(name));
     let own = fork::generation() << 32 | u64::from(number);
     RETURN.with(|last| last.0.set(own));
-    OWN.with(|mine| mine.number.set(own));
+    OWN.with(|current| current.number.set(own));
     NonZero::new(number)
 }
 
-/// This thread's serial number, which has 31 bits. 0: they are used up.
+/// Returns this thread's 31-bit serial number, or 0 if they are exhausted.
 pub(crate) fn serial() -> u32 {
     static SERIALS: AtomicI32 = AtomicI32::new(1);
     OWN.with(|own| {
         if own.serial.get() == 0 {
-            own.serial.set(draw(&SERIALS));
+            own.serial.set(allocate_serial(&SERIALS));
             own.mark.set(own.serial.get() | UNPROMISED);
         }
         own.serial.get()
     })
 }
 
-fn draw(serials: &AtomicI32) -> u32 {
+fn allocate_serial(serials: &AtomicI32) -> u32 {
     let next = |number: i32| number.checked_add(1);
     serials.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).unwrap_or(0).cast_unsigned()
 }
 
-/// In a mark: this thread began the lead, and any thread may settle it.
+/// Set in a mark if the thread began the lead without promising to settle it.
 const UNPROMISED: u32 = 1 << 31;
 
-/// What a lead keeps of its thread. `promised`: the serial number of the thread that will settle it; or a mark; or 0, and then
-/// this thread begins it, and has taken its number.
+/// Returns the *mark* that a lead stores: a serial number, and whether that thread promised to
+/// settle the lead.
+///
+/// `promised` is the promising thread's serial number, an existing mark, or 0. For 0, the result
+/// marks the current thread, which must already have a number.
 #[inline(always)]
 pub(crate) fn mark(promised: u32) -> u32 {
     if promised == 0 { OWN.try_with(|own| own.mark.get()).unwrap_or(0) } else { promised }
 }
 
-/// The mark of a lead that another thread begins for this one.
+/// Returns the mark for a lead that another thread begins on behalf of this one.
 pub(crate) fn mark_for_others() -> u32 {
-    number(); // by which `describe` finds it
+    number(); // Registers the thread for `describe`.
     serial() | UNPROMISED
 }
 
-/// Whether the thread of that mark has promised to settle the lead.
+/// Returns whether the marked thread promised to settle the lead.
 #[inline(always)]
 pub(crate) fn has_promised(mark: u32) -> bool {
     mark.cast_signed() > 0
 }
 
-/// The serial number in a mark.
+/// Returns the serial number in a mark.
 pub(crate) fn serial_of(mark: u32) -> u32 {
     mark & !UNPROMISED
 }
 
-/// The thread of that mark, in the words of a debugger.
+/// Describes the marked thread by the name and ID that a debugger shows.
 pub(crate) fn describe(mark: u32) -> String {
     let serial = serial_of(mark);
     match numbers(|numbers| numbers.names.iter().copied().find(|name| name.0 == serial)) {
@@ -191,9 +196,9 @@ pub(crate) fn describe(mark: u32) -> String {
 
 #[cfg(target_os = "linux")]
 mod system {
-    #[allow(unsafe_code)] // the standard library has only ids of its own
+    #[allow(unsafe_code)] // The standard library does not expose OS thread IDs.
     pub(super) fn id() -> u32 {
-        // SAFETY: the call has no arguments, and can't fail.
+        // SAFETY: The call has no arguments and cannot fail.
         u32::try_from(unsafe { libc::syscall(libc::SYS_gettid) }).unwrap_or(0)
     }
 
@@ -218,22 +223,22 @@ mod system {
 
 #[cfg(all(test, not(onceflight_shuttle)))]
 mod tests {
-    use super::{AtomicI32, draw, number};
+    use super::{AtomicI32, allocate_serial, number};
     use std::sync::Barrier;
     use std::thread::scope;
 
     #[test]
-    fn living_threads_have_numbers_of_their_own() {
+    fn live_threads_have_distinct_numbers() {
         const THREADS: usize = 20;
         let together = Barrier::new(THREADS);
         let mut numbers: Vec<_> = scope(|scope| {
             let threads: Vec<_> = (0..THREADS)
                 .map(|_| {
                     scope.spawn(|| {
-                        let mine = number().unwrap();
+                        let current = number().unwrap();
                         together.wait();
-                        assert_eq!(number(), Some(mine));
-                        mine
+                        assert_eq!(number(), Some(current));
+                        current
                     })
                 })
                 .collect();
@@ -244,15 +249,15 @@ mod tests {
         assert_eq!(numbers.len(), THREADS);
     }
 
-    /// Catches two threads with one serial number, each of which would seem to wait for itself.
+    /// Two threads with the same serial number would each appear to wait for itself.
     #[test]
-    fn no_two_threads_have_one_number_when_they_are_used_up() {
+    fn exhausted_serials_do_not_wrap() {
         let serials = AtomicI32::new(i32::MAX - 1);
-        assert_eq!([(); 3].map(|()| draw(&serials)), [(1 << 31) - 2, 0, 0]);
+        assert_eq!([(); 3].map(|()| allocate_serial(&serials)), [(1 << 31) - 2, 0, 0]);
     }
 
     #[test]
-    fn a_thread_that_ends_has_none() {
+    fn exiting_thread_has_no_number() {
         struct AtTheEnd(std::sync::mpsc::Sender<Option<std::num::NonZero<u32>>>);
         impl Drop for AtTheEnd {
             fn drop(&mut self) {
@@ -264,7 +269,8 @@ mod tests {
         }
         let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::spawn(|| {
-            // The last one used is destroyed first: the number's, and then this one.
+            // Thread-locals are destroyed in reverse order of first use, so the number is released
+            // before `LATE` is dropped.
             LATE.with(|late| late.set(AtTheEnd(sender)).is_ok());
             number().unwrap();
         })

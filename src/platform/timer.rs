@@ -1,23 +1,22 @@
-//! Alarms: what must happen at a time though nobody calls.
+//! Process-wide timers for events that must happen without a caller.
 //!
-//! A lease that passes while followers wait, the deadline of a follower that doesn't block, an
-//! offered lead that nobody picks up, responses past their window, waits that take long. Blocked threads need no alarm
-//! for their deadlines: each wakes itself.
+//! Timers handle expired leases and offers, the deadlines of non-blocking followers, expired
+//! responses and the logging of long waits. Blocked threads track their own deadlines. Timer
+//! threads start with the first event and stop with the last table.
 //!
-//! The threads here serve all tables of the process. They start with the first alarm, and end with the last table.
-//!
-//! | kind | its threads run | so there are |
+//! | Kind | Runs | Threads |
 //! |-|-|-|
-//! | `Transition` | code of this library, and wakers of asynchronous runtimes | one |
-//! | `Reaping` | destructors of expired values, and the logger, which are code of users | one more than run destructors, up to 8 |
+//! | `Transition` | Library code and async wakers | One |
+//! | `Reaping` | User code: destructors of expired values, and the logger | One more than are busy, up to 8 |
 //!
-//! The threads for destructors may have something to do although the last table is gone: a program that ends in good order waits for
-//! them, or a file that a destructor writes would be cut off.
+//! A destructor may still be running after the last table is dropped. A normal exit waits for it,
+//! so that, for example, a file that it writes is not truncated.
 //!
-//! If the system has no thread to give, the next alarm tries again, and so does every follower that blocks. Until one
-//! succeeds, those followers ring the alarms themselves.
+//! If a thread cannot be started, the next event and every blocking follower try again. Until one
+//! succeeds, those followers fire the events themselves.
 //!
-//! Lock order: the lock of the alarms → the list of those whose destructors run. Neither is held while an alarm rings.
+//! Lock order: the timer's state → the list of running handlers. Neither is held while a handler
+//! runs.
 
 use crate::platform::clock::{self, Moment, Span};
 use crate::platform::sync::{Condvar, Mutex};
@@ -25,27 +24,26 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-/// What rings. Times and names only: a table looks up what they mean when it is told, and an alarm
-/// for something that has changed since finds nothing to do.
+/// A timer event. It carries only identifiers, so an outdated event finds nothing to do.
 #[derive(Debug, Clone)]
 pub(crate) enum Alarm {
-    /// The lease of lead `id` may have ended, or an offer to that follower.
+    /// The lease of lead `id`, or the offer to follower `id`, may have expired.
     Flight { hash: u32, id: u64 },
-    /// The time of a follower is up that no thread blocks for. Its number is read under the lock of its shard, since it may
-    /// have changed.
+    /// The deadline of a non-blocking follower has passed. Its ID can change, so the handler reads
+    /// it under the shard lock.
     Deadline { hash: u32, id: Arc<std::sync::atomic::AtomicU64> },
-    /// Something that was kept has expired.
+    /// A cached item has expired.
     Expiry,
     /// A wait may have taken long enough to be logged.
     LongWaits,
 }
 
-/// What an alarm is for. Called with no lock held.
+/// The receiver of timer events. It is called with no lock held.
 pub(crate) trait Alarmed: Send + Sync {
-    fn ring(&self, alarm: Alarm);
+    fn ring(&self, event: Alarm);
 }
 
-/// Names a set alarm, to cancel it.
+/// Identifies a scheduled event, so that it can be cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct AlarmKey(Moment, u64);
 
@@ -61,124 +59,127 @@ pub(crate) enum AlarmKind {
     Reaping,
 }
 
-/// A book of alarms, and the thread that rings them.
-pub(crate) struct Timer(Arc<Book>);
+/// A queue of scheduled events, and the threads that fire them.
+pub(crate) struct Timer(Arc<Inner>);
 
-struct Book {
-    /// Of forks: another generation's has no thread here.
+struct Inner {
+    /// The fork generation. A timer from another generation has no threads in this process.
     generation: u64,
     kind: AlarmKind,
-    page: Mutex<Page>,
+    state: Mutex<State>,
     changed: Condvar,
-    /// Whether there are alarms, and the thread for them couldn't be started.
+    /// Whether events are scheduled but no thread could be started for them.
     lacks_thread: AtomicBool,
 }
 
 #[derive(Default)]
-struct Page {
-    alarms: BTreeMap<AlarmKey, (Weak<dyn Alarmed>, Alarm)>,
+struct State {
+    events: BTreeMap<AlarmKey, (Weak<dyn Alarmed>, Alarm)>,
     next: u64,
-    /// The first is started by the first alarm: most tables never set one.
+    /// The number of threads. The first starts with the first event, since most tables schedule
+    /// none.
     threads: usize,
-    /// Those that wait for an alarm to be due.
+    /// The number of threads that are waiting for an event.
     idle: usize,
     stopped: bool,
 }
 
-/// So many threads run destructors at once.
-const MOST: usize = 8;
+/// The maximum number of threads that run destructors.
+const MAX_THREADS: usize = 8;
 
-/// How often a follower that blocks tries to start the thread that is missing.
-const RETRY: Span = 1_000_000_000;
+/// How often a blocking follower retries starting the timer thread.
+const RETRY_INTERVAL: Span = 1_000_000_000;
 
 impl Timer {
     fn new(kind: AlarmKind) -> Self {
-        Self(Arc::new(Book {
+        Self(Arc::new(Inner {
             generation: crate::platform::fork::generation(),
             kind,
-            page: Mutex::default(),
+            state: Mutex::default(),
             changed: Condvar::default(),
             lacks_thread: AtomicBool::new(false),
         }))
     }
 
-    /// Rings `alarm` at `whom` as soon as it can after `at`.
-    pub(crate) fn set(&self, at: Moment, whom: Weak<dyn Alarmed>, alarm: Alarm) -> AlarmKey {
-        let mut page = self.0.page.lock();
-        page.next += 1;
-        let key = AlarmKey(at, page.next);
-        let first = page.alarms.first_key_value().is_none_or(|(earliest, _)| key < *earliest);
-        page.alarms.insert(key, (whom, alarm));
-        self.0.ensure_thread(&mut page);
-        drop(page);
+    /// Schedules `event` to be delivered to `handler` as soon as possible after `at`.
+    pub(crate) fn set(&self, at: Moment, handler: Weak<dyn Alarmed>, event: Alarm) -> AlarmKey {
+        let mut state = self.0.state.lock();
+        state.next += 1;
+        let key = AlarmKey(at, state.next);
+        let first = state.events.first_key_value().is_none_or(|(earliest, _)| key < *earliest);
+        state.events.insert(key, (handler, event));
+        self.0.ensure_thread(&mut state);
+        drop(state);
         if first {
             self.0.changed.notify_one();
         }
         key
     }
 
-    /// Called by a follower before it blocks until `deadline`. Returns when it has to call this again: before that,
-    /// unless a thread rings the alarms.
+    /// Returns how long a follower may block before it must call this method again. That is until
+    /// `deadline` if the timer has a thread; otherwise this method fires the due events itself.
     pub(crate) fn before_wait(&self, deadline: Moment) -> Moment {
         if !self.0.lacks_thread.load(Ordering::Relaxed) {
             return deadline;
         }
-        self.0.ensure_thread(&mut self.0.page.lock());
+        self.0.ensure_thread(&mut self.0.state.lock());
         if !self.0.lacks_thread.load(Ordering::Relaxed) {
             return deadline;
         }
-        let next = self.0.ring_due().unwrap_or(deadline);
-        deadline.min(next).min(clock::after(RETRY))
+        let next = self.0.fire_due().unwrap_or(deadline);
+        deadline.min(next).min(clock::after(RETRY_INTERVAL))
     }
 
-    /// The alarm won't ring; unless it is ringing now.
+    /// Cancels an event, unless it is already firing.
     pub(crate) fn cancel(&self, key: AlarmKey) {
-        let cancelled = self.0.page.lock().alarms.remove(&key);
+        let cancelled = self.0.state.lock().events.remove(&key);
         drop(cancelled);
     }
 
-    /// Rings what is due, in order of time. Answers when the next one is.
+    /// Fires all due events in order, and returns the time of the next one.
     #[cfg_attr(not(onceflight_shuttle), allow(dead_code))]
-    pub(crate) fn ring_due(&self) -> Option<Moment> {
-        self.0.ring_due()
+    pub(crate) fn fire_due(&self) -> Option<Moment> {
+        self.0.fire_due()
     }
 }
 
 impl Drop for Timer {
     fn drop(&mut self) {
-        // Not joined: the reaper may be inside a user's destructor that waits for this thread.
-        self.0.page.lock().stopped = true;
+        // The threads are not joined, because one may be in a user's destructor that waits for this
+        // thread.
+        self.0.state.lock().stopped = true;
         self.0.changed.notify_all();
     }
 }
 
-impl Book {
-    fn ensure_thread(self: &Arc<Self>, page: &mut Page) {
-        if page.threads == 0 {
-            page.threads = usize::from(start(Arc::clone(self)));
-            self.lacks_thread.store(page.threads == 0, Ordering::Relaxed);
+impl Inner {
+    fn ensure_thread(self: &Arc<Self>, state: &mut State) {
+        if state.threads == 0 {
+            state.threads = usize::from(start(Arc::clone(self)));
+            self.lacks_thread.store(state.threads == 0, Ordering::Relaxed);
         }
     }
 
-    /// Has another thread wait for alarms while this one runs destructors, which may take long.
-    fn keep_watched(self: &Arc<Self>, page: &mut Page) {
-        if page.idle == 0 && matches!(self.kind, AlarmKind::Reaping) && page.threads < MOST {
-            page.threads += usize::from(start(Arc::clone(self)));
+    /// Starts another thread to wait for events while this one runs destructors, which may be slow.
+    fn ensure_idle_thread(self: &Arc<Self>, state: &mut State) {
+        if state.idle == 0 && matches!(self.kind, AlarmKind::Reaping) && state.threads < MAX_THREADS
+        {
+            state.threads += usize::from(start(Arc::clone(self)));
         }
     }
 
-    fn ring_due(&self) -> Option<Moment> {
+    fn fire_due(&self) -> Option<Moment> {
         loop {
-            let mut page = self.page.lock();
-            let entry = page.alarms.first_entry()?;
+            let mut state = self.state.lock();
+            let entry = state.events.first_entry()?;
             let at = entry.key().0;
             if clock::now() < at {
                 return Some(at);
             }
-            let (whom, alarm) = entry.remove();
-            drop(page);
-            if let Some(whom) = whom.upgrade() {
-                whom.ring(alarm);
+            let (handler, event) = entry.remove();
+            drop(state);
+            if let Some(handler) = handler.upgrade() {
+                handler.ring(event);
             }
         }
     }
@@ -186,7 +187,7 @@ impl Book {
 
 #[cfg(not(onceflight_shuttle))]
 mod service {
-    use super::{AlarmKind, Alarmed, Arc, Book, Span, Timer, Weak};
+    use super::{AlarmKind, Alarmed, Arc, Inner, Span, Timer, Weak};
     use crate::error::{Error, ErrorKind};
     use crate::platform::clock::{self, Moment, NEVER};
     use crate::platform::sync::{Condvar, StaticMutex, static_mutex};
@@ -194,23 +195,24 @@ mod service {
     use std::cell::Cell;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    /// How long a thread waits for an alarm that another one waits for, too.
-    const REST: Span = 10_000_000_000;
+    /// How long a surplus thread stays idle before it exits.
+    const IDLE_TIMEOUT: Span = 10_000_000_000;
 
     static TRANSITION: StaticMutex<Weak<Timer>> = static_mutex!(Weak::new());
     static REAPING: StaticMutex<Weak<Timer>> = static_mutex!(Weak::new());
 
-    /// Whose destructors run on threads of the library.
-    struct Ringing {
-        /// The addresses of those whom the alarms were for.
+    /// The handlers that are running destructors on timer threads.
+    struct Running {
+        /// The addresses of the handlers.
         at: Vec<usize>,
-        /// The process ends, so no more destructors begin: what they use may be gone.
+        /// Whether the process is exiting. No further destructors may start, because their
+        /// dependencies may be gone.
         ended: bool,
     }
 
-    static RINGING: StaticMutex<Ringing> = static_mutex!(Ringing { at: Vec::new(), ended: false });
-    static RANG: Condvar = Condvar::new();
-    /// Whether the process waits for them before it ends.
+    static RUNNING: StaticMutex<Running> = static_mutex!(Running { at: Vec::new(), ended: false });
+    static FINISHED: Condvar = Condvar::new();
+    /// Whether the exit handler has been registered.
     static AWAITED: AtomicBool = AtomicBool::new(false);
 
     thread_local! {
@@ -221,64 +223,68 @@ mod service {
         of.as_ptr().addr()
     }
 
-    /// `false`: the alarm mustn't ring any more.
-    fn begin(kind: AlarmKind, whom: &Weak<dyn Alarmed>) -> bool {
+    /// Registers a running handler. Returns `false` if the process is exiting and it must not run.
+    fn begin(kind: AlarmKind, handler: &Weak<dyn Alarmed>) -> bool {
         if matches!(kind, AlarmKind::Transition) {
             return true;
         }
-        let mut ringing = RINGING.lock();
-        if !ringing.ended {
-            ringing.at.push(address(whom));
+        let mut running = RUNNING.lock();
+        if !running.ended {
+            running.at.push(address(handler));
         }
-        !ringing.ended
+        !running.ended
     }
 
-    fn end(kind: AlarmKind, whom: &Weak<dyn Alarmed>) {
+    fn end(kind: AlarmKind, handler: &Weak<dyn Alarmed>) {
         if matches!(kind, AlarmKind::Reaping) {
-            let mut ringing = RINGING.lock();
-            let found = ringing.at.iter().position(|at| *at == address(whom));
-            found.map(|at| ringing.at.swap_remove(at));
-            RANG.notify_all();
+            let mut running = RUNNING.lock();
+            let found = running.at.iter().position(|at| *at == address(handler));
+            found.map(|at| running.at.swap_remove(at));
+            FINISHED.notify_all();
         }
     }
 
-    /// Waits until all destructors have ended that run on threads of the library, for the one at that address or for anybody.
+    /// Waits until the handler at this address has finished running destructors. `None` waits for
+    /// all handlers, and prevents new ones from starting.
     ///
     /// # Errors
-    /// `Timeout`. `WouldDeadlock`: this is such a thread.
-    pub(crate) fn wait_while_ringing(whom: Option<usize>, until: Moment) -> Result<(), Error> {
+    ///
+    /// Returns `Timeout` at `until`, and `WouldDeadlock` if called from such a destructor.
+    pub(crate) fn wait_for_handlers(handler: Option<usize>, until: Moment) -> Result<(), Error> {
         if RUNS_DESTRUCTORS.get() {
             return Err(ErrorKind::WouldDeadlock.into());
         }
-        let mut ringing = RINGING.lock();
-        ringing.ended |= whom.is_none();
-        while ringing.at.iter().any(|at| whom.is_none_or(|whom| whom == *at)) {
+        let mut running = RUNNING.lock();
+        running.ended |= handler.is_none();
+        while running.at.iter().any(|at| handler.is_none_or(|handler| handler == *at)) {
             if clock::passed(until) {
                 return Err(ErrorKind::Timeout.into());
             }
-            ringing = RANG.wait(ringing, until);
+            running = FINISHED.wait(running, until);
         }
         Ok(())
     }
 
-    /// How long a process that ends waits for destructors. One may need what the thread has that calls `exit`.
-    const PATIENCE: Span = 8_000_000_000;
+    /// How long an exiting process waits for destructors. The wait is bounded because one may need
+    /// a lock that the exiting thread holds.
+    const EXIT_TIMEOUT: Span = 8_000_000_000;
 
     extern "C" fn at_exit() {
-        if wait_while_ringing(None, clock::after(PATIENCE)).is_err() {
-            log::warn!(target: "onceflight", "the process ends in the midst of a destructor, which has taken more than 8 seconds");
+        if wait_for_handlers(None, clock::after(EXIT_TIMEOUT)).is_err() {
+            log::warn!(target: "onceflight", "exiting while a destructor is still running, after waiting 8 seconds for it");
         }
         crate::platform::sanitizer::acquire();
     }
 
     impl Timer {
-        /// The process's timer of that kind.
+        /// Returns the process-wide timer of this kind.
         pub(crate) fn shared(kind: AlarmKind) -> Arc<Self> {
             let mut shared = match kind {
                 AlarmKind::Transition => TRANSITION.lock(),
                 AlarmKind::Reaping => REAPING.lock(),
             };
-            // The locks of generations take turns, so it may be an old one's.
+            // Fork generations reuse the slots of a `StaticMutex`, so the timer may be an
+            // ancestor's.
             let ours =
                 |timer: &Arc<Self>| timer.0.generation == crate::platform::fork::generation();
             shared.upgrade().filter(ours).unwrap_or_else(|| {
@@ -289,74 +295,74 @@ mod service {
         }
     }
 
-    /// Out of threads is no reason to fail the caller. Until there is one, leases are also looked at by every begin,
-    /// and expiry by every look-up.
-    pub(super) fn start(book: Arc<Book>) -> bool {
-        let name = match book.kind {
+    /// Starts a timer thread, and returns whether that succeeded. A failure is not an error,
+    /// because every begin also checks leases and every lookup checks expiry.
+    pub(super) fn start(inner: Arc<Inner>) -> bool {
+        let name = match inner.kind {
             AlarmKind::Transition => "onceflight-timer",
             AlarmKind::Reaping => "onceflight-reap",
         };
-        if matches!(book.kind, AlarmKind::Reaping) && !AWAITED.swap(true, Ordering::Relaxed) {
+        if matches!(inner.kind, AlarmKind::Reaping) && !AWAITED.swap(true, Ordering::Relaxed) {
             exit::first(at_exit);
         }
-        signals::spawn(name, move || serve(&book)).is_ok()
+        signals::spawn(name, move || serve(&inner)).is_ok()
     }
 
-    fn serve(book: &Arc<Book>) {
-        RUNS_DESTRUCTORS.set(matches!(book.kind, AlarmKind::Reaping));
-        let mut page = book.page.lock();
-        while !page.stopped {
-            let next = page.alarms.first_key_value().map_or(NEVER, |(key, _)| key.0);
+    fn serve(inner: &Arc<Inner>) {
+        RUNS_DESTRUCTORS.set(matches!(inner.kind, AlarmKind::Reaping));
+        let mut state = inner.state.lock();
+        while !state.stopped {
+            let next = state.events.first_key_value().map_or(NEVER, |(key, _)| key.0);
             if clock::passed(next)
-                && let Some((_, (whom, alarm))) = page.alarms.pop_first()
+                && let Some((_, (handler, event))) = state.events.pop_first()
             {
-                if !begin(book.kind, &whom) {
+                if !begin(inner.kind, &handler) {
                     break;
                 }
-                book.keep_watched(&mut page);
-                drop(page);
-                // A panic in a destructor of a user must not end the timer of all tables.
-                let ring = || whom.upgrade().map(|whom| whom.ring(alarm));
+                inner.ensure_idle_thread(&mut state);
+                drop(state);
+                // A panic in a user's destructor must not stop the timer that all tables share.
+                let ring = || handler.upgrade().map(|handler| handler.ring(event));
                 let _ = signals::survive(ring);
-                end(book.kind, &whom);
-                page = book.page.lock();
+                end(inner.kind, &handler);
+                state = inner.state.lock();
             } else {
-                page.idle += 1;
-                // One thread stays; another one goes if there is nothing to do for it.
-                let until = if page.idle > 1 { clock::after(REST) } else { NEVER };
-                page = book.changed.wait(page, next.min(until));
-                page.idle -= 1;
-                if page.idle > 0 && clock::passed(until) {
-                    // It may have been woken for an alarm that is the other's now.
-                    book.changed.notify_one();
+                state.idle += 1;
+                // One thread waits indefinitely, and any others exit when idle.
+                let until = if state.idle > 1 { clock::after(IDLE_TIMEOUT) } else { NEVER };
+                state = inner.changed.wait(state, next.min(until));
+                state.idle -= 1;
+                if state.idle > 0 && clock::passed(until) {
+                    // This thread may have consumed a notification that another must now handle.
+                    inner.changed.notify_one();
                     break;
                 }
             }
         }
-        page.threads -= 1;
+        state.threads -= 1;
     }
 }
 
 #[cfg(onceflight_shuttle)]
 mod service {
-    use super::{AlarmKind, Arc, Book, Timer};
+    use super::{AlarmKind, Arc, Inner, Timer};
 
     impl Timer {
-        /// A timer of the table's own, so that one execution leaves nothing to the next. The model
-        /// rings it by hand.
+        /// Returns a new timer, so that executions of a model share no state. The model fires it
+        /// manually.
         pub(crate) fn shared(kind: AlarmKind) -> Arc<Self> {
             Arc::new(Self::new(kind))
         }
     }
 
-    pub(super) fn start(_book: Arc<Book>) -> bool {
+    pub(super) fn start(_book: Arc<Inner>) -> bool {
         true
     }
 }
 
 use service::start;
 #[cfg(not(onceflight_shuttle))]
-pub(crate) use service::wait_while_ringing;
+pub(crate) use service::wait_for_handlers;
 
 #[cfg(all(test, not(onceflight_shuttle)))]
 mod tests {
@@ -367,27 +373,30 @@ mod tests {
     use crate::platform::signals::refused;
 
     #[derive(Default)]
-    struct Bell(AtomicUsize);
+    struct Counter(AtomicUsize);
 
-    impl Alarmed for Bell {
+    impl Alarmed for Counter {
         fn ring(&self, _: Alarm) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Catches alarms that never ring because the system had no thread to give when the first was set.
+    /// Events must fire even if no thread could be started when the first was scheduled.
     #[test]
-    fn those_who_wait_ring_until_a_thread_can_be_started() {
-        let (timer, bell) = (Timer::new(AlarmKind::Transition), Arc::new(Bell::default()));
+    fn followers_fire_timers_until_thread_starts() {
+        let (timer, counter) = (Timer::new(AlarmKind::Transition), Arc::new(Counter::default()));
         let set = || {
-            let whom = Arc::downgrade(&bell) as Weak<dyn Alarmed>;
-            timer.set(clock::now(), whom, Alarm::Expiry);
+            let handler = Arc::downgrade(&counter) as Weak<dyn Alarmed>;
+            timer.set(clock::now(), handler, Alarm::Expiry);
         };
         refused::set(Some("onceflight-timer"));
         set();
-        assert_eq!(0, bell.0.load(Ordering::Relaxed));
-        assert!(timer.before_wait(NEVER) <= clock::after(RETRY), "it comes back to try again");
-        assert_eq!(1, bell.0.load(Ordering::Relaxed));
+        assert_eq!(0, counter.0.load(Ordering::Relaxed));
+        assert!(
+            timer.before_wait(NEVER) <= clock::after(RETRY_INTERVAL),
+            "it comes back to try again"
+        );
+        assert_eq!(1, counter.0.load(Ordering::Relaxed));
         refused::set(None);
         assert_eq!(NEVER, timer.before_wait(NEVER), "there is a thread");
     }

@@ -1,4 +1,4 @@
-//! How a table behaves: its options, their defaults, and what each is for.
+//! The builder for in-memory tables.
 
 use std::fmt;
 use std::hash::{BuildHasher, Hash};
@@ -11,11 +11,11 @@ use super::values::{Hooks, ValueTable};
 use super::{DedupTable, Key, Value};
 use crate::hash::RandomState;
 
-/// The options of a [`DedupTable`].
+/// Configures and creates a [`DedupTable`].
 ///
-/// | option | default |
+/// | Option | Default |
 /// |-|-|
-/// | [`completed_ttl`](Self::completed_ttl) | 0: only callers that wait share a value |
+/// | [`completed_ttl`](Self::completed_ttl) | 0: only concurrent callers share a value |
 /// | [`stale_for`](Self::stale_for), [`renew_before`](Self::renew_before) | 0 |
 /// | [`lease`](Self::lease) | none |
 /// | [`heartbeat`](Self::heartbeat), [`max_lead`](Self::max_lead) | off, no limit |
@@ -24,7 +24,7 @@ use crate::hash::RandomState;
 /// | [`max_in_flight`](Self::max_in_flight) | 1,048,576 keys |
 /// | [`max_waiters`](Self::max_waiters) | 16,384 for each key |
 /// | [`max_completed`](Self::max_completed) | 1,048,576 values |
-/// | [`max_bytes`](Self::max_bytes) | 256 MiB, as the weigher counts them |
+/// | [`max_bytes`](Self::max_bytes) | 256 MiB, as measured by the weigher |
 /// | [`max_weight`](Self::max_weight) | none |
 /// | [`on_cancel`](Self::on_cancel) | [`OnCancel::Promote`] |
 /// | [`on_lease_expired`](Self::on_lease_expired), [`at_most_once`](Self::at_most_once) | [`OnLeaseExpired::TakeOver`] |
@@ -36,7 +36,7 @@ use crate::hash::RandomState;
 /// let table = DedupTable::<String, Vec<u8>>::builder()
 ///     .completed_ttl(Duration::from_secs(60))
 ///     .weigher(|key, page| key.len() + page.len())
-///     .max_bytes(64 << 20) // of all pages together
+///     .max_bytes(64 << 20) // total for all pages
 ///     .build();
 /// assert_eq!(table.run("page", || vec![42])?.value, [42]);
 /// # Ok::<(), onceflight::Error>(())
@@ -56,79 +56,94 @@ impl<K, V> Builder<K, V> {
 
 impl<K, V, S> Builder<K, V, S> {
     config_options! {
-        /// How long a value is kept. With zero, only callers that wait get it.
+        /// Sets how long a completed value is cached. With zero, only the leader and its followers
+        /// receive the value.
         completed_ttl(ttl: Duration) = ttl;
 
-        /// How long a leader may take before another caller takes over. With `Duration::MAX` there is no limit.
+        /// Sets how long a leader may work before another caller can take over. `Duration::MAX`
+        /// means no limit.
         lease(lease: Duration) = lease;
 
-        /// Whether leases are renewed by themselves while the process lives, or until [`max_lead`](Self::max_lead).
+        /// Sets whether leases are renewed automatically while the process is alive, up to
+        /// [`max_lead`](Self::max_lead).
         heartbeat(on: bool) = heartbeat;
 
-        /// How long a heartbeat renews a lease.
+        /// Sets the maximum time for which the heartbeat renews a lease.
         max_lead(max: Duration) = max_lead;
 
-        /// After how long a wait is logged, with its leader. With `Duration::MAX` none is.
+        /// Sets how long a follower waits before a warning that names the leader's thread is
+        /// logged. `Duration::MAX` disables the warning.
         log_wait_after(time: Duration) = log_wait_after;
 
-        /// How many keys can be in flight. More get [`Overloaded`](crate::ErrorKind::Overloaded).
+        /// Sets the maximum number of keys in flight. Further keys are rejected with
+        /// [`Overloaded`](crate::ErrorKind::Overloaded).
         ///
-        /// The limit is never exceeded. It is exact below 65,536. Above that, the last sixteenth may be refused early.
+        /// The limit is never exceeded, and is exact below 65,536. With a larger limit, rejections
+        /// may start up to one sixteenth early.
         max_in_flight(max: usize) = max_in_flight;
 
-        /// How many followers a key can have. More get [`Overloaded`](crate::ErrorKind::Overloaded).
+        /// Sets the maximum number of followers per key. Further callers are rejected with
+        /// [`Overloaded`](crate::ErrorKind::Overloaded).
         max_waiters(max: usize) = max_waiters;
 
-        /// How many values are kept. To make room, the table compares 16 of them, and drops the one that would expire soonest.
+        /// Sets the maximum number of cached values. At capacity, the table samples 16 values and
+        /// evicts the one that expires soonest.
         max_completed(max: usize) = max_completed;
 
-        /// The maximum total weight of the cached values: the results of the
-        /// [`weigher`](Self::weigher) plus the sizes of the fingerprints. A value that exceeds it
-        /// alone is shared with its followers but not cached; with
-        /// [`at_most_once`](Self::at_most_once), later callers then get
+        /// Sets the maximum total weight of the cached values: the results of the
+        /// [`weigher`](Self::weigher) plus the sizes of the fingerprints.
+        ///
+        /// A value that exceeds the limit on its own is shared with its followers but not cached.
+        /// With [`at_most_once`](Self::at_most_once), later callers then get
         /// [`NotKept`](crate::ErrorKind::NotKept).
         max_bytes(max: usize) = max_bytes;
 
-        /// How much one value may weigh. A heavier one is refused with [`TooLarge`](crate::ErrorKind::TooLarge), and its lead can
-        /// still be settled. [`run`](DedupTable::run) returns it to its own caller, and each follower does the work itself.
-        /// With [`at_most_once`](Self::at_most_once), all other callers get
+        /// Sets the maximum weight of a single value.
+        ///
+        /// Completing with a heavier value fails with [`TooLarge`](crate::ErrorKind::TooLarge), and
+        /// the lead can still be settled. [`run`](DedupTable::run) returns such a value to its own
+        /// caller, and each follower does the work itself. With
+        /// [`at_most_once`](Self::at_most_once), all other callers get
         /// [`NotKept`](crate::ErrorKind::NotKept) instead.
         max_weight(max: usize) = max_weight;
 
-        /// What happens to the followers when a leader cancels.
+        /// Sets the policy for followers whose leader cancels.
         on_cancel(policy: OnCancel) = on_cancel;
 
-        /// What happens after a leader was lost.
+        /// Sets the policy for a key whose leader abandons it or lets its lease expire.
         on_lease_expired(policy: OnLeaseExpired) = on_lease_expired;
     }
 
     stale_options!(self => self.config.staleness);
 
-    /// How long a follower that doesn't block has to accept the lead. Then the next one gets it. At least a millisecond.
+    /// Sets how long a non-blocking follower has to accept the lead before it is offered to the
+    /// next follower. The minimum is one millisecond.
     pub fn offer(mut self, offer: Duration) -> Self {
         self.config.offer = offer.max(Duration::from_millis(1));
         self
     }
 
-    /// Returns the weight of a value, for [`max_bytes`](Self::max_bytes) and [`max_weight`](Self::max_weight). It is called on
-    /// the leader's thread, without a lock.
+    /// Sets the function that weighs values for [`max_bytes`](Self::max_bytes) and
+    /// [`max_weight`](Self::max_weight). It runs on the leader's thread with no lock held.
     pub fn weigher(mut self, weigh: impl Fn(&K, &V) -> usize + Send + Sync + 'static) -> Self {
         self.hooks.weigher = Some(Arc::new(weigh));
         self
     }
 
-    /// Decides whether a value is kept. One that isn't is still shared with callers that wait. It is called on the leader's
-    /// thread, without a lock.
+    /// Sets a predicate that decides whether a value is cached. A rejected value is still shared
+    /// with the followers. The predicate runs on the leader's thread with no lock held.
     pub fn retain(mut self, keep: impl Fn(&V) -> bool + Send + Sync + 'static) -> Self {
         self.hooks.retain = Some(Arc::new(keep));
         self
     }
 
-    /// Never repeats work that may have happened: for payments, orders and whatever else costs money. After a leader was
-    /// lost, or has abandoned its key, callers get [`Unknown`](crate::ErrorKind::Unknown) until somebody has decided: the
-    /// old leader completes after all, a request with [`recover`](super::Request::recover) does, or the key is forgotten.
-    /// Until then the key counts for [`max_in_flight`](Self::max_in_flight). This is
-    /// `on_lease_expired(OnLeaseExpired::Hold)`.
+    /// Prevents work that may have taken effect from being repeated, as payments and orders
+    /// require. This is shorthand for `on_lease_expired(OnLeaseExpired::Hold)`.
+    ///
+    /// If a leader abandons its key or its lease expires, callers get
+    /// [`Unknown`](crate::ErrorKind::Unknown) until the old leader completes, a request with
+    /// [`recover`](super::Request::recover) completes, or the key is forgotten. Until then the key
+    /// counts towards [`max_in_flight`](Self::max_in_flight).
     ///
     /// Set [`completed_ttl`](Self::completed_ttl) too: without it, the table forgets a success
     /// immediately, and logs a warning when it is built.
@@ -136,16 +151,18 @@ impl<K, V, S> Builder<K, V, S> {
         self.on_lease_expired(OnLeaseExpired::Hold)
     }
 
-    /// Uses another hasher. The default, [`RandomState`](crate::RandomState), is safe if somebody can choose the keys. A faster
-    /// one may not be.
+    /// Sets the hasher for keys. The default, [`RandomState`](crate::RandomState), is safe for keys
+    /// that an attacker controls; a faster hasher may not be.
     pub fn hasher<T>(self, hasher: T) -> Builder<K, V, T> {
         Builder { config: self.config, hooks: self.hooks, hasher }
     }
 
-    /// Makes the table.
+    /// Creates the table.
     ///
     /// # Panics
-    /// If it has [`at_most_once`](Self::at_most_once), and `stale_for` or `renew_before`.
+    ///
+    /// Panics if [`at_most_once`](Self::at_most_once) is combined with `stale_for` or
+    /// `renew_before`.
     pub fn build(self) -> DedupTable<K, V, S>
     where
         K: Hash + Key,

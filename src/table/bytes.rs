@@ -1,31 +1,32 @@
-//! Keys of bytes: what C has, and everything that speaks to other processes.
+//! Byte-string keys, used by the C ABI and by store-backed tables.
 
 use std::num::NonZero;
 
 use super::begin::Query;
 use super::entry::StoredKey;
 
-/// A key in the table. Most keys are short and need no allocation.
+/// A stored key. Short keys, which are the common case, need no allocation.
 #[derive(Clone)]
 pub(crate) enum BytesKey {
     Short(Short),
     Long(Box<[u8]>),
 }
 
-/// The bytes come first, so that they begin with a word: see `Words` in `values.rs`.
+/// An inline key. The bytes come first so that they are word-aligned; see `Aligned` in `values.rs`.
 #[derive(Clone)]
 #[repr(C)]
 pub(crate) struct Short {
     bytes: [u8; SHORT],
-    /// How many there are and one more. It is never 0, and so tells a long key, too.
+    /// The length plus one. Zero is left as a niche for the enum's tag.
     len: NonZero<u8>,
 }
 
-/// Room for a UUID as text, which has 36 characters.
+/// The inline capacity, which fits the 36 characters of a UUID.
 const SHORT: usize = 39;
 
 impl BytesKey {
-    /// Writes over a key that owns nothing. In place: a short key that was moved would have to be read again at once.
+    /// Overwrites a key that owns no resources. Writing in place avoids reading a short key back in
+    /// order to move it.
     #[inline(always)]
     fn write(&mut self, key: &[u8]) {
         let len = u8::try_from(key.len() + 1).ok().and_then(NonZero::new);
@@ -82,7 +83,7 @@ impl StoredKey for BytesKey {
     }
 }
 
-/// A caller's key, and its hash.
+/// A borrowed key and its hash.
 #[derive(Clone, Copy)]
 pub(crate) struct BytesQuery<'a> {
     pub key: &'a [u8],
@@ -110,8 +111,8 @@ impl Query<BytesKey> for BytesQuery<'_> {
     }
 
     #[inline(always)]
-    fn write_key(&self, place: &mut BytesKey) {
-        place.write(self.key);
+    fn write_key(&self, slot: &mut BytesKey) {
+        slot.write(self.key);
     }
 }
 
@@ -120,12 +121,12 @@ mod tests {
     use super::BytesKey;
 
     #[test]
-    fn it_is_as_small_as_said() {
+    fn key_takes_40_bytes() {
         assert_eq!(size_of::<BytesKey>(), 40);
     }
 
     #[test]
-    fn keys_of_all_lengths() {
+    fn stores_keys_of_any_length() {
         for len in 0..70 {
             let key: Vec<u8> = (0..len).collect();
             let [stored, longer] = [&key[..], &[&key[..], &[len]].concat()].map(|key| {

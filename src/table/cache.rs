@@ -8,12 +8,12 @@ use std::hash::{BuildHasher, Hash};
 use std::mem::take;
 
 use super::begin::Query;
+use super::cached::{self, CachedEntry, Details, Freshness, expiry};
 use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::{Age, FlightEvent};
-use super::kept::{self, Details, Kept, Lasting, expiry};
 use super::shards::{SHARDS, Shard, folded};
 use super::shared::SharedValue;
-use super::table::{After, MemoryTable};
+use super::table::{Deferred, MemoryTable};
 use super::values::TypedKey;
 use super::{DedupTable, Key, Value};
 use crate::error::{Error, ErrorKind};
@@ -97,16 +97,17 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     pub fn get<Q: Query<K>>(&self, query: Q) -> Result<Option<R>, Error> {
         self.check_fork()?;
         let hash = folded(query.hash());
-        let mine = self.parts.mine();
+        let local = self.threads.local();
         let shard = self.shards.lock(hash);
         if self.is_closed() {
             return Err(ErrorKind::Closed.into());
         }
         let takes_stale = self.defaults.staleness.is_set();
-        let cached = shard.kept_for(hash, query).filter(|(_, it)| it.age(takes_stale) != Age::Gone);
+        let cached =
+            shard.find_cached(hash, query).filter(|(_, it)| it.age(takes_stale) != Age::Gone);
         let Some((_, cached)) = cached else { return Ok(None) };
         let response = cached.response().ok_or(ErrorKind::NotKept)?.clone();
-        mine.counters.replayed.increment();
+        local.counters.replayed.increment();
         Ok(Some(response))
     }
 
@@ -118,58 +119,66 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         query: Q,
         key: K,
         response: R,
-        by_weigher: usize,
+        user_weight: usize,
     ) -> Result<(), (Error, R)> {
-        let weight = kept::weight(&key, Some(&response), by_weigher);
+        let weight = cached::weight(&key, Some(&response), user_weight);
         if let Err(error) = self.check_insert(weight) {
             return Err((error, response));
         }
         let hash = folded(query.hash());
         let mut reservation = None;
         loop {
-            let mine = self.parts.mine();
+            let local = self.threads.local();
             let mut shard = self.shards.lock(hash);
             if self.is_closed() {
                 return Err((ErrorKind::Closed.into(), response));
             }
             // Both lookups precede every change, because the key's `Eq` may panic.
-            let old = shard.kept_for(hash, query).map(|(place, old)| (place, old.weight()));
-            let flight = shard.flight_for(hash, query);
+            let old =
+                shard.find_cached(hash, query).map(|(position, old)| (position, old.weight()));
+            let flight = shard.find_flight(hash, query);
             let replaced = match (&mut reservation, old) {
                 // Reusing the old value's capacity keeps an overwrite from evicting anything.
-                (None, Some((place, old))) if self.window.exchange(old, weight) => {
-                    Some(shard.kept.remove(place))
+                (None, Some((position, old))) if self.window.exchange(old, weight) => {
+                    Some(shard.cached.remove(position))
                 }
                 (None, None) if self.window.reserve(weight) => None,
                 (None, _) => {
-                    drop((shard, mine));
+                    drop((shard, local));
                     reservation = Some(self.evict_for(weight));
                     continue;
                 }
                 (Some(reservation), _) => {
                     reservation.settle(true);
-                    old.map(|(place, _)| self.window.remove(&mut shard.kept, place))
+                    old.map(|(position, _)| self.window.remove(&mut shard.cached, position))
                 }
             };
-            let mut after = After::default();
+            let mut deferred = Deferred::default();
             if let Some(slot) = flight {
-                self.pass(&mine, &mut shard.entries, slot, FlightEvent::Forget, None, &mut after);
+                self.apply(
+                    &local,
+                    &mut shard.entries,
+                    slot,
+                    FlightEvent::Forget,
+                    None,
+                    &mut deferred,
+                );
             }
             let id = shard.entries.next_id(hash);
-            let (ttl, lasting) = Lasting::new(self.defaults.staleness, self.defaults.ttl, id);
+            let (ttl, freshness) = Freshness::new(self.defaults.staleness, self.defaults.ttl, id);
             let details = Details {
                 response: Some(response),
-                weight: by_weigher,
+                weight: user_weight,
                 fingerprint: None,
-                lasting,
+                freshness,
             };
             let expires = expiry(ttl);
-            self.window.insert(&mut shard.kept, Kept::new(key, hash, expires, details));
-            drop((shard, mine));
+            self.window.insert(&mut shard.cached, CachedEntry::new(key, hash, expires, details));
+            drop((shard, local));
             if self.window.is_sooner(expires) {
-                self.plan_walk(expires);
+                self.schedule_sweep(expires);
             }
-            self.finish(after);
+            self.finish(deferred);
             drop(replaced);
             return Ok(());
         }
@@ -207,25 +216,25 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         for number in 0..SHARDS {
             let mut pending = Vec::new();
             {
-                let mine = self.parts.mine();
+                let local = self.threads.local();
                 let mut shard = self.shards.lock_number(number);
-                let Shard { kept, entries } = &mut *shard;
-                if !kept.all().is_empty() {
-                    self.window.release_all(kept);
-                    slabs.push(take(kept));
+                let Shard { cached, entries } = &mut *shard;
+                if !cached.all().is_empty() {
+                    self.window.release_all(cached);
+                    slabs.push(take(cached));
                 }
                 let selected = entries.iter().filter(|entry| selects(entry));
                 for hash in selected.map(|entry| entry.hash).collect::<Vec<_>>() {
                     while let Some(slot) = entries.find(hash, selects) {
-                        let mut after = After::default();
-                        self.pass(&mine, entries, slot, event, None, &mut after);
-                        pending.push(after);
+                        let mut deferred = Deferred::default();
+                        self.apply(&local, entries, slot, event, None, &mut deferred);
+                        pending.push(deferred);
                     }
                 }
             }
-            for mut after in pending {
-                removed.extend(after.removed.take());
-                self.finish(after);
+            for mut deferred in pending {
+                removed.extend(deferred.removed.take());
+                self.finish(deferred);
             }
         }
         // Keys and values are dropped last, so that a panicking destructor strands no follower.

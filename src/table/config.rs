@@ -1,4 +1,4 @@
-//! How a table behaves, in memory or over a store.
+//! Options shared by in-memory and store-backed tables.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use super::policy::{OnCancel, OnLeaseExpired};
 use crate::error::Error;
 use crate::platform::clock::{self, FOREVER, Span};
 
-/// Methods of a builder that set one field of its `config`: `method(argument: Type) = field`.
+/// Defines builder methods that each set one field of `config`: `method(argument: Type) = field`.
 macro_rules! config_options {
     ($($(#[$about:meta])* $method:ident($value:ident: $type:ty) = $field:ident;)+) => {$(
         $(#[$about])*
@@ -19,21 +19,25 @@ macro_rules! config_options {
 }
 pub(crate) use config_options;
 
-/// The methods `stale_for` and `renew_before` of a builder or a request. The expression is its `Staleness`.
+/// Defines `stale_for` and `renew_before` on a builder or request, given its `Staleness` field.
 macro_rules! stale_options {
     ($this:ident => $staleness:expr) => {
-        /// How long after its ttl a result is *stale*. The first caller that finds it so leads, and renews it. All others get the old
-        /// result at once, as `Replayed`. If the renewal has no result to keep, the old one stays, and the log says so.
+        /// Sets how long a result may be served *stale* after its TTL (stale-while-revalidate).
         ///
-        /// With `run_detached`, and with `run_async` in tokio, that first caller doesn't wait either. A ttl of zero keeps nothing.
-        /// `at_most_once` refuses this option.
+        /// The first caller that finds a stale result leads its refresh. All others immediately
+        /// receive the old result as `Replayed`. If the refresh produces nothing to cache, the old
+        /// result stays and a warning is logged. With `run_detached`, or `run_async` on tokio, the
+        /// first caller does not wait either.
+        ///
+        /// With a TTL of zero nothing is cached. This option cannot be combined with
+        /// `at_most_once`.
         pub fn stale_for(mut $this, time: std::time::Duration) -> Self {
             $staleness.stale_for = $crate::platform::clock::span(time);
             $this
         }
 
-        /// How long before the end of its ttl a result is [stale](Self::stale_for). So a result that is in demand is renewed before it
-        /// expires.
+        /// Makes a result [stale](Self::stale_for) this long before its TTL ends, so that a
+        /// frequently requested result is refreshed before it expires.
         pub fn renew_before(mut $this, time: std::time::Duration) -> Self {
             $staleness.renew_before = $crate::platform::clock::span(time);
             $this
@@ -44,9 +48,9 @@ pub(crate) use stale_options;
 
 #[derive(Clone, Debug)]
 pub(crate) struct TableConfig {
-    /// How long a response is kept.
+    /// How long a response is cached.
     pub ttl: Duration,
-    /// Whether the program has set that. If not, `at_most_once` keeps a response in a store for good.
+    /// Whether `ttl` was set explicitly. If not, `at_most_once` stores responses without expiry.
     pub is_ttl_set: bool,
     pub staleness: Staleness,
     pub lease: Duration,
@@ -58,17 +62,17 @@ pub(crate) struct TableConfig {
     pub max_waiters: usize,
     pub on_cancel: OnCancel,
     pub on_lease_expired: OnLeaseExpired,
-    /// Where keys and responses are bytes.
+    /// This limit and the next apply to tables whose keys and responses are bytes.
     pub max_key_len: usize,
     pub max_response_len: usize,
-    /// In memory.
+    /// This limit and the next two apply to in-memory tables.
     pub max_completed: usize,
     pub max_bytes: usize,
     pub max_weight: usize,
-    /// Over a store.
+    /// This option and the remaining ones apply to store-backed tables.
     pub scope: Box<[u8]>,
     pub store_timeout: Duration,
-    /// `None`: as `store_timeout`.
+    /// Defaults to `store_timeout`.
     pub open_timeout: Option<Duration>,
 }
 
@@ -100,7 +104,8 @@ impl Default for TableConfig {
 }
 
 impl TableConfig {
-    /// The defaults of a table over a store. Responses outlive the process, and others can tell only by its lease that it is gone.
+    /// Returns the defaults for a store-backed table. Its responses outlive the process, and other
+    /// processes can detect a crash only through an expired lease.
     pub fn over_store() -> Self {
         Self {
             ttl: Duration::from_secs(24 * 3600),
@@ -110,14 +115,14 @@ impl TableConfig {
         }
     }
 
-    /// Refuses options that contradict each other.
+    /// Rejects contradictory options.
     pub fn check(&self) -> Result<(), Error> {
         self.staleness.check(self.on_lease_expired == OnLeaseExpired::Hold)
     }
 
-    /// How long a lead is safe that asked for `lease`. A heartbeat renews a lead for as long as its
-    /// process lives, up to `max_lead`; in memory the table lives and dies with that process, so
-    /// the renewals that would come are granted at once.
+    /// Returns the effective length of a requested lease. A heartbeat renews a lease while the
+    /// process is alive, up to `max_lead`. An in-memory table cannot outlive its process, so all
+    /// renewals are granted in advance.
     pub fn lease_of(&self, lease: Duration) -> Span {
         let granted = self.heartbeat && lease != FOREVER;
         clock::span(if granted { lease.max(self.max_lead) } else { lease })
@@ -129,9 +134,9 @@ mod tests {
     use super::*;
     use crate::platform::clock::ENDLESS;
 
-    /// Catches a job of eleven minutes that two servers do at once.
+    /// A default limit would let a second server start a long job that is still running.
     #[test]
-    fn a_heartbeat_has_no_end_unless_one_is_set() {
+    fn heartbeat_is_unlimited_by_default() {
         let config = TableConfig::over_store();
         assert!(config.heartbeat);
         assert_eq!(FOREVER, config.max_lead);

@@ -1,15 +1,15 @@
-//! Waits that would never end.
+//! Deadlock detection for blocking followers.
 //!
-//! A thread that leads one key may wait for another; if that one's leader waits, perhaps through
-//! others, for the first, none of them will ever move. Only leads whose holder promises to settle
-//! them on the thread that began them (`run`, `SAME_THREAD`) can be told apart this way.
+//! A thread that leads one key may wait for another. If that key's leader waits for the first,
+//! directly or transitively, no thread can proceed. Detection covers only leads whose owner
+//! promises to settle them on the thread that began them (`run`, `SAME_THREAD`).
 //!
-//! A ring needs every thread in it to lead something, so a thread that leads nothing publishes
-//! nothing: the common follower pays one thread-local read. Those that do lead publish whom they
-//! wait for and look for a ring in one critical section, so of the threads that close a ring the
-//! last one always sees it. Only waits without a deadline are edges: the others end.
+//! Every thread in a cycle holds a lead, so a thread without one adds no edge to the wait-for graph
+//! and pays only a thread-local read. Other threads add their edge and search for a cycle in one
+//! critical section, so the thread that closes a cycle always finds it. Waits with a deadline end
+//! by themselves and add no edge.
 //!
-//! Lock order: the edges are a leaf.
+//! Lock order: the graph's lock is a leaf.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -21,14 +21,14 @@ use crate::platform::thread::{has_promised, serial};
 
 static EDGES: StaticMutex<Edges> = static_mutex!(BTreeMap::new());
 
-/// Thread → the leader of the flight that it waits for (a cell: leaders change).
+/// Maps each waiting thread to its leader's thread, which can change during the wait.
 type Edges = BTreeMap<u32, Arc<AtomicU32>>;
 
 crate::platform::sync::thread_local! {
     static LEADING: Cell<usize> = const { Cell::new(0) };
 }
 
-/// This thread holds one more lead that it will settle itself.
+/// Counts a lead that the current thread has promised to settle.
 #[inline]
 pub(super) fn lead_taken(thread: u32) {
     if has_promised(thread) && thread == serial() {
@@ -36,8 +36,8 @@ pub(super) fn lead_taken(thread: u32) {
     }
 }
 
-/// One less. A lead settled elsewhere against its promise only leaves the count too high, which
-/// costs a look at the edges and finds nothing.
+/// Reverses `lead_taken`. If a lead is settled on another thread despite its promise, the count
+/// stays too high, which only causes unnecessary searches.
 #[inline]
 pub(super) fn lead_settled(thread: u32) {
     if has_promised(thread) && thread == serial() {
@@ -45,7 +45,7 @@ pub(super) fn lead_settled(thread: u32) {
     }
 }
 
-/// An edge, taken back when the wait is over.
+/// A guard that removes the thread's edge when its wait ends.
 pub(super) struct Edge(Option<u32>);
 
 impl Drop for Edge {
@@ -56,7 +56,7 @@ impl Drop for Edge {
     }
 }
 
-/// About to wait for the flight that `leader` leads. `None`: that would never end.
+/// Registers a wait for `leader`. Returns `None` if the wait would deadlock.
 pub(super) fn enter(leader: &Arc<AtomicU32>, endless: bool) -> Option<Edge> {
     if !has_promised(leader.load(Ordering::Relaxed)) && LEADING.with(Cell::get) == 0 {
         return Some(Edge(None));
@@ -71,7 +71,7 @@ pub(super) fn enter(leader: &Arc<AtomicU32>, endless: bool) -> Option<Edge> {
     let mut edges = EDGES.lock();
     edges.insert(me, Arc::clone(leader));
     let mut at = leader.load(Ordering::Relaxed);
-    // As many steps as there are edges: a ring that I'm not part of ends there.
+    // The steps are bounded in case the path enters a cycle that excludes this thread.
     for _ in 0..edges.len() {
         if at == me {
             edges.remove(&me);

@@ -1,14 +1,15 @@
-//! The flights of a shard, and the numbers of their leads.
+//! The flights of a shard, and the allocation of lead IDs.
 //!
-//! Most shards have one flight or none. That one stands beside the lock, and only further ones go into a hash table. The number of
-//! a lead has the bits of the hash by which its flight is found, so a leader needs nothing else to settle.
+//! Most shards have at most one flight, which is stored next to the lock. Further flights go into a
+//! hash table. A lead ID contains the hash bits that locate its flight, so a leader can settle
+//! without its key.
 
 use hashbrown::HashTable;
 
 use super::entry::Entry;
 use super::flight::LeadId;
 
-/// How much of the hash the number of a lead has. That tells a million flights apart.
+/// The number of hash bits in a lead ID, enough to distinguish a million flights.
 pub(super) const ID_HASH_BITS: u32 = 20;
 const IN_ID: u32 = (1 << ID_HASH_BITS) - 1;
 
@@ -18,26 +19,27 @@ pub(super) struct Entries<K, R> {
     others: HashTable<Box<Entry<K, R>>>,
 }
 
-/// Where an entry is, until one is added or removed.
+/// The position of an entry, valid until an entry is added or removed.
 #[derive(Clone, Copy)]
 pub(super) struct Slot(usize);
 
 const FIRST: Slot = Slot(usize::MAX);
 
-/// The lead with this number. No lead has the number 0.
+/// Converts a number to a lead ID. Zero is not a valid ID, and maps to the maximum.
 #[inline(always)]
 pub(crate) fn lead_id(number: u64) -> LeadId {
     LeadId::new(number).unwrap_or(LeadId::MAX)
 }
 
-/// The last bits of the hash of a lead's key.
+/// Returns the low bits of the key's hash that a lead ID contains.
 #[inline(always)]
-#[allow(clippy::cast_possible_truncation)] // they are the last bits
+#[allow(clippy::cast_possible_truncation)] // Only the low bits are needed.
 pub(super) fn hash_in(id: LeadId) -> u32 {
     id.get() as u32 & IN_ID
 }
 
-/// What `others` goes by. The last bits are the same in a whole shard, so the product is turned.
+/// Returns the hash for `others`. All keys of a shard share their low bits, so the product is
+/// rotated.
 fn spread(hash: u32) -> u64 {
     u64::from(hash & IN_ID).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
 }
@@ -47,15 +49,15 @@ impl<K, R> Entries<K, R> {
         Self { last_id, first: None, others: HashTable::new() }
     }
 
-    /// A number that no lead of the table has had: a count, and the last bits of the hash. (The count begins anew after 2^44 leads
-    /// of one shard.)
+    /// Allocates a lead ID from a counter and the low bits of the hash. IDs are unique within the
+    /// table until a shard's counter wraps after 2^44 leads.
     #[inline(always)]
     pub fn next_id(&mut self, hash: u32) -> LeadId {
         self.last_id += 1;
         lead_id(self.last_id << ID_HASH_BITS | u64::from(hash & IN_ID))
     }
 
-    /// The entry that `is` the one. Of its hash, the bits are enough that the number of a lead has.
+    /// Finds the entry that satisfies `is`. Only the low `ID_HASH_BITS` of `hash` are used.
     #[inline(always)]
     pub fn find(&self, hash: u32, is: impl Fn(&Entry<K, R>) -> bool) -> Option<Slot> {
         if self.first.as_deref().is_some_and(&is) {
@@ -69,17 +71,17 @@ impl<K, R> Entries<K, R> {
         self.others.find_bucket_index(spread(hash), |entry| is(entry)).map(Slot)
     }
 
-    /// Any entry that `is` one. The search goes once around from `hand`, and leaves that where it ends. So a series of searches
-    /// doesn't read the same entries again and again.
-    pub fn search(&self, hand: &mut usize, is: impl Fn(&Entry<K, R>) -> bool) -> Option<Slot> {
+    /// Finds any entry that satisfies `is`, scanning circularly from `cursor`. The cursor is left
+    /// at the match, so that repeated searches do not rescan the same entries.
+    pub fn search(&self, cursor: &mut usize, is: impl Fn(&Entry<K, R>) -> bool) -> Option<Slot> {
         if self.first.as_deref().is_some_and(&is) {
             return Some(FIRST);
         }
         let buckets = self.others.num_buckets();
-        let start = buckets.min(*hand);
-        let mut around = (start..buckets).chain(0..start);
-        *hand = around.find(|bucket| self.others.get_bucket(*bucket).is_some_and(|it| is(it)))?;
-        Some(Slot(*hand))
+        let start = buckets.min(*cursor);
+        let mut order = (start..buckets).chain(0..start);
+        *cursor = order.find(|bucket| self.others.get_bucket(*bucket).is_some_and(|it| is(it)))?;
+        Some(Slot(*cursor))
     }
 
     #[inline(always)]
@@ -119,7 +121,8 @@ impl<K, R> Entries<K, R> {
         entry.expect("a slot that was found has an entry")
     }
 
-    /// The room of a peak goes back. A little stays, so that two flights that meet in a shard don't allocate each time.
+    /// Removes an entry and shrinks the table after a peak. Some capacity remains, so that two
+    /// flights in one shard do not allocate every time.
     #[inline(never)]
     fn remove_other(&mut self, slot: Slot) -> Option<Box<Entry<K, R>>> {
         let (entry, _) = self.others.get_bucket_entry(slot.0).ok()?.remove();
@@ -139,7 +142,7 @@ mod tests {
     use crate::response::Response;
     use crate::table::bytes::BytesKey;
 
-    /// Catches a full table whose every begin reads half a shard to find a lost flight.
+    /// Otherwise every begin on a full table would scan half a shard for a lost flight.
     #[test]
     fn a_series_of_searches_reads_each_entry_about_once() {
         let mut entries = Entries::<BytesKey, Response>::new(0);
@@ -148,18 +151,18 @@ mod tests {
             entry.hash = hash;
             entries.insert(entry);
         }
-        // From the middle, so that the hand has to go around.
-        let (mut hand, mut found, reads) = (4000, 0, Cell::new(0));
+        // Starting in the middle makes the cursor wrap around.
+        let (mut cursor, mut found, reads) = (4000, 0, Cell::new(0));
         let is_lost = |entry: &Entry<_, _>| {
             reads.set(reads.get() + 1);
             entry.hash % 100 == 0
         };
-        while let Some(slot) = entries.search(&mut hand, is_lost) {
+        while let Some(slot) = entries.search(&mut cursor, is_lost) {
             entries.remove(slot);
             found += 1;
         }
         assert_eq!(40, found);
-        // The last search finds nothing, and reads all once more.
+        // The final, unsuccessful search reads every entry once more.
         assert!(reads.get() < 3 * 4000, "{} entries read", reads.get());
     }
 }

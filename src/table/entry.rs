@@ -1,4 +1,4 @@
-//! What the table has for a key in flight: the state of the flight, its followers, and its terms.
+//! The entry of a key in flight: its state, its followers and its leader's options.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,27 +9,27 @@ use super::waiters::{FollowerState, Waiters};
 use crate::platform::clock::{Moment, NEVER, Span};
 use crate::platform::timer::AlarmKey;
 
-/// A key as the table stores it. Its default value stands for none.
+/// A key in its stored form. The default value is a placeholder for an unused entry.
 pub(crate) trait StoredKey: Eq + Default + Send + Sync + 'static {
     /// The approximate number of bytes that a cached entry uses in addition to its weight. It is
     /// zero where the weight is defined by the user, and so need not be in bytes.
     const ENTRY_OVERHEAD: usize = 0;
 
-    /// A second one. Runs no code of a user.
+    /// Returns a second reference to the key, without running user code.
     fn share(&mut self) -> Self;
 
-    /// One more of a key that `share` has returned.
+    /// Clones a key that `share` has returned.
     fn shared(&self) -> Self;
 
-    /// What it counts of a response's weight.
+    /// Returns the key's contribution to the weight of a cached entry.
     fn weight(&self) -> usize;
 
     fn owns_nothing(&self) -> bool;
 }
 
-/// A response that callers share. A clone adds to a count and runs no code of a user.
+/// A response that callers share. Cloning it must be cheap and must not run user code.
 pub(crate) trait StoredResponse: Clone + Send + Sync + 'static {
-    /// What it weighs if nobody says so.
+    /// Returns the response's own weight, excluding the weigher's result.
     #[inline(always)]
     fn weight(&self) -> usize {
         0
@@ -41,19 +41,19 @@ pub(super) struct Entry<K, R> {
     pub flight: Flight,
     pub extras: Option<Box<Extras<K, R>>>,
     pub hash: u32,
-    /// The mark of the thread that began the lead: see `crate::platform::thread`, and `deadlock.rs`.
+    /// The mark of the thread that began the lead. See `platform::thread::mark`.
     pub thread: u32,
 }
 
-/// What a request asks for, should it lead.
+/// The options that apply if a request becomes the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Terms {
     pub lease: Span,
     pub ttl: Span,
     pub staleness: Staleness,
-    /// The thread that will settle the lead, or 0: see `deadlock.rs`.
+    /// The thread that promises to settle the lead, or 0. See `deadlock.rs`.
     pub thread: u32,
-    /// The caller may lead where the last leader was lost, under any policy.
+    /// Whether the caller may replace a lost leader regardless of the policy.
     pub recovers: bool,
     pub refresh: Refresh,
 }
@@ -70,23 +70,24 @@ pub(crate) enum Refresh {
     Never,
 }
 
-/// What most flights don't have: followers, terms of their own, a second attempt.
+/// State that most flights do not need, such as followers and custom options. It is allocated on
+/// demand.
 pub(super) struct Extras<K, R> {
     pub terms: Terms,
     pub fingerprint: Option<Box<[u8]>>,
     pub followers: Followers,
-    /// What the followers share; made for the first of them.
+    /// The state shared by the followers, created when the first one joins.
     pub waiters: Option<Arc<Waiters<K, R>>>,
     pub checkpoint: Option<Arc<[u8]>>,
-    /// Which attempt failed last, and with what.
+    /// The number and the message of the most recent failed attempt.
     pub failure: Option<(u32, Arc<str>)>,
-    /// Numbers that the layer above hands from leader to leader.
+    /// Opaque numbers that a higher layer passes from one leader to the next.
     pub note: Option<[u64; 2]>,
-    /// 0: nobody has asked for it.
+    /// The fencing token, or 0 if it has not been requested.
     pub fence: u64,
-    /// When `FlightEvent::Time` is due, and for which lead.
-    pub alarm: Option<(Moment, LeadId, AlarmKey)>,
-    /// The leader waits for another process, and from then on that wait is long.
+    /// The timer for `FlightEvent::Time`, with its due time and its lead.
+    pub timer_key: Option<(Moment, LeadId, AlarmKey)>,
+    /// If the leader is waiting for another process, the time at which to log that wait.
     pub elsewhere: Option<Moment>,
     /// The last attempt that `long_waits.rs` has logged.
     pub logged: u32,
@@ -107,7 +108,7 @@ impl<K, R> Extras<K, R> {
             failure: None,
             note: None,
             fence: 0,
-            alarm: None,
+            timer_key: None,
             elsewhere: None,
             logged: 0,
             replaces: None,
@@ -116,27 +117,28 @@ impl<K, R> Extras<K, R> {
     }
 }
 
-/// The queue of a flight, in the order of arrival.
+/// The followers of a flight, in arrival order.
 #[derive(Default)]
 pub(super) struct Followers(pub BTreeMap<LeadId, QueuedFollower>);
 
-/// The queue of a flight without extras. Even an empty map of its own would take time to drop.
+/// The queue of flights without extras. A static avoids the cost of dropping an empty map.
 pub(super) static NO_FOLLOWERS: Followers = Followers(BTreeMap::new());
 
 pub(super) struct QueuedFollower {
     pub state: Arc<FollowerState>,
     pub terms: Terms,
-    /// When it leaves by itself. `NEVER` if a thread blocks for it, which watches the time itself.
+    /// The time at which the timer removes the follower. It is `NEVER` for a blocking follower,
+    /// which tracks its own deadline.
     pub deadline: Moment,
-    /// From when on its wait is long.
-    pub long_from: Moment,
+    /// The time at which to log this wait as long.
+    pub log_at: Moment,
     /// Its batch is busy with other keys, so it is not offered the lead.
     pub is_paused: bool,
 }
 
 impl Followers {
-    /// A follower has the offer no longer. Its time may have passed meanwhile: then it leaves. With a new number it goes to the
-    /// end of the queue.
+    /// Withdraws an offer from a follower. If its deadline has passed, removes it and returns its
+    /// state. Otherwise a `renumbered` ID moves it to the back of the queue.
     pub fn take_back(
         &mut self,
         follower: LeadId,
@@ -160,7 +162,7 @@ impl Followers {
         Some(state)
     }
 
-    /// The thread that will settle, if that follower leads; or 0.
+    /// Returns the thread on which a follower promises to settle if it leads, or 0.
     pub fn thread(&self, follower: LeadId) -> u32 {
         self.0.get(&follower).map_or(0, |follower| follower.terms.thread)
     }
@@ -190,7 +192,7 @@ impl FollowerQueue for Followers {
 }
 
 impl<K: StoredKey, R> Entry<K, R> {
-    /// One to fill in.
+    /// Allocates a blank entry.
     pub fn new() -> Box<Self> {
         let flight = Flight::begun(LeadId::MAX, NEVER);
         Box::new(Self { key: K::default(), flight, extras: None, hash: 0, thread: 0 })
@@ -220,7 +222,7 @@ impl<K, R> Entry<K, R> {
         self.extras().is_some_and(|extras| extras.checkpoint.is_some())
     }
 
-    /// Whether a look-up of its key finds it.
+    /// Returns whether lookups of the key find this flight.
     #[inline(always)]
     pub fn is_visible(&self) -> bool {
         !self.flight.is_forgotten()
@@ -231,7 +233,7 @@ impl<K, R> Entry<K, R> {
         self.flight.is_abandoned(queue, now, policy)
     }
 
-    /// Whether somebody waits for the flight, or would have to begin for it to go on.
+    /// Returns whether the flight has followers or lacks a leader.
     pub fn needs_others(&self) -> bool {
         self.followers() > 0 || !matches!(self.flight.stage(), FlightStage::Led(_))
     }
@@ -244,7 +246,7 @@ impl<K, R> Entry<K, R> {
         self.extras().map_or(0, |extras| extras.followers.0.len())
     }
 
-    /// Followers in the queue, without the one that has an offer.
+    /// Returns the number of followers, excluding one that has been offered the lead.
     pub fn waiting(&self) -> usize {
         let offered = match self.flight.stage() {
             FlightStage::Offered { to, .. } => self.has_follower(to),

@@ -1,22 +1,24 @@
-//! The state machine of a flight: which state follows an event, and what has to be done then.
+//! The state machine of a flight.
 //!
-//! A *flight* is the work for one key, from the first leader until its followers have an outcome. This file has no lock, no
-//! clock and no user code. Callers lock the shard of the key (`begin.rs`, `settle.rs`) and call `pass` in `table.rs` with an
-//! event. That asks [`Flight::next`], stores the state that this returns, and carries out the effects.
+//! A *flight* is the work for one key, from its first leader until its followers have an outcome.
+//! This module is pure: it uses no lock, clock or user code. Callers lock the key's shard and pass
+//! an event to `MemoryTable::apply`, which calls [`Flight::next`], stores the new state and
+//! performs the effects.
 //!
-//! | stage | means | ends when |
+//! | Stage | Meaning | Ends when |
 //! |-|-|-|
-//! | `Led` | a leader is working | it settles; or its lease has ended, and somebody takes over |
-//! | `Offered` | a follower may lead; a leader whose lease has ended may still settle | the follower accepts, or the offer passes on |
-//! | `Lost` | the leader was lost, and nobody follows | the next begin leads; by the policy `Hold`, only one that recovers |
+//! | `Led` | A leader is working | It settles, or its lease expires and another caller takes over |
+//! | `Offered` | A follower may lead; an expired leader may still settle | The follower accepts, or the offer moves on |
+//! | `Lost` | The leader was lost and there are no followers | The next caller leads; under `Hold`, only one that recovers |
 //!
-//! The result of a flight has an [`Age`]. Without a [`Staleness`] it is never stale. A flight beside a stale result is its *renewal*.
+//! The result of a flight has an [`Age`], and can become stale only if it has a [`Staleness`]. A
+//! flight for a key with a stale result is that result's *refresh*.
 //!
-//! | age | means | a caller that begins | ends when |
+//! | Age | Meaning | A new caller | Ends when |
 //! |-|-|-|-|
-//! | `Fresh` | its ttl lasts for more than `renew_before` | gets the result | that time has come |
-//! | `Stale` | a new result is due | leads; if it would follow, it gets the old result at once | a renewal has a result to keep; or `stale_for` after the ttl |
-//! | `Gone` | it has expired, or it is stale and the caller takes only fresh results | leads or follows | |
+//! | `Fresh` | More than `renew_before` of the TTL remains | Receives the result | Only `renew_before` remains |
+//! | `Stale` | A refresh is due | Leads, or receives the old result instead of following | A refresh caches a result, or `stale_for` after the TTL |
+//! | `Gone` | Expired, or stale for a caller that needs a fresh result | Leads or follows | |
 
 use std::num::NonZero;
 
@@ -24,26 +26,27 @@ use super::policy::{Policy, Reason};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{Moment, NEVER, Span};
 
-/// Names a lead, and the follower that may become it. No two leads of a table have the same.
+/// Identifies a lead, or a follower that may become one. IDs are unique within a table.
 pub(crate) type LeadId = NonZero<u64>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Flight {
-    /// The leader; with an offer, the one whose lease has ended.
+    /// The leader. During an offer, this is the previous leader if its lease expired.
     leader: Option<LeadId>,
-    /// The follower that the lead is on offer to.
+    /// The follower that has been offered the lead.
     offered: Option<LeadId>,
-    /// When the offer ends; without one, when the lease does.
+    /// The expiry of the offer if there is one, and otherwise of the lease.
     until: Moment,
-    /// 1 for the first leader.
+    /// The attempt number, starting at 1.
     attempt: u32,
     /// Why the lead is on offer.
     reason: Reason,
-    /// The offer has ended, and nobody else was there to lead: the next begin may.
+    /// The offer expired with no other follower to take it, so the next new caller may lead.
     lapsed: bool,
-    /// An earlier leader was lost. So a cancel of its successor doesn't mean that nothing happened.
-    doubtful: bool,
-    /// `forget` has hidden the flight from new callers. Its leader may still complete; nobody succeeds it.
+    /// An earlier leader was lost, so the work may have taken effect even if its successor cancels.
+    may_have_run: bool,
+    /// `forget` has hidden the flight from new callers. Its leader may still complete, but has no
+    /// successor.
     forgotten: bool,
 }
 
@@ -54,93 +57,93 @@ pub(crate) enum FlightStage {
     Lost,
 }
 
-/// What happens to a flight.
+/// An input to the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FlightEvent {
-    /// A caller begins. If it may lead, it leads as `id` until `until`.
+    /// A caller arrives. If it may lead, it does so as `id`, with a lease that ends at `until`.
     Begin { id: LeadId, until: Moment, recovers: bool },
-    /// The follower accepts the lead that is on offer to it.
+    /// The follower accepts the offered lead.
     Accept { until: Moment },
     /// The follower that had the offer has left the queue.
     PassOn,
     /// The follower that had the offer stays in the queue, but cannot lead for now.
     Pause,
-    /// The time has come that `Flight::until` says.
+    /// The timer for `Flight::until` has fired.
     Time,
     /// The leader has a response.
     Complete,
-    /// The leader says that nothing happened.
+    /// The leader reports that its attempt had no effect.
     Cancel,
-    /// Nothing happened, and the followers get this answer instead of a turn of their own.
+    /// The attempt had no effect, and the followers receive this outcome instead of the lead.
     CancelWith(ToFollowers),
     /// The leader was lost.
     Abandon,
-    /// The leader was lost, and the followers get this answer.
+    /// The leader was lost, and the followers receive this outcome.
     AbandonWith(ToFollowers),
-    /// The work ended with an error, and the followers get this answer. The key becomes vacant
+    /// The work returned an error, and the followers receive this outcome. The key becomes vacant
     /// unless the policy forbids repeating the work.
     Fail(ToFollowers),
-    /// The lease of the leader ends at `until`.
+    /// The leader extends its lease to `until`.
     Renew { until: Moment },
-    /// The flight is to be hidden from new callers.
+    /// Hides the flight from new callers.
     Forget,
     /// The table closes.
     Close,
-    /// The table needs the place of this flight.
-    MakeRoom,
+    /// The table needs this flight's capacity for another key.
+    Reclaim,
 }
 
-/// What all followers get.
+/// The outcome that all followers receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ToFollowers {
-    /// The response of the leader. It isn't in the event: `table.rs` gives it to the followers.
+    /// The leader's response, which `table.rs` passes alongside the event.
     Response,
     /// The error of the leader's work. Like the response, it is not part of the event.
     Error,
-    /// Do your own work.
+    /// Each follower must do the work itself.
     Bypass,
     Failed(ErrorKind),
-    /// Begin again.
+    /// Each follower must begin again.
     Again,
 }
 
-/// What the caller gets whose event it was.
+/// The reply to the caller that raised an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ToCaller {
-    /// Nothing more than that it happened.
+    /// The event was applied.
     Done,
-    /// It leads, in place of a leader that is gone for this reason.
+    /// The caller leads, replacing a leader that is gone for this reason.
     Lead(Reason),
-    /// It follows.
+    /// The caller follows.
     Follow,
-    /// It may not lead, and nobody else does.
+    /// The flight has no active leader, and the policy forbids this caller from leading.
     Unknown,
 }
 
-/// What has to be done after an event.
+/// The actions that the table must perform after a transition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Effects {
     pub reply: ToCaller,
-    /// The flight is over: its key is vacant, or has a response.
+    /// The flight has ended, leaving its key vacant or completed.
     pub over: bool,
-    /// The follower that the lead is newly on offer to.
-    pub call: Option<LeadId>,
-    /// The follower that had the offer and has it no longer.
+    /// The follower that has just been offered the lead.
+    pub notify: Option<LeadId>,
+    /// The follower whose offer was withdrawn.
     pub returned: Option<LeadId>,
-    /// It goes to the end of the queue, since it let the offer lapse.
-    pub to_the_end: bool,
-    /// What all followers get; the queue is empty after it.
-    pub answer: Option<ToFollowers>,
+    /// Whether `returned` moves to the back of the queue, because it let its offer expire.
+    pub requeue: bool,
+    /// The outcome for all followers. Delivering it empties the queue.
+    pub delivery: Option<ToFollowers>,
 }
 
 impl Effects {
     const NONE: Self = Self {
         reply: ToCaller::Done,
         over: false,
-        call: None,
+        notify: None,
         returned: None,
-        to_the_end: false,
-        answer: None,
+        requeue: false,
+        delivery: None,
     };
 
     fn reply(reply: ToCaller) -> Self {
@@ -148,7 +151,7 @@ impl Effects {
     }
 }
 
-/// The followers of a flight, as this file has to know them.
+/// The state machine's view of a flight's followers.
 pub(crate) trait FollowerQueue {
     fn len(&self) -> usize;
     /// Returns the first follower other than `except` that is not paused and `may` lead, which is
@@ -156,31 +159,31 @@ pub(crate) trait FollowerQueue {
     fn first(&self, except: Option<LeadId>, may: impl Fn(bool) -> bool) -> Option<LeadId>;
     /// Returns whether a follower is paused, because its batch is busy with other keys.
     fn has_paused(&self) -> bool;
-    /// Whether a thread blocks for that follower, so that it can't miss an offer.
+    /// Returns whether the follower blocks a thread, and so cannot miss an offer.
     fn blocks(&self, follower: LeadId) -> bool;
-    /// When that follower leaves by itself.
+    /// Returns the time at which the follower times out.
     fn deadline(&self, follower: LeadId) -> Moment;
 }
 
-/// What `next` looks at beside the flight and the event.
-pub(crate) struct Around<'a, Q> {
+/// The inputs of a transition other than the flight and the event.
+pub(crate) struct FlightContext<'a, Q> {
     pub queue: &'a Q,
     pub now: Moment,
     pub policy: Policy,
-    /// The table is closed: nobody will begin.
+    /// Whether the table is closed, so that no new caller can arrive.
     pub closed: bool,
 }
 
-impl<Q> Clone for Around<'_, Q> {
+impl<Q> Clone for FlightContext<'_, Q> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<Q> Copy for Around<'_, Q> {}
+impl<Q> Copy for FlightContext<'_, Q> {}
 
 impl Flight {
-    /// A key is vacant, and its first caller leads.
+    /// Returns the initial state, in which the first caller leads.
     #[inline(always)]
     pub fn begun(id: LeadId, until: Moment) -> Self {
         Self {
@@ -190,7 +193,7 @@ impl Flight {
             attempt: 1,
             reason: Reason::Cancelled,
             lapsed: false,
-            doubtful: false,
+            may_have_run: false,
             forgotten: false,
         }
     }
@@ -204,7 +207,7 @@ impl Flight {
         }
     }
 
-    /// Whether that leader may settle.
+    /// Returns whether the lead `id` may settle the flight.
     #[inline(always)]
     pub fn is_led_by(&self, id: LeadId) -> bool {
         self.leader == Some(id)
@@ -226,25 +229,25 @@ impl Flight {
         self.forgotten
     }
 
-    /// Whether nobody leads or follows, so that its place may be given to another key. By the policy `Hold`, its attempts must be
-    /// remembered, unless nobody can see them.
+    /// Returns whether the flight can be reclaimed, because it has no active leader and no
+    /// followers. Under `Hold` it must be retained unless it was forgotten.
     pub fn is_abandoned(&self, queue: &impl FollowerQueue, now: Moment, policy: Policy) -> bool {
         (self.leader.is_none() || now >= self.until)
             && queue.len() == 0
             && (self.forgotten || policy.takes_over(false))
     }
 
-    /// The state that follows `event`, and what has to be done.
-    #[allow(clippy::too_many_lines)] // a table, which is read as a whole
+    /// Returns the state after `event`, and the effects to perform.
+    #[allow(clippy::too_many_lines)] // The transition table is easiest to read as a whole.
     pub fn next<Q: FollowerQueue>(
         self,
         event: FlightEvent,
-        around: Around<'_, Q>,
+        cx: FlightContext<'_, Q>,
     ) -> (Self, Effects) {
-        let Around { queue, now, policy, closed } = around;
+        let FlightContext { queue, now, policy, closed } = cx;
         let ended = now >= self.until;
         match (event, self.stage()) {
-            // A caller begins, and finds the key in flight.
+            // A new caller finds the key in flight.
             (FlightEvent::Begin { .. }, FlightStage::Led(_)) if !ended => {
                 self.stays(ToCaller::Follow)
             }
@@ -254,7 +257,7 @@ impl Flight {
                 self.stays(ToCaller::Unknown)
             }
             (FlightEvent::Begin { id, until, .. }, FlightStage::Led(_) | FlightStage::Lost) => {
-                match self.offer_next(Reason::Lost, None, around) {
+                match self.offer_next(Reason::Lost, None, cx) {
                     Some((flight, effects)) => {
                         (flight, Effects { reply: ToCaller::Follow, ..effects })
                     }
@@ -270,43 +273,41 @@ impl Flight {
                 if self.lapsed =>
             {
                 let (flight, effects) = self.led(id, until, self.reason);
-                (flight, Effects { returned: Some(to), to_the_end: true, ..effects })
+                (flight, Effects { returned: Some(to), requeue: true, ..effects })
             }
             (FlightEvent::Begin { .. }, FlightStage::Offered { .. }) => {
                 self.stays(ToCaller::Follow)
             }
 
-            // The follower with the offer.
+            // The follower with the offer responds.
             (FlightEvent::Accept { until }, FlightStage::Offered { to, .. }) => {
                 self.led(to, until, self.reason)
             }
-            (FlightEvent::PassOn, FlightStage::Offered { .. }) => {
-                self.passed_on(self.reason, around)
-            }
+            (FlightEvent::PassOn, FlightStage::Offered { .. }) => self.passed_on(self.reason, cx),
 
             (FlightEvent::Pause, FlightStage::Offered { to, .. }) => {
-                let (flight, effects) = self.passed_on(self.reason, around);
+                let (flight, effects) = self.passed_on(self.reason, cx);
                 (flight, Effects { returned: Some(to), ..effects })
             }
 
-            // The lease has ended, or the offer.
+            // The lease or the offer may have expired.
             (FlightEvent::Time, _) if !ended => self.stays(ToCaller::Done),
             (FlightEvent::Time, FlightStage::Led(_)) if self.forgotten => {
-                self.answered(ToFollowers::Again)
+                self.deliver(ToFollowers::Again)
             }
             (FlightEvent::Time, FlightStage::Led(_)) if queue.len() > 0 => {
-                self.passed_on(Reason::Lost, around)
+                self.passed_on(Reason::Lost, cx)
             }
             (FlightEvent::Time, FlightStage::Offered { to, .. }) => {
                 if queue.len() == 1 && queue.deadline(to) > now {
                     return Self { lapsed: true, until: NEVER, ..self }.stays(ToCaller::Done);
                 }
-                let next = self.offer_next(self.reason, Some(to), around);
-                let (flight, effects) = next.unwrap_or_else(|| self.unled(self.reason, around));
-                (flight, Effects { returned: Some(to), to_the_end: true, ..effects })
+                let next = self.offer_next(self.reason, Some(to), cx);
+                let (flight, effects) = next.unwrap_or_else(|| self.unled(self.reason, cx));
+                (flight, Effects { returned: Some(to), requeue: true, ..effects })
             }
 
-            // The leader settles. (`table.rs` has seen that it still may.)
+            // The leader settles. The table has already checked that it is not superseded.
             (FlightEvent::Complete, _) => self.over(ToFollowers::Response),
             (FlightEvent::Cancel | FlightEvent::Abandon, _) if self.forgotten => {
                 self.over(ToFollowers::Again)
@@ -314,44 +315,44 @@ impl Flight {
             (FlightEvent::Cancel, _) if !policy.promotes() => {
                 self.without_effect(ToFollowers::Failed(ErrorKind::Cancelled), closed)
             }
-            (FlightEvent::Cancel, FlightStage::Offered { .. }) if !self.doubtful => {
+            (FlightEvent::Cancel, FlightStage::Offered { .. }) if !self.may_have_run => {
                 Self { leader: None, reason: Reason::Cancelled, ..self }.stays(ToCaller::Done)
             }
             (FlightEvent::Cancel | FlightEvent::Abandon, FlightStage::Offered { .. }) => {
                 Self { leader: None, ..self }.stays(ToCaller::Done)
             }
-            (FlightEvent::Cancel, _) if !self.doubtful => {
-                Self { leader: None, ..self }.passed_on(Reason::Cancelled, around)
+            (FlightEvent::Cancel, _) if !self.may_have_run => {
+                Self { leader: None, ..self }.passed_on(Reason::Cancelled, cx)
             }
             (FlightEvent::Cancel | FlightEvent::Abandon, _) => {
-                Self { leader: None, ..self }.passed_on(Reason::Lost, around)
+                Self { leader: None, ..self }.passed_on(Reason::Lost, cx)
             }
-            (FlightEvent::CancelWith(answer), _) => self.without_effect(answer, closed),
-            (FlightEvent::Fail(answer), _) if policy.takes_over(false) => {
-                self.without_effect(answer, closed)
+            (FlightEvent::CancelWith(delivery), _) => self.without_effect(delivery, closed),
+            (FlightEvent::Fail(delivery), _) if policy.takes_over(false) => {
+                self.without_effect(delivery, closed)
             }
-            (FlightEvent::AbandonWith(answer) | FlightEvent::Fail(answer), _) => {
-                self.lost(answer, closed)
+            (FlightEvent::AbandonWith(delivery) | FlightEvent::Fail(delivery), _) => {
+                self.lost(delivery, closed)
             }
             (FlightEvent::Renew { until }, _) => {
                 let flight = Self { offered: None, until, lapsed: false, ..self };
                 (flight, Effects { returned: self.offered, ..Effects::NONE })
             }
 
-            // Somebody else changes the table.
+            // Events that come from neither the leader nor a follower.
             (FlightEvent::Forget, FlightStage::Led(_)) => {
                 Self { forgotten: true, ..self }.stays(ToCaller::Done)
             }
             (FlightEvent::Forget, FlightStage::Offered { late: Some(_), .. }) => {
-                Self { forgotten: true, ..self }.withdrawn(now).answered(ToFollowers::Again)
+                Self { forgotten: true, ..self }.withdrawn(now).deliver(ToFollowers::Again)
             }
             (FlightEvent::Forget, _) => self.over(ToFollowers::Again),
             (
                 FlightEvent::Close,
                 FlightStage::Led(_) | FlightStage::Offered { late: Some(_), .. },
-            ) => self.withdrawn(now).answered(ToFollowers::Failed(ErrorKind::Closed)),
+            ) => self.withdrawn(now).deliver(ToFollowers::Failed(ErrorKind::Closed)),
             (FlightEvent::Close, _) => self.over(ToFollowers::Failed(ErrorKind::Closed)),
-            (FlightEvent::MakeRoom, _) if self.is_abandoned(queue, now, policy) => {
+            (FlightEvent::Reclaim, _) if self.is_abandoned(queue, now, policy) => {
                 self.over(ToFollowers::Failed(ErrorKind::Overloaded))
             }
             (
@@ -359,7 +360,7 @@ impl Flight {
                 | FlightEvent::PassOn
                 | FlightEvent::Pause
                 | FlightEvent::Time
-                | FlightEvent::MakeRoom,
+                | FlightEvent::Reclaim,
                 _,
             ) => self.stays(ToCaller::Done),
         }
@@ -369,79 +370,84 @@ impl Flight {
         (self, Effects::reply(reply))
     }
 
-    fn answered(self, answer: ToFollowers) -> (Self, Effects) {
-        (self, Effects { answer: Some(answer), ..Effects::NONE })
+    fn deliver(self, delivery: ToFollowers) -> (Self, Effects) {
+        (self, Effects { delivery: Some(delivery), ..Effects::NONE })
     }
 
-    fn over(self, answer: ToFollowers) -> (Self, Effects) {
-        (self, Effects { over: true, answer: Some(answer), ..Effects::NONE })
+    fn over(self, delivery: ToFollowers) -> (Self, Effects) {
+        (self, Effects { over: true, delivery: Some(delivery), ..Effects::NONE })
     }
 
-    /// A successor leads.
+    /// Makes `id` the next leader.
     fn led(self, id: LeadId, until: Moment, reason: Reason) -> (Self, Effects) {
         let flight = Self {
             attempt: self.attempt.saturating_add(1),
-            doubtful: self.doubtful || reason == Reason::Lost,
+            may_have_run: self.may_have_run || reason == Reason::Lost,
             ..Self::begun(id, until)
         };
         (flight, Effects::reply(ToCaller::Lead(reason)))
     }
 
-    /// The lead is on offer to the first follower that may have it, other than `except`.
+    /// Offers the lead to the first eligible follower other than `except`.
     fn offer_next<Q: FollowerQueue>(
         self,
         reason: Reason,
         except: Option<LeadId>,
-        around: Around<'_, Q>,
+        cx: FlightContext<'_, Q>,
     ) -> Option<(Self, Effects)> {
-        let Around { queue, now, policy, .. } = around;
+        let FlightContext { queue, now, policy, .. } = cx;
         let to = queue.first(except, |recovers| policy.may_lead(reason, recovers))?;
         let until = if queue.blocks(to) { NEVER } else { now.saturating_add(policy.offer) };
         let flight = Self { offered: Some(to), until, reason, lapsed: false, ..self };
-        Some((flight, Effects { call: Some(to), ..Effects::NONE }))
+        Some((flight, Effects { notify: Some(to), ..Effects::NONE }))
     }
 
-    fn passed_on<Q: FollowerQueue>(self, reason: Reason, around: Around<'_, Q>) -> (Self, Effects) {
-        self.offer_next(reason, None, around).unwrap_or_else(|| self.unled(reason, around))
+    fn passed_on<Q: FollowerQueue>(
+        self,
+        reason: Reason,
+        cx: FlightContext<'_, Q>,
+    ) -> (Self, Effects) {
+        self.offer_next(reason, None, cx).unwrap_or_else(|| self.unled(reason, cx))
     }
 
     /// Dismisses the followers, because none of them can lead now. A leader whose lease has ended
     /// may still settle.
-    fn unled<Q: FollowerQueue>(self, reason: Reason, around: Around<'_, Q>) -> (Self, Effects) {
+    fn unled<Q: FollowerQueue>(self, reason: Reason, cx: FlightContext<'_, Q>) -> (Self, Effects) {
         // A paused follower learns whether it may lead when it begins again.
-        let answer = if around.queue.has_paused() {
+        let delivery = if cx.queue.has_paused() {
             ToFollowers::Again
         } else {
             ToFollowers::Failed(ErrorKind::Unknown)
         };
-        if self.leader.is_none() && (reason == Reason::Cancelled || around.closed) {
-            self.over(answer)
+        if self.leader.is_none() && (reason == Reason::Cancelled || cx.closed) {
+            self.over(delivery)
         } else {
-            self.withdrawn(around.now).answered(answer)
+            self.withdrawn(cx.now).deliver(delivery)
         }
     }
 
-    /// There is no offer any more, and the lease has ended if there was one.
+    /// Withdraws any offer, in which case the previous leader's lease counts as expired.
     fn withdrawn(self, now: Moment) -> Self {
         let until = if self.offered.is_some() { now } else { self.until };
         Self { offered: None, until, lapsed: false, ..self }
     }
 
-    /// Nothing happened in this attempt: the key is vacant, unless an earlier attempt may have taken effect.
-    fn without_effect(self, answer: ToFollowers, closed: bool) -> (Self, Effects) {
-        if self.doubtful { self.lost(answer, closed) } else { self.over(answer) }
+    /// Ends an attempt that had no effect. The key becomes vacant unless an earlier attempt may
+    /// have taken effect.
+    fn without_effect(self, delivery: ToFollowers, closed: bool) -> (Self, Effects) {
+        if self.may_have_run { self.lost(delivery, closed) } else { self.over(delivery) }
     }
 
-    /// The followers have their answer, and the next begin takes over.
-    fn lost(self, answer: ToFollowers, closed: bool) -> (Self, Effects) {
+    /// Dismisses the followers, and leaves the flight for the next caller to take over.
+    fn lost(self, delivery: ToFollowers, closed: bool) -> (Self, Effects) {
         if self.forgotten || closed {
-            return self.over(answer);
+            return self.over(delivery);
         }
-        Self { leader: None, offered: None, lapsed: false, ..self }.answered(answer)
+        Self { leader: None, offered: None, lapsed: false, ..self }.deliver(delivery)
     }
 }
 
-/// When a result is stale, around the end of its ttl.
+/// The period around the end of its TTL in which a result is stale.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Staleness {
     pub stale_for: Span,
@@ -453,7 +459,8 @@ impl Staleness {
         self != Self::default()
     }
 
-    /// How long a result with that ttl is fresh, and how long it lasts. A ttl of zero keeps nothing, as after an error.
+    /// Returns how long a result with this TTL is fresh and how long it is cached. With a TTL of
+    /// zero, as after an error, it is not cached at all.
     pub fn lifetime(self, ttl: Span) -> (Span, Span) {
         if ttl == 0 {
             return (0, 0);
@@ -465,8 +472,8 @@ impl Staleness {
         if !(at_most_once && self.is_set()) {
             return Ok(());
         }
-        let why = "stale_for and renew_before repeat the work, also after a failure, and at_most_once forbids that; use another table for results that are renewed";
-        Err(Error::new(ErrorKind::Invalid, why))
+        let detail = "stale_for and renew_before repeat the work, even after a failure, which at_most_once forbids; use a separate table for results that are refreshed";
+        Err(Error::new(ErrorKind::Invalid, detail))
     }
 }
 
@@ -488,7 +495,7 @@ impl Age {
         }
     }
 
-    /// Whether a caller gets a result of this age, and neither leads nor follows.
+    /// Returns whether a caller receives a result of this age instead of leading or following.
     pub fn answers(self, others_lead: bool) -> bool {
         match self {
             Self::Fresh => true,

@@ -1,4 +1,4 @@
-//! A follower: it waits for a flight, with a thread that blocks or without.
+//! Blocking and non-blocking followers.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,17 +24,18 @@ use crate::platform::runtime;
 use crate::platform::sync::yield_now;
 use crate::platform::timer::{Alarm, AlarmKey};
 
-/// How often a thread yields before it sleeps. A yield on an idle core takes a third of a microsecond, and eight take less than
-/// one wake-up.
+/// The number of times that a thread yields before it sleeps. A yield on an idle core takes a third
+/// of a microsecond, so eight cost less than one wake-up.
 const YIELDS: usize = if cfg!(onceflight_shuttle) { 1 } else { 8 };
 
-/// With less than a second left, a thread sleeps at once: on a busy core one yield can take milliseconds.
-const HURRY: Span = 1_000_000_000;
+/// With less time left, a thread sleeps immediately, because one yield can take milliseconds on a
+/// busy core.
+const MIN_TIME_TO_YIELD: Span = 1_000_000_000;
 
 const LAST_THREAD: &str = "this wait would never end: it blocks the last thread of a tokio runtime, and a task of that runtime leads; \
     await `run_async` or `begin_async` instead";
 
-/// A follower that waits. It keeps the table alive, so the handle of the table may be freed meanwhile.
+/// A queued follower. It keeps the table alive, so the table's handle may be freed during the wait.
 pub(crate) struct Waiter<K: StoredKey, R: StoredResponse> {
     table: Arc<MemoryTable<K, R>>,
     hash: u64,
@@ -44,7 +45,7 @@ pub(crate) struct Waiter<K: StoredKey, R: StoredResponse> {
     waker: Option<Arc<dyn Waker>>,
     waiters: Arc<Waiters<K, R>>,
     state: Arc<FollowerState>,
-    alarm: Option<AlarmKey>,
+    timer_key: Option<AlarmKey>,
     /// Returns whether this follower can receive an error of its leader's work.
     accepts_error: fn(&WorkError) -> bool,
     is_paused: bool,
@@ -55,12 +56,12 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
     pub fn new(
         joined: Joined<K, R>,
         hash: u64,
-        ask: &MemoryAsk<'_>,
+        request: &MemoryAsk<'_>,
         waker: Option<Arc<dyn Waker>>,
     ) -> Self {
         let Joined { table, waiters, state } = joined;
-        let MemoryAsk { terms, follow, deadline, .. } = *ask;
-        let (alarm, accepts_error, done) = (None, (|_| false) as fn(&WorkError) -> bool, false);
+        let MemoryAsk { terms, follow, deadline, .. } = *request;
+        let (timer_key, accepts_error, done) = (None, (|_| false) as fn(&WorkError) -> bool, false);
         let mut waiter = Self {
             table,
             hash,
@@ -70,13 +71,13 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
             waker,
             waiters,
             state,
-            alarm,
+            timer_key,
             accepts_error,
             is_paused: false,
             done,
         };
         waiter.table.watch_waits();
-        waiter.set_alarm();
+        waiter.update_timer();
         waiter
     }
 
@@ -108,12 +109,12 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         folded(self.hash)
     }
 
-    /// Whether there may be something to look at.
+    /// Returns whether the flight has an outcome or this follower has a pending notification.
     pub fn is_told(&self) -> bool {
         self.waiters.is_told(&self.state)
     }
 
-    /// The response of its flight, if it is there.
+    /// Returns the flight's response, if it is available.
     pub fn shared(&self) -> Option<&R> {
         match self.waiters.outcome.get() {
             Some(FollowerOutcome::Shared(response)) if !self.has_timed_out() => Some(response),
@@ -121,20 +122,21 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         }
     }
 
-    /// Whether it was told that its time is up.
+    /// Returns whether the table has removed this follower because its deadline passed.
     pub fn has_timed_out(&self) -> bool {
         self.state.has_timed_out()
     }
 
-    /// Has the follower leave the queue at its deadline, though no thread blocks for it.
-    fn set_alarm(&mut self) {
+    /// Schedules the follower's removal at its deadline, since no blocked thread is tracking that.
+    fn update_timer(&mut self) {
         if self.deadline != NEVER {
-            let alarm = Alarm::Deadline { hash: self.folded(), id: self.state.shared_id() };
-            self.alarm = Some(self.table.alarms.set(self.deadline, self.table.alarmed(), alarm));
+            let event = Alarm::Deadline { hash: self.folded(), id: self.state.shared_id() };
+            self.timer_key =
+                Some(self.table.timer.set(self.deadline, self.table.timer_handler(), event));
         }
     }
 
-    /// The outcome, if it is there.
+    /// Returns the outcome if it is available, without blocking.
     pub fn poll(&mut self) -> Option<Result<Arrived<R>, Error>> {
         if let Err(error) = self.table.check_fork() {
             return Some(Err(error));
@@ -150,8 +152,8 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
                     Err(error) => return Some(Err(error)),
                 }
             }
-            // Asked before the look: a call that comes after it is heard the next time.
-            if !self.waiters.take_call(&self.state) {
+            // The notification is cleared first, so that a later one is seen by the next poll.
+            if !self.waiters.take_notification(&self.state) {
                 return None;
             }
             if let Some(granted) = self.table.accept(self.folded(), &self.state) {
@@ -160,8 +162,8 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         }
     }
 
-    /// Blocks until the outcome is there or `deadline` has come. After a timeout the follower has left the queue if `leave`, and
-    /// keeps its place if not.
+    /// Blocks until the outcome is available or `deadline` passes. On a timeout, the follower
+    /// leaves the queue if `leave` is set, and otherwise keeps its position.
     pub fn wait(&mut self, deadline: Moment, leave: bool) -> Result<Arrived<R>, Error> {
         loop {
             if let Some(arrived) = self.poll() {
@@ -181,7 +183,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
             } else {
                 ErrorKind::WouldDeadlock.into()
             };
-            // The lead may have been offered meanwhile. Then this thread counts as the leader that it would wait for.
+            // If this follower was just offered the lead, the apparent deadlock is with itself.
             if let Some(granted) = self.table.accept(self.folded(), &self.state) {
                 return Ok(self.leads(granted));
             }
@@ -192,18 +194,19 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         }
     }
 
-    /// Sleeps for a while. `false`: the leader needs this thread.
+    /// Sleeps until woken or until `deadline`. Returns `false` if the leader needs this thread to
+    /// make progress.
     fn sleep(&self, deadline: Moment) -> bool {
-        let until = self.table.alarms.before_wait(deadline);
+        let until = self.table.timer.before_wait(deadline);
         let leader =
-            || (deadline == NEVER).then(|| self.table.beginner(self.folded(), &self.state))?;
+            || (deadline == NEVER).then(|| self.table.leader_thread(self.folded(), &self.state))?;
         runtime::block(until, leader, |until| self.waiters.sleep(&self.state, until))
     }
 
-    /// Lets other threads go first a few times. If cores are short, one of them is the leader, and its response is there by the
-    /// time that this thread goes on. Returns whether there is something to look at.
+    /// Yields a few times, which often lets the leader finish when cores are scarce. Returns
+    /// whether the outcome is available.
     fn yields(&self, deadline: Moment) -> bool {
-        if deadline != NEVER && clock::passed(deadline.saturating_sub(HURRY)) {
+        if deadline != NEVER && clock::passed(deadline.saturating_sub(MIN_TIME_TO_YIELD)) {
             return false;
         }
         (0..YIELDS).any(|_| {
@@ -212,16 +215,17 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         })
     }
 
-    /// The outcome of the flight. `None`: the follower has begun again, and is in another queue.
+    /// Takes the flight's outcome. Returns `None` if the follower began again and joined another
+    /// queue.
     fn outcome(&mut self) -> Result<Option<Arrived<R>>, Error> {
         let waiters = Arc::clone(&self.waiters);
-        let arrived = match waiters.outcome.get().expect("seen by the caller") {
+        let arrived = match waiters.outcome.get().expect("the caller checked the outcome") {
             FollowerOutcome::Shared(response) => {
-                self.table.parts.mine().counters.shared.increment();
+                self.table.threads.local().counters.shared.increment();
                 Arrived::Shared(response.clone())
             }
             FollowerOutcome::Bypass => {
-                self.table.parts.mine().counters.bypassed.increment();
+                self.table.threads.local().counters.bypassed.increment();
                 Arrived::Bypass
             }
             FollowerOutcome::Failed(kind) => return Err(self.failed(*kind)),
@@ -255,15 +259,15 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
 
     fn rejoin(&mut self, key: &K, fingerprint: Option<&[u8]>) -> Result<Option<Arrived<R>>, Error> {
         let Self { terms, follow, deadline, hash, .. } = *self;
-        let ask = MemoryAsk { terms, fingerprint, follow, deadline };
-        match self.table.begin(SameKey { key, hash }, &ask, self.waker.as_ref())? {
+        let request = MemoryAsk { terms, fingerprint, follow, deadline };
+        match self.table.begin(SameKey { key, hash }, &request, self.waker.as_ref())? {
             MemoryBegun::Lead(granted) => Ok(Some(Arrived::Lead(granted))),
             MemoryBegun::Replayed(response) => Ok(Some(Arrived::Replayed(response))),
             MemoryBegun::Follow(Joined { waiters, state, .. }) => {
                 (self.waiters, self.state) = (waiters, state);
-                self.cancel_alarm();
+                self.cancel_timer();
                 self.table.watch_waits();
-                self.set_alarm();
+                self.update_timer();
                 if self.is_paused {
                     self.table.set_paused(self.folded(), &self.state, true);
                 }
@@ -284,16 +288,16 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
 
     fn finish(&mut self) {
         self.done = true;
-        self.cancel_alarm();
+        self.cancel_timer();
     }
 
-    fn cancel_alarm(&mut self) {
-        if let Some(alarm) = self.alarm.take() {
-            self.table.alarms.cancel(alarm);
+    fn cancel_timer(&mut self) {
+        if let Some(timer_key) = self.timer_key.take() {
+            self.table.timer.cancel(timer_key);
         }
     }
 
-    /// Has `waker` told from now on.
+    /// Registers `waker` for all future notifications.
     pub fn watch(&mut self, waker: Arc<dyn Waker>) {
         self.waiters.watch(&self.state, &waker);
         self.waker = Some(waker);
@@ -303,7 +307,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
 impl<K: StoredKey, R: StoredResponse> Drop for Waiter<K, R> {
     fn drop(&mut self) {
         if self.table.is_forked() {
-            // The parent's locks may be held forever here, so nothing may look at the table again.
+            // Locks inherited from the parent may never be released, so the table is leaked.
             std::mem::forget(Arc::clone(&self.table));
             return;
         }
@@ -314,7 +318,7 @@ impl<K: StoredKey, R: StoredResponse> Drop for Waiter<K, R> {
     }
 }
 
-/// The key of a flight whose followers begin again. It is in the form that `StoredKey::share` makes.
+/// The key with which the followers of a flight begin again, as returned by `StoredKey::share`.
 struct SameKey<'a, K> {
     key: &'a K,
     hash: u64,
@@ -344,10 +348,11 @@ impl<K: StoredKey> Query<K> for SameKey<'_, K> {
     }
 }
 
-/// A caller that waits for a flight without blocking, until it wants to.
+/// A caller that is queued for a flight. It can block, be awaited, or be used in a `select!`.
 ///
-/// Dropping a follower leaves the queue and disturbs nobody. If a lead is offered to it and it doesn't take that up within the
-/// [`offer`](crate::Builder::offer) time of the table, the next follower leads.
+/// Dropping a follower removes it from the queue without affecting other callers. If it is offered
+/// the lead and does not accept within the table's [`offer`](crate::Builder::offer) time, the next
+/// follower leads.
 ///
 /// ```
 /// use onceflight::{Begin, DedupTable, ErrorKind, TryBegin};
@@ -369,10 +374,10 @@ pub struct Follower<'t, K: Key, V: Value, S = RandomState> {
     channel: OnceCell<Receiver<()>>,
 }
 
-/// Rings by sending. A full channel has rung already.
-struct Bell(Sender<()>);
+/// Wakes a follower through a channel. If the channel is full, a notification is already pending.
+struct ChannelWaker(Sender<()>);
 
-impl Waker for Bell {
+impl Waker for ChannelWaker {
     fn wake(&self) {
         let _ = self.0.try_send(());
     }
@@ -393,14 +398,16 @@ where
     /// Blocks until the flight has an outcome for this follower.
     ///
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid) once [`wait_timeout`](Self::wait_timeout) has returned the outcome.
+    ///
+    /// Returns [`Invalid`](ErrorKind::Invalid) if [`wait_timeout`](Self::wait_timeout) has already
+    /// returned the outcome.
     pub fn wait(mut self) -> Result<Begin<'t, K, V>, Error> {
         self.check_unused()?;
         let arrived = self.waiter.wait(NEVER, true)?;
         Ok(self.arrive(arrived))
     }
 
-    /// [`wait`](Self::wait) for at most `timeout`. Then the follower leaves the queue.
+    /// Like [`wait`](Self::wait), but leaves the queue after `timeout`.
     #[cfg(feature = "ureq")]
     pub(crate) fn wait_within(mut self, timeout: Duration) -> Result<Begin<'t, K, V>, Error> {
         self.check_unused()?;
@@ -408,32 +415,37 @@ where
         Ok(self.arrive(arrived))
     }
 
-    /// [`wait`](Self::wait) for at most `timeout`. After a [`Timeout`](ErrorKind::Timeout) the follower still has its place in the
-    /// queue, and may wait again.
+    /// Like [`wait`](Self::wait), but blocks for at most `timeout`. After a
+    /// [`Timeout`](ErrorKind::Timeout), the follower keeps its position in the queue and may wait
+    /// again.
     ///
     /// # Errors
-    /// Once it has returned anything else, the follower is used up: [`Invalid`](ErrorKind::Invalid).
+    ///
+    /// After any other result, further calls return [`Invalid`](ErrorKind::Invalid).
     pub fn wait_timeout(&mut self, timeout: Duration) -> Result<Begin<'t, K, V>, Error> {
         self.check_unused()?;
-        if let Some(rang) = self.channel.get() {
-            let _ = rang.try_recv();
+        if let Some(receiver) = self.channel.get() {
+            let _ = receiver.try_recv();
         }
         let arrived = self.waiter.wait(clock::after(clock::span(timeout)), false)?;
         Ok(self.arrive(arrived))
     }
 
-    /// A channel that receives a message once [`wait_timeout`](Self::wait_timeout) of zero has the outcome. If an offered lead was
-    /// passed on meanwhile, that call returns `Timeout`, and another message comes later. Made for `select!`.
+    /// Returns a channel for use in `select!`. It receives a message when
+    /// [`wait_timeout`](Self::wait_timeout) can return the outcome without blocking.
+    ///
+    /// If an offer of the lead has moved to another follower in the meantime, that call returns
+    /// `Timeout` and another message arrives later.
     pub fn receiver(&mut self) -> &Receiver<()> {
         let waiter = &mut self.waiter;
         self.channel.get_or_init(|| {
             let (sender, receiver) = bounded(1);
-            waiter.watch(Arc::new(Bell(sender)));
+            waiter.watch(Arc::new(ChannelWaker(sender)));
             receiver
         })
     }
 
-    /// The outcome, if it is there. If not, the waker is woken once there is something to look at.
+    /// Returns the outcome if it is available, and otherwise registers a waker.
     pub(crate) fn poll_outcome(
         &mut self,
         waker: impl FnOnce() -> Arc<dyn Waker>,
@@ -449,14 +461,17 @@ where
         Some(arrived.map(|arrived| self.arrive(arrived)))
     }
 
-    /// The asynchronous work of the flight that it follows now.
+    /// Returns the asynchronous work of the flight that this follower is queued for.
     pub(super) fn work(&self) -> &Arc<SharedWork> {
         self.waiter.waiters.work()
     }
 
     fn check_unused(&self) -> Result<(), Error> {
         if self.waiter.done {
-            return Err(Error::new(ErrorKind::Invalid, "this follower has returned its outcome"));
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                "this follower has already returned its outcome",
+            ));
         }
         Ok(())
     }
@@ -477,10 +492,10 @@ mod tests {
     use super::*;
     use crate::platform::signals::refused;
 
-    /// Catches a follower that waits for ever for a lease that no thread watches. (Where a table of another test has
-    /// started that thread, this shows nothing: nextest gives each test a process.)
+    /// A follower must detect an expired lease itself if the timer thread cannot start. The test
+    /// needs its own process, as under nextest, because another test could start that thread.
     #[test]
-    fn without_a_timer_thread_the_follower_of_a_lost_leader_leads() {
+    fn follower_takes_over_without_timer_thread() {
         let table = DedupTable::<u32, u32>::builder().lease(Duration::from_millis(5)).build();
         let Ok(Begin::Lead(lost)) = table.begin(&1) else { panic!("a vacant key") };
         std::thread::scope(|scope| {

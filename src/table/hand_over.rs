@@ -1,4 +1,5 @@
-//! For callers that may share a key although their fingerprints differ: see `http/hook/unique.rs`.
+//! Support for callers that may share a key despite different fingerprints. See
+//! `http/hook/unique.rs`.
 
 use super::begin::Query;
 use super::entry::{Entry, StoredKey, StoredResponse};
@@ -8,22 +9,25 @@ use super::table::MemoryTable;
 use crate::error::ErrorKind;
 
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
-    /// The fingerprint of a key that is in use, and whether its work is done.
+    /// Returns the fingerprint of a key that is in use, and whether its work has completed.
     pub fn fingerprint_of<Q: Query<K>>(&self, query: Q) -> Option<(Vec<u8>, bool)> {
         let hash = folded(query.hash());
         let mut shard = self.shards.lock(hash);
-        let kept = shard.kept_for(hash, query).filter(|(_, kept)| kept.lasting().is_none());
-        if let Some((_, kept)) = kept {
-            return Some((kept.fingerprint().unwrap_or_default().to_vec(), true));
+        let cached =
+            shard.find_cached(hash, query).filter(|(_, cached)| cached.freshness().is_none());
+        if let Some((_, cached)) = cached {
+            return Some((cached.fingerprint().unwrap_or_default().to_vec(), true));
         }
-        let slot = shard.flight_for(hash, query)?;
+        let slot = shard.find_flight(hash, query)?;
         Some((shard.entries.at(slot).fingerprint().unwrap_or_default().to_vec(), false))
     }
 
-    /// Gives a key another fingerprint, if it has that one and its leader was lost.
+    /// Changes the fingerprint of a key whose leader was lost.
     ///
     /// # Errors
-    /// `Timeout`: it has a leader, or has changed. `Unknown`: it has a checkpoint, which is for no other caller.
+    ///
+    /// Returns `Timeout` if the key has a leader or no longer has the fingerprint `from`, and
+    /// `Unknown` if it has a checkpoint, which must not pass to a different caller.
     pub fn hand_over<Q: Query<K>>(
         &self,
         query: Q,
@@ -32,7 +36,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     ) -> Result<(), ErrorKind> {
         let hash = folded(query.hash());
         let mut shard = self.shards.lock(hash);
-        let slot = shard.flight_for(hash, query).ok_or(ErrorKind::Timeout)?;
+        let slot = shard.find_flight(hash, query).ok_or(ErrorKind::Timeout)?;
         let Entry { flight, extras: Some(extras), .. } = shard.entries.at(slot) else {
             return Err(ErrorKind::Timeout);
         };

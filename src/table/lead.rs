@@ -1,4 +1,4 @@
-//! The right to settle a flight.
+//! The leader's handle to a flight.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,10 +15,12 @@ use super::{DedupTable, Key, Role, Value};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, Span};
 
-/// A leader's right to settle its flight: do the work, then call one of the settling methods.
+/// The right to settle a flight. Do the work, then call [`complete`](Self::complete) or another
+/// method that consumes the lead.
 ///
-/// Dropping a lead, by unwinding too, abandons the flight: the work may have happened, and the next follower takes over. Once
-/// another leader has taken over, every method returns [`Stale`](ErrorKind::Stale) and changes nothing.
+/// Dropping a lead, including during a panic, abandons the flight: the work may have taken effect,
+/// and the next follower takes over. Once another leader has taken over, every fallible method
+/// returns [`Stale`](ErrorKind::Stale) and has no effect.
 ///
 /// ```
 /// use onceflight::{Begin, DedupTable};
@@ -41,7 +43,7 @@ pub struct Lead<'t, K: Key, V: Value> {
     parts: LeadParts,
 }
 
-/// What a lead is without its table.
+/// The state of a lead without the reference to its table.
 #[derive(Clone, Copy)]
 pub(crate) struct LeadParts {
     id: LeadId,
@@ -50,7 +52,7 @@ pub(crate) struct LeadParts {
 }
 
 impl<'t, K: Key, V: Value> Lead<'t, K, V> {
-    /// For a lead that owns its table: takes this one apart, and abandons nothing.
+    /// Detaches the lead from its table reference without abandoning the flight.
     #[inline(always)]
     pub(crate) fn into_parts(self) -> LeadParts {
         let parts = self.parts;
@@ -58,7 +60,7 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
         parts
     }
 
-    /// The lead of that table again.
+    /// Reverses [`Self::into_parts`].
     #[inline(always)]
     pub(crate) fn of_parts<S>(table: &'t DedupTable<K, V, S>, parts: LeadParts) -> Self {
         Self { table: &table.table, hooks: &table.hooks, parts }
@@ -70,17 +72,22 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
         Self::of_parts(table, LeadParts { id, attempt, thread })
     }
 
-    /// Shares `value` with every follower, and keeps it for the ttl of the request or the table.
+    /// Shares `value` with all followers, and caches it for the TTL of the request or the table.
     ///
     /// # Errors
-    /// The value comes back in [`Refused`]. [`Stale`](ErrorKind::Stale): another leader took over.
-    /// [`TooLarge`](ErrorKind::TooLarge): nothing was settled, and the lead comes back too.
+    ///
+    /// Returns the value in a [`Refused`] with one of these errors:
+    ///
+    /// - [`Stale`](ErrorKind::Stale) if another leader has taken over.
+    /// - [`TooLarge`](ErrorKind::TooLarge) if the value exceeds `max_weight`. The flight is not
+    ///   settled, and the lead is returned too.
     #[inline(always)]
     pub fn complete(self, value: V) -> Result<(), Refused<'t, K, V>> {
         self.finish(value, None)
     }
 
-    /// [`complete`](Self::complete), with the response kept for `ttl`. Zero shares it without keeping it.
+    /// Like [`complete`](Self::complete), but caches the value for `ttl`. With zero, the value is
+    /// shared but not cached.
     #[inline(always)]
     pub fn complete_for(self, value: V, ttl: Duration) -> Result<(), Refused<'t, K, V>> {
         self.finish(value, Some(clock::span(ttl)))
@@ -93,11 +100,11 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
             return Ok(());
         }
         let (table, hooks) = (self.table, self.hooks);
-        Self::complete_seen(table, hooks, self.into_parts(), value, ttl)
+        Self::complete_slow(table, hooks, self.into_parts(), value, ttl)
     }
 
     #[inline(never)]
-    fn complete_seen(
+    fn complete_slow(
         table: &'t ValueTable<K, V>,
         hooks: &'t Hooks<K, V>,
         parts: LeadParts,
@@ -122,29 +129,33 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
         }
     }
 
-    /// Nothing happened in this attempt: the first follower leads, or all followers fail, by the table's
-    /// [`OnCancel`](crate::OnCancel). If an earlier attempt was lost, that one still counts as one that may have taken effect.
+    /// Reports that this attempt had no effect. Depending on the table's
+    /// [`OnCancel`](crate::OnCancel) policy, the first follower leads or all followers fail. An
+    /// earlier attempt that was lost still counts as possibly having taken effect.
     pub fn cancel(self) -> Result<(), Error> {
         self.settle(Settle::Cancel)
     }
 
-    /// Nothing happened, and the followers get this value instead of leading. It isn't kept.
+    /// Reports that this attempt had no effect, and gives `value` to the followers instead of
+    /// promoting one of them. The value is not cached.
     pub fn cancel_with(self, value: V) -> Result<(), Error> {
         self.settle(Settle::CancelWith(SharedValue::new(value)))
     }
 
-    /// The work may have taken effect. This does what dropping the lead does, and returns a result.
+    /// Gives up work that may have taken effect. This is equivalent to dropping the lead, but
+    /// reports errors.
     pub fn abandon(self) -> Result<(), Error> {
         self.settle(Settle::Abandon)
     }
 
-    /// The work may have taken effect, and the followers get this value. It isn't kept: the next begin takes over, by the table's
-    /// [`OnLeaseExpired`](crate::OnLeaseExpired).
+    /// Gives up work that may have taken effect, and gives `value` to the followers. The value is
+    /// not cached. Whether the next caller takes over depends on the table's
+    /// [`OnLeaseExpired`](crate::OnLeaseExpired) policy.
     pub fn abandon_with(self, value: V) -> Result<(), Error> {
         self.settle(Settle::AbandonWith(SharedValue::new(value)))
     }
 
-    /// The response can't be shared: every follower does its own work.
+    /// Reports that the result cannot be shared, so every follower must do the work itself.
     pub fn decline(self) -> Result<(), Error> {
         self.settle(Settle::Decline)
     }
@@ -182,29 +193,35 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
         result
     }
 
-    /// Makes the lease end `lease` from now. A lease that has ended can still be renewed, as long as nobody has taken over.
+    /// Sets the lease to expire `lease` from now. An expired lease can be renewed until another
+    /// caller takes over.
     pub fn renew(&self, lease: Duration) -> Result<(), Error> {
         self.table.renew(self.parts.id, Some(self.table.config.lease_of(lease)))
     }
 
-    /// A number that grows with every leader of a key, so that a resource can refuse requests of a leader that is late. In memory
-    /// it grows for the life of the process. Ask for it before the work begins: a leader that asks once another has taken over gets
-    /// 1, which is lower than any other number.
+    /// Returns a fencing token, which lets an external resource reject writes from a superseded
+    /// leader.
+    ///
+    /// The token increases with each leader of a key, for the lifetime of the process. Call this
+    /// method before starting the work: a leader that has already been superseded gets 1, which is
+    /// lower than any other token.
     pub fn fence(&self) -> u64 {
         if self.table.is_forked() { 1 } else { self.table.fence(self.parts.id) }
     }
 
-    /// 1 for the first leader of a flight, one more for each successor.
+    /// Returns the attempt number: 1 for the first leader of a flight, and one more for each
+    /// successor.
     pub fn attempt(&self) -> u32 {
         self.parts.attempt
     }
 
-    /// How many followers wait for the outcome. None, once another leader has taken over.
+    /// Returns the number of waiting followers, or zero if another leader has taken over.
     pub fn followers(&self) -> usize {
         if self.table.is_forked() { 0 } else { self.table.waiting(self.parts.id) }
     }
 
-    /// The [stale](crate::Builder::stale_for) value that this lead renews. With it the leader can answer at once, and work afterwards.
+    /// Returns the [stale](crate::Builder::stale_for) value that this lead is refreshing, so that
+    /// the leader can respond immediately and do the work afterwards.
     pub fn stale(&self) -> Option<V>
     where
         V: Clone,
@@ -212,17 +229,18 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
         self.table.stale(self.parts.id).map(SharedValue::into_value)
     }
 
-    /// What an earlier leader of this flight left for its successor.
+    /// Returns the flight's most recent checkpoint, which an earlier leader may have saved.
     pub fn checkpoint(&self) -> Result<Option<Arc<[u8]>>, Error> {
         self.table.details(self.parts.id).map(|details| details.checkpoint)
     }
 
-    /// Leaves bytes for a successor, such as how far the work has come. They replace the ones before.
+    /// Saves progress for a successor, replacing any previous checkpoint.
     pub fn set_checkpoint(&self, bytes: &[u8]) -> Result<(), Error> {
         self.table.set_checkpoint(self.parts.id, bytes)
     }
 
-    /// The flight is another leader's, so there is nothing to abandon. This thread doesn't count as its leader any more.
+    /// Disposes of a superseded lead. There is nothing to abandon, but deadlock detection must stop
+    /// counting it for this thread.
     fn lost(self) {
         deadlock::lead_settled(self.parts.thread);
         std::mem::forget(self);
@@ -236,8 +254,9 @@ impl<K: Key, V: Value> Drop for Lead<'_, K, V> {
     }
 }
 
-/// Gets the parts of a lead and not its address, as `complete_seen` does. So the compiler keeps a lead in registers. In memory it would
-/// be read in larger pieces than it was written in, and a processor waits for that as long as for a lock.
+/// Takes the lead's fields by value, like `complete_slow`, so that the compiler can keep a lead in
+/// registers. A lead in memory would be read with wider loads than it was written with, and that
+/// store-forwarding stall costs as much as a lock.
 #[inline(never)]
 fn abandon<K: Key, V: Value>(table: &ValueTable<K, V>, lead: LeadId, thread: u32) {
     if table.settle(lead, Settle::Abandon).is_err() {
@@ -251,7 +270,8 @@ impl<K: Key, V: Value> fmt::Debug for Lead<'_, K, V> {
     }
 }
 
-/// The lead of asynchronous work, which outlives the borrow of its caller. It is dropped if that work fails, panics or is dropped.
+/// A lead that owns a reference to its table, for work that outlives its caller's borrow. Dropping
+/// it abandons the flight.
 pub(super) struct DetachedLead<K: Key, V: Value> {
     table: Arc<ValueTable<K, V>>,
     hooks: Hooks<K, V>,
@@ -265,12 +285,12 @@ impl<K: Key, V: Value> DetachedLead<K, V> {
         Self { table, hooks, parts: lead.into_parts(), is_taken: false }
     }
 
-    /// What the followers poll. If another leader has taken over, nobody does.
+    /// Returns the work that the followers poll. A superseded lead gets work without followers.
     pub fn work(&self) -> Arc<SharedWork> {
         self.table.work(self.parts.id).unwrap_or_default()
     }
 
-    /// The lead, to be settled.
+    /// Takes the lead in order to settle it.
     pub fn take(&mut self) -> Lead<'_, K, V> {
         self.is_taken = true;
         Lead { table: &self.table, hooks: &self.hooks, parts: self.parts }
@@ -285,13 +305,13 @@ impl<K: Key, V: Value> Drop for DetachedLead<K, V> {
     }
 }
 
-/// A completion that was refused: why, the value, and the lead where it is still live.
+/// The error of a rejected completion. It returns the value and, if it can still be settled, the
+/// lead.
 ///
-/// Turning it into an [`Error`] (as `?` does) drops the value, and with it a live lead, which
-/// abandons.
+/// Converting it into an [`Error`], as `?` does, drops the value and abandons the lead.
 ///
-/// It borrows the table, and `?` alone can't turn it into every other error. `lead.complete(page).map_err(Error::from)?` always
-/// works.
+/// This type borrows the table, so `?` cannot convert it into every error type.
+/// `lead.complete(page).map_err(Error::from)?` always works.
 ///
 /// ```
 /// use onceflight::{Begin, DedupTable, ErrorKind};
@@ -304,11 +324,11 @@ impl<K: Key, V: Value> Drop for DetachedLead<K, V> {
 /// # Ok::<(), onceflight::Error>(())
 /// ```
 pub struct Refused<'t, K: Key, V: Value> {
-    /// Why.
+    /// The reason for the rejection.
     pub error: Error,
-    /// What was to be shared.
+    /// The value that was not shared.
     pub value: V,
-    /// The lead, if it may still settle.
+    /// The lead, if it can still be settled.
     pub lead: Option<Lead<'t, K, V>>,
 }
 

@@ -1,11 +1,12 @@
-//! Waits that take long are logged, with their leader: once for each lead.
+//! Logs long waits, once per lead.
 //!
-//! A table has one alarm for all its waits, whether a thread blocks for them or not. The first follower sets it. When it rings, a
-//! thread of the timer looks at all flights, and sets it again if anybody still waits. So a wait costs one look at the clock.
+//! A table has one timer for all its followers, blocking or not, and the first follower sets it.
+//! When it fires, a timer thread scans all flights and sets it again if any follower remains. A
+//! wait therefore costs one clock read.
 //!
-//! A line has no key, since keys may be secrets.
+//! Log messages omit the key, because keys may be secret.
 //!
-//! Lock order: the alarm → the timer's alarms. A logger is code of users, and is called with nothing locked.
+//! Lock order: `timer_key` → the timer. The logger is user code, so it is called with no lock held.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,92 +21,100 @@ use crate::platform::thread;
 use crate::platform::timer::{Alarm, AlarmKey};
 
 pub(super) struct LongWaits {
-    /// After how long a wait is logged.
+    /// The duration after which a wait is logged.
     pub after: Span,
-    alarm: Mutex<Option<AlarmKey>>,
-    /// Whether there is an alarm. Cleared before a walk: a follower that the walk doesn't find sees that, by the lock of its shard.
+    timer_key: Mutex<Option<AlarmKey>>,
+    /// Whether the timer is set. It is cleared before a scan, so the shard lock guarantees that a
+    /// follower missed by the scan sees `false`.
     is_set: AtomicBool,
 }
 
 impl LongWaits {
     pub fn new(after: Duration) -> Self {
-        // Models leap through time, and have no log.
+        // Models advance the clock in large steps, and have no logger.
         let after = if cfg!(onceflight_shuttle) { ENDLESS } else { clock::span(after) };
-        Self { after, alarm: Mutex::default(), is_set: AtomicBool::new(false) }
+        Self { after, timer_key: Mutex::default(), is_set: AtomicBool::new(false) }
     }
 }
 
-/// What a line says.
+/// The contents of one log message.
 struct LongWait {
-    /// Since when the oldest wait is long.
+    /// The time at which the oldest wait became long.
     from: Moment,
     callers: usize,
-    /// The thread that began the lead. `None`: another process leads.
+    /// The thread that began the lead, or `None` if another process leads.
     leader: Option<u32>,
     attempt: u32,
 }
 
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
-    /// Called after a caller has joined a queue.
+    /// Ensures that a check is scheduled. Call this after a follower has joined a queue.
     #[inline]
     pub(super) fn watch_waits(&self) {
         if !self.long_waits.is_set.load(Ordering::Relaxed) {
-            self.look_at_waits_at(clock::after(self.long_waits.after));
+            self.schedule_wait_check(clock::after(self.long_waits.after));
         }
     }
 
     #[cold]
-    pub(super) fn look_at_waits_at(&self, at: Moment) {
+    pub(super) fn schedule_wait_check(&self, at: Moment) {
         if at == NEVER {
             return;
         }
-        let mut alarm = self.long_waits.alarm.lock();
-        if self.is_closed() || alarm.is_some_and(|alarm| alarm.at() <= at) {
+        let mut timer_key = self.long_waits.timer_key.lock();
+        if self.is_closed() || timer_key.is_some_and(|timer_key| timer_key.at() <= at) {
             return;
         }
-        if let Some(later) = alarm.replace(self.reaper.set(at, self.alarmed(), Alarm::LongWaits)) {
+        if let Some(later) =
+            timer_key.replace(self.reaper.set(at, self.timer_handler(), Alarm::LongWaits))
+        {
             self.reaper.cancel(later);
         }
         self.long_waits.is_set.store(true, Ordering::Relaxed);
     }
 
-    /// The table is closed.
+    /// Cancels the timer when the table closes.
     pub(super) fn stop_watching_waits(&self) {
-        if let Some(alarm) = self.long_waits.alarm.lock().take() {
-            self.reaper.cancel(alarm);
+        if let Some(timer_key) = self.long_waits.timer_key.lock().take() {
+            self.reaper.cancel(timer_key);
         }
     }
 
-    /// The alarm has rung.
+    /// Scans all flights, logs their long waits and schedules the next scan.
     pub(super) fn log_long_waits(&self) {
         const PAUSE: Span = 10_000_000;
         {
-            let mut alarm = self.long_waits.alarm.lock();
-            *alarm = None;
+            let mut timer_key = self.long_waits.timer_key.lock();
+            *timer_key = None;
             self.long_waits.is_set.store(false, Ordering::Relaxed);
         }
         let (now, mut next, mut found) = (clock::now(), NEVER, Vec::new());
         for number in 0..SHARDS {
             for entry in self.shards.lock_number(number).entries.iter_mut() {
-                next = next.min(self.look_at(entry, now, &mut found));
+                next = next.min(self.check_waits(entry, now, &mut found));
             }
         }
-        // Walks over many flights must not take up a processor.
+        // The pause limits the CPU time spent scanning a large table.
         let ended = clock::now();
-        self.look_at_waits_at(next.max(ended + PAUSE.max(10 * (ended - now))));
+        self.schedule_wait_check(next.max(ended + PAUSE.max(10 * (ended - now))));
         for LongWait { from, callers, leader, attempt } in found {
             let waited = Duration::from_nanos(now - from + self.long_waits.after).as_secs();
-            let who = leader.map_or("another process leads".into(), |leader| {
+            let leader = leader.map_or("another process leads".into(), |leader| {
                 format!("is led from {} (attempt {attempt})", thread::describe(leader))
             });
-            log::warn!(target: "onceflight", "a caller has waited {waited} s for a key, which {who}; callers that wait: {callers}");
+            log::warn!(target: "onceflight", "a caller has waited {waited} s for a key, which {leader}; callers that wait: {callers}");
         }
     }
 
-    /// Returns when to look at this entry again.
-    fn look_at(&self, entry: &mut Entry<K, R>, now: Moment, found: &mut Vec<LongWait>) -> Moment {
+    /// Adds the entry's wait to `found` if it is long, and returns when to check it again.
+    fn check_waits(
+        &self,
+        entry: &mut Entry<K, R>,
+        now: Moment,
+        found: &mut Vec<LongWait>,
+    ) -> Moment {
         let Entry { flight, extras: Some(extras), thread, .. } = entry else { return NEVER };
-        let followers = extras.followers.0.values().map(|follower| follower.long_from);
+        let followers = extras.followers.0.values().map(|follower| follower.log_at);
         let from = followers.chain(extras.elsewhere).min().unwrap_or(NEVER);
         if now < from {
             return from;
@@ -117,7 +126,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             let callers = extras.followers.0.len() + usize::from(leader.is_none());
             found.push(LongWait { from, callers, leader, attempt });
         }
-        // The next leader gets a line, too.
+        // Checking again lets the wait be logged for the next leader too.
         now.saturating_add(self.long_waits.after)
     }
 }

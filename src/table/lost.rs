@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::entries::{Entries, Slot, hash_in};
 use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::{FlightEvent, LeadId};
-use super::table::{After, MemoryTable};
+use super::table::{Deferred, MemoryTable};
 use crate::platform::sync::Mutex;
 
 /// The maximum number of dormant flights in a table.
@@ -107,16 +107,23 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.dormant.push(ticket);
         let max_bytes = self.config.max_bytes / BYTE_LIMIT_DIVISOR;
         while let Some(Ticket { id, .. }) = self.dormant.pop_excess(max_bytes) {
-            let mut after = After::default();
+            let mut deferred = Deferred::default();
             {
-                let mine = self.parts.mine();
+                let local = self.threads.local();
                 let mut shard = self.shards.lock(hash_in(id));
                 let has_ticket =
                     |entry: &Entry<K, R>| entry.extras().is_some_and(|it| it.dormant == Some(id));
                 let Some(slot) = shard.entries.find(hash_in(id), has_ticket) else { continue };
-                self.pass(&mine, &mut shard.entries, slot, FlightEvent::MakeRoom, None, &mut after);
+                self.apply(
+                    &local,
+                    &mut shard.entries,
+                    slot,
+                    FlightEvent::Reclaim,
+                    None,
+                    &mut deferred,
+                );
             }
-            self.finish(after);
+            self.finish(deferred);
         }
     }
 }

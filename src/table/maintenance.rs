@@ -1,31 +1,31 @@
-//! What a table does by itself: it answers its alarms, drops what has expired, and makes room.
+//! Table maintenance: timer events, eviction, reclaiming lost flights, and shutdown.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::cached::CachedEntry;
 use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::{FlightEvent, LeadId};
-use super::kept::Kept;
 use super::shards::SHARDS;
-use super::table::{After, Hand, MemoryTable};
+use super::table::{Deferred, MemoryTable, ScanCursor};
 use super::window::Window;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, Moment, NEVER, Span};
 use crate::platform::timer::{Alarm, Alarmed};
 
 impl<K: StoredKey, R: StoredResponse> Alarmed for MemoryTable<K, R> {
-    fn ring(&self, alarm: Alarm) {
+    fn ring(&self, event: Alarm) {
         if self.is_forked() {
             return;
         }
-        match alarm {
-            Alarm::Flight { hash, id } => self.time_has_come(hash, LeadId::new(id)),
+        match event {
+            Alarm::Flight { hash, id } => self.on_flight_timer(hash, LeadId::new(id)),
             Alarm::Deadline { hash, id } => self.time_out(hash, &id),
             Alarm::LongWaits => self.log_long_waits(),
             Alarm::Expiry => {
-                *self.walk.lock() = None;
-                let next = self.window.walk(&self.shards);
+                *self.sweep.lock() = None;
+                let next = self.window.sweep(&self.shards);
                 if next != NEVER {
-                    self.plan_walk(next);
+                    self.schedule_sweep(next);
                 }
             }
         }
@@ -33,31 +33,32 @@ impl<K: StoredKey, R: StoredResponse> Alarmed for MemoryTable<K, R> {
 }
 
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
-    /// A lease has ended, or an offer, unless it was renewed or accepted meanwhile.
-    fn time_has_come(&self, hash: u32, id: Option<LeadId>) {
+    /// Handles the expiry of a lease or offer, which may since have been renewed or accepted.
+    fn on_flight_timer(&self, hash: u32, id: Option<LeadId>) {
         let Some(id) = id else { return };
-        let mut after = After::default();
+        let mut deferred = Deferred::default();
         {
-            let mine = self.parts.mine();
+            let local = self.threads.local();
             let mut shard = self.shards.lock(hash);
             let concerned = shard
                 .entries
                 .find(hash, |it| it.flight.is_led_by(id) || it.flight.is_offered_to(id));
             let Some(slot) = concerned else { return };
-            // This alarm has rung, so another one can be set for the same time.
-            shard.entries.at(slot).extras_or_new(&self.defaults).alarm = None;
-            self.pass(&mine, &mut shard.entries, slot, FlightEvent::Time, None, &mut after);
+            // Clearing the fired timer allows a new one to be set for the same time.
+            shard.entries.at(slot).extras_or_new(&self.defaults).timer_key = None;
+            self.apply(&local, &mut shard.entries, slot, FlightEvent::Time, None, &mut deferred);
         }
-        self.finish(after);
+        self.finish(deferred);
     }
 
-    /// The time of a follower is up that no thread blocks for. One that has an offer may still accept it.
+    /// Removes a non-blocking follower whose deadline has passed. A follower that has an offer
+    /// stays, and may still accept it.
     fn time_out(&self, hash: u32, id: &AtomicU64) {
-        let mut after = After::default();
+        let mut deferred = Deferred::default();
         {
-            let mine = self.parts.mine();
+            let local = self.threads.local();
             let mut shard = self.shards.lock(hash);
-            // Read under the lock, since the follower may get another number.
+            // The ID is read under the lock, because it changes when the follower is requeued.
             let Some(id) = LeadId::new(id.load(Ordering::Relaxed)) else { return };
             let waits =
                 shard.entries.find(hash, |it| it.has_follower(id) && !it.flight.is_offered_to(id));
@@ -65,41 +66,42 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             let entry = shard.entries.at(slot);
             let extras = entry.extras_or_new(&self.defaults);
             let state = extras.followers.time_out(id);
-            after.timed_out = extras.waiters.clone().zip(state);
-            self.set_alarm(entry, false);
-            mine.counters.left.increment();
-            mine.counters.timeouts.increment();
+            deferred.timed_out = extras.waiters.clone().zip(state);
+            self.update_timer(entry, false);
+            local.counters.left.increment();
+            local.counters.timeouts.increment();
         }
-        self.finish(after);
+        self.finish(deferred);
     }
 
-    /// Ends a flight that was lost and that nobody follows, so that another one has a place.
+    /// Reclaims a lost flight without followers, so that a new one can start. Returns `Overloaded`
+    /// if there is none.
     #[cold]
-    pub(super) fn make_room(&self) -> Result<(), Error> {
+    pub(super) fn free_capacity(&self) -> Result<(), Error> {
         const PAUSE: Span = 100_000_000;
-        let most = self.config.max_in_flight;
+        let max = self.config.max_in_flight;
         let full = || {
             let detail = format!(
-                "{most} keys are in flight, as many as max_in_flight allows; raise it, or try again later"
+                "{max} keys are in flight, as many as max_in_flight allows; raise it, or try again later"
             );
             Err(Error::new(ErrorKind::Overloaded, detail))
         };
-        let mut hand = self.reclaiming.lock();
-        // A flight may have ended while this thread waited for its turn.
-        if self.parts.has_places() {
+        let mut cursor = self.reclaiming.lock();
+        // A flight may have ended while this thread waited for the lock.
+        if self.threads.has_permits() {
             return Ok(());
         }
-        // A refused begin mustn't cost a look at every flight: none is lost before this moment.
+        // This check keeps each rejected begin from scanning every flight.
         let now = clock::now();
         if now < self.lost_from.load(Ordering::Relaxed) {
             return full();
         }
         self.lost_from.store(NEVER, Ordering::Relaxed);
         let (mut found, mut next) = (None, NEVER);
-        let start = hand.shard;
+        let start = cursor.shard;
         for number in (start..SHARDS).chain(0..start) {
-            hand.shard = number;
-            next = next.min(self.reclaim(&mut hand, now, &mut found));
+            cursor.shard = number;
+            next = next.min(self.reclaim(&mut cursor, now, &mut found));
             if found.is_some() {
                 break;
             }
@@ -107,81 +109,89 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         if found.is_some() {
             self.expect_loss(now);
         } else if next != NEVER {
-            // A flight that is overdue and not abandoned has followers, or is held: there is no hurry to look again. A long
-            // search must not take up a processor.
+            // Any overdue flight that remains has followers or is blocked, so the next search is
+            // not urgent. The pause limits the CPU time spent searching.
             let ended = clock::now();
             self.expect_loss(next.max(ended + PAUSE.max(10 * (ended - now))));
         }
-        drop(hand);
+        drop(cursor);
         match found {
-            Some(after) => {
-                self.finish(after);
+            Some(deferred) => {
+                self.finish(deferred);
                 Ok(())
             }
             None => full(),
         }
     }
 
-    /// Ends an abandoned flight of the shard at `hand`, if there is one. Returns when the next one may be lost.
-    fn reclaim(&self, hand: &mut Hand, now: Moment, found: &mut Option<After<K, R>>) -> Moment {
-        let mine = self.parts.mine();
-        let mut shard = self.shards.lock_number(hand.shard);
+    /// Reclaims one abandoned flight in the shard at `cursor`, if there is one. Returns the
+    /// earliest time at which another may be lost.
+    fn reclaim(
+        &self,
+        cursor: &mut ScanCursor,
+        now: Moment,
+        found: &mut Option<Deferred<K, R>>,
+    ) -> Moment {
+        let local = self.threads.local();
+        let mut shard = self.shards.lock_number(cursor.shard);
         let is_abandoned = |entry: &Entry<K, R>| entry.is_abandoned(now, self.policy);
-        let Some(slot) = shard.entries.search(&mut hand.entry, is_abandoned) else {
+        let Some(slot) = shard.entries.search(&mut cursor.entry, is_abandoned) else {
             return shard.entries.iter().map(|entry| entry.flight.until()).min().unwrap_or(NEVER);
         };
-        let after = found.insert(After::default());
-        self.pass(&mine, &mut shard.entries, slot, FlightEvent::MakeRoom, None, after);
+        let deferred = found.insert(Deferred::default());
+        self.apply(&local, &mut shard.entries, slot, FlightEvent::Reclaim, None, deferred);
         now
     }
 
-    /// Evicts responses until one of that weight fits, and counts that one.
+    /// Evicts responses until one of this weight fits, and reserves its capacity.
     #[cold]
     pub(super) fn evict_for(&self, weight: usize) -> Reservation<'_, K, R> {
         let mut evicted = Vec::new();
-        let early = self.window.make_room(&self.shards, weight, &mut evicted);
-        self.parts.mine().counters.evictions.add(early);
+        let early = self.window.free_capacity(&self.shards, weight, &mut evicted);
+        self.threads.local().counters.evictions.add(early);
         Reservation { window: &self.window, counted: Some(weight), _evicted: evicted }
     }
 
-    /// Has expired responses removed soon after `expires`. Look-ups are exact without that.
+    /// Schedules a sweep shortly after `expires`. Sweeps only free memory; lookups check expiry
+    /// themselves.
     #[cold]
-    pub(super) fn plan_walk(&self, expires: Moment) {
-        let mut walk = self.walk.lock();
+    pub(super) fn schedule_sweep(&self, expires: Moment) {
+        let mut sweep = self.sweep.lock();
         let at = self.window.plan(expires);
-        if self.is_closed() || walk.is_some_and(|alarm| alarm.at() <= at) {
+        if self.is_closed() || sweep.is_some_and(|timer_key| timer_key.at() <= at) {
             return;
         }
-        if let Some(alarm) = walk.take() {
-            self.reaper.cancel(alarm);
+        if let Some(timer_key) = sweep.take() {
+            self.reaper.cancel(timer_key);
         }
-        *walk = Some(self.reaper.set(at, self.alarmed(), Alarm::Expiry));
+        *sweep = Some(self.reaper.set(at, self.timer_handler(), Alarm::Expiry));
     }
 
-    /// Refuses new begins, and tells every follower. Leaders may still settle.
+    /// Rejects new callers and dismisses all followers. Leaders may still settle.
     pub fn close(&self) {
         if self.is_forked() {
             return;
         }
         self.closed.store(true, Ordering::Relaxed);
-        if let Some(alarm) = self.walk.lock().take() {
-            self.reaper.cancel(alarm);
+        if let Some(timer_key) = self.sweep.lock().take() {
+            self.reaper.cancel(timer_key);
         }
         self.stop_watching_waits();
         self.drain(FlightEvent::Close, Entry::needs_others);
     }
 
-    /// Waits while threads of the library drop what has expired. Nothing more expires once the table is closed.
+    /// Waits until background threads have finished dropping this table's expired responses. No new
+    /// sweep starts after the table is closed.
     #[cfg(not(onceflight_shuttle))]
     pub fn wait_for_destructors(&self, timeout: std::time::Duration) -> Result<(), Error> {
         let this = std::ptr::from_ref(self).addr();
-        crate::platform::timer::wait_while_ringing(Some(this), clock::after(clock::span(timeout)))
+        crate::platform::timer::wait_for_handlers(Some(this), clock::after(clock::span(timeout)))
     }
 
-    /// The owner of the table drops it.
+    /// Closes the table when its owner drops it.
     pub fn abolish(self: &std::sync::Arc<Self>) {
         if self.is_forked() {
-            // A thread of the parent may have been inside: nothing here can be trusted, or freed.
+            // A thread of the parent may have been modifying the table, so it is leaked.
             std::mem::forget(std::sync::Arc::clone(self));
         } else {
             self.close();
@@ -189,19 +199,21 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 }
 
-/// Room for a response, and those that made it. They are dropped once the room is used or given back: a destructor of a user may
-/// complete another key, which needs room, too, or panic.
+/// Reserved capacity for a response, and the entries that were evicted for it.
+///
+/// Those entries are dropped only after the capacity is used or released, because a user's
+/// destructor may panic, or complete another key that needs capacity too.
 pub(super) struct Reservation<'a, K, R> {
     window: &'a Window,
-    /// The weight of the response, which is counted and in no shard yet.
+    /// The reserved weight, until it is used or released.
     counted: Option<usize>,
-    _evicted: Vec<Kept<K, R>>,
+    _evicted: Vec<CachedEntry<K, R>>,
 }
 
 impl<K, R> Reservation<'_, K, R> {
-    /// The response is going into its shard, or it isn't kept after all.
-    pub fn settle(&mut self, kept: bool) {
-        if let Some(weight) = self.counted.take().filter(|_| !kept) {
+    /// Commits the reservation if the response is being cached, and otherwise releases it.
+    pub fn settle(&mut self, cached: bool) {
+        if let Some(weight) = self.counted.take().filter(|_| !cached) {
             self.window.release(weight);
         }
     }

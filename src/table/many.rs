@@ -1,11 +1,13 @@
-//! Many keys in one call: what all tables share of it.
+//! The batch algorithm behind `run_many`, shared by all tables.
 //!
-//! A *batch* is the requests of one call. It goes in rounds. The first round begins all requests, and waits for nobody. Each later round
-//! waits for one request, and then takes the outcomes that the others have by then. The caller works for the leads of a round, and settles
-//! them before the next one.
+//! A *batch* consists of the requests of one call, and proceeds in rounds. The first round begins
+//! every request without waiting. Each later round waits for one request and then collects any
+//! other outcomes that are ready. The caller does the work for a round's leads and settles them
+//! before the next round.
 //!
-//! So a batch never waits while it leads. It is offered the lead only for the key that it is waiting
-//! for, and is paused in all other queues, so a busy batch delays no other caller.
+//! A batch therefore never waits while it holds a lead. It is offered the lead only for the key
+//! that it is waiting for, and is paused in all other queues, so a busy batch delays no other
+//! caller.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -19,17 +21,18 @@ use super::{Outcome, Role};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::Moment;
 
-/// Some requests of a batch, by their places, and their outcomes.
+/// The outcomes of one round, each with the index of its request.
 pub(crate) type Round<T> = Vec<(usize, Result<T, Error>)>;
 
-/// What `run_many` returns: for each key what `run` would.
+/// The result of `run_many`, with one element per key.
 pub(crate) type Outcomes<V> = Vec<Result<Outcome<V>, Error>>;
 
-/// A batch as `run_many` sees it. It owns its leads, and abandons them if it is dropped.
+/// A batch of requests. It owns its leads, and abandons them if it is dropped.
 pub(crate) trait Batch {
     type Value: Clone;
 
-    /// The next round, unless all requests have an outcome. The batch keeps its leads.
+    /// Returns the next round, or `None` if every request has an outcome. The batch retains the
+    /// round's leads.
     fn next(&mut self) -> Option<Round<Arrived<Self::Value, ()>>>;
 
     /// Settles the leads of the round.
@@ -38,13 +41,13 @@ pub(crate) trait Batch {
     fn abandon(&mut self);
 }
 
-/// For each request, the place of the first one that is equal to it. Only that one is begun.
+/// Maps each request to the index of the first equal request, which is the only one that begins.
 pub(crate) fn firsts<T: Hash + Eq>(requests: impl Iterator<Item = T>) -> Vec<usize> {
     let mut seen = HashMap::with_capacity(requests.size_hint().0);
     requests.enumerate().map(|(place, request)| *seen.entry(request).or_insert(place)).collect()
 }
 
-/// Takes a batch to its end.
+/// Runs a batch until every request has an outcome.
 pub(crate) fn run<B: Batch, E>(
     mut batch: B,
     firsts: &[usize],
@@ -78,7 +81,7 @@ pub(crate) fn run<B: Batch, E>(
             batch.abandon();
             let (got, wanted) = (values.len(), missing.len());
             let detail = format!(
-                "the work returned {got} results for {wanted} keys, so none is kept; return one for each key, in their order"
+                "the work returned {got} results for {wanted} keys, so none is cached; return one result per key, in order"
             );
             for place in missing {
                 outcomes[place] = Some(Err(Error::new(ErrorKind::Invalid, detail.clone())));
@@ -95,20 +98,24 @@ pub(crate) fn run<B: Batch, E>(
     Ok(outcomes.into_iter().map(|it| it.expect("each request was in a round")).collect())
 }
 
-/// For a request that was made by another table than the one that runs it.
+/// Returns the error for a request that was created by a different table.
 pub(crate) fn of_another_table() -> Error {
-    Error::new(ErrorKind::Invalid, "this request is another table's; make it by this table")
+    Error::new(
+        ErrorKind::Invalid,
+        "this request belongs to another table; create it with this table's `request`",
+    )
 }
 
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
-    /// Whether a lead is still to be settled. Unlike a settle, this counts no stale lead.
+    /// Returns whether a lead can still be settled, without counting a superseded one in the
+    /// statistics.
     pub fn has_lead(&self, lead: LeadId) -> bool {
         self.find_lead(lead).is_some()
     }
 }
 
-/// The requests of a batch that follow other callers of a table in memory. They keep their places in the queues while the batch works, so
-/// they get results that aren't kept.
+/// The requests of a batch that follow other callers of an in-memory table. They stay queued while
+/// the batch works, so they also receive results that are not cached.
 pub(crate) struct Followers<K: StoredKey, R: StoredResponse>(Vec<Following<K, R>>);
 
 pub(crate) struct Following<K: StoredKey, R: StoredResponse> {
@@ -127,12 +134,12 @@ impl<K: StoredKey, R: StoredResponse> Followers<K, R> {
         Self(all)
     }
 
-    /// The place of the request that the next round waits for.
+    /// Returns the index of the request that the next round waits for.
     pub fn awaited(&self) -> Option<usize> {
         self.0.first().map(|it| it.place)
     }
 
-    /// The next round. It is empty if nothing has come until `until`.
+    /// Returns the next round, which is empty if no outcome arrives before `until`.
     pub fn next(&mut self, until: Moment) -> Round<Arrived<R>> {
         let Some(Following { place, deadline, waiter, .. }) = self.0.first_mut() else {
             return Vec::new();

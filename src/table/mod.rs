@@ -1,30 +1,18 @@
-//! The table in memory: leaders, followers, and the responses that are kept.
+//! The in-memory table.
 //!
-//! | file | its one job | builds on |
-//! |-|-|-|
-//! | `policy.rs`, `config.rs` | who may lead after a leader that didn't complete; all that can be chosen | nothing |
-//! | `flight.rs` | the state machine: which state follows an event, and what has to be done | `policy.rs` |
-//! | `work.rs` | asynchronous work that all its callers poll | nothing |
-//! | `waiters.rs`, `deadlock.rs` | how followers sleep and wake; waits that would never end | `flight.rs`, `work.rs` |
-//! | `entry.rs`, `entries.rs` | a key in flight; those of a shard, and the numbers of leads | the files above |
-//! | `kept.rs`, `slab.rs`, `places.rs`, `heap.rs` | a response that is kept; those of a shard; their index; what their end needs of the allocator | `entry.rs` |
-//! | `shards.rs` | where a key is, and its lock | `entries.rs`, `slab.rs` |
-//! | `stats.rs`, `threads.rs` | counters; what each thread has of its own | `entry.rs` |
-//! | `window.rs` | how many responses are kept, and when they expire | `shards.rs` |
-//! | `table.rs` | an event changes a flight: lock, ask the state machine, carry out the effects | the files above |
-//! | `maintenance.rs`, `long_waits.rs` | alarms, expired responses, room for others, the end of the table; the log of long waits | `table.rs` |
-//! | `lost.rs` | how many flights without a leader are retained | `table.rs` |
-//! | `stale.rs`, `backoff.rs`, `refresh.rs` | results that outlast their ttl, beside the flights that renew them | `table.rs` |
-//! | `begin.rs`, `settle.rs`, `hand_over.rs` | what callers and leaders do | the files above |
-//! | `shared.rs`, `values.rs`, `bytes.rs` | values that callers share; keys and values of Rust types; keys of bytes | `settle.rs` |
-//! | `lead.rs`, `follower.rs`, `request.rs`, `cache.rs`, `try_run.rs`, `many.rs`, `run_async.rs`, `builder.rs`, this file | the public interface | the files above |
+//! Start with `flight.rs`, the state machine for one key, and `table.rs`, which applies its events
+//! under the lock of a shard. `begin.rs` and `settle.rs` implement the operations of callers and
+//! leaders on top of those two. The public types wrap the same `MemoryTable` that the C ABI and the
+//! store-backed tables use.
 
+mod arena;
 mod backoff;
-#[allow(clippy::unnecessary_box_returns)] // shards own the boxes of their flights
+#[allow(clippy::unnecessary_box_returns)] // Shards store their flights in boxes.
 mod begin;
 mod builder;
 mod bytes;
 mod cache;
+mod cached;
 mod config;
 mod deadlock;
 #[allow(clippy::unnecessary_box_returns)]
@@ -35,31 +23,30 @@ mod flight;
 mod follower;
 #[cfg(feature = "capi")]
 mod hand_over;
-mod heap;
-mod kept;
+mod index;
 mod lead;
 mod long_waits;
 mod lost;
 mod maintenance;
 pub(crate) mod many;
-mod places;
 mod policy;
 mod refresh;
 mod request;
 mod run_async;
 mod settle;
 mod shards;
-// Values are stored in place where they fit.
+// Common value types are stored inline, which needs type punning.
 #[allow(unsafe_code)]
 mod shared;
 mod slab;
 mod stale;
 mod stats;
-#[allow(clippy::module_inception)] // it is the table; the others are its parts
+#[allow(clippy::module_inception)] // This module holds the table's core type.
 mod table;
-// Cells that one thread owns: a lock for each would cost a cycle a third more.
+// Per-thread state uses unsynchronized cells, because a lock would make a begin and complete cycle
+// a third slower.
 #[allow(unsafe_code, clippy::unnecessary_box_returns)]
-mod threads;
+mod per_thread;
 mod try_run;
 mod values;
 mod waiters;
@@ -88,7 +75,7 @@ use entry::Refresh;
 use values::{Borrowed, Hooks, ValueTable};
 
 pub(crate) mod internal {
-    //! What the C ABI, tables over a store and sessions build on.
+    //! The parts of the table that the C ABI, store-backed tables and sessions use.
     pub(crate) use super::backoff::Backoff;
     pub(crate) use super::begin::{Arrived, Follow, Granted, MemoryAsk, MemoryBegun, Query};
     pub(crate) use super::bytes::{BytesKey, BytesQuery};
@@ -106,20 +93,17 @@ pub(crate) mod internal {
     pub(crate) use super::work::{Share, SharedWork};
 }
 
-/// Makes identical requests run once. For each key one caller, the *leader*, does the work. The other callers with that key get
-/// its result.
+/// An in-memory table that deduplicates concurrent requests by key.
 ///
-/// | state of a key | `begin` | `complete` | `cancel` | abandoned, or the lease has ended | `decline` |
-/// |-|-|-|-|-|-|
-/// | vacant | leads | | | | |
-/// | in flight | waits; `Shared` after the completion | the followers get the value; it is kept for its ttl | the first follower leads, or all get `Cancelled` | the first follower, or the next caller, leads; or `Unknown`, by policy | all followers get `Bypass` |
-/// | completed | `Replayed`, until the ttl has passed | | | | |
-/// | [stale](Builder::stale_for) | leads; `Replayed` while another caller leads | the new value takes its place | the old value stays | the same | the same |
-/// | unknown | `Unknown`; leads with `recover` | by the old leader, until another one leads | | | |
+/// The first caller for a key becomes its *leader* and does the work. Callers that arrive while the
+/// work is running become *followers*: they wait and receive a clone of the leader's value. By
+/// default the value is then discarded; set [`completed_ttl`](Builder::completed_ttl) to cache it
+/// for later callers.
 ///
-/// Share the table by reference or in an `Arc`. All methods may be called from any thread. Callers with different keys never
-/// wait for each other, and no code of yours runs under a lock, except the `Eq` of a key. In the child of a fork, an inherited
-/// table returns [`Forked`](crate::ErrorKind::Forked).
+/// Most programs need only [`run`](Self::run), [`try_run`](Self::try_run) or
+/// [`run_async`](Self::run_async). Use [`begin`](Self::begin) to control how the work is settled.
+///
+/// # Examples
 ///
 /// ```
 /// use onceflight::{DedupTable, Role};
@@ -129,13 +113,30 @@ pub(crate) mod internal {
 /// assert_eq!((outcome.value, outcome.role), (42, Role::Led));
 /// # Ok::<(), onceflight::Error>(())
 /// ```
+///
+/// # Key states
+///
+/// | State | `begin` | `complete` | `cancel` | Lead abandoned or lease expired | `decline` |
+/// |-|-|-|-|-|-|
+/// | Vacant | Leads | | | | |
+/// | In flight | Waits, then returns `Shared` | Followers receive the value, which is cached for its TTL | The first follower leads, or all get `Cancelled` | The first follower or the next caller leads, or all get `Unknown`, depending on the policy | All followers get `Bypass` |
+/// | Completed | Returns `Replayed` until the TTL expires | | | | |
+/// | [Stale](Builder::stale_for) | Leads, or returns `Replayed` if another caller leads | Replaces the old value | The old value stays | The old value stays | The old value stays |
+/// | Unknown | Returns `Unknown`, or leads with `recover` | Accepted from the old leader until another caller leads | | | |
+///
+/// # Concurrency
+///
+/// Share the table by reference or in an `Arc`; every method may be called from any thread. A
+/// caller never waits for the work of a different key. The only user code that runs under a lock is
+/// the key's `Eq` implementation. After a fork, a table that the child inherited returns
+/// [`Forked`](crate::ErrorKind::Forked).
 pub struct DedupTable<K: Key, V: Value, S = RandomState> {
     table: Arc<ValueTable<K, V>>,
     hooks: Hooks<K, V>,
     hasher: S,
 }
 
-/// What [`DedupTable::begin`] returns.
+/// The result of [`DedupTable::begin`].
 ///
 /// ```
 /// use onceflight::{Begin, DedupTable};
@@ -155,17 +156,18 @@ pub struct DedupTable<K: Key, V: Value, S = RandomState> {
 #[must_use = "a dropped lead abandons its flight"]
 #[derive(Debug)]
 pub enum Begin<'t, K: Key, V: Value> {
-    /// This caller does the work, and settles the lead.
+    /// This caller is the leader. It must do the work and settle the lead.
     Lead(Lead<'t, K, V>),
-    /// The value of the leader that this caller waited for.
+    /// The value produced by the leader that this caller waited for.
     Shared(V),
-    /// A value that was kept.
+    /// A cached value.
     Replayed(V),
-    /// The leader declined to share its value. Do the work yourself; there is nothing to settle.
+    /// The leader declined to share its value. This caller must do the work itself, and has no lead
+    /// to settle.
     Bypass,
 }
 
-/// What [`DedupTable::try_begin`] returns.
+/// The result of [`DedupTable::try_begin`].
 ///
 /// ```
 /// use onceflight::{Begin, DedupTable, TryBegin};
@@ -177,18 +179,18 @@ pub enum Begin<'t, K: Key, V: Value> {
 /// assert!(matches!(follower.wait()?, Begin::Shared(42)));
 /// # Ok::<(), onceflight::Error>(())
 /// ```
-#[must_use = "a dropped lead abandons its flight, and a dropped follower leaves the line"]
+#[must_use = "a dropped lead abandons its flight, and a dropped follower leaves the queue"]
 #[derive(Debug)]
 pub enum TryBegin<'t, K: Key, V: Value, S = RandomState> {
-    /// This caller does the work, and settles the lead.
+    /// This caller is the leader. It must do the work and settle the lead.
     Lead(Lead<'t, K, V>),
-    /// Another caller leads. The follower waits in the queue.
+    /// Another caller is the leader, and this one has joined the queue of followers.
     Follower(Follower<'t, K, V, S>),
-    /// A value that was kept.
+    /// A cached value.
     Replayed(V),
 }
 
-/// What [`DedupTable::run`] returns: the value, and where it comes from.
+/// The result of [`DedupTable::run`]: a value and how the caller obtained it.
 ///
 /// ```
 /// use onceflight::{DedupTable, Outcome, Role};
@@ -199,13 +201,13 @@ pub enum TryBegin<'t, K: Key, V: Value, S = RandomState> {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome<V> {
-    /// The value.
+    /// The result of the work.
     pub value: V,
-    /// Who did the work.
+    /// How the caller obtained the value.
     pub role: Role,
 }
 
-/// How a caller got its value.
+/// How a caller obtained its value.
 ///
 /// ```
 /// use onceflight::{DedupTable, Role};
@@ -219,24 +221,25 @@ pub struct Outcome<V> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Role {
-    /// It did the work, and the followers got its value, unless that weighs more than
+    /// The caller did the work. Its followers received the value, unless the value exceeds
     /// [`max_weight`](crate::Builder::max_weight).
     Led,
-    /// It waited for the leader.
+    /// The caller waited for the leader and received its value.
     Shared,
-    /// The value was kept.
+    /// The value came from the cache.
     Replayed,
     /// The leader declined to share its value, so this caller did its own work.
     Bypassed,
-    /// It did the work, but another leader had taken over. The value belongs to this caller alone, and the followers get
-    /// another one.
+    /// The caller did the work, but another leader had taken over. Only this caller has the value;
+    /// the followers receive the new leader's.
     Overtaken,
-    /// It did the work, but the store can't be reached. This process goes on storing the value. If the process ends before, or
-    /// the store is away for most of the lease, the work may run again. This happens only over a store.
+    /// The caller did the work, but the store is unavailable. The process keeps retrying the write.
+    /// The work may run again if the process exits first, or if the store stays unavailable for
+    /// most of the lease. Only store-backed tables return this role.
     Unrecorded,
-    /// It did the work, but the response was too large to keep. The value belongs to this caller alone, and all others get
-    /// [`NotKept`](crate::ErrorKind::NotKept). In memory, this happens only with
-    /// [`at_most_once`](Builder::at_most_once).
+    /// The caller did the work, but the response was too large to store. Only this caller has the
+    /// value; all others get [`NotKept`](crate::ErrorKind::NotKept). An in-memory table returns
+    /// this role only with [`at_most_once`](Builder::at_most_once).
     NotKept,
 }
 
@@ -245,12 +248,13 @@ where
     K: Hash + Key,
     V: Clone + Value,
 {
-    /// A table that keeps nothing: only callers that wait share a value. [`Builder`] has the options.
+    /// Creates a table that caches nothing, so only concurrent callers share a value. Use
+    /// [`builder`](Self::builder) to configure a table.
     pub fn new() -> Self {
         Self::builder().build()
     }
 
-    /// Sets the options of a table.
+    /// Returns a [`Builder`] with the default options.
     pub fn builder() -> Builder<K, V> {
         Builder::new()
     }
@@ -262,19 +266,30 @@ where
     V: Clone + Value,
     S: BuildHasher,
 {
-    /// Calls `work`, or waits for the caller that is calling it.
+    /// Calls `work`, or waits for the result if another caller is already running the work for
+    /// `key`.
     ///
-    /// If `work` panics, the first follower leads, and the panic continues. For work that can fail,
-    /// use [`try_run`](Self::try_run): an `Err` that is returned here as a value is cached like any
-    /// other, unless [`retain`](Builder::retain) rejects it.
+    /// If `work` panics, the panic propagates to this caller and the first follower becomes the
+    /// leader. For work that can fail, use [`try_run`](Self::try_run): an `Err` that is returned
+    /// here as a value is cached like any other, unless [`retain`](Builder::retain) rejects it.
     ///
-    /// For asynchronous work, call [`run_async`](Self::run_async). Around work that is parallel by rayon, put `onceflight::isolate`.
+    /// For asynchronous work, use [`run_async`](Self::run_async). Wrap work that uses rayon in
+    /// `onceflight::isolate`.
     ///
     /// # Errors
-    /// [`WouldDeadlock`](crate::ErrorKind::WouldDeadlock): `work` needs the result of its own key, directly or through other
-    /// threads. [`Closed`](crate::ErrorKind::Closed), [`Overloaded`](crate::ErrorKind::Overloaded),
-    /// [`Unknown`](crate::ErrorKind::Unknown), [`Mismatch`](crate::ErrorKind::Mismatch),
-    /// [`Cancelled`](crate::ErrorKind::Cancelled), [`Forked`](crate::ErrorKind::Forked).
+    ///
+    /// - [`WouldDeadlock`](crate::ErrorKind::WouldDeadlock) if `work` needs the result of its own
+    ///   key, directly or through other threads.
+    /// - [`Overloaded`](crate::ErrorKind::Overloaded) if `max_in_flight` or `max_waiters` is
+    ///   reached.
+    /// - [`Mismatch`](crate::ErrorKind::Mismatch) if the key is in use with a different
+    ///   fingerprint.
+    /// - [`Cancelled`](crate::ErrorKind::Cancelled) if the leader cancels under
+    ///   [`OnCancel::FailAll`].
+    /// - [`Unknown`](crate::ErrorKind::Unknown) or [`NotKept`](crate::ErrorKind::NotKept) if
+    ///   [`at_most_once`](Builder::at_most_once) forbids repeating work that left no value.
+    /// - [`Closed`](crate::ErrorKind::Closed) or [`Forked`](crate::ErrorKind::Forked) if the table
+    ///   is no longer usable.
     pub fn run<Q>(&self, key: &Q, work: impl FnOnce() -> V) -> Result<Outcome<V>, Error>
     where
         K: Borrow<Q>,
@@ -284,8 +299,10 @@ where
         self.request(key).run(work)
     }
 
-    /// Leads, or waits for the leader as long as it takes. In a task, prefer [`begin_async`](Self::begin_async): see
-    /// [what blocking there costs](crate::asynchronous#calls-that-block).
+    /// Becomes the leader for `key`, or blocks without a timeout until the current leader settles.
+    ///
+    /// In an async task, prefer [`begin_async`](Self::begin_async); see [the cost of blocking
+    /// there](crate::asynchronous#calls-that-block).
     #[inline]
     pub fn begin<Q>(&self, key: &Q) -> Result<Begin<'_, K, V>, Error>
     where
@@ -293,11 +310,11 @@ where
         Q: Hash + Eq + ToOwned + ?Sized,
         Q::Owned: Into<K>,
     {
-        Request::begin_usual(self, self.query(key), 0, Refresh::Always)
+        Request::begin_default(self, self.query(key), 0, Refresh::Always)
     }
 
-    /// Leads, or waits for the leader for at most `timeout`. Then the error is [`Timeout`](crate::ErrorKind::Timeout). With
-    /// zero it doesn't wait.
+    /// Like [`begin`](Self::begin), but returns [`Timeout`](crate::ErrorKind::Timeout) after
+    /// waiting for `timeout`. With a zero timeout it never waits.
     pub fn begin_timeout<Q>(&self, key: &Q, timeout: Duration) -> Result<Begin<'_, K, V>, Error>
     where
         K: Borrow<Q>,
@@ -307,7 +324,7 @@ where
         self.request(key).timeout(timeout).begin()
     }
 
-    /// Leads, or joins the queue without blocking.
+    /// Becomes the leader for `key`, or joins its followers without blocking.
     pub fn try_begin<Q>(&self, key: &Q) -> Result<TryBegin<'_, K, V, S>, Error>
     where
         K: Borrow<Q>,
@@ -317,7 +334,7 @@ where
         self.request(key).try_begin()
     }
 
-    /// A request with its own timeout, ttl, lease or fingerprint.
+    /// Creates a request that can have its own timeout, TTL, lease and fingerprint.
     #[inline(always)]
     pub fn request<'r, Q>(&self, key: &'r Q) -> Request<'_, 'r, K, V, S, Q>
     where
@@ -335,8 +352,10 @@ where
     V: Value,
     S: BuildHasher,
 {
-    /// Drops a value that is kept. If the key is in flight, its followers still get the leader's value, but it isn't kept, and
-    /// the next caller leads anew. Returns whether there was anything to forget.
+    /// Removes the cached value of `key`. Returns whether the key was cached or in flight.
+    ///
+    /// If the key is in flight, its current followers still receive the leader's value, but that
+    /// value is not cached and the next caller starts a new flight.
     pub fn forget<Q>(&self, key: &Q) -> Result<bool, Error>
     where
         K: Borrow<Q>,
@@ -346,15 +365,15 @@ where
         self.table.forget(self.query(key))
     }
 
-    /// Drops a value that is kept, if `is` knows it. A flight, or another value, stays. `is` runs with the shard locked, so it must
-    /// run no code of users.
+    /// Removes the cached value of `key` if `is` returns `true` for it. A running flight is not
+    /// affected. `is` runs under the shard lock, so it must not call user code.
     pub(crate) fn forget_if<Q>(&self, key: &Q, is: impl FnOnce(&V) -> bool) -> Result<bool, Error>
     where
         K: Borrow<Q>,
         Q: Hash + Eq + ToOwned + ?Sized,
         Q::Owned: Into<K>,
     {
-        self.table.forget_if(self.query(key), |kept| is(kept))
+        self.table.forget_if(self.query(key), |cached| is(cached))
     }
 
     #[inline(always)]
@@ -364,22 +383,22 @@ where
 }
 
 impl<K: Key, V: Value, S> DedupTable<K, V, S> {
-    /// Refuses new callers, and ends all waits with [`Closed`](crate::ErrorKind::Closed). Leads can still be settled. Dropping
-    /// a table closes it.
+    /// Rejects new callers and ends all waits with [`Closed`](crate::ErrorKind::Closed). Existing
+    /// leads can still be settled. Dropping a table closes it.
     pub fn close(&self) {
         self.table.close();
     }
 
-    /// Counters. In the child of a fork they are zero.
+    /// Returns a snapshot of the table's counters. They are all zero in the child of a fork.
     pub fn stats(&self) -> Stats {
         self.table.stats()
     }
 
-    /// Rings the alarms that the model's clock has passed.
+    /// Fires the timers that are due on the model's clock.
     #[cfg(onceflight_shuttle)]
     pub fn tick(&self) {
-        self.table.alarms.ring_due();
-        self.table.reaper.ring_due();
+        self.table.timer.fire_due();
+        self.table.reaper.fire_due();
     }
 }
 

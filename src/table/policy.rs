@@ -1,8 +1,8 @@
-//! Who may lead after a leader that didn't complete.
+//! Policies that decide which caller leads after a leader fails to complete.
 
 use crate::platform::clock::Span;
 
-/// What happens to the followers when a leader cancels.
+/// The policy for followers whose leader cancels.
 ///
 /// ```
 /// use onceflight::{DedupTable, OnCancel};
@@ -13,14 +13,14 @@ use crate::platform::clock::Span;
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnCancel {
-    /// The first follower leads.
+    /// The first follower becomes the leader.
     #[default]
     Promote,
     /// All followers get [`Cancelled`](crate::ErrorKind::Cancelled).
     FailAll,
 }
 
-/// What happens after a leader was lost: it abandoned its key, or its lease has ended.
+/// The policy for a key whose leader is lost, because it abandoned the key or its lease expired.
 ///
 /// ```
 /// use onceflight::{Begin, DedupTable, ErrorKind, OnLeaseExpired};
@@ -35,41 +35,42 @@ pub enum OnCancel {
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnLeaseExpired {
-    /// The first follower, or else the next caller, leads. The work may run twice. Other systems can distinguish the two by the
-    /// fence.
+    /// The first follower, or else the next caller, becomes the leader. The work may run twice;
+    /// external systems can tell the attempts apart by their [fence](crate::Lead::fence).
     #[default]
     TakeOver,
-    /// Nobody leads, and callers get [`Unknown`](crate::ErrorKind::Unknown), until the old leader completes, a request with
-    /// `recover` leads and completes, or the key is forgotten. If the request with `recover` cancels, that says nothing about the
-    /// lost attempt: to free the key, forget it.
+    /// The key is blocked. Callers get [`Unknown`](crate::ErrorKind::Unknown) until the old leader
+    /// completes, a request with `recover` completes, or the key is forgotten. Cancelling the
+    /// recovering request does not unblock the key, because the outcome of the lost attempt is
+    /// still unknown.
     Hold,
 }
 
-/// Why a lead is free.
+/// The reason why a flight needs a new leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// The last leader cancelled: nothing happened.
+    /// The previous leader cancelled, so its work had no effect.
     Cancelled,
-    /// The last leader was lost: its work may have taken effect.
+    /// The previous leader was lost, so its work may have taken effect.
     Lost,
 }
 
-/// How a table is set up, as far as it decides who leads.
+/// The options that determine which caller leads.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Policy {
     pub on_cancel: OnCancel,
     pub on_lease_expired: OnLeaseExpired,
-    /// How long a lead is on offer to a follower that no thread blocks for.
+    /// How long a non-blocking follower has to accept the lead.
     pub offer: Span,
 }
 
 impl Policy {
-    /// Whether a caller may lead where the last leader was lost.
+    /// Returns whether a caller may replace a lost leader.
     pub(super) fn takes_over(self, recovers: bool) -> bool {
         recovers || self.on_lease_expired == OnLeaseExpired::TakeOver
     }
 
-    /// Whether the next follower leads after a cancel.
+    /// Returns whether the next follower leads after a cancellation.
     pub(super) fn promotes(self) -> bool {
         self.on_cancel == OnCancel::Promote
     }

@@ -1,4 +1,4 @@
-//! One request with terms of its own.
+//! Requests with per-call options.
 
 mod many;
 
@@ -18,7 +18,8 @@ use crate::error::Error;
 use crate::platform::clock::{self, FOREVER, NEVER};
 use crate::platform::thread;
 
-/// A request with its own timeout, lease, ttl, fingerprint and flags. What you don't set is as the table has it.
+/// A request with its own timeout, lease, TTL, fingerprint and flags. Options that are not set
+/// default to those of the table.
 ///
 /// ```
 /// use onceflight::DedupTable;
@@ -73,19 +74,20 @@ where
         }
     }
 
-    /// How long to wait for the leader. With zero it doesn't wait. By default there is no limit.
+    /// Sets how long to wait for the leader. With zero the request never waits. By default there is
+    /// no limit.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// The lease, if this request leads.
+    /// Sets the lease that applies if this request becomes the leader.
     pub fn lease(mut self, lease: Duration) -> Self {
         self.lease = Some(lease);
         self
     }
 
-    /// How long the value is kept, if this request leads.
+    /// Sets how long the value is cached if this request becomes the leader.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -93,21 +95,23 @@ where
 
     stale_options!(self => self.staleness.get_or_insert(self.table.table.config.staleness));
 
-    /// Bytes that identify the payload. If the key is in use with other bytes, the request gets
-    /// [`Mismatch`](crate::ErrorKind::Mismatch). No fingerprint equals only no fingerprint.
+    /// Sets bytes that identify the payload. If the key is in use with a different fingerprint, the
+    /// request fails with [`Mismatch`](crate::ErrorKind::Mismatch). A request without a fingerprint
+    /// matches only other requests without one.
     pub fn fingerprint(mut self, fingerprint: &'r [u8]) -> Self {
         self.fingerprint = Some(fingerprint);
         self
     }
 
-    /// Allows this request to lead where an earlier attempt may have taken effect. Check its effect before.
+    /// Allows this request to lead even if an earlier attempt may have taken effect. Check the
+    /// effect of that attempt before repeating the work.
     pub fn recover(mut self) -> Self {
         self.recover = true;
         self
     }
 
-    /// Promises to settle the lead on this thread. Then a wait that would never end is found, and returns
-    /// [`WouldDeadlock`](crate::ErrorKind::WouldDeadlock).
+    /// Promises that the lead will be settled on this thread. This enables deadlock detection: a
+    /// wait that could never end returns [`WouldDeadlock`](crate::ErrorKind::WouldDeadlock).
     pub fn same_thread(mut self) -> Self {
         self.same_thread = true;
         self
@@ -120,21 +124,26 @@ where
         self
     }
 
-    /// Leads, or waits for the value.
+    /// Becomes the leader, or waits for the current one. See [`DedupTable::begin`].
     pub fn begin(self) -> Result<Begin<'t, K, V>, Error> {
-        if self.is_usual() {
+        if self.has_default_options() {
             let thread = if self.same_thread { thread::serial() } else { 0 };
-            return Self::begin_usual(self.table, self.table.query(self.key), thread, self.refresh);
+            return Self::begin_default(
+                self.table,
+                self.table.query(self.key),
+                thread,
+                self.refresh,
+            );
         }
-        let ask = self.blocking_ask();
+        let request = self.blocking_request();
         let query = self.table.query(self.key);
-        let arrived = Self::begin_as(self.table, query, &ask, self.timeout)?;
-        Ok(self.table.begun(ask.terms.thread, arrived))
+        let arrived = Self::begin_as(self.table, query, &request, self.timeout)?;
+        Ok(self.table.begun(request.terms.thread, arrived))
     }
 
-    /// Whether it leaves everything to the table, except for its thread.
+    /// Returns whether all options except `same_thread` have their defaults.
     #[inline(always)]
-    pub(super) fn is_usual(&self) -> bool {
+    pub(super) fn has_default_options(&self) -> bool {
         self.lease.is_none()
             && self.ttl.is_none()
             && self.staleness.is_none()
@@ -143,9 +152,9 @@ where
             && self.timeout == FOREVER
     }
 
-    /// `thread`: the one that will settle, or 0.
+    /// Begins with the default options. `thread` is the thread that promises to settle, or 0.
     #[inline(always)]
-    pub(super) fn begin_usual(
+    pub(super) fn begin_default(
         table: &'t DedupTable<K, V, S>,
         query: Borrowed<'_, K, Q>,
         thread: u32,
@@ -158,7 +167,8 @@ where
         Ok(table.begun(thread, arrived))
     }
 
-    /// Returns what a `Lead` is made of and not the `Lead`. One that another function has written would lie in memory.
+    /// Returns the parts of a `Lead`, because a `Lead` built by a non-inlined function could not
+    /// stay in registers.
     #[inline(never)]
     fn begin_slow(
         table: &DedupTable<K, V, S>,
@@ -168,22 +178,22 @@ where
     ) -> Result<Arrived<V>, Error> {
         let terms = Terms { thread, refresh, ..table.table.defaults };
         let follow = Follow::Blocking;
-        let ask = MemoryAsk { terms, fingerprint: None, follow, deadline: NEVER };
-        Self::begin_as(table, query, &ask, FOREVER)
+        let request = MemoryAsk { terms, fingerprint: None, follow, deadline: NEVER };
+        Self::begin_as(table, query, &request, FOREVER)
     }
 
     fn begin_as(
         table: &DedupTable<K, V, S>,
         query: Borrowed<'_, K, Q>,
-        ask: &MemoryAsk<'_>,
+        request: &MemoryAsk<'_>,
         timeout: Duration,
     ) -> Result<Arrived<V>, Error> {
-        let arrived = match table.table.begin(query, ask, None)? {
+        let arrived = match table.table.begin(query, request, None)? {
             MemoryBegun::Replayed(value) => Arrived::Replayed(value),
             MemoryBegun::Lead(granted) => Arrived::Lead(granted),
             MemoryBegun::Follow(joined) => {
                 let deadline = clock::after(clock::span(timeout));
-                Waiter::new(joined, query.hash, ask, None)
+                Waiter::new(joined, query.hash, request, None)
                     .wait(deadline, true)
                     .map_err(Error::for_rust)?
             }
@@ -191,35 +201,38 @@ where
         Ok(arrived.with_value())
     }
 
-    /// Leads, or joins the queue without blocking. The follower sets its own timeout when it waits.
+    /// Becomes the leader, or joins the followers without blocking. The request's timeout is
+    /// ignored; pass one to [`Follower::wait_timeout`] instead.
     pub fn try_begin(self) -> Result<TryBegin<'t, K, V, S>, Error> {
-        self.try_begin_as(&self.ask(Follow::Later))
+        self.try_begin_as(&self.build_request(Follow::Later))
     }
 
-    /// `try_begin` for a future, whose follower leaves at the request's timeout, and which may go to another thread.
+    /// Like `try_begin`, for a future. The follower leaves the queue at the request's timeout, and
+    /// may move between threads.
     pub(super) fn begin_for_task(mut self) -> Result<TryBegin<'t, K, V, S>, Error> {
         self.same_thread = false;
-        let ask = self.ask(if self.timeout.is_zero() { Follow::No } else { Follow::Later });
-        self.try_begin_as(&MemoryAsk { deadline: clock::from_now(self.timeout), ..ask })
+        let request =
+            self.build_request(if self.timeout.is_zero() { Follow::No } else { Follow::Later });
+        self.try_begin_as(&MemoryAsk { deadline: clock::from_now(self.timeout), ..request })
     }
 
     #[inline(always)]
-    fn try_begin_as(&self, ask: &MemoryAsk<'_>) -> Result<TryBegin<'t, K, V, S>, Error> {
+    fn try_begin_as(&self, request: &MemoryAsk<'_>) -> Result<TryBegin<'t, K, V, S>, Error> {
         let table = self.table;
         let query = table.query(self.key);
-        Ok(match table.table.begin(query, ask, None)? {
+        Ok(match table.table.begin(query, request, None)? {
             MemoryBegun::Replayed(value) => TryBegin::Replayed(value.into_value()),
             MemoryBegun::Lead(granted) => {
-                TryBegin::Lead(Lead::new(table, granted, ask.terms.thread))
+                TryBegin::Lead(Lead::new(table, granted, request.terms.thread))
             }
             MemoryBegun::Follow(joined) => {
-                let waiter = Waiter::new(joined, query.hash, ask, None);
+                let waiter = Waiter::new(joined, query.hash, request, None);
                 TryBegin::Follower(Follower::new(table, waiter))
             }
         })
     }
 
-    /// The one-call form: see [`DedupTable::run`].
+    /// Runs `work` with this request's options. See [`DedupTable::run`].
     pub fn run(self, work: impl FnOnce() -> V) -> Result<Outcome<V>, Error> {
         let (value, role) = match self.for_run().same_thread().begin()? {
             Begin::Lead(lead) => {
@@ -234,9 +247,11 @@ where
         Ok(Outcome { value, role })
     }
 
-    /// [`run`](Self::run) for work that owns what it uses. A thread of its own renews a [stale](Self::stale_for) value, so this caller
-    /// gets the old one at once, too. While 64 refreshes of the table are running in the background,
-    /// callers receive the stale value without starting another.
+    /// Like [`run`](Self::run), but refreshes a [stale](Self::stale_for) value on a background
+    /// thread, so this caller also receives the old value immediately.
+    ///
+    /// While 64 refreshes of the table are running in the background, callers receive the stale
+    /// value without starting another.
     ///
     /// ```
     /// use onceflight::DedupTable;
@@ -275,12 +290,12 @@ where
     }
 
     #[inline(always)]
-    pub(super) fn blocking_ask(&self) -> MemoryAsk<'r> {
-        self.ask(if self.timeout.is_zero() { Follow::No } else { Follow::Blocking })
+    pub(super) fn blocking_request(&self) -> MemoryAsk<'r> {
+        self.build_request(if self.timeout.is_zero() { Follow::No } else { Follow::Blocking })
     }
 
     #[inline(always)]
-    fn ask(&self, follow: Follow) -> MemoryAsk<'r> {
+    fn build_request(&self, follow: Follow) -> MemoryAsk<'r> {
         let table = &self.table.table;
         let Terms { lease, ttl, staleness, .. } = table.defaults;
         let terms = Terms {
@@ -296,7 +311,7 @@ where
 }
 
 impl<K: Key, V: Value, S> DedupTable<K, V, S> {
-    /// What a begin ends with, as users see it.
+    /// Converts the internal result of a begin to the public type.
     #[inline(always)]
     pub(super) fn begun(&self, thread: u32, arrived: Arrived<V>) -> Begin<'_, K, V> {
         match arrived {

@@ -1,4 +1,5 @@
-//! `run` for asynchronous work, in memory: a begin that doesn't block, and work that all callers poll (`work.rs`).
+//! `run_async` for the in-memory table: a non-blocking begin, and work that all callers poll (see
+//! `work.rs`).
 
 use std::borrow::Borrow;
 use std::convert::Infallible;
@@ -24,13 +25,16 @@ where
     V: Clone + Value,
     S: BuildHasher,
 {
-    /// Awaits `work`, or the work of the caller that came first. It blocks no thread, and needs no particular runtime.
+    /// Awaits `work`, or the work of an earlier caller with the same key. This method never blocks
+    /// and works on any runtime.
     ///
-    /// The work belongs to all callers of `run_async` that wait for it, and any of them polls it. So it goes on if its own caller is
-    /// dropped, and it is dropped with the last of them. That is why it owns what it uses: write `async move`. If it must not stop
-    /// halfway, spawn this call as a task.
+    /// All callers of `run_async` for the key share the leader's future, and any of them may poll
+    /// it. The work continues if its original caller is dropped, and is cancelled when the last
+    /// caller is. It must therefore own its data, so write `async move`. If the work must run to
+    /// completion, spawn this call as a task.
     ///
-    /// If the work panics, the first follower leads, and the panic continues in the caller that brought the work.
+    /// If the work panics, the panic resumes in the caller that supplied it and the first follower
+    /// becomes the leader.
     ///
     /// ```
     /// # pollster::block_on(async {
@@ -43,7 +47,8 @@ where
     /// ```
     ///
     /// # Errors
-    /// Those of [`run`](Self::run).
+    ///
+    /// Returns the same errors as [`run`](Self::run).
     pub async fn run_async<Q>(
         &self,
         key: &Q,
@@ -94,7 +99,8 @@ where
     Q: Hash + Eq + ToOwned + ?Sized,
     Q::Owned: Into<K>,
 {
-    /// See [`DedupTable::run_async`]. The [`timeout`](Self::timeout) limits the wait for another caller's work, and not this one's.
+    /// See [`DedupTable::run_async`]. The [`timeout`](Self::timeout) limits only the wait for
+    /// another caller's work.
     pub async fn run_async(
         self,
         work: impl Future<Output = V> + Send + 'static,
@@ -158,7 +164,7 @@ async fn attempt<K: Key, V: Clone + Value, E: Send + Sync + 'static>(
     }
 }
 
-/// Waits for the leader, and polls its work meanwhile.
+/// Waits for the leader while polling its work.
 async fn follow<K: Key, V: Clone + Value, S, E: Send + Sync + 'static>(
     mut follower: Follower<'_, K, V, S>,
     timeout: Duration,

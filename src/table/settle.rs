@@ -1,31 +1,31 @@
-//! What a leader does with its flight: settle it, or change its terms. And `forget`, which others do.
+//! The operations of a leader, such as settling and renewing, and `forget`.
 
 use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::begin::Query;
+use super::cached::{self, CachedEntry, Details, Freshness, expiry};
 use super::deadlock;
 use super::entries::{Slot, hash_in};
 use super::entry::{Entry, Extras, StoredKey, StoredResponse};
 use super::flight::{FlightEvent, LeadId, ToFollowers};
-use super::kept::{self, Details, Kept, Lasting, expiry};
+use super::per_thread::{Counters, LocalGuard, ThreadState};
 use super::shards::{Guard, Shard, folded};
 use super::stale::log_failed_renewal;
-use super::table::{After, MemoryTable};
-use super::threads::{Counters, Mine, ThreadPart};
+use super::table::{Deferred, MemoryTable};
 use super::waiters::{FollowerOutcome, WorkError};
 use super::work::SharedWork;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, Moment, NEVER, Span};
 
-/// How a lead ends, in any table, if not with a response that is kept.
+/// The ways to end a lead without caching a response, in any table.
 pub(crate) enum Settle<R> {
-    /// Nothing happened.
+    /// The attempt had no effect.
     Cancel,
-    /// The callers that wait in this process get the response.
+    /// The attempt had no effect, and followers in this process receive the response.
     CancelWith(R),
-    /// As `CancelWith`. Over a store, callers that wait in other processes get the response, too.
+    /// Like `CancelWith`, but with a store, followers in other processes receive the response too.
     Refuse(R),
     /// The work may have taken effect.
     Abandon,
@@ -59,37 +59,38 @@ impl<R> Settle<R> {
 }
 
 impl<K, R: Clone> FollowerOutcome<K, R> {
-    /// What followers get of a completion.
+    /// Returns the followers' outcome for a completion.
     #[inline(always)]
     pub(super) fn of(response: Option<&R>) -> Self {
         response.map_or(Self::Failed(ErrorKind::NotKept), |it| Self::Shared(it.clone()))
     }
 }
 
-/// What a leader completes with.
+/// The parameters of a completion.
 pub(crate) struct Completion<R> {
-    /// `None`: the work was executed, and callers get only that.
+    /// `None` records only that the work was executed.
     pub response: Option<R>,
-    /// What the user's weigher said.
+    /// The weigher's result.
     pub weight: usize,
-    /// Whether it may be kept.
+    /// Whether the response may be cached.
     pub keep: bool,
-    /// How long. `None`: as its request says.
+    /// The TTL, or `None` for that of the request.
     pub ttl: Option<Span>,
 }
 
-/// What a leader can ask about its flight.
+/// The information about a flight that its leader can read.
 #[derive(Clone, Debug)]
 pub(crate) struct FlightDetails {
     pub attempt: u32,
     pub checkpoint: Option<Arc<[u8]>>,
-    /// What the last attempt before this one failed with.
+    /// The message of the most recent failure before this attempt.
     pub failure: Option<Arc<str>>,
     pub note: Option<[u64; 2]>,
 }
 
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
-    /// Locks the shard of a lead that may still settle.
+    /// Locks the shard of a lead and finds its flight. Returns `None` if the lead can no longer
+    /// settle.
     #[inline(always)]
     pub(super) fn find_lead(&self, lead: LeadId) -> Option<(Guard<'_, K, R>, Slot)> {
         let hash = hash_in(lead);
@@ -100,11 +101,11 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 
     fn find_live(
         &self,
-        mine: &ThreadPart<K, R>,
+        local: &ThreadState<K, R>,
         lead: LeadId,
     ) -> Result<(Guard<'_, K, R>, Slot), Error> {
         self.find_lead(lead).ok_or_else(|| {
-            mine.counters.stale.increment();
+            local.counters.stale.increment();
             ErrorKind::Stale.into()
         })
     }
@@ -113,7 +114,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.settle_by(lead, |counters, _| (how.event(counters), ()))
     }
 
-    /// Returns how many followers the flight had.
+    /// Like `settle`, but returns the number of followers that the flight had.
     pub fn settle_counted(&self, lead: LeadId, how: Settle<R>) -> Result<usize, Error> {
         self.settle_by(lead, |counters, entry| (how.event(counters), entry.followers()))
     }
@@ -135,13 +136,13 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     fn fail_as(
         &self,
         lead: LeadId,
-        answer: ToFollowers,
+        delivery: ToFollowers,
         outcome: FollowerOutcome<K, R>,
     ) -> Result<usize, Error> {
         self.settle_by(lead, |_, entry| {
             let event =
                 if entry.has_checkpoint() { FlightEvent::AbandonWith } else { FlightEvent::Fail };
-            ((event(answer), Some(outcome)), entry.followers())
+            ((event(delivery), Some(outcome)), entry.followers())
         })
     }
 
@@ -153,76 +154,77 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         decide: impl FnOnce(&Counters, &Entry<K, R>) -> (Ending<K, R>, T),
     ) -> Result<T, Error> {
         self.check_fork()?;
-        let mut after = After::default();
+        let mut deferred = Deferred::default();
         let (thread, old, seen) = {
-            let mine = self.parts.mine();
-            let (mut shard, slot) = self.find_live(&mine, lead)?;
-            let Shard { kept, entries } = &mut *shard;
+            let local = self.threads.local();
+            let (mut shard, slot) = self.find_live(&local, lead)?;
+            let Shard { cached, entries } = &mut *shard;
             let entry = entries.at(slot);
-            let ((event, outcome), seen) = decide(&mine.counters, entry);
-            let (thread, old) = (entry.thread, entry.old_result(kept));
-            if let Some(place) = old {
-                kept.record_failed_refresh(place);
+            let ((event, outcome), seen) = decide(&local.counters, entry);
+            let (thread, old) = (entry.thread, entry.old_result(cached));
+            if let Some(position) = old {
+                cached.record_failed_refresh(position);
             }
-            self.pass(&mine, entries, slot, event, outcome, &mut after);
+            self.apply(&local, entries, slot, event, outcome, &mut deferred);
             (thread, old, seen)
         };
         deadlock::lead_settled(thread);
-        self.finish(after);
+        self.finish(deferred);
         if old.is_some() {
             log_failed_renewal();
         }
         Ok(seen)
     }
 
-    /// Completes a flight that nobody follows, with a response that isn't kept. Nobody will see that response, so it needn't be
-    /// made. `false`: the flight isn't like that, and nothing was done.
+    /// The fast path for completing a flight that has no followers and caches nothing, so that its
+    /// response need not be built. Otherwise returns `false` without changing anything.
     #[inline(always)]
     pub fn complete_unseen(&self, lead: LeadId, ttl: Option<Span>) -> bool {
         if ttl.unwrap_or(self.defaults.ttl) != 0 || self.is_forked() {
             return false;
         }
-        let mine = self.parts.mine();
+        let local = self.threads.local();
         let Some((mut shard, slot)) = self.find_lead(lead) else { return false };
         if shard.entries.at(slot).extras.is_some() {
             return false;
         }
         let mut entry = shard.entries.remove(slot);
         drop(shard);
-        self.parts.return_place(&mine);
+        self.threads.release_permit(&local);
         let thread = entry.thread;
-        // A flight without extras owns nothing, and most keys don't, either.
+        // A flight without extras has nothing to drop except its key, and most keys need no drop.
         let key = (!entry.key.owns_nothing()).then(|| take(&mut entry.key));
-        mine.keep_spare(entry);
-        drop(mine);
+        local.keep_spare(entry);
+        drop(local);
         drop(key);
         deadlock::lead_settled(thread);
         true
     }
 
-    /// Shares a response with the followers, and keeps it for its ttl. Returns how many followers got it.
+    /// Shares a response with the followers and caches it for its TTL. Returns the number of
+    /// followers.
     pub fn complete(
         &self,
         lead: LeadId,
         completion: Completion<R>,
     ) -> Result<usize, (Error, Option<R>)> {
-        let Completion { response, weight: by_weigher, keep, ttl } = completion;
+        let Completion { response, weight: user_weight, keep, ttl } = completion;
         if let Err(error) = self.check_fork() {
             return Err((error, response));
         }
         let mut reservation = None;
         loop {
-            let mine = self.parts.mine();
-            let (mut shard, slot) = match self.find_live(&mine, lead) {
+            let local = self.threads.local();
+            let (mut shard, slot) = match self.find_live(&local, lead) {
                 Ok(found) => found,
                 Err(error) => return Err((error, response)),
             };
-            let Shard { kept, entries } = &mut *shard;
+            let Shard { cached, entries } = &mut *shard;
             let entry = entries.at(slot);
-            let weight = kept::weight(&entry.key, response.as_ref(), by_weigher);
-            let most = self.config.max_weight;
-            if weight > most && response.is_some() {
-                let detail = format!("the response weighs {weight}; max_weight is {most}");
+            let weight = cached::weight(&entry.key, response.as_ref(), user_weight);
+            let max = self.config.max_weight;
+            if weight > max && response.is_some() {
+                let detail = format!("the response weighs {weight}; max_weight is {max}");
                 return Err((Error::new(ErrorKind::TooLarge, detail), response));
             }
             let ttl = ttl.unwrap_or(entry.terms(&self.defaults).ttl);
@@ -239,9 +241,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 && entry.is_visible()
                 && self.window.admits(weight)
                 && !self.is_closed()
-                && (response.is_some() || entry.old_result(kept).is_none());
+                && (response.is_some() || entry.old_result(cached).is_none());
             if keeps && reservation.is_none() && !self.window.reserve(weight) {
-                drop((shard, mine));
+                drop((shard, local));
                 reservation = Some(self.evict_for(weight));
                 continue;
             }
@@ -252,10 +254,10 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             let (cached, uncached, weight) = if only_records {
                 (None, response, fingerprint)
             } else {
-                (response, None, by_weigher.saturating_add(fingerprint))
+                (response, None, user_weight.saturating_add(fingerprint))
             };
-            let details = Details { response: cached, weight, fingerprint: None, lasting: None };
-            self.end_with(mine, shard, (slot, lead), details, uncached, keeps.then_some(ttl));
+            let details = Details { response: cached, weight, fingerprint: None, freshness: None };
+            self.end_with(local, shard, (slot, lead), details, uncached, keeps.then_some(ttl));
             return Ok(followers);
         }
     }
@@ -264,121 +266,130 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// `details`. With a `ttl`, the window has counted `details`, which replace any stale result.
     fn end_with(
         &self,
-        mine: Mine<'_, K, R>,
+        local: LocalGuard<'_, K, R>,
         mut shard: Guard<'_, K, R>,
         (slot, id): (Slot, LeadId),
         mut details: Details<R>,
         uncached: Option<R>,
         ttl: Option<Span>,
     ) {
-        let mut after = After::default();
+        let mut deferred = Deferred::default();
         let entry = shard.entries.at(slot);
         let (hash, thread) = (entry.hash, entry.thread);
         if entry.followers() == 0 {
-            // Nobody follows, so the state machine has nothing to decide.
-            after.removed = Some(shard.entries.remove(slot));
-            self.parts.return_place(&mine);
+            // Without followers, the state machine has nothing to decide.
+            deferred.removed = Some(shard.entries.remove(slot));
+            self.threads.release_permit(&local);
         } else {
             let outcome =
                 Some(FollowerOutcome::of(uncached.as_ref().or(details.response.as_ref())));
-            self.pass(&mine, &mut shard.entries, slot, FlightEvent::Complete, outcome, &mut after);
+            self.apply(
+                &local,
+                &mut shard.entries,
+                slot,
+                FlightEvent::Complete,
+                outcome,
+                &mut deferred,
+            );
         }
-        let entry = after.removed.as_deref_mut().expect("a completion ends its flight");
-        let old = entry.old_result(&shard.kept);
+        let entry = deferred.removed.as_deref_mut().expect("a completion ends its flight");
+        let old = entry.old_result(&shard.cached);
         let (mut replaced, mut expires) = (None, NEVER);
         if let Some(mut ttl) = ttl {
-            replaced = old.map(|place| self.window.remove(&mut shard.kept, place));
+            replaced = old.map(|position| self.window.remove(&mut shard.cached, position));
             if self.has_stale() && details.response.is_some() {
-                (ttl, details.lasting) =
-                    Lasting::new(entry.terms(&self.defaults).staleness, ttl, id);
+                (ttl, details.freshness) =
+                    Freshness::new(entry.terms(&self.defaults).staleness, ttl, id);
             }
             details.fingerprint = entry.extras.as_mut().and_then(|it| it.fingerprint.take());
             expires = expiry(ttl);
-            let kept = Kept::new(take(&mut entry.key), hash, expires, details);
-            self.window.insert(&mut shard.kept, kept);
-        } else if let Some(place) = old {
-            shard.kept.record_failed_refresh(place);
+            let cached = CachedEntry::new(take(&mut entry.key), hash, expires, details);
+            self.window.insert(&mut shard.cached, cached);
+        } else if let Some(position) = old {
+            shard.cached.record_failed_refresh(position);
         }
-        drop((shard, mine));
+        drop((shard, local));
         deadlock::lead_settled(thread);
-        // Before any destructor of a user, which may panic.
+        // The sweep is scheduled before any user destructor runs, because that may panic.
         if self.window.is_sooner(expires) {
-            self.plan_walk(expires);
+            self.schedule_sweep(expires);
         }
-        self.finish(after);
+        self.finish(deferred);
         drop(uncached);
         if old.is_some() && replaced.is_none() {
             log_failed_renewal();
         }
     }
 
-    /// Makes the lease end `lease` from now.
+    /// Sets the lease to expire `lease` from now. `None` uses the request's lease.
     pub fn renew(&self, lead: LeadId, lease: Option<Span>) -> Result<(), Error> {
         self.check_fork()?;
-        let mut after = After::default();
+        let mut deferred = Deferred::default();
         {
-            let mine = self.parts.mine();
-            let (mut shard, slot) = self.find_live(&mine, lead)?;
-            let asked = shard.entries.at(slot).terms(&self.defaults).lease;
-            let until = clock::after(lease.unwrap_or(asked));
+            let local = self.threads.local();
+            let (mut shard, slot) = self.find_live(&local, lead)?;
+            let requested = shard.entries.at(slot).terms(&self.defaults).lease;
+            let until = clock::after(lease.unwrap_or(requested));
             let renew = FlightEvent::Renew { until };
-            self.pass(&mine, &mut shard.entries, slot, renew, None, &mut after);
+            self.apply(&local, &mut shard.entries, slot, renew, None, &mut deferred);
             self.expect_loss(until);
         }
-        self.finish(after);
+        self.finish(deferred);
         Ok(())
     }
 
-    /// Changes what a lead leaves to its successor, or reads it. What `change` returns is dropped with nothing locked.
+    /// Calls `change` under the shard lock with the flight's extras and attempt number. Its result
+    /// is dropped after unlocking.
     fn with_extras<T>(
         &self,
         lead: LeadId,
         change: impl FnOnce(&mut Extras<K, R>, u32) -> T,
     ) -> Result<T, Error> {
         self.check_fork()?;
-        let mine = self.parts.mine();
-        let (mut shard, slot) = self.find_live(&mine, lead)?;
+        let local = self.threads.local();
+        let (mut shard, slot) = self.find_live(&local, lead)?;
         let entry = shard.entries.at(slot);
         let attempt = entry.flight.attempt();
         Ok(change(entry.extras_or_new(&self.defaults), attempt))
     }
 
-    /// Leaves bytes for a successor.
+    /// Saves a checkpoint for a successor.
     pub fn set_checkpoint(&self, lead: LeadId, bytes: &[u8]) -> Result<(), Error> {
         let bytes = Arc::from(bytes);
         self.with_extras(lead, |extras, _| extras.checkpoint.replace(bytes)).map(drop)
     }
 
-    /// Leaves numbers for a successor.
+    /// Saves opaque numbers for a successor.
     pub fn set_note(&self, lead: LeadId, note: [u64; 2]) -> Result<(), Error> {
         self.with_extras(lead, |extras, _| extras.note = Some(note))
     }
 
-    /// The asynchronous work of this flight.
+    /// Returns the flight's shared asynchronous work.
     pub(super) fn work(&self, lead: LeadId) -> Result<Arc<SharedWork>, Error> {
         let waiters =
             self.with_extras(lead, |extras, _| Arc::clone(extras.waiters.get_or_insert_default()))?;
         Ok(Arc::clone(waiters.work()))
     }
 
-    /// Says that the leader itself waits for another process, and from when on that wait is long. `None`: not any more.
-    pub fn set_elsewhere(&self, lead: LeadId, long_from: Option<Moment>) {
+    /// Records that the leader is waiting for another process, and when to log that wait. `None`
+    /// records the end of the wait.
+    pub fn set_elsewhere(&self, lead: LeadId, log_at: Option<Moment>) {
         let _ = self.with_extras(lead, |extras, _| {
-            if long_from.is_none() {
-                extras.logged = 0; // from here on the followers wait for another leader
+            if log_at.is_none() {
+                extras.logged = 0; // The followers now wait for a different leader.
             }
-            extras.elsewhere = long_from;
+            extras.elsewhere = log_at;
         });
-        self.look_at_waits_at(long_from.unwrap_or(NEVER));
+        self.schedule_wait_check(log_at.unwrap_or(NEVER));
     }
 
-    /// Says what this attempt failed with.
+    /// Records the failure message of this attempt.
     pub fn set_failure(&self, lead: LeadId, text: &str) -> Result<(), Error> {
         let text = Arc::from(text);
         self.with_extras(lead, |extras, attempt| extras.failure.replace((attempt, text))).map(drop)
     }
 
-    /// Says in the leader's place what this attempt failed with, unless the leader has said so.
+    /// Records a failure message for this attempt, unless the leader has set one.
     #[cfg_attr(not(feature = "capi-core"), allow(dead_code))]
     pub fn explain_failure(&self, lead: LeadId, text: &str) -> Result<(), Error> {
         self.with_extras(lead, |extras, attempt| {
@@ -390,8 +401,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 
     pub fn details(&self, lead: LeadId) -> Result<FlightDetails, Error> {
         self.check_fork()?;
-        let mine = self.parts.mine();
-        let (mut shard, slot) = self.find_live(&mine, lead)?;
+        let local = self.threads.local();
+        let (mut shard, slot) = self.find_live(&local, lead)?;
         let entry = shard.entries.at(slot);
         let attempt = entry.flight.attempt();
         let extras = entry.extras();
@@ -404,8 +415,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         })
     }
 
-    /// A number that is higher than that of every earlier leader of the key. It is drawn when a leader first asks for it, so it
-    /// tells nothing about the table. A leader that asks when another may have taken over gets the lowest.
+    /// Returns a token that is higher than that of every earlier leader of the key, or the lowest
+    /// token if the lead may be superseded. Tokens are allocated on first use, so they reveal
+    /// nothing about the table.
     pub fn fence(&self, lead: LeadId) -> u64 {
         const LOWEST: u64 = 1;
         static LAST: AtomicU64 = AtomicU64::new(LOWEST);
@@ -419,49 +431,49 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         extras.fence
     }
 
-    /// Another holder of the key of a flight.
+    /// Returns a shared reference to the flight's key.
     pub fn key(&self, lead: LeadId) -> Result<K, Error> {
         self.check_fork()?;
-        let mine = self.parts.mine();
-        let (mut shard, slot) = self.find_live(&mine, lead)?;
+        let local = self.threads.local();
+        let (mut shard, slot) = self.find_live(&local, lead)?;
         Ok(shard.entries.at(slot).key.share())
     }
 
-    /// How many followers wait for what that lead settles. None if another leader has taken over.
+    /// Returns the number of waiting followers, or zero if the lead is superseded.
     pub fn waiting(&self, lead: LeadId) -> usize {
         self.find_lead(lead).map_or(0, |(mut shard, slot)| shard.entries.at(slot).waiting())
     }
 
-    /// Drops a response that is kept, or hides a flight from new callers.
+    /// Removes the key's cached response, and hides its flight from new callers.
     pub fn forget<Q: Query<K>>(&self, query: Q) -> Result<bool, Error> {
         self.check_fork()?;
         let hash = folded(query.hash());
-        let mine = self.parts.mine();
+        let local = self.threads.local();
         let mut shard = self.shards.lock(hash);
-        // Both are looked for before anything changes: the `Eq` of a key may panic.
-        let place = shard.kept_for(hash, query).map(|(place, _)| place);
-        let flight = shard.flight_for(hash, query);
-        let old = place.map(|place| self.window.remove(&mut shard.kept, place));
-        let unused = shard.kept.trim();
+        // Both lookups precede every change, because the key's `Eq` may panic.
+        let position = shard.find_cached(hash, query).map(|(position, _)| position);
+        let flight = shard.find_flight(hash, query);
+        let old = position.map(|position| self.window.remove(&mut shard.cached, position));
+        let unused = shard.cached.trim();
         let Some(slot) = flight else {
-            drop((shard, mine, unused));
+            drop((shard, local, unused));
             return Ok(old.is_some_and(|old| old.is_valid()));
         };
-        let mut after = After::default();
-        self.pass(&mine, &mut shard.entries, slot, FlightEvent::Forget, None, &mut after);
-        drop((shard, mine, unused));
-        self.finish(after);
+        let mut deferred = Deferred::default();
+        self.apply(&local, &mut shard.entries, slot, FlightEvent::Forget, None, &mut deferred);
+        drop((shard, local, unused));
+        self.finish(deferred);
         Ok(true)
     }
 
-    /// Whether somebody leads that key, or is to lead it.
+    /// Returns whether the key has a flight that new callers can join.
     pub fn is_in_flight<Q: Query<K>>(&self, query: Q) -> bool {
         let hash = folded(query.hash());
-        self.shards.lock(hash).flight_for(hash, query).is_some()
+        self.shards.lock(hash).find_flight(hash, query).is_some()
     }
 
-    /// Drops a response that is kept, if it `is` the one that the caller means. A flight, or another response, stays. `is` runs
-    /// with the shard locked, so it must run no code of users.
+    /// Removes the key's cached response if `is` returns `true` for it. A running flight is not
+    /// affected. `is` runs under the shard lock, so it must not call user code.
     pub fn forget_if<Q: Query<K>>(
         &self,
         query: Q,
@@ -470,9 +482,10 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.check_fork()?;
         let hash = folded(query.hash());
         let mut shard = self.shards.lock(hash);
-        let found = shard.kept_for(hash, query).filter(|(_, kept)| kept.response().is_some_and(is));
-        let Some((place, _)) = found else { return Ok(false) };
-        let removed = (self.window.remove(&mut shard.kept, place), shard.kept.trim());
+        let found =
+            shard.find_cached(hash, query).filter(|(_, cached)| cached.response().is_some_and(is));
+        let Some((position, _)) = found else { return Ok(false) };
+        let removed = (self.window.remove(&mut shard.cached, position), shard.cached.trim());
         drop(shard);
         drop(removed);
         Ok(true)
@@ -487,11 +500,10 @@ mod tests {
     use crate::table::entries::{Entries, ID_HASH_BITS};
     use crate::{Begin, DedupTable};
 
-    /// Catches a caller that forgets a response and takes the next flight of the key, or its response, along.
     #[test]
-    fn who_forgets_a_response_leaves_what_came_after_it() {
+    fn forget_if_leaves_newer_flights_and_values() {
         let table = DedupTable::<u8, u8>::builder().completed_ttl(Duration::MAX).build();
-        let forget = |value| table.table.forget_if(table.query(&1), |kept| **kept == value);
+        let forget = |value| table.table.forget_if(table.query(&1), |cached| **cached == value);
         assert_eq!(Ok(false), forget(1), "a vacant key");
         table.run(&1, || 1).unwrap();
         assert_eq!((Ok(false), Ok(true)), (forget(2), forget(1)));
@@ -513,9 +525,9 @@ mod tests {
         fence
     }
 
-    /// Catches a fence that is made of the lead's number.
+    /// A fence derived from the lead ID would decrease when that wraps.
     #[test]
-    fn fences_grow_where_a_shard_has_used_up_its_numbers() {
+    fn fences_increase_when_lead_ids_wrap() {
         let table = DedupTable::new();
         let before = fence(&table, 1);
         let hash = folded(table.query(&1).hash());
@@ -524,11 +536,11 @@ mod tests {
         assert!(before < fences[0] && fences.is_sorted(), "{fences:x?} after {before:#x}");
     }
 
-    /// Catches a fence that has bits of the key's hash.
+    /// A fence must not reveal bits of the key's hash.
     #[test]
     fn keys_have_consecutive_fences() {
         let table = DedupTable::new();
-        // Another test may draw one between the two.
+        // A concurrent test may allocate a fence between the two.
         assert!((0..100).any(|key| fence(&table, key) + 1 == fence(&table, key + 100)));
     }
 }

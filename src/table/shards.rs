@@ -1,47 +1,51 @@
-//! Where a key is: in one of 256 shards, which its hash chooses. A shard has a lock, the flights of its keys, and their responses.
+//! The table's 256 shards. A key's hash selects a shard, which has a lock, flights and cached
+//! responses.
 //!
-//! Flights are few and short, and responses are many and stay. So they are apart, and the size of a table costs a new key next to
-//! nothing:
+//! Flights are few and short-lived, while cached responses are many and long-lived. Storing them
+//! separately makes the cost of a new key almost independent of the table's size. Of the memory
+//! that grows with the table, a call touches only the following:
 //!
-//! | a call | reads, of memory that grows with the table | writes there |
+//! | Call | Reads | Writes |
 //! |-|-|-|
-//! | a new key | a few neighbouring words of the slab's index | nothing, unless its response is kept |
-//! | a replay | a word of the index, the `Kept`, the response | the response's count of holders |
+//! | New key | A few adjacent words of the slab's index | Nothing, unless its response is cached |
+//! | Cache hit | One word of the index, the entry and the response | The response's reference count |
 //!
-//! Each shard grows and shrinks by itself, under its lock. No thread holds the locks of two shards.
+//! Each shard resizes independently under its own lock. No thread holds two shard locks at once.
 
 use super::entries::Entries;
 use super::slab::Slab;
 use crate::platform::sync::{ByteGuard, ByteMutex};
 
-/// The last bits of a hash, which choose its shard.
+/// The number of low hash bits that select a shard.
 pub(super) const SHARD_BITS: u32 = if cfg!(onceflight_shuttle) { 1 } else { 8 };
 pub(super) const SHARDS: usize = 1 << SHARD_BITS;
 
-/// The part of a hash that a table uses.
+/// Reduces a hash to the 32 bits that the table uses.
 ///
-/// Fast hashers leave the last bits as they were in the key, so all bits are mixed: a folded product with the golden ratio.
+/// Fast hashers pass the key's low bits through unchanged, so all bits are mixed by a folded
+/// multiplication with the golden ratio.
 #[inline(always)]
-#[allow(clippy::cast_possible_truncation)] // the halves of a product
+#[allow(clippy::cast_possible_truncation)] // The product is split into halves.
 pub(crate) fn folded(hash: u64) -> u32 {
     if cfg!(onceflight_shuttle) {
-        return hash as u32; // models choose the shard of a key
+        return hash as u32; // Models choose the shard of each key.
     }
     let product = u128::from(hash) * 0x9e37_79b9_7f4a_7c15;
     ((product >> 64) as u64 ^ product as u64) as u32
 }
 
-/// The number of the shard of a hash.
+/// Returns the index of the shard for a hash.
 #[inline(always)]
 pub(super) fn shard_of(hash: u32) -> usize {
     hash as usize % SHARDS
 }
 
-/// In this order, all that a flight writes is in the first cache line, with the lock. Other cores keep their copies of the second.
+/// With this field order, a flight writes only to the cache line that holds the lock, so other
+/// cores keep their copies of the second line.
 #[repr(C)]
 pub(super) struct Shard<K, R> {
     pub entries: Entries<K, R>,
-    pub kept: Slab<K, R>,
+    pub cached: Slab<K, R>,
 }
 
 pub(super) type Guard<'a, K, R> = ByteGuard<'a, Shard<K, R>>;
@@ -53,10 +57,10 @@ pub(super) struct Shards<K, R>(Box<[Locked<K, R>; SHARDS]>);
 
 impl<K, R> Shards<K, R> {
     pub fn new(first_id: u64) -> Self {
-        let shard = |_| Shard { kept: Slab::default(), entries: Entries::new(first_id) };
-        // Made on the heap, since the stack of a thread may be smaller than they are.
+        let shard = |_| Shard { cached: Slab::default(), entries: Entries::new(first_id) };
+        // The array is built on the heap, because it may not fit on a thread's stack.
         let all: Box<[_]> = (0..SHARDS).map(shard).map(|it| Locked(ByteMutex::new(it))).collect();
-        Self(all.try_into().unwrap_or_else(|_| unreachable!("as many")))
+        Self(all.try_into().unwrap_or_else(|_| unreachable!("the length is SHARDS")))
     }
 
     /// Locks the shard of a hash.

@@ -1,4 +1,4 @@
-//! Values that callers share.
+//! Reference-counted or inline storage for values that callers share.
 
 use std::any::Any;
 use std::marker::PhantomData;
@@ -8,26 +8,26 @@ use std::sync::Arc;
 
 use super::entry::StoredResponse;
 
-/// One holder of a value. Making another holder runs no code of users, so it may be done under a lock.
+/// A shared reference to a value. Cloning it runs no user code, so it may be done under a lock.
 ///
-/// Usually the value is in an `Arc` of its own, since its `Clone` is code of users. The values that responses are most often are
-/// stored in place: their `Clone` is the standard library's, and most are an `Arc` already. A second one would take 32 bytes for
-/// each response, and one more look into memory for each replay.
+/// Most values are placed in an `Arc`, because their `Clone` is user code. A few common types are
+/// stored inline instead: their `Clone` comes from the standard library, and most are already an
+/// `Arc`. A second `Arc` would cost 32 bytes per response and another memory access per cache hit.
 pub(crate) struct SharedValue<V: 'static> {
-    /// A `V` if there is a `clone_in_place`, or else an `OwnArc<V>`.
-    place: MaybeUninit<Place>,
-    holds: PhantomData<OwnArc<V>>,
+    /// Holds a `V` if `clone_in_place` returns `Some`, and otherwise an `OwnArc<V>`.
+    storage: MaybeUninit<Storage>,
+    owns: PhantomData<OwnArc<V>>,
 }
 
-type Place = [usize; 2];
+type Storage = [usize; 2];
 
-/// Not `std`'s, which takes eight bytes more for weak references.
+/// Saves the eight bytes that the standard `Arc` uses for its weak count.
 type OwnArc<V> = triomphe::Arc<V>;
 
-/// What clones a value that is stored in place. `None`: values of this type aren't. The compiler decides this.
+/// Returns the clone function of `V` if it is stored inline. This is resolved at compile time.
 #[inline(always)]
 fn clone_in_place<V: 'static>() -> Option<fn(&V) -> V> {
-    /// The `Clone` of a `T`, if `V` is that type.
+    /// Returns `T::clone` if `V` is `T`.
     #[inline(always)]
     fn of<T: Clone + 'static, V: 'static>() -> Option<fn(&V) -> V> {
         let clone: fn(&T) -> T = T::clone;
@@ -39,7 +39,7 @@ fn clone_in_place<V: 'static>() -> Option<fn(&V) -> V> {
         .or_else(of::<Arc<String>, V>)
         .or_else(of::<u64, V>)
         .or_else(of::<(), V>);
-    let fits = size_of::<V>() <= size_of::<Place>() && align_of::<V>() <= align_of::<Place>();
+    let fits = size_of::<V>() <= size_of::<Storage>() && align_of::<V>() <= align_of::<Storage>();
     clone.filter(|_| fits)
 }
 
@@ -52,54 +52,58 @@ impl<V: 'static> SharedValue<V> {
         }
     }
 
-    /// `T` is what `place` says.
+    /// `T` must be the type that `storage` holds for `V`.
     #[inline(always)]
     fn with<T>(value: T) -> Self {
-        const { assert!(size_of::<OwnArc<V>>() <= size_of::<Place>()) };
-        let mut place = MaybeUninit::<Place>::uninit();
-        // SAFETY: the place is ours to write. An `OwnArc` is a pointer, and a `V` comes here only if it fits.
-        unsafe { place.as_mut_ptr().cast::<T>().write(value) };
-        Self { place, holds: PhantomData }
+        const { assert!(size_of::<OwnArc<V>>() <= size_of::<Storage>()) };
+        let mut storage = MaybeUninit::<Storage>::uninit();
+        // SAFETY: The storage is a local. An `OwnArc` is one pointer, and a `V` is passed only if
+        // it fits.
+        unsafe { storage.as_mut_ptr().cast::<T>().write(value) };
+        Self { storage, owns: PhantomData }
     }
 
-    /// The value itself, or the `Arc` that it is in.
+    /// Returns the inline value as `Ok`, or its `Arc` as `Err`.
     #[inline(always)]
-    fn held(&self) -> Result<&V, &OwnArc<V>> {
-        let place = self.place.as_ptr();
+    fn get(&self) -> Result<&V, &OwnArc<V>> {
+        let storage = self.storage.as_ptr();
         match clone_in_place::<V>() {
-            // SAFETY: `new` has asked the same question, and written a `V`. It stays there until `take`.
-            Some(_) => Ok(unsafe { &*place.cast() }),
-            // SAFETY: as above, and `new` has written an `OwnArc`.
-            None => Err(unsafe { &*place.cast() }),
+            // SAFETY: `new` made the same check and wrote a `V`, which stays until `take`.
+            Some(_) => Ok(unsafe { &*storage.cast() }),
+            // SAFETY: `new` made the same check and wrote an `OwnArc`.
+            None => Err(unsafe { &*storage.cast() }),
         }
     }
 
+    /// Moves the contents out.
+    ///
     /// # Safety
-    /// Nobody uses or drops the holder after it.
+    ///
+    /// `self` must not be used or dropped afterwards.
     #[inline(always)]
     unsafe fn take(&mut self) -> Result<V, OwnArc<V>> {
-        // SAFETY: each is what `held` found there, and the caller's promise lets it be moved.
-        unsafe { self.held().map(|value| std::ptr::read(value)).map_err(|arc| std::ptr::read(arc)) }
+        // SAFETY: `get` returns valid references, and the caller does not use the contents again.
+        unsafe { self.get().map(|value| std::ptr::read(value)).map_err(|arc| std::ptr::read(arc)) }
     }
 
     #[inline(always)]
-    fn into_held(self) -> Result<V, OwnArc<V>> {
-        // SAFETY: the holder is moved here, and isn't dropped.
+    fn into_inner(self) -> Result<V, OwnArc<V>> {
+        // SAFETY: `self` is consumed and not dropped.
         unsafe { ManuallyDrop::new(self).take() }
     }
 
-    /// The value, which is cloned if others have it, too. That is code of users, so nothing may be locked.
+    /// Returns the value, cloning it out of its `Arc`. That runs user code, so no lock may be held.
     #[inline(always)]
     pub fn into_value(self) -> V
     where
         V: Clone,
     {
-        self.into_held().unwrap_or_else(|arc| V::clone(&arc))
+        self.into_inner().unwrap_or_else(|arc| V::clone(&arc))
     }
 
-    /// The value, if nobody else has it.
+    /// Returns the value, or `None` if its `Arc` has other references.
     pub fn into_only(self) -> Option<V> {
-        self.into_held().or_else(OwnArc::try_unwrap).ok()
+        self.into_inner().or_else(OwnArc::try_unwrap).ok()
     }
 }
 
@@ -108,17 +112,17 @@ impl<V: 'static> Deref for SharedValue<V> {
 
     #[inline(always)]
     fn deref(&self) -> &V {
-        self.held().unwrap_or_else(|arc| arc)
+        self.get().unwrap_or_else(|arc| arc)
     }
 }
 
 impl<V: 'static> Clone for SharedValue<V> {
     #[inline(always)]
     fn clone(&self) -> Self {
-        match (self.held(), clone_in_place::<V>()) {
+        match (self.get(), clone_in_place::<V>()) {
             (Ok(value), Some(clone)) => Self::with(clone(value)),
             (Err(arc), _) => Self::with(OwnArc::clone(arc)),
-            (Ok(_), None) => unreachable!("what is in place can be cloned"),
+            (Ok(_), None) => unreachable!("inline values have a clone function"),
         }
     }
 }
@@ -126,7 +130,7 @@ impl<V: 'static> Clone for SharedValue<V> {
 impl<V: 'static> Drop for SharedValue<V> {
     #[inline(always)]
     fn drop(&mut self) {
-        // SAFETY: this is the end of the holder.
+        // SAFETY: `self` is not used after `drop`.
         drop(unsafe { self.take() });
     }
 }
@@ -139,7 +143,7 @@ mod tests {
 
     use super::SharedValue;
 
-    /// Catches a value that is dropped twice, or never, and one that is read as another type.
+    /// Checks that a value is read back as its own type and dropped exactly once.
     fn check<V: Clone + PartialEq + std::fmt::Debug + 'static>(value: V) {
         let shared = SharedValue::new(value.clone());
         let other = shared.clone();
@@ -150,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn values_in_place_and_elsewhere() {
+    fn inline_and_heap_values_round_trip() {
         let bytes: Arc<[u8]> = Arc::from([1, 2, 3]);
         let (text, lines) = (Arc::<str>::from("text"), Arc::new(vec![4]));
         check(bytes.clone());
@@ -168,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_holder_gives_the_value_back() {
+    fn into_only_requires_unique_reference() {
         let shared = SharedValue::new(String::from("a string"));
         let other = shared.clone();
         assert_eq!(shared.into_only(), None);

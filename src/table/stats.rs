@@ -1,8 +1,8 @@
-//! What a table has done, in numbers that add up.
+//! Table statistics.
 
-/// Counters since the table was made, and its present size.
+/// A snapshot of a table's cumulative counters and current size.
 ///
-/// The counters are exact while no call is in progress. Otherwise they may miss what happens while they are read.
+/// The counters are exact while no call is in progress. Otherwise they may miss concurrent updates.
 ///
 /// ```
 /// use onceflight::DedupTable;
@@ -15,32 +15,32 @@
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Callers that led.
+    /// Callers that became leaders.
     pub leads: u64,
-    /// Followers that got the leader's value.
+    /// Followers that received the leader's value.
     pub shared: u64,
-    /// Callers that got a value that was kept.
+    /// Callers that received a cached value.
     pub replayed: u64,
     /// Followers whose leader declined to share.
     pub bypassed: u64,
-    /// Callers whose time was up, with those that didn't want to wait.
+    /// Callers that timed out, including those with a zero timeout.
     pub timeouts: u64,
-    /// Leads cancelled.
+    /// Leads that were cancelled.
     pub cancels: u64,
     /// Followers that led because a leader cancelled.
     pub promotions: u64,
     /// Callers that led because a leader was lost.
     pub takeovers: u64,
-    /// Settles that were refused, because another leader had taken over.
+    /// Operations that were rejected because another leader had taken over.
     pub stale: u64,
-    /// Values that were dropped early to make room.
+    /// Values that were evicted before they expired.
     pub evictions: u64,
     /// Keys in flight now. A key whose leader was lost counts only while it is blocked by
     /// `at_most_once` or has a checkpoint.
     pub in_flight: u64,
-    /// Followers that wait now.
+    /// Followers that are currently waiting.
     pub waiting: u64,
-    /// Values that are kept now.
+    /// Values that are currently cached.
     pub completed: u64,
     /// The weight of the cached values: the weigher's result, or in C the size of keys and data,
     /// plus the size of their fingerprints.

@@ -1,11 +1,16 @@
-//! What a table consists of, and how an event changes it.
+//! The state of a table, and how events are applied to it.
 //!
-//! Every change of a key happens in one critical section, under the lock of its shard: [`MemoryTable::pass`] gives an event to the
-//! state machine in `flight.rs` and carries out what concerns the shard. What remains, such as waking followers and dropping
-//! values, is collected in [`After`] and done by [`MemoryTable::finish`], with nothing locked.
+//! Every change to a key happens in one critical section under the lock of its shard.
+//! [`MemoryTable::apply`] runs the state machine in `flight.rs` and updates the shard. Side effects
+//! that must not run under a lock, such as waking followers and dropping values, are collected in
+//! [`Deferred`] and performed by [`MemoryTable::finish`].
 //!
-//! Lock order: the search for lost flights → a thread's part (which has a lock only while the thread ends) → a shard → what the
-//! window holds, or the timer's alarms. The next walk's alarm → the timer's alarms. The search for room in the window → a shard.
+//! Lock order:
+//!
+//! - `reclaiming` → per-thread state (locked only by exiting threads) → shard → the window's usage
+//!   or the timer
+//! - `sweep` → the timer
+//! - the window's eviction lock → shard
 
 use std::mem::take;
 use std::sync::atomic::Ordering;
@@ -14,14 +19,16 @@ use std::sync::{Arc, Weak};
 use super::config::TableConfig;
 use super::entries::{Entries, Slot};
 use super::entry::{Entry, Followers, NO_FOLLOWERS, Refresh, StoredKey, StoredResponse, Terms};
-use super::flight::{Around, FlightEvent, FlightStage, FollowerQueue, ToCaller, ToFollowers};
+use super::flight::{
+    FlightContext, FlightEvent, FlightStage, FollowerQueue, ToCaller, ToFollowers,
+};
 use super::long_waits::LongWaits;
 use super::lost::{DormantFlights, Ticket};
+use super::per_thread::{LocalGuard, PerThread, ThreadState};
 use super::policy::{OnLeaseExpired, Policy};
 use super::refresh::Refresher;
 use super::shards::Shards;
 use super::stats::Stats;
-use super::threads::{Mine, Parts, ThreadPart};
 use super::waiters::{FollowerOutcome, FollowerState, Waiters};
 use super::window::Window;
 use crate::error::{Error, ErrorKind};
@@ -30,65 +37,65 @@ use crate::platform::fork;
 use crate::platform::sync::{AtomicBool, AtomicU64, Mutex};
 use crate::platform::timer::{Alarm, AlarmKey, AlarmKind, Alarmed, Timer};
 
-/// A table of keys `K`, whose responses callers share as `R`.
+/// A table with keys `K` and shared responses `R`.
 pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
     pub config: TableConfig,
     pub(super) policy: Policy,
     pub defaults: Terms,
     pub(super) shards: Shards<K, R>,
-    pub(super) parts: Parts<K, R>,
+    pub(super) threads: PerThread<K, R>,
     pub(super) window: Window,
     pub(super) long_waits: LongWaits,
     pub(super) dormant: DormantFlights,
     pub refresher: Refresher,
-    /// The alarm for the next walk over expired responses.
-    pub(super) walk: Mutex<Option<AlarmKey>>,
-    /// Before that moment no flight has lost its leader, so a search for one would find nothing.
+    /// The timer for the next sweep of expired responses.
+    pub(super) sweep: Mutex<Option<AlarmKey>>,
+    /// No flight loses its leader before this time, so an earlier search would find nothing.
     pub(super) lost_from: AtomicU64,
-    /// One thread at a time searches for lost flights, from there on.
-    pub(super) reclaiming: Mutex<Hand>,
+    /// Serializes searches for lost flights, and records where the next one starts.
+    pub(super) reclaiming: Mutex<ScanCursor>,
     /// Set before the shards are emptied, and read under their locks.
     pub(super) closed: AtomicBool,
-    /// See `stale.rs`. It is never reset.
+    /// Whether stale results were ever enabled (see `stale.rs`). The flag is never reset.
     pub(super) has_stale: std::sync::atomic::AtomicBool,
     generation: u64,
     pub(super) weak_self: Weak<Self>,
-    pub(super) alarms: Arc<Timer>,
+    pub(super) timer: Arc<Timer>,
     pub(super) reaper: Arc<Timer>,
 }
 
-type Called<K, R> = (Arc<Waiters<K, R>>, Arc<FollowerState>);
+type Notification<K, R> = (Arc<Waiters<K, R>>, Arc<FollowerState>);
 
-/// Where the last search for a lost flight has ended.
+/// The position at which the previous search for a lost flight stopped.
 #[derive(Default)]
-pub(super) struct Hand {
+pub(super) struct ScanCursor {
     pub shard: usize,
     pub entry: usize,
 }
 
-/// What an event has left to do once the shard is unlocked.
-pub(super) struct After<K, R> {
-    /// The followers of a flight that has an outcome for them.
+/// Side effects of an event that must run after the shard is unlocked.
+pub(super) struct Deferred<K, R> {
+    /// Followers to wake because their flight has an outcome.
     dismissed: Option<(Arc<Waiters<K, R>>, Followers)>,
-    /// A follower that the lead is on offer to.
-    called: Option<Called<K, R>>,
-    pub timed_out: Option<Called<K, R>>,
-    /// Dropping its key and its values runs code of users.
+    /// A follower to notify because it has been offered the lead.
+    notified: Option<Notification<K, R>>,
+    pub timed_out: Option<Notification<K, R>>,
+    /// The removed entry. Dropping its key and values runs user code.
     pub removed: Option<Box<Entry<K, R>>>,
-    /// An answer that nobody waited for.
-    unheard: Option<FollowerOutcome<K, R>>,
+    /// An outcome that had no followers to receive it.
+    undelivered: Option<FollowerOutcome<K, R>>,
     /// The ticket of a flight that has become dormant.
     dormant: Option<Ticket>,
 }
 
-impl<K, R> Default for After<K, R> {
+impl<K, R> Default for Deferred<K, R> {
     fn default() -> Self {
         Self {
             dismissed: None,
-            called: None,
+            notified: None,
             timed_out: None,
             removed: None,
-            unheard: None,
+            undelivered: None,
             dormant: None,
         }
     }
@@ -96,7 +103,8 @@ impl<K, R> Default for After<K, R> {
 
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     pub fn new(config: TableConfig) -> Arc<Self> {
-        /// Tables number their leads from different starts, so that a lead of one is stale in another.
+        /// Gives each table a different range of lead IDs, so that one table rejects another's
+        /// leads.
         static TABLES: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
         let first_id = (TABLES.fetch_add(1, Ordering::Relaxed) % 1024) << 32;
         if config.on_lease_expired == OnLeaseExpired::Hold && config.ttl.is_zero() {
@@ -106,7 +114,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 and a later call repeats the work; set completed_ttl, or give each request a TTL"
             );
         }
-        // Before the timers, which must be of this generation.
+        // The fork handler is installed first, so that the timers belong to this generation.
         let generation = fork::enrol();
         Arc::new_cyclic(|weak_self| Self {
             policy: Policy {
@@ -123,19 +131,19 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 refresh: Refresh::Always,
             },
             shards: Shards::new(first_id),
-            parts: Parts::new(config.max_in_flight),
+            threads: PerThread::new(config.max_in_flight),
             window: Window::new(config.max_completed, config.max_bytes, K::ENTRY_OVERHEAD),
             long_waits: LongWaits::new(config.log_wait_after),
             dormant: DormantFlights::default(),
             refresher: Refresher::default(),
-            walk: Mutex::default(),
+            sweep: Mutex::default(),
             lost_from: AtomicU64::new(NEVER),
             reclaiming: Mutex::default(),
             closed: AtomicBool::new(false),
             has_stale: config.staleness.is_set().into(),
             generation,
             weak_self: Weak::clone(weak_self),
-            alarms: Timer::shared(AlarmKind::Transition),
+            timer: Timer::shared(AlarmKind::Transition),
             reaper: Timer::shared(AlarmKind::Reaping),
             config,
         })
@@ -165,90 +173,91 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         if self.is_forked() {
             return Stats::default();
         }
-        let mut stats = self.parts.sum();
+        let mut stats = self.threads.sum();
         stats.in_flight = stats.in_flight.saturating_sub(self.dormant.count());
-        (stats.completed, stats.completed_bytes) = self.window.held();
+        (stats.completed, stats.completed_bytes) = self.window.usage();
         stats
     }
 
-    /// Passes an event to a flight, and does what has to be done under the lock. `response` comes with some events.
-    pub(super) fn pass(
+    /// Applies an event to a flight and performs the effects that need the shard lock. `response`
+    /// is the outcome for events that deliver one.
+    pub(super) fn apply(
         &self,
-        mine: &ThreadPart<K, R>,
+        local: &ThreadState<K, R>,
         entries: &mut Entries<K, R>,
         slot: Slot,
         event: FlightEvent,
         response: Option<FollowerOutcome<K, R>>,
-        after: &mut After<K, R>,
+        deferred: &mut Deferred<K, R>,
     ) -> ToCaller {
         let entry = entries.at(slot);
         self.dormant.wake(entry);
         let (hash, mut waiting) = (entry.hash, entry.waiting());
         let Entry { flight, extras, .. } = entry;
         let queue = extras.as_ref().map_or(&NO_FOLLOWERS, |extras| &extras.followers);
-        // The time matters where a lease or an offer ends, or a follower's wait.
+        // The clock is read only if a lease, an offer or a follower's deadline can expire.
         let now = if flight.until() != NEVER || queue.len() > 0 { clock::now() } else { 0 };
-        let around = Around { queue, now, policy: self.policy, closed: self.is_closed() };
-        let (next, effects) = flight.next(event, around);
+        let cx = FlightContext { queue, now, policy: self.policy, closed: self.is_closed() };
+        let (next, effects) = flight.next(event, cx);
         *flight = next;
         if let Some(follower) = effects.returned {
-            let last = effects.to_the_end.then(|| entries.next_id(hash));
+            let last = effects.requeue.then(|| entries.next_id(hash));
             let extras = entries.at(slot).extras_or_new(&self.defaults);
             match extras.followers.take_back(follower, last, now) {
                 None => {
                     waiting += 1;
-                    mine.counters.joined.increment();
+                    local.counters.joined.increment();
                 }
                 Some(state) => {
-                    after.timed_out = extras.waiters.clone().zip(Some(state));
-                    mine.counters.timeouts.increment();
+                    deferred.timed_out = extras.waiters.clone().zip(Some(state));
+                    local.counters.timeouts.increment();
                 }
             }
         }
         let entry = entries.at(slot);
-        if let Some(follower) = effects.call
+        if let Some(follower) = effects.notify
             && let Some(extras) = entry.extras()
             && let Some(follower) = extras.followers.0.get(&follower)
         {
-            after.called = extras.waiters.clone().zip(Some(Arc::clone(&follower.state)));
-            mine.counters.left.increment();
+            deferred.notified = extras.waiters.clone().zip(Some(Arc::clone(&follower.state)));
+            local.counters.left.increment();
         }
-        after.unheard = match effects.answer {
-            Some(answer) => {
-                mine.counters.left.add(waiting as u64);
-                answer_followers(entry, answer, response, after)
+        deferred.undelivered = match effects.delivery {
+            Some(delivery) => {
+                local.counters.left.add(waiting as u64);
+                deliver_to_followers(entry, delivery, response, deferred)
             }
             None => response,
         };
-        // A new leader isn't written yet. `succeed` does that, and sets the alarm.
+        // A new leader is not recorded yet; `install_successor` does that and updates the timer.
         if !matches!(effects.reply, ToCaller::Lead(_)) {
-            self.set_alarm(entry, effects.over);
+            self.update_timer(entry, effects.over);
         }
         if effects.over {
-            after.removed = Some(entries.remove(slot));
-            self.parts.return_place(mine);
-        } else if next.stage() == FlightStage::Lost || effects.answer.is_some() {
-            // Nobody follows any more, and the leader may be lost.
+            deferred.removed = Some(entries.remove(slot));
+            self.threads.release_permit(local);
+        } else if next.stage() == FlightStage::Lost || effects.delivery.is_some() {
+            // The flight has no followers left and may be reclaimable.
             self.expect_loss(0);
             if next.stage() == FlightStage::Lost {
-                after.dormant = self.mark_dormant(entries, slot);
+                deferred.dormant = self.mark_dormant(entries, slot);
             }
         }
         effects.reply
     }
 
-    /// From `at` on a flight may be without its leader.
+    /// Records that a flight may have no leader from `at` onwards.
     #[inline]
     pub(super) fn expect_loss(&self, at: Moment) {
-        // Read first: a cache line that every begin wrote to would be fought over.
+        // Loading first avoids contention on a cache line that every begin would otherwise write.
         if at < self.lost_from.load(Ordering::Relaxed) {
             self.lost_from.fetch_min(at, Ordering::Relaxed);
         }
     }
 
-    /// Has the alarm of a flight ring when its lease or its offer ends, if a follower waits for that. Followers also learn which
-    /// thread they wait for.
-    pub(super) fn set_alarm(&self, entry: &mut Entry<K, R>, over: bool) {
+    /// Schedules a timer for the end of the lease or offer if the flight has followers, and cancels
+    /// it otherwise. Also publishes the leader's thread for deadlock detection.
+    pub(super) fn update_timer(&self, entry: &mut Entry<K, R>, over: bool) {
         let (hash, thread) = (entry.hash, entry.thread);
         let Entry { flight, extras: Some(extras), .. } = entry else { return };
         let (lead, thread) = match flight.stage() {
@@ -262,51 +271,51 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
         let waited_for = !over && extras.followers.len() > 0 && flight.until() != NEVER;
         let wanted = lead.filter(|_| waited_for).map(|lead| (flight.until(), lead));
-        if extras.alarm.map(|(at, lead, _)| (at, lead)) == wanted {
+        if extras.timer_key.map(|(at, lead, _)| (at, lead)) == wanted {
             return;
         }
-        if let Some((_, _, alarm)) = extras.alarm.take() {
-            self.alarms.cancel(alarm);
+        if let Some((_, _, timer_key)) = extras.timer_key.take() {
+            self.timer.cancel(timer_key);
         }
-        extras.alarm = wanted.map(|(at, lead)| {
-            let alarm = Alarm::Flight { hash, id: lead.get() };
-            (at, lead, self.alarms.set(at, self.alarmed(), alarm))
+        extras.timer_key = wanted.map(|(at, lead)| {
+            let event = Alarm::Flight { hash, id: lead.get() };
+            (at, lead, self.timer.set(at, self.timer_handler(), event))
         });
     }
 
-    pub(super) fn alarmed(&self) -> Weak<dyn Alarmed> {
+    pub(super) fn timer_handler(&self) -> Weak<dyn Alarmed> {
         Weak::clone(&self.weak_self) as Weak<dyn Alarmed>
     }
 
-    /// Does what an event has left to do. No lock may be held.
+    /// Performs the deferred side effects of an event. No lock may be held.
     #[inline(always)]
-    pub(super) fn finish(&self, mut after: After<K, R>) {
-        let After {
+    pub(super) fn finish(&self, mut deferred: Deferred<K, R>) {
+        let Deferred {
             dismissed: None,
-            called: None,
+            notified: None,
             timed_out: None,
-            unheard: None,
+            undelivered: None,
             dormant: None,
             ..
-        } = after
+        } = deferred
         else {
-            return self.finish_all(after);
+            return self.finish_all(deferred);
         };
         // Most events concern no follower. Forgetting the empty fields saves checking them again.
-        let removed = after.removed.take();
-        std::mem::forget(after);
+        let removed = deferred.removed.take();
+        std::mem::forget(deferred);
         if let Some(entry) = removed {
-            recycle(self.parts.mine(), entry);
+            recycle(self.threads.local(), entry);
         }
     }
 
     #[inline(never)]
-    fn finish_all(&self, after: After<K, R>) {
-        let After { dismissed, called, timed_out, removed, unheard, dormant } = after;
-        // Asked first: usually there is nobody, and even an empty loop costs instructions.
-        if timed_out.is_some() || called.is_some() {
-            for (waiters, state) in timed_out.into_iter().chain(called) {
-                waiters.call(&state);
+    fn finish_all(&self, deferred: Deferred<K, R>) {
+        let Deferred { dismissed, notified, timed_out, removed, undelivered, dormant } = deferred;
+        // Usually both are `None`, and even an empty loop costs instructions.
+        if timed_out.is_some() || notified.is_some() {
+            for (waiters, state) in timed_out.into_iter().chain(notified) {
+                waiters.notify(&state);
             }
         }
         if let Some((waiters, followers)) = dismissed {
@@ -318,18 +327,18 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             self.enqueue_dormant(ticket);
         }
         if let Some(entry) = removed {
-            recycle(self.parts.mine(), entry);
+            recycle(self.threads.local(), entry);
         }
-        drop(unheard);
+        drop(undelivered);
     }
 }
 
-/// Returns the response if nobody follows.
-fn answer_followers<K: StoredKey, R>(
+/// Sets the outcome of the flight's followers. Returns `response` if it was not delivered.
+fn deliver_to_followers<K: StoredKey, R>(
     entry: &mut Entry<K, R>,
-    answer: ToFollowers,
+    delivery: ToFollowers,
     response: Option<FollowerOutcome<K, R>>,
-    after: &mut After<K, R>,
+    deferred: &mut Deferred<K, R>,
 ) -> Option<FollowerOutcome<K, R>> {
     let Entry { key, extras: Some(extras), .. } = entry else {
         return response;
@@ -338,8 +347,8 @@ fn answer_followers<K: StoredKey, R>(
         return response;
     };
     let followers = take(&mut extras.followers);
-    let (outcome, rest) = match answer {
-        ToFollowers::Response => (response.expect("it comes with the event"), None),
+    let (outcome, rest) = match delivery {
+        ToFollowers::Response => (response.expect("the event carries a response"), None),
         ToFollowers::Error => match response {
             Some(FollowerOutcome::WorkError(error, _)) => {
                 let retry = Box::new((key.share(), extras.fingerprint.clone()));
@@ -355,15 +364,15 @@ fn answer_followers<K: StoredKey, R>(
     };
     waiters.leader.store(0, Ordering::Relaxed);
     let _ = waiters.outcome.set(outcome);
-    after.dismissed = Some((waiters, followers));
+    deferred.dismissed = Some((waiters, followers));
     rest
 }
 
-/// Drops what an entry had, which runs code of users, and keeps the entry itself for the next flight.
-pub(super) fn recycle<K: StoredKey, R>(mine: Mine<'_, K, R>, mut entry: Box<Entry<K, R>>) {
+/// Saves an entry's allocation for the next flight and drops its contents, which runs user code.
+pub(super) fn recycle<K: StoredKey, R>(local: LocalGuard<'_, K, R>, mut entry: Box<Entry<K, R>>) {
     let had = (take(&mut entry.key), entry.extras.take());
-    mine.keep_spare(entry);
-    drop(mine);
+    local.keep_spare(entry);
+    drop(local);
     drop(had);
 }
 
@@ -376,16 +385,16 @@ mod tests {
     use crate::table::shards::folded;
     use crate::{Begin, DedupTable, TryBegin};
 
-    /// Catches a follower that waits for ever behind a successor that hangs.
+    /// Without the timer, followers would wait forever for a successor that hangs.
     #[test]
-    fn the_lease_of_every_leader_is_watched_if_somebody_follows() {
+    fn lease_timer_is_set_for_each_leader_with_followers() {
         let table = DedupTable::<u8, u8>::builder().lease(Duration::from_secs(3600)).build();
         let is_watched = || {
             let shard = table.table.shards.lock(folded(table.query(&1).hash()));
             let entry = shard.entries.iter().next().expect("the key is in flight");
             let flight = entry.flight;
-            let alarm = entry.extras().and_then(|extras| extras.alarm);
-            alarm.is_some_and(|(at, lead, _)| {
+            let timer_key = entry.extras().and_then(|extras| extras.timer_key);
+            timer_key.is_some_and(|(at, lead, _)| {
                 (at, FlightStage::Led(lead)) == (flight.until(), flight.stage())
             })
         };

@@ -87,22 +87,23 @@ where
 
     /// Like `begin`, but a follower also accepts its leader's error if that is an `E`.
     fn begin_fallible<E: Send + Sync + 'static>(self) -> Result<Begin<'t, K, V>, RunError<E>> {
-        let (table, ask) = (self.table, self.blocking_ask());
+        let (table, request) = (self.table, self.blocking_request());
         let query = table.query(self.key);
-        let fast = self.is_usual().then(|| table.table.begin_fast(query, ask.terms.thread));
+        let fast =
+            self.has_default_options().then(|| table.table.begin_fast(query, request.terms.thread));
         let arrived = match fast.flatten() {
             Some(arrived) => arrived,
-            None => match table.table.begin(query, &ask, None)? {
+            None => match table.table.begin(query, &request, None)? {
                 MemoryBegun::Lead(granted) => Arrived::Lead(granted),
                 MemoryBegun::Replayed(value) => Arrived::Replayed(value),
                 MemoryBegun::Follow(joined) => {
-                    let mut waiter = Waiter::new(joined, query.hash, &ask, None);
+                    let mut waiter = Waiter::new(joined, query.hash, &request, None);
                     waiter.accept_errors::<E>();
                     let arrived = waiter.wait(clock::from_now(self.timeout), true);
                     arrived.map_err(|error| waiter.run_error(Error::for_rust(error)))?
                 }
             },
         };
-        Ok(table.begun(ask.terms.thread, arrived.with_value()))
+        Ok(table.begun(request.terms.thread, arrived.with_value()))
     }
 }

@@ -1,4 +1,4 @@
-//! Keys and values of any Rust types.
+//! Keys and values of arbitrary Rust types.
 
 use std::borrow::Borrow;
 use std::marker::PhantomData;
@@ -13,8 +13,10 @@ use super::table::MemoryTable;
 use crate::error::Error;
 use crate::platform::clock::Span;
 
-/// What can be a key: any owned type that can be compared and shared between threads. Its `Eq` must not call the table, because
-/// other callers may wait until it returns. Keys are compared whole: two with the same hash are two keys.
+/// The bound for keys, implemented for every owned, thread-safe type that has `Eq`.
+///
+/// The `Eq` implementation runs under a lock, so it must not call the table. Keys are compared in
+/// full, so a hash collision never merges two keys.
 ///
 /// ```
 /// use onceflight::DedupTable;
@@ -32,7 +34,8 @@ use crate::platform::clock::Span;
 pub trait Key: Eq + Send + Sync + 'static {}
 impl<T: Eq + Send + Sync + 'static> Key for T {}
 
-/// What can be a value: any owned type that can be shared between threads. Callers get clones of it, so put a large one into an `Arc`.
+/// The bound for values, implemented for every owned, thread-safe type. Each caller receives a
+/// clone, so wrap large values in an `Arc`.
 ///
 /// ```
 /// use onceflight::DedupTable;
@@ -45,27 +48,27 @@ impl<T: Eq + Send + Sync + 'static> Key for T {}
 pub trait Value: Send + Sync + 'static {}
 impl<T: Send + Sync + 'static> Value for T {}
 
-/// A key in the table. It moves into an `Arc` only when code of a user has to see it with nothing locked, which is a weigher, or
-/// when followers begin again with it.
+/// A stored key. It moves into an `Arc` only if it is needed outside the shard lock, by a weigher
+/// or by followers that begin again.
 #[derive(Default)]
 pub(crate) enum TypedKey<K> {
     #[default]
     None,
-    Own(Words<K>),
+    Own(Aligned<K>),
     Shared(Arc<K>),
 }
 
-/// What begins with a whole word. A key of bytes would stand one byte after it, and a processor that reads other words than those that
-/// it has just written waits until they have reached the cache.
+/// Aligns a key to a word. A byte array would otherwise follow the enum's tag directly, and reading
+/// it with different word boundaries than it was written with stalls store forwarding.
 #[repr(align(8))]
-pub(crate) struct Words<K>(K);
+pub(crate) struct Aligned<K>(K);
 
 impl<K> TypedKey<K> {
     #[inline(always)]
     pub fn get(&self) -> Option<&K> {
         match self {
             Self::None => None,
-            Self::Own(Words(key)) => Some(key),
+            Self::Own(Aligned(key)) => Some(key),
             Self::Shared(key) => Some(key),
         }
     }
@@ -83,7 +86,7 @@ impl<K: Key> StoredKey for TypedKey<K> {
     fn share(&mut self) -> Self {
         let key = match std::mem::take(self) {
             Self::None => return Self::None,
-            Self::Own(Words(key)) => Arc::new(key),
+            Self::Own(Aligned(key)) => Arc::new(key),
             Self::Shared(key) => key,
         };
         *self = Self::Shared(Arc::clone(&key));
@@ -140,7 +143,7 @@ where
 
     const RUNS_USER_CODE: bool = true;
 
-    /// A key without a destructor owns nothing.
+    /// A small key without a destructor owns no resources, so it is cheap to create.
     #[inline(always)]
     fn is_cheap(&self) -> bool {
         !std::mem::needs_drop::<K>() && size_of::<K>() <= 64
@@ -148,16 +151,16 @@ where
 
     #[inline(always)]
     fn to_key(&self) -> TypedKey<K> {
-        TypedKey::Own(Words(self.key.to_owned().into()))
+        TypedKey::Own(Aligned(self.key.to_owned().into()))
     }
 }
 
 type UserWeigher<K, V> = Arc<dyn Fn(&K, &V) -> usize + Send + Sync>;
 type UserRetain<V> = Arc<dyn Fn(&V) -> bool + Send + Sync>;
 
-/// What a user wants to decide about the responses of a table.
+/// The user's callbacks for weighing and filtering values.
 pub(crate) struct Hooks<K, V> {
-    /// `None`: responses weigh nothing, and only their number is limited.
+    /// Without a weigher, values weigh nothing and only their number is limited.
     pub weigher: Option<UserWeigher<K, V>>,
     pub retain: Option<UserRetain<V>>,
 }
@@ -184,7 +187,7 @@ impl<K, V> Hooks<K, V> {
 pub(crate) type ValueTable<K, V> = MemoryTable<TypedKey<K>, SharedValue<V>>;
 
 impl<V: Clone + 'static> Arrived<SharedValue<V>> {
-    /// With a clone of the value, which is code of a user: nothing may be locked.
+    /// Clones the value out of its shared storage. That runs user code, so no lock may be held.
     #[inline(always)]
     pub fn with_value(self) -> Arrived<V> {
         match self {
@@ -197,7 +200,7 @@ impl<V: Clone + 'static> Arrived<SharedValue<V>> {
 }
 
 impl<K: Key, V: Value> ValueTable<K, V> {
-    /// Completes with a value. On an error, the value comes back.
+    /// Completes a lead with a value, which is returned on an error.
     pub fn complete_value(
         &self,
         hooks: &Hooks<K, V>,
@@ -205,7 +208,7 @@ impl<K: Key, V: Value> ValueTable<K, V> {
         value: V,
         ttl: Option<Span>,
     ) -> Result<(), (Error, V)> {
-        // Both hooks are code of users, so nothing is locked here.
+        // Both hooks are user code, so they run with no lock held.
         let keep = hooks.retain.as_ref().is_none_or(|retain| retain(&value));
         let weight = match &hooks.weigher {
             None => 0,
@@ -219,7 +222,7 @@ impl<K: Key, V: Value> ValueTable<K, V> {
         let completed = self.complete(lead, Completion { response, weight, keep, ttl });
         completed.map(drop).map_err(|(error, response)| {
             let value = response.and_then(SharedValue::into_only);
-            (error, value.expect("nobody else has it"))
+            (error, value.expect("a rejected value is not shared"))
         })
     }
 }
@@ -227,13 +230,13 @@ impl<K: Key, V: Value> ValueTable<K, V> {
 #[cfg(all(test, not(onceflight_shuttle)))]
 mod tests {
     use super::{Arc, SharedValue, TypedKey};
-    use crate::table::{entry::Entry, kept::Kept};
+    use crate::table::{cached::CachedEntry, entry::Entry};
 
     #[test]
-    fn short_keys_take_as_little_as_said() {
+    fn entries_with_short_keys_have_documented_size() {
         type Key = TypedKey<[u8; 16]>;
-        assert_eq!(size_of::<Kept<Key, SharedValue<Arc<[u8]>>>>(), 56);
-        // Blocks of malloc have 8 bytes more than a multiple of 16.
+        assert_eq!(size_of::<CachedEntry<Key, SharedValue<Arc<[u8]>>>>(), 56);
+        // The usable size of a malloc block is 8 more than a multiple of 16.
         assert_eq!(size_of::<Entry<Key, SharedValue<Arc<[u8]>>>>(), 72);
     }
 }

@@ -1,16 +1,16 @@
-//! How followers sleep and wake.
+//! Sleeping and waking of followers.
 //!
-//! All followers of a flight share one [`Waiters`]: the outcome, which is set once, and a condvar. So a leader that completes
-//! wakes them all with one system call. A lead is offered to one follower, so that one alone is called; what it is called for
-//! is written in the flight, under the lock of its shard.
+//! All followers of a flight share one [`Waiters`], which holds the outcome and a condvar, so a
+//! completion wakes them all with one system call. An offer of the lead *notifies* a single
+//! follower, which then reads the reason from the flight under the shard lock.
 //!
-//! A condvar can't wake a particular thread. `notify_one` wakes the one that has slept longest, which is nearly always the
-//! first follower, and the first follower is nearly always the one that is called. A thread that wakes although another one
-//! is called wakes all others, once per call, so that a call is never lost.
+//! A condvar cannot wake a particular thread. `notify_one` wakes the longest sleeper, which is
+//! almost always the first follower and thus the one being notified. If the wrong thread wakes, it
+//! wakes all the others, once per notification, so no notification is lost.
 //!
-//! A follower that no thread blocks for has a [`Waker`] in its [`FollowerState`] instead.
+//! A non-blocking follower has a [`Waker`] in its [`FollowerState`] instead.
 //!
-//! Lock order: both locks are taken with nothing else of the table locked, and nothing is locked under them.
+//! Lock order: both locks here are leaves, and are taken with no other lock of the table held.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -27,10 +27,10 @@ use crate::platform::sync::{Condvar, Mutex};
 /// How a flight ended for its followers.
 pub(crate) enum FollowerOutcome<K, R> {
     Shared(R),
-    /// Do your own work.
+    /// The follower must do the work itself.
     Bypass,
     Failed(ErrorKind),
-    /// Begin again, with this key and this fingerprint.
+    /// The follower must begin again with this key and fingerprint.
     Again(K, Option<Box<[u8]>>),
     /// The work returned an error. A follower that expects another error type begins again with
     /// the key and the fingerprint, which are filled in when the flight answers its followers.
@@ -43,28 +43,29 @@ pub(crate) type WorkError = Arc<dyn Any + Send + Sync>;
 /// A key and its fingerprint.
 type Retry<K> = (K, Option<Box<[u8]>>);
 
-/// What the followers of a flight share.
+/// The state shared by the followers of a flight.
 pub(crate) struct Waiters<K, R> {
-    /// Set under the lock of the shard, as the flight ends for its followers.
+    /// Set once, under the shard lock, when the followers are dismissed.
     pub(super) outcome: OnceCell<FollowerOutcome<K, R>>,
-    /// The mark of the leader's thread, or 0: see `deadlock.rs`. It changes under the lock of the shard, and is read
-    /// without it. (A `std` atomic in models, too: it is read under the lock of the edges, where the model can't switch threads.)
+    /// The mark of the leader's thread, or 0 (see `deadlock.rs`). It is written under the shard
+    /// lock and read without it. It is a `std` atomic even in models, because it is read under the
+    /// wait-for graph's lock, where a model cannot switch threads.
     pub(super) leader: Arc<AtomicU32>,
     sleepers: Mutex<Sleepers>,
     wakeup: Condvar,
-    /// Made for the first caller of `run_async`.
+    /// Created for the first caller of `run_async`.
     work: OnceCell<Arc<SharedWork>>,
 }
 
 #[derive(Default)]
 struct Sleepers {
-    /// The outcome is there.
+    /// Whether the outcome is available.
     over: bool,
-    /// How many threads sleep.
+    /// The number of sleeping threads.
     count: usize,
-    /// How many followers are called and haven't heard it.
-    called: usize,
-    /// All others were woken since the last call.
+    /// The number of followers with a pending notification.
+    notified: usize,
+    /// Whether all sleepers have been woken since the latest notification.
     repeated: bool,
 }
 
@@ -85,7 +86,7 @@ impl<K, R> Waiters<K, R> {
         self.work.get_or_init(Arc::default)
     }
 
-    /// Wakes all who sleep: the outcome is there.
+    /// Wakes all sleeping followers after the outcome has been set.
     pub(super) fn wake_all(&self) {
         let sleeping = {
             let mut sleepers = self.sleepers.lock();
@@ -97,11 +98,11 @@ impl<K, R> Waiters<K, R> {
         }
     }
 
-    /// Has one follower look at its flight.
-    pub(super) fn call(&self, state: &FollowerState) {
+    /// Notifies one follower that it must check its flight.
+    pub(super) fn notify(&self, state: &FollowerState) {
         let asleep = {
             let mut sleepers = self.sleepers.lock();
-            sleepers.called += usize::from(!state.called.swap(true, Ordering::Relaxed));
+            sleepers.notified += usize::from(!state.notified.swap(true, Ordering::Relaxed));
             sleepers.repeated = false;
             state.asleep.load(Ordering::Relaxed)
         };
@@ -111,16 +112,17 @@ impl<K, R> Waiters<K, R> {
         state.wake();
     }
 
-    /// Sleeps until the outcome is there, the follower is called, or the deadline has come.
+    /// Sleeps until the outcome is available, the follower is notified, or the deadline passes.
     pub(super) fn sleep(&self, state: &FollowerState, deadline: Moment) {
         let mut sleepers = self.sleepers.lock();
-        while !sleepers.over && !state.called.load(Ordering::Relaxed) && !clock::passed(deadline) {
+        while !sleepers.over && !state.notified.load(Ordering::Relaxed) && !clock::passed(deadline)
+        {
             sleepers.count += 1;
             state.asleep.store(true, Ordering::Relaxed);
             sleepers = self.wakeup.wait(sleepers, deadline);
             state.asleep.store(false, Ordering::Relaxed);
             sleepers.count -= 1;
-            let for_another = sleepers.called > 0 && !state.called.load(Ordering::Relaxed);
+            let for_another = sleepers.notified > 0 && !state.notified.load(Ordering::Relaxed);
             if for_another && !sleepers.over && !sleepers.repeated {
                 sleepers.repeated = true;
                 self.wakeup.notify_all();
@@ -128,23 +130,23 @@ impl<K, R> Waiters<K, R> {
         }
     }
 
-    /// Whether the follower was called since it was last asked.
-    pub(super) fn take_call(&self, state: &FollowerState) -> bool {
+    /// Clears the follower's pending notification, and returns whether it had one.
+    pub(super) fn take_notification(&self, state: &FollowerState) -> bool {
         let mut sleepers = self.sleepers.lock();
-        let called = state.called.swap(false, Ordering::Relaxed);
-        sleepers.called -= usize::from(called);
-        called
+        let notified = state.notified.swap(false, Ordering::Relaxed);
+        sleepers.notified -= usize::from(notified);
+        notified
     }
 
-    /// Whether the follower has something to look at.
+    /// Returns whether the outcome is available or the follower has a pending notification.
     pub(super) fn is_told(&self, state: &FollowerState) -> bool {
         self.outcome.get().is_some() || {
             let _sleepers = self.sleepers.lock();
-            state.called.load(Ordering::Relaxed)
+            state.notified.load(Ordering::Relaxed)
         }
     }
 
-    /// Has `waker` woken for a follower from now on; at once, if there is something to look at.
+    /// Registers the follower's waker, and wakes it immediately if an event is already pending.
     pub(super) fn watch(&self, state: &FollowerState, waker: &Arc<dyn Waker>) {
         *state.waker.lock() = Some(Arc::clone(waker));
         if self.is_told(state) {
@@ -153,23 +155,25 @@ impl<K, R> Waiters<K, R> {
     }
 }
 
-/// Rung when a follower that doesn't block has something to look at. Called with nothing locked.
+/// Wakes a non-blocking follower. It is called with no lock held.
 pub(crate) trait Waker: Send + Sync {
     fn wake(&self);
 }
 
-/// What one follower has of its own.
+/// The state of one follower.
 pub(crate) struct FollowerState {
-    /// Its number in the queue. It changes only under the lock of the shard, and only for a follower that doesn't block.
+    /// The follower's key in the queue. It changes only under the shard lock, and only for
+    /// non-blocking followers.
     id: Arc<AtomicU64>,
-    /// Its thread went to sleep as soon as it had joined, so it can't miss an offer.
+    /// Whether the follower blocks from the time it joins, and so cannot miss an offer.
     blocks: bool,
-    /// Its time was up, and it has left the queue. That is final, whatever becomes of the flight. Written under the lock of the
-    /// shard.
+    /// Whether the follower was removed at its deadline. This is final regardless of the flight's
+    /// outcome, and is written under the shard lock.
     timed_out: AtomicBool,
-    /// It is called and hasn't heard it. Read and written under the lock of the [`Waiters`], as the next.
-    called: AtomicBool,
-    /// A thread sleeps for it.
+    /// Whether a notification is pending. This field and the next are accessed under the lock of
+    /// [`Waiters`].
+    notified: AtomicBool,
+    /// Whether the follower's thread is sleeping.
     asleep: AtomicBool,
     waker: Mutex<Option<Arc<dyn Waker>>>,
 }
@@ -180,14 +184,14 @@ impl FollowerState {
             id: Arc::new(AtomicU64::new(id.get())),
             blocks,
             timed_out: AtomicBool::new(false),
-            called: AtomicBool::new(false),
+            notified: AtomicBool::new(false),
             asleep: AtomicBool::new(false),
             waker: Mutex::new(waker),
         }
     }
 
     pub(super) fn id(&self) -> LeadId {
-        LeadId::new(self.id.load(Ordering::Relaxed)).expect("made of one")
+        LeadId::new(self.id.load(Ordering::Relaxed)).expect("follower IDs are nonzero")
     }
 
     pub(super) fn shared_id(&self) -> Arc<AtomicU64> {
@@ -210,7 +214,7 @@ impl FollowerState {
         self.blocks
     }
 
-    /// Wakes the one that looks after a follower without a thread.
+    /// Calls the follower's waker, if it has one.
     pub(super) fn wake(&self) {
         let waker = self.waker.lock().clone();
         if let Some(waker) = waker {

@@ -1,12 +1,14 @@
-//! Asynchronous work that belongs to all who wait for it.
+//! Asynchronous work that is shared by all callers of a key.
 //!
-//! The leader of `run_async` leaves its future here, with the lead inside. Each caller of `run_async` for that key has a [`Share`]. When the
-//! future is woken, all of them are, and the first one polls it. So no caller is needed more than another, and no thread of ours
-//! runs anything. The last share to go drops the future.
+//! The leader of `run_async` stores its future here, together with the lead. Every caller of
+//! `run_async` for that key holds a [`Share`]. Waking the future wakes all of them, and the first
+//! to run polls it. The work therefore depends on no particular caller and needs no background
+//! thread. Dropping the last share drops the future.
 //!
-//! The flight knows nothing of this: it has one leader, who settles.
+//! The flight's state machine is unaware of this, and sees a single leader.
 //!
-//! Lock order: each lock here is a leaf. Futures, wakers and errors are code of users, and are used and dropped with nothing locked.
+//! Lock order: every lock here is a leaf. Futures, wakers and errors run user code, so they are
+//! used and dropped with no lock held.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -25,13 +27,13 @@ use crate::platform::clock::FOREVER;
 use crate::platform::signals::survive;
 use crate::platform::sync::{AtomicBool, Mutex, StaticMutex, static_mutex};
 
-/// The work for one key, and its callers. Without callers it is empty.
+/// The work for one key and its callers. It holds no future while it has no callers.
 #[derive(Default)]
 pub(crate) struct SharedWork(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// That of the latest leader. One that was overtaken polls its own task alone.
+    /// The task of the latest leader. A superseded leader polls its own task alone.
     task: Option<Arc<Task>>,
     callers: BTreeMap<u64, Caller>,
     last_number: u64,
@@ -45,7 +47,8 @@ struct Caller {
 
 impl SharedWork {
     /// Gives the work's error to the current callers of a store-backed table. Call this before
-    /// settling the lead, or one of them repeats the work. In memory, the flight delivers the error.
+    /// settling the lead, or one of them repeats the work. In memory, the flight delivers the
+    /// error.
     pub fn fail<E: Send + Sync + 'static>(&self, error: &Arc<E>) {
         let give = |caller: &mut Caller| caller.failure.replace(Arc::clone(error) as _);
         let earlier: Vec<_> = self.0.lock().callers.values_mut().filter_map(give).collect();
@@ -70,18 +73,22 @@ impl SharedWork {
 pub(crate) struct Share {
     work: Arc<SharedWork>,
     number: u64,
-    /// The other work that this caller is a part of, if that has to wait as long as this takes.
+    /// The address of the enclosing work, if this caller is part of one and waits without a
+    /// timeout.
     within: Option<usize>,
 }
 
-/// What a caller's wait has ended with. The error: the work has failed. The wait may have ended meanwhile, even with a lead.
+/// The result of a caller's wait. If the work failed, the error comes with any result that the wait
+/// produced concurrently, which may be a lead.
 type Followed<T, E> = Result<T, (Arc<E>, Option<T>)>;
 
 impl Share {
-    /// `timeout`: how long the caller would follow.
+    /// Registers a caller that will wait for at most `timeout`.
     ///
     /// # Errors
-    /// `WouldDeadlock`: the caller is a part of this work, or of work that this one waits for.
+    ///
+    /// Returns `WouldDeadlock` if the caller is part of this work, or of work that this work
+    /// awaits.
     pub fn new(work: Arc<SharedWork>, timeout: Duration) -> Result<Self, Error> {
         let polled = POLLED.with(Cell::get);
         let number = {
@@ -93,13 +100,13 @@ impl Share {
         };
         let share = Self { work, number, within: polled.filter(|_| timeout == FOREVER) };
         let address = share.work.address();
-        let is_ring = match share.within {
-            Some(outer) => closes_ring((outer, address, number)),
+        let is_cycle = match share.within {
+            Some(outer) => creates_cycle((outer, address, number)),
             None => polled == Some(address) && !timeout.is_zero(),
         };
-        if is_ring {
-            let why = "this wait would never end: the work would wait for itself, directly or through other keys; don't run a key within its own work";
-            return Err(Error::new(ErrorKind::WouldDeadlock, why));
+        if is_cycle {
+            let detail = "this wait would never end: the work would wait for itself, directly or through other keys; don't run a key within its own work";
+            return Err(Error::new(ErrorKind::WouldDeadlock, detail));
         }
         Ok(share)
     }
@@ -108,7 +115,8 @@ impl Share {
         &self.work
     }
 
-    /// Makes `future` the work of all callers, and returns its output. Its panic continues here, whichever caller polled it.
+    /// Makes `future` the work of all callers, and returns its output. A panic in the future
+    /// resumes here, regardless of which caller polled it.
     pub async fn lead<T: Send + 'static>(
         &self,
         future: impl Future<Output = T> + Send + 'static,
@@ -122,8 +130,12 @@ impl Share {
         future: impl Future<Output = T> + Send + 'static,
     ) -> Arc<Task> {
         let future = Box::pin(async move { Box::new(future.await) as Output });
-        let bell = Bell { has_rung: AtomicBool::new(true), work: Arc::downgrade(&self.work) };
-        let task = Arc::new(Task { stage: Mutex::new(Stage::Idle(future)), bell: Arc::new(bell) });
+        let task_waker =
+            TaskWaker { is_woken: AtomicBool::new(true), work: Arc::downgrade(&self.work) };
+        let task = Arc::new(Task {
+            stage: Mutex::new(Stage::Idle(future)),
+            task_waker: Arc::new(task_waker),
+        });
         let overtaken = self.work.0.lock().task.replace(Arc::clone(&task));
         drop(overtaken);
         task
@@ -137,7 +149,7 @@ impl Share {
             task.take_end().map_or(Poll::Pending, Poll::Ready)
         });
         match ended.await {
-            Ok(output) => *output.downcast().expect("it was made of a `T`"),
+            Ok(output) => *output.downcast().expect("the task's output is a `T`"),
             Err(panic) => resume_unwind(panic),
         }
     }
@@ -159,14 +171,14 @@ impl Share {
         if let Some(error) = self.take_failure() {
             return Poll::Ready(Err((error, None)));
         }
-        // Another thread may fail the work and settle its lead between the two.
+        // Another thread may fail the work and settle its lead between the check and the poll.
         wait.poll(cx).map(|ended| match self.take_failure() {
             Some(error) => Err((error, Some(ended))),
             None => Ok(ended),
         })
     }
 
-    /// Has this caller woken along with the work. Returns the task.
+    /// Registers this caller's waker with the work, and returns the current task.
     fn watch(&self, cx: &Context<'_>) -> Option<Arc<Task>> {
         let waker = cx.waker().clone();
         let mut state = self.work.0.lock();
@@ -177,7 +189,8 @@ impl Share {
         task
     }
 
-    /// An error of another type isn't for this caller: it goes on waiting, and may lead.
+    /// Takes the work's error if it is an `E`. A caller that expects another type keeps waiting,
+    /// and may lead.
     pub fn take_failure<E: Send + Sync + 'static>(&self) -> Option<Arc<E>> {
         let failure = self.work.0.lock().callers.get_mut(&self.number)?.failure.take();
         failure?.downcast().ok()
@@ -202,12 +215,12 @@ type Output = Box<dyn Any + Send>;
 /// The future of one leader.
 pub(super) struct Task {
     stage: Mutex<Stage>,
-    bell: Arc<Bell>,
+    task_waker: Arc<TaskWaker>,
 }
 
 enum Stage {
     Idle(Pin<Box<dyn Future<Output = Output> + Send>>),
-    /// A caller polls the future, or the leader has taken its end.
+    /// A caller is polling the future, or the leader has taken its result.
     Taken,
     Ended(thread::Result<Output>),
 }
@@ -218,11 +231,13 @@ impl Task {
         let mut future = {
             let mut stage = self.stage.lock();
             match mem::replace(&mut *stage, Stage::Taken) {
-                Stage::Idle(future) if self.bell.has_rung.swap(false, Ordering::AcqRel) => future,
+                Stage::Idle(future) if self.task_waker.is_woken.swap(false, Ordering::AcqRel) => {
+                    future
+                }
                 other => return *stage = other,
             }
         };
-        let waker = Waker::from(Arc::clone(&self.bell));
+        let waker = Waker::from(Arc::clone(&self.task_waker));
         let outer = POLLED.with(|polled| polled.replace(is_latest.then(|| work.address())));
         let poll = || future.as_mut().poll(&mut Context::from_waker(&waker));
         let polled = catch_unwind(AssertUnwindSafe(poll));
@@ -234,8 +249,9 @@ impl Task {
         };
         let has_ended = matches!(stage, Stage::Ended(_));
         *self.stage.lock() = stage;
-        // The callers that a bell has woken meanwhile may have found the future taken, and this one may not come back.
-        if has_ended || self.bell.has_rung.load(Ordering::Acquire) {
+        // Callers woken during the poll may have found the future taken, and this caller may never
+        // poll again.
+        if has_ended || self.task_waker.is_woken.load(Ordering::Acquire) {
             work.wake_all();
         }
     }
@@ -252,15 +268,15 @@ impl Task {
     }
 }
 
-/// The waker of a task. It doesn't hold the future, which holds it.
-struct Bell {
-    has_rung: AtomicBool,
+/// The waker of a task. It holds the work weakly, because the future holds the waker.
+struct TaskWaker {
+    is_woken: AtomicBool,
     work: Weak<SharedWork>,
 }
 
-impl Wake for Bell {
+impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
-        if !self.has_rung.swap(true, Ordering::AcqRel)
+        if !self.is_woken.swap(true, Ordering::AcqRel)
             && let Some(work) = self.work.upgrade()
         {
             work.wake_all();
@@ -273,13 +289,14 @@ crate::platform::sync::thread_local! {
     static POLLED: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
-/// Work, the work that it waits for, and the number of its share there.
+/// An edge of the wait-for graph: the waiting work, the awaited work, and the share's number.
 type Wait = (usize, usize, u64);
 
 static WAITS: StaticMutex<BTreeSet<Wait>> = static_mutex!(BTreeSet::new());
 
-/// Enters a wait, unless it closes a ring. In a ring each work would keep the next one alive, also after all other callers have gone.
-fn closes_ring(wait: Wait) -> bool {
+/// Adds a wait to the graph, or returns `true` if it would create a cycle. The futures in a cycle
+/// would keep each other alive after all other callers had gone.
+fn creates_cycle(wait: Wait) -> bool {
     let (outer, inner, _) = wait;
     let mut waits = WAITS.lock();
     let (mut seen, mut next) = (BTreeSet::new(), vec![inner]);

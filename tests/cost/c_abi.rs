@@ -28,11 +28,11 @@ pub const WORKLOADS: &[Workload] = &[
     workload("c_batch_outcome", batch_outcome),
 ];
 
-/// How many keys a replay goes round.
+/// The number of keys that a replay workload cycles through.
 const HOT: usize = 64;
 
-/// A table as a C program has it. Calls go through pointers that the compiler can't see through: it
-/// must not build what is a library for C into this program's loops.
+/// A table used through the C ABI. Calls go through opaque function pointers, so that they are not
+/// inlined into the workloads, as for a real C program.
 struct Table {
     handle: *mut onceflight_table,
     begin: unsafe extern "C" fn(
@@ -96,14 +96,14 @@ impl Drop for Table {
     }
 }
 
-/// Begin, complete, gone.
+/// Begins and completes a flight without caching its response.
 fn cycle<const N: usize>(rounds: usize) -> usize {
     let table = Table::new(0);
     let keys = keys::<N>();
     counted(rounds, |round| table.lead(&keys[round], &[1; 8]))
 }
 
-/// A begin that finds its response, of `SIZE` bytes, in a small window, and frees its hold on it.
+/// Replays a response of `SIZE` bytes from a small cache, and frees the handle.
 fn replay<const SIZE: usize>(rounds: usize) -> usize {
     let table = Table::new(3_600_000);
     let keys = keys::<16>();
@@ -118,13 +118,15 @@ fn replay<const SIZE: usize>(rounds: usize) -> usize {
     })
 }
 
-/// Leaves a queue in which all the waits of the other rounds stand: the more there are, the more a search would cost.
+/// Cancels a wait in a queue that holds the waits of all other rounds, which would make a linear
+/// search expensive.
 fn leave_queue(rounds: usize) -> usize {
     const KEYS: usize = 4; // a key has so many waiters at most
     let table = Table::new(0);
     let (mut queue, mut lead, mut response) = (ptr::null_mut(), 0, ptr::null_mut());
     let keys = keys::<16>();
-    // SAFETY: the queue is fresh, and freed at the end; the table lives as long, and all else for the calls.
+    // SAFETY: the queue is fresh, and freed at the end; the table lives as long, and all else for
+    // the calls.
     unsafe {
         assert_eq!(ONCEFLIGHT_OK, onceflight_queue_new(&raw mut queue));
         for key in &keys[..KEYS] {

@@ -1,11 +1,11 @@
-//! What each kind of call costs, against the bounds recorded in `bounds.txt`.
+//! The cost of each kind of call, checked against the bounds in `bounds.txt`.
 //!
-//! Run as a test, it counts allocations: those are exact on every machine. `scripts/cost.sh` runs
-//! the same workloads under callgrind and counts their instructions too. Times are never checked.
+//! As a test, this program counts allocations, which are the same on every machine.
+//! `scripts/cost.sh` runs the same workloads under callgrind to count instructions. Time is never
+//! measured.
 //!
-//! A program without the test harness, so that a workload runs on the main thread and nothing else
-//! does. It answers `--list` and runs single workloads as the harness would, which is all that
-//! cargo-nextest asks of a test program.
+//! The program has no test harness, so that a workload runs alone on the main thread. It supports
+//! `--list` and name filters, which is all that cargo-nextest needs.
 
 #[cfg(feature = "capi")]
 mod c_abi;
@@ -19,10 +19,11 @@ use std::{env, fs};
 
 use meter::ROUNDS;
 
-/// A piece of work that is repeated. `run` repeats it that often, and answers how often it allocated.
+/// A repeatable operation. `run` repeats it the given number of times and returns the number of
+/// allocations.
 struct Workload {
     name: &'static str,
-    /// The instructions an iteration that we want it to get down to.
+    /// The target number of instructions per iteration.
     goal: Option<u32>,
     run: fn(rounds: usize) -> usize,
 }
@@ -72,7 +73,7 @@ fn measure(name: &str, rounds: usize) -> usize {
     (workload.unwrap_or_else(|| panic!("no workload is called {name}")).run)(rounds)
 }
 
-/// Prints the chosen workloads, a line each, as the test harness lists its tests.
+/// Lists the selected workloads in the test harness's format.
 fn list(chosen: &Chosen) -> ExitCode {
     for workload in chosen.workloads() {
         println!("{}: test", workload.name);
@@ -80,7 +81,7 @@ fn list(chosen: &Chosen) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Every chosen workload against its bound, told as the test harness tells it.
+/// Checks each selected workload against its bound, and reports in the test harness's format.
 fn check(chosen: &Chosen) -> ExitCode {
     let chosen: Vec<_> = chosen.workloads().collect();
     println!("\nrunning {} tests", chosen.len());
@@ -110,9 +111,10 @@ fn per_round(count: usize) -> f64 {
     whole(count) / whole(ROUNDS)
 }
 
-/// The allocations an iteration that are recorded for a workload.
+/// Returns the recorded number of allocations per iteration for a workload.
 ///
-/// They are read at run time, so that recording new ones builds nothing anew. Two packages have this program.
+/// Bounds are read at run time, so that recording new ones needs no rebuild. This program is built
+/// by two packages.
 fn bound(name: &str) -> Option<f64> {
     let mut above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
     let bounds = above.find_map(|it| fs::read_to_string(it.join("tests/cost/bounds.txt")).ok());
@@ -122,14 +124,13 @@ fn bound(name: &str) -> Option<f64> {
     Some(line.nth(2).and_then(|bound| bound.parse().ok()).expect("bounds.txt has a third column"))
 }
 
-/// Which workloads cargo's arguments choose, read as the test harness reads them; what concerns
-/// neither names nor their choice is nothing to us.
+/// The workloads that the test harness's arguments select. Other arguments are ignored.
 #[derive(Default)]
 struct Chosen<'a> {
     named: Vec<&'a str>,
     skipped: Vec<&'a str>,
     exact: bool,
-    /// Only the workloads that are ignored by default: there are none.
+    /// Whether only ignored workloads are selected, of which there are none.
     ignored: bool,
     list: bool,
 }

@@ -1,18 +1,18 @@
-//! Counts allocations, and repeats work on keys that are the same in every run.
+//! Counts allocations, and repeats work on deterministic keys.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::hint::black_box;
 
-/// How often a workload is repeated for its figures. Under callgrind it runs once with as many rounds
-/// and once with twice as many: what the second run has more is these rounds, and no start-up.
+/// The number of measured rounds. Under callgrind, a workload runs with this many and with twice as
+/// many, so that the difference excludes start-up.
 pub const ROUNDS: usize = 10_000;
 
-/// Rounds before those that count: by then threads run, and every shard of a table has had a key.
+/// The number of unmeasured rounds, enough to start threads and use every shard.
 const WARM_UP: usize = 8_000;
 
-/// The system's allocator, counting what this thread asks for.
+/// Wraps the system allocator and counts this thread's allocations.
 struct Counting;
 
 thread_local! {
@@ -49,8 +49,8 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// How often `work` allocates in so many rounds. It is told the number of the round, which says which
-/// of the [`keys`] is its own.
+/// Returns the number of allocations in the given rounds. `work` receives the round number, which
+/// indexes [`keys`].
 pub fn counted(rounds: usize, mut work: impl FnMut(usize)) -> usize {
     assert!(rounds <= 2 * ROUNDS, "there are keys for {} rounds", 2 * ROUNDS);
     (0..WARM_UP).for_each(&mut work);
@@ -59,7 +59,8 @@ pub fn counted(rounds: usize, mut work: impl FnMut(usize)) -> usize {
     COUNT.get() - before
 }
 
-/// One key a round, all different. Always as many, so that making them costs every run the same.
+/// Returns one distinct key per round. Their number is fixed, so that creating them costs the same
+/// in every run.
 pub fn keys<const N: usize>() -> Vec<[u8; N]> {
     let mut state = 1_u64;
     let mut key = || {
@@ -73,10 +74,10 @@ pub fn keys<const N: usize>() -> Vec<[u8; N]> {
     (0..WARM_UP + 2 * ROUNDS).map(|_| key()).collect()
 }
 
-/// The default hasher. Its secret is another in each run, which moves the counts by an instruction or two.
+/// The default hasher. Its random seed varies the counts by an instruction or two.
 pub type Default13 = onceflight::RandomState;
 
-/// About the least that a hasher can do: a multiplication for eight bytes.
+/// A minimal hasher, with one multiplication per eight bytes.
 pub type Fast = BuildHasherDefault<Fold>;
 
 #[derive(Default)]
@@ -106,15 +107,15 @@ impl Hasher for Fold {
     }
 }
 
-/// Both halves of a product, so that every bit of the word concerns every bit of the result.
+/// Folds both halves of a product, so that every input bit affects every output bit.
 #[allow(clippy::cast_possible_truncation)] // the half that is cut off is the other operand
 fn folded(word: u64) -> u64 {
     let product = u128::from(word ^ 0x243f_6a88_85a3_08d3) * 0x9e37_79b9_7f4a_7c15;
     product as u64 ^ (product >> 64) as u64
 }
 
-/// A workload that costs one allocation and at least a hundred instructions: what counts nothing must
-/// be caught at it.
+/// A calibration workload with one allocation and at least 100 instructions, which exposes a meter
+/// that counts nothing.
 pub fn planted(rounds: usize) -> usize {
     counted(rounds, |round| {
         let piece = black_box(Box::new(round));

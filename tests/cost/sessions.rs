@@ -20,10 +20,10 @@ pub const WORKLOADS: &[Workload] = &[
     workload("session_peek", peek),
 ];
 
-/// How many keys the map has.
+/// The number of keys in the map.
 const KEYS: usize = 1000;
 
-/// A state machine: bytes by bytes.
+/// A key-value state machine.
 struct Map {
     map: HashMap<Vec<u8>, Vec<u8>>,
     keys: Vec<[u8; 16]>,
@@ -41,7 +41,8 @@ impl Map {
     }
 }
 
-/// The reply has bytes of its own, as it has with a session: it is on its way when the next entry comes.
+/// Writes without a session. The reply is copied, as it is with a session, because it must outlive
+/// the next log entry.
 fn plain(rounds: usize) -> usize {
     let mut map = Map::new();
     counted(rounds, |round| {
@@ -49,10 +50,10 @@ fn plain(rounds: usize) -> usize {
     })
 }
 
-/// Clients that have up to `W` requests under way, in turn.
+/// Clients that take turns, each with up to `W` outstanding requests.
 struct Clients<const W: u64> {
     table: SessionTable,
-    /// Who, and which of its incarnations.
+    /// The ID and incarnation of each client.
     names: Vec<([u8; 16], u64)>,
     turn: usize,
     seq: u64,
@@ -69,7 +70,7 @@ impl<const W: u64> Clients<W> {
         Self { table, names, turn: 0, seq: 1 }
     }
 
-    /// The next request. All but the last `W` are acknowledged.
+    /// Returns the next request, which acknowledges all but the last `W`.
     fn next(&mut self) -> (&mut SessionTable, SessionRequest<'_>) {
         if self.turn == self.names.len() {
             (self.turn, self.seq) = (0, self.seq + 1);
@@ -91,7 +92,7 @@ fn write<const W: u64, const CLIENTS: usize>(rounds: usize) -> usize {
     })
 }
 
-/// The two halves alone, as who executes between them calls them.
+/// Calls `begin` and `record` separately, without executing anything between them.
 fn begin_record(rounds: usize) -> usize {
     let mut clients = Clients::<1>::new(1);
     counted(rounds, |round| {
@@ -101,7 +102,7 @@ fn begin_record(rounds: usize) -> usize {
     })
 }
 
-/// A table in which each client has one reply, to be asked for again.
+/// Returns a table with one recorded reply per client.
 fn replied() -> Clients<1> {
     let mut clients = Clients::new(KEYS);
     for _ in 0..KEYS {
@@ -123,7 +124,7 @@ fn replay(rounds: usize) -> usize {
     })
 }
 
-/// A retry that doesn't.
+/// A retry that is answered without reaching the log.
 fn peek(rounds: usize) -> usize {
     let Clients { table, names, .. } = replied();
     counted(rounds, |round| {

@@ -28,10 +28,10 @@ pub const WORKLOADS: &[Workload] = &[
 
 type Table<const N: usize, S = Default13> = DedupTable<[u8; N], u64, S>;
 
-/// So long that nothing expires meanwhile.
+/// Long enough that nothing expires during a run.
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// How many keys a replay goes round: all of them stay in the processor's cache.
+/// The number of keys that a replay workload cycles through, few enough to stay in the CPU cache.
 const HOT: usize = 64;
 
 fn builder<const N: usize, V, S>() -> Builder<[u8; N], V, S>
@@ -52,7 +52,7 @@ where
     }
 }
 
-/// Begin, complete, gone.
+/// Begins and completes a flight without caching its value.
 fn cycle<const N: usize, S: BuildHasher + Default>(rounds: usize) -> usize {
     let table: Table<N, S> = builder().build();
     let keys = keys();
@@ -70,7 +70,7 @@ fn run(rounds: usize) -> usize {
     })
 }
 
-/// A cycle whose lead has a lease, as most would where a leader may hang.
+/// A cycle whose lead has a lease.
 fn lease(rounds: usize) -> usize {
     let table: Table<16> = builder().lease(HOUR).build();
     let keys = keys();
@@ -94,7 +94,7 @@ fn cancel(rounds: usize) -> usize {
     counted(rounds, |round| leads(table.begin(&keys[round]).unwrap()).cancel().unwrap())
 }
 
-/// A cycle whose only follower gives up before it ends.
+/// A cycle whose only follower leaves before it completes.
 fn follower_leaves(rounds: usize) -> usize {
     let table: Table<16> = builder().build();
     let keys = keys();
@@ -119,7 +119,7 @@ fn follower_shares(rounds: usize) -> usize {
     })
 }
 
-/// A cycle that leaves its response in the window, and takes it out of there.
+/// A cycle that caches its value and then forgets it.
 fn window_and_forget(rounds: usize) -> usize {
     let table: Table<16> = builder().completed_ttl(HOUR).build();
     let keys = keys();
@@ -129,7 +129,7 @@ fn window_and_forget(rounds: usize) -> usize {
     })
 }
 
-/// A begin that finds its response, of `SIZE` bytes, in a small window.
+/// Replays a value of `SIZE` bytes from a small cache.
 fn replay<const SIZE: usize>(rounds: usize) -> usize {
     let table: DedupTable<[u8; 16], Arc<[u8]>, Default13> = builder().completed_ttl(HOUR).build();
     let keys = keys();

@@ -1,4 +1,4 @@
-//! What a call costs in allocations. The allocator is the program's, but it counts for each thread apart.
+//! Allocations per call, measured by a global allocator with per-thread counts.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use onceflight::{Begin, DedupTable, ErrorKind, TryBegin};
 
-/// The system's, counting what this thread asks for.
+/// Wraps the system allocator and counts this thread's allocations.
 struct Counting;
 
 thread_local! {
@@ -33,7 +33,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// How often `work` allocates, and the largest piece.
+/// Returns the number of allocations in `work` and the size of the largest.
 fn allocations<T>(work: impl FnOnce() -> T) -> (usize, usize) {
     COUNT.set(0);
     LARGEST.set(0);
@@ -43,7 +43,7 @@ fn allocations<T>(work: impl FnOnce() -> T) -> (usize, usize) {
     counted
 }
 
-/// A key that shows up if it is copied: nothing else here is so large.
+/// Returns a key that is larger than any other allocation, so that a copy is detectable.
 fn key() -> String {
     "k".repeat(1 << 16)
 }
@@ -58,7 +58,7 @@ fn lead(table: &Table, key: &str) {
 }
 
 #[test]
-fn the_count_counts() {
+fn allocator_counts_allocations() {
     let (count, largest) = allocations(key);
     assert_eq!((1, 1 << 16), (count, largest));
 }
@@ -77,7 +77,7 @@ fn a_replay_allocates_nothing() {
 }
 
 #[test]
-fn a_look_that_may_not_wait_allocates_nothing() {
+fn zero_timeout_begin_allocates_nothing() {
     let table = Table::new();
     let key = key();
     let _lead = table.begin(&*key).unwrap();
@@ -101,7 +101,7 @@ fn a_mismatch_or_forget_allocates_nothing() {
     assert_eq!(0, allocations(calls).0);
 }
 
-/// Its place in line is the follower's own; the room and the line are made by the first of them.
+/// A follower allocates its own state, and the first one also allocates the queue.
 #[test]
 fn a_follower_never_copies_the_key() {
     let table = Table::new();
@@ -115,7 +115,7 @@ fn a_follower_never_copies_the_key() {
     assert!(next.0 <= 3, "{} allocations for a place in line", next.0);
 }
 
-/// The key is made owned, and that is all.
+/// The owned key is the only allocation.
 #[test]
 fn an_uncontended_flight_allocates_its_key() {
     let table = Table::new();
@@ -130,7 +130,7 @@ fn an_uncontended_flight_allocates_its_key() {
     assert_eq!((1, key.len()), allocations(cancelled));
 }
 
-/// With a seal of its own. It tells the numbers of an honest table, but for those at `places`.
+/// Returns a snapshot with a valid checksum in which the counts at `places` are forged.
 fn forged(table: &onceflight::SessionTable, places: &[(usize, u32)]) -> Vec<u8> {
     let mut bytes = table.freeze().unwrap().to_bytes();
     bytes.truncate(bytes.len() - 8);
@@ -143,9 +143,9 @@ fn forged(table: &onceflight::SessionTable, places: &[(usize, u32)]) -> Vec<u8> 
     bytes
 }
 
-/// No room is made for what a snapshot says that it has, only for what it has.
+/// Restoring allocates for a snapshot's actual contents, not for the sizes that it claims.
 #[test]
-fn a_snapshot_that_lies_about_its_numbers_takes_no_room() {
+fn forged_snapshot_counts_cause_no_large_allocation() {
     let most = usize::try_from(u32::MAX).unwrap();
     let limits = onceflight::SessionTable::builder().max_response_len(1 << 31);
     let mut table = limits.max_bytes(most).max_session_bytes(most).build().unwrap();

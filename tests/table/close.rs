@@ -8,7 +8,7 @@ use onceflight::{DedupTable, ErrorKind};
 use crate::support::*;
 
 #[test]
-fn a_closed_table_begins_nothing() {
+fn closed_table_rejects_begins() {
     let table = Table::builder().completed_ttl(LONG).build();
     table.begin("done").lead().complete(1).unwrap();
     table.close();
@@ -34,7 +34,7 @@ fn close_wakes_every_waiter() {
             .into_iter()
             .map(|key| scope.spawn(|| kind(table.begin_timeout(key, PATIENCE))))
             .collect();
-        in_line(&table, 6);
+        wait_for_followers(&table, 6);
         table.forget("b").unwrap();
         cancelled.cancel().unwrap();
         table.close();
@@ -73,7 +73,7 @@ fn leads_still_settle() {
 }
 
 #[test]
-fn close_gives_memory_back() {
+fn close_frees_memory() {
     let census = Census::default();
     let table: DedupTable<Counted, Counted> = DedupTable::builder().completed_ttl(LONG).build();
     for id in 0..20 {
@@ -89,7 +89,7 @@ fn close_gives_memory_back() {
 }
 
 #[test]
-fn dropping_a_table_gives_memory_back_lost_leads_too() {
+fn drop_frees_memory_including_lost_flights() {
     let census = Census::default();
     let table: DedupTable<Counted, Counted> = DedupTable::builder().completed_ttl(LONG).build();
     table.begin(&census.member(1)).lead().complete(census.member(1)).unwrap();
@@ -101,9 +101,9 @@ fn dropping_a_table_gives_memory_back_lost_leads_too() {
     wait_until("the memory", || census.alive() == 0);
 }
 
-/// The last table ends the timer threads; the next one starts them again.
+/// Dropping the last table stops the timer threads, and the next table restarts them.
 #[test]
-fn tables_come_and_go() {
+fn timer_threads_restart_with_next_table() {
     for _ in 0..30 {
         let table = Table::builder().completed_ttl(Duration::from_millis(1)).build();
         table.begin("k").lead().complete(1).unwrap();

@@ -1,4 +1,4 @@
-//! Waits that would never end are found; waits that end are not called that.
+//! Deadlock detection, without false positives.
 
 use std::sync::Barrier;
 use std::thread;
@@ -8,11 +8,11 @@ use onceflight::{ErrorKind, Role};
 
 use crate::support::*;
 
-/// What a nested `run` came to.
+/// The result of a nested `run`.
 type Nested = Result<Role, ErrorKind>;
 
-/// Leads `own`, and in it runs `other`, once everybody leads.
-fn leads_and_wants(table: &Table, own: &str, other: (&Table, &str), all_lead: &Barrier) -> Nested {
+/// Leads `own` and, once every thread leads, runs `other` inside it.
+fn run_nested(table: &Table, own: &str, other: (&Table, &str), all_lead: &Barrier) -> Nested {
     let mut nested = None;
     let outcome = table.run(own, || {
         all_lead.wait();
@@ -24,8 +24,9 @@ fn leads_and_wants(table: &Table, own: &str, other: (&Table, &str), all_lead: &B
     nested.unwrap()
 }
 
-/// One thread a key, each wanting the next one's: exactly one is told, and that frees the others.
-fn ring(size: usize, tables: usize) {
+/// Each thread leads one key and requests the next. Exactly one gets an error, which unblocks the
+/// others.
+fn check_cycle(size: usize, tables: usize) {
     within(PATIENCE, move || {
         let tables: Vec<_> = (0..tables).map(|_| Table::new()).collect();
         let all_lead = Barrier::new(size);
@@ -38,7 +39,7 @@ fn ring(size: usize, tables: usize) {
                         let next = (number + 1) % size;
                         let own = number.to_string();
                         let other = (at(next), &*next.to_string());
-                        leads_and_wants(at(number), &own, other, all_lead)
+                        run_nested(at(number), &own, other, all_lead)
                     })
                 })
                 .collect();
@@ -56,7 +57,7 @@ fn ring(size: usize, tables: usize) {
 }
 
 #[test]
-fn run_that_begins_its_own_key_is_told() {
+fn recursive_run_is_rejected() {
     within(PATIENCE, || {
         let table = Table::new();
         let outcome = table.run("k", || {
@@ -74,7 +75,7 @@ fn run_that_begins_its_own_key_is_told() {
 }
 
 #[test]
-fn run_that_begins_its_own_key_deeper_down_is_told() {
+fn indirectly_recursive_run_is_rejected() {
     within(PATIENCE, || {
         let table = Table::new();
         let outer = table.run("a", || {
@@ -89,7 +90,7 @@ fn run_that_begins_its_own_key_deeper_down_is_told() {
 }
 
 #[test]
-fn requests_flagged_same_thread_are_told_too() {
+fn recursive_same_thread_request_is_rejected() {
     within(PATIENCE, || {
         let table = Table::new();
         let lead = table.request("k").same_thread().begin().lead();
@@ -103,30 +104,31 @@ fn requests_flagged_same_thread_are_told_too() {
 }
 
 #[test]
-fn a_ring_of_two_is_found() {
+fn cycle_of_two_is_detected() {
     for _ in 0..20 {
-        ring(2, 1);
+        check_cycle(2, 1);
     }
 }
 
 #[test]
-fn a_ring_of_three_is_found() {
+fn cycle_of_three_is_detected() {
     for _ in 0..20 {
-        ring(3, 1);
+        check_cycle(3, 1);
     }
 }
 
 #[test]
-fn a_ring_across_tables_is_found() {
+fn cycle_across_tables_is_detected() {
     for _ in 0..20 {
-        ring(2, 2);
-        ring(3, 3);
+        check_cycle(2, 2);
+        check_cycle(3, 3);
     }
 }
 
-/// The ring closes with a leader that was promoted only while another waited for its key.
+/// The cycle includes a leader that was promoted while another thread was already waiting for its
+/// key.
 #[test]
-fn a_ring_through_a_promoted_leader_is_found() {
+fn cycle_through_promoted_leader_is_detected() {
     within(PATIENCE, || {
         let table = Table::new();
         let first = table.begin("b").lead();
@@ -134,18 +136,18 @@ fn a_ring_through_a_promoted_leader_is_found() {
             let promoted = scope.spawn(|| {
                 let mut nested = None;
                 let outcome = table.run("b", || {
-                    in_line(&table, 1);
+                    wait_for_followers(&table, 1);
                     nested = Some(kind(table.run("a", || unreachable!())));
                     5
                 });
                 assert_eq!(Role::Led, outcome.unwrap().role);
                 nested.unwrap()
             });
-            in_line(&table, 1);
+            wait_for_followers(&table, 1);
             let other = scope.spawn(|| {
                 table.run("a", || table.run("b", || unreachable!()).unwrap().value).unwrap().value
             });
-            in_line(&table, 2);
+            wait_for_followers(&table, 2);
             first.cancel().unwrap();
             assert_eq!(ErrorKind::WouldDeadlock, promoted.join().unwrap());
             assert_eq!(5, other.join().unwrap());
@@ -156,7 +158,7 @@ fn a_ring_through_a_promoted_leader_is_found() {
 // ---- no false alarms ----
 
 #[test]
-fn a_ring_that_a_deadline_breaks_is_none() {
+fn cycle_with_deadline_is_not_a_deadlock() {
     for _ in 0..10 {
         within(PATIENCE, || {
             let table = Table::new();
@@ -173,7 +175,7 @@ fn a_ring_that_a_deadline_breaks_is_none() {
                     outcome.unwrap();
                     nested.unwrap()
                 });
-                let endless = leads_and_wants(&table, "b", (&table, "a"), &both_lead);
+                let endless = run_nested(&table, "b", (&table, "a"), &both_lead);
                 assert_eq!(ErrorKind::Timeout, timed.join().unwrap());
                 assert!(endless.is_ok(), "{endless:?}");
             });
@@ -182,7 +184,7 @@ fn a_ring_that_a_deadline_breaks_is_none() {
 }
 
 #[test]
-fn a_chain_is_no_ring() {
+fn chain_is_not_a_deadlock() {
     within(PATIENCE, || {
         let table = Table::new();
         let release = Barrier::new(2);
@@ -195,9 +197,9 @@ fn a_chain_is_no_ring() {
             });
             wait_until("the last leads", || table.stats().leads == 1);
             let middle = scope.spawn(|| table.run("b", || table.run("c", || 0).unwrap().value + 1));
-            in_line(&table, 1);
+            wait_for_followers(&table, 1);
             let first = scope.spawn(|| table.run("a", || table.run("b", || 0).unwrap().value + 1));
-            in_line(&table, 2);
+            wait_for_followers(&table, 2);
             release.wait();
             assert_eq!(1, last.join().unwrap().unwrap().value);
             assert_eq!(2, middle.join().unwrap().unwrap().value);
@@ -206,23 +208,23 @@ fn a_chain_is_no_ring() {
     });
 }
 
-/// A lead without the promise may be settled by any thread, so waiting for it may end.
+/// A lead without `same_thread` may be settled by any thread, so a wait for it can end.
 #[test]
-fn a_lead_that_promises_nothing_is_waited_for() {
+fn lead_without_same_thread_is_waited_for() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     thread::scope(|scope| {
         scope.spawn(|| {
-            in_line(&table, 1);
+            wait_for_followers(&table, 1);
             lead.complete(1).unwrap();
         });
         assert_eq!(1, table.begin_timeout("k", PATIENCE).shared());
     });
 }
 
-/// A follower may look whether its outcome is there, whoever leads, and stays in line.
+/// A follower may poll for its outcome regardless of who leads, and stays queued.
 #[test]
-fn looking_at_ones_own_flight_is_no_wait() {
+fn polling_own_flight_is_not_a_deadlock() {
     let table = Table::new();
     let lead = table.request("k").same_thread().begin().lead();
     let mut waiting = follower(table.try_begin("k"));
@@ -231,7 +233,7 @@ fn looking_at_ones_own_flight_is_no_wait() {
     assert_eq!(2, waiting.wait_timeout(Duration::ZERO).shared());
 }
 
-/// A thread that was overtaken leads no longer: waiting for its successor is just waiting.
+/// A superseded leader may wait for its successor like any other caller.
 #[test]
 fn an_overtaken_leader_may_wait_for_its_successor() {
     within(PATIENCE, || {
@@ -252,7 +254,7 @@ fn an_overtaken_leader_may_wait_for_its_successor() {
             ready.wait();
             let successor = table.request("k").lease(LONG).begin().lead();
             ready.wait();
-            in_line(table, 1);
+            wait_for_followers(table, 1);
             successor.complete(2).unwrap();
             let inner = late.join().unwrap();
             assert_eq!((2, Role::Shared), (inner.value, inner.role));

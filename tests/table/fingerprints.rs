@@ -1,4 +1,4 @@
-//! The same key with another payload.
+//! Requests that reuse a key with a different payload.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use onceflight::{DedupTable, ErrorKind, OnLeaseExpired};
 
 use crate::support::*;
 
-/// Who is refused with another fingerprint, and who isn't with this one.
+/// Asserts that the key accepts this fingerprint and rejects any other.
 fn assert_bound(table: &Table, to: Option<&[u8]>) {
     for other in [None, Some(&b""[..]), Some(b"a"), Some(b"b"), Some(b"aa")] {
         let request = table.request("k").timeout(Duration::ZERO);
@@ -41,14 +41,14 @@ fn an_absent_fingerprint_equals_only_an_absent_one() {
 }
 
 #[test]
-fn a_completed_response_is_bound_too() {
+fn cached_response_is_bound_to_its_fingerprint() {
     let table = Table::builder().completed_ttl(LONG).build();
     table.request("k").fingerprint(b"a").begin().lead().complete(1).unwrap();
     assert_bound(&table, Some(b"a"));
 }
 
 #[test]
-fn an_expired_response_is_not() {
+fn expired_response_frees_the_fingerprint() {
     let table = Table::builder().completed_ttl(SHORT).build();
     table.request("k").fingerprint(b"a").begin().lead().complete(1).unwrap();
     pass(SHORT);
@@ -56,7 +56,7 @@ fn an_expired_response_is_not() {
 }
 
 #[test]
-fn a_passed_lease_does_not_free_the_fingerprint() {
+fn expired_lease_keeps_the_fingerprint() {
     let table = Table::new();
     let late = table.request("k").fingerprint(b"a").lease(Duration::ZERO).begin().lead();
     assert_eq!(ErrorKind::Mismatch, kind(table.request("k").fingerprint(b"b").begin()));
@@ -67,7 +67,7 @@ fn a_passed_lease_does_not_free_the_fingerprint() {
 }
 
 #[test]
-fn nor_does_an_abandoned_lead() {
+fn abandoned_lead_keeps_the_fingerprint() {
     let table = Table::new();
     drop(table.request("k").fingerprint(b"a").begin().lead());
     assert_eq!(ErrorKind::Mismatch, kind(table.request("k").fingerprint(b"b").begin()));
@@ -101,7 +101,7 @@ fn mismatch_comes_before_overloaded() {
 }
 
 #[test]
-fn a_mismatch_leaves_flight_and_line_alone() {
+fn mismatch_does_not_affect_flight_or_queue() {
     let table = Table::new();
     let lead = table.request("k").fingerprint(b"a").begin().lead();
     let mut waiting = follower(table.request("k").fingerprint(b"a").try_begin());

@@ -1,4 +1,4 @@
-//! Followers as objects: places in line that block nobody.
+//! Non-blocking followers.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -8,13 +8,13 @@ use onceflight::{Begin, DedupTable, ErrorKind};
 
 use crate::support::*;
 
-/// A table whose offers lapse soon.
-fn hasty() -> Table {
+/// Returns a table whose offers expire quickly.
+fn short_offer_table() -> Table {
     DedupTable::builder().offer(Duration::from_millis(5)).build()
 }
 
 #[test]
-fn a_receiver_stands_in_a_select() {
+fn receiver_works_in_select() {
     let table = Table::new();
     let [first, second] = ["a", "b"].map(|key| table.begin(key).lead());
     let mut waiting = [follower(table.try_begin("a")), follower(table.try_begin("b"))];
@@ -41,7 +41,7 @@ fn a_receiver_stands_in_a_select() {
 }
 
 #[test]
-fn a_receiver_taken_late_rings_at_once() {
+fn late_receiver_is_notified_immediately() {
     let table = Table::new();
     let [ends, goes_on] = ["a", "b"].map(|key| table.begin(key).lead());
     let [mut shares, mut fails] = ["a", "b"].map(|key| follower(table.try_begin(key)));
@@ -55,7 +55,7 @@ fn a_receiver_taken_late_rings_at_once() {
 }
 
 #[test]
-fn a_receiver_rings_for_an_offered_lead() {
+fn receiver_is_notified_of_offer() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     let mut next = follower(table.try_begin("k"));
@@ -78,7 +78,7 @@ fn wait_blocks_until_the_outcome() {
 }
 
 #[test]
-fn a_timed_out_wait_keeps_the_place_in_line() {
+fn timed_out_wait_keeps_queue_position() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     let mut first = follower(table.try_begin("k"));
@@ -93,7 +93,7 @@ fn a_timed_out_wait_keeps_the_place_in_line() {
 }
 
 #[test]
-fn a_dropped_follower_leaves_the_line_and_the_flight_goes_on() {
+fn dropped_follower_does_not_affect_flight() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     let leaving = follower(table.try_begin("k"));
@@ -113,9 +113,9 @@ fn a_follower_dropped_with_an_offer_passes_it_on() {
     let offered = follower(table.try_begin("k"));
     thread::scope(|scope| {
         let next = scope.spawn(|| table.begin_timeout("k", PATIENCE).lead().attempt());
-        in_line(&table, 2);
+        wait_for_followers(&table, 2);
         lead.cancel().unwrap();
-        in_line(&table, 1);
+        wait_for_followers(&table, 1);
         drop(offered);
         // The attempt that was never accepted doesn't count.
         assert_eq!(2, next.join().unwrap());
@@ -134,7 +134,7 @@ fn the_last_follower_dropped_with_a_cancelled_lead_leaves_the_key_vacant() {
 }
 
 #[test]
-fn a_follower_dropped_with_its_outcome_unread_is_no_loss() {
+fn follower_may_be_dropped_with_unread_outcome() {
     let census = Census::default();
     let table: DedupTable<u64, Counted> = DedupTable::new();
     let lead = table.begin(&1).lead();
@@ -147,8 +147,8 @@ fn a_follower_dropped_with_its_outcome_unread_is_no_loss() {
 }
 
 #[test]
-fn an_offer_goes_round_until_somebody_takes_it() {
-    let table = hasty();
+fn offer_rotates_until_accepted() {
+    let table = short_offer_table();
     let lead = table.begin("k").lead();
     let mut line: Vec<_> = (0..3).map(|_| follower(table.try_begin("k"))).collect();
     for waiting in &mut line {
@@ -186,8 +186,8 @@ fn an_offer_goes_round_until_somebody_takes_it() {
 }
 
 #[test]
-fn a_lapsed_offer_with_nobody_else_in_line_goes_to_the_next_begin() {
-    let table = hasty();
+fn expired_offer_to_only_follower_goes_to_next_begin() {
+    let table = short_offer_table();
     let lead = table.begin("k").lead();
     let mut sleepy = follower(table.try_begin("k"));
     lead.cancel().unwrap();

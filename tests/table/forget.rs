@@ -1,4 +1,4 @@
-//! `forget`: a response dropped, a flight detached.
+//! `forget` removes a cached response or detaches a flight from its key.
 
 use std::thread;
 use std::time::Duration;
@@ -27,10 +27,10 @@ fn a_completed_response_is_dropped() {
     assert_eq!(1, table.begin(&1).lead().attempt());
 }
 
-/// An expired response is gone, whether or not its memory has been given back yet. The first one's
-/// destructor holds up the thread that would do that.
+/// An expired response counts as absent even before it is swept. The first value's destructor
+/// blocks the sweep.
 #[test]
-fn an_expired_response_is_not_there_to_forget() {
+fn forget_ignores_expired_response() {
     struct Slow(crossbeam_channel::Sender<()>, crossbeam_channel::Receiver<()>);
     impl Drop for Slow {
         fn drop(&mut self) {
@@ -65,7 +65,7 @@ fn followers_of_a_detached_flight_still_get_its_outcome() {
     thread::scope(|scope| {
         let followers: Vec<_> =
             (0..3).map(|_| scope.spawn(|| table.begin_timeout("k", PATIENCE).shared())).collect();
-        in_line(&table, 3);
+        wait_for_followers(&table, 3);
         assert!(table.forget("k").unwrap());
         lead.complete(4).unwrap();
         for follower in followers {
@@ -78,7 +78,7 @@ fn followers_of_a_detached_flight_still_get_its_outcome() {
 }
 
 #[test]
-fn a_new_begin_starts_afresh_beside_a_detached_flight() {
+fn begin_after_forget_starts_new_flight() {
     let table = Table::builder().completed_ttl(LONG).build();
     let old = table.request("k").fingerprint(b"old").begin().lead();
     let mut old_follower = follower(table.request("k").fingerprint(b"old").try_begin());
@@ -108,7 +108,7 @@ fn a_detached_flight_does_not_overwrite_its_successor_in_the_window() {
     assert_eq!(2, table.begin("k").replayed());
 }
 
-/// However a detached flight fails, its followers are callers like any other again: one leads.
+/// However a detached flight fails, its followers begin again and one of them leads.
 #[test]
 fn followers_of_a_detached_flight_that_fails_begin_again() {
     for on_cancel in [OnCancel::Promote, OnCancel::FailAll] {
@@ -132,7 +132,7 @@ fn followers_of_a_detached_flight_that_fails_begin_again() {
                         })
                     })
                     .collect();
-                in_line(&table, 4);
+                wait_for_followers(&table, 4);
                 table.forget("k").unwrap();
                 if cancels {
                     lead.cancel().unwrap();
@@ -177,9 +177,9 @@ fn followers_that_begin_again_may_find_another_fingerprint() {
     assert_eq!(ErrorKind::Mismatch, kind(waiting.wait_timeout(PATIENCE)));
 }
 
-/// Nobody can take over a detached flight: its followers stop waiting, its lead still settles.
+/// A detached flight has no successor: its followers begin again, and its lead can still settle.
 #[test]
-fn a_detached_flight_whose_lease_passes_loses_its_followers_only() {
+fn expired_detached_flight_releases_followers_but_can_settle() {
     let table = Table::builder().completed_ttl(LONG).build();
     let late = table.request("k").lease(LONG).begin().lead();
     let mut waiting = follower(table.try_begin("k"));
@@ -194,7 +194,7 @@ fn a_detached_flight_whose_lease_passes_loses_its_followers_only() {
     assert_eq!(2, table.begin("k").replayed());
 }
 
-/// Catches a follower that does the work beside the next caller.
+/// Otherwise the follower and the next caller would both do the work.
 #[test]
 fn a_flight_that_is_forgotten_while_on_offer_has_no_other_leader() {
     let table = Table::builder().completed_ttl(LONG).build();
@@ -229,12 +229,12 @@ fn a_follower_dropped_with_the_offer_of_a_detached_flight_ends_it() {
 }
 
 #[test]
-fn a_deadline_goes_with_the_follower_that_begins_again() {
+fn follower_keeps_deadline_when_it_begins_again() {
     let table = Table::new();
     let old = table.begin("k").lead();
     thread::scope(|scope| {
         let follower = scope.spawn(|| kind(table.begin_timeout("k", Duration::from_millis(300))));
-        in_line(&table, 1);
+        wait_for_followers(&table, 1);
         table.forget("k").unwrap();
         let _new = table.begin("k").lead();
         old.cancel().unwrap();

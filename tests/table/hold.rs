@@ -1,4 +1,4 @@
-//! The unknown state: policy HOLD forbids taking over what may have happened.
+//! The `Hold` policy, which blocks a key whose work may have taken effect.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn an_abandoned_flight_is_unknown() {
 }
 
 #[test]
-fn followers_learn_that_the_lease_has_passed_and_nobody_has_to_call() {
+fn lease_expiry_fails_followers_without_another_call() {
     let table = hold();
     let lead = table.request("k").lease(SHORT).begin().lead();
     assert_eq!(ErrorKind::Unknown, kind(table.begin_timeout("k", PATIENCE)));
@@ -73,7 +73,7 @@ fn a_follower_that_recovers_leads_once_the_lease_has_passed() {
 }
 
 #[test]
-fn the_old_lead_may_say_that_nothing_happened() {
+fn expired_leader_can_still_cancel() {
     let table = hold();
     let old = table.request("k").lease(Duration::ZERO).begin().lead();
     assert_eq!(ErrorKind::Unknown, kind(table.begin("k")));
@@ -91,10 +91,10 @@ fn renewal_ends_the_unknown_state() {
     lead.complete(1).unwrap();
 }
 
-/// The lead was on offer to a follower that may recover, and lapsed. What may have happened still
-/// may have: a begin that may not recover doesn't get it, one that may does.
+/// An expired offer to a recovering follower does not resolve the lost attempt, so only another
+/// recovering request may lead.
 #[test]
-fn a_lapsed_recovery_is_not_for_those_who_may_not_recover() {
+fn expired_recovery_offer_still_requires_recover() {
     let offer = Duration::from_millis(1);
     let table: Table =
         DedupTable::builder().on_lease_expired(OnLeaseExpired::Hold).offer(offer).build();
@@ -112,8 +112,7 @@ fn a_lapsed_recovery_is_not_for_those_who_may_not_recover() {
     drop(recovering);
 }
 
-/// The leader cancelled: nothing happened. That the follower it was offered to has not come for it
-/// within its lease changes nothing about that.
+/// The leader's cancellation still counts if the promoted follower is slow to accept.
 #[test]
 fn a_lead_on_offer_after_a_cancel_is_not_unknown() {
     let table = hold();
@@ -125,9 +124,9 @@ fn a_lead_on_offer_after_a_cancel_is_not_unknown() {
     assert_eq!(2, offered.wait_timeout(PATIENCE).lead().attempt());
 }
 
-/// Catches a full table that forgets work which may still run: the next caller would run it again.
+/// Reclaiming the flight would let the next caller repeat work that may still be running.
 #[test]
-fn a_leader_past_its_lease_is_not_reclaimed_for_room() {
+fn expired_leader_is_not_reclaimed() {
     let table = Table::builder().on_lease_expired(OnLeaseExpired::Hold).max_in_flight(1).build();
     let late = table.request("a").lease(Duration::ZERO).begin().lead();
     assert_eq!(ErrorKind::Overloaded, kind(table.begin("b")));

@@ -1,4 +1,4 @@
-//! Parallel work whose callers are jobs of rayon, too.
+//! Work that uses rayon, called from rayon jobs.
 
 use std::panic::catch_unwind;
 use std::sync::Barrier;
@@ -8,7 +8,8 @@ use rayon::ThreadPoolBuilder;
 
 use crate::support::*;
 
-/// A pool's only thread runs the work, which lets rayon run another job. A job waits there that needs the same key.
+/// Runs the work on a single-threaded pool that has a second job queued for the same key, which the
+/// work may steal.
 fn second_job(work: fn() -> u64) -> Result<Role, onceflight::Error> {
     within(PATIENCE, move || {
         let table = Table::builder().completed_ttl(LONG).build();
@@ -32,7 +33,7 @@ fn isolated_work_takes_no_job_of_its_callers_pool() {
 }
 
 #[test]
-fn without_isolation_the_error_names_it() {
+fn deadlock_error_suggests_isolate() {
     let error = second_job(waits_for_its_parts).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::WouldDeadlock);
     assert!(error.to_string().contains("onceflight::isolate"), "{error}");
@@ -43,7 +44,7 @@ fn isolated_work_is_parallel_while_all_threads_of_its_callers_wait() {
     within(PATIENCE, || {
         let (table, both) = (Table::new(), Barrier::new(2));
         let work = || {
-            in_line(&table, 1);
+            wait_for_followers(&table, 1);
             isolate(|| rayon::join(|| both.wait(), || both.wait()));
             7
         };
@@ -53,7 +54,7 @@ fn isolated_work_is_parallel_while_all_threads_of_its_callers_wait() {
 }
 
 #[test]
-fn a_panic_of_isolated_work_is_its_callers() {
+fn panic_in_isolated_work_reaches_caller() {
     let panic = catch_unwind(|| isolate(|| panic!("a fault in the work"))).unwrap_err();
     assert_eq!(panic.downcast_ref(), Some(&"a fault in the work"));
 }

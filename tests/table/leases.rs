@@ -1,4 +1,4 @@
-//! Leases: what a passed one permits, and what it doesn't do by itself.
+//! Lease expiry, renewal and takeover.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use onceflight::{ErrorKind, Lead};
 
 use crate::support::*;
 
-/// A lead that has been overtaken, and the one that overtook it.
+/// Returns a superseded lead and its successor.
 fn overtaken<'t>(table: &'t Table, key: &str) -> [Lead<'t, String, u64>; 2] {
     let late = table.request(key).lease(Duration::ZERO).begin().lead();
     let successor = table.request(key).lease(LONG).begin().lead();
@@ -17,7 +17,7 @@ fn overtaken<'t>(table: &'t Table, key: &str) -> [Lead<'t, String, u64>; 2] {
 }
 
 #[test]
-fn the_next_begin_takes_over_a_passed_lease() {
+fn next_begin_takes_over_expired_lease() {
     let table = Table::builder().lease(SHORT).build();
     let late = table.begin("k").lead();
     pass(SHORT);
@@ -27,7 +27,7 @@ fn the_next_begin_takes_over_a_passed_lease() {
 }
 
 #[test]
-fn a_waiting_follower_takes_over_a_passed_lease_and_nobody_has_to_call() {
+fn follower_takes_over_expired_lease_without_another_call() {
     let table = Table::builder().lease(SHORT).build();
     let start = Instant::now();
     let late = table.begin("k").lead();
@@ -50,7 +50,7 @@ fn an_overtaken_lead_settles_nothing_and_gets_its_value_back() {
 }
 
 #[test]
-fn every_verb_of_an_overtaken_lead_is_stale() {
+fn every_operation_of_superseded_lead_is_stale() {
     let table = Table::new();
     let [late, successor] = overtaken(&table, "k");
     assert_eq!(ErrorKind::Stale, kind(late.renew(LONG)));
@@ -72,7 +72,7 @@ fn an_overtaken_lead_that_is_dropped_leaves_the_successor_alone() {
     let [late, successor] = overtaken(&table, "k");
     thread::scope(|scope| {
         let follower = scope.spawn(|| table.begin_timeout("k", PATIENCE).shared());
-        in_line(&table, 1);
+        wait_for_followers(&table, 1);
         drop(late);
         successor.complete(42).unwrap();
         assert_eq!(42, follower.join().unwrap());
@@ -80,7 +80,7 @@ fn an_overtaken_lead_that_is_dropped_leaves_the_successor_alone() {
 }
 
 #[test]
-fn a_passed_lease_that_nobody_took_over_still_completes() {
+fn expired_lead_completes_unless_taken_over() {
     let table = Table::builder().lease(SHORT).completed_ttl(LONG).build();
     let late = table.begin("k").lead();
     pass(SHORT);
@@ -118,7 +118,7 @@ fn renewal_to_a_shorter_lease_wakes_the_follower_sooner() {
         let follower = scope.spawn(|| {
             table.request("k").timeout(PATIENCE).begin().lead().complete(2).unwrap();
         });
-        in_line(&table, 1);
+        wait_for_followers(&table, 1);
         late.renew(SHORT).unwrap();
         follower.join().unwrap();
     });
@@ -136,10 +136,9 @@ fn a_promoted_follower_leads_under_its_own_requests_lease() {
     drop(late);
 }
 
-/// The one before had a lease and followers, so an alarm was set for it: the successor's own lease
-/// must be watched all the same.
+/// The successor needs its own timer, although one was already set for its predecessor.
 #[test]
-fn the_lease_of_a_promoted_leader_is_watched_for_those_behind_it() {
+fn lease_of_promoted_leader_expires_for_followers() {
     let table = Table::builder().lease(LONG).build();
     let first = table.begin("k").lead();
     let mut second = follower(table.request("k").lease(SHORT).try_begin());
@@ -151,7 +150,7 @@ fn the_lease_of_a_promoted_leader_is_watched_for_those_behind_it() {
 }
 
 #[test]
-fn the_lease_of_a_successor_to_an_abandoned_lead_is_watched() {
+fn lease_of_successor_expires_for_followers() {
     let table = Table::builder().lease(LONG).build();
     let first = table.begin("k").lead();
     let mut second = follower(table.request("k").lease(SHORT).try_begin());
@@ -163,7 +162,7 @@ fn the_lease_of_a_successor_to_an_abandoned_lead_is_watched() {
 }
 
 #[test]
-fn leases_that_pass_one_after_the_other_are_each_taken_over() {
+fn successive_expired_leases_are_each_taken_over() {
     let table = Table::builder().lease(SHORT).build();
     let first = table.request("k").lease(LONG).begin().lead();
     let mut followers: Vec<_> = (0..4).map(|_| follower(table.try_begin("k"))).collect();

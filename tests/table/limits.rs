@@ -1,4 +1,4 @@
-//! Limits: what a full table says, and that it gets room again.
+//! Enforcement of limits, and recovery of capacity.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,9 +24,9 @@ fn keys_in_flight_are_bounded() {
     third.complete(3).unwrap();
 }
 
-/// Every way a flight ends gives its place back: many more flights than there is room for.
+/// Runs many more flights than the limit allows at once, ending them in every possible way.
 #[test]
-fn every_end_of_a_flight_makes_room() {
+fn every_way_to_end_a_flight_frees_capacity() {
     let table = Table::builder().max_in_flight(1).build();
     for round in 0..3 {
         table.begin(&format!("a{round}")).lead().complete(1).unwrap();
@@ -48,7 +48,7 @@ fn every_end_of_a_flight_makes_room() {
 }
 
 #[test]
-fn a_refused_begin_takes_no_room() {
+fn rejected_begin_takes_no_capacity() {
     let table = Table::builder().max_in_flight(1).build();
     let lead = table.begin("a").lead();
     for _ in 0..3 {
@@ -58,9 +58,9 @@ fn a_refused_begin_takes_no_room() {
     table.begin("b").lead().complete(1).unwrap();
 }
 
-/// Abandoned flights that nobody asks for again don't fill the table for good.
+/// Abandoned keys that are never requested again must not fill the table permanently.
 #[test]
-fn abandoned_flights_make_room() {
+fn abandoned_flights_are_reclaimed() {
     let table = Table::builder().max_in_flight(2).build();
     for key in 0..10 {
         drop(table.begin(&format!("{key}")).lead());
@@ -69,7 +69,7 @@ fn abandoned_flights_make_room() {
 }
 
 #[test]
-fn but_not_where_their_outcome_is_unknown() {
+fn blocked_flights_are_not_reclaimed() {
     let table: Table =
         DedupTable::builder().max_in_flight(1).on_lease_expired(OnLeaseExpired::Hold).build();
     drop(table.begin("a").lead());
@@ -78,7 +78,7 @@ fn but_not_where_their_outcome_is_unknown() {
 }
 
 #[test]
-fn nor_where_somebody_leads_or_waits() {
+fn active_flights_are_not_reclaimed() {
     let table = Table::builder().max_in_flight(1).build();
     let lead = table.begin("a").lead();
     let mut offered = follower(table.try_begin("a"));
@@ -107,7 +107,7 @@ fn followers_of_a_key_are_bounded() {
 }
 
 #[test]
-fn the_default_line_is_at_least_4096_long() {
+fn default_max_waiters_is_at_least_4096() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     let line: Vec<_> = (0..4096).map(|_| follower(table.try_begin("k"))).collect();
@@ -119,7 +119,7 @@ fn the_default_line_is_at_least_4096_long() {
 }
 
 #[test]
-fn a_response_too_large_is_refused_and_its_lead_stays_live() {
+fn oversized_response_is_rejected_and_lead_stays_live() {
     let table: Table = DedupTable::builder()
         .completed_ttl(LONG)
         .max_weight(3)
@@ -138,7 +138,7 @@ fn a_response_too_large_is_refused_and_its_lead_stays_live() {
 }
 
 #[test]
-fn a_refusal_that_is_dropped_abandons() {
+fn dropping_refused_abandons_the_lead() {
     fn fails(table: &Table) -> Result<(), onceflight::Error> {
         table.begin("k").lead().complete(1)?;
         Ok(())
@@ -148,39 +148,39 @@ fn a_refusal_that_is_dropped_abandons() {
     assert_eq!(2, table.begin("k").lead().attempt());
 }
 
-/// Catches callers that are refused while another one ends the flights that were lost.
+/// Callers must not be rejected while another thread is reclaiming lost flights.
 #[test]
-fn callers_wait_while_another_makes_room() {
-    const PLACES: u64 = 256;
+fn callers_wait_while_another_reclaims() {
+    const CAPACITY: u64 = 256;
     let table: DedupTable<u64, u64> = DedupTable::builder().max_in_flight(256).build();
     for round in 0..20 {
-        let first = round * 2 * PLACES;
-        (first..first + PLACES).for_each(|key| drop(table.begin(&key).lead()));
+        let first = round * 2 * CAPACITY;
+        (first..first + CAPACITY).for_each(|key| drop(table.begin(&key).lead()));
         let leads = std::thread::scope(|scope| {
             let threads: Vec<_> = (0..8)
                 .map(|thread| {
                     let table = &table;
-                    let keys = (first + PLACES..first + 2 * PLACES).skip(thread).step_by(8);
+                    let keys = (first + CAPACITY..first + 2 * CAPACITY).skip(thread).step_by(8);
                     scope
                         .spawn(move || keys.map(|key| table.begin(&key).lead()).collect::<Vec<_>>())
                 })
                 .collect();
             threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect::<Vec<_>>()
         });
-        assert_eq!(PLACES, leads.len() as u64);
+        assert_eq!(CAPACITY, leads.len() as u64);
         for lead in leads {
             lead.cancel().unwrap();
         }
     }
 }
 
-/// Catches a heavy response that never finds room, since light ones take what it has evicted.
+/// Light responses must not take the capacity that a heavy one has freed for itself.
 #[test]
-fn a_heavy_response_finds_room_beside_light_ones() {
-    const MOST: usize = 1000;
+fn heavy_response_is_not_starved_by_light_ones() {
+    const MAX: usize = 1000;
     let table: DedupTable<u64, u64> = DedupTable::builder()
         .completed_ttl(LONG)
-        .max_bytes(MOST)
+        .max_bytes(MAX)
         .weigher(|_, weight| usize::try_from(*weight).unwrap())
         .build();
     let done = AtomicBool::new(false);
@@ -196,18 +196,17 @@ fn a_heavy_response_finds_room_beside_light_ones() {
                 }
             });
         }
-        wait_until("the window is full", || table.stats().completed_bytes == MOST as u64);
+        wait_until("the window is full", || table.stats().completed_bytes == MAX as u64);
         for key in 0..10 {
-            table.begin(&key).lead().complete(MOST as u64).unwrap();
+            table.begin(&key).lead().complete(MAX as u64).unwrap();
         }
         done.store(true, Ordering::Relaxed);
     });
-    assert!(table.stats().completed_bytes <= MOST as u64);
+    assert!(table.stats().completed_bytes <= MAX as u64);
 }
 
-/// Catches a refusal that leaves its reader to guess which limit was reached.
 #[test]
-fn a_refusal_names_its_limit_and_the_value() {
+fn limit_error_names_option_and_value() {
     let table: DedupTable<u64, u64> = DedupTable::builder()
         .max_in_flight(3)
         .max_waiters(0)

@@ -1,4 +1,4 @@
-//! A wait that takes long is logged, with its leader. The tests tell their lines apart by the names of their threads.
+//! Logging of long waits. Tests identify their own log messages by thread name.
 #![cfg(target_os = "linux")]
 
 use std::sync::{Barrier, Once};
@@ -96,7 +96,7 @@ fn each_lead_is_logged_once_though_no_thread_blocks() {
 }
 
 #[test]
-fn a_table_whose_waits_were_all_over_logs_the_next_one() {
+fn logging_resumes_after_idle_period() {
     let table = table();
     on_thread("slow-again", || {
         for count in 1..=3 {
@@ -121,7 +121,7 @@ fn a_lead_whose_thread_has_ended_is_not_blamed_on_the_next_thread() {
 }
 
 #[test]
-fn a_wait_that_is_not_long_is_not_logged() {
+fn short_wait_is_not_logged() {
     let (quick, patient) = (table(), Table::builder().log_wait_after(LONG).build());
     on_thread("in-time", || {
         let _waits = (patient.begin("k").lead(), follower(patient.try_begin("k")));

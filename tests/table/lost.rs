@@ -1,4 +1,4 @@
-//! What the table retains of flights whose leader was lost.
+//! Retention of flights whose leader was lost.
 
 use onceflight::{DedupTable, ErrorKind};
 

@@ -1,17 +1,16 @@
-//! What the in-process table guarantees, a module a topic.
+//! Tests of the in-memory table, with one module per topic.
 //!
-//! No test sleeps to put events in order: a follower is in line when `stats().waiting` says so.
-//! Sleeps stand only where time itself is the subject, and then nothing is asserted that a loaded
-//! machine could make false.
+//! Tests order events by waiting for conditions such as `stats().waiting`. They sleep only where
+//! time is the subject, and then assert nothing that a loaded machine could falsify.
 //!
-//! Each pair of key and value types compiles the whole table again. So tests share the types of `support.rs` where they can.
-//! `alloc.rs`, `request_keys.rs` and `stress.rs` use no other module, since `tests/instrumented` also builds each alone.
+//! Each pair of key and value types compiles the table again, so tests share the types in
+//! `support.rs` where possible. `alloc.rs`, `request_keys.rs` and `stress.rs` use no other module,
+//! because `tests/instrumented` also builds each alone.
 
 mod alloc;
 mod cache;
 mod close;
 mod deadlock;
-mod fast;
 mod fingerprints;
 mod followers;
 mod forget;
@@ -20,13 +19,14 @@ mod hold;
 mod isolate;
 mod leases;
 mod limits;
-mod line;
 mod long_waits;
 mod lost;
 mod many;
+mod optimizations;
 #[path = "../support/polled.rs"]
 #[allow(dead_code, reason = "shared")]
 mod polled;
+mod queue;
 mod regressions;
 mod request_keys;
 mod run;

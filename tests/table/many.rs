@@ -1,4 +1,4 @@
-//! Many keys in one call.
+//! `run_many` and `try_run_many`.
 
 use std::convert::Infallible;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use onceflight::{Begin, DedupTable, Error, ErrorKind, Lead, OnLeaseExpired, Outcome, Role};
 
-use crate::support::{LONG, Taken, in_line};
+use crate::support::{LONG, Taken, wait_for_followers};
 
 type Table = DedupTable<u64, u64>;
 
@@ -17,7 +17,7 @@ fn doubled(keys: &[&u64]) -> Vec<u64> {
     keys.iter().map(|key| 2 * **key).collect()
 }
 
-fn told(outcomes: Vec<Result<Outcome<u64>, Error>>) -> Vec<Result<(u64, Role), ErrorKind>> {
+fn summarize(outcomes: Vec<Result<Outcome<u64>, Error>>) -> Vec<Result<(u64, Role), ErrorKind>> {
     outcomes
         .into_iter()
         .map(|it| it.map(|it| (it.value, it.role)).map_err(|it| it.kind()))
@@ -49,10 +49,10 @@ fn each_key_gets_what_run_would() {
     });
     let values = [(10, Role::Led), (20, Role::Replayed), (10, Role::Shared)].map(Ok);
     let errors = [ErrorKind::Mismatch, ErrorKind::Timeout, ErrorKind::Timeout, ErrorKind::Invalid];
-    assert_eq!(told(outcomes), [&values[..], &errors.map(Err)].concat());
+    assert_eq!(summarize(outcomes), [&values[..], &errors.map(Err)].concat());
 }
 
-/// The table keeps nothing, so the batch has to be in the queues before it works.
+/// The table caches nothing, so the batch must join the queues before it does its work.
 #[test]
 fn a_batch_works_before_it_waits_and_misses_nothing() {
     let table = Table::new();
@@ -68,25 +68,25 @@ fn a_batch_works_before_it_waits_and_misses_nothing() {
     });
     assert_eq!(calls, [&[8][..], &[4, 6]]);
     let expected = [(10, Role::Shared), (4, Role::Led), (6, Role::Bypassed), (8, Role::Led)];
-    assert_eq!(told(outcomes), expected.map(Ok));
+    assert_eq!(summarize(outcomes), expected.map(Ok));
 }
 
-/// Batches wait for their keys in one order, whichever they were given. Otherwise each of two could wait for a lead that is on offer to the
-/// other.
+/// All batches wait for their keys in the same order. Otherwise two could each wait for a lead that
+/// is offered to the other.
 #[test]
 fn a_batch_waits_for_its_keys_in_the_order_of_their_hashes() {
     let table = DedupTable::builder().hasher(BuildHasherDefault::<Plain>::default()).build();
     for keys in [[1, 2], [2, 1]] {
         let [one, _two] = [1, 2].map(|key| table.begin(&key).unwrap());
-        let (tell, told) = mpsc::channel();
+        let (tell, summarize) = mpsc::channel();
         thread::scope(|scope| {
             scope.spawn(|| {
                 let work = |at: &[usize]| Err::<Vec<u64>, _>(keys[at[0]]);
                 tell.send(table.try_run_many(keys.iter().map(|key| table.request(key)), work))
             });
-            in_line(&table, 2);
+            wait_for_followers(&table, 2);
             drop::<Begin<'_, u64, u64>>(one);
-            let first = told.recv_timeout(Duration::from_secs(60));
+            let first = summarize.recv_timeout(Duration::from_secs(60));
             if first.is_err() {
                 table.close();
             }
@@ -95,7 +95,7 @@ fn a_batch_waits_for_its_keys_in_the_order_of_their_hashes() {
     }
 }
 
-/// A number is its own hash.
+/// The identity hasher for integers.
 #[derive(Default)]
 struct Plain(u64);
 
@@ -115,20 +115,20 @@ fn work_that_fails_abandons_its_keys() {
     assert!(
         catch_unwind(AssertUnwindSafe(|| table.run_many(&[1], |_| panic!("on purpose")))).is_err()
     );
-    assert_eq!(told(table.run_many(&[2], |_| vec![1, 2])), [Err(ErrorKind::Invalid)]);
+    assert_eq!(summarize(table.run_many(&[2], |_| vec![1, 2])), [Err(ErrorKind::Invalid)]);
     assert_eq!(table.try_run_many([table.request(&3)], |_| Err("no line")), Err("no line"));
-    assert_eq!(told(table.run_many(&[1, 2, 3], doubled)), [Err(ErrorKind::Unknown); 3]);
+    assert_eq!(summarize(table.run_many(&[1, 2, 3], doubled)), [Err(ErrorKind::Unknown); 3]);
 }
 
 #[test]
-fn work_that_needs_its_own_key_is_refused() {
+fn work_that_needs_its_own_key_is_rejected() {
     let table = Table::new();
     let outcomes = table.run_many(&[1], |missing| {
-        let within = told(table.run_many(&[1, 2], doubled));
+        let within = summarize(table.run_many(&[1, 2], doubled));
         assert_eq!(within, [Err(ErrorKind::WouldDeadlock), Ok((4, Role::Led))]);
         doubled(missing)
     });
-    assert_eq!(told(outcomes), [Ok((2, Role::Led))]);
+    assert_eq!(summarize(outcomes), [Ok((2, Role::Led))]);
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! What a review found broken once, each by its behaviour. Those about memory are in
-//! `tests/memory.rs`, those about events and deadlines in `ffi-tests/c`.
+//! Regression tests. Those for memory use are in `tests/memory.rs`, and those for events and
+//! deadlines in `ffi-tests/c`.
 
 use std::hash::{BuildHasherDefault, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -15,12 +15,12 @@ fn holding() -> Builder<String, u64> {
     DedupTable::builder().on_lease_expired(OnLeaseExpired::Hold)
 }
 
-/// Waits until the lead is on offer to this one, which doesn't take it up.
+/// Waits until the follower is offered the lead, without accepting it.
 fn await_offer(follower: &mut Follower<'_, String, u64>) {
     follower.receiver().recv_timeout(PATIENCE).expect("the lead is offered");
 }
 
-/// An overdue lead, on offer to the follower.
+/// Returns an expired lead and the follower that it has been offered to.
 fn overdue_on_offer(table: &Table) -> (Lead<'_, String, u64>, Follower<'_, String, u64>) {
     let late = table.request("k").lease(LONG).begin().lead();
     let mut offered = follower(table.request("k").lease(LONG).recover().try_begin());
@@ -45,12 +45,12 @@ fn an_accepted_offer_makes_the_late_leader_stale() {
 }
 
 #[test]
-fn a_renewal_takes_the_offer_back_and_the_follower_keeps_its_place() {
+fn renewal_withdraws_offer_and_keeps_queue_position() {
     let table = Table::new();
     let (late, mut first) = overdue_on_offer(&table);
     let mut second = follower(table.try_begin("k"));
     late.renew(LONG).unwrap();
-    in_line(&table, 2);
+    wait_for_followers(&table, 2);
     assert_eq!(ErrorKind::Timeout, kind(first.wait_timeout(Duration::ZERO)));
     late.cancel().unwrap();
     let lead = first.wait_timeout(PATIENCE).lead();
@@ -72,9 +72,9 @@ fn a_lead_that_was_renewed_while_on_offer_is_offered_again_once_overdue() {
     assert_eq!(ErrorKind::Stale, late.complete(1).unwrap_err().error.kind());
 }
 
-/// The lapse of an offer must not be forgotten for the overdue lease of the leader before.
+/// The previous leader's expired lease must not hide the expiry of the offer.
 #[test]
-fn who_joins_during_an_offer_leads_once_it_lapses() {
+fn follower_that_joins_during_offer_leads_after_it_expires() {
     for doubled in 0.. {
         let table = Table::builder().offer(SHORT * 2_u32.pow(doubled)).build();
         let (late, offered) = overdue_on_offer(&table);
@@ -96,7 +96,7 @@ fn under_hold_a_late_leader_completes_though_its_recovery_is_on_offer() {
     assert_eq!(1, table.begin("k").replayed());
 }
 
-/// That nothing happened is news: the outcome isn't unknown any more.
+/// A cancellation shows that the work had no effect, so the key is no longer blocked.
 #[test]
 fn under_hold_a_late_cancel_opens_a_recovery_on_offer_to_all() {
     let table = holding().build();
@@ -107,9 +107,9 @@ fn under_hold_a_late_cancel_opens_a_recovery_on_offer_to_all() {
     assert_eq!(2, plain.wait_timeout(PATIENCE).shared());
 }
 
-/// Those who were in line already learn it when the offer lapses, and not when it is next read.
+/// Queued followers fail when the offer expires, without waiting for another call.
 #[test]
-fn under_hold_a_line_learns_that_the_recovery_was_not_taken_up() {
+fn under_hold_expired_recovery_offer_fails_followers() {
     let table = holding().offer(SHORT).build();
     let lead = table.begin("k").lead();
     let recovering = follower(table.request("k").recover().try_begin());
@@ -121,7 +121,7 @@ fn under_hold_a_line_learns_that_the_recovery_was_not_taken_up() {
     drop(recovering);
 }
 
-/// A response that nobody should drop while anybody still has to be told.
+/// A response whose destructor panics.
 struct Bomb;
 
 impl Drop for Bomb {
@@ -130,7 +130,7 @@ impl Drop for Bomb {
     }
 }
 
-/// Keys in the order of their shards, so that the first key's shard is closed first.
+/// Orders keys by shard, so that the first key's shard is closed first.
 #[derive(Default)]
 struct InOrder(u64);
 
@@ -147,7 +147,7 @@ impl Hasher for InOrder {
 }
 
 #[test]
-fn close_tells_everyone_though_a_destructor_panics() {
+fn close_wakes_followers_despite_value_destructor_panic() {
     let table: DedupTable<u64, Dropped, _> = DedupTable::builder()
         .completed_ttl(LONG)
         .hasher(BuildHasherDefault::<InOrder>::default())
@@ -170,7 +170,7 @@ fn close_tells_everyone_though_a_destructor_panics() {
     drop(leads);
 }
 
-/// A key that panics when it is dropped, once it is armed.
+/// A key whose destructor panics once it is armed.
 #[derive(Clone, Debug)]
 struct Fragile(u64, Arc<AtomicBool>);
 
@@ -196,9 +196,9 @@ impl Drop for Fragile {
     }
 }
 
-/// Catches a follower that waits for ever, since a key that was dropped before its turn came has panicked.
+/// A panicking key destructor must not leave the followers of later keys waiting.
 #[test]
-fn close_tells_everyone_though_the_destructor_of_a_key_panics() {
+fn close_wakes_followers_despite_key_destructor_panic() {
     let table: DedupTable<Fragile, u64, _> =
         DedupTable::builder().hasher(BuildHasherDefault::<InOrder>::default()).build();
     let armed = Arc::new(AtomicBool::new(false));
@@ -213,10 +213,10 @@ fn close_tells_everyone_though_the_destructor_of_a_key_panics() {
     assert_eq!(ErrorKind::Closed, kind(follower.wait_timeout(Duration::ZERO)));
 }
 
-/// The child has nothing to publish with: its followers are the parent's.
+/// The child cannot publish the result, because the followers belong to the parent.
 #[cfg(unix)]
 #[test]
-fn a_run_that_comes_back_in_the_child_of_a_fork_has_not_led() {
+fn run_that_returns_in_forked_child_is_overtaken() {
     use onceflight::Role;
 
     // Not 0, which a child that never came so far might end with.
@@ -242,10 +242,10 @@ fn a_run_that_comes_back_in_the_child_of_a_fork_has_not_led() {
     assert_eq!(OVERTAKEN, libc::WEXITSTATUS(status), "what the child says");
 }
 
-/// Handlers of the program run on the program's own threads.
+/// The program's signal handlers must run only on its own threads.
 #[cfg(target_os = "linux")]
 #[test]
-fn the_tables_own_threads_take_no_signals() {
+fn background_threads_block_signals() {
     use std::fs::read_to_string;
 
     let table = Table::builder().completed_ttl(LONG).build();
@@ -269,9 +269,9 @@ fn the_tables_own_threads_take_no_signals() {
     drop(late);
 }
 
-/// Catches leaders that are only late and lose their flights to a single newcomer.
+/// One new key must reclaim only one expired flight.
 #[test]
-fn one_newcomer_takes_the_place_of_one_late_leader() {
+fn new_key_reclaims_one_expired_flight() {
     let table = Table::builder().max_in_flight(4).lease(Duration::from_millis(1)).build();
     let late: Vec<_> = ["a", "b", "c", "d"].map(|key| table.begin(key).lead()).into();
     let newcomer = loop {
@@ -285,9 +285,8 @@ fn one_newcomer_takes_the_place_of_one_late_leader() {
     newcomer.cancel().unwrap();
 }
 
-/// Catches a place that nobody gets, though the last follower of a hung leader has gone.
 #[test]
-fn a_hung_leader_makes_room_once_its_last_follower_has_left() {
+fn hung_leader_is_reclaimed_after_last_follower_leaves() {
     let table = Table::builder().lease(SHORT).offer(SHORT).max_in_flight(1).build();
     let hung = table.request("a").lease(LONG).begin().lead();
     let follower = follower(table.try_begin("a"));
@@ -300,9 +299,8 @@ fn a_hung_leader_makes_room_once_its_last_follower_has_left() {
     drop(hung);
 }
 
-/// Catches a follower that is counted out twice.
 #[test]
-fn an_answer_during_an_offer_counts_its_follower_once() {
+fn outcome_during_offer_counts_follower_once() {
     let table = Table::builder().lease(SHORT).build();
     let late = table.request("a").lease(LONG).begin().lead();
     let offered = follower(table.try_begin("a"));

@@ -1,4 +1,4 @@
-//! The one-call form, and the role it tells.
+//! `run` and the roles that it reports.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,7 +22,7 @@ fn followers_share_and_run_nothing() {
     let outcomes: Vec<_> = thread::scope(|scope| {
         let leader = scope.spawn(|| {
             table.run("k", || {
-                in_line(&table, 5);
+                wait_for_followers(&table, 5);
                 8
             })
         });
@@ -36,7 +36,7 @@ fn followers_share_and_run_nothing() {
 }
 
 #[test]
-fn later_callers_are_replayed_to() {
+fn later_callers_get_cached_value() {
     let table = Table::builder().completed_ttl(LONG).build();
     table.run("k", || 1).unwrap();
     let outcome = table.run("k", || unreachable!()).unwrap();
@@ -51,7 +51,7 @@ fn followers_of_a_leader_that_declines_run_their_own() {
         let table = &table;
         let followers: Vec<_> =
             (0..3).map(|own| (own, scope.spawn(move || table.run("k", || own).unwrap()))).collect();
-        in_line(table, 3);
+        wait_for_followers(table, 3);
         lead.decline().unwrap();
         for (own, follower) in followers {
             let expected = Outcome { value: own, role: Role::Bypassed };
@@ -74,14 +74,14 @@ fn a_leader_that_was_overtaken_keeps_its_value_to_itself() {
 }
 
 #[test]
-fn a_panic_abandons_and_goes_on_unwinding_and_one_follower_succeeds() {
+fn panic_propagates_and_one_follower_takes_over() {
     let table = Table::new();
     let runs = AtomicUsize::new(0);
     thread::scope(|scope| {
         let leader = scope.spawn(|| {
             let unwinding = catch_unwind(AssertUnwindSafe(|| {
                 table.run("k", || {
-                    in_line(&table, 4);
+                    wait_for_followers(&table, 4);
                     std::panic::resume_unwind(Box::new("the payload"))
                 })
             }));
@@ -93,7 +93,7 @@ fn a_panic_abandons_and_goes_on_unwinding_and_one_follower_succeeds() {
                 scope.spawn(|| {
                     let work = || {
                         runs.fetch_add(1, Ordering::SeqCst);
-                        in_line(&table, 3);
+                        wait_for_followers(&table, 3);
                         6
                     };
                     table.run("k", work).unwrap()
@@ -121,7 +121,7 @@ fn a_panic_under_hold_leaves_the_outcome_unknown() {
 }
 
 #[test]
-fn errors_travel_in_the_value() {
+fn error_values_are_shared() {
     let table: DedupTable<String, Result<u64, String>> =
         DedupTable::builder().completed_ttl(LONG).retain(Result::is_ok).build();
     assert_eq!(Err("no".to_owned()), table.run("k", || Err("no".into())).unwrap().value);
@@ -130,12 +130,12 @@ fn errors_travel_in_the_value() {
 }
 
 #[test]
-fn a_response_too_large_to_share_sends_followers_to_their_own_work() {
+fn oversized_value_makes_followers_do_own_work() {
     let table: Table = DedupTable::builder().max_weight(0).weigher(|_, _| 1).build();
     thread::scope(|scope| {
         let leader = scope.spawn(|| {
             table.run("k", || {
-                in_line(&table, 1);
+                wait_for_followers(&table, 1);
                 1
             })
         });
@@ -149,7 +149,7 @@ fn a_response_too_large_to_share_sends_followers_to_their_own_work() {
 }
 
 #[test]
-fn a_request_carries_its_terms_into_run() {
+fn run_uses_request_options() {
     let table: Table = DedupTable::builder().on_cancel(OnCancel::FailAll).build();
     let lead = table.begin("k").lead();
     let request = table.request("k").timeout(Duration::ZERO);
@@ -157,7 +157,7 @@ fn a_request_carries_its_terms_into_run() {
     assert_eq!(ErrorKind::Mismatch, kind(table.request("k").fingerprint(b"f").run(|| 1)));
     thread::scope(|scope| {
         let follower = scope.spawn(|| kind(table.run("k", || unreachable!())));
-        in_line(&table, 1);
+        wait_for_followers(&table, 1);
         lead.cancel().unwrap();
         assert_eq!(ErrorKind::Cancelled, follower.join().unwrap());
     });
@@ -166,7 +166,7 @@ fn a_request_carries_its_terms_into_run() {
 }
 
 #[test]
-fn one_run_a_key_however_many_call() {
+fn concurrent_callers_run_each_key_once() {
     let table = Table::builder().completed_ttl(LONG).build();
     let runs = AtomicUsize::new(0);
     thread::scope(|scope| {

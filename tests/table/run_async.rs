@@ -1,4 +1,4 @@
-//! Asynchronous work belongs to all who wait for it.
+//! Asynchronous work that is shared by all its callers.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,7 +26,7 @@ fn fails<E>(task: &mut Task<'_, Result<Outcome<u64>, RunError<E>>>) -> Arc<E> {
 }
 
 #[test]
-fn callers_share_one_piece_of_work_and_its_value_is_kept() {
+fn callers_share_work_and_value_is_cached() {
     let table = Table::builder().completed_ttl(LONG).build();
     let (remote, work) = work();
     let mut leader = Task::waiting(table.run_async("k", work));
@@ -39,7 +39,7 @@ fn callers_share_one_piece_of_work_and_its_value_is_kept() {
 }
 
 #[test]
-fn the_work_goes_on_when_its_own_caller_is_dropped() {
+fn work_continues_when_its_caller_is_dropped() {
     let table = Table::builder().at_most_once().build();
     let (remote, work) = work();
     let leader = Task::waiting(table.run_async("k", work));
@@ -52,7 +52,7 @@ fn the_work_goes_on_when_its_own_caller_is_dropped() {
 }
 
 #[test]
-fn the_work_goes_on_while_nobody_polls_its_own_caller() {
+fn work_continues_while_its_caller_is_not_polled() {
     let table = Table::new();
     let (remote, work) = work();
     let mut leader = Task::waiting(table.run_async("k", work));
@@ -73,7 +73,7 @@ fn the_work_is_polled_once_for_each_wake() {
 }
 
 #[test]
-fn work_that_nobody_waits_for_ends_and_leaves_nothing() {
+fn work_is_dropped_with_last_caller() {
     let table = Table::new();
     let (remote, work) = work();
     let leader = Task::waiting(table.run_async("k", work));
@@ -97,7 +97,7 @@ fn a_follower_that_cannot_poll_leads_after_the_last_that_can() {
 }
 
 #[test]
-fn callers_share_an_error_that_is_not_kept() {
+fn callers_share_uncached_error() {
     let table = Table::builder().completed_ttl(LONG).build();
     let (remote, work) = work();
     let mut leader = Task::waiting(table.try_run_async("k", work));
@@ -136,7 +136,7 @@ fn at_most_once_repeats_no_work_that_failed_or_was_dropped() {
 }
 
 #[test]
-fn a_panic_is_its_own_callers_whichever_caller_polls() {
+fn panic_resumes_in_the_leader() {
     let table = Table::new();
     let (remote, gate) = work();
     let work = async {
@@ -165,7 +165,7 @@ fn a_timeout_ends_one_callers_wait_and_not_the_work() {
 }
 
 #[test]
-fn the_error_of_a_leader_that_was_overtaken_is_its_own() {
+fn error_of_superseded_leader_is_not_shared() {
     let table = Table::new();
     let ((old, slow), (new, quick)) = (work(), work());
     let mut late = Task::waiting(table.request("k").lease(Duration::ZERO).try_run_async(slow));
@@ -202,7 +202,7 @@ fn callers_do_their_own_work_if_the_value_is_too_heavy() {
     assert_eq!((ends(&mut other), ends(&mut leader)), ((8, Role::Bypassed), (7, Role::Led)));
 }
 
-/// Work that runs `key` after `gate`, and returns its value.
+/// Awaits `gate`, then runs `key` and returns its value.
 async fn nested(table: Arc<Table>, key: &str, gate: impl Future) -> Result<u64, Error> {
     gate.await;
     Ok(table.run_async(key, unused()).await?.value)
@@ -216,7 +216,7 @@ fn work_that_needs_its_own_key_gets_an_error() {
 }
 
 #[test]
-fn a_ring_of_work_gets_an_error_and_a_chain_does_not() {
+fn cycle_of_work_is_rejected_but_chain_is_not() {
     let table = Arc::new(Table::new());
     let ((a, first), (b, second)) = (work(), work());
     let mut one = Task::waiting(table.try_run_async("a", nested(Arc::clone(&table), "b", first)));

@@ -1,4 +1,4 @@
-//! Old values while new ones are made.
+//! Serving stale values while they are refreshed.
 
 use std::sync::mpsc::channel;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::support::*;
 
 const AT_ONCE: Duration = Duration::from_nanos(1);
 
-/// One whose value is stale after its ttl, and one whose value is stale before.
+/// Returns one table with `stale_for` and one with `renew_before`.
 fn stale_tables() -> [Table; 2] {
     let builder = Table::builder;
     let tables = [
@@ -92,7 +92,7 @@ fn only_requests_that_ask_for_it_get_a_stale_value() {
 }
 
 #[test]
-fn another_payload_never_gets_the_value() {
+fn stale_value_requires_matching_fingerprint() {
     let table = Table::builder().stale_for(LONG).build();
     let asking = |payload: &'static str| table.request("k").fingerprint(payload.as_bytes());
     asking("tea").ttl(AT_ONCE).run(|| 1).unwrap();
@@ -119,7 +119,7 @@ fn the_caller_that_renews_need_not_wait() {
 
 #[cfg(feature = "tokio")]
 #[test]
-fn a_task_of_tokio_renews() {
+fn refresh_runs_as_tokio_task() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
     for table in stale_tables() {
         let (go, gate) = channel();
@@ -133,7 +133,7 @@ fn a_task_of_tokio_renews() {
 }
 
 #[test]
-fn at_most_once_refuses_it() {
+fn at_most_once_rejects_stale_options() {
     let table = Table::builder().at_most_once().build();
     let refused = table.request("k").stale_for(LONG).begin().unwrap_err();
     assert!(refused.kind() == ErrorKind::Invalid && refused.to_string().contains("at_most_once"));

@@ -1,4 +1,4 @@
-//! The states of a key, row by row, under the default policies. HOLD has a module of its own.
+//! The state transitions of a key under the default policies. See `hold.rs` for the `Hold` policy.
 
 use std::thread;
 use std::time::Duration;
@@ -37,7 +37,7 @@ fn begin_of_a_key_in_flight_waits_and_shares() {
     thread::scope(|scope| {
         let followers: Vec<_> =
             (0..4).map(|_| scope.spawn(|| table.begin_timeout("k", PATIENCE).shared())).collect();
-        in_line(&table, 4);
+        wait_for_followers(&table, 4);
         lead.complete(42).unwrap();
         for follower in followers {
             assert_eq!(42, follower.join().unwrap());
@@ -47,7 +47,7 @@ fn begin_of_a_key_in_flight_waits_and_shares() {
 }
 
 #[test]
-fn begin_that_may_not_wait_is_told_at_once() {
+fn zero_timeout_begin_fails_immediately() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::ZERO)));
@@ -104,7 +104,7 @@ fn retention_is_the_settling_leaders_ttl() {
 }
 
 #[test]
-fn cancel_promotes_the_first_in_line() {
+fn cancel_promotes_first_follower() {
     let table = Table::new();
     let first = table.begin("k").lead();
     let fence = first.fence();
@@ -115,7 +115,7 @@ fn cancel_promotes_the_first_in_line() {
             assert!(lead.fence() > fence);
             lead.complete(1).unwrap();
         });
-        in_line(&table, 1);
+        wait_for_followers(&table, 1);
         first.cancel().unwrap();
         follower.join().unwrap();
     });
@@ -129,7 +129,7 @@ fn cancel_may_fail_all_followers() {
     thread::scope(|scope| {
         let followers: Vec<_> =
             (0..3).map(|_| scope.spawn(|| kind(table.begin_timeout("k", PATIENCE)))).collect();
-        in_line(&table, 3);
+        wait_for_followers(&table, 3);
         lead.cancel().unwrap();
         for follower in followers {
             assert_eq!(ErrorKind::Cancelled, follower.join().unwrap());
@@ -138,9 +138,9 @@ fn cancel_may_fail_all_followers() {
     assert_eq!(1, table.begin("k").lead().attempt());
 }
 
-/// So that what isn't to be kept reaches those who wait for it.
+/// This lets followers receive a value that must not be cached.
 #[test]
-fn cancel_and_abandon_can_have_a_value_for_those_who_wait() {
+fn cancel_with_and_abandon_with_share_a_value() {
     for (cancels, attempt) in [(true, 1), (false, 2)] {
         let table: Table = DedupTable::builder().completed_ttl(LONG).build();
         let lead = table.begin("k").lead();
@@ -148,7 +148,7 @@ fn cancel_and_abandon_can_have_a_value_for_those_who_wait() {
             let followers: Vec<_> = (0..3)
                 .map(|_| scope.spawn(|| table.begin_timeout("k", PATIENCE).shared()))
                 .collect();
-            in_line(&table, 3);
+            wait_for_followers(&table, 3);
             if cancels { lead.cancel_with(7) } else { lead.abandon_with(7) }.unwrap();
             for follower in followers {
                 assert_eq!(7, follower.join().unwrap());
@@ -160,7 +160,7 @@ fn cancel_and_abandon_can_have_a_value_for_those_who_wait() {
 }
 
 #[test]
-fn abandon_lets_the_first_in_line_take_over() {
+fn abandon_promotes_first_follower() {
     let table = Table::new();
     let first = table.begin("k").lead();
     thread::scope(|scope| {
@@ -169,7 +169,7 @@ fn abandon_lets_the_first_in_line_take_over() {
             assert_eq!(2, lead.attempt());
             lead.complete(1).unwrap();
         });
-        in_line(&table, 1);
+        wait_for_followers(&table, 1);
         first.abandon().unwrap();
         follower.join().unwrap();
     });
@@ -205,7 +205,7 @@ fn decline_sends_every_follower_to_its_own_work() {
     thread::scope(|scope| {
         let followers: Vec<_> =
             (0..3).map(|_| scope.spawn(|| table.begin_timeout("k", PATIENCE))).collect();
-        in_line(&table, 3);
+        wait_for_followers(&table, 3);
         lead.decline().unwrap();
         for follower in followers {
             assert!(matches!(follower.join().unwrap(), Ok(Begin::Bypass)));

@@ -1,4 +1,4 @@
-//! Each counter counts its own thing, once.
+//! Each counter counts its event exactly once.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use onceflight::{Begin, DedupTable, ErrorKind, OnCancel, Stats};
 
 use crate::support::*;
 
-/// What has changed since.
+/// Asserts how the counters have changed.
 fn assert_counts(table: &Table, expected: impl FnOnce(&mut Stats)) {
     let mut stats = Stats::default();
     expected(&mut stats);
@@ -72,7 +72,7 @@ fn bypassed() {
 }
 
 #[test]
-fn timeouts_of_those_who_would_not_wait_too() {
+fn timeouts_include_zero_timeouts() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::ZERO)));
@@ -110,7 +110,7 @@ fn cancels_that_fail_all() {
 }
 
 #[test]
-fn takeovers_by_begin_and_from_the_line() {
+fn takeovers_include_new_callers_and_followers() {
     let table = Table::new();
     drop(table.begin("k").lead());
     let lead = table.begin("k").lead();
@@ -143,7 +143,7 @@ fn evictions() {
 }
 
 #[test]
-fn what_expired_or_was_forgotten_is_no_eviction() {
+fn expiry_and_forget_are_not_evictions() {
     let table = Table::new();
     table.begin("a").lead().complete_for(1, LONG).unwrap();
     table.begin("b").lead().complete_for(1, SHORT).unwrap();

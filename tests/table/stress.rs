@@ -1,8 +1,7 @@
-//! A storm: many threads, many keys, and leaders that do everything a leader can do wrong. After
-//! it the books must balance: what the threads have seen is what the table has counted, and no
-//! memory is left.
+//! A stress test with many threads, many keys and misbehaving leaders. Afterwards, the table's
+//! counters must match the threads' observations and no value may be leaked.
 //!
-//! `ONCEFLIGHT_STRESS=60 cargo test --release --test table stress::` storms for a minute.
+//! `ONCEFLIGHT_STRESS=60 cargo test --release --test table stress::` runs it for a minute.
 
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -22,17 +21,17 @@ use random::Random;
 const THREADS: u64 = 64;
 const OPERATIONS: u64 = 400;
 const KEYS: u64 = 10_000;
-/// Where half of the operations go, so that lines form.
+/// The number of keys that receive half of the operations, so that queues form.
 const HOT: u64 = 16;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const LEASE: Duration = Duration::from_micros(300);
 const TTL: Duration = Duration::from_millis(10);
 const WINDOW: usize = 8;
 
 type Table = DedupTable<u64, Response>;
 
-/// A value that knows whose it is, and is counted while it lives.
+/// A value that records its origin, and whose live instances are counted.
 #[derive(Debug)]
 struct Response {
     key: u64,
@@ -59,23 +58,22 @@ impl Drop for Response {
     }
 }
 
-/// What a thread has seen.
+/// The outcomes that a thread has observed.
 #[derive(Default)]
 struct Seen {
     leads: u64,
-    /// Of the leads, those told their attempt, and those of them that weren't a flight's first.
+    /// The leads whose attempt number is known, and those among them that were not a first attempt.
     told: u64,
     successors: u64,
     shared: u64,
     replayed: u64,
     bypassed: u64,
-    /// Calls of `run` whose work panicked, as a leader's or as a bypassed caller's own: they aren't
-    /// told which.
+    /// Calls of `run` whose work panicked. The caller cannot tell whether it led or was bypassed.
     panicked: u64,
     timeouts: u64,
     cancels: u64,
     stale: u64,
-    /// The ids of the responses that it completed, and of those that it was given.
+    /// The IDs of the responses that the thread completed and received.
     completed: HashSet<u64>,
     given: HashSet<u64>,
 }
@@ -100,17 +98,17 @@ impl Seen {
     }
 }
 
-/// What all threads share.
-struct Storm {
+/// The state shared by all threads.
+struct Stress {
     table: Table,
     alive: Arc<AtomicUsize>,
-    /// Keys that somebody leads. Only even keys are held to it: odd ones have leases and are
-    /// forgotten, so that two may work at once.
+    /// The keys that have a leader. Exclusion is checked only for even keys: odd ones have leases
+    /// and are forgotten, so two leaders may overlap.
     led: Vec<AtomicBool>,
 }
 
 struct Caller<'s> {
-    storm: &'s Storm,
+    storm: &'s Stress,
     random: Random,
     seen: Seen,
     next_id: u64,
@@ -128,12 +126,12 @@ impl<'s> Caller<'s> {
                 let timeout = match self.random.below(4) {
                     0 => Duration::ZERO,
                     1 => Duration::from_micros(self.random.below(500)),
-                    _ => PATIENCE,
+                    _ => TIMEOUT,
                 };
                 let lease = self.lease(key);
                 let request = self.storm.table.request(&key).timeout(timeout).lease(lease);
                 let begun = request.begin();
-                if timeout != PATIENCE && kind_of(&begun) == Some(ErrorKind::Timeout) {
+                if timeout != TIMEOUT && kind_of(&begun) == Some(ErrorKind::Timeout) {
                     self.seen.timeouts += 1;
                 } else {
                     self.outcome(key, lease, begun);
@@ -142,7 +140,7 @@ impl<'s> Caller<'s> {
         }
     }
 
-    /// A lease that will be overrun, for some of the odd keys.
+    /// Returns a lease that is short enough to expire, for some of the odd keys.
     fn lease(&mut self, key: u64) -> Duration {
         if key % 2 == 1 && self.random.one_in(3) { LEASE } else { Duration::MAX }
     }
@@ -220,7 +218,8 @@ impl<'s> Caller<'s> {
                 let declined = lead.decline();
                 self.stale(declined.as_ref().err());
             }
-            // A lead that may have been overtaken abandons with an answer, since its own is counted.
+            // A lead that may have been overtaken abandons with an answer, since its own is
+            // counted.
             2 if lease == Duration::MAX && key.is_multiple_of(2) => {
                 let panics = AssertUnwindSafe(|| {
                     let _lead = lead;
@@ -264,7 +263,7 @@ impl<'s> Caller<'s> {
         let mut worked = false;
         let table = &self.storm.table;
         let outcome = catch_unwind(AssertUnwindSafe(|| {
-            table.request(&key).lease(lease).timeout(PATIENCE).run(|| {
+            table.request(&key).lease(lease).timeout(TIMEOUT).run(|| {
                 worked = true;
                 self.work(lease);
                 if panics {
@@ -301,7 +300,7 @@ impl<'s> Caller<'s> {
         }
     }
 
-    /// A follower as an object: waited for, looked at, or dropped.
+    /// Creates a non-blocking follower, and then waits for it, polls it or drops it.
     fn object(&mut self, key: u64) {
         let lease = self.lease(key);
         match self.storm.table.request(&key).lease(lease).try_begin().unwrap() {
@@ -324,12 +323,12 @@ impl<'s> Caller<'s> {
                 }
             }
             2 => {
-                follower.receiver().recv_timeout(PATIENCE).expect("it never rang");
+                follower.receiver().recv_timeout(TIMEOUT).expect("it never rang");
                 let begun = follower.wait();
                 self.outcome(key, lease, begun);
             }
             _ => {
-                let begun = follower.wait_timeout(PATIENCE);
+                let begun = follower.wait_timeout(TIMEOUT);
                 self.outcome(key, lease, begun);
             }
         }
@@ -341,11 +340,11 @@ fn kind_of<T>(result: &Result<T, Error>) -> Option<ErrorKind> {
 }
 
 #[test]
-fn the_books_balance_after_a_storm() {
+fn counters_match_observations_under_stress() {
     let soak = std::env::var("ONCEFLIGHT_STRESS")
         .ok()
         .map(|seconds| Duration::from_secs(seconds.parse().expect("ONCEFLIGHT_STRESS: seconds")));
-    let storm = Storm {
+    let storm = Stress {
         table: DedupTable::builder().completed_ttl(TTL).max_completed(WINDOW).build(),
         alive: Arc::default(),
         led: (0..KEYS).map(|_| AtomicBool::new(false)).collect(),
@@ -427,7 +426,7 @@ fn the_books_balance_after_a_storm() {
 
     // The window empties by itself, and then no value is left anywhere.
     while storm.alive.load(Ordering::SeqCst) > 0 {
-        assert!(start.elapsed() < PATIENCE + soak.unwrap_or_default(), "memory is held");
+        assert!(start.elapsed() < TIMEOUT + soak.unwrap_or_default(), "memory is held");
         thread::yield_now();
     }
     let stats = table.stats();

@@ -1,4 +1,4 @@
-//! Waiting for events, and taking outcomes apart.
+//! Helpers that wait for events and unwrap outcomes.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -13,9 +13,9 @@ use onceflight::{Begin, DedupTable, Error, ErrorKind, Follower, Lead, TryBegin};
 mod patience;
 pub use patience::{PATIENCE, pass, wait_until, within};
 
-/// A lease or a ttl that never passes during a test.
+/// A lease or TTL that never expires during a test.
 pub const LONG: Duration = Duration::from_secs(3600);
-/// One that a test waits for.
+/// A lease or TTL that is short enough to wait for.
 pub const SHORT: Duration = Duration::from_millis(20);
 
 pub type Table = DedupTable<String, u64>;
@@ -23,8 +23,8 @@ pub type Table = DedupTable<String, u64>;
 /// A value of any type, for tests of its destructor.
 pub type Dropped = Arc<dyn Any + Send + Sync>;
 
-/// Waits until so many followers are in line.
-pub fn in_line<K, V, S>(table: &DedupTable<K, V, S>, count: u64)
+/// Waits until the given number of followers are queued.
+pub fn wait_for_followers<K, V, S>(table: &DedupTable<K, V, S>, count: u64)
 where
     K: Eq + Send + Sync + 'static,
     V: Send + Sync + 'static,
@@ -39,7 +39,7 @@ pub fn kind<T>(result: Result<T, Error>) -> ErrorKind {
     }
 }
 
-/// Takes outcomes apart, and says what came instead.
+/// Unwraps an expected outcome, and panics with the actual one otherwise.
 pub trait Taken<'t, K: Eq + Send + Sync + 'static, V: Send + Sync + 'static> {
     fn lead(self) -> Lead<'t, K, V>;
     fn shared(self) -> V;
@@ -90,7 +90,7 @@ where
     }
 }
 
-/// How many of something are alive.
+/// Counts live instances.
 #[derive(Clone, Debug, Default)]
 pub struct Census(Arc<AtomicUsize>);
 
@@ -105,7 +105,7 @@ impl Census {
     }
 }
 
-/// Counted while it lives; its clones are too.
+/// A value that is counted while it is alive, as are its clones.
 #[derive(Debug)]
 pub struct Counted {
     pub id: u64,
@@ -138,7 +138,7 @@ impl std::hash::Hash for Counted {
     }
 }
 
-/// All keys in one shard, and all with one hash.
+/// A hasher that gives all keys the same hash, and so the same shard.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OneShard;
 

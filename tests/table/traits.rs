@@ -1,4 +1,4 @@
-//! What can be sent, shared, printed and turned into what. Most of it is held by the compiler.
+//! Trait implementations of the public types. Most checks happen at compile time.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const _: () = {
 };
 
 #[test]
-fn an_error_is_one() {
+fn error_implements_std_error() {
     let table = Table::new();
     table.close();
     let error = table.begin("k").map(drop).unwrap_err();
@@ -65,7 +65,7 @@ const _: fn() = || {
 };
 
 #[test]
-fn a_key_may_have_no_bytes() {
+fn key_may_be_zero_sized() {
     let by_nothing: DedupTable<(), u64> = DedupTable::default();
     assert_eq!(Role::Led, by_nothing.run(&(), || 1).unwrap().role);
 }
@@ -97,7 +97,7 @@ fn a_response_is_one_value_shared_by_all() {
 }
 
 #[test]
-fn everything_prints() {
+fn public_types_implement_debug() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     let waiting = follower(table.try_begin("k"));

@@ -27,7 +27,7 @@ fn fail_with_followers<T: Send>(
         let mut threads = Vec::new();
         let error = work_error(table.try_run("k", || {
             threads.extend((0..followers).map(|_| scope.spawn(&follow)));
-            in_line(table, followers);
+            wait_for_followers(table, followers);
             Err(io::Error::other("backend is down"))
         }));
         (error, threads.into_iter().map(|thread| thread.join().unwrap()).collect())
@@ -73,7 +73,7 @@ fn threads_and_tasks_share_each_others_errors() {
     let mut leader = Task::waiting(table.try_run_async("k", work));
     thread::scope(|scope| {
         let follower = scope.spawn(|| work_error(table.try_run("k", || Ok::<_, u16>(1))));
-        in_line(&table, 1);
+        wait_for_followers(&table, 1);
         remote.end(Err(503_u16));
         assert!(Arc::ptr_eq(&work_error(leader.step().unwrap()), &follower.join().unwrap()));
     });

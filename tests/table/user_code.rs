@@ -1,5 +1,5 @@
-//! User code never runs under a lock: whatever of it the table calls may call the table back, for
-//! the same key and into the same shard. And what it does to one key holds up no other.
+//! User code never runs under a lock. It may therefore re-enter the table, even for the same key or
+//! shard, and it never delays other keys.
 
 use std::cell::Cell;
 use std::hash::{Hash, Hasher};
@@ -13,9 +13,9 @@ use onceflight::{Builder, DedupTable, ErrorKind, OnCancel, OnLeaseExpired, Role}
 
 use crate::support::*;
 
-type NosyTable = DedupTable<Nosy, Nosy, OneShard>;
+type NosyTable = DedupTable<Reentrant, Reentrant, OneShard>;
 
-/// What user code does when it is called: it calls back. A lock held meanwhile hangs it.
+/// Re-enters the table from user code, which hangs if a lock is held.
 #[derive(Clone, Default)]
 struct Probe(Arc<Inner>);
 
@@ -23,8 +23,8 @@ struct Probe(Arc<Inner>);
 struct Inner {
     table: OnceLock<Weak<NosyTable>>,
     calls: AtomicUsize,
-    /// Whether hashing a key calls back too. Where it does, what that meets first is gone before
-    /// the call proper comes by.
+    /// Whether hashing a key re-enters too. If so, that call may remove an entry before the outer
+    /// call sees it.
     hashes_quietly: AtomicBool,
 }
 
@@ -41,28 +41,28 @@ impl Probe {
         // Every shard, then the same key, then another one in the same shard.
         let _ = table.stats();
         for id in [id, u64::MAX] {
-            let key = self.nosy(id);
+            let key = self.reentrant(id);
             if let Ok(onceflight::Begin::Lead(lead)) = table.begin_timeout(&key, Duration::ZERO) {
                 lead.cancel().unwrap();
             }
         }
-        let _ = table.forget(&self.nosy(u64::MAX));
+        let _ = table.forget(&self.reentrant(u64::MAX));
         self.0.calls.fetch_add(1, Ordering::SeqCst);
         CALLING_BACK.set(false);
     }
 
-    fn nosy(&self, id: u64) -> Nosy {
-        Nosy { id, probe: self.clone() }
+    fn reentrant(&self, id: u64) -> Reentrant {
+        Reentrant { id, probe: self.clone() }
     }
 
-    /// How often user code was called since the last time; that it was called proves the test.
+    /// Returns the number of calls since the last check, to prove that user code ran.
     fn calls(&self) -> usize {
         self.0.calls.swap(0, Ordering::SeqCst)
     }
 
     fn table(
         &self,
-        set: impl FnOnce(Builder<Nosy, Nosy>) -> Builder<Nosy, Nosy>,
+        set: impl FnOnce(Builder<Reentrant, Reentrant>) -> Builder<Reentrant, Reentrant>,
     ) -> Arc<NosyTable> {
         let table = Arc::new(set(DedupTable::builder()).hasher(OneShard).build());
         assert!(self.0.table.set(Arc::downgrade(&table)).is_ok());
@@ -70,26 +70,26 @@ impl Probe {
     }
 }
 
-/// A key and a value.
-struct Nosy {
+/// A key or value that re-enters the table from its trait implementations.
+struct Reentrant {
     id: u64,
     probe: Probe,
 }
 
-impl Clone for Nosy {
+impl Clone for Reentrant {
     fn clone(&self) -> Self {
         self.probe.call_back(self.id);
-        self.probe.nosy(self.id)
+        self.probe.reentrant(self.id)
     }
 }
 
-impl Drop for Nosy {
+impl Drop for Reentrant {
     fn drop(&mut self) {
         self.probe.call_back(self.id);
     }
 }
 
-impl Hash for Nosy {
+impl Hash for Reentrant {
     fn hash<H: Hasher>(&self, state: &mut H) {
         if !self.probe.0.hashes_quietly.load(Ordering::SeqCst) {
             self.probe.call_back(self.id);
@@ -98,22 +98,22 @@ impl Hash for Nosy {
     }
 }
 
-impl PartialEq for Nosy {
+impl PartialEq for Reentrant {
     fn eq(&self, other: &Self) -> bool {
         self.id == other.id
     }
 }
 
-impl Eq for Nosy {}
+impl Eq for Reentrant {}
 
-impl std::fmt::Debug for Nosy {
+impl std::fmt::Debug for Reentrant {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Nosy({})", self.id)
     }
 }
 
-/// Runs `scene` with a probe, on a thread that may hang.
-fn scene(play: impl FnOnce(&Probe) + Send + 'static) {
+/// Runs the scenario with a probe on a separate thread, so that a hang is detected.
+fn scenario(play: impl FnOnce(&Probe) + Send + 'static) {
     within(PATIENCE, move || {
         let probe = Probe::default();
         play(&probe);
@@ -123,12 +123,12 @@ fn scene(play: impl FnOnce(&Probe) + Send + 'static) {
 
 #[test]
 fn values_shared_replayed_and_forgotten_may_call_back() {
-    scene(|probe| {
+    scenario(|probe| {
         let table = probe.table(|b| b.completed_ttl(LONG));
-        let key = probe.nosy(1);
+        let key = probe.reentrant(1);
         let lead = table.begin(&key).lead();
         let mut waiting = follower(table.try_begin(&key));
-        lead.complete(probe.nosy(1)).unwrap();
+        lead.complete(probe.reentrant(1)).unwrap();
         assert!(probe.calls() > 0);
         drop(waiting.wait_timeout(PATIENCE).shared());
         assert!(probe.calls() > 0);
@@ -139,22 +139,22 @@ fn values_shared_replayed_and_forgotten_may_call_back() {
 }
 
 #[test]
-fn values_that_make_room_may_call_back() {
-    scene(|probe| {
+fn evicted_values_may_call_back() {
+    scenario(|probe| {
         let table = probe.table(|b| b.max_completed(1).completed_ttl(LONG));
         for id in 0..4 {
-            table.begin(&probe.nosy(id)).lead().complete(probe.nosy(id)).unwrap();
+            table.begin(&probe.reentrant(id)).lead().complete(probe.reentrant(id)).unwrap();
         }
     });
 }
 
 #[test]
 fn values_that_a_begin_finds_expired_may_call_back() {
-    scene(|probe| {
+    scenario(|probe| {
         let table = probe.table(|b| b.completed_ttl(SHORT));
         probe.0.hashes_quietly.store(true, Ordering::SeqCst);
         for _ in 0..5 {
-            table.begin(&probe.nosy(1)).lead().complete(probe.nosy(1)).unwrap();
+            table.begin(&probe.reentrant(1)).lead().complete(probe.reentrant(1)).unwrap();
             // The reaper comes a little later.
             pass(SHORT);
         }
@@ -163,10 +163,10 @@ fn values_that_a_begin_finds_expired_may_call_back() {
 
 #[test]
 fn the_reaper_may_be_called_back() {
-    scene(|probe| {
+    scenario(|probe| {
         let table = probe.table(|b| b.completed_ttl(SHORT));
         for id in 0..100 {
-            table.begin(&probe.nosy(id)).lead().complete(probe.nosy(id)).unwrap();
+            table.begin(&probe.reentrant(id)).lead().complete(probe.reentrant(id)).unwrap();
         }
         probe.calls();
         wait_until("the reaper", || table.stats().completed == 0);
@@ -175,87 +175,88 @@ fn the_reaper_may_be_called_back() {
 }
 
 #[test]
-fn a_value_refused_may_call_back() {
-    scene(|probe| {
+fn rejected_value_may_call_back() {
+    scenario(|probe| {
         let table = probe.table(|b| b.max_weight(0).weigher(|_, _| 1));
-        let refused = table.begin(&probe.nosy(1)).lead().complete(probe.nosy(1)).unwrap_err();
+        let refused =
+            table.begin(&probe.reentrant(1)).lead().complete(probe.reentrant(1)).unwrap_err();
         drop(refused);
-        let late = table.request(&probe.nosy(2)).lease(Duration::ZERO).begin().lead();
-        let successor = table.begin(&probe.nosy(2)).lead();
-        drop(late.complete(probe.nosy(2)));
+        let late = table.request(&probe.reentrant(2)).lease(Duration::ZERO).begin().lead();
+        let successor = table.begin(&probe.reentrant(2)).lead();
+        drop(late.complete(probe.reentrant(2)));
         drop(successor);
     });
 }
 
 #[test]
 fn keys_of_flights_that_end_may_call_back() {
-    scene(|probe| {
+    scenario(|probe| {
         let table = probe.table(|b| b.on_cancel(OnCancel::FailAll));
-        table.begin(&probe.nosy(1)).lead().cancel().unwrap();
-        table.begin(&probe.nosy(2)).lead().decline().unwrap();
-        table.begin(&probe.nosy(3)).lead().abandon().unwrap();
-        table.begin(&probe.nosy(3)).lead().complete(probe.nosy(3)).unwrap();
-        let detached = table.begin(&probe.nosy(4)).lead();
-        table.forget(&probe.nosy(4)).unwrap();
-        detached.complete(probe.nosy(4)).unwrap();
+        table.begin(&probe.reentrant(1)).lead().cancel().unwrap();
+        table.begin(&probe.reentrant(2)).lead().decline().unwrap();
+        table.begin(&probe.reentrant(3)).lead().abandon().unwrap();
+        table.begin(&probe.reentrant(3)).lead().complete(probe.reentrant(3)).unwrap();
+        let detached = table.begin(&probe.reentrant(4)).lead();
+        table.forget(&probe.reentrant(4)).unwrap();
+        detached.complete(probe.reentrant(4)).unwrap();
     });
 }
 
 #[test]
 fn keys_of_detached_flights_that_fail_may_call_back() {
-    scene(|probe| {
+    scenario(|probe| {
         let table = probe.table(|b| b.completed_ttl(LONG));
-        let key = probe.nosy(1);
+        let key = probe.reentrant(1);
         let lead = table.begin(&key).lead();
         let mut waiting = [follower(table.try_begin(&key)), follower(table.try_begin(&key))];
         table.forget(&key).unwrap();
         lead.cancel().unwrap();
         let lead = waiting[0].wait_timeout(PATIENCE).lead();
         assert_eq!(ErrorKind::Timeout, kind(waiting[1].wait_timeout(Duration::ZERO)));
-        lead.complete(probe.nosy(1)).unwrap();
+        lead.complete(probe.reentrant(1)).unwrap();
         drop(waiting[1].wait_timeout(PATIENCE));
     });
 }
 
 #[test]
-fn lost_flights_that_make_room_may_call_back() {
-    scene(|probe| {
+fn reclaimed_flights_may_call_back() {
+    scenario(|probe| {
         let table = probe.table(|b| b.max_in_flight(2));
         for id in 0..6 {
-            drop(table.begin(&probe.nosy(id)).lead());
+            drop(table.begin(&probe.reentrant(id)).lead());
         }
     });
 }
 
 #[test]
 fn an_unknown_flight_may_call_back() {
-    scene(|probe| {
+    scenario(|probe| {
         let table = probe.table(|b| b.on_lease_expired(OnLeaseExpired::Hold));
-        drop(table.begin(&probe.nosy(1)).lead());
-        assert_eq!(ErrorKind::Unknown, kind(table.begin(&probe.nosy(1))));
-        table.forget(&probe.nosy(1)).unwrap();
+        drop(table.begin(&probe.reentrant(1)).lead());
+        assert_eq!(ErrorKind::Unknown, kind(table.begin(&probe.reentrant(1))));
+        table.forget(&probe.reentrant(1)).unwrap();
     });
 }
 
 #[test]
 fn weigher_and_retain_may_call_back() {
-    scene(|probe| {
+    scenario(|probe| {
         let (weighing, retaining) = (probe.clone(), probe.clone());
         let [weighed, retained] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
         let (weighed_in, retained_in) = (Arc::clone(&weighed), Arc::clone(&retained));
         let table = probe.table(|b| {
             b.completed_ttl(LONG)
-                .weigher(move |key: &Nosy, _| {
+                .weigher(move |key: &Reentrant, _| {
                     weighing.call_back(key.id);
                     weighed_in.fetch_add(1, Ordering::SeqCst)
                 })
-                .retain(move |value: &Nosy| {
+                .retain(move |value: &Reentrant| {
                     retaining.call_back(value.id);
                     retained_in.fetch_add(1, Ordering::SeqCst) == 0
                 })
         });
         for id in 0..2 {
-            table.begin(&probe.nosy(id)).lead().complete(probe.nosy(id)).unwrap();
+            table.begin(&probe.reentrant(id)).lead().complete(probe.reentrant(id)).unwrap();
         }
         assert_eq!((2, 2), (weighed.load(Ordering::SeqCst), retained.load(Ordering::SeqCst)));
         assert_eq!(1, table.stats().completed);
@@ -264,11 +265,11 @@ fn weigher_and_retain_may_call_back() {
 
 #[test]
 fn work_may_call_back() {
-    scene(|probe| {
+    scenario(|probe| {
         let table = probe.table(|b| b);
-        let outcome = table.run(&probe.nosy(1), || {
+        let outcome = table.run(&probe.reentrant(1), || {
             probe.call_back(1);
-            table.run(&probe.nosy(2), || probe.nosy(2)).unwrap().value
+            table.run(&probe.reentrant(2), || probe.reentrant(2)).unwrap().value
         });
         assert_eq!(2, outcome.unwrap().value.id);
     });
@@ -276,30 +277,30 @@ fn work_may_call_back() {
 
 #[test]
 fn values_dropped_by_close_may_call_back() {
-    scene(|probe| {
+    scenario(|probe| {
         let table = probe.table(|b| b.completed_ttl(LONG));
         for id in 0..10 {
-            table.begin(&probe.nosy(id)).lead().complete(probe.nosy(id)).unwrap();
+            table.begin(&probe.reentrant(id)).lead().complete(probe.reentrant(id)).unwrap();
         }
-        drop(table.begin(&probe.nosy(10)).lead());
+        drop(table.begin(&probe.reentrant(10)).lead());
         probe.calls();
         table.close();
     });
 }
 
-/// Two begins of a vacant key: both make an owned key, one of them in vain.
+/// Two callers race for a vacant key. Both create an owned key, and one is discarded.
 #[test]
 fn keys_of_begins_that_race_may_call_back() {
-    scene(|probe| {
+    scenario(|probe| {
         let table = probe.table(|b| b);
         for _ in 0..200 {
             let both = Barrier::new(2);
             thread::scope(|scope| {
                 for _ in 0..2 {
                     scope.spawn(|| {
-                        let key = probe.nosy(1);
+                        let key = probe.reentrant(1);
                         both.wait();
-                        table.run(&key, || probe.nosy(1)).unwrap();
+                        table.run(&key, || probe.reentrant(1)).unwrap();
                     });
                 }
             });
@@ -310,7 +311,7 @@ fn keys_of_begins_that_race_may_call_back() {
 
 // ---- panics ----
 
-/// What panics when it is told to.
+/// Panics on demand.
 #[derive(Debug)]
 struct Fuse(Arc<AtomicBool>);
 
@@ -369,7 +370,7 @@ impl PartialEq for FragileKey {
 impl Eq for FragileKey {}
 
 #[test]
-fn a_panic_in_a_keys_clone_takes_no_room() {
+fn panic_in_key_clone_takes_no_capacity() {
     let lit = Arc::new(AtomicBool::new(true));
     let key = FragileKey(Arc::new(Fuse(Arc::clone(&lit))));
     let table: DedupTable<FragileKey, u64> = DedupTable::builder().max_in_flight(1).build();
@@ -394,7 +395,7 @@ impl Drop for FragileValue {
     }
 }
 
-/// One bad destructor keeps nobody else's memory.
+/// A panicking destructor must not keep other values from being freed.
 #[test]
 fn a_panic_in_a_destructor_does_not_end_the_reaper() {
     let (sender, dropped) = mpsc::channel();
@@ -421,7 +422,7 @@ impl Clone for FragileClone {
 }
 
 #[test]
-fn a_panic_in_a_values_clone_is_its_readers_alone() {
+fn panic_in_value_clone_affects_only_its_caller() {
     let lit = Arc::new(AtomicBool::new(false));
     let table: DedupTable<u64, FragileClone> = DedupTable::builder().completed_ttl(LONG).build();
     let lead = table.begin(&1).lead();
@@ -454,7 +455,7 @@ fn distinct_keys_never_wait_for_each_others_work() {
         });
         leading.recv_timeout(PATIENCE).unwrap();
         let waiting = scope.spawn(|| table.run(&0, || unreachable!()).unwrap());
-        in_line(table, 1);
+        wait_for_followers(table, 1);
         // In the very same shard, with the very same hash.
         let others: Vec<_> = (0..2)
             .map(|thread| {
@@ -479,7 +480,7 @@ fn distinct_keys_never_wait_for_each_others_work() {
     });
 }
 
-/// User code that blocks, wherever the table calls it, holds up its own key at most.
+/// Blocking user code delays at most its own key.
 #[test]
 fn a_weigher_that_blocks_holds_up_no_other_key() {
     let (entered, weighing) = mpsc::channel();
@@ -519,9 +520,9 @@ impl Drop for Calls {
     }
 }
 
-/// Catches an eviction that waits for itself: what it makes room for isn't in its place yet.
+/// An eviction must not wait for capacity that its own thread has reserved.
 #[test]
-fn a_value_that_makes_room_may_complete_another_key() {
+fn evicted_value_may_complete_another_key() {
     let table = DedupTable::<u64, Dropped>::builder().completed_ttl(LONG).max_completed(1).build();
     let table = Arc::new(table);
     let calls = Calls(Some(Arc::downgrade(&table)));

@@ -1,4 +1,4 @@
-//! The completed window: how long a response is replayed, and how many there may be.
+//! TTLs and capacity limits of cached responses.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
@@ -26,7 +26,7 @@ fn held(table: &Counts, keys: std::ops::Range<u64>) -> Vec<u64> {
 
 // ---- time ----
 
-/// The instants around each call bound when it looked, however slow the machine is.
+/// Timestamps before and after each call bound the time of its lookup, however slow the machine is.
 #[test]
 fn a_response_is_replayed_for_its_ttl_and_no_longer() {
     const EARLY: Duration = Duration::from_millis(5);
@@ -72,17 +72,17 @@ fn the_ttl_starts_at_completion() {
     });
 }
 
-/// Sends when it is dropped.
-struct Tells(mpsc::Sender<(u64, Instant)>, u64);
+/// Sends a message when it is dropped.
+struct DropSignal(mpsc::Sender<(u64, Instant)>, u64);
 
-impl Drop for Tells {
+impl Drop for DropSignal {
     fn drop(&mut self) {
         let _ = self.0.send((self.1, Instant::now()));
     }
 }
 
 #[test]
-fn memory_is_given_back_without_a_look_up() {
+fn expired_response_is_freed_without_lookup() {
     let (sender, dropped) = mpsc::channel();
     let table: DedupTable<u64, Dropped> = DedupTable::new();
     let mut earliest = Vec::new();
@@ -91,9 +91,10 @@ fn memory_is_given_back_without_a_look_up() {
     for (key, ttl) in [(0, LONG), (1, SHORT), (2, SHORT * 3)] {
         let Ok(Begin::Lead(lead)) = table.begin(&key) else { panic!() };
         earliest.push(Instant::now() + ttl.saturating_sub(Duration::from_millis(5)));
-        lead.complete_for(std::sync::Arc::new(Tells(sender.clone(), key)), ttl).unwrap();
+        lead.complete_for(std::sync::Arc::new(DropSignal(sender.clone(), key)), ttl).unwrap();
     }
-    // On a slow machine both have expired when the first sweep comes, which drops them in any order.
+    // On a slow machine both have expired when the first sweep comes, which drops them in any
+    // order.
     let mut swept = [(); 2].map(|()| dropped.recv_timeout(PATIENCE).unwrap());
     swept.sort_unstable();
     for ((key, at), expected) in swept.into_iter().zip([1, 2]) {
@@ -106,7 +107,7 @@ fn memory_is_given_back_without_a_look_up() {
 }
 
 #[test]
-fn a_window_of_many_responses_is_given_back_without_a_look_up() {
+fn many_expired_responses_are_freed_without_lookup() {
     let census = Census::default();
     let table: Counts = DedupTable::builder().completed_ttl(SHORT).weigher(|_, _| 10).build();
     for key in 0..1_000 {
@@ -121,7 +122,7 @@ fn a_window_of_many_responses_is_given_back_without_a_look_up() {
 }
 
 #[test]
-fn a_ttl_beyond_the_clock_is_for_ever() {
+fn maximum_ttl_never_expires() {
     let table = Table::builder().completed_ttl(Duration::MAX).build();
     table.begin("k").lead().complete(1).unwrap();
     assert_eq!(1, table.begin("k").replayed());
@@ -130,7 +131,7 @@ fn a_ttl_beyond_the_clock_is_for_ever() {
 // ---- bounds ----
 
 #[test]
-fn the_oldest_response_makes_room() {
+fn oldest_response_is_evicted() {
     let census = Census::default();
     let table: Counts = DedupTable::builder().completed_ttl(LONG).max_completed(3).build();
     for key in 0..5 {
@@ -143,7 +144,7 @@ fn the_oldest_response_makes_room() {
 }
 
 #[test]
-fn the_one_that_would_expire_soonest_makes_room() {
+fn soonest_expiring_response_is_evicted() {
     let census = Census::default();
     let table: Counts = DedupTable::builder().max_completed(3).build();
     for (key, hours) in [(0, 3), (1, 1), (2, 2), (3, 4), (4, 5)] {
@@ -154,7 +155,7 @@ fn the_one_that_would_expire_soonest_makes_room() {
 }
 
 #[test]
-fn bytes_make_room_too() {
+fn byte_limit_causes_eviction() {
     let census = Census::default();
     let table: Counts = DedupTable::builder()
         .completed_ttl(LONG)
@@ -178,7 +179,7 @@ fn bytes_make_room_too() {
 }
 
 #[test]
-fn a_response_too_heavy_for_the_window_is_shared_and_not_kept() {
+fn response_above_max_bytes_is_shared_but_not_cached() {
     let census = Census::default();
     let table: Counts = DedupTable::builder()
         .completed_ttl(LONG)
@@ -196,7 +197,7 @@ fn a_response_too_heavy_for_the_window_is_shared_and_not_kept() {
 }
 
 #[test]
-fn a_window_of_none_keeps_none() {
+fn zero_capacity_caches_nothing() {
     for table in [
         Table::builder().completed_ttl(LONG).max_completed(0).build(),
         Table::builder().completed_ttl(LONG).max_bytes(0).weigher(|_, _| 1).build(),
@@ -208,7 +209,7 @@ fn a_window_of_none_keeps_none() {
 }
 
 #[test]
-fn a_response_that_is_not_to_be_kept_is_still_shared() {
+fn unretained_response_is_still_shared() {
     let table: DedupTable<String, u64> =
         DedupTable::builder().completed_ttl(LONG).retain(|status| *status < 500).build();
     let lead = table.begin("k").lead();
@@ -219,10 +220,10 @@ fn a_response_that_is_not_to_be_kept_is_still_shared() {
     assert_eq!(200, table.begin("k").replayed());
 }
 
-/// No more values are ever alive than the window may hold, and what the threads have in their
-/// hands: one to put in, and one that they have just taken out.
+/// Live values never exceed the capacity plus two per thread: one being inserted and one just
+/// evicted.
 #[test]
-fn the_bounds_hold_at_every_instant_of_a_storm() {
+fn limits_hold_at_every_instant_under_stress() {
     const THREADS: usize = 4;
     const MAX: usize = 16;
     let census = Census::default();
@@ -268,7 +269,7 @@ fn the_bounds_hold_at_every_instant_of_a_storm() {
     }
 }
 
-/// The first one that is dropped takes the channel, and holds up its thread until that is closed.
+/// The first instance to be dropped takes the channel and blocks until it is closed.
 #[derive(Debug)]
 struct Slow {
     gate: Arc<Mutex<Option<mpsc::Receiver<()>>>>,
@@ -282,7 +283,8 @@ impl Drop for Slow {
     }
 }
 
-/// Catches a destructor that stops expiry in all tables of the process, or keeps its neighbours from the next walk.
+/// A slow destructor must not stop expiry in other tables, or hide other responses from the next
+/// sweep.
 #[test]
 fn a_slow_destructor_holds_up_no_other_response() {
     let expiring = || DedupTable::<u64, Dropped>::builder().hasher(OneShard).build();

@@ -9,9 +9,10 @@ use crate::harness::{A, A2, B, Got, World, check, threads};
 
 const OVERLOADED: Got = Got::Failed(ErrorKind::Overloaded);
 
-/// Who only asks for a key in flight takes no place, not for an instant: the last one is another key's.
+/// A caller that only looks up a key in flight never takes a permit, so the last permit stays
+/// available to another key.
 #[test]
-fn who_does_not_lead_takes_no_place() {
+fn follower_takes_no_permit() {
     check(|| {
         let world = World::new(|table| table.max_in_flight(2));
         let w = &world;
@@ -33,10 +34,10 @@ fn who_does_not_lead_takes_no_place() {
     });
 }
 
-/// A small limit holds at every instant, whoever looks, and no place is lost: not by a follower, an
-/// orphan that makes room, a cancel or a completion.
+/// A small limit holds at every instant, and no permit is leaked by a follower, a reclaimed flight,
+/// a cancellation or a completion.
 #[test]
-fn never_more_than_allowed() {
+fn in_flight_limit_is_never_exceeded() {
     const KEYS: [u64; 4] = [A, B, A2, 3];
     const LIMIT: u64 = 2;
     check(|| {

@@ -1,4 +1,4 @@
-//! `close` with everything in flight.
+//! `close` racing with running flights.
 
 use onceflight::ErrorKind;
 
@@ -6,7 +6,8 @@ use crate::harness::{A, B, Got, KEPT, World, check, threads};
 
 const CLOSED: Got = Got::Failed(ErrorKind::Closed);
 
-/// Leads still settle, every waiter hears of it, and afterwards nothing begins and nothing is held.
+/// Leads still settle and every follower is woken. Afterwards no request begins and nothing is
+/// cached.
 #[test]
 fn with_everything_in_flight() {
     check(|| {
@@ -38,8 +39,8 @@ fn with_everything_in_flight() {
     });
 }
 
-/// A follower that comes as the table closes is told, whichever comes first: its lead, which is
-/// settled only afterwards, could leave it waiting.
+/// A follower that joins as the table closes gets `Closed` in either order, without waiting for its
+/// leader.
 #[test]
 fn while_joining() {
     check(|| {

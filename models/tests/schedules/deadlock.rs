@@ -1,4 +1,4 @@
-//! Waits that would never end are found; those that end are left alone.
+//! Deadlock detection, without false positives.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -8,11 +8,12 @@ use shuttle::sync::Barrier;
 use crate::harness::{A, B, Got, SECOND, World, check, threads};
 
 const C: u64 = 2;
-const RING: Got = Got::Failed(ErrorKind::WouldDeadlock);
+const DEADLOCK: Got = Got::Failed(ErrorKind::WouldDeadlock);
 
-/// Each thread of a ring leads a key, and waits for the key of the next thread. At least one thread gets an error, and all end.
+/// Each thread leads one key and waits for the next thread's key. At least one gets an error, and
+/// all finish.
 #[test]
-fn a_ring_of_three() {
+fn cycle_of_three_is_detected() {
     const KEYS: [u64; 3] = [A, B, C];
     check(|| {
         let world = World::new(|table| table);
@@ -26,7 +27,7 @@ fn a_ring_of_three() {
                     let got = w.ran(w.table.run(&key, || {
                         all_lead.wait();
                         match w.ran(w.table.run(&next, || w.value(9))) {
-                            RING => drop(told.fetch_add(1, Relaxed)),
+                            DEADLOCK => drop(told.fetch_add(1, Relaxed)),
                             got => assert!(matches!(got, Got::Shared(_) | Got::Led), "{got:?}"),
                         }
                         w.value(key)

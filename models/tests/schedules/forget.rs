@@ -1,9 +1,9 @@
-//! `forget` while a flight goes on.
+//! `forget` racing with a running flight.
 
 use crate::harness::{A, Got, KEPT, World, check, threads};
 
-/// A flight is forgotten and completes: it completes whatever comes first, its followers have its
-/// value, and what was forgotten is never replayed.
+/// A forgotten flight completes in every order. Its followers receive its value, which is never
+/// replayed.
 #[test]
 fn then_complete() {
     check(|| {

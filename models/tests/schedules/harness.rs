@@ -1,5 +1,5 @@
-//! What every model needs: a table whose schedule alone decides what happens, the counts of what
-//! its callers were given, and the checks that hold once all is over.
+//! Shared support for models: a deterministic table, counts of its callers' outcomes, and the final
+//! invariant checks.
 
 use std::hash::{BuildHasherDefault, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -17,10 +17,10 @@ use shuttle::thread::{Scope, ScopedJoinHandle, scope};
 use shuttle::{Config, MaxSteps, Runner};
 
 pub const SECOND: Duration = Duration::from_secs(1);
-/// A ttl that no model's clock gets to: a key completes once.
+/// A TTL that no model's clock reaches, so each key completes once.
 pub const KEPT: Duration = Duration::from_secs(1 << 20);
 
-/// One key, another in another shard, and one in the first one's shard.
+/// `A` and `A2` share a shard, and `B` is in the other one.
 pub const A: u64 = 0;
 pub const B: u64 = 1;
 pub const A2: u64 = 1 << 40;
@@ -31,10 +31,10 @@ pub type Tried<'t> = Result<TryBegin<'t, u64, Value, BuildHasherDefault<Spread>>
 pub type Held<'t> = Lead<'t, u64, Value>;
 pub type Line<'t> = Follower<'t, u64, Value, BuildHasherDefault<Spread>>;
 
-/// Checks `model` under `ONCEFLIGHT_SCHEDULES` schedules: half of them random, which finds what
-/// needs many switches, half by priorities (PCT), which finds what needs few but rare ones.
+/// Checks `model` under `ONCEFLIGHT_SCHEDULES` schedules. Half are random, which finds bugs that
+/// need many context switches, and half use PCT, which finds bugs that need a few rare ones.
 ///
-/// With `ONCEFLIGHT_REPLAY` set to a failing schedule, it runs that one.
+/// If `ONCEFLIGHT_REPLAY` is set to a failing schedule, only that one runs.
 pub fn check(model: impl Fn() + Send + Sync + 'static) {
     let model = from_zero(model);
     if let Ok(schedule) = std::env::var("ONCEFLIGHT_REPLAY") {
@@ -45,17 +45,17 @@ pub fn check(model: impl Fn() + Send + Sync + 'static) {
     run(PctScheduler::new_from_seed(seed, 3, half), half, &model);
 }
 
-/// Checks that `model` takes the same course whenever it is run under the same schedule.
+/// Checks that `model` is deterministic under a given schedule.
 pub fn check_determined(model: impl Fn() + Send + Sync + 'static) {
     let each = schedules() / 10;
     let random = RandomScheduler::new_from_seed(seed(), each);
     run(UncontrolledNondeterminismCheckScheduler::new(random), each * 2, &from_zero(model));
 }
 
-/// One type for all models: for a type each, the checker would be compiled as often.
+/// Models are type-erased so that the checker is compiled only once.
 type Model = Arc<dyn Fn() + Send + Sync>;
 
-/// Each execution begins at the clock's zero.
+/// Resets the clock before each execution.
 fn from_zero(model: impl Fn() + Send + Sync + 'static) -> Model {
     Arc::new(move || {
         onceflight::model::reset();
@@ -90,7 +90,7 @@ fn number(variable: &str, default: u64) -> u64 {
     }
 }
 
-/// The same hashes in every run, with the key in the bits that choose the shard.
+/// A deterministic hasher that puts the key in the bits that select the shard.
 #[derive(Default)]
 pub struct Spread(u64);
 
@@ -108,19 +108,19 @@ impl Hasher for Spread {
     }
 }
 
-/// A response: which one it is, and a count of those that live.
+/// An identifiable value whose live instances are counted.
 #[derive(Clone, Debug)]
 pub struct Value {
     pub made_by: u64,
     _alive: Arc<()>,
 }
 
-/// What a caller was given, in short.
+/// A summary of a caller's outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Got {
-    /// It led, and its completion was taken.
+    /// The caller led, and its completion was accepted.
     Led,
-    /// It led, and was overtaken.
+    /// The caller led, but was superseded.
     Stale,
     Shared(u64),
     Replayed(u64),
@@ -129,7 +129,7 @@ pub enum Got {
 }
 
 impl Got {
-    /// The response that this caller ends up with, if it is one that all see.
+    /// Returns the caller's value if it is the one that all callers share.
     pub fn value(self) -> Option<u64> {
         match self {
             Self::Shared(value) | Self::Replayed(value) => Some(value),
@@ -138,14 +138,14 @@ impl Got {
     }
 }
 
-/// A table and what its callers say happened.
+/// A table and the outcomes that its callers observed.
 pub struct World {
     pub table: Table,
     alive: Arc<()>,
     seen: Seen,
 }
 
-/// `std` atomics: the checks must not add places to switch at.
+/// These are `std` atomics, so that the checks add no scheduling points.
 #[derive(Default)]
 struct Seen {
     first_leads: AtomicU64,
@@ -156,7 +156,7 @@ struct Seen {
     bypassed: AtomicU64,
     stale: AtomicU64,
     timeouts: AtomicU64,
-    /// The fence of the one that executes now, or 0.
+    /// The fence of the current leader, or 0.
     executing: AtomicU64,
 }
 
@@ -175,14 +175,14 @@ impl World {
         Value { made_by, _alive: Arc::clone(&self.alive) }
     }
 
-    /// The lead that a begin must have given.
+    /// Begins a request that must become the leader.
     pub fn lead(&self, key: u64) -> Held<'_> {
         let Ok(Begin::Lead(lead)) = self.table.begin(&key) else { panic!("a vacant key is led") };
         self.led(&lead);
         lead
     }
 
-    /// The follower that a begin must have given.
+    /// Begins a request that must become a follower.
     pub fn follow(&self, key: u64) -> Line<'_> {
         place(self.table.try_begin(&key)).expect("a key in flight is followed")
     }
@@ -192,7 +192,7 @@ impl World {
         add(if lead.attempt() == 1 { &self.seen.first_leads } else { &self.seen.later_leads });
     }
 
-    /// Counts what a begin gave. Every begin and every wait of a model comes by here.
+    /// Counts the result of a begin. Every begin and wait in a model must pass through here.
     pub fn started<'t>(&self, started: Started<'t>) -> Result<Held<'t>, Got> {
         match started {
             Ok(Begin::Lead(lead)) => {
@@ -220,13 +220,14 @@ impl World {
         }
     }
 
-    /// Where leads can't be overtaken, nobody else executes until this one settles.
+    /// Asserts that no other leader executes until this one settles. Use it only where leads cannot
+    /// be superseded.
     pub fn alone(&self, lead: &Held<'_>) {
         let before = self.seen.executing.swap(lead.fence(), Relaxed);
         assert_eq!(before, 0, "two execute at once: {before} and {}", lead.fence());
     }
 
-    /// This one is about to settle.
+    /// Ends the exclusive section just before the leader settles.
     pub fn no_more(&self, lead: &Held<'_>) {
         let before = self.seen.executing.swap(0, Relaxed);
         assert_eq!(before, lead.fence(), "somebody else executed meanwhile");
@@ -248,7 +249,7 @@ impl World {
         }
     }
 
-    /// Counts a settlement or a renewal that came too late. Answers whether it came in time.
+    /// Counts a settlement or renewal that was rejected as stale. Returns whether it was accepted.
     pub fn in_time(&self, settled: Result<(), Error>) -> bool {
         let Err(error) = settled else { return true };
         assert_eq!(error.kind(), ErrorKind::Stale);
@@ -256,7 +257,7 @@ impl World {
         false
     }
 
-    /// Leads and completes, or takes the outcome.
+    /// Completes if the caller leads, and otherwise returns its outcome.
     pub fn finish(&self, started: Started<'_>, me: u64) -> Got {
         match self.started(started) {
             Ok(lead) => self.complete(lead, me),
@@ -264,7 +265,7 @@ impl World {
         }
     }
 
-    /// `finish`, where nobody can be overtaken.
+    /// Like `finish`, for models in which no leader can be superseded.
     pub fn finish_alone(&self, started: Started<'_>, me: u64) -> Got {
         match self.started(started) {
             Ok(lead) => {
@@ -284,7 +285,7 @@ impl World {
         self.finish(self.table.begin(&key), me)
     }
 
-    /// What `run` gave, counted; its leads are not.
+    /// Counts the result of `run`, excluding its leads.
     pub fn ran(&self, outcome: Result<Outcome<Value>, Error>) -> Got {
         match outcome {
             Ok(outcome) => match outcome.role {
@@ -311,14 +312,14 @@ impl World {
         self.seen.completed.load(Relaxed)
     }
 
-    /// Time goes on, and the alarms that it passes ring.
+    /// Advances the clock and fires the due timers.
     pub fn pass(&self, time: Duration) {
         onceflight::model::advance(time);
         self.table.tick();
     }
 
-    /// All callers are done. Nobody is in a queue, each outcome was counted once, and the keys are
-    /// usable. Answers the counts as they were.
+    /// Checks, after all callers have finished, that no follower is queued, each outcome was
+    /// counted once and the keys are usable. Returns the statistics from before the check.
     pub fn settled(&self, keys: &[u64]) -> Stats {
         let stats = self.table.stats();
         assert_eq!(stats.waiting, 0, "nobody waits: {stats:?}");
@@ -335,7 +336,8 @@ impl World {
         }
         for key in keys {
             match self.table.begin_timeout(key, Duration::ZERO) {
-                // After an attempt that was lost, a cancellation would leave the key to the next one.
+                // After an attempt that was lost, a cancellation would leave the key to the next
+                // one.
                 Ok(Begin::Lead(lead)) => lead
                     .complete_for(self.value(*key), Duration::ZERO)
                     .expect("a lead that was just given is live"),
@@ -346,7 +348,7 @@ impl World {
         stats
     }
 
-    /// With its window gone, the table holds no value; without the table, nothing does.
+    /// Checks that no value is alive after the cache has expired and the table is dropped.
     pub fn nothing_left(self) {
         for key in [A, B, A2] {
             self.table.forget(&key).expect("forget says whether there was anything");
@@ -354,7 +356,7 @@ impl World {
         self.empty();
     }
 
-    /// The table holds no value, and needs no more looking at for that.
+    /// Checks that the table holds no value, without any further maintenance.
     pub fn empty(self) {
         let Self { table, alive, .. } = self;
         let stats = table.stats();
@@ -364,7 +366,7 @@ impl World {
     }
 }
 
-/// A follower, or what `begin` would have given.
+/// Returns the follower, or else the result that `begin` would have returned.
 pub fn place(tried: Tried<'_>) -> Result<Line<'_>, Started<'_>> {
     match tried {
         Ok(TryBegin::Follower(follower)) => Ok(follower),
@@ -374,12 +376,12 @@ pub fn place(tried: Tried<'_>) -> Result<Line<'_>, Started<'_>> {
     }
 }
 
-/// The threads of a model, which may borrow.
+/// A scope for the threads of a model.
 #[derive(Clone, Copy)]
 pub struct Threads<'scope, 'env>(&'scope Scope<'scope, 'env>);
 
 impl<'scope> Threads<'scope, '_> {
-    /// Boxed, as `Model` is.
+    /// The closure is boxed to save compile time, as with `Model`.
     pub fn spawn<T: Send + 'scope>(
         self,
         body: impl FnOnce() -> T + Send + 'scope,
@@ -389,10 +391,10 @@ impl<'scope> Threads<'scope, '_> {
     }
 }
 
-/// Runs `body`, and returns once all its threads have ended.
+/// Runs `body`, and returns after all its threads have finished.
 ///
-/// The checker's scope doesn't wait for its threads if `body` panics: they would go on with a table
-/// that unwinding has dropped.
+/// The checker's own scope does not join its threads if `body` panics, so they would use a dropped
+/// table.
 pub fn threads<'env>(body: impl for<'scope> FnOnce(Threads<'scope, 'env>)) {
     if let Err(panic) = scope(|scope| catch_unwind(AssertUnwindSafe(|| body(Threads(scope))))) {
         resume_unwind(panic);

@@ -1,16 +1,16 @@
-//! The table under a model checker: small programs, run under many thousand schedules each, with
-//! every lock and every atomic access a place where another thread may go first.
+//! Model checking of the in-memory table. Each model is a small program that runs under thousands
+//! of schedules, with a possible context switch at every lock and atomic access.
 //!
-//! `docs/testing.md` says how to run them, and how to replay a failure. The head of each file says what happens there at the same time.
+//! `docs/testing.md` explains how to run the models and replay a failure.
 
 mod bounds;
 mod cache;
-mod calls;
 mod close;
 mod deadlock;
 mod failure;
 mod forget;
 mod harness;
+mod notify;
 mod offer;
 mod settle;
 mod shard;

@@ -1,4 +1,4 @@
-//! Leads on offer to followers that accept, leave, or look elsewhere, while the offer ends or is taken back.
+//! Offers of the lead that expire or are withdrawn while followers accept, leave or ignore them.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use onceflight::ErrorKind;
 
 use crate::harness::{A, Got, KEPT, SECOND, World, check, threads};
 
-/// Followers are dropped while the lead is on offer to them, and while that offer ends. It goes on to the one that stays, and
-/// after that one to nobody.
+/// Followers are dropped while they have an offer, and while it expires. The offer passes to the
+/// remaining follower and no further.
 #[test]
 fn dropped_while_offered() {
     check(|| {
@@ -31,8 +31,8 @@ fn dropped_while_offered() {
     });
 }
 
-/// The time of a follower is up as it is offered the lead. It leads or it is gone, and the next one never waits for a lead that
-/// nobody has.
+/// A follower times out as it is offered the lead. It either leads or leaves, and the next follower
+/// never waits for a missing leader.
 #[test]
 fn offered_while_timing_out() {
     check(|| {
@@ -59,10 +59,10 @@ fn offered_while_timing_out() {
     });
 }
 
-/// The receiver has a message once there is something to see: an offer, or the outcome. Either may come before the message is
-/// asked for.
+/// The receiver gets a message for an offer or an outcome, even if that precedes the call to
+/// `receiver`.
 #[test]
-fn the_receiver_rings() {
+fn receiver_is_notified() {
     check(|| {
         let world = World::new(|table| table);
         let w = &world;
@@ -86,10 +86,10 @@ fn the_receiver_rings() {
     });
 }
 
-/// A leader cancels after its lease has ended, while followers come. The first follower gets the offer, whichever thread
-/// notices the end first. The old leader can't take the lead back.
+/// A leader cancels after its lease has expired, while followers join. The first follower gets the
+/// offer regardless of which thread notices the expiry, and the old leader cannot regain the lead.
 #[test]
-fn a_late_cancel_disturbs_nobody() {
+fn late_cancel_leaves_offer_intact() {
     check(|| {
         let world = World::new(|table| table.lease(SECOND).completed_ttl(KEPT));
         let w = &world;
@@ -115,8 +115,8 @@ fn a_late_cancel_disturbs_nobody() {
     });
 }
 
-/// The lease has ended, and the lead is on offer. The late leader renews while the follower accepts: then it is safe, and the
-/// follower goes on waiting, or it has been overtaken.
+/// An expired leader renews while a follower accepts its lead. Either the renewal succeeds and the
+/// follower keeps waiting, or the leader is superseded.
 #[test]
 fn renewed_while_the_offer_is_accepted() {
     check(|| {
@@ -146,10 +146,10 @@ fn answered(got: Got) {
     assert!(got == Got::Led || got.value().is_some(), "{got:?}");
 }
 
-/// The offer lapses, is taken back by a renewal or accepted, all at once, and somebody joins the
-/// line behind it: nobody waits for an offer that is no longer there.
+/// An offer expires, is withdrawn by a renewal or is accepted, while another follower joins. No
+/// follower waits for an offer that no longer exists.
 #[test]
-fn joined_and_renewed_while_lapsing() {
+fn join_and_renewal_race_with_offer_expiry() {
     check(|| {
         let world = World::new(|table| table.lease(SECOND).offer(SECOND).completed_ttl(KEPT));
         let w = &world;

@@ -1,4 +1,4 @@
-//! A leader settles, in each way that there is, while others come and go.
+//! A leader settles while followers join and leave.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -6,8 +6,8 @@ use onceflight::ErrorKind;
 
 use crate::harness::{A, Got, KEPT, SECOND, World, check, place, threads};
 
-/// The leader completes while one follower joins, one times out and one leaves: each has exactly
-/// one outcome, and those who get a value get the leader's.
+/// The leader completes while one follower joins, one times out and one leaves. Each has exactly
+/// one outcome, and any value is the leader's.
 #[test]
 fn complete_is_shared() {
     check(|| {
@@ -34,10 +34,10 @@ fn complete_is_shared() {
     });
 }
 
-/// A leader panics while others run the same key: the panic goes on, one of them leads in its
-/// place, and nobody hangs.
+/// A leader panics while others run the same key. The panic propagates, one follower takes over,
+/// and none hangs.
 #[test]
-fn a_panic_is_succeeded() {
+fn follower_takes_over_after_panic() {
     check(|| {
         let world = World::new(|table| table.completed_ttl(KEPT));
         let w = &world;

@@ -1,11 +1,14 @@
-//! Keys that share a shard: their flights stand beside each other, and their responses move when one of them goes. In a model
-//! there are two shards, for even and for odd keys, and a walk unlocks its shard after each response.
+//! Keys that share a shard, whose cached responses move when one is removed.
+//!
+//! Models have two shards, for even and odd keys, and a sweep unlocks its shard after each
+//! response.
 
 use std::time::Duration;
 
 use crate::harness::{Got, KEPT, SECOND, World, check, threads};
 
-/// Callers find their keys in flight or kept, and never vacant, while other keys come and go.
+/// Callers find their keys in flight or cached, never vacant, while other keys are added and
+/// removed.
 #[test]
 fn never_lost_and_never_twice() {
     const KEYS: [u64; 4] = [2, 4, 6, 8];
@@ -35,9 +38,9 @@ fn never_lost_and_never_twice() {
     });
 }
 
-/// Responses move while the reaper walks: it comes for them too, though nobody completes another.
+/// A response that moves during a sweep is still removed, without any further completion.
 #[test]
-fn moved_during_a_walk() {
+fn moved_during_a_sweep() {
     check(|| {
         let world = World::new(|table| table.completed_ttl(SECOND));
         let w = &world;
@@ -54,9 +57,10 @@ fn moved_during_a_walk() {
     });
 }
 
-/// A response is kept in a shard that the walk has passed, or has yet to pass. Either way a walk comes for it.
+/// A response that is cached during a sweep is removed, whether or not the sweep has passed its
+/// shard.
 #[test]
-fn kept_during_a_walk() {
+fn cached_during_a_sweep() {
     check(|| {
         let world = World::new(|table| table.completed_ttl(SECOND));
         let w = &world;
@@ -72,7 +76,7 @@ fn kept_during_a_walk() {
     });
 }
 
-/// A flight has lost its leader among others that haven't. It makes room for a key of another shard.
+/// A lost flight among active ones is reclaimed for a key in another shard.
 #[test]
 fn reclaimed_among_others() {
     check(|| {

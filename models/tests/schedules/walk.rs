@@ -1,4 +1,4 @@
-//! Random walks: what the other models don't think of.
+//! Random sequences of operations, to cover cases that the other models miss.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use crate::harness::{
     A, A2, Got, Line, SECOND, Started, World, check, check_determined, place, threads,
 };
 
-/// Three threads, each doing three things of all that can be done with two keys, while time goes
-/// on: nobody hangs, each outcome is counted once, nothing is left.
+/// Three threads each perform three random operations on two keys while time advances. None hangs,
+/// each outcome is counted once, and nothing leaks.
 fn walk(policy: OnLeaseExpired) {
     let world = World::new(|table| {
         table
@@ -100,8 +100,8 @@ fn with_hold() {
     check(|| walk(OnLeaseExpired::Hold));
 }
 
-/// A schedule decides all that happens: so one that fails can be run again.
+/// The schedule determines the execution, so a failure can be replayed.
 #[test]
-fn the_same_again() {
+fn execution_is_deterministic() {
     check_determined(|| walk(OnLeaseExpired::TakeOver));
 }

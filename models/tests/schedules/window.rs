@@ -1,4 +1,4 @@
-//! The completed window: replayed, expired, evicted.
+//! Replay, expiry and eviction of cached responses.
 
 use std::hash::BuildHasherDefault;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -8,8 +8,8 @@ use onceflight::DedupTable;
 
 use crate::harness::{A, A2, B, Got, KEPT, SECOND, Spread, World, check, threads};
 
-/// A response expires while it is replayed: nobody who begins after that sees it, and the memory
-/// comes back though nobody looks.
+/// A response expires while it is being replayed. No later caller sees it, and its memory is freed
+/// without a lookup.
 #[test]
 fn replay_or_expiry() {
     check(|| {
@@ -40,10 +40,9 @@ fn replay_or_expiry() {
     });
 }
 
-/// Room for one response, and two keys that complete: one of them goes, whichever it is, and the
-/// bound holds all the time.
+/// Two keys complete with capacity for one. Either is evicted, and the limit holds throughout.
 #[test]
-fn one_makes_room_for_the_other() {
+fn concurrent_completions_respect_capacity() {
     check(|| {
         let world = World::new(|table| table.completed_ttl(SECOND).max_completed(1));
         let w = &world;
@@ -75,10 +74,10 @@ impl Drop for Storing {
     }
 }
 
-/// A key is forgotten while another response makes room for its own. What made room needs room itself, for what its destructor
-/// completes: it mustn't wait for the room that its own caller holds.
+/// A key is forgotten while its completion evicts another response, whose destructor needs capacity
+/// too. The destructor must not wait for the capacity that its own thread has reserved.
 #[test]
-fn a_destructor_needs_room_too() {
+fn destructor_of_evicted_value_needs_capacity() {
     check(|| {
         let builder = DedupTable::builder().completed_ttl(KEPT).max_completed(1);
         let table: Arc<Chain> = Arc::new(builder.hasher(BuildHasherDefault::default()).build());
@@ -92,9 +91,9 @@ fn a_destructor_needs_room_too() {
     });
 }
 
-/// The same, and the walk takes long: the next one begins later, but it begins.
+/// A slow sweep delays the next one, but does not prevent it.
 #[test]
-fn a_long_walk() {
+fn slow_sweep_schedules_the_next() {
     check(|| {
         let world = World::new(|table| table.completed_ttl(SECOND));
         let w = &world;

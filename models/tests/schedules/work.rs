@@ -1,4 +1,5 @@
-//! Callers of `run_async` poll one future, while it is woken, fails, or loses its own caller.
+//! Callers of `run_async` poll a shared future while it is woken, fails or loses its original
+//! caller.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -16,8 +17,8 @@ fn table() -> Table {
     DedupTable::builder().hasher(std::hash::BuildHasherDefault::default()).build()
 }
 
-/// Ends at its fourth poll, and wakes its callers during each one before.
-async fn restless<T>(output: T) -> T {
+/// Completes on the fourth poll, and wakes itself during each earlier one.
+async fn self_waking<T>(output: T) -> T {
     let mut polls = 0;
     let pause = |cx: &mut Context<'_>| {
         polls += 1;
@@ -35,12 +36,13 @@ fn poll_once(future: &mut (impl Future + Unpin)) -> bool {
     std::pin::Pin::new(future).poll(&mut Context::from_waker(Waker::noop())).is_ready()
 }
 
-/// The leader is dropped right after a poll during which the work was woken. A follower that found the work taken comes back.
+/// The leader is dropped after a poll during which the work was woken. A follower that found the
+/// future taken must be woken again.
 #[test]
-fn left_by_the_caller_that_polls() {
+fn polling_caller_is_dropped() {
     check(|| {
         let table = table();
-        let mut leader = Box::pin(table.run_async(&A, restless(1)));
+        let mut leader = Box::pin(table.run_async(&A, self_waking(1)));
         let mut other = Box::pin(table.run_async(&A, async { 2 }));
         assert!(!poll_once(&mut leader) && !poll_once(&mut other));
         threads(|s| {
@@ -55,16 +57,17 @@ fn left_by_the_caller_that_polls() {
     });
 }
 
-/// One caller polls the work to its error while the others look at their flight. None of them does the work again.
+/// One caller polls the work to its error while the others poll their flight. None repeats the
+/// work.
 #[test]
-fn failed_while_others_look() {
+fn work_fails_while_others_poll() {
     check(|| {
         let (table, again) = (table(), Arc::new(AtomicU64::new(0)));
         let own = || {
             let again = Arc::clone(&again);
             async move { Ok::<_, &str>(again.fetch_add(1, Relaxed)) }
         };
-        let mut leader = Box::pin(table.try_run_async(&A, restless(Err::<u64, _>("no disk"))));
+        let mut leader = Box::pin(table.try_run_async(&A, self_waking(Err::<u64, _>("no disk"))));
         let mut others = [(); 2].map(|()| Box::pin(table.try_run_async(&A, own())));
         assert!(!poll_once(&mut leader) && !others.iter_mut().any(poll_once));
         let failed = Err(RunError::Work(Arc::new("no disk")));

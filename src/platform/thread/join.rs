@@ -1,4 +1,5 @@
-//! Joins the library's threads at exit, if a C program runs under Valgrind and has freed its tables.
+//! Joins the library's threads at exit, if a C program runs under Valgrind and has freed its
+//! tables.
 //!
 //! Freeing the last table tells the threads to stop, but cannot wait for them: the caller may hold
 //! a lock that a destructor on one of them needs. If `main` returned before they had stopped,

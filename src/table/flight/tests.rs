@@ -1,13 +1,13 @@
-//! The state machine in tables: an event, and what comes of it.
+//! Table-driven tests of the state machine. Each row has an event and its expected result.
 //!
-//! A leads, B and C follow, and D begins. `each` passes every event of a table to the same flight; `story` passes one after the
-//! other. A flight that is over leaves its key vacant, or with a response. The lease of A ends at `SECOND`, and so does an offer
-//! that is made at 0.
+//! A leads, B and C follow, and D is a new caller. `each` applies every event to a copy of the same
+//! flight, and `sequence` applies the events in order. A's lease expires at `SECOND`, as does an
+//! offer made at time 0.
 
 use super::*;
 use crate::table::policy::{OnCancel, OnLeaseExpired};
 use FlightEvent::{
-    Abandon, AbandonWith, Cancel, CancelWith, Close, Complete, Forget, MakeRoom, PassOn, Time,
+    Abandon, AbandonWith, Cancel, CancelWith, Close, Complete, Forget, PassOn, Reclaim, Time,
 };
 use ToFollowers::Bypass;
 
@@ -17,7 +17,7 @@ const C: LeadId = LeadId::new(3).unwrap();
 const D: LeadId = LeadId::new(4).unwrap();
 
 const SECOND: Moment = 1_000_000_000;
-/// When all later leases end.
+/// The expiry of all later leases.
 const LATER: Moment = 10 * SECOND;
 
 const ACCEPT: FlightEvent = FlightEvent::Accept { until: LATER };
@@ -31,10 +31,10 @@ fn recover(id: LeadId) -> FlightEvent {
     FlightEvent::Begin { id, until: LATER, recovers: true }
 }
 
-// ---- the stages, and what each event does there ----
+// Transitions from each stage.
 
 #[test]
-fn while_a_leader_works() {
+fn transitions_during_lease() {
     led(&[B, C]).each(&[
         (begin(D), "A leads; the caller follows"),
         (Complete, "over; all get Response"),
@@ -46,29 +46,29 @@ fn while_a_leader_works() {
         (Time, "A leads"), // it is too early
         (Forget, "A leads, forgotten"),
         (Close, "A leads; all get Closed"),
-        (MakeRoom, "A leads"),
+        (Reclaim, "A leads"),
     ]);
 }
 
 #[test]
-fn once_the_lease_has_ended() {
+fn transitions_after_lease_expiry() {
     led(&[B, C]).at(SECOND).each(&[
         (Time, "offered to B, A is late; B is called"),
         (begin(D), "offered to B, A is late; the caller follows; B is called"),
         (Complete, "over; all get Response"),
         (RENEW, "A leads"),
-        (MakeRoom, "A leads"),
+        (Reclaim, "A leads"),
     ]);
     led(&[]).at(SECOND).each(&[
         (Time, "A leads"),
         (begin(D), "D leads after a loss"),
         (Complete, "over"),
-        (MakeRoom, "over"),
+        (Reclaim, "over"),
     ]);
 }
 
 #[test]
-fn while_the_lead_of_a_late_leader_is_on_offer() {
+fn transitions_during_offer_with_expired_leader() {
     led(&[B, C]).at(SECOND).after(Time).each(&[
         (begin(D), "offered to B, A is late; the caller follows"),
         (ACCEPT, "B leads after a loss"),
@@ -81,37 +81,37 @@ fn while_the_lead_of_a_late_leader_is_on_offer() {
         (RENEW, "A leads; B waits on"),
         (Forget, "A leads, forgotten; all get Again"),
         (Close, "A leads; all get Closed"),
-        (MakeRoom, "offered to B, A is late"),
+        (Reclaim, "offered to B, A is late"),
     ]);
 }
 
 #[test]
-fn while_the_lead_is_on_offer_and_nobody_leads() {
+fn transitions_during_offer_without_leader() {
     led(&[B, C]).after(Cancel).each(&[
         (begin(D), "offered to B; the caller follows"),
         (ACCEPT, "B leads after a cancel"),
         (PassOn, "offered to C; C is called"),
         (Forget, "over; all get Again"),
         (Close, "over; all get Closed"),
-        (MakeRoom, "offered to B"),
+        (Reclaim, "offered to B"),
     ]);
 }
 
 #[test]
-fn once_the_leader_is_lost_and_nobody_follows() {
+fn transitions_of_lost_flight() {
     led(&[]).after(Abandon).each(&[
         (begin(D), "D leads after a loss"),
         (Forget, "over"),
         (Close, "over"),
-        (MakeRoom, "over"),
+        (Reclaim, "over"),
     ]);
 }
 
-// ---- who leads next ----
+// Succession.
 
 #[test]
-fn followers_lead_in_the_order_in_which_they_came() {
-    let last = led(&[B, C]).story(&[
+fn followers_lead_in_arrival_order() {
+    let last = led(&[B, C]).sequence(&[
         (Cancel, "offered to B; B is called"),
         (ACCEPT, "B leads after a cancel"),
         (begin(D), "B leads; the caller follows"),
@@ -131,11 +131,11 @@ fn after_a_cancel_the_key_is_vacant_unless_an_earlier_leader_was_lost() {
 }
 
 #[test]
-fn a_late_leader_can_still_say_that_nothing_happened() {
+fn expired_leader_can_still_cancel() {
     let offered = led(&[B, C]).at(SECOND).after(Time);
     offered.clone().after(Cancel).each(&[(ACCEPT, "B leads after a cancel")]);
     offered.clone().after(Abandon).each(&[(ACCEPT, "B leads after a loss")]);
-    // But B can't, since it doesn't know what A did.
+    // B's cancellation does not count, because A's attempt may have taken effect.
     let again = offered.after(ACCEPT).at(LATER).after(Time).after(Cancel);
     again.each(&[(ACCEPT, "C leads after a loss")]);
 }
@@ -153,7 +153,7 @@ fn on_lease_expired_hold() {
     led(&[]).hold().after(Abandon).each(&[
         (begin(D), "lost; the caller gets Unknown"),
         (recover(D), "D leads after a loss"),
-        (MakeRoom, "lost"), // its attempts are remembered
+        (Reclaim, "lost"), // its attempts are remembered
         (Forget, "over"),
     ]);
     let first = led(&[B, C]).hold();
@@ -168,7 +168,7 @@ fn on_lease_expired_hold() {
 
 #[test]
 fn under_hold_the_first_follower_that_recovers_leads() {
-    led(&[B]).hold().after(recover(C)).story(&[
+    led(&[B]).hold().after(recover(C)).sequence(&[
         (Abandon, "offered to C; C is called"),
         (begin(D), "offered to C; the caller gets Unknown"),
         (recover(D), "offered to C; the caller follows"),
@@ -177,11 +177,11 @@ fn under_hold_the_first_follower_that_recovers_leads() {
     ]);
 }
 
-// ---- an offer that nobody accepts ----
+// Offers that are not accepted.
 
 #[test]
-fn an_offer_passes_on_when_its_time_is_up() {
-    led(&[B, C]).after(Cancel).story(&[(Time, "offered to B")]).at(SECOND).story(&[
+fn expired_offer_moves_to_next_follower() {
+    led(&[B, C]).after(Cancel).sequence(&[(Time, "offered to B")]).at(SECOND).sequence(&[
         (Time, "offered to C; B goes to the end; C is called"),
         (PassOn, "offered to B; B is called"),
         (PassOn, "over"),
@@ -189,8 +189,8 @@ fn an_offer_passes_on_when_its_time_is_up() {
 }
 
 #[test]
-fn a_lone_follower_keeps_its_offer_until_somebody_begins() {
-    let lapsed = led(&[B]).after(Cancel).at(SECOND).story(&[(Time, "offered to B")]);
+fn only_follower_keeps_offer_until_next_begin() {
+    let lapsed = led(&[B]).after(Cancel).at(SECOND).sequence(&[(Time, "offered to B")]);
     assert_eq!(NEVER, lapsed.flight.until(), "its time has come, and doesn't come again");
     lapsed.each(&[
         (ACCEPT, "B leads after a cancel"),
@@ -199,32 +199,32 @@ fn a_lone_follower_keeps_its_offer_until_somebody_begins() {
 }
 
 #[test]
-fn an_offer_ends_with_the_time_of_a_lone_follower() {
+fn offer_ends_at_deadline_of_only_follower() {
     let mut case = led(&[B]);
-    case.line.0[0].deadline = SECOND;
+    case.queue.0[0].deadline = SECOND;
     for (event, over) in [(Cancel, "over"), (Abandon, "lost")] {
-        let told = format!("{over}; B goes to the end; all get Unknown");
-        case.clone().after(event).at(SECOND).each(&[(Time, &told)]);
+        let description = format!("{over}; B goes to the end; all get Unknown");
+        case.clone().after(event).at(SECOND).each(&[(Time, &description)]);
     }
 }
 
 #[test]
-fn a_thread_that_blocks_has_its_offer_for_ever() {
+fn offer_to_blocking_follower_never_expires() {
     let mut case = led(&[B, C]);
-    case.line.0[0].blocks = true;
+    case.queue.0[0].blocks = true;
     case.after(Cancel).at(LATER).each(&[(Time, "offered to B")]);
 }
 
 #[test]
-fn a_leader_that_renews_is_followed_as_before() {
+fn lease_renewal_withdraws_offer() {
     let lapsed = led(&[B]).at(SECOND).after(Time).at(2 * SECOND).after(Time);
-    lapsed.story(&[(RENEW, "A leads; B waits on"), (begin(D), "A leads; the caller follows")]);
+    lapsed.sequence(&[(RENEW, "A leads; B waits on"), (begin(D), "A leads; the caller follows")]);
 }
 
-// ---- forgotten, and closed ----
+// Forgotten flights and closed tables.
 
 #[test]
-fn nobody_succeeds_the_leader_of_a_forgotten_flight() {
+fn forgotten_flight_has_no_successor() {
     let forgotten = led(&[B, C]).after(Forget);
     forgotten.each(&[
         (Complete, "over; all get Response"),
@@ -233,10 +233,12 @@ fn nobody_succeeds_the_leader_of_a_forgotten_flight() {
         (Abandon, "over; all get Again"),
         (AbandonWith(Bypass), "over; all get Bypass"),
     ]);
-    forgotten.at(SECOND).story(&[(Time, "A leads, forgotten; all get Again"), (MakeRoom, "over")]);
-    led(&[]).hold().after(Forget).at(SECOND).each(&[(MakeRoom, "over")]);
+    forgotten
+        .at(SECOND)
+        .sequence(&[(Time, "A leads, forgotten; all get Again"), (Reclaim, "over")]);
+    led(&[]).hold().after(Forget).at(SECOND).each(&[(Reclaim, "over")]);
     let late = led(&[B]).at(SECOND).after(Time).after(Forget);
-    late.each(&[(Complete, "over"), (MakeRoom, "over")]);
+    late.each(&[(Complete, "over"), (Reclaim, "over")]);
 }
 
 #[test]
@@ -248,25 +250,25 @@ fn a_closed_table_keeps_no_flight_without_a_leader() {
         (Abandon, "over"),
         (AbandonWith(Bypass), "over"),
     ]);
-    // An earlier leader was lost, but nobody will begin.
+    // An earlier leader was lost, but no new caller can arrive.
     let second = led(&[]).after(Abandon).after(begin(D)).after(Close);
     second.each(&[(Cancel, "over"), (CancelWith(Bypass), "over")]);
 }
 
-// ---- how the tables are read ----
+// The test harness.
 
-/// A flight, and all that decides about it.
+/// A flight and its context.
 #[derive(Clone)]
 struct Case {
     flight: Flight,
-    line: Line,
+    queue: Queue,
     now: Moment,
     policy: Policy,
     closed: bool,
 }
 
 #[derive(Clone)]
-struct Line(Vec<Follower>);
+struct Queue(Vec<Follower>);
 
 #[derive(Clone, Copy)]
 struct Follower {
@@ -276,7 +278,7 @@ struct Follower {
     deadline: Moment,
 }
 
-impl FollowerQueue for Line {
+impl FollowerQueue for Queue {
     fn len(&self) -> usize {
         self.0.len()
     }
@@ -299,13 +301,13 @@ impl FollowerQueue for Line {
     }
 }
 
-/// A has led since 0, and these follow.
+/// Returns a flight that A has led since time 0, with these followers.
 fn led(followers: &[LeadId]) -> Case {
     let follower =
         |id: &LeadId| Follower { id: *id, recovers: false, blocks: false, deadline: NEVER };
     Case {
         flight: Flight::begun(A, SECOND),
-        line: Line(followers.iter().map(follower).collect()),
+        queue: Queue(followers.iter().map(follower).collect()),
         now: 0,
         policy: Policy {
             on_cancel: OnCancel::Promote,
@@ -332,50 +334,50 @@ impl Case {
         self
     }
 
-    /// After an event.
+    /// Returns the case after applying `event`.
     fn after(mut self, event: FlightEvent) -> Self {
-        self.pass(event);
+        self.apply(event);
         self
     }
 
-    /// Passes an event, does to the queue what `begin.rs` and `table.rs` do, and says what has come of it.
-    fn pass(&mut self, event: FlightEvent) -> String {
+    /// Applies an event, updates the queue as the table would, and describes the result.
+    fn apply(&mut self, event: FlightEvent) -> String {
         if let (FlightEvent::Accept { .. } | FlightEvent::PassOn, Some(offered)) =
             (event, self.flight.offered)
         {
-            self.line.0.retain(|it| it.id != offered);
+            self.queue.0.retain(|it| it.id != offered);
         }
         self.closed |= event == FlightEvent::Close;
-        let Self { line, now, policy, closed, .. } = self;
-        let around = Around { queue: &*line, now: *now, policy: *policy, closed: *closed };
-        let (next, effects) = self.flight.next(event, around);
+        let Self { queue, now, policy, closed, .. } = self;
+        let cx = FlightContext { queue: &*queue, now: *now, policy: *policy, closed: *closed };
+        let (next, effects) = self.flight.next(event, cx);
         self.flight = next;
-        let told = told(next, effects, line.len() > 0);
+        let description = description(next, effects, queue.len() > 0);
         if let (FlightEvent::Begin { id, recovers, .. }, ToCaller::Follow) = (event, effects.reply)
         {
-            self.line.0.push(Follower { id, recovers, blocks: false, deadline: NEVER });
+            self.queue.0.push(Follower { id, recovers, blocks: false, deadline: NEVER });
         }
-        if effects.to_the_end {
-            self.line.0.rotate_left(1);
+        if effects.requeue {
+            self.queue.0.rotate_left(1);
         }
-        if effects.answer.is_some() {
-            self.line.0.clear();
+        if effects.delivery.is_some() {
+            self.queue.0.clear();
         }
-        told
+        description
     }
 
-    /// What comes of each event, one after the other.
-    fn story(mut self, events: &[(FlightEvent, &str)]) -> Self {
-        for (event, told) in events {
-            assert_eq!(*told, self.pass(*event), "after {event:?}");
+    /// Applies the events in order, checking each result.
+    fn sequence(mut self, events: &[(FlightEvent, &str)]) -> Self {
+        for (event, description) in events {
+            assert_eq!(*description, self.apply(*event), "after {event:?}");
         }
         self
     }
 
-    /// What comes of each event, were it the next.
+    /// Applies each event to a copy of this case, checking its result.
     fn each(&self, events: &[(FlightEvent, &str)]) {
         for event in events {
-            self.clone().story(&[*event]);
+            self.clone().sequence(&[*event]);
         }
     }
 }
@@ -384,9 +386,9 @@ fn name(id: LeadId) -> char {
     ['A', 'B', 'C', 'D'][usize::try_from(id.get()).unwrap() - 1]
 }
 
-/// The state of a flight and the effects of the last event, in words.
-fn told(flight: Flight, effects: Effects, followed: bool) -> String {
-    let mut told = vec![match flight.stage() {
+/// Describes the state of a flight and the effects of its last event.
+fn description(flight: Flight, effects: Effects, followed: bool) -> String {
+    let mut description = vec![match flight.stage() {
         _ if effects.over => "over".to_owned(),
         FlightStage::Led(id) => format!("{} leads", name(id)),
         FlightStage::Offered { to, late: None } => format!("offered to {}", name(to)),
@@ -396,23 +398,23 @@ fn told(flight: Flight, effects: Effects, followed: bool) -> String {
         FlightStage::Lost => "lost".to_owned(),
     }];
     if flight.is_forgotten() && !effects.over {
-        told[0] += ", forgotten";
+        description[0] += ", forgotten";
     }
     match effects.reply {
         ToCaller::Done => {}
-        ToCaller::Lead(Reason::Cancelled) => told[0] += " after a cancel",
-        ToCaller::Lead(Reason::Lost) => told[0] += " after a loss",
-        ToCaller::Follow => told.push("the caller follows".to_owned()),
-        ToCaller::Unknown => told.push("the caller gets Unknown".to_owned()),
+        ToCaller::Lead(Reason::Cancelled) => description[0] += " after a cancel",
+        ToCaller::Lead(Reason::Lost) => description[0] += " after a loss",
+        ToCaller::Follow => description.push("the caller follows".to_owned()),
+        ToCaller::Unknown => description.push("the caller gets Unknown".to_owned()),
     }
-    told.extend(effects.returned.map(|id| {
-        let place = if effects.to_the_end { "goes to the end" } else { "waits on" };
-        format!("{} {place}", name(id))
+    description.extend(effects.returned.map(|id| {
+        let action = if effects.requeue { "goes to the end" } else { "waits on" };
+        format!("{} {action}", name(id))
     }));
-    told.extend(effects.call.map(|id| format!("{} is called", name(id))));
-    told.extend(effects.answer.filter(|_| followed).map(|answer| match answer {
+    description.extend(effects.notify.map(|id| format!("{} is called", name(id))));
+    description.extend(effects.delivery.filter(|_| followed).map(|delivery| match delivery {
         ToFollowers::Failed(kind) => format!("all get {kind:?}"),
-        _ => format!("all get {answer:?}"),
+        _ => format!("all get {delivery:?}"),
     }));
-    told.join("; ")
+    description.join("; ")
 }

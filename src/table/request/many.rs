@@ -1,4 +1,4 @@
-//! `run_many` of the table in memory. `../many.rs` says how it goes.
+//! `run_many` for the in-memory table. See `../many.rs` for the algorithm.
 
 use std::borrow::Borrow;
 use std::collections::HashMap;
@@ -22,11 +22,15 @@ where
     V: Clone + Value,
     S: BuildHasher,
 {
-    /// [`run`](Self::run) for many keys. It calls `work` with the keys that nobody else has a value for or is working on. Then it waits for
-    /// the others. It returns what `run` would for each key, in the order of `keys`.
+    /// Like [`run`](Self::run), for several keys at once. Returns one result per key, in the order
+    /// of `keys`.
     ///
-    /// `work` returns one value for each key that it gets. Otherwise these keys are abandoned, as after a panic, and get
-    /// [`Invalid`](crate::ErrorKind::Invalid). It gets no key twice. It is called again with keys whose leaders have given up.
+    /// `work` is called with the keys that are neither cached nor in flight, without duplicates.
+    /// The call then waits for the remaining keys, and calls `work` again for any whose leader
+    /// gives up.
+    ///
+    /// `work` must return one value per key, in order. Otherwise those keys are abandoned, as after
+    /// a panic, and their result is [`Invalid`](crate::ErrorKind::Invalid).
     ///
     /// ```
     /// use onceflight::DedupTable;
@@ -54,11 +58,13 @@ where
         outcomes
     }
 
-    /// [`run_many`](Self::run_many) for [requests](Self::request) with their own terms, and for work that may fail. `work` gets the places of
-    /// the missing requests, counted from 0.
+    /// Like [`run_many`](Self::run_many), for [requests](Self::request) with their own options and
+    /// for work that can fail. `work` receives the zero-based indices of the missing requests.
     ///
     /// # Errors
-    /// That of `work`. Its keys are abandoned, and the call waits for no others.
+    ///
+    /// Returns the error of `work`. Its keys are abandoned, and the call does not wait for the
+    /// others.
     pub fn try_run_many<'t, 'r, Q, E>(
         &'t self,
         requests: impl IntoIterator<Item = Request<'t, 'r, K, V, S, Q>>,
@@ -82,18 +88,19 @@ where
             }
             let (query, deadline) = (self.query(request.key), clock::from_now(request.timeout));
             let follow = if request.timeout.is_zero() { Follow::No } else { Follow::Later };
-            let ask = MemoryAsk { deadline, ..request.for_run().same_thread().ask(follow) };
-            let arrived = match self.table.begin(query, &ask, None) {
+            let request =
+                MemoryAsk { deadline, ..request.for_run().same_thread().build_request(follow) };
+            let arrived = match self.table.begin(query, &request, None) {
                 Ok(MemoryBegun::Lead(granted)) => Ok(Arrived::Lead(granted)),
                 Ok(MemoryBegun::Replayed(value)) => Ok(Arrived::Replayed(value.into_value())),
                 Ok(MemoryBegun::Follow(joined)) => {
-                    let waiter = Waiter::new(joined, query.hash, &ask, None);
+                    let waiter = Waiter::new(joined, query.hash, &request, None);
                     following.push(Following { place, hash: query.hash, deadline, waiter });
                     continue;
                 }
                 Err(error) => Err(error),
             };
-            let own = |granted| Lead::new(self, granted, ask.terms.thread);
+            let own = |granted| Lead::new(self, granted, request.terms.thread);
             begun.push((place, arrived.map(|it| it.map_lead(own))));
         }
         let (followers, leads) = (Followers::new(following), HashMap::new());
@@ -103,7 +110,7 @@ where
 
 struct MemoryBatch<'t, K: Key, V: Value, S> {
     table: &'t DedupTable<K, V, S>,
-    /// The round that comes next.
+    /// The outcomes for the next round.
     begun: Round<Arrived<V, Lead<'t, K, V>>>,
     followers: Followers<TypedKey<K>, SharedValue<V>>,
     leads: HashMap<usize, Lead<'t, K, V>>,
@@ -116,7 +123,7 @@ impl<K: Key, V: Clone + Value, S> Batch for MemoryBatch<'_, K, V, S> {
         if self.begun.is_empty() {
             self.followers.awaited()?;
             let mut round = self.followers.next(NEVER);
-            // Each lead has an owner before a value is cloned, which may panic.
+            // Leads are wrapped first, so that a panic while cloning a value abandons them.
             round.sort_by_key(|(_, arrived)| !matches!(arrived, Ok(Arrived::Lead(_))));
             for (place, arrived) in round {
                 let own = |granted| Lead::new(self.table, granted, thread::serial());

@@ -1,4 +1,4 @@
-//! The line of followers: its order, its deadlines, and what a successor inherits.
+//! The follower queue: its order, its deadlines, and the state that a successor inherits.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ fn followers_lead_in_arrival_order() {
                 assert_eq!(number + 2, lead.attempt());
                 if number % 2 == 0 { lead.cancel().unwrap() } else { drop(lead) }
             });
-            in_line(table, u64::from(number) + 1);
+            wait_for_followers(table, u64::from(number) + 1);
         }
         lead.cancel().unwrap();
     });
@@ -46,7 +46,7 @@ fn a_lost_leader_has_exactly_one_successor() {
                 other => panic!("{other:?}"),
             });
         }
-        in_line(&table, 8);
+        wait_for_followers(&table, 8);
         drop(lead);
     });
     assert_eq!(1, successors.into_inner());
@@ -64,19 +64,19 @@ fn a_timeout_never_comes_early() {
 }
 
 #[test]
-fn every_follower_has_its_own_deadline_and_leaving_disturbs_nobody() {
+fn followers_time_out_independently() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     thread::scope(|scope| {
         let before = scope.spawn(|| table.begin_timeout("k", PATIENCE).shared());
-        in_line(&table, 1);
+        wait_for_followers(&table, 1);
         let impatient: Vec<_> =
             (0..4).map(|_| scope.spawn(|| kind(table.begin_timeout("k", SHORT)))).collect();
         let after = scope.spawn(|| table.begin_timeout("k", PATIENCE).shared());
         for follower in impatient {
             assert_eq!(ErrorKind::Timeout, follower.join().unwrap());
         }
-        in_line(&table, 2);
+        wait_for_followers(&table, 2);
         assert_eq!(1, table.stats().in_flight);
         lead.complete(9).unwrap();
         assert_eq!((9, 9), (before.join().unwrap(), after.join().unwrap()));
@@ -91,13 +91,13 @@ fn a_follower_that_left_is_not_promoted() {
     assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::from_millis(1))));
     thread::scope(|scope| {
         let next = scope.spawn(|| table.begin_timeout("k", PATIENCE).lead().attempt());
-        in_line(&table, 1);
+        wait_for_followers(&table, 1);
         lead.cancel().unwrap();
         assert_eq!(2, next.join().unwrap());
     });
 }
 
-/// Aims the promotion at the deadline. Whichever wins, the lead isn't lost with the follower.
+/// Times the promotion to race with the deadline. The lead must not be lost in either order.
 #[test]
 fn a_follower_promoted_as_it_times_out_leads_or_was_never_promoted() {
     let table = Table::new();
@@ -123,7 +123,7 @@ fn a_follower_promoted_as_it_times_out_leads_or_was_never_promoted() {
 }
 
 #[test]
-fn a_lead_on_offer_goes_to_the_follower_whose_time_is_up() {
+fn follower_past_its_deadline_accepts_pending_offer() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     let mut waiting = follower(table.try_begin("k"));

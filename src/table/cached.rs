@@ -1,4 +1,4 @@
-//! A response that is kept, with its key.
+//! A cached response and its key.
 
 use super::backoff::Backoff;
 use super::entry::{StoredKey, StoredResponse};
@@ -7,52 +7,55 @@ use crate::platform::clock::{self, Moment, Span};
 
 const CENTURY: Span = 100 * 365 * 24 * 60 * 60 * 1_000_000_000;
 
-/// A table may have millions, so each byte counts: with a key of 16 bytes it has 56.
-pub(super) struct Kept<K, R> {
+/// A table may hold millions of these, so size matters: with a 16-byte key, an entry takes 56
+/// bytes.
+pub(super) struct CachedEntry<K, R> {
     pub key: K,
     pub expires: Moment,
     body: Body<R>,
 }
 
-/// The hash stands in both variants, because there it shares a word with the tag.
+/// The hash is stored in both variants so that it shares a word with the tag.
 enum Body<R> {
     Plain { hash: u32, response: R },
     Detailed { hash: u32, details: Box<Details<R>> },
 }
 
-/// All that may be kept for a key. Most keys have a response, and nothing else.
+/// The full form of a cached entry. Most entries need only the response.
 pub(super) struct Details<R> {
-    /// `None`: the work was executed, and its response isn't kept.
+    /// `None` if the work was executed but its response was not stored.
     pub response: Option<R>,
     /// The weigher's result plus the size of the fingerprint.
     pub weight: usize,
     pub fingerprint: Option<Box<[u8]>>,
-    pub lasting: Option<Lasting>,
+    pub freshness: Option<Freshness>,
 }
 
-/// What a response has that turns stale before it expires: see `stale.rs`.
+/// The state of a response that becomes stale before it expires. See `stale.rs`.
 #[derive(Clone, Copy)]
-pub(super) struct Lasting {
+pub(super) struct Freshness {
     pub fresh_until: Moment,
-    /// The lead that made it. The flight beside it finds it by this, without a key's `Eq`.
+    /// The lead that produced the response. A refresh finds the response by this ID, without
+    /// calling the key's `Eq`.
     pub made_by: LeadId,
     pub backoff: Backoff,
 }
 
-impl Lasting {
+impl Freshness {
     /// Returns how long a result with this TTL is cached and, if it can become stale, when it does.
     pub fn new(staleness: Staleness, ttl: Span, made_by: LeadId) -> (Span, Option<Self>) {
         let (fresh, lasts) = staleness.lifetime(ttl);
-        let lasting = || Self { fresh_until: expiry(fresh), made_by, backoff: Backoff::default() };
-        (lasts, staleness.is_set().then(lasting))
+        let freshness =
+            || Self { fresh_until: expiry(fresh), made_by, backoff: Backoff::default() };
+        (lasts, staleness.is_set().then(freshness))
     }
 }
 
-impl<K, R> Kept<K, R> {
+impl<K, R> CachedEntry<K, R> {
     #[inline(always)]
     pub fn new(key: K, hash: u32, expires: Moment, details: Details<R>) -> Self {
         let body = match details {
-            Details { response: Some(response), weight: 0, fingerprint: None, lasting: None } => {
+            Details { response: Some(response), weight: 0, fingerprint: None, freshness: None } => {
                 Body::Plain { hash, response }
             }
             details => Body::Detailed { hash, details: Box::new(details) },
@@ -66,11 +69,11 @@ impl<K, R> Kept<K, R> {
         hash
     }
 
-    /// The response for a caller with that fingerprint, unless it has expired or may be stale.
+    /// Returns the response if the fingerprint matches, unless it has expired or can become stale.
     #[inline(always)]
     pub fn replay(&self, fingerprint: Option<&[u8]>) -> Option<&R> {
-        let alike = self.fingerprint() == fingerprint && self.lasting().is_none();
-        self.response().filter(|_| alike && self.is_valid())
+        let same_fingerprint = self.fingerprint() == fingerprint && self.freshness().is_none();
+        self.response().filter(|_| same_fingerprint && self.is_valid())
     }
 
     /// `replay` for a caller without a fingerprint.
@@ -82,7 +85,8 @@ impl<K, R> Kept<K, R> {
         }
     }
 
-    /// No machine runs for a century, so the longest ttl needs no clock.
+    /// Returns whether the response has not expired. The maximum TTL needs no clock read, since no
+    /// machine runs for a century.
     #[inline(always)]
     pub fn is_valid(&self) -> bool {
         self.expires >= CENTURY || clock::before(self.expires)
@@ -102,14 +106,14 @@ impl<K, R> Kept<K, R> {
     }
 
     #[inline(always)]
-    pub fn lasting(&self) -> Option<Lasting> {
-        self.details()?.lasting
+    pub fn freshness(&self) -> Option<Freshness> {
+        self.details()?.freshness
     }
 
-    pub fn lasting_mut(&mut self) -> Option<&mut Lasting> {
+    pub fn freshness_mut(&mut self) -> Option<&mut Freshness> {
         match &mut self.body {
             Body::Plain { .. } => None,
-            Body::Detailed { details, .. } => details.lasting.as_mut(),
+            Body::Detailed { details, .. } => details.freshness.as_mut(),
         }
     }
 
@@ -122,22 +126,22 @@ impl<K, R> Kept<K, R> {
     }
 }
 
-impl<K: StoredKey, R: StoredResponse> Kept<K, R> {
+impl<K: StoredKey, R: StoredResponse> CachedEntry<K, R> {
     pub fn weight(&self) -> usize {
         weight(&self.key, self.response(), self.details().map_or(0, |details| details.weight))
     }
 }
 
-/// What a response weighs with its key. `by_weigher`: what the user's weigher said.
+/// Returns the total weight of a key and its response. `user_weight` is the weigher's result.
 pub(super) fn weight(
     key: &impl StoredKey,
     response: Option<&impl StoredResponse>,
-    by_weigher: usize,
+    user_weight: usize,
 ) -> usize {
-    (key.weight() + response.map_or(0, StoredResponse::weight)).saturating_add(by_weigher)
+    (key.weight() + response.map_or(0, StoredResponse::weight)).saturating_add(user_weight)
 }
 
-/// When a response completed now expires. The longest ttl is a century.
+/// Returns the expiry of a response that completes now. The TTL is capped at a century.
 pub(super) fn expiry(ttl: Span) -> Moment {
     clock::after(ttl.min(CENTURY))
 }

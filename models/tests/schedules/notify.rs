@@ -1,12 +1,12 @@
-//! Threads that sleep for one flight, and a call that is for one of them.
+//! Notifying one of several followers that sleep on the same condvar.
 
 use onceflight::ErrorKind;
 
 use crate::harness::{A, Got, Line, SECOND, World, check, threads};
 
-/// The lead is offered to one of three sleepers, and any of them may be the one that is woken.
+/// The lead is offered to one of three sleeping followers, and the condvar may wake any of them.
 #[test]
-fn misheard() {
+fn wrong_follower_is_woken() {
     check(|| {
         let world = World::new(|table| table);
         let w = &world;
@@ -26,9 +26,9 @@ fn misheard() {
     });
 }
 
-/// The one that is woken in another's stead is about to leave: its time is up.
+/// The wrongly woken follower is about to time out.
 #[test]
-fn misheard_by_one_that_leaves() {
+fn wrongly_woken_follower_times_out() {
     check(|| {
         let world = World::new(|table| table);
         let w = &world;
@@ -57,10 +57,10 @@ fn misheard_by_one_that_leaves() {
     });
 }
 
-/// One offer lapses and the next is made before the first is heard: two calls at a time, and each
-/// of those called has its turn.
+/// One offer expires and the next is made before the first notification is seen. Both notified
+/// followers eventually lead.
 #[test]
-fn two_calls_at_once() {
+fn two_notifications_are_pending() {
     check(|| {
         let world = World::new(|table| table.offer(SECOND));
         let w = &world;

@@ -1,5 +1,5 @@
-//! What a table laid out for speed must not lose: keys among many others, places that threads take in advance, leads given up
-//! half-way.
+//! Correctness of the optimizations: resizing shards, sampled eviction, batched permits and the
+//! fast path of `begin`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,9 +13,9 @@ use crate::support::*;
 // ---- a lead whose completion panics ----
 
 #[derive(Debug)]
-struct Glass(AtomicBool);
+struct PanicsOnDrop(AtomicBool);
 
-impl Drop for Glass {
+impl Drop for PanicsOnDrop {
     fn drop(&mut self) {
         if self.0.load(Ordering::SeqCst) {
             std::panic::resume_unwind(Box::new("broken"));
@@ -23,19 +23,20 @@ impl Drop for Glass {
     }
 }
 
-fn brittle(breaks: bool) -> Dropped {
-    Arc::new(Glass(AtomicBool::new(breaks)))
+fn panicking_value(breaks: bool) -> Dropped {
+    Arc::new(PanicsOnDrop(AtomicBool::new(breaks)))
 }
 
-/// The destructor of a response that makes room runs in a completion of another key, which has taken effect by then.
+/// An evicted value's destructor runs after the completion that evicted it has taken effect.
 #[test]
-fn a_panic_in_a_destructor_that_makes_room_undoes_no_work() {
+fn panic_in_evicted_destructor_keeps_completion() {
     let table: DedupTable<u64, Dropped> =
         DedupTable::builder().completed_ttl(LONG).max_completed(1).build();
-    table.begin(&1).lead().complete(brittle(true)).unwrap();
+    table.begin(&1).lead().complete(panicking_value(true)).unwrap();
     let lead = table.begin(&2).lead();
     let mut next = follower(table.try_begin(&2));
-    let completed = catch_unwind(AssertUnwindSafe(|| lead.complete(brittle(false)).is_ok()));
+    let completed =
+        catch_unwind(AssertUnwindSafe(|| lead.complete(panicking_value(false)).is_ok()));
     assert!(completed.is_err(), "the destructor didn't run there");
     next.wait_timeout(SHORT).shared();
     table.begin(&2).replayed();
@@ -44,7 +45,6 @@ fn a_panic_in_a_destructor_that_makes_room_undoes_no_work() {
 
 // ---- many keys ----
 
-/// Catches a flight or a response that is lost while its shard grows or shrinks.
 #[test]
 fn every_key_is_found_while_shards_grow_and_shrink() {
     const KEYS: u64 = 10_000;
@@ -61,14 +61,14 @@ fn every_key_is_found_while_shards_grow_and_shrink() {
     }
 }
 
-/// Catches a sample of responses that are all about as old, or all of one shard. A retry would find no response.
+/// An eviction sample drawn from one shard or one age group would evict recent responses.
 #[test]
-fn the_youngest_responses_of_a_full_window_stay() {
-    const MOST: usize = 4096;
+fn eviction_spares_recent_responses() {
+    const MAX: usize = 4096;
     const YOUNG: u64 = 200;
     let table: DedupTable<u64, u64> =
-        DedupTable::builder().completed_ttl(LONG).max_completed(MOST).build();
-    for key in 0..3 * MOST as u64 {
+        DedupTable::builder().completed_ttl(LONG).max_completed(MAX).build();
+    for key in 0..3 * MAX as u64 {
         table.begin(&key).lead().complete(key).unwrap();
         if let Some(young) = key.checked_sub(YOUNG) {
             assert_eq!(young, table.begin(&young).replayed());
@@ -78,9 +78,9 @@ fn the_youngest_responses_of_a_full_window_stay() {
 
 // ---- places taken in advance ----
 
-/// Threads that lead nothing leave the places to others, however many there are.
+/// Idle threads must not retain permits, however many there are.
 #[test]
-fn idle_threads_take_no_room() {
+fn idle_threads_retain_no_permits() {
     const THREADS: u64 = 2200;
     let table: DedupTable<u64, u64> = DedupTable::builder().max_in_flight(1 << 16).build();
     let all = Barrier::new(usize::try_from(THREADS).unwrap() + 1);
@@ -105,7 +105,7 @@ fn idle_threads_take_no_room() {
 
 // ---- the C ABI ----
 
-/// 0 is no lead's token, and so settles nothing: a flight without a leader least of all.
+/// No lead has the token 0, so it must not match a flight without a leader.
 #[cfg(feature = "capi")]
 #[test]
 fn the_token_0_is_stale() {
@@ -129,9 +129,8 @@ fn the_token_0_is_stale() {
     }
 }
 
-/// A begin at once and one in full answer alike.
 #[test]
-fn both_paths_of_begin_answer_alike() {
+fn fast_and_slow_begin_agree() {
     let table: DedupTable<u64, u64> = DedupTable::builder().completed_ttl(LONG).build();
     for key in 0..3 {
         table.request(&key).fingerprint(b"f").begin().lead().complete(key).unwrap();

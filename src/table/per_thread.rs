@@ -1,0 +1,290 @@
+//! A table's per-thread state: counters, reusable entries and in-flight permits.
+//!
+//! With this state, a begin and complete cycle writes to no shared cache line except that of the
+//! key's shard. The table's statistics are the sum of all threads' counters.
+//!
+//! Each state belongs to the thread that has its number (see `crate::platform::thread`). When that
+//! thread exits, the number and the state pass to a later thread.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use once_cell::sync::OnceCell;
+
+use super::entry::{Entry, StoredKey};
+use super::stats::Stats;
+use crate::platform::sync::{AtomicUsize, ByteGuard, ByteMutex};
+use crate::platform::{fork, thread};
+
+/// The state of one thread, aligned to avoid false sharing.
+#[repr(align(128))]
+pub(super) struct ThreadState<K, R> {
+    pub counters: Counters,
+    /// The number of permits that the thread acquires at once.
+    batch: usize,
+    /// The maximum number of unused permits that the thread retains.
+    max_permits: usize,
+    owned: Owned<K, R>,
+}
+
+type Spare<K, R> = Cell<Option<Box<Entry<K, R>>>>;
+
+/// The fields that only the owning thread accesses.
+struct Owned<K, R> {
+    /// Permits that the thread has acquired but not used.
+    permits: Cell<usize>,
+    /// A stack of reusable entries, whose length is `spare_count`.
+    spares: [Spare<K, R>; SPARES],
+    spare_count: Cell<usize>,
+}
+
+// SAFETY: The cells are reached only through `PerThread::local` and `local_unlocked`, which give a
+// state only to the thread that has its number or, for threads without a number, to the holder of a
+// lock. Numbers pass between threads through a lock. `PerThread::sum` reads only the atomic
+// counters. Entries can move between threads because keys and responses are `Send` and `Sync`.
+unsafe impl<K: Send + Sync, R: Send + Sync> Sync for Owned<K, R> {}
+
+/// Enough entries for the leads that a thread usually holds at once. One more would grow the state
+/// by 128 bytes.
+const SPARES: usize = 31;
+
+/// Counters that one thread writes and any thread may read.
+#[derive(Default)]
+pub(super) struct Counters {
+    pub leads: Counter,
+    pub shared: Counter,
+    pub replayed: Counter,
+    pub bypassed: Counter,
+    pub timeouts: Counter,
+    pub cancels: Counter,
+    pub promotions: Counter,
+    pub takeovers: Counter,
+    pub stale: Counter,
+    pub evictions: Counter,
+    pub ended: Counter,
+    pub joined: Counter,
+    /// Followers that left the queue or were offered the lead.
+    pub left: Counter,
+}
+
+/// A counter with a single writer. It uses a `std` atomic even in models, because no decision
+/// depends on it.
+#[derive(Default)]
+pub(super) struct Counter(AtomicU64);
+
+impl Counter {
+    #[inline(always)]
+    pub fn add(&self, more: u64) {
+        // With a single writer, this avoids a read-modify-write, which would cost as much as a
+        // lock.
+        self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
+    }
+
+    #[inline(always)]
+    pub fn increment(&self) {
+        self.add(1);
+    }
+
+    fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl<K: StoredKey, R> ThreadState<K, R> {
+    /// Permits retained by one thread are unavailable to others. Batching is therefore enabled only
+    /// for large limits, and only for as many threads as can together retain a sixteenth of the
+    /// limit.
+    fn new(number: u32, limit: usize) -> Self {
+        let many = limit >= 1 << 16 && number as usize <= limit >> 10;
+        Self {
+            counters: Counters::default(),
+            batch: if many { 32 } else { 1 },
+            max_permits: if many { 64 } else { 0 },
+            owned: Owned {
+                permits: Cell::new(0),
+                spares: [const { Cell::new(None) }; SPARES],
+                spare_count: Cell::new(0),
+            },
+        }
+    }
+
+    /// Takes a reusable entry, if there is one.
+    #[inline(always)]
+    pub fn take_spare(&self) -> Option<Box<Entry<K, R>>> {
+        let last = self.owned.spare_count.get().wrapping_sub(1);
+        let entry = self.owned.spares.get(last)?.take();
+        self.owned.spare_count.set(last);
+        entry
+    }
+
+    /// Saves an entry for reuse. It must own nothing, because dropping its key or extras would run
+    /// user code.
+    #[inline(always)]
+    pub fn keep_spare(&self, entry: Box<Entry<K, R>>) {
+        let spare_count = self.owned.spare_count.get();
+        if let Some(slot) = self.owned.spares.get(spare_count) {
+            // The slot is always empty, but the compiler cannot tell, so `forget` avoids a drop
+            // check.
+            std::mem::forget(slot.replace(Some(entry)));
+            self.owned.spare_count.set(spare_count + 1);
+        }
+    }
+}
+
+/// The states of all threads, and the limit on flights.
+pub(super) struct PerThread<K, R> {
+    /// The states of the first threads, stored inline for faster access.
+    first: [ThreadState<K, R>; FIRST],
+    first_thread: u64,
+    /// Chunk `n` holds the states of the 2^n threads whose numbers start at 2^n.
+    chunks: [Chunk<K, R>; 32],
+    /// Guards the state shared by exiting threads, which no longer have a number.
+    exiting_lock: ByteMutex<()>,
+    exiting_state: ThreadState<K, R>,
+    limit: usize,
+    /// The number of permits that are in use or retained by a thread.
+    taken: AtomicUsize,
+}
+
+/// One less than a power of two, so that the next thread number starts a chunk.
+const FIRST: usize = 7;
+
+type Chunk<K, R> = OnceCell<Box<[ThreadState<K, R>]>>;
+
+/// Access to the calling thread's state. It must not be held while user code runs, or together with
+/// another such guard.
+pub(super) struct LocalGuard<'a, K, R> {
+    state: &'a ThreadState<K, R>,
+    _guard: Option<ByteGuard<'a, ()>>,
+}
+
+impl<K, R> std::ops::Deref for LocalGuard<'_, K, R> {
+    type Target = ThreadState<K, R>;
+
+    #[inline(always)]
+    fn deref(&self) -> &ThreadState<K, R> {
+        self.state
+    }
+}
+
+impl<K: StoredKey, R> PerThread<K, R> {
+    pub fn new(limit: usize) -> Self {
+        Self {
+            first: std::array::from_fn(|_| ThreadState::new(1, limit)),
+            first_thread: thread::first(fork::generation()),
+            chunks: [const { OnceCell::new() }; 32],
+            exiting_lock: ByteMutex::new(()),
+            exiting_state: ThreadState::new(u32::MAX, limit),
+            limit,
+            taken: AtomicUsize::new(0),
+        }
+    }
+
+    #[inline(always)]
+    pub fn local(&self) -> LocalGuard<'_, K, R> {
+        self.local_unlocked()
+            .map_or_else(|| self.local_exiting(), |state| LocalGuard { state, _guard: None })
+    }
+
+    /// Returns the calling thread's state, or `None` if the thread is exiting.
+    #[inline(always)]
+    pub fn local_unlocked(&self) -> Option<&ThreadState<K, R>> {
+        self.first.get(thread::above(self.first_thread)).or_else(|| self.local_slow())
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn local_slow(&self) -> Option<&ThreadState<K, R>> {
+        let number = thread::number()?;
+        let first = 1 << number.ilog2();
+        self.first.get(number.get() as usize - 1).or_else(|| {
+            let chunk = self.chunks[number.ilog2() as usize].get_or_init(|| self.chunk(first));
+            chunk.get((number.get() - first) as usize)
+        })
+    }
+
+    #[cold]
+    fn local_exiting(&self) -> LocalGuard<'_, K, R> {
+        LocalGuard { _guard: Some(self.exiting_lock.lock()), state: &self.exiting_state }
+    }
+
+    /// Allocates the states of the threads from `first` to `2 * first - 1`.
+    #[cold]
+    fn chunk(&self, first: u32) -> Box<[ThreadState<K, R>]> {
+        (first..=first + (first - 1)).map(|number| ThreadState::new(number, self.limit)).collect()
+    }
+
+    /// Acquires a permit for a new flight. Returns `false` at the limit.
+    #[inline(always)]
+    pub fn acquire_permit(&self, local: &ThreadState<K, R>) -> bool {
+        let permits = &local.owned.permits;
+        if permits.get() == 0 && !self.refill_permits(local) {
+            return false;
+        }
+        permits.set(permits.get() - 1);
+        true
+    }
+
+    #[cold]
+    fn refill_permits(&self, local: &ThreadState<K, R>) -> bool {
+        [local.batch, 1].into_iter().any(|batch| {
+            let taken = self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| {
+                taken.checked_add(batch).filter(|sum| *sum <= self.limit)
+            });
+            if taken.is_ok() {
+                local.owned.permits.set(batch);
+            }
+            taken.is_ok()
+        })
+    }
+
+    /// Returns whether a thread with no retained permits could acquire one.
+    pub fn has_permits(&self) -> bool {
+        self.taken.load(Ordering::Relaxed) < self.limit
+    }
+
+    /// Releases the permit of a flight that has ended.
+    #[inline(always)]
+    pub fn release_permit(&self, local: &ThreadState<K, R>) {
+        local.counters.ended.increment();
+        let permits = local.owned.permits.get() + 1;
+        if permits <= local.max_permits {
+            local.owned.permits.set(permits);
+        } else {
+            // The surplus is made available to other threads.
+            self.taken.fetch_sub(local.batch, Ordering::Relaxed);
+            local.owned.permits.set(permits - local.batch);
+        }
+    }
+
+    /// Returns the sum of all threads' counters.
+    ///
+    /// The reads are not atomic as a group, so the end of a flight may be counted without its
+    /// start.
+    pub fn sum(&self) -> Stats {
+        let chunks = self.chunks.iter().filter_map(OnceCell::get).flatten();
+        let states = self.first.iter().chain(chunks).chain([&self.exiting_state]);
+        let sum = |counter: fn(&Counters) -> &Counter| {
+            let counts = states.clone().map(|state| counter(&state.counters).get());
+            counts.fold(0, u64::wrapping_add)
+        };
+        let (leads, promotions, takeovers) =
+            (sum(|it| &it.leads), sum(|it| &it.promotions), sum(|it| &it.takeovers));
+        Stats {
+            leads,
+            shared: sum(|it| &it.shared),
+            replayed: sum(|it| &it.replayed),
+            bypassed: sum(|it| &it.bypassed),
+            timeouts: sum(|it| &it.timeouts),
+            cancels: sum(|it| &it.cancels),
+            promotions,
+            takeovers,
+            stale: sum(|it| &it.stale),
+            evictions: sum(|it| &it.evictions),
+            // Every lead starts a flight, except promotions and takeovers.
+            in_flight: leads.saturating_sub(promotions + takeovers + sum(|it| &it.ended)),
+            waiting: sum(|it| &it.joined).saturating_sub(sum(|it| &it.left)),
+            ..Stats::default()
+        }
+    }
+}
