@@ -3,6 +3,7 @@
 # make install   headers, libraries, pkg-config and CMake files into PREFIX (/usr/local); takes FEATURES, LIBDIR and DESTDIR
 # make notices   the licence notices of the crates in the C libraries, in target/release; takes FEATURES
 # make header    regenerates the C headers in include/ from src/ffi
+# make docs      the manual and the API references as a searchable site, in target/book/site; scripts/build_site.py names the tools
 # make wheel     the Python wheel, in python/dist
 # make package   a Debian package of the program, the libraries and the headers, in target/release
 # make dist      what a release has, in target/dist: archives, Debian packages, wheels, checksums; TARGETS names Rust's targets
@@ -41,6 +42,11 @@ notices:
 header:
 	ONCEFLIGHT_HEADER_DIR='$(CURDIR)/include' $(CARGO) check --locked --no-default-features --features header
 
+docs:
+	$(CARGO) build --locked --package onceflight --package onceflight-c --all-features --lib --bins
+	$(CARGO) doc --locked --package onceflight --all-features --lib --no-deps
+	scripts/build_site.py '$(TARGET)'
+
 # Python and the Debian package need the whole library.
 wheel package: override FEATURES = full
 
@@ -62,4 +68,4 @@ clean:
 	$(CARGO) clean
 	rm -rf python/dist
 
-.PHONY: help lib install notices header wheel package dist test sanitize verify nightly soak clean
+.PHONY: help lib install notices header docs wheel package dist test sanitize verify nightly soak clean

@@ -150,6 +150,15 @@ def unpublished(page: Path) -> Iterator[str]:
             yield f"{page.name}: {file} isn't in the published crate: add it to include in Cargo.toml"
 
 
+def unlisted_pages() -> Iterator[str]:
+    """The site contains only the pages that its table of contents names."""
+    summary = ROOT / "docs" / "SUMMARY.md"
+    listed = {(summary.parent / link).resolve() for link in LINK.findall(summary.read_text(encoding="utf-8"))}
+    for page in PAGES:
+        if page != summary and page not in listed:
+            yield f"{page.relative_to(ROOT)} is missing from docs/SUMMARY.md"
+
+
 def missing_files() -> Iterator[str]:
     """The maps in the source send their reader to other files, which a move leaves behind."""
     for source in [*ROOT.glob("src/**/*.rs"), *ROOT.glob("python/onceflight/**/*.py")]:
@@ -169,7 +178,7 @@ def main() -> int:
     lib_dir = options.lib_dir.resolve()
 
     faults = [link for page in pages for link in broken_links(page)]
-    faults += [*unpublished(PAGES[0]), *missing_files()]
+    faults += [*unpublished(PAGES[0]), *unlisted_pages(), *missing_files()]
     found = [example for page in pages for example in examples(page)]
     passed = 0
     with ThreadPoolExecutor(os.cpu_count()) as threads:
