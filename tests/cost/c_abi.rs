@@ -182,10 +182,10 @@ fn run(rounds: usize) -> usize {
         let request = request(&keys[round], ONCEFLIGHT_SAME_THREAD | ONCEFLIGHT_BACK_OFF);
         // SAFETY: the table and all other arguments outlive the calls.
         unsafe {
-            let begun = begin(table.handle, &raw const request, &raw mut lead, &raw mut response);
+            let code = begin(table.handle, &raw const request, &raw mut lead, &raw mut response);
             let completed =
                 complete(table.handle, lead, 200, [1; 8].as_ptr(), 8, &raw mut followers);
-            assert_eq!((ONCEFLIGHT_LEAD, ONCEFLIGHT_OK), (begun, completed));
+            assert_eq!((ONCEFLIGHT_LEAD, ONCEFLIGHT_OK), (code, completed));
         }
     })
 }
