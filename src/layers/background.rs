@@ -1,13 +1,14 @@
-//! Executions go on when their client leaves, and [`finished`] waits for them.
+//! Keeps executions running after their clients disconnect, and lets [`finished`] wait for them.
 //!
-//! | runtime | an execution is |
+//! | runtime | an execution runs |
 //! |-|-|
-//! | tokio | its request's, and becomes a task from the moment on at which the client leaves. So handlers keep what goes by the request's own task, such as a span |
-//! | another one, with a hook | a task from its start |
-//! | another one | its request's, and ends with it |
+//! | tokio | in its request's task, so that handlers see its span and task-local values; it is spawned if the client disconnects |
+//! | another one, with a spawn hook | as its own task from the start |
+//! | another one | in its request's task, and is cancelled with it |
 //!
-//! Nothing tells a layer that its server stops: services are dropped whenever a connection ends. So the program says it, by awaiting
-//! [`finished`]. What the runtime's end cuts off is held.
+//! A layer can't detect that its server is stopping, because services are dropped whenever a
+//! connection ends. The program must therefore await [`finished`]. If the runtime's shutdown
+//! cancels an execution, its outcome is recorded as unknown.
 
 use std::future::poll_fn;
 use std::mem;
@@ -27,24 +28,24 @@ use crate::platform::oneshot;
 use crate::platform::sync::Mutex;
 use crate::platform::timer::{Alarm, AlarmKind, Alarmed, Timer};
 
-/// How long [`finished`] waits, at most. Docker kills a server 10 seconds after it was told to stop, and then no record could say
-/// that an execution was cut off.
-const LIMIT: Duration = Duration::from_secs(8);
+/// Timeout of [`finished`]. Docker kills a server 10 seconds after the stop signal, and cancelled
+/// executions must be recorded before that.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) type Hook = Arc<dyn Fn(Task) + Send + Sync>;
 
-/// An execution whose response has begun.
-pub(super) struct BegunResponse<R> {
+/// The result of an execution whose response head has arrived.
+pub(super) struct StartedResponse<R> {
     pub response: Response<Body<R>>,
-    /// What is still to be done for its key, whatever the client does.
+    /// The remaining work to settle the key. It must run even if the client disconnects.
     pub rest: Option<Task>,
 }
 
-type ExecutionResult<R, E> = Result<BegunResponse<R>, E>;
+type ExecutionResult<R, E> = Result<StartedResponse<R>, E>;
 type ExecutionTask<R, E> = Pin<Box<dyn Future<Output = ExecutionResult<R, E>> + Send>>;
 
-/// Ends when no [`IdempotencyLayer`](super::IdempotencyLayer) of the program executes a request any more, or after 8 seconds. Await it
-/// when your server has stopped:
+/// Waits until no [`IdempotencyLayer`](super::IdempotencyLayer) in the program is executing a
+/// request, for at most 8 seconds. Await it after your server has stopped:
 ///
 /// ```
 /// # async fn serve(app: axum::Router, listener: tokio::net::TcpListener) -> std::io::Result<()> {
@@ -54,40 +55,40 @@ type ExecutionTask<R, E> = Pin<Box<dyn Future<Output = ExecutionResult<R, E>> + 
 /// # }
 /// ```
 ///
-/// A server waits for its connections only, so it leaves out the orders of clients that have lost theirs. When the runtime ends, they are cut
-/// off, and retries get 409 `outcome-unknown`.
+/// A graceful shutdown waits only for open connections, not for executions whose clients have
+/// disconnected. If the runtime's shutdown cancels those, their retries get 409 `outcome-unknown`.
 pub async fn finished() {
-    if unless(sleep(LIMIT), ALL.finished()).await.is_none() {
+    if with_cancellation(sleep(SHUTDOWN_TIMEOUT), ALL.finished()).await.is_none() {
         let left = ALL.0.lock().count;
-        log::warn!(target: "onceflight", "{left} requests are still being executed {LIMIT:?} after the server has stopped");
+        log::warn!(target: "onceflight", "{left} requests are still being executed {SHUTDOWN_TIMEOUT:?} after the server has stopped");
     }
 }
 
-/// Those of all layers.
+/// The running executions of all layers.
 static ALL: LazyLock<Running> = LazyLock::new(Running::default);
 
-/// Executions that aren't over.
+/// Counts running executions.
 #[derive(Default)]
 pub(super) struct Running(Mutex<State>);
 
 #[derive(Default)]
 struct State {
     count: usize,
-    /// Each is dropped when the count is 0, which ends a wait.
+    /// These senders are dropped when the count reaches 0, which wakes their receivers.
     waiting: Vec<oneshot::Sender<()>>,
 }
 
 struct Sleeper(Mutex<Option<oneshot::Sender<()>>>);
 
 impl Alarmed for Sleeper {
-    /// It has only one alarm, which says that it has waited for long enough.
+    /// Ends the sleep. Only one timer is ever set, so its kind doesn't matter.
     fn ring(&self, _: Alarm) {
         let sender = self.0.lock().take();
         drop(sender);
     }
 }
 
-/// Waits for that long, on any runtime.
+/// Sleeps without depending on a runtime.
 pub(super) async fn sleep(time: Duration) {
     let (sender, receiver) = oneshot::channel();
     let sleeper = Arc::new(Sleeper(Mutex::new(Some(sender))));
@@ -96,8 +97,8 @@ pub(super) async fn sleep(time: Duration) {
     receiver.await;
 }
 
-/// What `work` comes to. `None`: `end` came first.
-pub(super) async fn unless<T>(
+/// Returns the output of `work`, or `None` if `end` completes first.
+pub(super) async fn with_cancellation<T>(
     end: impl Future<Output = ()>,
     work: impl Future<Output = T>,
 ) -> Option<T> {
@@ -122,7 +123,7 @@ impl Running {
         drop(waiting);
     }
 
-    /// Until there is none.
+    /// Waits until no execution is running.
     pub async fn finished(&self) {
         let (sender, receiver) = oneshot::channel();
         {
@@ -136,10 +137,10 @@ impl Running {
     }
 }
 
-/// One of them, of a layer.
-struct Run(Arc<Running>);
+/// Counts one execution as running, for its layer and globally, until it is dropped.
+struct RunningGuard(Arc<Running>);
 
-impl Run {
+impl RunningGuard {
     fn begin(layer: Arc<Running>) -> Self {
         ALL.begin();
         layer.begin();
@@ -147,20 +148,20 @@ impl Run {
     }
 }
 
-impl Drop for Run {
+impl Drop for RunningGuard {
     fn drop(&mut self) {
         self.0.end();
         ALL.end();
     }
 }
 
-/// Whether an execution's client has left. Then it isn't in its request's task any more.
+/// Set when an execution's client has disconnected, and the execution has left its request's task.
 pub(super) type ClientLeft = Arc<AtomicBool>;
 
-/// What an execution goes on by.
+/// The runtime and span in which an execution continues without its client.
 pub(super) struct Background {
     runtime: Runtime,
-    run: Run,
+    run: RunningGuard,
     span: RequestSpan,
     pub client_left: ClientLeft,
 }
@@ -171,17 +172,17 @@ enum Runtime {
 }
 
 impl Background {
-    /// `None`: there is nothing that it could go on by.
+    /// Returns `None` if there is neither a spawn hook nor a tokio runtime.
     pub fn new(hook: Option<&Hook>, layer: &Arc<Running>) -> Option<Self> {
         let runtime = match hook {
             Some(hook) => Runtime::Hook(Arc::clone(hook)),
             None => Runtime::Tokio(Handle::try_current().ok()?),
         };
-        let run = Run::begin(Arc::clone(layer));
+        let run = RunningGuard::begin(Arc::clone(layer));
         Some(Self { runtime, run, span: telemetry::current(), client_left: Arc::default() })
     }
 
-    /// Has a task go on that no client waits for.
+    /// Spawns a task, which counts as a running execution until it ends.
     fn spawn(self, task: impl Future<Output = ()> + Send + 'static) {
         let run = self.run;
         let task = telemetry::within(self.span, async move {
@@ -194,29 +195,30 @@ impl Background {
         }
     }
 
-    /// Has an execution go on to its end, and returns its response. `None`: it panicked in its task, or the runtime has ended.
-    pub fn attend<R: Send + 'static, E: Send + 'static>(
+    /// Returns the response of an execution, which continues even if this future is dropped.
+    /// Returns `None` if the execution panicked in its own task, or the runtime has shut down.
+    pub fn run_to_completion<R: Send + 'static, E: Send + 'static>(
         self,
         execution: impl Future<Output = ExecutionResult<R, E>> + Send + 'static,
     ) -> impl Future<Output = Option<Result<Response<Body<R>>, E>>> {
-        // It has kilobytes, and each future around it would copy them.
-        self.attend_task(Box::pin(execution))
+        // The future is boxed because it has several kilobytes, which each wrapper would copy.
+        self.run_boxed(Box::pin(execution))
     }
 
-    async fn attend_task<R: Send + 'static, E: Send + 'static>(
+    async fn run_boxed<R: Send + 'static, E: Send + 'static>(
         self,
         execution: ExecutionTask<R, E>,
     ) -> Option<Result<Response<Body<R>>, E>> {
         if let Runtime::Tokio(_) = self.runtime {
-            return Some(Attended(Some((execution, self))).await);
+            return Some(SpawnOnDrop(Some((execution, self))).await);
         }
         let (sender, receiver) = oneshot::channel();
         self.spawn(async move {
-            let (answer, rest) = match execution.await {
-                Ok(BegunResponse { response, rest }) => (Ok(response), rest),
+            let (result, rest) = match execution.await {
+                Ok(StartedResponse { response, rest }) => (Ok(response), rest),
                 Err(error) => (Err(error), None),
             };
-            sender.send(answer);
+            sender.send(result);
             if let Some(rest) = rest {
                 rest.await;
             }
@@ -225,20 +227,21 @@ impl Background {
     }
 }
 
-/// An execution that a client waits for. `None` once it is over.
-struct Attended<R: Send + 'static, E: Send + 'static>(Option<(ExecutionTask<R, E>, Background)>);
+/// Polls an execution for its client, and spawns it if dropped early. Holds `None` once it has
+/// ended.
+struct SpawnOnDrop<R: Send + 'static, E: Send + 'static>(Option<(ExecutionTask<R, E>, Background)>);
 
-impl<R: Send + 'static, E: Send + 'static> Future for Attended<R, E> {
+impl<R: Send + 'static, E: Send + 'static> Future for SpawnOnDrop<R, E> {
     type Output = Result<Response<Body<R>>, E>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        // Taken out meanwhile: one that panics is over.
+        // The execution is taken out during the poll, so that it isn't spawned after a panic.
         let (mut execution, background) = self.0.take().expect("nobody polls what is over");
         let Poll::Ready(executed) = execution.as_mut().poll(cx) else {
             self.0 = Some((execution, background));
             return Poll::Pending;
         };
-        Poll::Ready(executed.map(|BegunResponse { response, rest }| {
+        Poll::Ready(executed.map(|StartedResponse { response, rest }| {
             if let Some(rest) = rest {
                 background.spawn(rest);
             }
@@ -247,13 +250,13 @@ impl<R: Send + 'static, E: Send + 'static> Future for Attended<R, E> {
     }
 }
 
-impl<R: Send + 'static, E: Send + 'static> Drop for Attended<R, E> {
+impl<R: Send + 'static, E: Send + 'static> Drop for SpawnOnDrop<R, E> {
     fn drop(&mut self) {
         let Some((execution, background)) = self.0.take() else { return };
         background.client_left.store(true, Ordering::Relaxed);
         background.spawn(async {
-            // The response is dropped here, which tells the rest that its client has left.
-            let rest = execution.await.ok().and_then(|begun| begun.rest);
+            // Dropping the response tells the remaining task that its client has disconnected.
+            let rest = execution.await.ok().and_then(|started| started.rest);
             if let Some(rest) = rest {
                 rest.await;
             }

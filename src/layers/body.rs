@@ -1,4 +1,4 @@
-//! A body that is what the inner service sent, or what was kept of it.
+//! The body type of the layers, and bounded buffering of bodies.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -11,13 +11,13 @@ use ::http::header::CONTENT_TYPE;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 
-use super::memory::BodyRoom;
-use super::pipe::Outlet;
+use super::memory::Reservation;
+use super::pipe::PipeReader;
 use super::{BoxError, HttpBody, Polled};
 use crate::http::headers::is_type;
 
-/// The body of a request that a layer passes on, or of its response: another one as it comes, bytes that are there, or a
-/// share in a stream that others read too.
+/// The body of a request that a layer forwards, or of a response that it returns. It is a wrapped
+/// body, a buffer, or one reader of a shared stream.
 ///
 /// ```
 /// use bytes::Bytes;
@@ -30,31 +30,31 @@ use crate::http::headers::is_type;
 /// ```
 pub struct Body<B> {
     kind: Kind<B>,
-    /// What it takes of the memory for bodies.
-    room: Option<BodyRoom>,
+    /// The body's share of the memory limit.
+    reservation: Option<Reservation>,
 }
 
-/// A body of any type.
+/// A type-erased body.
 pub(super) type Boxed = Pin<Box<dyn http_body::Body<Data = Bytes, Error = BoxError> + Send>>;
 
 enum Kind<B> {
-    /// As it comes.
+    /// A body that is passed through unchanged.
     Passed(B),
-    /// The same, when its type was forgotten: such as a reader of a response that is shared.
+    /// A type-erased body, such as a reader of a shared response.
     Boxed(Boxed),
-    /// What was read of one, and the rest.
-    Begun(Box<(VecDeque<Bytes>, B)>),
-    /// All of it. Trailers are rare, and bodies are moved often.
+    /// The chunks that were already read from a body, followed by its remainder.
+    Partial(Box<(VecDeque<Bytes>, B)>),
+    /// A complete body. The trailers are boxed, because they are rare and bodies are moved often.
     Whole(Bytes, Option<Box<HeaderMap>>),
-    /// As it comes, while it is collected.
-    Piped(Box<Outlet<B>>),
-    /// It broke off.
+    /// A body that is streamed to the client while it is collected for the store.
+    Piped(Box<PipeReader<B>>),
+    /// A body that failed.
     Broken(Option<BoxError>),
 }
 
 impl<B> Body<B> {
     fn of(kind: Kind<B>) -> Self {
-        Self { kind, room: None }
+        Self { kind, reservation: None }
     }
 
     pub(super) fn passed(body: B) -> Self {
@@ -69,12 +69,12 @@ impl<B> Body<B> {
         Self::of(Kind::Whole(bytes, trailers.map(Box::new)))
     }
 
-    pub(super) fn piped(outlet: Outlet<B>) -> Self {
-        Self::of(Kind::Piped(Box::new(outlet)))
+    pub(super) fn piped(pipe_reader: PipeReader<B>) -> Self {
+        Self::of(Kind::Piped(Box::new(pipe_reader)))
     }
 
-    pub(super) fn with(mut self, room: BodyRoom) -> Self {
-        self.room = Some(room);
+    pub(super) fn with(mut self, reservation: Reservation) -> Self {
+        self.reservation = Some(reservation);
         self
     }
 }
@@ -90,16 +90,16 @@ impl<B: HttpBody> http_body::Body for Body<B> {
     type Error = BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
-        let Self { kind, room } = &mut *self;
+        let Self { kind, reservation } = &mut *self;
         match kind {
             Kind::Passed(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
             Kind::Boxed(body) => body.as_mut().poll_frame(cx),
-            Kind::Begun(begun) => {
-                let (start, rest) = &mut **begun;
+            Kind::Partial(partial) => {
+                let (start, rest) = &mut **partial;
                 if let Some(bytes) = start.pop_front() {
                     return Poll::Ready(Some(Ok(Frame::data(bytes))));
                 }
-                *room = None;
+                *reservation = None;
                 Pin::new(rest).poll_frame(cx).map_err(Into::into)
             }
             Kind::Whole(bytes, _) if !bytes.is_empty() => {
@@ -108,7 +108,7 @@ impl<B: HttpBody> http_body::Body for Body<B> {
             Kind::Whole(_, trailers) => {
                 Poll::Ready(trailers.take().map(|it| Ok(Frame::trailers(*it))))
             }
-            Kind::Piped(outlet) => outlet.poll_frame(cx),
+            Kind::Piped(pipe_reader) => pipe_reader.poll_frame(cx),
             Kind::Broken(error) => Poll::Ready(error.take().map(Err)),
         }
     }
@@ -117,9 +117,9 @@ impl<B: HttpBody> http_body::Body for Body<B> {
         match &self.kind {
             Kind::Passed(body) => body.is_end_stream(),
             Kind::Boxed(body) => body.is_end_stream(),
-            Kind::Begun(begun) => begun.0.is_empty() && begun.1.is_end_stream(),
+            Kind::Partial(partial) => partial.0.is_empty() && partial.1.is_end_stream(),
             Kind::Whole(bytes, trailers) => bytes.is_empty() && trailers.is_none(),
-            Kind::Piped(outlet) => outlet.is_over(),
+            Kind::Piped(pipe_reader) => pipe_reader.is_over(),
             Kind::Broken(error) => error.is_none(),
         }
     }
@@ -128,8 +128,8 @@ impl<B: HttpBody> http_body::Body for Body<B> {
         match &self.kind {
             Kind::Passed(body) => body.size_hint(),
             Kind::Boxed(body) => body.size_hint(),
-            Kind::Begun(begun) => {
-                let (start, rest) = &**begun;
+            Kind::Partial(partial) => {
+                let (start, rest) = &**partial;
                 let read = start.iter().map(|bytes| bytes.len() as u64).sum();
                 let (rest, mut hint) = (rest.size_hint(), SizeHint::new());
                 hint.set_lower(rest.lower().saturating_add(read));
@@ -139,7 +139,7 @@ impl<B: HttpBody> http_body::Body for Body<B> {
                 hint
             }
             Kind::Whole(bytes, None) => SizeHint::with_exact(bytes.len() as u64),
-            // With an exact length, HTTP/1.1 would have no place for the trailers.
+            // HTTP/1.1 can't send trailers after a body with an exact length.
             Kind::Whole(bytes, Some(_)) => {
                 let mut hint = SizeHint::new();
                 hint.set_lower(bytes.len() as u64);
@@ -156,11 +156,11 @@ impl<B> fmt::Debug for Body<B> {
     }
 }
 
-/// What was read of a body.
-pub(super) enum Gathered<B> {
+/// The result of reading a body.
+pub(super) enum Collected<B> {
     Whole(Bytes, Option<HeaderMap>),
-    /// What was read until a limit was reached, and the rest.
-    Begun(Vec<Bytes>, B, Limit),
+    /// The chunks that were read before a limit was reached, and the remainder.
+    Partial(Vec<Bytes>, B, Limit),
     Broken(BoxError),
 }
 
@@ -170,88 +170,94 @@ pub(super) enum Limit {
     Memory,
 }
 
-impl<B> Gathered<B> {
-    /// The same body again, from its beginning.
+impl<B> Collected<B> {
+    /// Returns a body that yields the same frames from the start.
     pub fn into_body(self) -> Body<B> {
         match self {
             Self::Whole(bytes, trailers) => Body::whole(bytes, trailers),
-            Self::Begun(start, rest, _) => Body::of(Kind::Begun(Box::new((start.into(), rest)))),
+            Self::Partial(start, rest, _) => {
+                Body::of(Kind::Partial(Box::new((start.into(), rest))))
+            }
             Self::Broken(error) => Body::of(Kind::Broken(Some(error))),
         }
     }
 }
 
-/// Reads all of a body, if it isn't longer than `most`, and there is room for it. Each piece is told as it comes.
-pub(super) async fn gather<B: HttpBody>(
+/// Reads a whole body, unless it exceeds `max_len` or the memory limit. Calls `on_chunk` for each
+/// chunk as it arrives.
+pub(super) async fn read_limited<B: HttpBody>(
     mut body: B,
-    most: usize,
-    room: &mut BodyRoom,
-    tell: impl Fn(&Bytes),
-) -> Gathered<B> {
+    max_len: usize,
+    reservation: &mut Reservation,
+    on_chunk: impl Fn(&Bytes),
+) -> Collected<B> {
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    if announced > most {
-        return Gathered::Begun(Vec::new(), body, Limit::Length);
+    if announced > max_len {
+        return Collected::Partial(Vec::new(), body, Limit::Length);
     }
-    let (mut read, mut len) = (Joined::default(), 0);
+    let (mut read, mut len) = (Concatenation::default(), 0);
     while !body.is_end_stream() {
         let frame = match poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
             None => break,
             Some(Ok(frame)) => frame,
-            Some(Err(error)) => return Gathered::Broken(error.into()),
+            Some(Err(error)) => return Collected::Broken(error.into()),
         };
         match frame.into_data() {
             Ok(bytes) => {
-                tell(&bytes);
+                on_chunk(&bytes);
                 len += bytes.len();
-                // By what has come, and not by what was announced, which costs a client nothing.
+                // The reservation follows the received bytes, because announcing a large body costs
+                // a client nothing.
                 let expected = len.max(announced.min(2 * len));
-                if len > most {
-                    return Gathered::Begun(read.and(bytes), body, Limit::Length);
+                if len > max_len {
+                    return Collected::Partial(read.and(bytes), body, Limit::Length);
                 }
-                if !room.grow(expected) {
-                    return Gathered::Begun(read.and(bytes), body, Limit::Memory);
+                if !reservation.grow(expected) {
+                    return Collected::Partial(read.and(bytes), body, Limit::Memory);
                 }
                 read.push(bytes, (len <= announced).then_some(expected));
             }
-            Err(last) => return Gathered::Whole(read.into_bytes(), last.into_trailers().ok()),
+            Err(last) => return Collected::Whole(read.into_bytes(), last.into_trailers().ok()),
         }
     }
-    Gathered::Whole(read.into_bytes(), None)
+    Collected::Whole(read.into_bytes(), None)
 }
 
-/// Pieces as one. A single piece stays as it is. Others are copied at once, since each may hold a connection's whole buffer.
+/// Concatenates chunks. A single chunk isn't copied. Several are copied immediately, because each
+/// may keep a connection's whole read buffer alive.
 #[derive(Default)]
-struct Joined {
+struct Concatenation {
     only: Bytes,
     all: Vec<u8>,
 }
 
-impl Joined {
-    /// `expected`: how long it will be at least, if that is known.
-    fn push(&mut self, piece: Bytes, expected: Option<usize>) {
+impl Concatenation {
+    /// Appends a chunk. `expected` is a lower bound on the final length, if one is known.
+    fn push(&mut self, chunk: Bytes, expected: Option<usize>) {
         if self.only.is_empty() && self.all.is_empty() {
-            self.only = piece;
+            self.only = chunk;
             return;
         }
-        let is_full = self.all.capacity() - self.all.len() < self.only.len() + piece.len();
+        let is_full = self.all.capacity() - self.all.len() < self.only.len() + chunk.len();
         if let Some(expected) = expected.filter(|_| is_full) {
             self.all.reserve_exact(expected - self.all.len());
         }
         self.all.extend_from_slice(&std::mem::take(&mut self.only));
-        self.all.extend_from_slice(&piece);
+        self.all.extend_from_slice(&chunk);
     }
 
     fn into_bytes(self) -> Bytes {
         if self.all.is_empty() { self.only } else { self.all.into_boxed_slice().into() }
     }
 
-    /// All that was read, and this piece behind it.
-    fn and(self, piece: Bytes) -> Vec<Bytes> {
-        [self.into_bytes(), piece].into_iter().filter(|it| !it.is_empty()).collect()
+    /// Returns the bytes read so far, followed by `chunk`.
+    fn and(self, chunk: Bytes) -> Vec<Bytes> {
+        [self.into_bytes(), chunk].into_iter().filter(|it| !it.is_empty()).collect()
     }
 }
 
-/// A stream of events may have no end, and so can't be waited for. It is made for the client that opened it: its first event may name a session.
+/// Returns whether a response is an event stream. Such a stream may never end, so it can't be
+/// awaited. It is also specific to its client: its first event may name a session.
 pub fn is_endless(headers: &HeaderMap) -> bool {
     let endless = ["text/event-stream", "multipart/x-mixed-replace"];
     headers.get(CONTENT_TYPE).is_some_and(|kind| is_type(kind.as_bytes(), &endless))

@@ -1,7 +1,8 @@
-//! Which origins may read a response that wasn't made for this request (CORS).
+//! Adds CORS headers to responses that the inner service didn't produce for this request.
 //!
-//! The inner service says so, for each origin. A replay has what it said to the same origin, and a refusal has nothing. So the layer
-//! asks it by a preflight request, as a browser does.
+//! The inner service decides per origin whether a response may be read. A replay has its headers
+//! only for the original origin, and a rejection has none. The layer therefore sends it a preflight
+//! request, as a browser would.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -17,26 +18,28 @@ use super::preflight::grant;
 use crate::http::headers::is_grant;
 use crate::http::record::read;
 
-/// Whether the inner service is asked. One that knows nothing of CORS may take the question for an order.
+/// Decides whether preflight requests are sent. A service without CORS support might execute one as
+/// a real request, so by default they start only after it has granted an origin.
 #[derive(Clone, Default)]
-pub(super) struct Asking {
+pub(super) struct PreflightPolicy {
     pub chosen: Option<bool>,
     has_granted: Arc<AtomicBool>,
 }
 
-impl Asking {
+impl PreflightPolicy {
     pub fn is_on(&self) -> bool {
         self.chosen.unwrap_or_else(|| self.has_granted.load(Relaxed))
     }
 
-    /// From a response of the inner service.
+    /// Enables preflight requests if a response of the inner service grants an origin.
     pub fn learn(&self, response: &HeaderMap) {
         if !self.is_on() && response.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN) {
             self.has_granted.store(true, Relaxed);
         }
     }
 
-    /// From a record, which another process may have written.
+    /// Enables preflight requests if a stored response, possibly from another process, has CORS
+    /// headers.
     pub fn learn_from(&self, data: &[u8]) {
         if !self.is_on()
             && read(200, data).is_ok_and(|it| it.fields.iter().any(|it| is_grant(it.0)))
@@ -46,22 +49,28 @@ impl Asking {
     }
 }
 
-/// Gives a response that takes the place of the inner service's what that said to the same origin.
-pub(super) fn inherit(said: &HeaderMap, headers: &mut HeaderMap) {
-    for (name, value) in said.iter().filter(|(name, _)| is_grant(name.as_ref()) || *name == VARY) {
+/// Copies the CORS and `Vary` headers of the inner service's response to its replacement.
+pub(super) fn inherit(upstream: &HeaderMap, headers: &mut HeaderMap) {
+    for (name, value) in
+        upstream.iter().filter(|(name, _)| is_grant(name.as_ref()) || *name == VARY)
+    {
         headers.append(name.clone(), value.clone());
     }
 }
 
-/// Gives a response the headers that the inner service answers the preflight request with. If it fails, there are none.
-pub(super) async fn ask<S, B, R>(inner: &mut S, preflight: Request<()>, headers: &mut HeaderMap)
-where
+/// Sends a preflight request to the inner service, and adds the granted headers to `headers`. Adds
+/// none if the request fails.
+pub(super) async fn send_preflight<S, B, R>(
+    inner: &mut S,
+    preflight: Request<()>,
+    headers: &mut HeaderMap,
+) where
     S: Service<Request<Body<B>>, Response = Response<R>>,
 {
     if poll_fn(|cx| inner.poll_ready(cx)).await.is_err() {
         return;
     }
-    if let Ok(said) = inner.call(preflight.map(|()| Body::from(Bytes::new()))).await {
-        grant(&said, headers);
+    if let Ok(upstream) = inner.call(preflight.map(|()| Body::from(Bytes::new()))).await {
+        grant(&upstream, headers);
     }
 }

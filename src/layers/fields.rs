@@ -1,10 +1,10 @@
-//! Headers that are lists.
+//! Helpers for headers whose values are comma-separated lists.
 
 use ::http::header::{CONTENT_LENGTH, TRAILER};
 use ::http::{HeaderMap, HeaderName, HeaderValue};
 
-/// Says in a head which trailers come. hyper sends no others in HTTP/1.1, and those only behind a body in chunks, which has no
-/// length.
+/// Declares the trailers in the `Trailer` header, and removes `Content-Length`. Over HTTP/1.1,
+/// hyper sends only declared trailers, and only after a chunked body.
 pub(super) fn announce(headers: &mut HeaderMap, trailers: Option<&HeaderMap>) {
     let Some(trailers) = trailers else { return };
     let names: Vec<_> = trailers.keys().map(HeaderName::as_str).collect();
@@ -14,7 +14,8 @@ pub(super) fn announce(headers: &mut HeaderMap, trailers: Option<&HeaderMap>) {
     headers.remove(CONTENT_LENGTH);
 }
 
-/// The members of a header, in all its lines. A comma between quotes parts nothing.
+/// Returns the members of a list header from all its lines. Commas within quotes don't separate
+/// members.
 pub fn list(headers: &HeaderMap, name: &HeaderName) -> Vec<String> {
     let mut members = Vec::new();
     for line in headers.get_all(name) {

@@ -1,6 +1,7 @@
-//! A body that was kept with gzip, for a client that can't read that.
+//! Decompresses a stored gzip body for a client that doesn't accept gzip.
 //!
-//! It is unpacked while the client reads it, so a small record that unpacks to a large body takes no memory.
+//! The body is decompressed as the client reads it, so a small record that expands to a large body
+//! needs little memory.
 
 use std::io::Read;
 use std::pin::Pin;
@@ -15,13 +16,13 @@ use http_body::Frame;
 use super::fields::list;
 use super::{Body, BoxError, Polled};
 
-/// The longest piece that is given at once.
-const PIECE: u64 = 32 << 10;
+/// Maximum length of a decompressed chunk.
+const MAX_CHUNK_LEN: u64 = 32 << 10;
 
-/// Whether a request says that its client can read gzip.
+/// Returns whether a request accepts gzip.
 pub(super) fn is_accepted(request: &HeaderMap) -> bool {
     let codings = list(request, &ACCEPT_ENCODING);
-    let says = |names: &[&str]| {
+    let accepts = |names: &[&str]| {
         codings.iter().find_map(|member| {
             let (coding, weight) = member.split_once(';').unwrap_or((member, ""));
             let is_meant = names.iter().any(|name| coding.trim().eq_ignore_ascii_case(name));
@@ -30,16 +31,16 @@ pub(super) fn is_accepted(request: &HeaderMap) -> bool {
             is_meant.then_some(weight != Ok(0.0_f32))
         })
     };
-    says(&["gzip", "x-gzip"]).or_else(|| says(&["*"])).unwrap_or(false)
+    accepts(&["gzip", "x-gzip"]).or_else(|| accepts(&["*"])).unwrap_or(false)
 }
 
-/// Whether a response has gzip, and no other coding.
+/// Returns whether gzip is a response's only content coding.
 pub(super) fn is_zipped(response: &HeaderMap) -> bool {
     let codings = list(response, &CONTENT_ENCODING);
     matches!(&codings[..], [only] if ["gzip", "x-gzip"].iter().any(|it| only.eq_ignore_ascii_case(it)))
 }
 
-/// The same response, unpacked.
+/// Returns the response with a decompressed body.
 pub(super) fn gunzip<B>(
     response: Response<Bytes>,
     trailers: Option<HeaderMap>,
@@ -48,36 +49,36 @@ pub(super) fn gunzip<B>(
     head.headers.remove(CONTENT_ENCODING);
     head.headers.remove(ACCEPT_RANGES);
     head.headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
-    let unpacked = Unpacked { packed: Some(MultiGzDecoder::new(body.reader())), trailers };
-    Response::from_parts(head, Body::boxed(Box::pin(unpacked)))
+    let decompressed = Decompressed { decoder: Some(MultiGzDecoder::new(body.reader())), trailers };
+    Response::from_parts(head, Body::boxed(Box::pin(decompressed)))
 }
 
-struct Unpacked {
-    /// `None`: all of it was read.
-    packed: Option<MultiGzDecoder<buf::Reader<Bytes>>>,
+struct Decompressed {
+    /// `None` after the end of the input, or an error.
+    decoder: Option<MultiGzDecoder<buf::Reader<Bytes>>>,
     trailers: Option<HeaderMap>,
 }
 
-impl http_body::Body for Unpacked {
+impl http_body::Body for Decompressed {
     type Data = Bytes;
     type Error = BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Polled {
-        let mut piece = Vec::new();
-        if let Some(packed) = &mut self.packed {
-            let read = packed.take(PIECE).read_to_end(&mut piece);
-            if piece.is_empty() || read.is_err() {
-                self.packed = None;
+        let mut chunk = Vec::new();
+        if let Some(decoder) = &mut self.decoder {
+            let read = decoder.take(MAX_CHUNK_LEN).read_to_end(&mut chunk);
+            if chunk.is_empty() || read.is_err() {
+                self.decoder = None;
             }
             if let Err(error) = read {
                 self.trailers = None;
                 return Poll::Ready(Some(Err(error.into())));
             }
         }
-        Poll::Ready(if piece.is_empty() {
+        Poll::Ready(if chunk.is_empty() {
             self.trailers.take().map(Frame::trailers).map(Ok)
         } else {
-            Some(Ok(Frame::data(piece.into())))
+            Some(Ok(Frame::data(chunk.into())))
         })
     }
 }
@@ -87,8 +88,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_can_read_gzip() {
-        for (accepted, says) in [
+    fn accept_encoding_decides_gzip_support() {
+        for (accepted, accepts) in [
             (false, None),
             (true, Some("gzip")),
             (true, Some("br, X-GZIP;q=0.5")),
@@ -100,8 +101,13 @@ mod tests {
             (false, Some("identity")),
             (false, Some("")),
         ] {
-            let says = says.map(|says| (ACCEPT_ENCODING, HeaderValue::from_static(says)));
-            assert_eq!(is_accepted(&HeaderMap::from_iter(says.clone())), accepted, "{says:?}");
+            let accepts =
+                accepts.map(|accepts| (ACCEPT_ENCODING, HeaderValue::from_static(accepts)));
+            assert_eq!(
+                is_accepted(&HeaderMap::from_iter(accepts.clone())),
+                accepted,
+                "{accepts:?}"
+            );
         }
     }
 }

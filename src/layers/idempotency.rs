@@ -1,4 +1,4 @@
-//! `Idempotency-Key` as a layer.
+//! The tower layer for `Idempotency-Key`.
 
 use std::any::Any;
 use std::fmt;
@@ -14,15 +14,15 @@ use tower_service::Service;
 
 use super::allow_key::{allow_key, take_key};
 use super::background::Background;
-use super::body::{Gathered, Limit, gather};
-use super::execution::{BegunExecution, execute};
+use super::body::{Collected, Limit, read_limited};
+use super::execution::{StartedExecution, execute};
 use super::fields::announce;
 use super::inner::{Inner, take_ready};
-use super::replay::{self, TakenRoom};
+use super::replay::{self, ReplayReservation};
 use super::settings::{Executed, LayerSettings};
 use super::{
-    Answer, Body, HttpBody, Memory, Step, StepObserver, Task, asked, can_be_asked, cors, gunzip,
-    options, preflight, telemetry,
+    Answer, Body, HttpBody, Memory, Step, StepObserver, Task, cors, gunzip, knows_original_uri,
+    options, original_uri, preflight, telemetry,
 };
 use crate::asynchronous::StoreBegin;
 use crate::error::{Error, ErrorKind};
@@ -32,23 +32,23 @@ use crate::table::Role;
 
 /// Executes requests with the same `Idempotency-Key` once, by the rules of an [`Idempotency`].
 ///
-/// The inner service finds an [`Execution`](crate::http::Execution) in the extensions of a request with a key.
-/// The body of such a request is read before it is passed on; requests without a key stream through, whatever
-/// their size.
+/// A request with a key reaches the inner service with a buffered body, and with an
+/// [`Execution`](crate::http::Execution) in its extensions. Requests without a key are streamed
+/// through, whatever their size.
 ///
-/// On tokio, an execution goes on when its client leaves, and its response is kept for the retry. Await
-/// [`layers::finished`](super::finished) when your server has stopped, or such an execution is cut off and retries get 409
-/// `outcome-unknown`.
+/// On tokio, an execution continues when its client disconnects, and its response is stored for the
+/// retry. Await [`layers::finished`](super::finished) after your server has stopped. Otherwise such
+/// an execution is cancelled, and retries get 409 `outcome-unknown`.
 ///
-/// A page of another origin may send a key wherever it may send the rest of its request: what the inner service
-/// answers to a preflight request (`OPTIONS`) gets the key's header.
+/// A cross-origin page may send a key wherever it may send the rest of its request: the layer adds
+/// the key's header to the inner service's response to a preflight request (`OPTIONS`).
 ///
 /// | option | default |
 /// |-|-|
 /// | [`at_most_once`](Self::at_most_once), [`hold`](Self::hold) | off |
-/// | [`errors`](Self::errors) | each may have happened after the request was executed |
+/// | [`errors`](Self::errors) | after any error, the request may have been executed |
 /// | [`spawn`](Self::spawn) | tokio's |
-/// | [`preflight`](Self::preflight) | on, once the inner service has answered another origin |
+/// | [`preflight`](Self::preflight) | on, once the inner service has granted another origin |
 /// | [`memory`](Self::memory) | 1 GiB |
 ///
 /// ```
@@ -71,17 +71,17 @@ pub struct IdempotencyLayer {
 }
 
 impl IdempotencyLayer {
-    /// With these rules, over their table.
+    /// Creates a layer that uses these rules and their table.
     pub fn new(idempotency: impl Into<Arc<Idempotency>>) -> Self {
         let settings = LayerSettings {
             idempotency: idempotency.into(),
             at_most_once: false,
             hold: false,
             repeats_failures: false,
-            judge: None,
+            classify: None,
             spawn: None,
             running: Arc::default(),
-            preflight: cors::Asking::default(),
+            preflight: cors::PreflightPolicy::default(),
             memory: Memory::default(),
             observer: StepObserver::default(),
         };
@@ -94,68 +94,73 @@ impl IdempotencyLayer {
     }
 
     options! {
-        /// Never executes a request again that may have been executed: for payments, orders and whatever else costs money.
-        /// After a 500, a crash, a lost connection or a response that broke off, retries get 409 `outcome-unknown` until
-        /// somebody has decided. Such a key has no ttl. The rules have the same option:
+        /// Never repeats a request that may have been executed. Use this for payments and orders.
+        /// After a 500, a crash, a lost connection or a truncated response, retries get 409
+        /// `outcome-unknown` until an operator decides the outcome. Such a key doesn't expire. The
+        /// rules have the same option:
         /// [`Builder::at_most_once`](crate::http::Builder::at_most_once).
         at_most_once: bool,
-        /// Less than [`at_most_once`](Self::at_most_once): after [`Executed::Unknown`], an error or a panic of the inner
-        /// service, retries get 409 `outcome-unknown` for the table's ttl. Off: the next one executes it. A complete 500 is an
-        /// answer: the next request executes it again in both cases.
+        /// A weaker form of [`at_most_once`](Self::at_most_once). After [`Executed::Unknown`], an
+        /// error or a panic of the inner service, retries get 409 `outcome-unknown` for the table's
+        /// TTL. Without this option, the next retry is executed. A complete 500 response allows
+        /// another execution in both cases.
         ///
-        /// What becomes of the keys of a process that died is the table's
-        /// [`on_lease_expired`](crate::idempotency::Builder::on_lease_expired).
+        /// The table's [`on_lease_expired`](crate::idempotency::Builder::on_lease_expired) decides
+        /// what happens to the keys of a process that crashed.
         hold: bool,
-        /// What all bodies together may take that the layer holds. A request that finds no room is answered 503 before it
-        /// is executed; a response that finds none is passed on and isn't kept.
+        /// Limits the total size of the bodies that the layer buffers. At the limit, a request gets
+        /// 503 before it is executed, and a response is forwarded without being stored.
         memory: Memory,
-        /// After a failure that the inner service has answered itself, the next request executes it as another attempt, although
-        /// the table holds what was lost. For our proxy.
+        /// Lets the next request run as another attempt after a failure response from the inner
+        /// service, even if the table blocks lost leads. This is for the `onceflight` proxy.
         #[doc(hidden)]
         repeats_failures: bool,
     }
 
-    /// An inner service may say by itself which origins can read its responses (CORS). So a replay or a refusal that goes to
-    /// another origin than the first response asks it for the headers, by a preflight request (`OPTIONS`). Off: such a response has
-    /// none, and the application's own CORS layer, around this one, adds them.
+    /// Sets whether the layer sends a preflight request (`OPTIONS`) to the inner service, to get
+    /// the CORS headers for a rejection, or for a replay to another origin. If this is off, such
+    /// responses have no CORS headers, and a CORS layer around this one must add them.
     #[must_use]
     pub fn preflight(self, preflight: bool) -> Self {
         self.with(|settings| settings.preflight.chosen = Some(preflight))
     }
 
-    /// Says of an inner service's error whether the request was executed. `E` is the service's error.
+    /// Sets a function that decides from an error of the inner service whether the request was
+    /// executed. `E` is the service's error type.
     #[must_use]
     pub fn errors<E: 'static>(
         self,
-        judge: impl Fn(&E) -> Executed + Send + Sync + 'static,
+        classify: impl Fn(&E) -> Executed + Send + Sync + 'static,
     ) -> Self {
-        let judge = move |error: &dyn Any| error.downcast_ref().map(&judge);
-        self.with(|settings| settings.judge = Some(Arc::new(judge)))
+        let classify = move |error: &dyn Any| error.downcast_ref().map(&classify);
+        self.with(|settings| settings.classify = Some(Arc::new(classify)))
     }
 
-    /// For runtimes other than tokio: has executions go on to their end when their client leaves. Each is a task that this hook
-    /// hands to the runtime, as `|task| drop(tokio::spawn(task))`. Without it, an execution there is cut off with its
-    /// client, and it may have happened.
+    /// Sets a function that spawns tasks, such as `|task| drop(tokio::spawn(task))`, so that
+    /// executions outlive their clients on runtimes other than tokio. Without it, those runtimes
+    /// cancel an execution when its client disconnects, and its outcome is unknown.
     ///
-    /// Where executions go on, a response that doesn't say its length is also streamed to the client while it is collected.
+    /// If executions outlive their clients, a response without a length is also streamed to the
+    /// client while it is collected.
     #[must_use]
     pub fn spawn(self, spawn: impl Fn(Task) + Send + Sync + 'static) -> Self {
         self.with(|settings| settings.spawn = Some(Arc::new(spawn)))
     }
 
-    /// [`layers::finished`](super::finished) for this layer alone, and without a limit: for a program in which other servers go on.
+    /// Like [`layers::finished`](super::finished), but only for this layer and without a timeout.
+    /// Use it if other servers in the program keep running.
     pub fn finished(&self) -> impl Future<Output = ()> + Send + use<> {
         let running = Arc::clone(&self.settings.running);
         async move { running.finished().await }
     }
 
-    /// Calls this for every step of a request with a key.
+    /// Calls `observer` for every step of a request with a key.
     #[must_use]
     pub fn observe(self, observer: impl Fn(Step, &Parts) + Send + Sync + 'static) -> Self {
         self.with(|settings| settings.observer = StepObserver::new(observer))
     }
 
-    /// The rules, and the table.
+    /// Returns the rules and their table.
     pub fn idempotency(&self) -> &Arc<Idempotency> {
         &self.settings.idempotency
     }
@@ -200,7 +205,7 @@ pub struct IdempotencyService<S> {
 }
 
 impl<S> IdempotencyService<S> {
-    /// The rules, and the table.
+    /// Returns the rules and their table.
     pub fn idempotency(&self) -> &Arc<Idempotency> {
         &self.settings.idempotency
     }
@@ -232,13 +237,13 @@ impl<S: Inner<B>, B: HttpBody> Service<Request<B>> for IdempotencyService<S> {
                 Arc::clone(server)
             });
             let is_from_proxy = is_from_proxy(request.headers());
-            let asking = wanted.is_some().then(|| self.settings.preflight.clone());
-            let answer = self.inner.call(request.map(Body::passed));
+            let policy = wanted.is_some().then(|| self.settings.preflight.clone());
+            let future = self.inner.call(request.map(Body::passed));
             return Box::pin(async move {
-                let mut response = answer.await?.map(Body::passed);
+                let mut response = future.await?.map(Body::passed);
                 hide_keep(is_from_proxy, response.headers_mut());
-                if let Some((key, asking)) = wanted.zip(asking) {
-                    asking.learn(response.headers());
+                if let Some((key, policy)) = wanted.zip(policy) {
+                    policy.learn(response.headers());
                     allow_key(&key, response.status(), response.headers_mut());
                 }
                 Ok(match first {
@@ -249,13 +254,13 @@ impl<S: Inner<B>, B: HttpBody> Service<Request<B>> for IdempotencyService<S> {
         };
         let (inner, settings) = (take_ready(&mut self.inner), Arc::clone(&self.settings));
         let span = telemetry::of("idempotency", &request);
-        let answer = answer(settings, inner, request, key);
-        Box::pin(telemetry::answering("idempotency", span, answer))
+        let future = respond(settings, inner, request, key);
+        Box::pin(telemetry::instrument_response("idempotency", span, future))
     }
 }
 
-/// Answers a request with a key, or one that lacks it.
-async fn answer<S: Inner<B>, B: HttpBody>(
+/// Responds to a request that has a key, or lacks a required one.
+async fn respond<S: Inner<B>, B: HttpBody>(
     settings: Arc<LayerSettings>,
     mut inner: S,
     request: Request<B>,
@@ -274,7 +279,7 @@ async fn answer<S: Inner<B>, B: HttpBody>(
             let is_granted = reply.headers().contains_key(ACCESS_CONTROL_ALLOW_ORIGIN);
             if let Some(preflight) = preflight.filter(|_| !is_granted && settings.preflight.is_on())
             {
-                cors::ask(&mut inner, preflight, reply.headers_mut()).await;
+                cors::send_preflight(&mut inner, preflight, reply.headers_mut()).await;
             }
             return Ok(replay::to_client(*reply, reads_gzip));
         }
@@ -283,95 +288,99 @@ async fn answer<S: Inner<B>, B: HttpBody>(
     let client_left = background.as_ref().map(|background| background.client_left.clone());
     let execution = execute(Arc::clone(&settings), inner, begun, client_left);
     let Some(background) = background else { return Ok(execution.await?.response) };
-    background.attend(execution).await.unwrap_or_else(|| {
+    background.run_to_completion(execution).await.unwrap_or_else(|| {
         let lost = Problem::NoResponse(StatusCode::INTERNAL_SERVER_ERROR);
         Ok(settings.idempotency.refuse(&to, &lost).map(|text| Body::from(Bytes::from(text))))
     })
 }
 
-/// Reads a request, and leads; or says what it is answered.
+/// Reads a request, and claims its key. Returns the lead, or the replay or rejection to send
+/// instead.
 async fn begin<B: HttpBody>(
     settings: &LayerSettings,
     request: Request<B>,
     key: String,
     to: &Recipient,
-) -> Result<BegunExecution<B>, Box<Response<Vec<u8>>>> {
+) -> Result<StartedExecution<B>, Box<Response<Vec<u8>>>> {
     let server = &settings.idempotency;
-    if !can_be_asked::<B>() {
+    if !knows_original_uri::<B>() {
         let why = "the layer doesn't know this version of axum, whose nested routers hide which URL was asked for; upgrade onceflight";
         let error = Error::new(ErrorKind::Unsupported, why);
         log::error!(target: "onceflight", "{error}");
         return Err(Box::new(server.refused(to, &Problem::Unavailable, error)));
     }
     let (head, body) = request.into_parts();
-    let refuse = |problem| Err(Box::new(server.refuse(to, &problem)));
-    let (mut room, most) = (settings.memory.room(), server.rules.max_request);
-    // Trailers are no part of the payload, as headers aren't: a retry may have a new signature or time in them.
-    let (body, trailers) = match gather(body, most, &mut room, |_| {}).await {
-        Gathered::Whole(bytes, trailers) => (bytes, trailers),
-        Gathered::Begun(read, rest, Limit::Length) => {
+    let reject = |problem| Err(Box::new(server.refuse(to, &problem)));
+    let (mut reservation, max_len) = (settings.memory.reservation(), server.rules.max_request);
+    // Like headers, trailers aren't part of the payload: a retry may have a new signature or
+    // timestamp in them.
+    let (body, trailers) = match read_limited(body, max_len, &mut reservation, |_| {}).await {
+        Collected::Whole(bytes, trailers) => (bytes, trailers),
+        Collected::Partial(read, rest, Limit::Length) => {
             let read = read.iter().map(Bytes::len).sum();
             let announced = usize::try_from(rest.size_hint().lower()).unwrap_or(usize::MAX);
-            return refuse(Problem::RequestTooLarge { len: announced.max(read), most });
+            return reject(Problem::RequestTooLarge { len: announced.max(read), most: max_len });
         }
-        Gathered::Begun(.., Limit::Memory) => return refuse(Problem::Overloaded),
-        Gathered::Broken(_) => return refuse(Problem::RequestIncomplete),
+        Collected::Partial(.., Limit::Memory) => return reject(Problem::Overloaded),
+        Collected::Broken(_) => return reject(Problem::RequestIncomplete),
     };
-    // Before it is begun: a response that there is no room for is lost to those who retry.
-    if settings.memory.is_spent() {
-        return refuse(Problem::Overloaded);
+    // This is checked before the claim, because retries can't get a response that didn't fit in
+    // memory.
+    if settings.memory.is_exhausted() {
+        return reject(Problem::Overloaded);
     }
     let request = Request::from_parts(head, body);
-    let path = asked(request.uri(), request.extensions()).path();
+    let path = original_uri(request.uri(), request.extensions()).path();
     let keyed = server.keyed(key, &request, path);
     let (mut head, body) = request.into_parts();
-    settings.observer.tell(Step::Asks, &head);
-    let asking = server.request(&keyed);
-    let asking = if settings.at_most_once { asking.at_most_once() } else { asking };
-    let begun = asking.begin_async().await;
-    let (role, kept) = match begun {
+    settings.observer.notify(Step::Asks, &head);
+    let claim = server.request(&keyed);
+    let claim = if settings.at_most_once { claim.at_most_once() } else { claim };
+    let begun = claim.begin_async().await;
+    let (role, stored) = match begun {
         Ok(StoreBegin::Lead(lead)) => {
-            settings.observer.tell(Step::Leads, &head);
+            settings.observer.notify(Step::Leads, &head);
             let (warning, keyed) = (keyed.warning(), Arc::new(keyed));
             announce(&mut head.headers, trailers.as_ref());
-            let request = Request::from_parts(head, Body::whole(body, trailers).with(room));
-            return Ok(BegunExecution { lead, keyed, request, warning });
+            let request = Request::from_parts(head, Body::whole(body, trailers).with(reservation));
+            return Ok(StartedExecution { lead, keyed, request, warning });
         }
-        Ok(StoreBegin::Shared(kept)) => (Role::Shared, kept),
-        Ok(StoreBegin::Replayed(kept)) => {
-            settings.observer.tell(Step::Replays, &head);
-            (Role::Replayed, kept)
+        Ok(StoreBegin::Shared(stored)) => (Role::Shared, stored),
+        Ok(StoreBegin::Replayed(stored)) => {
+            settings.observer.notify(Step::Replays, &head);
+            (Role::Replayed, stored)
         }
-        // Not by us: another program with the same keys doesn't share.
-        Ok(StoreBegin::Bypass) => return refuse(Problem::InProgress),
+        // This layer never declines to share, but another program with the same keys may.
+        Ok(StoreBegin::Bypass) => return reject(Problem::InProgress),
         Err(error) => {
             let refused = server.refused(to, &Problem::of(&error), error);
-            return Err(Box::new(name_unknown(server, &keyed, refused).await));
+            return Err(Box::new(attach_record_key(server, &keyed, refused).await));
         }
     };
     if to.origin.is_some() {
-        settings.preflight.learn_from(kept.data());
+        settings.preflight.learn_from(stored.data());
     }
-    let mut reply = server.replay_for(&keyed, &head.method, &kept);
-    // Each caller has a copy of its own, in place of its request.
-    if !room.resize(reply.body().len()) {
-        return refuse(Problem::Overloaded);
+    let mut reply = server.replay_for(&keyed, &head.method, &stored);
+    // Each caller gets its own copy of the response, which takes over the request's reservation.
+    if !reservation.resize(reply.body().len()) {
+        return reject(Problem::Overloaded);
     }
-    reply.extensions_mut().insert(TakenRoom(Arc::new(room)));
+    reply.extensions_mut().insert(ReplayReservation(Arc::new(reservation)));
     if reply.extensions().get::<Problem>().is_none() {
         reply.extensions_mut().insert(role);
     }
-    Err(Box::new(name_unknown(server, &keyed, reply).await))
+    Err(Box::new(attach_record_key(server, &keyed, reply).await))
 }
 
-/// Has a refusal say which record waits for an operator, if one does: as a `RecordKey` in its extensions.
-async fn name_unknown(
+/// Adds the `RecordKey` of the undecided record to the extensions of an `outcome-unknown`
+/// rejection.
+async fn attach_record_key(
     server: &Idempotency,
     keyed: &Keyed,
     mut reply: Response<Vec<u8>>,
 ) -> Response<Vec<u8>> {
     if reply.extensions().get() == Some(&Problem::OutcomeUnknown) {
-        // It may have an earlier name: an older release has stored it, or its customer had another cookie.
+        // The record may have another name, from an earlier release or a previous cookie.
         let found = server.locate(keyed).await;
         if let Some(record) = found.or_else(|| keyed.record().ok()) {
             reply.extensions_mut().insert(record);

@@ -1,18 +1,18 @@
-//! The service inside of a layer.
+//! The bounds on the service that a layer wraps.
 
 use ::http::{Request, Response};
 use tower_service::Service;
 
 use super::{Body, HttpBody};
 
-/// What the layers ask of a service. Every service that can be cloned, and takes and gives the bodies of HTTP, has it by
-/// itself.
+/// A service that the layers can wrap. It is implemented for every cloneable service that takes and
+/// returns HTTP bodies.
 ///
 /// ```
 /// use onceflight::layers::{CoalesceLayer, CoalesceService, HttpBody, Inner};
 /// use tower_layer::Layer;
 ///
-/// /// Has identical requests to any service answered by one.
+/// /// Coalesces identical requests to any service.
 /// fn once<S: Inner<B>, B: HttpBody>(service: S) -> CoalesceService<S> {
 ///     CoalesceLayer::new().layer(service)
 /// }
@@ -23,7 +23,7 @@ pub trait Inner<B>:
     + Send
     + 'static
 {
-    /// The body of its responses.
+    /// The body type of the service's responses.
     type Reply: HttpBody;
 }
 
@@ -38,7 +38,7 @@ where
     type Reply = R;
 }
 
-/// The service that was polled until it was ready. A clone stays in its place, and may not be ready.
+/// Takes the service that was polled to readiness, and leaves a clone, which may not be ready.
 pub(super) fn take_ready<S: Clone>(inner: &mut S) -> S {
     let clone = inner.clone();
     std::mem::replace(inner, clone)

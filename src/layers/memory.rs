@@ -1,27 +1,28 @@
-//! Memory for bodies: one account for all that layers hold, so that many large ones at once can't take it all.
+//! A shared limit on the memory of buffered bodies.
 //!
-//! | who takes | up to |
+//! | body | may use |
 //! |-|-|
-//! | the response to an execution with a key | all of it |
-//! | anybody else | three quarters |
+//! | the response to an execution with a key | the whole limit |
+//! | any other | three quarters |
 //!
-//! The last quarter is for what can't be had again: the execution is over, and what isn't kept of its response is lost
-//! to those who retry. All others can be told to come again, or have their response for themselves.
+//! The last quarter is reserved because those responses can't be reproduced: the execution is over,
+//! and retries get only what was stored. Other requests can be rejected, or run without sharing.
 //!
-//! Nobody waits for room: two bodies that are half there would wait for each other.
+//! A reservation never waits for capacity, because two partly buffered bodies could deadlock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// A body of so many bytes isn't counted. A request takes as much without one, and most need no more: they are served
-/// however little is left. A connection with HTTP/2 has hundreds of them, so it can't be more.
-const FREE: usize = 4 << 10;
+/// Bodies up to this length aren't counted, so most requests are served even at the limit. A
+/// request uses about as much memory without a body. The value is small because one HTTP/2
+/// connection can have hundreds of requests.
+const MAX_UNCOUNTED_LEN: usize = 4 << 10;
 
-/// An execution that begins finds so much free, at least.
-const ROOM: usize = 64 << 10;
+/// Minimum available capacity for starting an execution.
+const MIN_AVAILABLE: usize = 64 << 10;
 
-/// A bound for the bodies that layers hold in memory, all together. Clones are the same account: give one to both
-/// layers.
+/// A limit on the total size of the bodies that layers buffer. Clones share the limit, so give one
+/// to each layer.
 ///
 /// Bodies of up to 4 KiB don't count.
 ///
@@ -37,76 +38,78 @@ pub struct Memory(Arc<Account>);
 
 #[derive(Debug)]
 struct Account {
-    most: usize,
+    limit: usize,
     used: AtomicUsize,
 }
 
-/// What one body has of it, given back when it is dropped.
+/// One body's share of the limit, which is released on drop.
 #[derive(Debug)]
-pub(super) struct BodyRoom {
+pub(super) struct Reservation {
     account: Arc<Account>,
     bytes: usize,
-    most: usize,
+    limit: usize,
 }
 
 impl Memory {
-    /// So many bytes.
-    pub fn new(most: usize) -> Self {
-        Self(Arc::new(Account { most, used: AtomicUsize::new(0) }))
+    /// Creates a limit of this many bytes.
+    pub fn new(limit: usize) -> Self {
+        Self(Arc::new(Account { limit, used: AtomicUsize::new(0) }))
     }
 
-    /// In bytes, now.
+    /// Returns the number of bytes in use.
     pub fn used(&self) -> usize {
         self.0.used.load(Relaxed)
     }
 
-    /// In bytes, at most.
+    /// Returns the limit in bytes.
     pub fn limit(&self) -> usize {
-        self.0.most
+        self.0.limit
     }
 
-    /// Whether what is left is for those executions only that have begun.
-    pub(super) fn is_spent(&self) -> bool {
-        self.used().saturating_add(ROOM) > self.usual()
+    /// Returns whether the remaining capacity is reserved for executions that have already started.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.used().saturating_add(MIN_AVAILABLE) > self.general()
     }
 
-    /// For a body, of which nothing is there yet.
-    pub(super) fn room(&self) -> BodyRoom {
-        BodyRoom { account: Arc::clone(&self.0), bytes: 0, most: self.usual() }
+    /// Returns an empty reservation.
+    pub(super) fn reservation(&self) -> Reservation {
+        Reservation { account: Arc::clone(&self.0), bytes: 0, limit: self.general() }
     }
 
-    /// The same, for the response to an execution with a key.
-    pub(super) fn room_for_outcome(&self) -> BodyRoom {
-        let mut room = self.room();
-        room.most = self.0.most;
-        room
+    /// Returns an empty reservation for the response to an execution with a key, which may use the
+    /// whole limit.
+    pub(super) fn reservation_for_outcome(&self) -> Reservation {
+        let mut reservation = self.reservation();
+        reservation.limit = self.0.limit;
+        reservation
     }
 
-    fn usual(&self) -> usize {
-        self.0.most - self.0.most / 4
+    fn general(&self) -> usize {
+        self.0.limit - self.0.limit / 4
     }
 }
 
 impl Default for Memory {
-    /// 1 GiB.
+    /// Returns a limit of 1 GiB.
     fn default() -> Self {
         Self::new(1 << 30)
     }
 }
 
-impl BodyRoom {
-    /// Takes what is missing to so many bytes, and gives nothing back. False: there isn't so much.
+impl Reservation {
+    /// Grows the reservation to at least `bytes`. Returns `false` if that would exceed the limit.
     #[must_use]
     pub fn grow(&mut self, bytes: usize) -> bool {
         bytes <= self.bytes || self.resize(bytes)
     }
 
-    /// Takes or gives back what is missing to so many bytes. False: there isn't so much, and nothing has changed.
+    /// Grows or shrinks the reservation to `bytes`. Returns `false` and changes nothing if that
+    /// would exceed the limit.
     #[must_use]
     pub fn resize(&mut self, bytes: usize) -> bool {
-        let wanted = if bytes <= FREE { 0 } else { bytes };
+        let wanted = if bytes <= MAX_UNCOUNTED_LEN { 0 } else { bytes };
         if let Some(more) = wanted.checked_sub(self.bytes) {
-            let fitting = |used: usize| used.checked_add(more).filter(|&used| used <= self.most);
+            let fitting = |used: usize| used.checked_add(more).filter(|&used| used <= self.limit);
             if more > 0 && self.account.used.fetch_update(Relaxed, Relaxed, fitting).is_err() {
                 return false;
             }
@@ -118,7 +121,7 @@ impl BodyRoom {
     }
 }
 
-impl Drop for BodyRoom {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.account.used.fetch_sub(self.bytes, Relaxed);
     }
@@ -130,37 +133,41 @@ mod tests {
 
     use super::*;
 
-    const MOST: usize = 16 * ROOM;
+    const LIMIT: usize = 16 * MIN_AVAILABLE;
 
     #[test]
     fn small_bodies_are_free_and_the_last_quarter_is_for_outcomes() {
-        let memory = Memory::new(MOST);
-        let (mut usual, mut other) = (memory.room(), memory.room());
-        assert!(usual.resize(11 * ROOM) && !memory.is_spent());
-        assert!(!other.resize(2 * ROOM) && !other.resize(usize::MAX));
-        assert!(usual.resize(12 * ROOM) && !usual.resize(13 * ROOM) && memory.is_spent());
-        assert!(other.resize(FREE));
-        assert_eq!(memory.used(), 12 * ROOM);
-        let mut outcome = memory.room_for_outcome();
-        assert!(outcome.resize(4 * ROOM) && !outcome.resize(5 * ROOM));
-        assert!(usual.resize(2 * ROOM));
+        let memory = Memory::new(LIMIT);
+        let (mut general, mut other) = (memory.reservation(), memory.reservation());
+        assert!(general.resize(11 * MIN_AVAILABLE) && !memory.is_exhausted());
+        assert!(!other.resize(2 * MIN_AVAILABLE) && !other.resize(usize::MAX));
+        assert!(
+            general.resize(12 * MIN_AVAILABLE)
+                && !general.resize(13 * MIN_AVAILABLE)
+                && memory.is_exhausted()
+        );
+        assert!(other.resize(MAX_UNCOUNTED_LEN));
+        assert_eq!(memory.used(), 12 * MIN_AVAILABLE);
+        let mut outcome = memory.reservation_for_outcome();
+        assert!(outcome.resize(4 * MIN_AVAILABLE) && !outcome.resize(5 * MIN_AVAILABLE));
+        assert!(general.resize(2 * MIN_AVAILABLE));
         drop(outcome);
-        assert_eq!(memory.used(), 2 * ROOM);
+        assert_eq!(memory.used(), 2 * MIN_AVAILABLE);
     }
 
     #[test]
-    fn however_many_take_at_once_it_is_never_exceeded() {
-        let memory = Memory::new(MOST);
+    fn concurrent_reservations_never_exceed_the_limit() {
+        let memory = Memory::new(LIMIT);
         thread::scope(|scope| {
             for seed in 0..4 {
                 let memory = &memory;
                 scope.spawn(move || {
-                    for turn in 0..10_000 {
-                        let mut rooms = [(); 4].map(|()| memory.room_for_outcome());
-                        for room in &mut rooms {
-                            let _ = room.resize((2 + (turn + seed) % 7) * ROOM);
+                    for round in 0..10_000 {
+                        let mut reservations = [(); 4].map(|()| memory.reservation_for_outcome());
+                        for reservation in &mut reservations {
+                            let _ = reservation.resize((2 + (round + seed) % 7) * MIN_AVAILABLE);
                         }
-                        assert!(memory.used() <= MOST);
+                        assert!(memory.used() <= LIMIT);
                     }
                 });
             }

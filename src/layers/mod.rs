@@ -1,9 +1,9 @@
-//! Layers of `tower`, for axum, hyper, tonic and whatever else takes them.
+//! `tower` layers for axum, hyper, tonic and other frameworks.
 //!
-//! | layer | what it does |
+//! | layer | purpose |
 //! |-|-|
 //! | [`IdempotencyLayer`] | executes requests with the same `Idempotency-Key` once, by the rules of [`http`](crate::http) |
-//! | [`CoalesceLayer`] | has identical GETs that arrive at the same time answered by one |
+//! | [`CoalesceLayer`] | serves identical concurrent GETs with one call to the inner service |
 //!
 //! ```
 //! use onceflight::IdempotencyTable;
@@ -20,26 +20,20 @@
 //! # Ok::<(), onceflight::Error>(())
 //! ```
 //!
-//! They work on any runtime. On tokio, [`IdempotencyLayer`] has executions go on when their client leaves, and [`finished`] waits for them when
-//! the server has stopped. An inner service gets its requests with a [`Body`], and is cloned for each request.
+//! The layers work on any runtime. On tokio, [`IdempotencyLayer`] continues an execution after its
+//! client disconnects, and [`finished`] waits for such executions at shutdown. The inner service is
+//! cloned for each request, and receives a [`Body`].
 //!
-//! A response's extensions say how it came about:
+//! A response's extensions describe how it was produced:
 //!
-//! | extension | |
+//! | extension | meaning |
 //! |-|-|
-//! | [`Role`](crate::Role) | `Led`, `Shared`, `Replayed`, or `Bypassed`: it is this request's alone. None: no layer had anything to do with it |
-//! | [`Problem`](crate::http::Problem) | the layer refused the request |
-//! | [`Error`](crate::Error) | for the server's log: what the store failed with, or why the request was refused |
+//! | [`Role`](crate::Role) | `Led`, `Shared`, `Replayed`, or `Bypassed` if the response isn't shared. It is absent if no layer was involved |
+//! | [`Problem`](crate::http::Problem) | the layer rejected the request |
+//! | [`Error`](crate::Error) | for the server's log: the store's error, or the reason for the rejection |
 
-// | file | its one idea |
-// |-|-|
-// | `coalesce/` | `CoalesceLayer` |
-// | `idempotency.rs`, `settings.rs` | `IdempotencyLayer`: a request with a key leads, or gets what was kept |
-// | `execution.rs`, `pipe.rs`, `background.rs` | a lead until it is settled; its response on the way; when its client leaves |
-// | `replay.rs`, `gunzip.rs` | a response out of a record |
-// | `cors.rs`, `preflight.rs` | which origins may read such a response |
-// | `allow_key.rs` | pages of other origins may send a key |
-// | `body.rs`, `memory.rs`, `inner.rs`, `fields.rs`, `telemetry.rs` | for both layers |
+// A request with a key passes through `idempotency.rs`, and then `execution.rs` if it leads or
+// `replay.rs` if it doesn't. `coalesce/` handles requests without a key.
 
 mod allow_key;
 mod background;
@@ -80,7 +74,7 @@ pub use inner::Inner;
 pub use memory::Memory;
 pub use settings::Executed;
 
-/// For the program `onceflight`, and for nobody else: this may change with every release.
+/// Items for the `onceflight` binary only. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
     pub use super::body::is_endless;
@@ -91,18 +85,18 @@ pub mod internal {
     use crate::http::headers;
     pub use crate::http::name::unique::is_random_uuid;
 
-    /// A body as a layer passes it on.
+    /// Wraps a body unchanged, as a layer does when it forwards one.
     pub fn passed<B>(body: B) -> super::Body<B> {
         super::Body::passed(body)
     }
 
-    /// What a backend says of the key itself counts more than its status.
+    /// The header in which a backend decides the key's settlement. It overrides the status.
     pub const KEEP: &str = headers::KEEP;
-    /// Tells a backend whether an earlier execution was lost.
+    /// The header that tells a backend whether an earlier execution was lost.
     pub const ATTEMPT: &str = headers::ATTEMPT;
 }
 
-/// Any error.
+/// A type-erased error.
 pub type BoxError = Box<dyn StdError + Send + Sync>;
 
 /// A future that a layer hands to a runtime: see [`IdempotencyLayer::spawn`].
@@ -111,10 +105,11 @@ pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// The future of a layer's response.
 pub type Answer<B, E> = Pin<Box<dyn Future<Output = Result<::http::Response<Body<B>>, E>> + Send>>;
 
-/// What comes of a body next.
+/// The result of polling a body for its next frame.
 type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
-/// What the layers ask of a body. Everything that is one has it by itself; box a body that isn't `Unpin`.
+/// A body that the layers accept. It is implemented for every suitable body; box one that isn't
+/// `Unpin`.
 ///
 /// ```
 /// use onceflight::layers::HttpBody;
@@ -132,7 +127,7 @@ impl<B> HttpBody for B where
 {
 }
 
-/// What a request does next; told as soon as it is certain.
+/// The next step of a request, which is reported as soon as it is decided.
 ///
 /// ```
 /// use onceflight::layers::CoalesceLayer;
@@ -141,21 +136,21 @@ impl<B> HttpBody for B where
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
-    /// It has a key, and asks the store.
+    /// The request has a key, and queries the store.
     Asks,
-    /// It goes to the inner service, for itself and for whoever joins it.
+    /// The request goes to the inner service, and others may share its response.
     Leads,
-    /// It has joined another.
+    /// The request waits for another one.
     Waits,
-    /// It gets a response that was kept.
+    /// The request gets a stored or cached response.
     Replays,
-    /// It goes to the inner service for itself only.
+    /// The request goes to the inner service without sharing its response.
     Alone,
 }
 
 type Observe = dyn Fn(Step, &Parts) + Send + Sync;
 
-/// Is told every step of every request, if there is one.
+/// An optional callback for every step of every request.
 #[derive(Clone, Default)]
 struct StepObserver(Option<Arc<Observe>>);
 
@@ -164,23 +159,24 @@ impl StepObserver {
         Self(Some(Arc::new(observer)))
     }
 
-    fn tell(&self, step: Step, request: &Parts) {
+    fn notify(&self, step: Step, request: &Parts) {
         if let Some(observer) = &self.0 {
             observer(step, request);
         }
     }
 }
 
-/// The URL that the client asked for. Of a nested router, axum takes the prefix from the request's own, and leaves the whole one
-/// in an extension. That has another type in each version of axum.
-fn asked<'r>(uri: &'r Uri, extensions: &'r Extensions) -> &'r Uri {
-    let today = extensions.get().map(|OriginalUri(whole)| whole);
-    let before = || extensions.get().map(|axum_0_7::extract::OriginalUri(whole)| whole);
-    today.or_else(before).unwrap_or(uri)
+/// Returns the URI that the client requested. A nested axum router strips its prefix from the
+/// request's URI, and saves the original in an extension whose type differs between axum versions.
+fn original_uri<'r>(uri: &'r Uri, extensions: &'r Extensions) -> &'r Uri {
+    let current = extensions.get().map(|OriginalUri(whole)| whole);
+    let previous = || extensions.get().map(|axum_0_7::extract::OriginalUri(whole)| whole);
+    current.or_else(previous).unwrap_or(uri)
 }
 
-/// Whether [`asked`] can know it. A version of axum that isn't known here has its own type for the body, too.
-fn can_be_asked<B: 'static>() -> bool {
+/// Returns whether [`original_uri`] is reliable. An unsupported axum version is recognised by its
+/// body type.
+fn knows_original_uri<B: 'static>() -> bool {
     const BODY: &str = "axum_core::body::Body";
     let known = [TypeId::of::<axum::body::Body>(), TypeId::of::<axum_0_7::body::Body>()];
     !type_name::<B>().ends_with(BODY) || known.contains(&TypeId::of::<B>())

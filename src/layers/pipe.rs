@@ -1,7 +1,8 @@
-//! The response to an execution, for a client that reads it while all of it is still being collected.
+//! Streams the response of an execution to its client while it is collected for the store.
 //!
-//! The task of the execution reads the body to its end, whatever the client does, and then settles. Only after that the client
-//! gets the end: a client that has seen a whole response finds it again.
+//! The execution's task reads the whole body, whatever the client does, and then settles the lead.
+//! The client gets the end of the body only after that, so a client that has received a complete
+//! response can rely on its replay.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -11,8 +12,8 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use http_body::{Body as _, Frame};
 
-use super::body::Gathered;
-use super::memory::BodyRoom;
+use super::body::Collected;
+use super::memory::Reservation;
 use super::{Body, HttpBody, Polled, Task};
 use crate::platform::oneshot;
 use crate::platform::sync::Mutex;
@@ -20,50 +21,53 @@ use crate::platform::sync::Mutex;
 type Shared<B> = Arc<Mutex<State<B>>>;
 
 struct State<B> {
-    pieces: VecDeque<Bytes>,
+    chunks: VecDeque<Bytes>,
     end: Option<Body<B>>,
-    /// What the pieces take, until the client has read them or left.
-    room: Option<BodyRoom>,
+    /// The chunks' share of the memory limit, until the client has read them or disconnected.
+    reservation: Option<Reservation>,
     waker: Option<Waker>,
 }
 
-/// The execution's side. If it is dropped without an end, the response has broken off.
-pub(super) struct Inlet<B>(Shared<B>);
+/// The execution's end of the pipe. Dropping it without calling `end` fails the body.
+pub(super) struct PipeWriter<B>(Shared<B>);
 
-/// The client's side.
-pub(super) struct Outlet<B> {
+/// The client's end of the pipe.
+pub(super) struct PipeReader<B> {
     shared: Shared<B>,
-    /// What comes behind the pieces, once the client has read them all.
+    /// The remainder of the body, once the client has read all chunks.
     end: Option<Body<B>>,
-    /// The rest of the execution, if no runtime has it: then it goes on while the client reads.
+    /// The remainder of the execution, if it couldn't be spawned. The client's reads then drive it.
     pub execution: Option<Task>,
     _reader: oneshot::Sender<()>,
 }
 
-/// The future ends when the client's side is dropped.
-pub(super) fn pipe<B>() -> (Inlet<B>, Outlet<B>, impl Future<Output = Option<()>> + Send + use<B>) {
-    let state = State { pieces: VecDeque::new(), end: None, room: None, waker: None };
+/// Creates a pipe, and a future that completes when the reader is dropped.
+pub(super) fn pipe<B>()
+-> (PipeWriter<B>, PipeReader<B>, impl Future<Output = Option<()>> + Send + use<B>) {
+    let state = State { chunks: VecDeque::new(), end: None, reservation: None, waker: None };
     let shared = Arc::new(Mutex::new(state));
-    let (inlet, (reader, has_left)) = (Inlet(Arc::clone(&shared)), oneshot::channel());
-    (inlet, Outlet { shared, end: None, execution: None, _reader: reader }, has_left)
+    let (writer, (reader, has_left)) = (PipeWriter(Arc::clone(&shared)), oneshot::channel());
+    (writer, PipeReader { shared, end: None, execution: None, _reader: reader }, has_left)
 }
 
-impl<B> Inlet<B> {
+impl<B> PipeWriter<B> {
     pub fn pass(&self, bytes: &Bytes) {
-        self.tell(|state| state.pieces.push_back(bytes.clone()));
+        self.update(|state| state.chunks.push_back(bytes.clone()));
     }
 
-    pub fn end(self, mut end: Gathered<B>, room: BodyRoom) {
-        // The client has got these pieces.
+    pub fn end(self, mut end: Collected<B>, reservation: Reservation) {
+        // The buffered chunks have already been sent to the client.
         match &mut end {
-            Gathered::Whole(bytes, _) => *bytes = Bytes::new(),
-            Gathered::Begun(start, ..) => start.clear(),
-            Gathered::Broken(_) => {}
+            Collected::Whole(bytes, _) => *bytes = Bytes::new(),
+            Collected::Partial(start, ..) => start.clear(),
+            Collected::Broken(_) => {}
         }
-        self.tell(|state| (state.end, state.room) = (Some(end.into_body()), Some(room)));
+        self.update(|state| {
+            (state.end, state.reservation) = (Some(end.into_body()), Some(reservation));
+        });
     }
 
-    fn tell(&self, change: impl FnOnce(&mut State<B>)) {
+    fn update(&self, change: impl FnOnce(&mut State<B>)) {
         let waker = {
             let mut state = self.0.lock();
             change(&mut state);
@@ -75,16 +79,16 @@ impl<B> Inlet<B> {
     }
 }
 
-impl<B> Drop for Inlet<B> {
+impl<B> Drop for PipeWriter<B> {
     fn drop(&mut self) {
-        self.tell(|state| {
-            let cut_off = || Gathered::Broken("the execution was cut off".into()).into_body();
+        self.update(|state| {
+            let cut_off = || Collected::Broken("the execution was cut off".into()).into_body();
             state.end.get_or_insert_with(cut_off);
         });
     }
 }
 
-impl<B: HttpBody> Outlet<B> {
+impl<B: HttpBody> PipeReader<B> {
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
         if let Some(end) = &mut self.end {
             return Pin::new(end).poll_frame(cx);
@@ -92,7 +96,7 @@ impl<B: HttpBody> Outlet<B> {
         self.execution.take_if(|execution| execution.as_mut().poll(cx).is_ready());
         let waker = cx.waker().clone();
         let mut state = self.shared.lock();
-        if let Some(bytes) = state.pieces.pop_front() {
+        if let Some(bytes) = state.chunks.pop_front() {
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
         }
         let Some(end) = state.end.take() else {
@@ -101,7 +105,7 @@ impl<B: HttpBody> Outlet<B> {
             drop(before);
             return Poll::Pending;
         };
-        state.room = None;
+        state.reservation = None;
         drop(state);
         Pin::new(self.end.insert(end)).poll_frame(cx)
     }

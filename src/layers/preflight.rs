@@ -1,4 +1,4 @@
-//! Asks a server which origins may read a response (CORS), as browsers do.
+//! Builds CORS preflight requests, and applies their responses.
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS,
@@ -8,8 +8,8 @@ use http::header::{
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 
-/// What a browser would ask before it sends this request from another origin. None from the site's own pages, which may read
-/// every response.
+/// Returns the preflight request that a browser would send before this cross-origin request.
+/// Returns `None` for a same-origin request, which may read every response.
 pub fn preflight<B>(request: &Request<B>) -> Option<Request<()>> {
     let headers = request.headers();
     let origin = headers.get(ORIGIN)?;
@@ -20,24 +20,25 @@ pub fn preflight<B>(request: &Request<B>) -> Option<Request<()>> {
     *preflight.method_mut() = Method::OPTIONS;
     *preflight.uri_mut() = request.uri().clone();
     *preflight.version_mut() = request.version();
-    let asks = preflight.headers_mut();
-    asks.insert(ORIGIN, origin.clone());
+    let preflight_headers = preflight.headers_mut();
+    preflight_headers.insert(ORIGIN, origin.clone());
     if let Some(host) = headers.get(HOST) {
-        asks.insert(HOST, host.clone());
+        preflight_headers.insert(HOST, host.clone());
     }
     let method = HeaderValue::from_str(request.method().as_str()).ok()?;
-    asks.insert(ACCESS_CONTROL_REQUEST_METHOD, method);
-    // Not the key's: the application needn't know of keys.
+    preflight_headers.insert(ACCESS_CONTROL_REQUEST_METHOD, method);
+    // The key's header is omitted, because the application may not know it.
     let with = [AUTHORIZATION, CONTENT_TYPE];
     let with: Vec<_> = with.iter().filter(|name| headers.contains_key(*name)).collect();
     let with = with.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(",");
     if !with.is_empty() {
-        asks.insert(ACCESS_CONTROL_REQUEST_HEADERS, HeaderValue::from_str(&with).ok()?);
+        preflight_headers
+            .insert(ACCESS_CONTROL_REQUEST_HEADERS, HeaderValue::from_str(&with).ok()?);
     }
     Some(preflight)
 }
 
-/// Whether an origin is the host that was asked.
+/// Returns whether `origin` names the request's own host.
 fn is_own<B>(request: &Request<B>, origin: &HeaderValue) -> bool {
     let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
     let host = host.or_else(|| request.uri().authority().map(Authority::as_str));
@@ -48,9 +49,9 @@ fn is_own<B>(request: &Request<B>, origin: &HeaderValue) -> bool {
     host.is_some_and(|host| host.strip_suffix(port).unwrap_or(host).eq_ignore_ascii_case(authority))
 }
 
-/// Gives a response what the server has granted to the origin, and nothing if it has refused.
-pub fn grant<B>(said: &Response<B>, headers: &mut HeaderMap) {
-    if !said.status().is_success() {
+/// Copies the CORS headers of a successful preflight response to `headers`.
+pub fn grant<B>(upstream: &Response<B>, headers: &mut HeaderMap) {
+    if !upstream.status().is_success() {
         return;
     }
     for name in [
@@ -58,7 +59,7 @@ pub fn grant<B>(said: &Response<B>, headers: &mut HeaderMap) {
         ACCESS_CONTROL_ALLOW_CREDENTIALS,
         ACCESS_CONTROL_EXPOSE_HEADERS,
     ] {
-        if let Some(value) = said.headers().get(&name) {
+        if let Some(value) = upstream.headers().get(&name) {
             headers.insert(name, value.clone());
         }
     }

@@ -1,4 +1,5 @@
-//! What an [`IdempotencyLayer`](super::IdempotencyLayer) is set to, and what its inner service can say of an execution.
+//! The settings of an [`IdempotencyLayer`](super::IdempotencyLayer), and the extension with which
+//! its inner service reports an execution.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -8,8 +9,8 @@ use super::{Memory, StepObserver, cors};
 use crate::http::answer::OnDoubt;
 use crate::http::{Idempotency, Keep};
 
-/// Whether a request was executed: an inner service can put it into its response's extensions. Without it, the
-/// response's status and headers tell, as for the [middlewares](crate::http).
+/// Whether a request was executed. An inner service can insert this into its response's extensions.
+/// Otherwise the status and headers decide, as for the [middlewares](crate::http).
 ///
 /// ```
 /// use http::{Response, StatusCode};
@@ -17,18 +18,19 @@ use crate::http::{Idempotency, Keep};
 ///
 /// let mut response = Response::new("no connection to the bank");
 /// *response.status_mut() = StatusCode::BAD_GATEWAY;
-/// response.extensions_mut().insert(Executed::No); // so the key is free, although the status is a 5xx
+/// response.extensions_mut().insert(Executed::No); // releases the key despite the 5xx
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Executed {
-    /// It was: the response is kept and replayed, whatever its status is. After an error there is none, and retries get 409
-    /// `outcome-unknown`.
+    /// The request was executed, so the response is stored and replayed whatever its status is.
+    /// After an error there is no response, and retries get 409 `outcome-unknown`.
     Yes,
-    /// It wasn't, as when no connection was made: the key is free.
+    /// The request wasn't executed, for example because connecting failed. The key is released.
     No,
-    /// Nobody knows, as when the connection broke before the response came: retries execute it again, or get
-    /// 409 `outcome-unknown`; see [`at_most_once`](super::IdempotencyLayer::at_most_once). A gateway's 502, 503 or 504
-    /// ([`Keep::is_gateways`]) says the same by itself, unless it is a 503 with `Retry-After`.
+    /// The outcome is unknown, for example because the connection broke before the response
+    /// arrived. Retries are executed or get 409 `outcome-unknown`: see
+    /// [`at_most_once`](super::IdempotencyLayer::at_most_once). A gateway's 502, 503 or 504
+    /// ([`Keep::is_gateways`]) implies this, except for a 503 with `Retry-After`.
     Unknown,
 }
 
@@ -42,7 +44,7 @@ impl From<Executed> for Keep {
     }
 }
 
-type Judge = Arc<dyn Fn(&dyn Any) -> Option<Executed> + Send + Sync>;
+type ErrorClassifier = Arc<dyn Fn(&dyn Any) -> Option<Executed> + Send + Sync>;
 
 #[derive(Clone)]
 pub(super) struct LayerSettings {
@@ -50,10 +52,10 @@ pub(super) struct LayerSettings {
     pub at_most_once: bool,
     pub hold: bool,
     pub repeats_failures: bool,
-    pub judge: Option<Judge>,
+    pub classify: Option<ErrorClassifier>,
     pub spawn: Option<Hook>,
     pub running: Arc<Running>,
-    pub preflight: cors::Asking,
+    pub preflight: cors::PreflightPolicy,
     pub memory: Memory,
     pub observer: StepObserver,
 }

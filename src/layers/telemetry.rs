@@ -1,13 +1,13 @@
-//! What the layers do, for operators: spans and events of `tracing`, and counters of `metrics`. Without the feature `telemetry`, all
-//! of this is nothing.
+//! `tracing` spans and events, and `metrics` counters, for the layers. Without the feature
+//! `telemetry`, these functions do nothing.
 //!
-//! Names are those of OpenTelemetry's conventions, and begin with `onceflight.` where there is none.
+//! Names follow OpenTelemetry's conventions, or start with `onceflight.` if there is none.
 
 #[cfg(feature = "telemetry")]
-pub(super) use on::{RequestSpan, answering, current, of, within};
+pub(super) use on::{RequestSpan, current, instrument_response, of, within};
 
 #[cfg(not(feature = "telemetry"))]
-pub(super) use off::{RequestSpan, answering, current, of, within};
+pub(super) use off::{RequestSpan, current, instrument_response, of, within};
 
 #[cfg(not(feature = "telemetry"))]
 mod off {
@@ -28,8 +28,8 @@ mod off {
         task
     }
 
-    pub fn answering<T>(_: &'static str, _: RequestSpan, answer: T) -> T {
-        answer
+    pub fn instrument_response<T>(_: &'static str, _: RequestSpan, future: T) -> T {
+        future
     }
 }
 
@@ -40,54 +40,54 @@ mod on {
     use tracing::field::Empty;
     use tracing::{Instrument, info_span};
 
-    use super::super::asked;
+    use super::super::original_uri;
     use crate::error::Error;
     use crate::http::Problem;
     use crate::table::Role;
 
     pub type RequestSpan = tracing::Span;
 
-    /// That of the request which is being answered.
+    /// Returns the span of the current request.
     pub fn current() -> RequestSpan {
         RequestSpan::current()
     }
 
-    /// Has a task count as a part of that request, which may be over.
+    /// Runs a task in a request's span, even after the request has ended.
     pub fn within<T>(span: RequestSpan, task: impl Future<Output = T>) -> impl Future<Output = T> {
         task.instrument(span)
     }
 
-    /// A layer's own, for its answer to a request.
+    /// Returns a layer's span for a request.
     pub fn of<B>(layer: &'static str, request: &Request<B>) -> RequestSpan {
         info_span!(
             "onceflight",
             "otel.name" = layer,
             "http.request.method" = %request.method(),
-            "url.path" = asked(request.uri(), request.extensions()).path(),
+            "url.path" = original_uri(request.uri(), request.extensions()).path(),
             "http.response.status_code" = Empty,
             "onceflight.role" = Empty,
             "error.type" = Empty,
         )
     }
 
-    /// Has the answer told, by its span and by the counters.
-    pub fn answering<B, E>(
+    /// Runs a future in `span`, and records its response in the span and the counters.
+    pub fn instrument_response<B, E>(
         layer: &'static str,
         span: RequestSpan,
-        answer: impl Future<Output = Result<Response<B>, E>>,
+        future: impl Future<Output = Result<Response<B>, E>>,
     ) -> impl Future<Output = Result<Response<B>, E>> {
-        let told = span.clone();
+        let report_span = span.clone();
         async move {
-            let answered = answer.await;
-            if let Ok(response) = &answered {
-                tell(layer, response, &told);
+            let result = future.await;
+            if let Ok(response) = &result {
+                report(layer, response, &report_span);
             }
-            answered
+            result
         }
         .instrument(span)
     }
 
-    fn tell<B>(layer: &'static str, response: &Response<B>, span: &RequestSpan) {
+    fn report<B>(layer: &'static str, response: &Response<B>, span: &RequestSpan) {
         let extensions = response.extensions();
         let role = match extensions.get() {
             Some(Role::Shared) => "shared",

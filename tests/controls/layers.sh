@@ -15,12 +15,12 @@ broken once-only answers::each_answer_says_what_becomes_of_the_key idempotency.r
 control once-forgotten layers keys::a_proxy_in_front_is_told_what_becomes_of_the_key src/http/answer/settlement.rs \
     's/request\.recipient\.is_proxy/request.path.is_empty()/'
 broken once-coalesced coalesce::writes_that_are_coalesced_are_one_whatever_the_response_says coalesce/registry.rs \
-    's/fits && is_one_execution/false && is_one_execution/'
+    's/fits && may_share_write/false && may_share_write/'
 broken late-cut-off unknown::an_execution_goes_on_when_its_client_leaves background.rs \
     's/background\.client_left\.store\(true.*?;/$& if true { return }/'
 broken late-at-the-stop unknown::a_program_can_await_one_of_its_layers background.rs 's/if state\.count == 0 \{(\s+return;)/if true {$1/'
 broken late-done-twice unknown::an_execution_that_its_runtime_cuts_off_is_held execution.rs 's/if why\.is_some\(\) \|\| /if /'
-broken nested-by-another-axum nested::nor_is_it_with_axum_0_7 mod.rs 's/today\.or_else\(before\)/today/'
+broken nested-by-another-axum nested::nor_is_it_with_axum_0_7 mod.rs 's/current\.or_else\(previous\)/current/'
 broken nested-by-an-unknown-axum nested::a_version_of_axum_that_is_not_known_gets_no_answers_of_others mod.rs \
     's/!type_name::<B>\(\)\.ends_with\(BODY\)/true/'
 control grpc-without-a-key layers grpc::a_call_without_a_key_is_passed_on src/http/request/recipient.rs 's/self\.grpc\.is_some\(\)/self.is_proxy/'
@@ -33,24 +33,24 @@ broken shared-cookie coalesce::what_isnt_for_sharing_goes_to_one_and_parts_the_o
 broken shared-left coalesce::what_isnt_for_sharing_goes_to_nobody_if_its_client_has_left coalesce/reader.rs \
     's/is_senders_only && !has_sender/is_senders_only && false/'
 broken shared-old coalesce::a_request_after_a_write_joins_no_older_one coalesce/registry.rs 's/fetch_add\(1, SeqCst\)/fetch_add(0, SeqCst)/'
-broken shared-kept window::a_write_ends_what_was_kept coalesce/places.rs 's/fetch_add\(1, Relaxed\)/fetch_add(0, Relaxed)/'
+broken shared-kept window::a_write_ends_what_was_kept coalesce/hints.rs 's/fetch_add\(1, Relaxed\)/fetch_add(0, Relaxed)/'
 broken shared-varied visitors::what_browsers_and_gateways_add_counts_if_the_response_says_so coalesce/sharing.rs \
-    's/\(_, Counts::As\(aspect\)\) => Some\(aspect\)/(_, Counts::As(_)) => Some(Aspects::NONE)/'
+    's/\(_, Relevance::As\(aspect\)\) => Some\(aspect\)/(_, Relevance::As(_)) => Some(Aspects::NONE)/'
 broken shared-ignored visitors::what_is_ignored_counts_unless_the_server_says_that_its_page_is_for_all coalesce/sharing.rs \
     's/!is_for_all\(headers\)/false/'
 broken shared-key visitors::a_public_page_is_shared_against_no_store_and_against_nothing_else coalesce/search.rs \
     's/self\.has_key \|= names_key/self.has_key &= names_key/'
-broken shared-form visitors::a_page_with_a_key_is_for_the_visitor_who_has_asked coalesce/answer.rs 's/if page == Page::WithoutKey/if true/'
-broken stream-stampede coalesce::when_a_wait_ends_one_goes_on coalesce/answer.rs 's/\.await else \{ continue \}/.await else { break }/'
+broken shared-form visitors::a_page_with_a_key_is_for_the_visitor_who_has_asked coalesce/dispatch.rs 's/if page == Page::WithoutKey/if true/'
+broken stream-stampede coalesce::when_a_wait_ends_one_goes_on coalesce/dispatch.rs 's/\.await else \{ continue \}/.await else { break }/'
 broken shared-stale window::a_response_is_replayed_as_long_as_it_is_fresh coalesce/sharing.rs 's/lifetime\.saturating_sub\(age\)/lifetime/'
-broken stream-last coalesce::the_last_one_that_waits_stays_when_its_time_is_up coalesce/answer.rs \
+broken stream-last coalesce::the_last_one_that_waits_stays_when_its_time_is_up coalesce/dispatch.rs \
     's/if !self\.readers\.last\(\)\.is_some_and\(FetchReader::is_last\)/if true/'
 broken stream-locked readers::a_reader_that_leaves_destroys_nothing_of_others_while_the_fetch_is_locked coalesce/buffer.rs \
     's/self\.dropped\.waker = left\.waker\.take\(\);/drop(left.waker.take());/'
 broken stream-ended readers::no_reader_depends_on_another coalesce/reader.rs \
     's/let wakes_all = Waker::from\(Arc::clone\(&self\.fetch\)\);(\s+let polling = Polling\(&self\);\s+let polled)/let wakes_all = cx.waker().clone();$1/'
 broken stream-woken readers::nobody_is_woken_in_vain coalesce/reader.rs 's/if was_woken/if false/'
-broken stream-unbounded readers::who_is_too_far_behind_is_cut_off_alone_and_delays_nobody coalesce/buffer.rs 's/while !self\.fits\(len, most\.saturating_mul\(BEHIND\)\) && self\.cut\(\) \{\}//'
+broken stream-unbounded readers::who_is_too_far_behind_is_cut_off_alone_and_delays_nobody coalesce/buffer.rs 's/while !self\.fits\(len, max_len\.saturating_mul\(MAX_LAG_FACTOR\)\)\s+&& self\.disconnect_slowest\(\)\s+\{\}//'
 control stream-reset proxy connections::rejected_http_2_upload_receives_its_response \
     src/bin/onceflight/server/upload.rs 's/if !body\.is_end_stream\(\) =>/if false =>/'
 control lost-at-the-end proxy backend::unsafe_request_avoids_connections_that_may_be_closing \

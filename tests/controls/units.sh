@@ -47,8 +47,8 @@ broken thread-numbers-begin-anew platform::thread::tests::exhausted_serials_do_n
     's/number\.checked_add\(1\)/Some(number.wrapping_add(1))/'
 
 # What a write changes.
-broken shared-own layers::coalesce::changes::tests::a_write_concerns_its_path_those_above_it_and_its_caller \
-    src/layers/coalesce/changes.rs 's/credentials\.chain\(.*?cookies\)\)/credentials/'
+broken shared-own layers::coalesce::invalidation::tests::a_write_concerns_its_path_those_above_it_and_its_caller \
+    src/layers/coalesce/invalidation.rs 's/credentials\.chain\(.*?cookies\)\)/credentials/'
 
 # What a request's body means.
 broken same-token-counts http::payload::tests::forms_count_by_their_fields src/http/payload/left_out.rs 's/    "_token",/    "_tokens",/'

@@ -1,4 +1,5 @@
-//! The body of one response, and those who read it, each at its own pace. It is a log: a piece goes when all have read it.
+//! Buffers one response body for readers that consume it at different speeds. The buffer is a log,
+//! and a chunk is removed once all readers have read it.
 
 use std::collections::VecDeque;
 use std::task::Waker;
@@ -7,39 +8,41 @@ use ::http::HeaderMap;
 use bytes::Bytes;
 use http_body::Frame;
 
-use super::sharing::Kept;
+use super::sharing::Cached;
 use crate::layers::BoxError;
-use crate::layers::memory::BodyRoom;
+use crate::layers::memory::Reservation;
 
-/// The seat of the reader whose request was sent.
+/// The index of the sender's cursor.
 pub(super) const SENDER: usize = 0;
 
-/// So many times the bytes of a kept body may lie between the quickest reader and the slowest: quick ones drift apart, too.
-const BEHIND: usize = 4;
+/// Maximum distance between the fastest and the slowest reader, as a multiple of `max_body`. It
+/// exceeds 1 because even fast readers drift apart.
+const MAX_LAG_FACTOR: usize = 4;
 
 pub(super) struct Buffer {
-    seats: Vec<Option<Seat>>,
-    /// How many have a seat, and weren't cut off.
+    cursors: Vec<Option<Cursor>>,
+    /// The number of readers that haven't left or been disconnected.
     pub present: usize,
-    /// What somebody has still to read, or all of the body if it is kept.
+    /// The chunks that a reader still needs, or the whole body if it is cached.
     log: VecDeque<Entry>,
-    /// How many pieces were there before the log's first one.
-    gone: usize,
-    /// In the log.
+    /// The number of chunks that precede the log's first entry.
+    offset: usize,
+    /// The total length of the chunks in the log.
     pub bytes: usize,
-    /// Of a response that says its length, the room for all of it was taken at first.
+    /// The bytes that were reserved up front for a response with a declared length.
     reserved: usize,
-    /// The length of the body, if the response says it.
+    /// The body's declared length.
     pub len: Option<u64>,
-    room: BodyRoom,
-    /// A scout has brought a piece that found no room. The log holds that one, and all scouts stop.
+    reservation: Reservation,
+    /// Set once a prefetched chunk has exceeded the limits. The log keeps that chunk, and all
+    /// prefetchers stop.
     is_full: bool,
-    pub keeps: Option<Kept>,
-    /// What nobody needs any more, until the lock is open.
+    pub caching: Option<Cached>,
+    /// Values to drop after the lock is released.
     pub dropped: Dropped,
 }
 
-/// Things whose destructors may be a user's.
+/// Values whose destructors may run user code.
 #[derive(Default)]
 pub(super) struct Dropped {
     entries: Vec<Entry>,
@@ -47,207 +50,214 @@ pub(super) struct Dropped {
 }
 
 struct Entry {
-    piece: Piece,
-    /// How many have still to read it.
+    chunk: Chunk,
+    /// The number of readers that haven't read this chunk yet.
     left: usize,
 }
 
 #[derive(Default)]
-pub(super) struct Seat {
-    /// The piece to read next.
+pub(super) struct Cursor {
+    /// The index of the next chunk to read.
     next: usize,
     pub waker: Option<Waker>,
-    /// It fell too far behind.
-    is_cut: bool,
-    /// It reads ahead for a search, at no client's pace. So nobody is cut off for it.
-    is_scout: bool,
+    /// Whether the reader was disconnected because it fell too far behind.
+    is_disconnected: bool,
+    /// Whether this cursor reads ahead for a search. It doesn't follow a client's pace, so it never
+    /// causes a reader to be disconnected.
+    is_prefetcher: bool,
 }
 
 impl Buffer {
-    /// With the sender's seat.
-    pub fn new(room: BodyRoom) -> Self {
+    /// Creates a buffer with the sender's cursor.
+    pub fn new(reservation: Reservation) -> Self {
         Self {
-            seats: vec![Some(Seat::default())],
+            cursors: vec![Some(Cursor::default())],
             present: 1,
             log: VecDeque::new(),
-            gone: 0,
+            offset: 0,
             bytes: 0,
             reserved: 0,
             len: None,
-            room,
+            reservation,
             is_full: false,
-            keeps: None,
+            caching: None,
             dropped: Dropped::default(),
         }
     }
 
-    /// One more, who reads from the beginning. Returns its seat, which is never the sender's.
-    pub fn enter(&mut self) -> usize {
+    /// Adds a cursor at the start of the body. Returns its index, which is never [`SENDER`].
+    pub fn add_cursor(&mut self) -> usize {
         self.present += 1;
-        let free = self.seats.iter().skip(1).position(Option::is_none);
-        let seat = free.map_or(self.seats.len(), |free| free + 1);
-        if seat == self.seats.len() {
-            self.seats.push(None);
+        let free = self.cursors.iter().skip(1).position(Option::is_none);
+        let cursor = free.map_or(self.cursors.len(), |free| free + 1);
+        if cursor == self.cursors.len() {
+            self.cursors.push(None);
         }
-        self.seats[seat] = Some(Seat::default());
-        seat
+        self.cursors[cursor] = Some(Cursor::default());
+        cursor
     }
 
-    /// A scout, who reads what the reader in that seat has still to read. `None`: that one was cut off.
-    pub fn enter_beside(&mut self, other: usize) -> Option<usize> {
+    /// Adds a prefetcher at the position of the cursor `other`. Returns `None` if that reader was
+    /// disconnected.
+    pub fn add_prefetcher(&mut self, other: usize) -> Option<usize> {
         let next = self.next_of(other)?;
-        self.log.iter_mut().skip(next - self.gone).for_each(|entry| entry.left += 1);
-        let seat = self.enter();
-        *self.seat(seat) = Seat { next, is_scout: true, ..Seat::default() };
-        Some(seat)
+        self.log.iter_mut().skip(next - self.offset).for_each(|entry| entry.left += 1);
+        let cursor = self.add_cursor();
+        *self.cursor(cursor) = Cursor { next, is_prefetcher: true, ..Cursor::default() };
+        Some(cursor)
     }
 
-    /// Whether the scout of the reader in that seat may read on.
-    pub fn may_scout(&mut self, seat: usize) -> bool {
-        !self.is_full && !self.seat(seat).is_cut
+    /// Returns whether the prefetcher of this cursor's reader may continue.
+    pub fn may_prefetch(&mut self, cursor: usize) -> bool {
+        !self.is_full && !self.cursor(cursor).is_disconnected
     }
 
-    fn next_of(&mut self, seat: usize) -> Option<usize> {
-        let seat = self.seat(seat);
-        (!seat.is_cut).then_some(seat.next)
+    fn next_of(&mut self, cursor: usize) -> Option<usize> {
+        let cursor = self.cursor(cursor);
+        (!cursor.is_disconnected).then_some(cursor.next)
     }
 
     pub fn has_sender(&self) -> bool {
-        self.seats[SENDER].is_some()
+        self.cursors[SENDER].is_some()
     }
 
-    pub fn seat(&mut self, seat: usize) -> &mut Seat {
-        self.seats[seat].as_mut().expect("a reader has its seat")
+    pub fn cursor(&mut self, cursor: usize) -> &mut Cursor {
+        self.cursors[cursor].as_mut().expect("a reader has its seat")
     }
 
-    /// Those of all who wait.
+    /// Takes the wakers of all waiting readers.
     pub fn take_wakers(&mut self) -> Vec<Waker> {
-        self.seats.iter_mut().flatten().filter_map(|seat| seat.waker.take()).collect()
+        self.cursors.iter_mut().flatten().filter_map(|cursor| cursor.waker.take()).collect()
     }
 
-    /// Whether there is room for a response that has to be held for somebody. All of its length, if it says it: then nobody
-    /// will be cut off.
-    pub fn takes(&mut self, len: Option<u64>) -> bool {
+    /// Reserves memory for a response's declared length, so that no reader is disconnected later.
+    /// Returns `false` if that would exceed the limit.
+    pub fn try_reserve(&mut self, len: Option<u64>) -> bool {
         let reserved = len.map_or(0, |len| usize::try_from(len).unwrap_or(usize::MAX));
         (self.len, self.reserved) = (len, reserved);
-        self.room.resize(reserved)
+        self.reservation.resize(reserved)
     }
 
-    /// The next piece for a reader, if it is there.
-    pub fn read(&mut self, seat: usize) -> Option<Result<Piece, BoxError>> {
-        let (gone, tip) = (self.gone, self.tip());
-        let seat = self.seat(seat);
-        if seat.is_cut {
+    /// Returns a reader's next chunk, or `None` if it hasn't arrived yet.
+    pub fn read(&mut self, cursor: usize) -> Option<Result<Chunk, BoxError>> {
+        let (offset, tip) = (self.offset, self.tip());
+        let cursor = self.cursor(cursor);
+        if cursor.is_disconnected {
             let why = "this reader was too far behind the others, and memory for that is short";
             return Some(Err(why.into()));
         }
-        let at = seat.next - gone;
-        if seat.next == tip {
+        let at = cursor.next - offset;
+        if cursor.next == tip {
             return None;
         }
-        seat.next += 1;
+        cursor.next += 1;
         let entry = &mut self.log[at];
         entry.left = entry.left.saturating_sub(1);
-        let piece = entry.piece.clone();
-        self.forget_read();
-        Some(Ok(piece))
+        let chunk = entry.chunk.clone();
+        self.discard_read();
+        Some(Ok(chunk))
     }
 
-    /// Whether a reader has all that there is.
-    pub fn has_read_all(&mut self, seat: usize) -> bool {
-        self.next_of(seat) == Some(self.tip())
+    /// Returns whether a reader has read all chunks so far.
+    pub fn has_read_all(&mut self, cursor: usize) -> bool {
+        self.next_of(cursor) == Some(self.tip())
     }
 
     fn tip(&self) -> usize {
-        self.gone + self.log.len()
+        self.offset + self.log.len()
     }
 
-    /// Lets go of what nobody will read.
-    fn forget_read(&mut self) {
-        if self.keeps.is_some() {
+    /// Removes the chunks that all readers have read, unless the body is cached.
+    fn discard_read(&mut self) {
+        if self.caching.is_some() {
             return;
         }
         let read = self.log.iter().take_while(|entry| entry.left == 0).count();
         for entry in self.log.drain(..read) {
-            self.gone += 1;
-            self.bytes -= entry.piece.len();
+            self.offset += 1;
+            self.bytes -= entry.chunk.len();
             self.dropped.entries.push(entry);
         }
-        let _ = self.room.resize(self.bytes.max(self.reserved));
+        let _ = self.reservation.resize(self.bytes.max(self.reserved));
     }
 
-    /// A new piece, which the reader in that seat has. `most`: the bytes of a body that is kept.
-    pub fn push(&mut self, piece: Piece, seat: usize, most: usize) {
-        let len = piece.len();
-        if self.keeps.is_some() && !self.fits(len, most) {
-            self.keeps = None;
-            self.forget_read();
+    /// Appends a chunk that this cursor's reader has already received. `max_len` is the maximum
+    /// size of a cached body.
+    pub fn push(&mut self, chunk: Chunk, cursor: usize, max_len: usize) {
+        let len = chunk.len();
+        if self.caching.is_some() && !self.fits(len, max_len) {
+            self.caching = None;
+            self.discard_read();
         }
-        if self.seat(seat).is_scout {
-            self.is_full |= !self.fits(len, most.saturating_mul(BEHIND));
+        if self.cursor(cursor).is_prefetcher {
+            self.is_full |= !self.fits(len, max_len.saturating_mul(MAX_LAG_FACTOR));
         } else {
-            while !self.fits(len, most.saturating_mul(BEHIND)) && self.cut() {}
+            while !self.fits(len, max_len.saturating_mul(MAX_LAG_FACTOR))
+                && self.disconnect_slowest()
+            {}
         }
-        self.seat(seat).next += 1;
+        self.cursor(cursor).next += 1;
         let left = self.present - 1;
-        if left == 0 && self.keeps.is_none() {
-            self.gone += 1;
+        if left == 0 && self.caching.is_none() {
+            self.offset += 1;
         } else {
             self.bytes += len;
-            self.log.push_back(Entry { piece, left });
+            self.log.push_back(Entry { chunk, left });
         }
     }
 
-    fn fits(&mut self, more: usize, most: usize) -> bool {
+    fn fits(&mut self, more: usize, max_len: usize) -> bool {
         let bytes = self.bytes + more;
-        let nobody_else = self.present == 1 && self.keeps.is_none();
-        nobody_else || (bytes <= most && self.room.resize(bytes.max(self.reserved)))
+        let nobody_else = self.present == 1 && self.caching.is_none();
+        nobody_else || (bytes <= max_len && self.reservation.resize(bytes.max(self.reserved)))
     }
 
-    /// Cuts off the reader that is furthest behind, if any is. The stream goes on for the others.
-    fn cut(&mut self) -> bool {
+    /// Disconnects the slowest reader, so that the others can continue. Returns `false` if none is
+    /// behind.
+    fn disconnect_slowest(&mut self) -> bool {
         let tip = self.tip();
-        let behind = self.seats.iter_mut().flatten().filter(|it| !it.is_cut && it.next < tip);
-        let Some(slowest) = behind.min_by_key(|seat| seat.next) else { return false };
-        slowest.is_cut = true;
+        let behind =
+            self.cursors.iter_mut().flatten().filter(|it| !it.is_disconnected && it.next < tip);
+        let Some(slowest) = behind.min_by_key(|cursor| cursor.next) else { return false };
+        slowest.is_disconnected = true;
         let next = slowest.next;
-        self.pass_over(next);
+        self.remove_reader(next);
         true
     }
 
-    /// One reader less, which had still to read the pieces from there on.
-    fn pass_over(&mut self, next: usize) {
+    /// Removes a reader whose next chunk was `next`.
+    fn remove_reader(&mut self, next: usize) {
         self.present -= 1;
-        for entry in self.log.iter_mut().skip(next - self.gone) {
+        for entry in self.log.iter_mut().skip(next - self.offset) {
             entry.left = entry.left.saturating_sub(1);
         }
-        self.forget_read();
+        self.discard_read();
     }
 
-    /// A reader has gone.
-    pub fn leave(&mut self, seat: usize) {
-        let Some(mut left) = self.seats[seat].take() else { return };
+    /// Removes a cursor.
+    pub fn leave(&mut self, cursor: usize) {
+        let Some(mut left) = self.cursors[cursor].take() else { return };
         self.dropped.waker = left.waker.take();
-        if !left.is_cut {
-            self.pass_over(left.next);
+        if !left.is_disconnected {
+            self.remove_reader(left.next);
         }
     }
 
-    /// Nobody will read it.
+    /// Releases the body after the last reader has left.
     pub fn close(&mut self) {
-        (self.keeps, self.reserved) = (None, 0);
-        self.forget_read();
+        (self.caching, self.reserved) = (None, 0);
+        self.discard_read();
     }
 }
 
-/// A frame that can be cloned, for each reader.
+/// A cloneable body frame.
 #[derive(Clone)]
-pub(super) enum Piece {
+pub(super) enum Chunk {
     Data(Bytes),
     Trailers(HeaderMap),
 }
 
-impl Piece {
+impl Chunk {
     pub fn len(&self) -> usize {
         match self {
             Self::Data(bytes) => bytes.len(),
@@ -256,7 +266,7 @@ impl Piece {
     }
 }
 
-impl From<Frame<Bytes>> for Piece {
+impl From<Frame<Bytes>> for Chunk {
     fn from(frame: Frame<Bytes>) -> Self {
         match frame.into_data() {
             Ok(bytes) => Self::Data(bytes),
@@ -265,11 +275,11 @@ impl From<Frame<Bytes>> for Piece {
     }
 }
 
-impl From<Piece> for Frame<Bytes> {
-    fn from(piece: Piece) -> Self {
-        match piece {
-            Piece::Data(bytes) => Self::data(bytes),
-            Piece::Trailers(trailers) => Self::trailers(trailers),
+impl From<Chunk> for Frame<Bytes> {
+    fn from(chunk: Chunk) -> Self {
+        match chunk {
+            Chunk::Data(bytes) => Self::data(bytes),
+            Chunk::Trailers(trailers) => Self::trailers(trailers),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Why requests weren't joined, for a log that asks for it. It names cookies, headers and parameters, and never their values.
+//! Logs why requests weren't joined. The log names cookies, headers and parameters, but never their
+//! values.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -9,34 +10,34 @@ use ::http::request::Parts;
 
 use super::fetch::Fetch;
 use crate::fingerprint::Fingerprint;
-use crate::layers::asked;
+use crate::layers::original_uri;
 use crate::platform::sync::Mutex;
 
 const TARGET: &str = "onceflight::apart";
 
-/// With more paths, those are forgotten whose fetches are over.
-const PATHS: usize = 1024;
+/// Number of tracked paths at which the entries of finished fetches are removed.
+const MAX_PATHS: usize = 1024;
 
 pub(super) fn is_wanted() -> bool {
     log::log_enabled!(target: TARGET, log::Level::Debug)
 }
 
-pub(super) fn tell(request: &Parts, why: fmt::Arguments<'_>) {
-    let path = asked(&request.uri, &request.extensions).path();
+pub(super) fn log_reason(request: &Parts, why: fmt::Arguments<'_>) {
+    let path = original_uri(&request.uri, &request.extensions).path();
     log::debug!(target: TARGET, "not joined: {} {path}: {why}", request.method);
 }
 
-/// A request that leads, as far as it counts.
+/// The compared parts of a request that sends a fetch.
 pub(super) struct Leader {
     path: Fingerprint,
-    /// Such as `cookie sid`, and a hash of its value.
+    /// Each part's label, such as `cookie sid`, and a hash of its value.
     parts: BTreeSet<(String, [u8; 16])>,
 }
 
 impl Leader {
     pub fn of(request: &Parts, counted: Vec<(&str, &[u8], &[u8])>) -> Self {
         let host = request.headers.get(HOST).map_or(&[][..], HeaderValue::as_bytes);
-        let path = asked(&request.uri, &request.extensions).path();
+        let path = original_uri(&request.uri, &request.extensions).path();
         let parts = counted.into_iter().map(|(kind, name, value)| {
             (format!("{kind} {}", name.escape_ascii()), *Fingerprint::of([value]).as_bytes())
         });
@@ -45,22 +46,23 @@ impl Leader {
     }
 }
 
-/// The fetch that began last, for each path.
+/// The most recently started fetch of each path.
 #[derive(Default)]
 pub(super) struct LatestFetches(Mutex<HashMap<Fingerprint, (Leader, Weak<Fetch>)>>);
 
 impl LatestFetches {
-    /// A fetch has begun. What keeps it apart from the one before, if that is still under way.
+    /// Records a new fetch. If the previous one for its path still awaits its response, returns the
+    /// names of the parts in which they differ.
     pub fn begin(&self, leader: Leader, fetch: &Arc<Fetch>) -> Option<String> {
         let ours = leader.parts.clone();
         let (theirs, before) = {
             let mut latest = self.0.lock();
-            if latest.len() >= PATHS {
+            if latest.len() >= MAX_PATHS {
                 latest.retain(|_, (_, fetch)| fetch.strong_count() > 0);
             }
             latest.insert(leader.path, (leader, Arc::downgrade(fetch)))?
         };
-        let before = before.upgrade().filter(|before| before.is_asking())?;
+        let before = before.upgrade().filter(|before| before.is_awaiting_head())?;
         let names = ours.symmetric_difference(&theirs.parts).map(|(name, _)| name.clone());
         let mut names: Vec<_> = names.collect::<BTreeSet<_>>().into_iter().collect();
         let differences = fetch.sent.compared.differences(&before.sent.compared);

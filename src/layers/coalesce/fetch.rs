@@ -1,13 +1,13 @@
-//! One request to the inner service, as all its readers share it.
+//! The state of one request to the inner service, which all its readers share.
 //!
-//! | stage | |
+//! | stage | meaning |
 //! |-|-|
-//! | asking | others may join |
-//! | streaming | the head is there; nobody joins any more, since pieces may be gone |
-//! | over | the body has ended or failed, the response went to one reader, or all have left. Only a kept response can be joined |
+//! | `AwaitingHead` | other requests may join |
+//! | `Streaming` | the head has arrived; no request can join, because chunks may have been discarded |
+//! | `Over` | the body has ended or failed, the response went to one reader, or all readers have left; only a cached response can be joined |
 //!
-//! No user code runs under the lock: what is polled, woken or cloned is taken out first, and what is dropped goes with
-//! [`Locked`], after the lock.
+//! No user code runs under the lock. Values are taken out before they are polled, woken or cloned,
+//! and [`Locked`] drops discarded values after unlocking.
 
 use std::any::Any;
 use std::ops::{Deref, DerefMut};
@@ -20,53 +20,53 @@ use ::http::{HeaderMap, Response, response};
 use super::buffer::{Buffer, SENDER};
 use super::identity::{Compared, FetchKey, Identity};
 use super::search::Search;
-use super::sharing::{Kept, RequestFacts, Sharing};
+use super::sharing::{Cached, RequestFacts, Sharing};
 use crate::layers::body::Boxed;
-use crate::layers::memory::BodyRoom;
+use crate::layers::memory::Reservation;
 use crate::platform::sync::{Mutex, MutexGuard};
 use crate::table::Role;
 
-/// The inner service's error, whatever its type.
-pub(super) type InnerFailure = Box<dyn Any + Send>;
+/// The inner service's type-erased error.
+pub(super) type InnerError = Box<dyn Any + Send>;
 
-/// The inner service's answer.
-pub(super) type InnerAnswer =
-    Pin<Box<dyn Future<Output = Result<Response<Boxed>, InnerFailure>> + Send>>;
+/// The inner service's type-erased future.
+pub(super) type InnerFuture =
+    Pin<Box<dyn Future<Output = Result<Response<Boxed>, InnerError>> + Send>>;
 
 pub(super) struct Fetch {
     pub sent: SentRequest,
-    /// What may be done with its response, before any reader hears of that.
+    /// How the response may be shared. It is set before any reader sees the response.
     pub sharing: OnceLock<Sharing>,
-    /// For an idempotency key in its page, once a reader looks.
+    /// The search for an idempotency key in the page, once a reader has started it.
     pub search: Mutex<Option<Box<Search>>>,
     state: Mutex<State>,
 }
 
-/// The request that the inner service has got.
+/// The request that was sent to the inner service.
 pub(super) struct SentRequest {
     pub key: FetchKey,
     pub compared: Arc<Compared>,
     pub facts: RequestFacts,
-    /// By which it was compared.
+    /// The rules by which the request was compared.
     pub identity: Arc<Identity>,
-    /// How many writes had succeeded before.
+    /// The number of writes that had succeeded when the request was sent.
     pub writes_before: u64,
 }
 
 pub(super) struct State {
     pub stage: Stage,
-    /// The response's, once others than its sender have it.
+    /// The response head, if the response is shared.
     pub head: Option<Arc<response::Parts>>,
     pub buffer: Buffer,
-    /// Whether the inner service has woken us since it began to be polled.
+    /// Whether the inner service has called the waker since its latest poll began.
     pub was_woken: bool,
-    /// What another reader has polled for the sender, whose request can't be sent again.
-    pub for_sender: Option<ReaderNews>,
+    /// An outcome that another reader has polled for the sender, whose request can't be repeated.
+    pub for_sender: Option<HeadOutcome>,
 }
 
-/// The state, locked. What was dropped meanwhile is destroyed after the lock is open.
+/// A lock guard that drops discarded values after unlocking.
 pub(super) struct Locked<'f> {
-    /// `None` at the very end.
+    /// `None` only during `drop`.
     state: Option<MutexGuard<'f, State>>,
 }
 
@@ -92,26 +92,26 @@ impl Drop for Locked<'_> {
     }
 }
 
-/// What a reader polls is `None` while one does.
+/// The progress of a fetch. The future or body is `None` while a reader polls it.
 pub(super) enum Stage {
-    Asking(Option<InnerAnswer>),
+    AwaitingHead(Option<InnerFuture>),
     Streaming(Option<Boxed>),
     Over(Result<(), Arc<str>>),
 }
 
-/// What a reader learns first.
-pub(super) enum ReaderNews {
-    /// The head of a response that others have too. The reader is its body.
+/// The result of waiting for the response head.
+pub(super) enum HeadOutcome {
+    /// The head of a shared response. The reader serves as its body.
     Shared(Arc<response::Parts>),
-    /// No other reader has this response.
+    /// A response that no other reader gets.
     Own(Response<Boxed>, Role),
-    /// The response or the error went to another reader, or the inner service has panicked.
+    /// The response or error went to another reader, or the inner service panicked.
     Nothing,
-    Failed(InnerFailure),
+    Failed(InnerError),
 }
 
-impl ReaderNews {
-    /// The response's, if the reader gets one.
+impl HeadOutcome {
+    /// Returns the response's headers, if the reader gets a response.
     pub fn headers(&self) -> Option<&HeaderMap> {
         match self {
             Self::Shared(head) => Some(&head.headers),
@@ -122,44 +122,43 @@ impl ReaderNews {
 }
 
 impl Fetch {
-    /// With a seat for its sender.
-    pub fn new(sent: SentRequest, asking: InnerAnswer, room: BodyRoom) -> Self {
+    /// Creates a fetch with a cursor for its sender.
+    pub fn new(sent: SentRequest, future: InnerFuture, reservation: Reservation) -> Self {
         let state = State {
-            stage: Stage::Asking(Some(asking)),
+            stage: Stage::AwaitingHead(Some(future)),
             head: None,
-            buffer: Buffer::new(room),
+            buffer: Buffer::new(reservation),
             was_woken: false,
             for_sender: None,
         };
         Self { sent, sharing: OnceLock::new(), search: Mutex::new(None), state: Mutex::new(state) }
     }
 
-    /// A seat for one more reader. `None`: it is too late.
-    pub fn enter(&self) -> Option<usize> {
+    /// Adds a cursor for another reader. Returns `None` if the fetch can no longer be joined.
+    pub fn add_cursor(&self) -> Option<usize> {
         let mut state = self.lock();
         let joins = match &state.stage {
-            Stage::Asking(_) => state.buffer.present > 0,
+            Stage::AwaitingHead(_) => state.buffer.present > 0,
             Stage::Streaming(_) => false,
-            Stage::Over(_) => state.kept().is_some(),
+            Stage::Over(_) => state.cached().is_some(),
         };
-        joins.then(|| state.buffer.enter())
+        joins.then(|| state.buffer.add_cursor())
     }
 
     pub fn lock(&self) -> Locked<'_> {
         Locked { state: Some(self.state.lock()) }
     }
 
-    /// Whether its response has still to come.
-    pub fn is_asking(&self) -> bool {
-        matches!(self.lock().stage, Stage::Asking(_))
+    pub fn is_awaiting_head(&self) -> bool {
+        matches!(self.lock().stage, Stage::AwaitingHead(_))
     }
 
-    /// Of a response that is replayed.
-    pub fn kept(&self) -> Option<Kept> {
-        self.lock().kept()
+    /// Returns the cache metadata if the response is complete and cached.
+    pub fn cached(&self) -> Option<Cached> {
+        self.lock().cached()
     }
 
-    /// What it takes of the window.
+    /// Returns the response's size in the cache.
     pub fn weight(&self) -> usize {
         self.lock().buffer.bytes
     }
@@ -181,29 +180,29 @@ impl Wake for Fetch {
 }
 
 impl State {
-    /// What a reader learns once nobody is asked any more.
-    pub fn news(&mut self, seat: usize) -> ReaderNews {
-        if seat == SENDER
+    /// Returns a reader's outcome after the stage `AwaitingHead` has ended.
+    pub fn outcome(&mut self, cursor: usize) -> HeadOutcome {
+        if cursor == SENDER
             && let Some(for_sender) = self.for_sender.take()
         {
             return for_sender;
         }
         if let Some(head) = &self.head {
-            return ReaderNews::Shared(Arc::clone(head));
+            return HeadOutcome::Shared(Arc::clone(head));
         }
-        assert!(seat != SENDER, "the inner service panicked");
-        ReaderNews::Nothing
+        assert!(cursor != SENDER, "the inner service panicked");
+        HeadOutcome::Nothing
     }
 
-    /// All of it is there, to be replayed.
-    pub fn kept(&self) -> Option<Kept> {
-        self.buffer.keeps.filter(|_| matches!(self.stage, Stage::Over(Ok(()))))
+    /// Returns the cache metadata if the response is complete and cached.
+    pub fn cached(&self) -> Option<Cached> {
+        self.buffer.caching.filter(|_| matches!(self.stage, Stage::Over(Ok(()))))
     }
 
-    /// A reader has gone. If it was the last, what it leaves.
-    pub fn leave(&mut self, seat: usize) -> Option<(Stage, Option<ReaderNews>)> {
-        self.buffer.leave(seat);
-        if self.buffer.present > 0 || self.kept().is_some() {
+    /// Removes a reader. If it was the last one, returns the values to drop outside the lock.
+    pub fn leave(&mut self, cursor: usize) -> Option<(Stage, Option<HeadOutcome>)> {
+        self.buffer.leave(cursor);
+        if self.buffer.present > 0 || self.cached().is_some() {
             return None;
         }
         self.buffer.close();

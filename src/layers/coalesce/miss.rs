@@ -1,37 +1,38 @@
-//! Whether a request asks again after a miss. The head of `mod.rs` has the table, and [`Miss::next`] follows it row by row.
+//! Decides whether a request retries after a miss. [`Miss::next`] implements the table in `mod.rs`.
 //!
-//! This file has no lock, no clock and no user code. `answer.rs` finds the miss, and carries out what follows.
+//! This file has no lock, clock or user code. `dispatch.rs` detects the miss, and carries out the
+//! decision.
 
 use std::fmt;
 
 use super::identity::Aspects;
 use super::search::Page;
 
-/// Why the response that a request has waited for isn't for it.
+/// Why a request can't get the response that it waited for.
 #[derive(Clone, Copy)]
 pub(super) enum Miss {
     /// The response depends on these aspects, in which the request differs from the sender.
     Differs(Aspects),
-    /// The inner service has returned an error or has panicked, or its 5xx can't be shared.
+    /// The inner service returned an error or an unshareable 5xx, or panicked.
     Failure { why: &'static str },
-    /// Any other response that is for its sender only.
+    /// Any other response that only its sender may get.
     Unshareable { why: &'static str, is_same_visitor: bool },
-    /// The response could be shared, but memory for its body is short.
-    NoRoom,
-    /// The head allows sharing, but the search of the page doesn't.
+    /// The response is shareable, but its body doesn't fit in memory.
+    OutOfMemory,
+    /// The head allows sharing, but the search of the page forbids it.
     Page(Page),
 }
 
-/// What a request does after a miss.
+/// A request's next step after a miss.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
-    Again,
-    /// Without this limit, the line before a page that always fails could grow for ever.
-    AgainWhilePatient,
-    Alone,
+    Retry,
+    /// Without the timeout, the queue for a page that always fails could grow without bound.
+    RetryUntilTimeout,
+    Bypass,
 }
 
-/// The misses that a request has had, of those after which it asks again only once.
+/// Records which of the misses that allow only one retry a request has had.
 #[derive(Clone, Copy, Default)]
 pub(super) struct PastMisses {
     unshareable: bool,
@@ -39,35 +40,35 @@ pub(super) struct PastMisses {
 }
 
 impl Miss {
-    /// What follows this miss, and the past misses with this one among them.
+    /// Returns the next step, and `past` updated with this miss.
     pub fn next(self, reads: bool, past: PastMisses) -> (Next, PastMisses) {
         match self {
-            _ if !reads => (Next::Alone, past),
-            Self::Differs(_) => (Next::Again, past),
-            Self::Failure { .. } | Self::Page(Page::Broken) => (Next::AgainWhilePatient, past),
-            // A newcomer's page sets a cookie, and that of a visitor with a session may not.
+            _ if !reads => (Next::Bypass, past),
+            Self::Differs(_) => (Next::Retry, past),
+            Self::Failure { .. } | Self::Page(Page::Broken) => (Next::RetryUntilTimeout, past),
+            // A new visitor's page sets a cookie, but the page of a visitor with a session may not.
             Self::Unshareable { is_same_visitor: false, .. } if !past.unshareable => {
-                (Next::Again, PastMisses { unshareable: true, ..past })
+                (Next::Retry, PastMisses { unshareable: true, ..past })
             }
             Self::Page(Page::Encoded) if !past.encoded => {
-                (Next::Again, PastMisses { encoded: true, ..past })
+                (Next::Retry, PastMisses { encoded: true, ..past })
             }
-            Self::Unshareable { .. } | Self::Page(_) | Self::NoRoom => (Next::Alone, past),
+            Self::Unshareable { .. } | Self::Page(_) | Self::OutOfMemory => (Next::Bypass, past),
         }
     }
 }
 
-/// For the log.
+/// Formats the reason for the log.
 impl fmt::Display for Miss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (what, why) = match *self {
             Self::Differs(aspects) => {
                 let advice = " (these count unless the response says Cache-Control: public, or its path is called public)";
-                let advice = if aspects.meets(Aspects::IGNORED) { advice } else { "" };
+                let advice = if aspects.intersects(Aspects::IGNORED) { advice } else { "" };
                 return write!(f, "the response may depend on {}{advice}", aspects.names());
             }
             Self::Failure { why } | Self::Unshareable { why, .. } => ("response", why),
-            Self::NoRoom => ("response", "found no room in memory"),
+            Self::OutOfMemory => ("response", "found no room in memory"),
             Self::Page(page) => ("page", why_not(page)),
         };
         write!(f, "the {what} that it waited for {why}")
@@ -78,7 +79,7 @@ fn why_not(page: Page) -> &'static str {
     match page {
         Page::Encoded => "is in an encoding that can't be searched for an idempotency key",
         Page::Broken => "broke off",
-        Page::NoRoom => "found no room in memory",
+        Page::OutOfMemory => "found no room in memory",
         Page::Unsearchable => "is too long or too slow to be searched for a key",
         Page::WithKey | Page::WithoutKey => "may have an idempotency key in it",
     }

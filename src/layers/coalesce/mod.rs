@@ -1,67 +1,67 @@
-//! Coalescing of requests without a key.
+//! Coalesces requests without a key.
 //!
-//! A *fetch* is one request to the inner service. Its *sender* and the requests that have joined it are its *readers*. A request
-//! takes these steps:
+//! A *fetch* is one request to the inner service. Its *sender* and the requests that have joined it
+//! are its *readers*. A request takes these steps:
 //!
-//! | step | file | its one idea |
+//! | step | file | action |
 //! |-|-|-|
-//! | 1 | `identity/` | the request gets a key, from what always counts of it |
-//! | 2 | `answer.rs`, `registry.rs` | it joins the fetch with that key, or sends one |
-//! | 3 | `fetch.rs`, `reader.rs` | it waits for the response's head. Any reader polls the inner service for all |
-//! | 4 | `sharing.rs`, `pages.rs`, `search.rs` | the response says who may have it. Each other reader has a *miss*: `miss.rs` |
-//! | 5 | `buffer.rs` | each reader takes the body at its own pace |
+//! | 1 | `identity/` | the request gets a key from the parts that are always compared |
+//! | 2 | `dispatch.rs`, `registry.rs` | it joins the fetch with that key, or sends one |
+//! | 3 | `fetch.rs`, `reader.rs` | it waits for the response head; any reader polls the inner service for all |
+//! | 4 | `sharing.rs`, `pages.rs`, `search.rs` | the response decides which readers may get it; each other reader has a *miss* (`miss.rs`) |
+//! | 5 | `buffer.rs` | each reader consumes the body at its own pace |
 //!
-//! | beside these | |
+//! `hints.rs` remembers the results of step 4, so that later requests avoid useless waits.
+//! `writes.rs` and `invalidation.rs` keep requests from joining a fetch that started before a
+//! write.
+//!
+//! | term | meaning |
 //! |-|-|
-//! | `writes.rs`, `changes.rs` | a request that comes after a write joins no fetch from before it, with one exception |
-//! | `places.rs` | what is remembered of step 4, so that later requests don't wait in vain |
-//! | `explain.rs` | why requests weren't joined |
+//! | aspect | A part of a request that is compared only if the response depends on it, such as `User-Agent`. |
+//! | resource | The parts of a request that are always compared: method, URL, body, credentials and most cookies. |
+//! | visitor | A resource, together with the request's cookies, headers and parameters that the operator ignores. |
+//! | retry | The request returns to step 2. Among retries with the same key, one sends and the others join it. |
+//! | bypass | The request sends a fetch that no other can join. |
+//! | `patience` | The option that sets the timeout for another request's fetch. By default there is none. |
+//! | `apart` | The option that sets how long later requests bypass after an unshareable response. |
 //!
-//! | word | meaning |
-//! |-|-|
-//! | aspect | A part of a request that counts only if the response depends on it, such as `User-Agent`. |
-//! | resource | All that always counts of a request: method, URL, body, credentials, most cookies. |
-//! | visitor | A resource, with the request's cookies, headers and parameters that the operator ignores. |
-//! | again | The request goes back to step 2. Of those with one key, one sends and the others join it. |
-//! | alone | The request sends a fetch that no other can join. |
-//! | patience | An option: how long a request waits for the fetch of another. By default it has no end. |
-//! | apart | Later requests go alone at once, for a time. |
+//! # Which readers get the response
 //!
-//! # Who gets the response, and who asks again
+//! The sender always gets its own response or error, unless a fetch that it joined earlier responds
+//! first. Take five GETs of one URL, two from Safari and three from Firefox. A Firefox request
+//! sends, and the response has `Vary: User-Agent`. The other Firefox requests get it. The Safari
+//! requests have a miss and retry: one sends, and the other joins it.
 //!
-//! The sender gets its response or error, whatever that is, unless a fetch that it had joined earlier answers first. Take five GETs of
-//! one URL, two from Safari and three from Firefox. A Firefox sends, and the response says `Vary: User-Agent`. The other Firefoxes get it. The
-//! Safaris have a miss, and ask again: one sends, and the other joins it.
-//!
-//! For a request that has joined, the first row that applies counts:
+//! For a request that has joined, the first matching row applies:
 //!
 //! | the response | `Miss` | the request |
 //! |-|-|-|
-//! | hasn't come when the request's patience is over | | asks again, and also stays with this fetch. The first to answer decides; a sender skips answers that aren't for it. The only reader left just waits on |
-//! | is an error, or finds no room in memory, and its sender has left | | gets it, if it is the reader that polls (`Reader::hand_over`) |
-//! | finds no room in memory | `NoRoom` | goes alone |
-//! | depends on an aspect in which the request differs from the sender | `Differs` | asks again, with a key that has the response's aspects |
-//! | is an error, a panic, a 5xx that can't be shared, or an HTML page that breaks off | `Failure`, `Page` | asks again, until its patience has passed since its first failure. Then it goes alone |
-//! | can't be shared (`sharing.rs`): it sets a cookie, says `private`, `no-store` or `no-cache`, is endless, declares too long a body | `Unshareable` | asks again once, if the sender was another visitor. Otherwise it goes alone |
-//! | is an HTML page in another encoding than gzip | `Page` | asks again once, for gzip or no encoding. Then it goes alone |
-//! | is an HTML page that may have an idempotency key, or can't be searched to its end, as for want of memory | `Page` | goes alone |
-//! | is any other, also a 5xx | | gets it |
+//! | hasn't arrived within `patience` | | retries, and also stays with this fetch. The first response wins; a sender skips those that it may not get. The last remaining reader keeps waiting |
+//! | is an error or exceeds the memory limit, and its sender has left | | gets it, if it is the polling reader (`FetchReader::deliver_unshared`) |
+//! | exceeds the memory limit | `OutOfMemory` | bypasses |
+//! | depends on an aspect in which the request differs from the sender | `Differs` | retries with a key that includes the response's aspects |
+//! | is an error, a panic, an unshareable 5xx, or a truncated HTML page | `Failure`, `Page` | retries until `patience` has passed since its first failure, and then bypasses |
+//! | is unshareable (`sharing.rs`): it sets a cookie, has `private`, `no-store` or `no-cache`, is endless, or declares an oversized body | `Unshareable` | retries once if the sender was another visitor, and otherwise bypasses |
+//! | is an HTML page in an encoding other than gzip | `Page` | retries once, accepting only gzip or no encoding, and then bypasses |
+//! | is an HTML page that may contain an idempotency key, or can't be searched completely, for example at the memory limit | `Page` | bypasses |
+//! | is any other, including a 5xx | | gets it |
 //!
-//! - A request that writes (`Identity::coalesce`) has all its aspects in its key, except `User-Agent` and gateways' headers, which
-//!   never count. Its page isn't searched. It also gets a response
-//!   that can't be shared, within the limits of `Registry::judge`. After any miss it goes alone.
-//! - A public page (`pages.rs`) may say `no-store`. Even its sender waits until all of it was searched, and a key in it is `Unshareable`.
-//! - A request that reads goes alone without any wait if it is apart, or asks for a stream of events.
+//! - A coalesced write (`Identity::coalesce`) has all its aspects in its key, except `User-Agent`
+//!   and gateway headers, which are never compared. Its page isn't searched. It also gets an
+//!   unshareable response, within the limits of `Registry::classify`. It bypasses after any miss.
+//! - A public page (`pages.rs`) may have `no-store`. Even its sender waits until it has been
+//!   searched completely, and a key in it makes it `Unshareable`.
+//! - A read bypasses immediately during the `apart` period, or if it requests an event stream.
 
-mod answer;
 mod buffer;
-mod changes;
+mod dispatch;
 mod explain;
 mod fetch;
+mod hints;
 mod identity;
+mod invalidation;
 mod miss;
 mod pages;
-mod places;
 mod reader;
 mod registry;
 mod search;
@@ -84,31 +84,35 @@ pub use identity::Identity;
 
 use super::inner::{Inner, take_ready};
 use super::{
-    Answer, Body, HttpBody, Memory, Step, StepObserver, Task, can_be_asked, options, telemetry,
+    Answer, Body, HttpBody, Memory, Step, StepObserver, Task, knows_original_uri, options,
+    telemetry,
 };
-use answer::answer;
+use dispatch::respond;
 use registry::{Registry, Settings};
 use writes::Write;
 
-/// Has identical GETs and HEADs that arrive at the same time answered by one: the inner service is asked once, and its
-/// response is streamed to all who wait.
+/// Serves identical concurrent GET and HEAD requests with one call to the inner service, and
+/// streams its response to all of them.
 ///
-/// If the response isn't for some of them, as by its `Vary`, one of each group goes on, and the others wait for that one. After a
-/// write has succeeded, no request joins one from before it. The target `onceflight::apart` of the crate `log` says at the
-/// level `debug` why requests weren't joined.
+/// If the response doesn't suit some of the requests, for example because of `Vary`, one request of
+/// each variant is forwarded and the others wait for it. After a write has succeeded, no request
+/// joins one that started before the write. The `log` target `onceflight::apart` explains at level
+/// `debug` why requests weren't joined.
 ///
-/// An HTML page is shared only if all of it was searched, and it names no idempotency key. So those who have joined get a page when
-/// it is complete. If its body outlasts their [`patience`](Self::patience), or 30 seconds without one, each asks for itself. If it is
-/// in another encoding than gzip, one of them asks again for gzip, and so do later requests for its URL.
+/// An HTML page is shared only after it has been searched completely and names no idempotency key,
+/// so waiting requests get a page once it is complete. If its body takes longer than
+/// [`patience`](Self::patience), or 30 seconds if that isn't set, each request is forwarded
+/// separately. If the page has an encoding other than gzip, one request is repeated with gzip, and
+/// later requests for the URL use gzip too.
 ///
-/// Clones, and all services made with them, share their requests, also from one runtime to another.
+/// Clones of the layer and all their services coalesce with each other, even across runtimes.
 ///
 /// | option | default |
 /// |-|-|
 /// | [`identity`](Self::identity) | method, URL, body and headers, as far as the response depends on them |
-/// | [`window`](Self::window) | 0: a response is shared with those who wait, and not kept |
+/// | [`window`](Self::window) | 0: a response is shared with waiting requests, and not cached |
 /// | [`apart`](Self::apart) | 10 minutes |
-/// | [`patience`](Self::patience) | none: a request waits for as long as it takes |
+/// | [`patience`](Self::patience) | no timeout |
 /// | [`max_in_flight`](Self::max_in_flight) | 65,536 |
 /// | [`max_body`](Self::max_body), [`memory`](Self::memory) | 16 MiB, 1 GiB |
 ///
@@ -122,12 +126,12 @@ use writes::Write;
 #[derive(Clone)]
 pub struct CoalesceLayer {
     settings: Settings,
-    /// Made with the first service, and one for all clones.
+    /// Created on first use, and shared by all clones.
     registry: Arc<OnceLock<Arc<Registry>>>,
 }
 
 impl CoalesceLayer {
-    /// With the defaults above.
+    /// Creates a layer with the default options.
     pub fn new() -> Self {
         let settings = Settings {
             identity: Identity::default(),
@@ -149,29 +153,33 @@ impl CoalesceLayer {
     }
 
     options! {
-        /// Which requests are identical, and may be coalesced at all.
+        /// Sets which requests are identical, and which may be coalesced.
         identity: Identity,
-        /// How long a response is replayed after it is complete. Never longer than it is fresh by its own headers
-        /// (RFC 9111).
+        /// Sets how long a complete response is cached. It is never cached beyond its own freshness
+        /// lifetime (RFC 9111).
         window: Duration,
-        /// After a response that couldn't be shared, requests with its URL and credentials don't wait for each other: until
-        /// one of their responses can be shared, and for so long at most. After a page that may have an idempotency key, for
-        /// 5 seconds at most.
+        /// Sets the maximum time for which requests bypass coalescing after an unshareable response
+        /// to the same URL and credentials. A shareable response ends this period early. After a
+        /// page that may contain an idempotency key, it lasts at most 5 seconds.
         apart: Duration,
-        /// How many different requests can be joined or replayed at once. One more takes the place of another, which goes on
-        /// for those who have joined it.
+        /// Sets how many distinct requests can be joined or replayed at once. A further request
+        /// evicts another one, which continues for the requests that have already joined it.
         max_in_flight: usize,
-        /// Bytes of a response that is shared or kept. A response that says that it is longer isn't shared. If it doesn't
-        /// say its length, a reader who is four times as far behind another one loses it.
+        /// Sets the maximum size in bytes of a shared or cached response. A response that declares
+        /// a greater length isn't shared. If it declares none, a reader that falls four times this
+        /// size behind another is disconnected.
         max_body: usize,
-        /// What all bodies together may take that the layer holds. A response that finds no room isn't shared.
+        /// Limits the total size of the bodies that the layer buffers. A response that doesn't fit
+        /// isn't shared.
         memory: Memory,
     }
 
-    /// How long requests wait for another's response: until this future ends, as `|| tokio::time::sleep(Duration::from_secs(30))`.
-    /// Then one of them goes to the inner service, and all take the response that comes first.
+    /// Sets the timeout for waiting on another request's response, as a function that returns a
+    /// sleep, such as `|| tokio::time::sleep(Duration::from_secs(30))`. After the timeout, one
+    /// waiting request is forwarded, and all take the first response to arrive.
     ///
-    /// After a failure that can't be shared, one goes on and the others wait for it. They stop waiting if failures go on for so long.
+    /// After an unshareable failure, one request is forwarded and the others wait for it. They stop
+    /// waiting if failures continue for this long.
     #[must_use]
     pub fn patience<F: Future<Output = ()> + Send + 'static>(
         self,
@@ -181,12 +189,12 @@ impl CoalesceLayer {
         self.with(|settings| settings.patience = Some(Arc::new(sleep)))
     }
 
-    /// What the responses take that are kept to be replayed, in bytes.
+    /// Returns the total size of the cached responses, in bytes.
     pub fn window_bytes(&self) -> u64 {
         self.registry.get().map_or(0, |registry| registry.table.stats().completed_bytes)
     }
 
-    /// Has all services of this layer compare requests in another way from now on.
+    /// Replaces the rules by which all services of this layer compare requests.
     ///
     /// ```
     /// use onceflight::layers::{CoalesceLayer, Identity};
@@ -201,10 +209,11 @@ impl CoalesceLayer {
         identity.generation = current.generation + 1;
         let old = mem::replace(&mut *current, Arc::new(identity));
         drop(current);
-        drop(old); // with closures of users
+        // The old rules contain user closures, so they are dropped outside the lock.
+        drop(old);
     }
 
-    /// How requests are compared now.
+    /// Returns the current rules for comparing requests.
     pub fn identity_now(&self) -> Arc<Identity> {
         self.registry().identity()
     }
@@ -213,7 +222,7 @@ impl CoalesceLayer {
         self.registry.get_or_init(|| Registry::new(&self.settings))
     }
 
-    /// Calls this for every step of a request that can be coalesced.
+    /// Calls `observer` for every step of a request that can be coalesced.
     #[must_use]
     pub fn observe(self, observer: impl Fn(Step, &Parts) + Send + Sync + 'static) -> Self {
         self.with(|settings| settings.observer = StepObserver::new(observer))
@@ -250,7 +259,7 @@ impl<S> Layer<S> for CoalesceLayer {
 /// use tower_layer::Layer;
 ///
 /// let service: CoalesceService<Router> = CoalesceLayer::new().layer(Router::new());
-/// let other = service.clone(); // shares its requests
+/// let other = service.clone(); // coalesces with `service`
 /// ```
 #[derive(Clone)]
 pub struct CoalesceService<S> {
@@ -279,18 +288,18 @@ impl<S: Inner<B>, B: HttpBody> Service<Request<B>> for CoalesceService<S> {
         let write = Write::of(&self.registry, &identity, &request);
         let joins = identity.coalesces(method)
             && !request.headers().contains_key(UPGRADE)
-            && can_be_asked::<B>();
+            && knows_original_uri::<B>();
         if !joins {
-            let answer = self.inner.call(request.map(Body::passed));
-            return Box::pin(async move { Ok(Write::end(write, answer.await?.map(Body::passed))) });
+            let future = self.inner.call(request.map(Body::passed));
+            return Box::pin(async move { Ok(Write::end(write, future.await?.map(Body::passed))) });
         }
         let (inner, registry) = (take_ready(&mut self.inner), Arc::clone(&self.registry));
         let span = telemetry::of("coalesce", &request);
-        let answer = answer(registry, identity, inner, request);
+        let future = respond(registry, identity, inner, request);
         if write.is_none() {
-            return Box::pin(telemetry::answering("coalesce", span, answer));
+            return Box::pin(telemetry::instrument_response("coalesce", span, future));
         }
-        let answer = async move { Ok(Write::end(write, answer.await?)) };
-        Box::pin(telemetry::answering("coalesce", span, answer))
+        let future = async move { Ok(Write::end(write, future.await?)) };
+        Box::pin(telemetry::instrument_response("coalesce", span, future))
     }
 }

@@ -1,11 +1,13 @@
-//! A page with an idempotency key in it is never shared: all its readers would order with one key, and one order would be executed.
+//! Keeps pages that contain an idempotency key from being shared. All readers would submit the same
+//! key, and only one of their orders would be executed.
 //!
-//! So a page is shared only when all of it was searched (`search.rs`). A page that nobody joins isn't searched.
+//! A page is therefore shared only after a complete search (`search.rs`). Unless it is public, a
+//! page that no request joins isn't searched.
 //!
-//! | page | who reads it first | if it can't be read to its end |
+//! | page | searched by | if it can't be read completely |
 //! |-|-|-|
-//! | one that the operator calls public, of any type | the fetch, for all its readers | the operator's word doesn't count |
-//! | any other in HTML | the readers that have joined. The sender gets it as it comes | only the sender has it |
+//! | one that the operator declares public, of any type | the fetch, for all its readers | it isn't treated as public |
+//! | any other HTML page | the readers that have joined, while the sender streams it | only the sender gets it |
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -16,32 +18,33 @@ use ::http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use ::http::{HeaderMap, HeaderValue, Response, response};
 use http_body::Body as _;
 
-use super::identity::choices;
+use super::identity::accept;
 use super::reader::FetchReader;
 use super::search::{Page, Search, is_gzip};
-use super::sharing::{PublicPage, personal};
+use super::sharing::{PublicPage, private_reason};
 use crate::http::headers::is_type;
-use crate::layers::background::{sleep, unless};
-use crate::layers::body::{Gathered, gather};
-use crate::layers::memory::BodyRoom;
+use crate::layers::background::{sleep, with_cancellation};
+use crate::layers::body::{Collected, read_limited};
+use crate::layers::memory::Reservation;
 use crate::layers::{Body, HttpBody};
 
-/// How long readers wait for the end of a page, if the layer sets no patience. A page may have no end.
-const LONGEST: Duration = Duration::from_secs(30);
+/// Timeout for reading a page if `patience` isn't set. A page may never end.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Whether it is a page that nobody has searched for a key.
+/// Returns whether a response is an HTML page that hasn't been searched for a key.
 pub(super) fn is_unsearched(head: &response::Parts) -> bool {
     let html = ["text/html", "application/xhtml+xml"];
     head.headers.get(CONTENT_TYPE).is_some_and(|kind| is_type(kind.as_bytes(), &html))
         && head.extensions.get::<PublicPage>().is_none()
 }
 
-/// Whether it is such a page, in an encoding that can't be read here.
+/// Returns whether a response is an unsearched HTML page in an unsupported encoding.
 pub(super) fn is_encoded(head: &response::Parts) -> bool {
     is_gzip(&head.headers).is_none() && is_unsearched(head)
 }
 
-/// Reads ahead of a reader until its page is known. All readers of a fetch feed one search, so a piece is unpacked once.
+/// Reads ahead of `reader` until the search has a result. All readers of a fetch feed the same
+/// search, so each chunk is decompressed once.
 pub(super) async fn examine(headers: &HeaderMap, reader: &FetchReader) -> Page {
     let settings = reader.settings();
     if reader.is_end_stream() {
@@ -52,18 +55,22 @@ pub(super) async fn examine(headers: &HeaderMap, reader: &FetchReader) -> Page {
     if let Some(page) = search.lock().get_or_insert_with(new).found() {
         return page;
     }
-    let Some(mut scout) = reader.scout() else { return Page::NoRoom };
+    let Some(mut prefetcher) = reader.prefetcher() else { return Page::OutOfMemory };
     let mut number = 0;
     let reading = poll_fn(|cx| {
-        while reader.may_scout() {
-            let frame = ready!(Pin::new(&mut scout).poll_frame(cx));
+        while reader.may_prefetch() {
+            let frame = ready!(Pin::new(&mut prefetcher).poll_frame(cx));
             let Ok(frame) = frame.transpose() else {
-                return Poll::Ready(if reader.may_scout() { Page::Broken } else { Page::NoRoom });
+                return Poll::Ready(if reader.may_prefetch() {
+                    Page::Broken
+                } else {
+                    Page::OutOfMemory
+                });
             };
             let mut search = search.lock();
             let search = search.get_or_insert_with(new);
             match frame.as_ref().and_then(|frame| frame.data_ref()) {
-                Some(piece) => search.take(number, piece),
+                Some(chunk) => search.take(number, chunk),
                 None => return Poll::Ready(search.end()),
             }
             number += 1;
@@ -71,48 +78,50 @@ pub(super) async fn examine(headers: &HeaderMap, reader: &FetchReader) -> Page {
                 return Poll::Ready(page);
             }
         }
-        Poll::Ready(Page::NoRoom)
+        Poll::Ready(Page::OutOfMemory)
     });
     let patience = match &settings.patience {
         Some(sleep) => sleep(),
-        None => Box::pin(sleep(LONGEST)),
+        None => Box::pin(sleep(PAGE_TIMEOUT)),
     };
-    unless(patience, reading).await.unwrap_or(Page::Unsearchable)
+    with_cancellation(patience, reading).await.unwrap_or(Page::Unsearchable)
 }
 
-/// Has a request ask for no encoding that can't be read here.
-pub(super) fn ask_readably(request: &mut HeaderMap) {
+/// Restricts a request's `Accept-Encoding` to an encoding that can be searched.
+pub(super) fn restrict_encoding(request: &mut HeaderMap) {
     if let Some(codings) = request.get(ACCEPT_ENCODING) {
-        let coding = if choices::names(codings.as_bytes(), b"gzip") { "gzip" } else { "identity" };
+        let coding = if accept::names(codings.as_bytes(), b"gzip") { "gzip" } else { "identity" };
         request.insert(ACCEPT_ENCODING, HeaderValue::from_static(coding));
     }
 }
 
-/// Reads a public page of at most `most` bytes, and says in its extensions what it is.
+/// Reads a public page of up to `max_len` bytes, and adds the result of its search to its
+/// extensions.
 pub(super) async fn read_public<R: HttpBody>(
     response: Response<R>,
-    most: usize,
-    mut room: BodyRoom,
+    max_len: usize,
+    mut reservation: Reservation,
 ) -> Response<Body<R>> {
     let (mut head, body) = response.into_parts();
     head.extensions.remove::<PublicPage>();
     let headers = &head.headers;
-    // The operator's word would change nothing, so nobody has to wait for the body.
-    if personal(&head).is_some() {
+    // The response is private regardless of the operator's rules, so its body isn't buffered.
+    if private_reason(&head).is_some() {
         return Response::from_parts(head, Body::passed(body));
     }
-    let gathered = gather(body, most, &mut room, |_| {}).await;
-    if let Gathered::Whole(bytes, _) = &gathered
-        && let Some(page) = search(headers, bytes, most)
+    let collected = read_limited(body, max_len, &mut reservation, |_| {}).await;
+    if let Collected::Whole(bytes, _) = &collected
+        && let Some(page) = search(headers, bytes, max_len)
     {
         head.extensions.insert(page);
     }
-    Response::from_parts(head, gathered.into_body().with(room))
+    Response::from_parts(head, collected.into_body().with(reservation))
 }
 
-/// `None`: not all of it can be read, and what can names no key.
-fn search(headers: &HeaderMap, body: &[u8], most: usize) -> Option<PublicPage> {
-    let mut search = Search::new(headers, most);
+/// Searches a complete body. Returns `None` if only a part can be decoded, and that part names no
+/// key.
+fn search(headers: &HeaderMap, body: &[u8], max_len: usize) -> Option<PublicPage> {
+    let mut search = Search::new(headers, max_len);
     search.take(0, body);
     match search.end() {
         Page::WithKey => Some(PublicPage::WithKey),

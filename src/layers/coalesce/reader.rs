@@ -1,7 +1,8 @@
-//! A request's seat at a fetch. It gives the response's head, and then is its body.
+//! A request's handle to a fetch. It yields the response head, and then serves as the body.
 //!
-//! A reader that has read all that is there polls the inner service for the next piece. So no reader depends on another one, and
-//! no task is needed. While one polls, the others wait to be woken.
+//! A reader that has consumed all buffered chunks polls the inner service for the next one. No
+//! reader therefore depends on another, and no task is needed. While one reader polls, the others
+//! wait to be woken.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,8 +12,8 @@ use ::http::Response;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
-use super::buffer::{Piece, SENDER};
-use super::fetch::{Fetch, InnerAnswer, ReaderNews, SentRequest, Stage};
+use super::buffer::{Chunk, SENDER};
+use super::fetch::{Fetch, HeadOutcome, InnerFuture, SentRequest, Stage};
 use super::registry::{Registry, Settings};
 use crate::layers::body::Boxed;
 use crate::layers::{BoxError, Polled};
@@ -21,12 +22,12 @@ use crate::table::Role;
 pub(super) struct FetchReader {
     registry: Arc<Registry>,
     fetch: Arc<Fetch>,
-    seat: usize,
-    /// Of a body that says its length, what is still to read.
+    cursor: usize,
+    /// The number of unread bytes, if the body declares its length.
     left: Option<u64>,
 }
 
-/// While the inner service is polled: should that panic, nobody waits for it any more.
+/// Fails the fetch and wakes its readers if the inner service panics while it is polled.
 struct Polling<'f>(&'f FetchReader);
 
 impl Drop for Polling<'_> {
@@ -38,36 +39,38 @@ impl Drop for Polling<'_> {
                 state.stage = Stage::Over(Err("the inner service panicked".into()));
                 state.head.is_some()
             };
-            if has_head { fetch.wake_by_ref() } else { registry.landed(fetch) }
+            if has_head { fetch.wake_by_ref() } else { registry.stop_joins(fetch) }
         }
     }
 }
 
 impl FetchReader {
-    /// The first reader of a new fetch.
-    pub fn sender(registry: &Arc<Registry>, sent: SentRequest, asking: InnerAnswer) -> Self {
-        let fetch = Fetch::new(sent, asking, registry.settings.memory.room());
-        Self { registry: Arc::clone(registry), fetch: Arc::new(fetch), seat: SENDER, left: None }
+    /// Creates a fetch, and returns its first reader.
+    pub fn sender(registry: &Arc<Registry>, sent: SentRequest, future: InnerFuture) -> Self {
+        let fetch = Fetch::new(sent, future, registry.settings.memory.reservation());
+        Self { registry: Arc::clone(registry), fetch: Arc::new(fetch), cursor: SENDER, left: None }
     }
 
-    /// One more reader. `None`: it is too late.
+    /// Adds a reader. Returns `None` if the fetch can no longer be joined.
     pub fn join(registry: &Arc<Registry>, fetch: &Arc<Fetch>) -> Option<Self> {
-        Some(Self::at(registry, fetch, fetch.enter()?))
+        Some(Self::at(registry, fetch, fetch.add_cursor()?))
     }
 
-    /// One that reads ahead of this one, so that the pieces stay in the buffer. `None`: this one was cut off.
-    pub fn scout(&self) -> Option<Self> {
-        let seat = self.fetch.lock().buffer.enter_beside(self.seat)?;
-        Some(Self::at(&self.registry, &self.fetch, seat))
+    /// Returns a reader that runs ahead of this one, while the chunks stay in the buffer. Returns
+    /// `None` if this reader was disconnected.
+    pub fn prefetcher(&self) -> Option<Self> {
+        let cursor = self.fetch.lock().buffer.add_prefetcher(self.cursor)?;
+        Some(Self::at(&self.registry, &self.fetch, cursor))
     }
 
-    fn at(registry: &Arc<Registry>, fetch: &Arc<Fetch>, seat: usize) -> Self {
-        Self { registry: Arc::clone(registry), fetch: Arc::clone(fetch), seat, left: None }
+    fn at(registry: &Arc<Registry>, fetch: &Arc<Fetch>, cursor: usize) -> Self {
+        Self { registry: Arc::clone(registry), fetch: Arc::clone(fetch), cursor, left: None }
     }
 
-    /// Whether its scout may read on: this one wasn't cut off, and there is room.
-    pub fn may_scout(&self) -> bool {
-        self.fetch.lock().buffer.may_scout(self.seat)
+    /// Returns whether this reader is still connected, and the buffer has capacity for its
+    /// prefetcher.
+    pub fn may_prefetch(&self) -> bool {
+        self.fetch.lock().buffer.may_prefetch(self.cursor)
     }
 
     pub fn settings(&self) -> &Settings {
@@ -78,38 +81,39 @@ impl FetchReader {
         &self.fetch
     }
 
-    /// The first thing that a reader waits for.
-    pub fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<ReaderNews> {
+    /// Polls for the response head.
+    pub fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<HeadOutcome> {
         let waker = cx.waker().clone();
-        let (asking, old_waker) = {
+        let (future, old_waker) = {
             let mut state = self.fetch.lock();
-            let Stage::Asking(asking) = &mut state.stage else {
-                let news = state.news(self.seat);
+            let Stage::AwaitingHead(future) = &mut state.stage else {
+                let outcome = state.outcome(self.cursor);
                 self.left = state.buffer.len;
-                return Poll::Ready(news);
+                return Poll::Ready(outcome);
             };
-            let asking = asking.take();
-            state.was_woken &= asking.is_none();
-            (asking, state.buffer.seat(self.seat).waker.replace(waker))
+            let future = future.take();
+            state.was_woken &= future.is_none();
+            (future, state.buffer.cursor(self.cursor).waker.replace(waker))
         };
         drop(old_waker);
-        let Some(mut asking) = asking else { return Poll::Pending };
+        let Some(mut future) = future else { return Poll::Pending };
         let wakes_all = Waker::from(Arc::clone(&self.fetch));
         let polling = Polling(self);
-        let answered = asking.as_mut().poll(&mut Context::from_waker(&wakes_all));
+        let result = future.as_mut().poll(&mut Context::from_waker(&wakes_all));
         drop(polling);
-        let Poll::Ready(answer) = answered else {
-            self.put_back(Stage::Asking(Some(asking)));
+        let Poll::Ready(inner_result) = result else {
+            self.put_back(Stage::AwaitingHead(Some(future)));
             return Poll::Pending;
         };
-        drop(asking);
-        Poll::Ready(match answer {
-            Ok(response) => self.land(response),
-            Err(failure) => self.hand_over(ReaderNews::Failed(failure)),
+        drop(future);
+        Poll::Ready(match inner_result {
+            Ok(response) => self.on_response(response),
+            Err(failure) => self.deliver_unshared(HeadOutcome::Failed(failure)),
         })
     }
 
-    /// Puts back what had nothing yet. Who was woken meanwhile found it taken, and is woken again: this reader may leave.
+    /// Returns a pending future or body to the fetch. Readers that were woken during the poll
+    /// couldn't take it, so they are woken again in case this reader leaves.
     fn put_back(&self, polled: Stage) {
         let was_woken = {
             let mut state = self.fetch.lock();
@@ -121,62 +125,63 @@ impl FetchReader {
         }
     }
 
-    /// The response has come. It is shared if it may be, another reader or the window wants it, and there is room.
-    fn land(&mut self, response: Response<Boxed>) -> ReaderNews {
+    /// Handles the response head. The response is shared if it is shareable, another reader or the
+    /// cache needs it, and it fits in memory.
+    fn on_response(&mut self, response: Response<Boxed>) -> HeadOutcome {
         let (head, body) = response.into_parts();
         let len = body.size_hint();
-        // Nobody reads an empty one to its end.
+        // An empty body is never polled, so its end must be detected here.
         let is_over = body.is_end_stream();
-        let sharing = self.registry.judge(&self.fetch.sent, &head, len.lower());
+        let sharing = self.registry.classify(&self.fetch.sent, &head, len.lower());
         let is_shareable = self.fetch.sharing.get_or_init(|| sharing).depends.is_ok();
         let mut state = self.fetch.lock();
-        let is_wanted = state.buffer.present > 1 || sharing.kept.is_some();
-        if !(is_shareable && is_wanted && state.buffer.takes(len.exact())) {
+        let is_wanted = state.buffer.present > 1 || sharing.cached.is_some();
+        if !(is_shareable && is_wanted && state.buffer.try_reserve(len.exact())) {
             drop(state);
             let role = if is_shareable { Role::Led } else { Role::Bypassed };
-            return self.hand_over(ReaderNews::Own(Response::from_parts(head, body), role));
+            return self.deliver_unshared(HeadOutcome::Own(Response::from_parts(head, body), role));
         }
         let (head, mut body) = (Arc::new(head), Some(body));
         state.head = Some(Arc::clone(&head));
-        state.buffer.keeps = sharing.kept;
+        state.buffer.caching = sharing.cached;
         state.stage = if is_over { Stage::Over(Ok(())) } else { Stage::Streaming(body.take()) };
-        let old_waker = state.buffer.seat(self.seat).waker.take();
+        let old_waker = state.buffer.cursor(self.cursor).waker.take();
         drop(state);
         self.left = len.exact();
-        self.registry.landed(&self.fetch);
+        self.registry.stop_joins(&self.fetch);
         drop((old_waker, body));
-        if let Some(kept) = sharing.kept.filter(|_| is_over) {
-            self.registry.keep(&self.fetch, kept);
+        if let Some(cached) = sharing.cached.filter(|_| is_over) {
+            self.registry.cache(&self.fetch, cached);
         }
-        ReaderNews::Shared(head)
+        HeadOutcome::Shared(head)
     }
 
-    /// An error, or a response that isn't shared, goes to the sender. If the sender has left, this reader gets it; but a response
-    /// that can't be shared is dropped.
-    fn hand_over(&self, news: ReaderNews) -> ReaderNews {
+    /// Delivers an error or an unshared response to the sender. If the sender has left, this reader
+    /// gets it, except that an unshareable response is dropped.
+    fn deliver_unshared(&self, outcome: HeadOutcome) -> HeadOutcome {
         let is_senders_only = self.fetch.sharing.get().is_some_and(|it| it.depends.is_err());
-        let mut news = Some(news);
+        let mut outcome = Some(outcome);
         let mut state = self.fetch.lock();
         state.stage = Stage::Over(Err("it was another's".into()));
         let has_sender = state.buffer.has_sender();
-        if self.seat != SENDER && has_sender {
-            state.for_sender = news.take();
+        if self.cursor != SENDER && has_sender {
+            state.for_sender = outcome.take();
         }
-        let discarded = news.take_if(|_| is_senders_only && !has_sender);
-        let old_waker = state.buffer.seat(self.seat).waker.take();
+        let discarded = outcome.take_if(|_| is_senders_only && !has_sender);
+        let old_waker = state.buffer.cursor(self.cursor).waker.take();
         drop(state);
-        self.registry.landed(&self.fetch);
+        self.registry.stop_joins(&self.fetch);
         drop((old_waker, discarded));
-        news.unwrap_or(ReaderNews::Nothing)
+        outcome.unwrap_or(HeadOutcome::Nothing)
     }
 
-    fn count(&mut self, read: Result<Piece, BoxError>) -> Result<Frame<Bytes>, BoxError> {
-        let piece = read?;
-        self.left = self.left.map(|left| left.saturating_sub(piece.len() as u64));
-        Ok(piece.into())
+    fn count(&mut self, read: Result<Chunk, BoxError>) -> Result<Frame<Bytes>, BoxError> {
+        let chunk = read?;
+        self.left = self.left.map(|left| left.saturating_sub(chunk.len() as u64));
+        Ok(chunk.into())
     }
 
-    /// Whether nobody else reads this.
+    /// Returns whether this is the only remaining reader.
     pub fn is_last(&self) -> bool {
         self.fetch.lock().buffer.present == 1
     }
@@ -190,7 +195,7 @@ impl Body for FetchReader {
         let waker = cx.waker().clone();
         let (body, old_waker) = {
             let mut state = self.fetch.lock();
-            if let Some(read) = state.buffer.read(self.seat) {
+            if let Some(read) = state.buffer.read(self.cursor) {
                 drop(state);
                 if let Err(why) = &read {
                     log::warn!(target: "onceflight", "a shared response breaks off for one of its readers: {why}");
@@ -201,10 +206,10 @@ impl Body for FetchReader {
                 Stage::Streaming(body) => {
                     let body = body.take();
                     state.was_woken &= body.is_none();
-                    (body, state.buffer.seat(self.seat).waker.replace(waker))
+                    (body, state.buffer.cursor(self.cursor).waker.replace(waker))
                 }
                 Stage::Over(Err(why)) => return Poll::Ready(Some(Err(why.to_string().into()))),
-                Stage::Over(Ok(())) | Stage::Asking(_) => return Poll::Ready(None),
+                Stage::Over(Ok(())) | Stage::AwaitingHead(_) => return Poll::Ready(None),
             }
         };
         drop(old_waker);
@@ -218,26 +223,26 @@ impl Body for FetchReader {
             self.put_back(Stage::Streaming(Some(body)));
             return Poll::Pending;
         };
-        let read = polled.map(|frame| frame.map(Piece::from));
-        // hyper asks for nothing behind them.
-        let is_over = is_over || matches!(read, Some(Ok(Piece::Trailers(_))));
+        let read = polled.map(|frame| frame.map(Chunk::from));
+        // hyper doesn't poll a body after its trailers.
+        let is_over = is_over || matches!(read, Some(Ok(Chunk::Trailers(_))));
         let mut body = Some(body);
-        let (kept, old_waker) = {
+        let (cached, old_waker) = {
             let mut state = self.fetch.lock();
-            if let Some(Ok(piece)) = &read {
-                state.buffer.push(piece.clone(), self.seat, self.registry.settings.max_body);
+            if let Some(Ok(chunk)) = &read {
+                state.buffer.push(chunk.clone(), self.cursor, self.registry.settings.max_body);
             }
             state.stage = match &read {
                 Some(Ok(_)) if !is_over => Stage::Streaming(body.take()),
                 Some(Err(error)) => Stage::Over(Err(error.to_string().into())),
                 _ => Stage::Over(Ok(())),
             };
-            (state.kept(), state.buffer.seat(self.seat).waker.take())
+            (state.cached(), state.buffer.cursor(self.cursor).waker.take())
         };
         drop(old_waker);
         drop(body);
-        if let Some(kept) = kept {
-            self.registry.keep(&self.fetch, kept);
+        if let Some(cached) = cached {
+            self.registry.cache(&self.fetch, cached);
         }
         self.fetch.wake_by_ref();
         Poll::Ready(read.map(|read| self.count(read)))
@@ -245,7 +250,7 @@ impl Body for FetchReader {
 
     fn is_end_stream(&self) -> bool {
         let mut state = self.fetch.lock();
-        matches!(state.stage, Stage::Over(Ok(()))) && state.buffer.has_read_all(self.seat)
+        matches!(state.stage, Stage::Over(Ok(()))) && state.buffer.has_read_all(self.cursor)
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -255,10 +260,11 @@ impl Body for FetchReader {
 
 impl Drop for FetchReader {
     fn drop(&mut self) {
-        let last = self.fetch.lock().leave(self.seat);
-        if matches!(last, Some((Stage::Asking(_), _))) {
-            self.registry.landed(&self.fetch);
+        let last = self.fetch.lock().leave(self.cursor);
+        if matches!(last, Some((Stage::AwaitingHead(_), _))) {
+            self.registry.stop_joins(&self.fetch);
         }
-        drop(last); // the inner service's future, or its body
+        // The inner service's future or body is dropped outside the lock.
+        drop(last);
     }
 }

@@ -1,4 +1,4 @@
-//! What all services of a layer share: its settings, its fetches, and what their responses have shown.
+//! The state that all services of a layer share: its settings, fetches and hints.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -9,11 +9,11 @@ use ::http::response;
 
 use super::explain::LatestFetches;
 use super::fetch::{Fetch, SentRequest};
+use super::hints::Hints;
 use super::identity::{Aspects, FetchKey, Identity};
 use super::pages;
-use super::places::Places;
 use super::sharing::{
-    Freshness, Kept, Sharing, depends, freshness, has_lifetime, is_one_execution,
+    Cached, Freshness, Sharing, depends, freshness, has_lifetime, may_share_write,
 };
 use crate::layers::{Memory, StepObserver, Task};
 use crate::platform::clock;
@@ -37,11 +37,12 @@ pub(super) struct Settings {
 pub(super) struct Registry {
     pub settings: Settings,
     pub identity: Mutex<Arc<Identity>>,
-    /// The fetches that can be joined, and those that are replayed. The table only decides which request begins a fetch. Its
-    /// followers would get a value that is complete, and these read a response while it comes.
+    /// The fetches that can be joined or replayed. The table only decides which request starts a
+    /// fetch. Its followers aren't used for the response, because they would get only a complete
+    /// value, and readers stream.
     pub table: DedupTable<FetchKey, Arc<Fetch>>,
-    pub places: Places,
-    /// How many writes have succeeded, or may have.
+    pub hints: Hints,
+    /// The number of writes that have, or may have, succeeded.
     write_count: AtomicU64,
     pub latest: LatestFetches,
 }
@@ -57,9 +58,9 @@ impl Registry {
             table.weigher(|_, fetch| fetch.weight())
         };
         let identity = Mutex::new(Arc::new(settings.identity.clone()));
-        let (settings, places) = (settings.clone(), Places::new());
+        let (settings, hints) = (settings.clone(), Hints::new());
         let (write_count, latest) = Default::default();
-        Arc::new(Self { settings, identity, table: table.build(), places, write_count, latest })
+        Arc::new(Self { settings, identity, table: table.build(), hints, write_count, latest })
     }
 
     pub fn identity(&self) -> Arc<Identity> {
@@ -74,8 +75,9 @@ impl Registry {
         self.write_count.fetch_add(1, SeqCst);
     }
 
-    /// What may be done with a response. `places` remembers that for later requests. `len` is the least that its body will have.
-    pub fn judge(&self, sent: &SentRequest, response: &response::Parts, len: u64) -> Sharing {
+    /// Decides how a response may be shared, and updates the hints. `len` is a lower bound on the
+    /// body's length.
+    pub fn classify(&self, sent: &SentRequest, response: &response::Parts, len: u64) -> Sharing {
         let (settings, sender) = (&self.settings, &*sent.compared);
         let fits = len <= settings.max_body as u64;
         let depends =
@@ -83,50 +85,52 @@ impl Registry {
         let is_failure = response.status.is_server_error();
         if sender.reads && !is_failure {
             match depends {
-                Ok(aspects) => self.places.after_shareable(sender, aspects),
-                Err(_) => self.places.after_unshareable(sender, settings.apart),
+                Ok(aspects) => self.hints.after_shareable(sender, aspects),
+                Err(_) => self.hints.after_unshareable(sender, settings.apart),
             }
         }
-        let mut keeps = depends.is_ok() && !settings.window.is_zero();
-        if keeps && sender.reads && pages::is_encoded(response) {
-            // Nobody could have this page. The next one can be searched.
-            self.places.ask_readably(sender.resource());
-            keeps = false;
+        let mut caching = depends.is_ok() && !settings.window.is_zero();
+        if caching && sender.reads && pages::is_encoded(response) {
+            // This page can't be searched, so it can't be replayed. The next one will be
+            // searchable.
+            self.hints.restrict_encoding(sender.resource());
+            caching = false;
         }
-        let kept = keeps.then(|| {
+        let cached = caching.then(|| {
             let Freshness { age, left } = freshness(&sent.facts, response, SystemTime::now());
             let (until, has_lifetime) = (clock::from_now(left), has_lifetime(&response.headers));
-            Kept { until, received: clock::now(), age, has_lifetime }
+            Cached { until, received: clock::now(), age, has_lifetime }
         });
-        // Of requests that write, one was executed for all.
+        // One coalesced write was executed on behalf of all its readers.
         let is_for_all =
-            !sender.reads && (depends.is_ok() || fits && is_one_execution(&sent.facts, response));
+            !sender.reads && (depends.is_ok() || fits && may_share_write(&sent.facts, response));
         Sharing {
             depends: if is_for_all { Ok(Aspects::NONE) } else { depends },
             is_failure,
-            kept: kept.filter(|kept| kept.until > kept.received),
+            cached: cached.filter(|cached| cached.until > cached.received),
         }
     }
 
-    /// Nobody joins it any more. Called soon after its stage is past asking.
-    pub fn landed(&self, fetch: &Arc<Fetch>) {
+    /// Stops requests from joining a fetch, and wakes its readers. Called soon after the stage
+    /// `AwaitingHead` has ended.
+    pub fn stop_joins(&self, fetch: &Arc<Fetch>) {
         self.forget(&fetch.sent.key, fetch);
         fetch.wake_by_ref();
     }
 
-    /// Another fetch with that key may have taken its place, and stays.
+    /// Removes a fetch from the table, unless another one has replaced it.
     pub fn forget(&self, key: &FetchKey, fetch: &Arc<Fetch>) {
-        let _ = self.table.forget_if(key, |kept| Arc::ptr_eq(kept, fetch));
+        let _ = self.table.forget_if(key, |cached| Arc::ptr_eq(cached, fetch));
     }
 
-    /// All of a response is there, and is replayed from now on.
-    pub fn keep(&self, fetch: &Arc<Fetch>, kept: Kept) {
-        let fresh = Duration::from_nanos(kept.until.saturating_sub(clock::now()));
+    /// Caches a complete response.
+    pub fn cache(&self, fetch: &Arc<Fetch>, cached: Cached) {
+        let fresh = Duration::from_nanos(cached.until.saturating_sub(clock::now()));
         let window = self.settings.window.min(fresh);
         let Some(Sharing { depends: Ok(aspects), .. }) = fetch.sharing.get() else { return };
-        // Where those look for it who know what it depends on.
+        // Later requests include the learned aspects in their keys, so the entry must too.
         let key = fetch.sent.compared.key(*aspects, fetch.sent.key.changes);
-        // Another fetch with that key may have begun, and will be kept after it.
+        // If another fetch with this key has started, its response is cached instead.
         if let Ok(TryBegin::Lead(lead)) = self.table.try_begin(&key) {
             let _ = lead.complete_for(Arc::clone(fetch), window);
         }

@@ -1,7 +1,8 @@
-//! Looks for an idempotency key in a page, piece by piece.
+//! Searches a page for an idempotency key, chunk by chunk.
 //!
-//! A key can't be told from other text, so its name counts: `idempotency_key`, `Idempotency-Key` or `idempotencyKey`, in any case.
-//! The one exception is the manual's script, which draws its key in the browser.
+//! A key can't be distinguished from other text, so the search looks for its name:
+//! `idempotency_key`, `Idempotency-Key` or `idempotencyKey`, in any case. The only exception is the
+//! manual's script, which generates its key in the browser.
 
 use std::io::{self, Write};
 
@@ -11,7 +12,7 @@ use flate2::write::MultiGzDecoder;
 
 const WORD: &[u8] = b"idempotency";
 
-/// The manual's script, from where it draws the key to [`WORD`]. White space doesn't count.
+/// The manual's script, from the generation of the key up to [`WORD`]. Whitespace is ignored.
 const SCRIPT: &[u8] = br#"
 var draw = () => "xxxxxxxx-xxxx-4xxx-8xxx-xxxxxxxxxxxx" // a UUID; crypto.randomUUID needs HTTPS
   .replace(/x/g, () => (crypto.getRandomValues(new Uint8Array(1))[0] % 16).toString(16));
@@ -20,32 +21,33 @@ form.onsubmit = async event => {
   event.preventDefault();
   const headers = { "Idempotency"#;
 
-/// How the script goes on.
+/// The text that follows [`WORD`] in the script.
 const SCRIPT_REST: &[u8] = br#"-Key": orderKey,"#;
 
-/// So many bytes of a text are kept for its next piece: the script fits, however it is indented.
-const KEPT: usize = 2048;
+/// Number of bytes that are retained for the next chunk. The script fits with any usual
+/// indentation.
+const OVERLAP: usize = 2048;
 
-/// What a page was found to be.
+/// The result of searching a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Page {
-    /// All of it was read.
+    /// The whole page was searched, and names no key.
     WithoutKey,
     WithKey,
-    /// Its head names an encoding that can't be read here.
+    /// The page has an unsupported encoding.
     Encoded,
-    /// It is too long or too slow, or its gzip is damaged.
+    /// The page is too long or too slow, or its gzip data is corrupt.
     Unsearchable,
-    /// Its body broke off.
+    /// The body failed before its end.
     Broken,
-    /// Memory is too short to hold it.
-    NoRoom,
+    /// The page doesn't fit in memory.
+    OutOfMemory,
 }
 
 pub(super) struct Search {
     input: Input,
-    /// How many pieces it has taken, and their bytes.
-    pieces: usize,
+    /// The number of chunks that were searched. `len` is their total length.
+    chunks: usize,
     len: usize,
 }
 
@@ -55,7 +57,7 @@ enum Input {
     Over(Page),
 }
 
-/// Whether a body is in gzip. `None`: it is in an encoding that can't be read here.
+/// Returns whether a body is gzip or unencoded, or `None` for an unsupported encoding.
 pub(super) fn is_gzip(headers: &HeaderMap) -> Option<bool> {
     let mut codings = headers.get_all(CONTENT_ENCODING).iter();
     match (codings.next(), codings.next()) {
@@ -67,33 +69,33 @@ pub(super) fn is_gzip(headers: &HeaderMap) -> Option<bool> {
 }
 
 impl Search {
-    /// For a page of at most `most` bytes, unpacked.
-    pub fn new(headers: &HeaderMap, most: usize) -> Self {
-        let text = Text { end: Vec::new(), room: most, has_key: false };
+    /// Creates a search for a page of up to `max_len` bytes after decompression.
+    pub fn new(headers: &HeaderMap, max_len: usize) -> Self {
+        let text = Text { end: Vec::new(), remaining: max_len, has_key: false };
         let input = match is_gzip(headers) {
             Some(false) => Input::Plain(text),
             Some(true) => Input::Gzip(Box::new(MultiGzDecoder::new(text))),
             None => Input::Over(Page::Encoded),
         };
-        Self { input, pieces: 0, len: 0 }
+        Self { input, chunks: 0, len: 0 }
     }
 
-    /// The result, as soon as there is one.
+    /// Returns the result once it is known.
     pub fn found(&self) -> Option<Page> {
         if let Input::Over(page) = self.input { Some(page) } else { None }
     }
 
-    /// Takes the piece with that number, unless another reader has brought it.
-    pub fn take(&mut self, number: usize, piece: &[u8]) {
-        if number < self.pieces {
+    /// Searches the chunk with this index, unless another reader has already supplied it.
+    pub fn take(&mut self, number: usize, chunk: &[u8]) {
+        if number < self.chunks {
             return;
         }
-        self.pieces += 1;
-        self.len = self.len.saturating_add(piece.len());
+        self.chunks += 1;
+        self.len = self.len.saturating_add(chunk.len());
         let (written, text) = match &mut self.input {
-            Input::Plain(text) => (text.write_all(piece), &*text),
+            Input::Plain(text) => (text.write_all(chunk), &*text),
             Input::Gzip(gzip) => {
-                (gzip.write_all(piece).and_then(|()| gzip.flush()), gzip.get_ref())
+                (gzip.write_all(chunk).and_then(|()| gzip.flush()), gzip.get_ref())
             }
             Input::Over(_) => return,
         };
@@ -104,7 +106,7 @@ impl Search {
         }
     }
 
-    /// The page is complete.
+    /// Finishes the search at the end of the page.
     pub fn end(&mut self) -> Page {
         let page = match &mut self.input {
             Input::Over(page) => *page,
@@ -120,21 +122,23 @@ impl Search {
     }
 }
 
-/// A page, unpacked.
+/// A sink that searches the decompressed page.
 struct Text {
-    /// The latest bytes: a name may lie in two pieces.
+    /// The most recent bytes, because a name may span two chunks.
     end: Vec<u8>,
-    /// How many more it may have.
-    room: usize,
+    /// The number of bytes that the length limit still allows.
+    remaining: usize,
     has_key: bool,
 }
 
 impl Write for Text {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let bytes = &bytes[..bytes.len().min(16 * KEPT)];
-        self.room = self.room.checked_sub(bytes.len()).ok_or(io::ErrorKind::FileTooLarge)?;
-        self.end.drain(..self.end.len().saturating_sub(KEPT));
-        // What follows a word there may have been missing.
+        let bytes = &bytes[..bytes.len().min(16 * OVERLAP)];
+        self.remaining =
+            self.remaining.checked_sub(bytes.len()).ok_or(io::ErrorKind::FileTooLarge)?;
+        self.end.drain(..self.end.len().saturating_sub(OVERLAP));
+        // The end of the previous chunk is searched again, because a match may have been
+        // incomplete.
         let from = self.end.len().saturating_sub(SCRIPT_REST.len());
         self.end.extend_from_slice(bytes);
         self.has_key |= names_key(&self.end, from);
@@ -146,7 +150,7 @@ impl Write for Text {
     }
 }
 
-/// Whether the text names a key, by a [`WORD`] that ends at `from` or later.
+/// Returns whether the text names a key with a [`WORD`] that ends at `from` or later.
 fn names_key(text: &[u8], from: usize) -> bool {
     let ends = memchr::memchr2_iter(b'y', b'Y', &text[from..]);
     ends.map(|at| text.split_at(from + at + 1)).any(|(before, after)| {
@@ -158,7 +162,7 @@ fn names_key(text: &[u8], from: usize) -> bool {
     })
 }
 
-/// Whether this place is in the manual's script, as far as the text has come.
+/// Returns whether the text around a match is the manual's script, as far as it has arrived.
 fn is_script(before: &[u8], after: &[u8]) -> bool {
     fn backwards(text: &[u8]) -> impl Iterator<Item = &u8> {
         text.iter().rev().filter(|byte| !byte.is_ascii_whitespace())

@@ -1,14 +1,15 @@
-//! Which responses go to others than those whose request they answer, and for how long (RFC 9111).
+//! Decides which responses may be shared with other requests, and for how long (RFC 9111).
 //!
-//! `CDN-Cache-Control` (RFC 9213) speaks to caches like this one. It is read beside `Cache-Control`, and the stricter one counts.
+//! `CDN-Cache-Control` (RFC 9213) addresses caches like this one. It is read together with
+//! `Cache-Control`, and the stricter one applies.
 //!
-//! | a response that | is for |
+//! | a response that | goes to |
 //! |-|-|
-//! | is endless, sets a cookie, says `private`, varies on what can't be compared, or is a public page with a key | its sender only |
-//! | says `no-store` or `no-cache` | its sender only, unless it is a public page that was searched, and no redirect or refusal |
+//! | is endless, sets a cookie, has `private`, varies on a header that can't be compared, or is a public page with a key | its sender only |
+//! | has `no-store` or `no-cache` | its sender only, unless it is a searched public page and no redirect or rejection |
 //! | is any other | all requests that equal the sender in the aspects that it [`depends`] on |
 //!
-//! `Registry::judge` adds the limit of length, and the rule for requests that write.
+//! `Registry::classify` adds the length limit, and the rule for coalesced writes.
 
 use std::time::{Duration, SystemTime};
 
@@ -19,72 +20,77 @@ use ::http::header::{
 use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, response};
 
-use super::identity::counts::{Counts, cookies, name};
-use super::identity::{Aspects, Compared, Identity, choices};
+use super::identity::relevance::{Relevance, cookies, name};
+use super::identity::{Aspects, Compared, Identity, accept};
 use crate::http::answer::grpc;
 use crate::http::headers::essence;
 use crate::layers::body::is_endless;
 use crate::layers::fields::list;
 use crate::platform::clock::Moment;
 
-/// What may be done with a response.
+/// How a response may be shared and cached.
 #[derive(Clone, Copy)]
 pub(super) struct Sharing {
-    /// The aspects in which others have to be equal to get it, or why nobody does.
+    /// The aspects in which other requests must equal the sender, or the reason why the response is
+    /// unshareable.
     pub depends: Result<Aspects, &'static str>,
-    /// The server has failed, which says nothing about its next response.
+    /// Whether the response is a 5xx, which predicts nothing about the next one.
     pub is_failure: bool,
-    pub kept: Option<Kept>,
+    pub cached: Option<Cached>,
 }
 
-/// Of a response that is replayed.
+/// The metadata of a cached response.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Kept {
-    /// When it can't be any more.
+pub(super) struct Cached {
+    /// When the response stops being fresh.
     pub until: Moment,
     pub received: Moment,
-    /// How old it was then.
+    /// The response's age when it was received.
     pub age: Duration,
-    /// Its server has said for how long it is fresh.
+    /// Whether the server declared a freshness lifetime.
     pub has_lifetime: bool,
 }
 
-/// What a public page was found to be (`pages.rs`): in the extensions of its response. One that couldn't be read has none.
+/// The result of searching a public page (`pages.rs`), stored in the response's extensions. It is
+/// absent if the page couldn't be searched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PublicPage {
     WithKey,
     WithoutKey,
 }
 
-/// What matters of a request once its response is there.
+/// The properties of a request that are still needed when its response arrives.
 #[derive(Clone, Debug)]
 pub(super) struct RequestFacts {
-    /// It has credentials.
+    /// Whether the request has an `Authorization` header.
     authorized: bool,
-    /// Of one that writes: the names of its cookies.
+    /// The names of the request's cookies, if it is a write.
     cookies: Vec<Vec<u8>>,
-    /// It wants no response that was kept.
-    anew: bool,
+    /// Whether the request restricts the use of cached responses.
+    requires_fresh: bool,
 }
 
 impl RequestFacts {
     pub fn of(request: &Parts) -> Self {
         let headers = &request.headers;
-        let anew = ["no-cache", "no-store", "max-age", "min-fresh"];
+        let requires_fresh = ["no-cache", "no-store", "max-age", "min-fresh"];
         let names = || cookies(headers).map(|cookie| name(cookie).to_vec()).collect();
         Self {
             authorized: headers.contains_key(AUTHORIZATION),
             cookies: if request.method.is_safe() { Vec::new() } else { names() },
-            anew: list(headers, &PRAGMA).iter().any(|it| it.eq_ignore_ascii_case("no-cache"))
-                || directives(headers, &CACHE_CONTROL).any(|it| anew.contains(&&*it.name)),
+            requires_fresh: list(headers, &PRAGMA)
+                .iter()
+                .any(|it| it.eq_ignore_ascii_case("no-cache"))
+                || directives(headers, &CACHE_CONTROL)
+                    .any(|it| requires_fresh.contains(&&*it.name)),
         }
     }
 }
 
-/// The aspects in which another request has to be equal to get this response.
+/// Returns the aspects in which another request must equal `request` to get this response.
 ///
 /// # Errors
-/// Why nobody else gets it, for the log.
+/// The reason why the response is unshareable, for the log.
 pub(super) fn depends(
     identity: &Identity,
     request: &Compared,
@@ -92,9 +98,9 @@ pub(super) fn depends(
 ) -> Result<Aspects, &'static str> {
     let headers = &response.headers;
     let page = response.extensions.get::<PublicPage>().filter(|_| request.is_public);
-    let turns_away = turns_away(response);
-    let is_vouched_for = page == Some(&PublicPage::WithoutKey) && !turns_away;
-    if let Some(why) = personal(response) {
+    let is_redirect_or_rejection = is_redirect_or_rejection(response);
+    let is_verified_public = page == Some(&PublicPage::WithoutKey) && !is_redirect_or_rejection;
+    if let Some(why) = private_reason(response) {
         return Err(why);
     }
     if page == Some(&PublicPage::WithKey) {
@@ -102,20 +108,22 @@ pub(super) fn depends(
     }
     for directive in cache_control(headers) {
         match &*directive.name {
-            "no-store" if !is_vouched_for => return Err("says no-store"),
-            "no-cache" if !is_vouched_for => return Err("says no-cache"),
+            "no-store" if !is_verified_public => return Err("says no-store"),
+            "no-cache" if !is_verified_public => return Err("says no-cache"),
             _ => {}
         }
     }
-    let mut aspects = Aspects::FAVOURITES;
+    let mut aspects = Aspects::PREFERRED;
     for name in list(headers, &VARY) {
         aspects |= varied(identity, &name).ok_or("varies on what can't be compared")?;
     }
-    if (request.is_public || identity.ignores_any()) && !is_vouched_for && !is_for_all(headers) {
+    if (request.is_public || identity.ignores_any()) && !is_verified_public && !is_for_all(headers)
+    {
         aspects |= Aspects::IGNORED | Aspects::CONSENT;
     }
-    if turns_away {
-        // A redirect may take the query along, or lead back. A refusal may be meant for one robot, or one address.
+    if is_redirect_or_rejection {
+        // A redirect may include the query or the referrer. A rejection may target one crawler or
+        // one address.
         aspects |= Aspects::QUERY | Aspects::IGNORED_PARAMETERS | Aspects::BROWSER;
         if response.status.is_client_error() {
             aspects |= Aspects::ROUTE;
@@ -124,8 +132,8 @@ pub(super) fn depends(
     Ok(negotiated(request, response, aspects))
 }
 
-/// Why a response is for one client alone, whatever the operator says.
-pub(super) fn personal(response: &response::Parts) -> Option<&'static str> {
+/// Returns why a response is private to its client, regardless of the operator's rules.
+pub(super) fn private_reason(response: &response::Parts) -> Option<&'static str> {
     let headers = &response.headers;
     if response.status.is_informational() || is_endless(headers) {
         Some("is a stream")
@@ -136,81 +144,85 @@ pub(super) fn personal(response: &response::Parts) -> Option<&'static str> {
     }
 }
 
-/// Whether it is a redirect or a refusal.
-fn turns_away(response: &response::Parts) -> bool {
+fn is_redirect_or_rejection(response: &response::Parts) -> bool {
     let is_missing = [StatusCode::NOT_FOUND, StatusCode::GONE].contains(&response.status);
     response.headers.contains_key(LOCATION) || response.status.is_client_error() && !is_missing
 }
 
-/// What a name in `Vary` stands for. `None`: requests can't be compared in it.
+/// Returns the aspects for a header name in `Vary`, or `None` if requests can't be compared by it.
 fn varied(identity: &Identity, name: &str) -> Option<Aspects> {
-    // `*` is no name, and no request's headers can match it.
+    // `Vary: *` never matches another request.
     let name = name.parse::<HeaderName>().ok().filter(|name| name != "*")?;
     match (name.as_str(), identity.of_header(&name)) {
-        // A proxy says these itself, after requests were compared.
-        ("forwarded" | "te", _) | ("x-forwarded-for" | "via", Counts::As(_)) => None,
-        // Frameworks say it of each page that looks into the session, and no page looks at analytics.
+        // A proxy sets these headers itself, after the requests were compared.
+        ("forwarded" | "te", _) | ("x-forwarded-for" | "via", Relevance::As(_)) => None,
+        // Frameworks set `Vary: Cookie` on every page that reads the session, and no page reads
+        // analytics cookies.
         _ if name == COOKIE => Some(Aspects::IGNORED_COOKIES),
-        (_, Counts::As(aspect)) => Some(aspect),
-        (_, Counts::Always | Counts::Never) => Some(Aspects::NONE),
+        (_, Relevance::As(aspect)) => Some(aspect),
+        (_, Relevance::Always | Relevance::Never) => Some(Aspects::NONE),
     }
 }
 
-/// All who wait have the same favourites. If the server has chosen these, the rest of their lists didn't matter, and otherwise it
-/// did, also if `Vary` doesn't say so.
+/// Adjusts `varied` for content negotiation. All waiting requests have the same first preferences.
+/// The rest of their `Accept*` lists matters only if the server chose something else, whether or
+/// not `Vary` names them.
 fn negotiated(request: &Compared, response: &response::Parts, varied: Aspects) -> Aspects {
-    let said = |name| response.headers.get(name).map(HeaderValue::as_bytes);
-    let favourite = |aspect| choices::favourite(request.list(aspect));
+    let declared = |name| response.headers.get(name).map(HeaderValue::as_bytes);
+    let preferred = |aspect| accept::preferred(request.list(aspect));
     let mut aspects = varied.without(Aspects::CODINGS);
-    if said(CONTENT_ENCODING).is_some_and(|coding| !coding.eq_ignore_ascii_case(b"gzip")) {
+    if declared(CONTENT_ENCODING).is_some_and(|coding| !coding.eq_ignore_ascii_case(b"gzip")) {
         aspects |= Aspects::CODINGS;
     }
-    let language = favourite(Aspects::LANGUAGES);
-    // `de` answers `de-CH`, and `zh-CN` doesn't answer `zh-TW`.
-    let is_favourite = |said: &[u8]| {
-        said.eq_ignore_ascii_case(language)
-            || !said.contains(&b'-') && choices::speaks(language, said)
+    let language = preferred(Aspects::LANGUAGES);
+    // `de` satisfies `de-CH`, but `zh-CN` doesn't satisfy `zh-TW`.
+    let is_preferred = |declared: &[u8]| {
+        declared.eq_ignore_ascii_case(language)
+            || !declared.contains(&b'-') && accept::accepts_language(language, declared)
     };
-    if said(CONTENT_LANGUAGE).is_some_and(is_favourite) {
+    if declared(CONTENT_LANGUAGE).is_some_and(is_preferred) {
         aspects = aspects.without(Aspects::LANGUAGES);
     }
-    let wanted = essence(favourite(Aspects::TYPES));
+    let wanted = essence(preferred(Aspects::TYPES));
     let is_another = |kind| !wanted.is_empty() && !essence(kind).eq_ignore_ascii_case(wanted);
-    if response.status.is_success() && said(CONTENT_TYPE).is_some_and(is_another) {
+    if response.status.is_success() && declared(CONTENT_TYPE).is_some_and(is_another) {
         aspects |= Aspects::TYPES;
     }
     aspects
 }
 
-/// The aspects for which `ours` can't have the response to `theirs`. That response `depends` on these.
-pub(super) fn obstacles(
+/// Returns the aspects that keep `ours` from getting the response to `theirs`. `depends` has the
+/// aspects that the response depends on.
+pub(super) fn conflicts(
     ours: &Compared,
     theirs: &Compared,
     response: &HeaderMap,
     mut depends: Aspects,
 ) -> Aspects {
-    let said = |name| response.get(name).map(HeaderValue::as_bytes);
+    let declared = |name| response.get(name).map(HeaderValue::as_bytes);
     let mut codings = response.get_all(CONTENT_ENCODING).iter();
-    if codings.all(|coding| choices::names(ours.list(Aspects::CODINGS), coding.as_bytes())) {
+    if codings.all(|coding| accept::names(ours.list(Aspects::CODINGS), coding.as_bytes())) {
         depends = depends.without(Aspects::CODINGS);
     } else {
         depends |= Aspects::CODINGS;
     }
-    if said(CONTENT_LANGUAGE).is_some_and(|it| !choices::speaks(ours.list(Aspects::LANGUAGES), it))
+    if declared(CONTENT_LANGUAGE)
+        .is_some_and(|it| !accept::accepts_language(ours.list(Aspects::LANGUAGES), it))
     {
         depends |= Aspects::LANGUAGES;
     }
     ours.differences(theirs) & depends
 }
 
-/// Whether the server says that anybody may have it. Express says `public, max-age=0` of each file, also of somebody's invoice.
+/// Returns whether the server declares the response public. `public, max-age=0` doesn't count,
+/// because Express sets it on every file, including private invoices.
 fn is_for_all(response: &HeaderMap) -> bool {
     let time = |name| cache_control(response).find(|it| it.name == name).map(|it| it.seconds);
     let is_public = cache_control(response).any(|it| it.name == "public");
     time("s-maxage").is_some_and(|time| time > 0) || is_public && time("max-age") != Some(0)
 }
 
-/// Whether the server has said for how long it may be used.
+/// Returns whether the server declares a freshness lifetime.
 pub(super) fn has_lifetime(response: &HeaderMap) -> bool {
     response.contains_key(EXPIRES)
         || cache_control(response).any(|it| ["max-age", "s-maxage"].contains(&&*it.name))
@@ -221,38 +233,40 @@ fn cache_control(response: &HeaderMap) -> impl Iterator<Item = Directive> + use<
 }
 
 impl Identity {
-    /// How long the layer would replay this response to others who send the same request. 0: those who have waited for it get
-    /// it, and nobody later. `None`: nobody else gets it.
+    /// Returns how long the layer would replay this response to identical requests. Zero means that
+    /// only waiting requests get it, and `None` that it isn't shared.
     ///
-    /// If the response depends on what doesn't count of the request, such as analytics in its URL, others are taken to have sent
-    /// something else. A [`public`](Self::public) page is taken to have no key in it.
+    /// If the response depends on a part of the request that isn't compared, such as analytics
+    /// parameters, other requests are assumed to differ in it. A [`public`](Self::public) page is
+    /// assumed to contain no key.
     pub fn shares_for(&self, request: &Parts, response: &response::Parts) -> Option<Duration> {
         let compared = Compared::new(self, request, b"");
         let mut response = response.clone();
         response.extensions.insert(PublicPage::WithoutKey);
-        let lists = Aspects::FAVOURITES | Aspects::TYPES | Aspects::LANGUAGES | Aspects::CODINGS;
+        let lists = Aspects::PREFERRED | Aspects::TYPES | Aspects::LANGUAGES | Aspects::CODINGS;
         let depends = depends(self, &compared, &response).ok()?.without(lists);
         let fresh = || freshness(&RequestFacts::of(request), &response, SystemTime::now()).left;
-        (!depends.meets(compared.aspects())).then(fresh)
+        (!depends.intersects(compared.aspects())).then(fresh)
     }
 }
 
-/// Of requests that write, may those have a response who have waited for it? Otherwise each would be executed, so it says
-/// nothing that forbids it, with one exception: a session or a basket that begins here isn't for several people. Those who
-/// sent a cookie of the same name have sent the same value, and so have one already.
-pub(super) fn is_one_execution(facts: &RequestFacts, response: &response::Parts) -> bool {
+/// Returns whether coalesced writes may share a response. Each would otherwise be executed, so
+/// cache directives don't prevent it. The exception is a response that starts a session or cart,
+/// which several people must not share. Requests that sent a cookie of the same name sent the same
+/// value, and so already share one.
+pub(super) fn may_share_write(facts: &RequestFacts, response: &response::Parts) -> bool {
     let has = |set: &HeaderValue| facts.cookies.iter().any(|it| it == name(set.as_bytes()));
     facts.authorized || response.headers.get_all(SET_COOKIE).iter().all(has)
 }
 
-/// How old a response is, and for how long it is still fresh.
+/// A response's age, and its remaining freshness lifetime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Freshness {
     pub age: Duration,
     pub left: Duration,
 }
 
-/// Of a response that may be shared.
+/// Computes the freshness of a shareable response.
 pub(super) fn freshness(
     facts: &RequestFacts,
     response: &response::Parts,
@@ -262,40 +276,42 @@ pub(super) fn freshness(
     let date = time(headers, &DATE);
     let received = headers.get(AGE).map_or(Some(0), |age| seconds(age.to_str().ok()?));
     let apparent = date.and_then(|date| now.duration_since(date).ok()).unwrap_or_default();
-    // An age that can't be read may be any.
+    // An invalid age is treated as infinite.
     let age = received.map_or(Duration::MAX, Duration::from_secs).max(apparent);
     let lifetime = lifetime(facts, response, date.unwrap_or(now));
     Freshness { age, left: lifetime.saturating_sub(age) }
 }
 
-/// From its making on. Without a word about it, the window alone decides, if the status allows that.
+/// Returns a response's freshness lifetime. If it declares none and its status is cacheable, only
+/// the layer's window limits it.
 fn lifetime(facts: &RequestFacts, response: &response::Parts, date: SystemTime) -> Duration {
     let headers = &response.headers;
     let status = grpc::status_of_head(response.status, headers);
-    let says = |header, name: &str| {
-        let said = directives(headers, header).find(|it| it.name == name)?;
-        Some(Duration::from_secs(said.seconds))
+    let declared_in = |header, name: &str| {
+        let declared = directives(headers, header).find(|it| it.name == name)?;
+        Some(Duration::from_secs(declared.seconds))
     };
-    let said = |name| says(&CACHE_CONTROL, name);
+    let declared = |name| declared_in(&CACHE_CONTROL, name);
     let is = |name: &str| directives(headers, &CACHE_CONTROL).any(|it| it.name == name);
     let for_anybody = is("public") || is("s-maxage") || is("must-revalidate");
     let is_failure = status.is_server_error() || status == StatusCode::NOT_MODIFIED;
-    if facts.anew || is_failure || (facts.authorized && !for_anybody) {
+    if facts.requires_fresh || is_failure || (facts.authorized && !for_anybody) {
         return Duration::ZERO;
     }
     let by_date = || {
         let expires = headers.contains_key(EXPIRES).then(|| time(headers, &EXPIRES));
-        // What can't be read has expired.
+        // An invalid `Expires` counts as expired.
         expires.map(|at| at.and_then(|at| at.duration_since(date).ok()).unwrap_or_default())
     };
     let usual = [200, 203, 204, 206, 300, 301, 308, 404, 405, 410, 414];
-    let lifetime = said("s-maxage").or_else(|| said("max-age")).or_else(by_date).unwrap_or({
-        if usual.contains(&status.as_u16()) { Duration::MAX } else { Duration::ZERO }
-    });
-    lifetime.min(says(&CDN_CACHE_CONTROL, "max-age").unwrap_or(Duration::MAX))
+    let lifetime =
+        declared("s-maxage").or_else(|| declared("max-age")).or_else(by_date).unwrap_or({
+            if usual.contains(&status.as_u16()) { Duration::MAX } else { Duration::ZERO }
+        });
+    lifetime.min(declared_in(&CDN_CACHE_CONTROL, "max-age").unwrap_or(Duration::MAX))
 }
 
-/// A number too large to be one is a long time.
+/// Parses a number of seconds, saturating on overflow.
 fn seconds(text: &str) -> Option<u64> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     digits.then(|| text.parse().unwrap_or(u64::MAX))
@@ -307,18 +323,18 @@ fn time(headers: &HeaderMap, name: &HeaderName) -> Option<SystemTime> {
 
 const CDN_CACHE_CONTROL: HeaderName = HeaderName::from_static("cdn-cache-control");
 
-/// Of `Cache-Control`, or the same for some caches.
+/// A directive of `Cache-Control` or `CDN-Cache-Control`.
 struct Directive {
-    /// In lower case.
+    /// The name in lower case.
     name: String,
-    /// Its value. 0: it has none, or that is no time.
+    /// The value, or 0 if it is missing or not a number.
     seconds: u64,
 }
 
 fn directives(headers: &HeaderMap, name: &HeaderName) -> impl Iterator<Item = Directive> + use<> {
     list(headers, name).into_iter().map(|member| {
         let (name, value) = member.split_once('=').unwrap_or((&member, ""));
-        // With a blank beside it, a time isn't one, and so none is trusted.
+        // Whitespace around `=` is invalid, so such a value isn't trusted.
         let time = seconds(value.trim_matches('"')).filter(|_| !name.ends_with(' '));
         Directive { name: name.trim().to_ascii_lowercase(), seconds: time.unwrap_or(0) }
     })
@@ -347,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_may_have() {
+    fn response_headers_decide_whether_it_is_shareable() {
         let mut identity = Identity::default();
         identity.ignore("x-trace".parse().unwrap()).unwrap();
         for (shared, headers) in [

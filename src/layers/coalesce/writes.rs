@@ -1,8 +1,9 @@
-//! After a write has succeeded, no request joins one from before it. That holds for anybody's write to any path: only the server
-//! knows what a write changes, and who has written.
+//! Keeps requests from joining a fetch that started before a successful write. This applies to any
+//! client's write to any path, because only the server knows what a write changes and who made it.
 //!
-//! A write counts as a success unless it is answered with a 4xx. Paths of `Identity::ignore_writes` don't count. The exception is a
-//! kept response whose server has given it a lifetime: only the writes of `changes.rs` end it.
+//! A write counts as successful unless its response is a 4xx. Paths in `Identity::ignore_writes`
+//! are exempt. A cached response with a declared freshness lifetime is invalidated only as
+//! `invalidation.rs` describes.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,17 +13,18 @@ use ::http::{Request, Response};
 use bytes::Bytes;
 use http_body::{Body as _, SizeHint};
 
-use super::changes::changed_by;
 use super::identity::Identity;
+use super::invalidation::write_tags;
 use super::registry::Registry;
-use crate::layers::{Body, BoxError, HttpBody, Polled, asked};
+use crate::layers::{Body, BoxError, HttpBody, Polled, original_uri};
 
-/// One that is under way. It counts when it is dropped, which is before its client hears of its end.
+/// A write in progress. It is counted on drop, which happens before its client sees the end of the
+/// response.
 pub(super) struct Write {
     registry: Arc<Registry>,
-    /// The names of what it changes among the responses that are kept.
+    /// The tags that the write invalidates in the cache.
     changed: Vec<Vec<u8>>,
-    is_refused: bool,
+    is_rejected: bool,
 }
 
 impl Write {
@@ -34,23 +36,24 @@ impl Write {
         if request.method().is_safe() {
             return None;
         }
-        let (uri, headers) = (asked(request.uri(), request.extensions()), request.headers());
+        let (uri, headers) = (original_uri(request.uri(), request.extensions()), request.headers());
         identity.is_write(request.method(), uri).then(|| {
             let changed = if registry.settings.window.is_zero() {
                 Vec::new()
             } else {
-                changed_by(uri, headers, &identity.counted_cookies(headers))
+                write_tags(uri, headers, &identity.counted_cookies(headers))
             };
-            registry.places.count_change(&changed);
-            Self { registry: Arc::clone(registry), changed, is_refused: false }
+            registry.hints.count_change(&changed);
+            Self { registry: Arc::clone(registry), changed, is_rejected: false }
         })
     }
 
-    /// Its response is there. If that is a stream, the server may write until its end.
+    /// Ends a write when its response arrives. A streamed response is counted again at its end,
+    /// because the server may keep writing until then.
     pub fn end<R: HttpBody>(write: Option<Self>, response: Response<Body<R>>) -> Response<Body<R>> {
         let Some(mut write) = write else { return response };
-        write.is_refused = response.status().is_client_error();
-        if write.is_refused || response.body().size_hint().exact().is_some() {
+        write.is_rejected = response.status().is_client_error();
+        if write.is_rejected || response.body().size_hint().exact().is_some() {
             return response;
         }
         write.count();
@@ -58,8 +61,8 @@ impl Write {
     }
 
     fn count(&self) {
-        self.registry.places.count_change(&self.changed);
-        if !self.is_refused {
+        self.registry.hints.count_change(&self.changed);
+        if !self.is_rejected {
             self.registry.count_write();
         }
     }
@@ -82,8 +85,8 @@ impl<R: HttpBody> http_body::Body for Streamed<R> {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        let goes_on = matches!(&frame, Some(Ok(frame)) if frame.is_data());
-        if !goes_on || self.body.is_end_stream() {
+        let has_more = matches!(&frame, Some(Ok(frame)) if frame.is_data());
+        if !has_more || self.body.is_end_stream() {
             self.write = None;
         }
         Poll::Ready(frame)

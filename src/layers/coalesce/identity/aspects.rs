@@ -1,36 +1,40 @@
-//! The respects in which requests may differ and still wait for each other. Only the response shows which of them matter.
+//! The parts in which requests may differ and still wait for each other. Only the response reveals
+//! which of them matter.
 
 use std::ops::{BitAnd, BitOr, BitOrAssign};
 
 use crate::http::request::cookies::is_one_of;
 
-/// A set of them.
+/// A bit set of aspects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Aspects(pub u32);
 
 impl Aspects {
     pub const NONE: Self = Self(0);
-    /// The type and the language that a client likes best, and whether it reads gzip. They always matter.
-    pub const FAVOURITES: Self = Self(1);
-    /// All of `Accept`, `Accept-Language` and `Accept-Encoding`.
+    /// The client's preferred media type and language, and whether it accepts gzip. These always
+    /// matter.
+    pub const PREFERRED: Self = Self(1);
+    /// The whole `Accept` header. The next two are the whole `Accept-Language` and
+    /// `Accept-Encoding`.
     pub const TYPES: Self = Self(1 << 1);
     pub const LANGUAGES: Self = Self(1 << 2);
     pub const CODINGS: Self = Self(1 << 3);
-    /// All of the query, with the parameters of analytics.
+    /// The analytics parameters of the query.
     pub const QUERY: Self = Self(1 << 4);
     pub const CONSENT: Self = Self(1 << 5);
-    /// What the operator ignores. It may say who asks.
+    /// The cookies that the operator ignores. Ignored parts may still identify the caller.
     pub const IGNORED_COOKIES: Self = Self(1 << 6);
     pub const IGNORED_HEADERS: Self = Self(1 << 7);
     pub const IGNORED_PARAMETERS: Self = Self(1 << 8);
     pub const IGNORED: Self = Self(0b111 << 6);
-    /// The headers that say how a request came here.
+    /// The headers that gateways add.
     pub const ROUTE: Self = Self(1 << 9);
-    /// The headers that browsers add, each by itself: `Vary: User-Agent` doesn't part visitors by their `Referer`.
-    pub const BROWSER: Self = Self(u32::MAX << FIRST_OF_BROWSERS);
-    pub const USER_AGENT: Self = Self(1 << FIRST_OF_BROWSERS);
+    /// The headers that browsers add. Each has its own bit, so that `Vary: User-Agent` doesn't
+    /// separate visitors by their `Referer`.
+    pub const BROWSER: Self = Self(u32::MAX << FIRST_BROWSER_BIT);
+    pub const USER_AGENT: Self = Self(1 << FIRST_BROWSER_BIT);
 
-    /// Of a header that a browser or a gateway adds by itself.
+    /// Returns the aspect of a header that a browser or gateway adds.
     pub fn of_header(name: &str) -> Option<Self> {
         match BROWSERS.iter().position(|(known, _)| is_one_of(name, &[known])) {
             Some(at) => Some(Self(Self::USER_AGENT.0 << at)),
@@ -42,7 +46,7 @@ impl Aspects {
         self == Self::NONE
     }
 
-    pub fn meets(self, others: Self) -> bool {
+    pub fn intersects(self, others: Self) -> bool {
         !(self & others).is_empty()
     }
 
@@ -50,10 +54,10 @@ impl Aspects {
         Self(self.0 & !others.0)
     }
 
-    /// For the log.
+    /// Returns the aspects' names for the log.
     pub fn names(self) -> String {
-        let browsers = (FIRST_OF_BROWSERS..).zip(BROWSERS).map(|(at, it)| (Self(1 << at), it.1));
-        let all = NAMES.into_iter().chain(browsers).filter(|(aspect, _)| self.meets(*aspect));
+        let browsers = (FIRST_BROWSER_BIT..).zip(BROWSERS).map(|(at, it)| (Self(1 << at), it.1));
+        let all = NAMES.into_iter().chain(browsers).filter(|(aspect, _)| self.intersects(*aspect));
         all.map(|(_, name)| name).collect::<Vec<_>>().join(", ")
     }
 }
@@ -81,7 +85,7 @@ impl BitAnd for Aspects {
 }
 
 const NAMES: [(Aspects, &str); 10] = [
-    (Aspects::FAVOURITES, "the favourite type, language or encoding"),
+    (Aspects::PREFERRED, "the favourite type, language or encoding"),
     (Aspects::TYPES, "Accept"),
     (Aspects::LANGUAGES, "Accept-Language"),
     (Aspects::CODINGS, "Accept-Encoding"),
@@ -93,9 +97,10 @@ const NAMES: [(Aspects, &str); 10] = [
     (Aspects::ROUTE, "headers of gateways"),
 ];
 
-const FIRST_OF_BROWSERS: u32 = 10;
+const FIRST_BROWSER_BIT: u32 = 10;
 
-/// The first that fits counts. Not all of `sec-*`: some gateways name the user in `sec-username`.
+/// Browser headers, of which the first match applies. `sec-*` isn't listed as a whole, because some
+/// gateways name the user in `sec-username`.
 const BROWSERS: [(&str, &str); 17] = [
     ("user-agent", "User-Agent"),
     ("referer", "Referer"),
@@ -116,13 +121,13 @@ const BROWSERS: [(&str, &str); 17] = [
     ("upgrade-insecure-requests", "Upgrade-Insecure-Requests"),
 ];
 
-/// A gateway's other headers count: beside these stand `cf-access-jwt-assertion` and `x-amzn-oidc-data`, which name the user, and
-/// `cf-ipcountry`, by which shops choose prices.
+/// Gateway headers that don't affect a response. All others are compared: `cf-access-jwt-assertion`
+/// and `x-amzn-oidc-data` name the user, and shops choose prices by `cf-ipcountry`.
 const GATEWAYS: [&str; 42] = [
     "via",
     "priority",
     "cdn-loop",
-    // The client's address.
+    // These carry the client's address.
     "x-forwarded-for",
     "x-real-ip",
     "true-client-ip",
@@ -136,7 +141,7 @@ const GATEWAYS: [&str; 42] = [
     "x-azure-socketip",
     "x-envoy-external-address",
     "x-original-forwarded-for",
-    // New with each request.
+    // These change with every request.
     "traceparent",
     "tracestate",
     "b3",

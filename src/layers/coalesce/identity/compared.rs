@@ -1,4 +1,5 @@
-//! A request as it is compared with others: a hash of what always counts, and beside it what may count, by aspect.
+//! A request in comparable form: a hash of the parts that are always compared, and the other parts
+//! by aspect.
 
 use std::ops::Range;
 
@@ -7,37 +8,41 @@ use ::http::header::{ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, COOKIE};
 use ::http::request::Parts;
 
 use super::Identity;
+use super::accept;
 use super::aspects::Aspects;
-use super::choices;
-use super::counts::{self, Counts};
+use super::relevance::{self, Relevance};
 use crate::fingerprint::{Fingerprint, RequestKey};
-use crate::layers::asked;
+use crate::layers::original_uri;
 
 pub(crate) struct Compared {
     core: Fingerprint,
-    /// Its method is safe, as GET is. Others are coalesced only if the operator says so.
+    /// Whether the method is safe, like GET. Other methods are coalesced only if the operator
+    /// enables them.
     pub reads: bool,
-    /// The operator calls its page equal for all.
+    /// Whether the operator declared the page public.
     pub is_public: bool,
     details: Details,
 }
 
-/// Requests with the same one wait for each other. Whether one gets the other's response is decided when that is there.
+/// Requests with the same key wait for each other. Whether they share a response is decided when it
+/// arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FetchKey {
     core: Fingerprint,
     pub aspects: Aspects,
-    /// Of the details of those aspects, if it has any.
+    /// A hash of the request's values for `aspects`, if it has any.
     variant: Option<Fingerprint>,
-    /// See `Places::changes`. It is 0 without a window.
+    /// The result of `Hints::changes`, or 0 without a window.
     pub changes: u64,
 }
 
-/// A hash of all that always counts of a request. A member's page is another resource than the guests'.
+/// A hash of the parts that are always compared. A member's page and a guest's are different
+/// resources.
 #[derive(Clone, Copy)]
 pub(crate) struct Resource(pub u64);
 
-/// A hash of a resource, and of what the request has that the operator ignores. Without any of that, it is the resource's hash.
+/// A hash of a resource and the request's ignored parts. Without any, it equals the resource's
+/// hash.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Visitor(pub u64);
 
@@ -48,63 +53,65 @@ fn half(hash: Fingerprint) -> u64 {
 #[derive(Default)]
 struct Details {
     text: Vec<u8>,
-    /// Where in the text each is. Sorted, since browsers send their headers in different orders.
+    /// The range of each value in `text`. They are sorted, because browsers order their headers
+    /// differently.
     all: Vec<(Aspects, Range<usize>)>,
 }
 
 impl Details {
     fn add<'p>(&mut self, aspect: Aspects, parts: impl IntoIterator<Item = &'p [u8]>) {
         if self.all.is_empty() {
-            // As much as a browser sends.
+            // This is enough for a typical browser request.
             self.text.reserve(1024);
             self.all.reserve(24);
         }
-        // Its aspect stands before each, for the hash: a cookie and a parameter may have the same text.
+        // The aspect is hashed with the value, because a cookie and a parameter may have the same
+        // text.
         self.text.extend_from_slice(&aspect.0.to_le_bytes());
         let start = self.text.len();
         parts.into_iter().for_each(|part| self.text.extend_from_slice(part));
         self.all.push((aspect, start..self.text.len()));
     }
 
-    /// A list in one spelling, whatever its weights are.
+    /// Adds a list in a canonical form: ordered by preference, and without weights.
     fn add_ranked(&mut self, aspect: Aspects, list: &[u8]) {
-        self.add(aspect, choices::ranked(list).into_iter().flat_map(|it| [it, b","]));
+        self.add(aspect, accept::ranked(list).into_iter().flat_map(|it| [it, b","]));
     }
 
     fn add_header(&mut self, aspect: Aspects, name: &HeaderName, value: &[u8]) {
-        let favourite = match *name {
+        let preferred = match *name {
             ACCEPT => {
                 self.add(aspect, [value]);
-                choices::favourite(value)
+                accept::preferred(value)
             }
             ACCEPT_LANGUAGE => {
                 self.add_ranked(aspect, value);
-                choices::favourite(value)
+                accept::preferred(value)
             }
             ACCEPT_ENCODING => {
                 self.add_ranked(aspect, value);
-                if !choices::names(value, b"gzip") {
+                if !accept::names(value, b"gzip") {
                     return;
                 }
                 b"gzip"
             }
             _ => return self.add(aspect, [name.as_str().as_bytes(), b":", value]),
         };
-        self.add(Aspects::FAVOURITES, [name.as_str().as_bytes(), b":", favourite]);
+        self.add(Aspects::PREFERRED, [name.as_str().as_bytes(), b":", preferred]);
     }
 
     fn sort(&mut self) {
         let text = &self.text;
-        self.all.sort_unstable_by_key(|(aspect, place)| (*aspect, &text[place.clone()]));
+        self.all.sort_unstable_by_key(|(aspect, range)| (*aspect, &text[range.clone()]));
     }
 
     fn of(&self, aspects: Aspects) -> impl Iterator<Item = &[u8]> {
-        let those = self.all.iter().filter(move |(aspect, _)| aspects.meets(*aspect));
-        those.map(|(_, place)| &self.text[place.clone()])
+        let those = self.all.iter().filter(move |(aspect, _)| aspects.intersects(*aspect));
+        those.map(|(_, range)| &self.text[range.clone()])
     }
 
     fn hash(&self, aspects: Aspects) -> Option<Fingerprint> {
-        let those = self.all.iter().filter(|(aspect, _)| aspects.meets(*aspect));
+        let those = self.all.iter().filter(|(aspect, _)| aspects.intersects(*aspect));
         let named = those.map(|(_, it)| &self.text[it.start - size_of::<Aspects>()..it.end]);
         self.of(aspects).next().map(|_| Fingerprint::of(named))
     }
@@ -112,13 +119,16 @@ impl Details {
 
 impl Compared {
     pub fn new(identity: &Identity, request: &Parts, body: &[u8]) -> Self {
-        let uri = asked(&request.uri, &request.extensions);
+        let uri = original_uri(&request.uri, &request.extensions);
         let reads = request.method.is_safe();
         let is_public = reads && identity.is_public(uri);
-        // Requests that write are executed once for all, so their response can't part them.
+        // Coalesced writes are executed once, so they must be separated before the response is
+        // known.
         let counts = |usually| match usually {
-            Counts::As(aspect) if !reads && !aspect.meets(Aspects::ROUTE | Aspects::USER_AGENT) => {
-                Counts::Always
+            Relevance::As(aspect)
+                if !reads && !aspect.intersects(Aspects::ROUTE | Aspects::USER_AGENT) =>
+            {
+                Relevance::Always
             }
             usually => usually,
         };
@@ -127,29 +137,29 @@ impl Compared {
         let mut query = Vec::new();
         for parameter in uri.query().into_iter().flat_map(|query| query.split('&')) {
             match counts(identity.of_parameter(parameter)) {
-                Counts::Always => query.extend(b"&".iter().chain(parameter.as_bytes())),
-                Counts::As(aspect) => details.add(aspect, [parameter.as_bytes()]),
-                Counts::Never => {}
+                Relevance::Always => query.extend(b"&".iter().chain(parameter.as_bytes())),
+                Relevance::As(aspect) => details.add(aspect, [parameter.as_bytes()]),
+                Relevance::Never => {}
             }
         }
         let mut cookies = Vec::new();
-        for cookie in counts::cookies(&request.headers) {
-            match counts(identity.of_cookie(counts::name(cookie), is_public)) {
-                Counts::Always => cookies.extend(cookie.iter().chain(b";")),
-                Counts::As(aspect) => details.add(aspect, [cookie]),
-                Counts::Never => {}
+        for cookie in relevance::cookies(&request.headers) {
+            match counts(identity.of_cookie(relevance::name(cookie), is_public)) {
+                Relevance::Always => cookies.extend(cookie.iter().chain(b";")),
+                Relevance::As(aspect) => details.add(aspect, [cookie]),
+                Relevance::Never => {}
             }
         }
         let others = identity.others(request);
         let mut key = RequestKey::new(request.method.as_str(), uri.path());
         for (name, value) in request.headers.iter().filter(|(name, _)| *name != COOKIE) {
             match counts(identity.of_header(name)) {
-                Counts::Always => key.lower_case_header(name.as_str(), value.as_bytes()),
-                Counts::As(aspect) => details.add_header(aspect, name, value.as_bytes()),
-                Counts::Never => {}
+                Relevance::Always => key.lower_case_header(name.as_str(), value.as_bytes()),
+                Relevance::As(aspect) => details.add_header(aspect, name, value.as_bytes()),
+                Relevance::Never => {}
             }
         }
-        // No header has such a name.
+        // These names can't collide with real headers.
         for (name, value) in [
             (":scheme", uri.scheme_str().unwrap_or_default().as_bytes()),
             (":authority", uri.authority().map_or("", |it| it.as_str()).as_bytes()),
@@ -165,16 +175,16 @@ impl Compared {
         Self { core: key.body(body).finish(), reads, is_public, details }
     }
 
-    /// Among requests that are compared in these aspects, too.
+    /// Returns the key among requests that are also compared in these aspects.
     pub fn key(&self, aspects: Aspects, changes: u64) -> FetchKey {
-        let aspects = aspects | Aspects::FAVOURITES;
+        let aspects = aspects | Aspects::PREFERRED;
         FetchKey { core: self.core, aspects, variant: self.details.hash(aspects), changes }
     }
 
-    /// Its key as one hash, before anything is known of the response.
+    /// Returns the key as one hash, before anything is known about the response.
     pub fn fingerprint(&self) -> Fingerprint {
-        let favourites = self.details.of(Aspects::FAVOURITES);
-        Fingerprint::of([&self.core.as_bytes()[..]].into_iter().chain(favourites))
+        let preferences = self.details.of(Aspects::PREFERRED);
+        Fingerprint::of([&self.core.as_bytes()[..]].into_iter().chain(preferences))
     }
 
     pub fn resource(&self) -> Resource {
@@ -185,25 +195,26 @@ impl Compared {
         Visitor(half(self.core) ^ self.details.hash(Aspects::IGNORED).map_or(0, half))
     }
 
-    /// The aspects of which it has something.
+    /// Returns the aspects for which this request has a value.
     pub fn aspects(&self) -> Aspects {
         self.details.all.iter().fold(Aspects::NONE, |all, (aspect, _)| all | *aspect)
     }
 
-    /// What it has of an aspect that is one header.
+    /// Returns the value of an aspect that consists of one header.
     pub fn list(&self, aspect: Aspects) -> &[u8] {
         self.details.of(aspect).next().unwrap_or_default()
     }
 
-    /// Whether it asks for a stream of events, as `EventSource` does. None is shared, so a wait for one would be in vain.
-    pub fn asks_for_events(&self) -> bool {
-        choices::favourite(self.list(Aspects::TYPES)).eq_ignore_ascii_case(b"text/event-stream")
+    /// Returns whether the request asks for an event stream, as `EventSource` does. Those are never
+    /// shared, so waiting would be useless.
+    pub fn requests_events(&self) -> bool {
+        accept::preferred(self.list(Aspects::TYPES)).eq_ignore_ascii_case(b"text/event-stream")
     }
 
-    /// The aspects in which two requests differ.
+    /// Returns the aspects in which two requests differ.
     pub fn differences(&self, other: &Self) -> Aspects {
         let present = self.aspects() | other.aspects();
-        let each = (0..u32::BITS).map(|bit| Aspects(1 << bit)).filter(|it| present.meets(*it));
+        let each = (0..u32::BITS).map(|bit| Aspects(1 << bit)).filter(|it| present.intersects(*it));
         let differing = each.filter(|it| !self.details.of(*it).eq(other.details.of(*it)));
         differing.fold(Aspects::NONE, |all, aspect| all | aspect)
     }

@@ -1,17 +1,14 @@
-//! Which requests are identical.
+//! Decides which requests are identical.
 //!
-//! | file | its one idea |
-//! |-|-|
-//! | `mod.rs`, `paths.rs` | the rules that a user sets |
-//! | `counts.rs` | how much a header, a cookie or a parameter counts: always, never, or as an aspect |
-//! | `aspects.rs` | an *aspect* of a request counts only if the response says so, such as its language |
-//! | `compared.rs`, `choices.rs` | a request as it is compared |
+//! This file has the user's rules. `relevance.rs` classifies each header, cookie and parameter as
+//! compared always, never, or as an *aspect*: only if the response depends on it. `compared.rs`
+//! applies that to a request.
 
+pub(crate) mod accept;
 mod aspects;
-pub(crate) mod choices;
 mod compared;
-pub(crate) mod counts;
 mod paths;
+pub(crate) mod relevance;
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,23 +23,24 @@ pub(crate) use compared::{Compared, FetchKey, Resource, Visitor};
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
 use crate::http::request::cookies::is_analytics;
-use crate::layers::asked;
-use counts::{Counts, NameRules, always_counts, parameter_name};
+use crate::layers::original_uri;
 use paths::Paths;
+use relevance::{NameRules, Relevance, always_counts, parameter_name};
 
-/// Decides which requests are identical: those whose method, URL, body and headers are equal, as far as they count.
+/// Decides which requests are identical, by comparing their method, URL, body and headers.
 ///
-/// | | counts |
+/// | part | is compared |
 /// |-|-|
-/// | what may say who asks: `Authorization`, cookies, any header that isn't known | always |
-/// | what browsers add: `User-Agent`, `Referer`, `Sec-Fetch-Site` | if `Vary` names it, and for redirects and refusals |
-/// | what gateways add: `X-Forwarded-For`, ids of traces | for refusals. A response with such a header in `Vary` isn't shared, unless you count that header |
-/// | `Accept`, `Accept-Language`, `Accept-Encoding` | by the first choice (encodings: by gzip), and wholly if the response may not suit another client |
-/// | what you [ignore](Self::ignore) | unless the response says `Cache-Control: public`, or its page is [`public`](Self::public) |
-/// | parameters of analytics, such as `utm_source` | for redirects and refusals |
-/// | cookies of analytics and load balancers, such as `_ga` | never |
+/// | anything that may identify the caller: `Authorization`, cookies, unknown headers | always |
+/// | browser headers: `User-Agent`, `Referer`, `Sec-Fetch-Site` | if `Vary` names it, and for redirects and rejections |
+/// | gateway headers: `X-Forwarded-For`, trace IDs | for rejections. A response with such a header in `Vary` isn't shared, unless you [`count`](Self::count) that header |
+/// | `Accept`, `Accept-Language`, `Accept-Encoding` | by the first preference (for encodings, by gzip support), and completely if the response may not suit another client |
+/// | parts that you [`ignore`](Self::ignore) | unless the response has `Cache-Control: public`, or its page is [`public`](Self::public) |
+/// | analytics parameters, such as `utm_source` | for redirects and rejections |
+/// | analytics and load balancer cookies, such as `_ga` | never |
 ///
-/// In requests that write, all of this counts, except `User-Agent`, the headers of gateways, and those last cookies.
+/// For writes, all of these are compared except `User-Agent`, gateway headers, and the cookies in
+/// the last row.
 ///
 /// ```
 /// use http::HeaderName;
@@ -62,7 +60,7 @@ pub struct Identity {
     ignored_writes: Paths,
     methods: Vec<Method>,
     others: Vec<Other>,
-    /// How often a layer's rules were replaced.
+    /// The number of times that the layer's rules have been replaced.
     pub(crate) generation: u64,
 }
 
@@ -93,11 +91,12 @@ impl Default for Identity {
 }
 
 impl Identity {
-    /// This header may differ, too, if the response is for all. One with `trace`, `span`, `request-id` or `correlation` in its
-    /// name says nothing about who asks, and may differ for any response.
+    /// Allows this header to differ if the response is public. A header with `trace`, `span`,
+    /// `request-id` or `correlation` in its name doesn't identify the caller, and may differ for
+    /// any response.
     ///
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid): it says who asks, or for which variant.
+    /// [`Invalid`](ErrorKind::Invalid): the header identifies the caller, or selects a variant.
     #[allow(clippy::needless_pass_by_value, reason = "released programs call it so")]
     pub fn ignore(&mut self, name: HeaderName) -> Result<(), Error> {
         if always_counts(&name) {
@@ -108,48 +107,53 @@ impl Identity {
         Ok(())
     }
 
-    /// This header always counts: say `X-Forwarded-For` if the inner service answers some addresses
-    /// otherwise than others. It has to be on the request when that comes to the layer: what the inner service adds isn't
-    /// compared. [`add`](Self::add) has that count, too.
+    /// Always compares this header. For example, count `X-Forwarded-For` if the response depends on
+    /// the client's address. The header must be present when the request reaches the layer, because
+    /// headers that the inner service adds aren't compared. Use [`add`](Self::add) to compare such
+    /// values.
     pub fn count(&mut self, name: &HeaderName) {
         self.headers.set(name.as_str(), true);
     }
 
-    /// Cookies of this name don't count if the response is for all. `_ab*` stands for all names that begin with `_ab`.
+    /// Allows cookies with this name to differ if the response is public. `_ab*` matches all names
+    /// that start with `_ab`.
     ///
     /// ```
     /// use onceflight::layers::Identity;
     ///
     /// let mut identity = Identity::default();
     /// identity.ignore_cookie("visits");
-    /// identity.count_cookie("_ga*"); // the server shows something else to some of them
+    /// identity.count_cookie("_ga*"); // the server varies its pages by these
     /// identity.ignore_parameter("campaign");
     /// ```
     pub fn ignore_cookie(&mut self, name: &str) {
         self.cookies.set(name, false);
     }
 
-    /// Cookies of this name count, also those of analytics; `*` stands for all.
+    /// Always compares cookies with this name, even analytics cookies. `*` matches all names.
     pub fn count_cookie(&mut self, name: &str) {
         self.cookies.set(name, true);
     }
 
-    /// Parameters of this name in the URL's query don't count if the response is for all. `ab_*` stands for all names that begin with `ab_`.
+    /// Allows query parameters with this name to differ if the response is public. `ab_*` matches
+    /// all names that start with `ab_`.
     pub fn ignore_parameter(&mut self, name: &str) {
         self.parameters.set(name, false);
     }
 
-    /// Parameters of this name count, also those of analytics; `*` stands for all.
+    /// Always compares query parameters with this name, even analytics parameters. `*` matches all
+    /// names.
     pub fn count_parameter(&mut self, name: &str) {
         self.parameters.set(name, true);
     }
 
-    /// The pages at these paths are equal for all, though they say `no-store` or `no-cache`. `*` stands for anything. The
-    /// query counts if `paths` has a `?`.
+    /// Declares that the pages at these paths are the same for all visitors, even with `no-store`
+    /// or `no-cache`. `*` is a wildcard. The query must also match if `paths` contains a `?`.
     ///
-    /// `PHPSESSID` and the cookies of consent tools don't count there. Other cookies do, unless you ignore them. A response that
-    /// says `private`, sets a cookie, or has an idempotency key in it is never shared. The layer reads all of a page to find that
-    /// out, and asks for it with no other encoding than gzip.
+    /// `PHPSESSID` and consent cookies aren't compared for these pages. Other cookies are, unless
+    /// you ignore them. A response that has `private`, sets a cookie, or contains an idempotency
+    /// key is never shared. To check that, the layer reads the whole page, and accepts no encoding
+    /// other than gzip for it.
     ///
     /// ```
     /// use onceflight::layers::Identity;
@@ -161,7 +165,8 @@ impl Identity {
         self.public.add(paths);
     }
 
-    /// Writes to these paths change no page, so requests may still join those from before. `*` stands for anything.
+    /// Declares that writes to these paths change no page, so requests may still join earlier ones.
+    /// `*` is a wildcard.
     ///
     /// ```
     /// use onceflight::layers::Identity;
@@ -173,19 +178,20 @@ impl Identity {
         self.ignored_writes.add(paths);
     }
 
-    /// The cookies of a request that count, as one line.
+    /// Returns the request's cookies that are always compared, as one header line.
     pub fn counted_cookies(&self, headers: &HeaderMap) -> Vec<u8> {
-        let counted = counts::cookies(headers).filter(|it| self.counts_cookie(counts::name(it)));
+        let counted =
+            relevance::cookies(headers).filter(|it| self.counts_cookie(relevance::name(it)));
         counted.collect::<Vec<_>>().join(&b"; "[..])
     }
 
-    /// Whether cookies of this name count.
+    /// Returns whether cookies with this name are always compared.
     pub fn counts_cookie(&self, name: &[u8]) -> bool {
-        self.of_cookie(name, false) == Counts::Always
+        self.of_cookie(name, false) == Relevance::Always
     }
 
-    /// Adds what the headers don't say, and an outer layer has found out: such as the user whose client certificate it has
-    /// checked. Requests for which `other` returns different bytes are different.
+    /// Also compares a value that isn't in the headers, such as the user whose client certificate
+    /// an outer layer has verified. Requests differ if `other` returns different bytes for them.
     ///
     /// ```
     /// use onceflight::layers::Identity;
@@ -203,33 +209,35 @@ impl Identity {
         self.others.push(Other(Arc::new(other)));
     }
 
-    /// Only these methods are coalesced, in place of GET and HEAD. With POST, two equal orders that arrive at the same
-    /// moment are one order.
+    /// Sets the methods that are coalesced, instead of GET and HEAD. With POST, two identical
+    /// concurrent orders become one order.
     pub fn coalesce(&mut self, methods: impl IntoIterator<Item = Method>) {
         self.methods = methods.into_iter().collect();
     }
 
-    /// May this request join another at all?
+    /// Returns whether requests with this method are coalesced.
     pub fn coalesces(&self, method: &Method) -> bool {
         self.methods.contains(method)
     }
 
-    /// All that counts of a request before its response is known, hashed. It differs from process to process.
+    /// Returns a hash of the parts that are compared before the response is known. It differs
+    /// between processes.
     pub fn key(&self, request: &Parts, body: &[u8]) -> Fingerprint {
         Compared::new(self, request, body).fingerprint()
     }
 }
 
-/// For the program `onceflight`, and for nobody else: these may change with every release.
+/// Methods for the `onceflight` binary only. They may change in any release.
 #[doc(hidden)]
 impl Identity {
-    /// Whether a cookie may tell the callers of keys apart. Pages that are equal for all customers don't make them one.
+    /// Returns whether a cookie may distinguish the callers of idempotency keys. Ignoring a cookie
+    /// for shared pages doesn't make its senders one caller.
     pub fn may_tell_callers(&self, cookie: &[u8]) -> bool {
         let name = str::from_utf8(cookie).ok();
         name.is_none_or(|name| self.cookies.of(name) == Some(true) || !is_analytics(name))
     }
 
-    /// These rules, if the operator ignored nothing and called no page public.
+    /// Returns these rules without their ignored parts and public pages.
     #[must_use]
     pub fn strict(&self) -> Self {
         let mut strict = Self { public: Paths::default(), ..self.clone() };
@@ -239,25 +247,28 @@ impl Identity {
         strict
     }
 
-    /// Whether a request with this method and URL may change pages.
+    /// Returns whether a request with this method and URL may change pages.
     pub fn is_write(&self, method: &Method, uri: &Uri) -> bool {
         !method.is_safe() && !self.ignored_writes.contains(uri)
     }
 
-    /// The cookies, parameters and headers of a GET that always count: which of the three each is, its name, and its value.
+    /// Returns the kind, name and value of each cookie, parameter and header of a GET that is
+    /// always compared.
     pub fn counted<'r>(&self, request: &'r Parts) -> Vec<(&'static str, &'r [u8], &'r [u8])> {
-        let uri = asked(&request.uri, &request.extensions);
+        let uri = original_uri(&request.uri, &request.extensions);
         let is_public = self.is_public(uri);
-        let cookies = counts::cookies(&request.headers)
-            .filter(|cookie| self.of_cookie(counts::name(cookie), is_public) == Counts::Always)
-            .map(|cookie| ("cookie", counts::name(cookie), cookie));
+        let cookies = relevance::cookies(&request.headers)
+            .filter(|cookie| {
+                self.of_cookie(relevance::name(cookie), is_public) == Relevance::Always
+            })
+            .map(|cookie| ("cookie", relevance::name(cookie), cookie));
         let parameters = uri.query().into_iter().flat_map(|query| query.split('&'));
         let parameters = parameters
-            .filter(|parameter| self.of_parameter(parameter) == Counts::Always)
+            .filter(|parameter| self.of_parameter(parameter) == Relevance::Always)
             .map(|it| ("parameter", parameter_name(it).as_bytes(), it.as_bytes()));
         let headers = request.headers.iter();
         let headers = headers
-            .filter(|(name, _)| *name != COOKIE && self.of_header(name) == Counts::Always)
+            .filter(|(name, _)| *name != COOKIE && self.of_header(name) == Relevance::Always)
             .map(|(name, value)| ("header", name.as_str().as_bytes(), value.as_bytes()));
         cookies.chain(parameters).chain(headers).collect()
     }
@@ -268,15 +279,17 @@ impl Identity {
         self.public.contains(uri)
     }
 
-    /// Whether requests may differ in something that the operator ignores.
+    /// Returns whether the operator ignores any header, cookie or parameter.
     pub(crate) fn ignores_any(&self) -> bool {
         [&self.headers, &self.cookies, &self.parameters].into_iter().any(NameRules::ignores_any)
     }
 
-    /// What counts beside the request itself. Requests that were compared by other rules are different.
+    /// Returns the values of the [`add`](Self::add) functions and the generation, so that requests
+    /// that were compared by other rules differ.
     pub(crate) fn others(&self, request: &Parts) -> Vec<u8> {
         let mut others = Vec::new();
-        // Blanks around a header's value don't count, and so none of these begins or ends in one.
+        // The result is hashed as a header value, which is trimmed, so it must not start or end
+        // with whitespace.
         if self.generation > 0 {
             others.extend_from_slice(self.generation.to_string().as_bytes());
         }

@@ -1,8 +1,8 @@
-//! Paths that an operator names, such as `/blog/*`.
+//! Path patterns such as `/blog/*`.
 
 use ::http::Uri;
 
-/// Patterns in which `*` stands for anything. One with a `?` has to fit the query, too.
+/// Patterns in which `*` is a wildcard. A pattern with a `?` must also match the query.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Paths(Vec<String>);
 
@@ -30,7 +30,8 @@ fn fits(pattern: &str, path: &str) -> bool {
     found.is_some()
 }
 
-/// A server may take `/blog/..%2Faccount` or `/account;/a.css` for `/account`.
+/// Returns whether a path is unambiguous. A server may resolve `/blog/..%2Faccount` or
+/// `/account;/a.css` to `/account`.
 fn is_plain(path: &str) -> bool {
     let path = path.to_ascii_lowercase();
     let signs = ["/..", ";", "\\", "%00", "%23", "%25", "%2e", "%2f", "%3b", "%3f", "%5c"];
@@ -42,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_stands_for_anything_but_a_way_out() {
+    fn wildcard_matches_anything_except_path_traversal() {
         for (pattern, path, expected) in [
             ("/", "/", true),
             ("/", "/a", false),

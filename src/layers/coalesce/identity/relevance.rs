@@ -1,4 +1,4 @@
-//! How much a header, a cookie or a parameter counts, by its name. One that nobody knows counts.
+//! Decides by name whether a header, cookie or parameter is compared. Unknown names always are.
 
 use ::http::header::{ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, COOKIE};
 use ::http::{HeaderMap, HeaderName};
@@ -7,7 +7,7 @@ use super::Identity;
 use super::aspects::Aspects;
 use crate::http::request::cookies::{is_analytics, is_one_of};
 
-/// Of analytics: they tell visitors apart, and not pages.
+/// Analytics parameters, which distinguish visitors rather than pages.
 const PARAMETERS: [&str; 26] = [
     "utm_*",
     "gclid",
@@ -37,8 +37,9 @@ const PARAMETERS: [&str; 26] = [
     "pk_kwd",
 ];
 
-/// Load balancers and CDNs set these for themselves. `AWSELBAuthSessionCookie` isn't one: it is a login.
-const OF_GATEWAYS: [&str; 15] = [
+/// Cookies that load balancers and CDNs set for themselves. `AWSELBAuthSessionCookie` isn't listed,
+/// because it is a login.
+const GATEWAY_COOKIES: [&str; 15] = [
     "AWSALB",
     "AWSALBCORS",
     "AWSALBTG",
@@ -56,11 +57,11 @@ const OF_GATEWAYS: [&str; 15] = [
     "cf_clearance",
 ];
 
-/// `WooCommerce`'s scripts give these to each visitor, for its analytics.
-const OF_SHOPS: [&str; 3] = ["sbjs_*", "tk_ai", "tk_qs"];
+/// Analytics cookies that `WooCommerce` sets for every visitor.
+const SHOP_COOKIES: [&str; 3] = ["sbjs_*", "tk_ai", "tk_qs"];
 
-/// They say what a visitor has agreed to, which often changes the page. So they count, except on public pages.
-const OF_CONSENT_TOOLS: [&str; 17] = [
+/// Consent cookies. They often change the page, so they are compared except on public pages.
+const CONSENT_COOKIES: [&str; 17] = [
     "OptanonConsent",
     "OptanonAlertBoxClosed",
     "CookieConsent",
@@ -80,24 +81,24 @@ const OF_CONSENT_TOOLS: [&str; 17] = [
     "usprivacy",
 ];
 
-/// PHP gives it to each visitor of a page that begins a session, and says `no-store` of that page.
-const OF_PHP: &str = "PHPSESSID";
+/// PHP sets this cookie, and `no-store`, on every page that starts a session.
+const PHP_SESSION_COOKIE: &str = "PHPSESSID";
 
-/// How much a part of a request counts.
+/// When a part of a request is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Counts {
+pub(crate) enum Relevance {
     Always,
-    /// If the response depends on this aspect.
+    /// The part is compared if the response depends on this aspect.
     As(Aspects),
     Never,
 }
 
-/// What the operator has said of names. Of all rules that fit a name, the last one decides.
+/// The operator's rules for names. The last matching rule applies.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NameRules(Vec<(String, bool)>);
 
 impl NameRules {
-    /// A `*` at the end of the name stands for anything.
+    /// Adds a rule. A trailing `*` in the name is a wildcard.
     pub fn set(&mut self, name: &str, counts: bool) {
         self.0.push((name.to_owned(), counts));
     }
@@ -110,38 +111,38 @@ impl NameRules {
         self.0.retain(|(_, counts)| *counts);
     }
 
-    /// Whether it is to count, if a rule says so.
+    /// Returns whether the name is always compared, or `None` if no rule matches.
     pub fn of(&self, name: &str) -> Option<bool> {
         self.0.iter().rev().find(|(rule, _)| is_one_of(name, &[rule])).map(|(_, counts)| *counts)
     }
 }
 
 impl Identity {
-    /// `is_public`: the operator calls the page equal for all.
-    pub(crate) fn of_cookie(&self, name: &[u8], is_public: bool) -> Counts {
-        let Ok(name) = str::from_utf8(name) else { return Counts::Always };
+    /// Classifies a cookie. `is_public` says that the operator declared the page public.
+    pub(crate) fn of_cookie(&self, name: &[u8], is_public: bool) -> Relevance {
+        let Ok(name) = str::from_utf8(name) else { return Relevance::Always };
         match self.cookies.of(name) {
-            Some(true) => Counts::Always,
-            _ if is_analytics(name) || is_one_of(name, &OF_SHOPS) => Counts::Never,
-            _ if is_one_of(name, &OF_GATEWAYS) => Counts::Never,
-            _ if is_public && is_one_of(name, &OF_CONSENT_TOOLS) => Counts::As(Aspects::CONSENT),
-            None if !is_public || name != OF_PHP => Counts::Always,
-            _ => Counts::As(Aspects::IGNORED_COOKIES),
+            Some(true) => Relevance::Always,
+            _ if is_analytics(name) || is_one_of(name, &SHOP_COOKIES) => Relevance::Never,
+            _ if is_one_of(name, &GATEWAY_COOKIES) => Relevance::Never,
+            _ if is_public && is_one_of(name, &CONSENT_COOKIES) => Relevance::As(Aspects::CONSENT),
+            None if !is_public || name != PHP_SESSION_COOKIE => Relevance::Always,
+            _ => Relevance::As(Aspects::IGNORED_COOKIES),
         }
     }
 
-    /// Of `name=value`.
-    pub(crate) fn of_parameter(&self, parameter: &str) -> Counts {
+    /// Classifies a parameter of the form `name=value`.
+    pub(crate) fn of_parameter(&self, parameter: &str) -> Relevance {
         let name = parameter_name(parameter);
         match self.parameters.of(name) {
-            Some(true) => Counts::Always,
-            _ if is_one_of(name, &PARAMETERS) => Counts::As(Aspects::QUERY),
-            Some(false) => Counts::As(Aspects::IGNORED_PARAMETERS),
-            None => Counts::Always,
+            Some(true) => Relevance::Always,
+            _ if is_one_of(name, &PARAMETERS) => Relevance::As(Aspects::QUERY),
+            Some(false) => Relevance::As(Aspects::IGNORED_PARAMETERS),
+            None => Relevance::Always,
         }
     }
 
-    pub(crate) fn of_header(&self, name: &HeaderName) -> Counts {
+    pub(crate) fn of_header(&self, name: &HeaderName) -> Relevance {
         let counts = self.headers.of(name.as_str());
         let aspect = match *name {
             _ if counts == Some(true) => None,
@@ -154,7 +155,7 @@ impl Identity {
                 counts.map(|_| if is_id() { Aspects::ROUTE } else { Aspects::IGNORED_HEADERS })
             }),
         };
-        aspect.map_or(Counts::Always, Counts::As)
+        aspect.map_or(Relevance::Always, Relevance::As)
     }
 }
 
@@ -162,10 +163,11 @@ pub(super) fn parameter_name(parameter: &str) -> &str {
     parameter.split('=').next().unwrap_or_default()
 }
 
-/// In the names of headers that are new with each request.
+/// Substrings of the names of headers that change with every request.
 const IDS: [&str; 4] = ["trace", "span", "request-id", "correlation"];
 
-/// `Origin` too: a response says who may read it.
+/// Headers that can't be ignored. `Origin` is one, because a response names the origin that may
+/// read it.
 const ALWAYS: [&str; 7] =
     ["authorization", "cookie", "range", "host", "idempotency-key", "x-idempotency-key", "origin"];
 
@@ -174,14 +176,14 @@ pub(super) fn always_counts(name: &HeaderName) -> bool {
     ALWAYS.contains(&name) || name.starts_with("accept") || name.starts_with("if-")
 }
 
-/// Each `name=value` of a request.
+/// Returns a request's cookies as `name=value`.
 pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let lines = headers.get_all(COOKIE).into_iter();
     let all = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     all.map(<[u8]>::trim_ascii).filter(|cookie| !cookie.is_empty())
 }
 
-/// Of `name=value`, with or without attributes.
+/// Returns the name of a cookie, which may have attributes.
 pub(crate) fn name(cookie: &[u8]) -> &[u8] {
     cookie.split(|byte| matches!(byte, b'=' | b';')).next().unwrap_or_default().trim_ascii()
 }
@@ -191,17 +193,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cookie_that_nobody_knows_counts() {
+    fn unknown_cookies_are_compared() {
         let (consent, ignored) =
-            (Counts::As(Aspects::CONSENT), Counts::As(Aspects::IGNORED_COOKIES));
+            (Relevance::As(Aspects::CONSENT), Relevance::As(Aspects::IGNORED_COOKIES));
         for (name, usually, on_public_pages) in [
-            ("_ga_X1", Counts::Never, Counts::Never),
-            ("AWSALB", Counts::Never, Counts::Never),
-            ("OptanonConsent", Counts::Always, consent),
-            ("PHPSESSID", Counts::Always, ignored),
-            ("AWSELBAuthSessionCookie-0", Counts::Always, Counts::Always),
-            ("_ga_session", Counts::Always, Counts::Always),
-            ("_garden", Counts::Always, Counts::Always),
+            ("_ga_X1", Relevance::Never, Relevance::Never),
+            ("AWSALB", Relevance::Never, Relevance::Never),
+            ("OptanonConsent", Relevance::Always, consent),
+            ("PHPSESSID", Relevance::Always, ignored),
+            ("AWSELBAuthSessionCookie-0", Relevance::Always, Relevance::Always),
+            ("_ga_session", Relevance::Always, Relevance::Always),
+            ("_garden", Relevance::Always, Relevance::Always),
         ] {
             let counts = [false, true].map(|it| Identity::default().of_cookie(name.as_bytes(), it));
             assert_eq!(counts, [usually, on_public_pages], "{name}");
@@ -213,10 +215,10 @@ mod tests {
         let mut rules = Identity::default();
         rules.count_parameter("utm_source");
         rules.ignore_parameter("ab_*");
-        assert_eq!(rules.of_parameter("utm_source"), Counts::Always);
-        assert_eq!(rules.of_parameter("utm_medium"), Counts::As(Aspects::QUERY));
-        assert_eq!(rules.of_parameter("ab_1"), Counts::As(Aspects::IGNORED_PARAMETERS));
+        assert_eq!(rules.of_parameter("utm_source"), Relevance::Always);
+        assert_eq!(rules.of_parameter("utm_medium"), Relevance::As(Aspects::QUERY));
+        assert_eq!(rules.of_parameter("ab_1"), Relevance::As(Aspects::IGNORED_PARAMETERS));
         rules.count_parameter("*");
-        assert_eq!(rules.of_parameter("ab_1"), Counts::Always);
+        assert_eq!(rules.of_parameter("ab_1"), Relevance::Always);
     }
 }

@@ -1,29 +1,29 @@
-//! What a client accepts: the lists of `Accept`, `Accept-Language` and `Accept-Encoding`.
+//! Parses the weighted lists of `Accept`, `Accept-Language` and `Accept-Encoding`.
 
 use std::cmp::Reverse;
 
-/// The members of such a list that aren't refused, the favourite first, without their weights.
+/// Returns the members with a nonzero weight, most preferred first and without their weights.
 pub(crate) fn ranked(list: &[u8]) -> Vec<&[u8]> {
-    let mut members: Vec<_> = weighed(list).filter(|(_, weight)| *weight > 0).collect();
+    let mut members: Vec<_> = weighted(list).filter(|(_, weight)| *weight > 0).collect();
     members.sort_by_key(|(_, weight)| Reverse(*weight));
     members.into_iter().map(|(member, _)| member).collect()
 }
 
-/// The first of [`ranked`]; empty if there is none.
-pub(crate) fn favourite(list: &[u8]) -> &[u8] {
-    let members = weighed(list).filter(|(_, weight)| *weight > 0);
+/// Returns the first member of [`ranked`], or an empty slice.
+pub(crate) fn preferred(list: &[u8]) -> &[u8] {
+    let members = weighted(list).filter(|(_, weight)| *weight > 0);
     members.min_by_key(|(_, weight)| Reverse(*weight)).map_or(&[], |(member, _)| member)
 }
 
-/// Whether a list names this, and doesn't refuse it.
+/// Returns whether a list contains `wanted` with a nonzero weight.
 pub(crate) fn names(list: &[u8], wanted: &[u8]) -> bool {
-    weighed(list).any(|(member, weight)| weight > 0 && member.eq_ignore_ascii_case(wanted))
+    weighted(list).any(|(member, weight)| weight > 0 && member.eq_ignore_ascii_case(wanted))
 }
 
-/// Whether a list names that language, of whichever country.
-pub(crate) fn speaks(list: &[u8], language: &[u8]) -> bool {
+/// Returns whether a list accepts this language, ignoring regions.
+pub(crate) fn accepts_language(list: &[u8], language: &[u8]) -> bool {
     let language = without_country(language);
-    weighed(list)
+    weighted(list)
         .any(|(it, weight)| weight > 0 && without_country(it).eq_ignore_ascii_case(language))
 }
 
@@ -31,14 +31,15 @@ fn without_country(language: &[u8]) -> &[u8] {
     language.split(|byte| *byte == b'-').next().unwrap_or_default().trim_ascii()
 }
 
-/// Each member with its weight in thousandths. A weight that can't be read stays a part of its member.
-fn weighed(list: &[u8]) -> impl Iterator<Item = (&[u8], u32)> {
+/// Returns each member with its weight in thousandths. An invalid weight remains part of its
+/// member.
+fn weighted(list: &[u8]) -> impl Iterator<Item = (&[u8], u32)> {
     let members = list.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
     members.filter(|member| !member.is_empty()).map(|member| {
-        let weighed = member.iter().rposition(|byte| *byte == b';').and_then(|at| {
+        let weighted = member.iter().rposition(|byte| *byte == b';').and_then(|at| {
             Some((member[..at].trim_ascii(), weight(member[at + 1..].trim_ascii())?))
         });
-        weighed.unwrap_or((member, 1000))
+        weighted.unwrap_or((member, 1000))
     })
 }
 
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_ranked_by_weight_and_then_by_place() {
+    fn members_are_ranked_by_weight_then_position() {
         for (list, expected) in [
             ("", ""),
             ("en-US,en;q=0.9", "en-US en"),
@@ -67,9 +68,11 @@ mod tests {
         ] {
             let ranked = ranked(list.as_bytes());
             assert_eq!(ranked.join(&b' '), expected.as_bytes(), "{list}");
-            assert_eq!(favourite(list.as_bytes()), ranked.first().copied().unwrap_or_default());
+            assert_eq!(preferred(list.as_bytes()), ranked.first().copied().unwrap_or_default());
         }
         assert!(names(b"br, GZIP", b"gzip") && !names(b"br, gzip;q=0", b"gzip"));
-        assert!(speaks(b"fr, de-CH;q=0.5", b"de-DE") && !speaks(b"fr, den", b"de"));
+        assert!(
+            accepts_language(b"fr, de-CH;q=0.5", b"de-DE") && !accepts_language(b"fr, den", b"de")
+        );
     }
 }

@@ -1,21 +1,22 @@
-//! Which of the responses that are kept a write ends, though their server calls them fresh. (`writes.rs` has the rule for all others.)
+//! Decides which cached responses a write invalidates although their server declared them fresh.
+//! `writes.rs` has the rule for all other responses.
 //!
-//! | a write to `/cart/items`, by a caller with a cookie or credentials | |
-//! |-|-|
-//! | changes | `/cart/items` and `/cart`, with any query, and whatever this caller may see |
-//! | doesn't change | the front page, `/`: too much is written below it |
+//! Reads and writes are mapped to *tags*, and a write invalidates the reads that share a tag with
+//! it. A write to `/cart/items` invalidates `/cart/items` and `/cart` with any query, and all reads
+//! with the writer's cookies or credentials. It doesn't invalidate `/`, because almost every write
+//! is below that.
 
 use ::http::header::{AUTHORIZATION, HOST, HeaderValue};
 use ::http::{HeaderMap, Uri};
 
-/// So many paths above the written one.
-const ABOVE: usize = 8;
+/// Maximum number of parent paths that a write invalidates.
+const MAX_PARENTS: usize = 8;
 
-/// The names of what a write changes, with the cookies that count.
-pub(super) fn changed_by(uri: &Uri, headers: &HeaderMap, cookies: &[u8]) -> Vec<Vec<u8>> {
-    let mut names = asked_for(uri, headers, cookies);
+/// Returns the tags that a write invalidates. `cookies` has the cookies that are compared.
+pub(super) fn write_tags(uri: &Uri, headers: &HeaderMap, cookies: &[u8]) -> Vec<Vec<u8>> {
+    let mut names = read_tags(uri, headers, cookies);
     let mut path = path(uri);
-    for _ in 0..ABOVE {
+    for _ in 0..MAX_PARENTS {
         let Some(end) = path.rfind('/').filter(|end| *end > 0) else { break };
         path = &path[..end];
         names.push(name(uri, headers, &[path.as_bytes()]));
@@ -23,8 +24,8 @@ pub(super) fn changed_by(uri: &Uri, headers: &HeaderMap, cookies: &[u8]) -> Vec<
     names
 }
 
-/// The names of what a request may see. If one of them was changed, so may its response have been.
-pub(super) fn asked_for(uri: &Uri, headers: &HeaderMap, cookies: &[u8]) -> Vec<Vec<u8>> {
+/// Returns the tags of a read. A write to any of them may change its response.
+pub(super) fn read_tags(uri: &Uri, headers: &HeaderMap, cookies: &[u8]) -> Vec<Vec<u8>> {
     let mut names = vec![name(uri, headers, &[path(uri).as_bytes()])];
     let credentials = headers.get_all(AUTHORIZATION).into_iter().map(HeaderValue::as_bytes);
     for caller in credentials.chain((!cookies.is_empty()).then_some(cookies)) {
@@ -47,11 +48,11 @@ fn name(uri: &Uri, headers: &HeaderMap, parts: &[&[u8]]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::{AUTHORIZATION, HeaderMap, asked_for, changed_by};
+    use super::{AUTHORIZATION, HeaderMap, read_tags, write_tags};
 
     #[test]
     fn a_write_concerns_its_path_those_above_it_and_its_caller() {
-        for (written, writer, asked, reader, concerned) in [
+        for (written, writer, read, reader, concerned) in [
             ("/cart/add", ["", ""], "/cart", ["", ""], true),
             ("/cart/add", ["", ""], "/cart?page=2", ["", ""], true),
             ("/cart/", ["", ""], "/cart", ["", ""], true),
@@ -72,10 +73,10 @@ mod tests {
             };
             let [changed, seen] = [writer, reader]
                 .map(|[credentials, cookies]| (headers(credentials), cookies.as_bytes()));
-            let changed = changed_by(&written.parse().unwrap(), &changed.0, changed.1);
-            let asked = asked_for(&asked.parse().unwrap(), &seen.0, seen.1);
-            let meet = asked.iter().any(|name| changed.contains(name));
-            assert_eq!(meet, concerned, "{written} {writer:?}, {asked:?} {reader:?}");
+            let changed = write_tags(&written.parse().unwrap(), &changed.0, changed.1);
+            let read = read_tags(&read.parse().unwrap(), &seen.0, seen.1);
+            let overlap = read.iter().any(|name| changed.contains(name));
+            assert_eq!(overlap, concerned, "{written} {writer:?}, {read:?} {reader:?}");
         }
     }
 }

@@ -1,0 +1,438 @@
+//! Takes one request to its response: it sends a fetch, joins one, or bypasses coalescing.
+//!
+//! [`join_or_send`] has the whole path, and runs one iteration per retry. The table in `mod.rs`
+//! says when a request retries.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use ::http::header::AGE;
+use ::http::request::Parts;
+use ::http::{Request, Response, response};
+use bytes::Bytes;
+
+use super::explain::{self, Leader};
+use super::fetch::{Fetch, HeadOutcome, InnerError, InnerFuture, SentRequest};
+use super::identity::{Aspects, Compared, Identity};
+use super::invalidation::read_tags;
+use super::miss::{Miss, Next, PastMisses};
+use super::pages;
+use super::reader::FetchReader;
+use super::registry::Registry;
+use super::search::Page;
+use super::sharing::{Cached, RequestFacts, Sharing, conflicts};
+use crate::layers::background::with_cancellation;
+use crate::layers::body::{Boxed, Collected, read_limited};
+use crate::layers::inner::Inner;
+use crate::layers::memory::Reservation;
+use crate::layers::{Body, HttpBody, Step, Task, original_uri};
+use crate::platform::clock;
+use crate::table::{Begin, Role};
+
+/// Maximum number of slow fetches that a request waits for at once: its first one, and the latest
+/// ones.
+const MAX_FETCHES: usize = 3;
+
+type ResponseResult<R, E> = Result<Response<Body<R>>, E>;
+
+/// Responds to a request that may be coalesced. Every waiting request holds this future, so it
+/// stores the request only once and boxes the rare paths.
+pub(super) fn respond<S: Inner<B>, B: HttpBody>(
+    registry: Arc<Registry>,
+    identity: Arc<Identity>,
+    inner: S,
+    request: Request<B>,
+) -> impl Future<Output = ResponseResult<S::Reply, S::Error>> {
+    let (head, body) = request.into_parts();
+    let (head, body) = (Box::new(head), (!body.is_end_stream()).then(|| Box::new(body)));
+    async move {
+        let (bytes, reservation) = match body {
+            None => (Bytes::new(), None),
+            Some(body) => match Box::pin(read(&registry, *body)).await {
+                Ok((bytes, reservation)) => (bytes, Some(reservation)),
+                Err(body) => return Box::pin(pass(&registry, inner, *head, *body)).await,
+            },
+        };
+        let mut waiter = Waiter::new(&registry, identity, &head, &bytes);
+        let body = move || match reservation {
+            Some(reservation) => Body::from(bytes).with(reservation),
+            None => Body::from(bytes),
+        };
+        join_or_send(&mut waiter, inner, head, body).await
+    }
+}
+
+/// Reads a request's whole body. Returns a body to forward instead if it can't be compared.
+async fn read<B: HttpBody>(
+    registry: &Registry,
+    body: B,
+) -> Result<(Bytes, Reservation), Box<Body<B>>> {
+    let mut reservation = registry.settings.memory.reservation();
+    match read_limited(body, registry.settings.max_body, &mut reservation, |_| {}).await {
+        Collected::Whole(bytes, None) => Ok((bytes, reservation)),
+        other => Err(Box::new(other.into_body().with(reservation))),
+    }
+}
+
+async fn join_or_send<S: Inner<B>, B: HttpBody>(
+    waiter: &mut Waiter<'_>,
+    inner: S,
+    head: Box<Parts>,
+    body: impl FnOnce() -> Body<B>,
+) -> ResponseResult<S::Reply, S::Error> {
+    let registry = waiter.registry;
+    loop {
+        // Only reads bypass here, because identical writes would be executed twice.
+        if waiter.ours.reads && registry.hints.should_bypass(&waiter.ours, registry.settings.apart)
+        {
+            explain::log_reason(&head, format_args!("the last response to it couldn't be shared"));
+            break;
+        }
+        if waiter.ours.reads && waiter.ours.requests_events() {
+            explain::log_reason(&head, format_args!("it asks for a stream of events"));
+            break;
+        }
+        let key = waiter.ours.key(waiter.aspects, waiter.changes);
+        let fetch = match registry.table.begin_async(&key).await {
+            Ok(Begin::Lead(lead)) => {
+                registry.settings.observer.notify(Step::Leads, &head);
+                let reader = waiter.send(inner, *head, body());
+                // The table's value is the fetch itself, so other requests can join immediately.
+                let _ = lead.complete_for(Arc::clone(reader.fetch()), Duration::MAX);
+                return waiter.wait_as_sender(reader).await;
+            }
+            Ok(Begin::Shared(fetch) | Begin::Replayed(fetch)) => fetch,
+            Ok(Begin::Bypass) | Err(_) => break,
+        };
+        let Some(reader) = waiter.join(&fetch, &head) else {
+            registry.forget(&key, &fetch);
+            continue;
+        };
+        let cached = fetch.cached();
+        let step = if cached.is_some() { Step::Replays } else { Step::Waits };
+        registry.settings.observer.notify(step, &head);
+        let Some((reader, outcome)) = waiter.wait(reader).await else { continue };
+        let cached = cached.filter(|_| Arc::ptr_eq(reader.fetch(), &fetch));
+        let conflicts = waiter.conflicts(reader.fetch(), &outcome);
+        let miss = match outcome {
+            _ if !conflicts.is_empty() => Miss::Differs(conflicts),
+            HeadOutcome::Shared(response) => {
+                let page = waiter.examine(&response, &reader).await;
+                if page == Page::WithoutKey {
+                    return Ok(shared(&response, reader, cached));
+                }
+                // A cached page would block a later one that contains no key.
+                registry.forget(&key, reader.fetch());
+                Miss::Page(page)
+            }
+            // In these two cases the sender has left. Its service may have another error type.
+            HeadOutcome::Own(response, role) => return Ok(own(response, role)),
+            HeadOutcome::Failed(failure) if failure.is::<S::Error>() => return Err(error(failure)),
+            HeadOutcome::Failed(_) | HeadOutcome::Nothing => waiter.miss(reader.fetch()),
+        };
+        explain::log_reason(&head, format_args!("{miss}"));
+        if !waiter.should_retry(miss, reader.fetch()) {
+            break;
+        }
+    }
+    // No request can join this fetch, but its response still updates the hints.
+    registry.settings.observer.notify(Step::Alone, &head);
+    let reader = waiter.send(inner, *head, body());
+    Ok(with_role(waiter.wait_as_sender(reader).await?, Role::Bypassed))
+}
+
+/// The state of a request until it has its response.
+struct Waiter<'s> {
+    registry: &'s Arc<Registry>,
+    identity: Arc<Identity>,
+    ours: Arc<Compared>,
+    /// The aspects in which this request must equal one that it joins.
+    aspects: Aspects,
+    /// The number of writes, to any path, that had succeeded when this request arrived.
+    writes_before: u64,
+    /// The result of `Hints::changes` when this request arrived.
+    changes: u64,
+    /// The fetches that this request waits for, oldest first.
+    readers: Vec<FetchReader>,
+    /// The timeout for retries, which starts at the first failure.
+    failing: Option<Task>,
+    past: PastMisses,
+}
+
+impl<'s> Waiter<'s> {
+    fn new(
+        registry: &'s Arc<Registry>,
+        identity: Arc<Identity>,
+        head: &Parts,
+        body: &[u8],
+    ) -> Self {
+        let ours = Arc::new(Compared::new(&identity, head, body));
+        // Coalesced writes invalidate their own tags, and must still be able to join each other.
+        let changes = if ours.reads && !registry.settings.window.is_zero() {
+            let cookies = identity.counted_cookies(&head.headers);
+            let uri = original_uri(&head.uri, &head.extensions);
+            registry.hints.changes(&read_tags(uri, &head.headers, &cookies))
+        } else {
+            0
+        };
+        let writes_before = if ours.reads { registry.write_count() } else { 0 };
+        let aspects = registry.hints.learned(ours.resource());
+        let (readers, failing, past) = Default::default();
+        Self { registry, identity, ours, aspects, writes_before, changes, readers, failing, past }
+    }
+
+    /// Searches the body of another request's response, whose head allows sharing.
+    async fn examine(&mut self, head: &response::Parts, reader: &FetchReader) -> Page {
+        if !self.ours.reads || !pages::is_unsearched(head) {
+            return Page::WithoutKey;
+        }
+        Box::pin(pages::examine(&head.headers, reader)).await
+    }
+
+    /// Joins a fetch. Returns `None` if a new fetch must replace it.
+    fn join(&self, fetch: &Arc<Fetch>, head: &Parts) -> Option<FetchReader> {
+        if self.readers.iter().any(|reader| Arc::ptr_eq(reader.fetch(), fetch)) {
+            explain::log_reason(head, format_args!("it has waited too long for the one under way"));
+            return None;
+        }
+        let is_older = fetch.sent.writes_before < self.writes_before;
+        if is_older && !fetch.cached().is_some_and(|it| it.has_lifetime) {
+            explain::log_reason(
+                head,
+                format_args!("a write has succeeded since the one before began"),
+            );
+            return None;
+        }
+        FetchReader::join(self.registry, fetch)
+    }
+
+    /// Waits for the first outcome of any joined fetch. Returns `None` on timeout.
+    async fn wait(&mut self, reader: FetchReader) -> Option<(FetchReader, HeadOutcome)> {
+        if self.readers.len() == MAX_FETCHES {
+            self.readers.remove(1);
+        }
+        self.readers.push(reader);
+        let mut patience = self.registry.settings.patience.as_ref().map(|sleep| sleep());
+        let outcome = poll_fn(|cx| {
+            if let Poll::Ready(outcome) = self.poll_fetches(cx) {
+                return Poll::Ready(Some(outcome));
+            }
+            let is_over = |sleep: &mut Task| sleep.as_mut().poll(cx).is_ready();
+            if patience.as_mut().is_some_and(is_over) {
+                patience = None;
+                // The last reader keeps waiting, as if it had sent the request.
+                if !self.readers.last().is_some_and(FetchReader::is_last) {
+                    return Poll::Ready(None);
+                }
+            }
+            Poll::Pending
+        });
+        let outcome = outcome.await?;
+        self.readers.clear();
+        Some(outcome)
+    }
+
+    fn poll_fetches(&mut self, cx: &mut Context<'_>) -> Poll<(FetchReader, HeadOutcome)> {
+        for at in 0..self.readers.len() {
+            if let Poll::Ready(outcome) = self.readers[at].poll_head(cx) {
+                return Poll::Ready((self.readers.remove(at), outcome));
+            }
+        }
+        Poll::Pending
+    }
+
+    /// Returns the aspects that keep this request from getting the response of a joined fetch.
+    fn conflicts(&self, fetch: &Fetch, outcome: &HeadOutcome) -> Aspects {
+        match (fetch.sharing.get(), outcome.headers()) {
+            (Some(Sharing { depends: Ok(depends), .. }), Some(headers)) if self.ours.reads => {
+                conflicts(&self.ours, &fetch.sent.compared, headers, *depends)
+            }
+            _ => Aspects::NONE,
+        }
+    }
+
+    /// Returns why a fetch gave this request no response.
+    fn miss(&self, fetch: &Fetch) -> Miss {
+        match fetch.sharing.get().map(|it| (it.depends, it.is_failure)) {
+            None => Miss::Failure { why: "didn't come" },
+            Some((Err(why), true)) => Miss::Failure { why },
+            Some((Err(why), false)) => {
+                let is_same_visitor = fetch.sent.compared.visitor() == self.ours.visitor();
+                Miss::Unshareable { why, is_same_visitor }
+            }
+            Some((Ok(_), _)) => Miss::OutOfMemory,
+        }
+    }
+
+    /// Returns whether to retry, as [`Miss::next`] decides. Also updates this request's key, and
+    /// the hints for later requests.
+    fn should_retry(&mut self, miss: Miss, fetch: &Fetch) -> bool {
+        let next;
+        (next, self.past) = miss.next(self.ours.reads, self.past);
+        let Registry { hints, settings, .. } = &**self.registry;
+        let (sharing, sender) = (fetch.sharing.get(), &fetch.sent.compared);
+        let depends = sharing.and_then(|it| it.depends.ok()).unwrap_or_default();
+        let may_be_by_session =
+            || sender.aspects().intersects(Aspects::IGNORED) && !sender.is_public;
+        match miss {
+            Miss::Differs(conflicts) => self.aspects |= conflicts | depends,
+            Miss::Unshareable { .. } if may_be_by_session() => self.aspects |= Aspects::IGNORED,
+            Miss::Page(Page::Encoded) => hints.restrict_encoding(self.ours.resource()),
+            _ => {}
+        }
+        // A 5xx predicts nothing about the next page.
+        let is_5xx = sharing.is_some_and(|it| it.is_failure);
+        if matches!(miss, Miss::Page(_)) && next == Next::Bypass && !is_5xx {
+            hints.after_page(self.ours.resource(), settings.apart);
+        }
+        next == Next::Retry || next == Next::RetryUntilTimeout && self.has_time_left()
+    }
+
+    /// Returns whether the retry timeout is still running. The first call starts it.
+    fn has_time_left(&mut self) -> bool {
+        let Some(sleep) = &self.registry.settings.patience else { return true };
+        let patience = self.failing.get_or_insert_with(|| sleep());
+        patience.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending()
+    }
+
+    /// Starts a fetch with this request.
+    fn send<S: Inner<B>, B: HttpBody>(&self, inner: S, head: Parts, body: Body<B>) -> FetchReader {
+        let sent = SentRequest {
+            key: self.ours.key(self.aspects, self.changes),
+            compared: Arc::clone(&self.ours),
+            facts: RequestFacts::of(&head),
+            identity: Arc::clone(&self.identity),
+            writes_before: self.registry.write_count(),
+        };
+        let explained = (self.ours.reads && explain::is_wanted()).then(|| head.clone());
+        let inner_future = self.call_inner(inner, Request::from_parts(head, body));
+        let reader = FetchReader::sender(self.registry, sent, inner_future);
+        if let Some(head) = explained {
+            let leader = Leader::of(&head, self.identity.counted(&head));
+            if let Some(names) = self.registry.latest.begin(leader, reader.fetch()) {
+                explain::log_reason(
+                    &head,
+                    format_args!("it differs from one under way in {names}"),
+                );
+            }
+        }
+        reader
+    }
+
+    /// Calls the inner service, and erases its types because all services of the layer share a
+    /// fetch.
+    fn call_inner<S: Inner<B>, B: HttpBody>(
+        &self,
+        mut inner: S,
+        mut request: Request<Body<B>>,
+    ) -> InnerFuture {
+        let settings = &self.registry.settings;
+        if self.ours.is_public || self.registry.hints.restricts_encoding(self.ours.resource()) {
+            pages::restrict_encoding(request.headers_mut());
+        }
+        let reading =
+            self.ours.is_public.then(|| (settings.max_body, settings.memory.reservation()));
+        let future = inner.call(request);
+        Box::pin(async move {
+            let response = future.await.map_err(|error| Box::new(error) as InnerError)?;
+            let response = match reading {
+                Some((max_len, reservation)) => {
+                    Box::pin(pages::read_public(response, max_len, reservation)).await
+                }
+                None => response.map(Body::passed),
+            };
+            Ok(response.map(|body| Box::pin(body) as Boxed))
+        })
+    }
+
+    /// Waits for this request's own response, or for a suitable one from a fetch that it joined
+    /// earlier.
+    async fn wait_as_sender<R, E: 'static>(
+        &mut self,
+        mut reader: FetchReader,
+    ) -> ResponseResult<R, E> {
+        if !self.ours.reads {
+            // This write is already executing, so only its own response is valid.
+            self.readers.clear();
+        }
+        loop {
+            let (earlier, outcome) = poll_fn(|cx| match self.poll_fetches(cx) {
+                Poll::Ready((earlier, outcome)) => Poll::Ready((Some(earlier), outcome)),
+                Poll::Pending => reader.poll_head(cx).map(|outcome| (None, outcome)),
+            })
+            .await;
+            let Some(earlier) = earlier else { return for_sender(reader, outcome) };
+            match outcome {
+                _ if !self.conflicts(earlier.fetch(), &outcome).is_empty() => {}
+                HeadOutcome::Shared(head) => {
+                    let mut own_outcome = None;
+                    let result = poll_fn(|cx| {
+                        reader.poll_head(cx).map(|outcome| own_outcome = Some(outcome))
+                    });
+                    let page =
+                        Box::pin(with_cancellation(result, self.examine(&head, &earlier))).await;
+                    if let Some(outcome) = own_outcome {
+                        return for_sender(reader, outcome);
+                    }
+                    if page == Some(Page::WithoutKey) {
+                        return Ok(shared(&head, earlier, None));
+                    }
+                }
+                HeadOutcome::Own(response, role) => return Ok(own(response, role)),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Converts the outcome of a fetch into its sender's result.
+fn for_sender<R, E: 'static>(reader: FetchReader, outcome: HeadOutcome) -> ResponseResult<R, E> {
+    match outcome {
+        HeadOutcome::Shared(head) => Ok(with_role(shared(&head, reader, None), Role::Led)),
+        HeadOutcome::Own(response, role) => Ok(own(response, role)),
+        HeadOutcome::Failed(failure) => Err(error(failure)),
+        HeadOutcome::Nothing => unreachable!("the sender has the response, or an error"),
+    }
+}
+
+fn error<E: 'static>(failure: InnerError) -> E {
+    *failure.downcast().expect("it is this service's own error")
+}
+
+/// Builds a response whose body is shared with other readers.
+fn shared<R>(
+    head: &response::Parts,
+    reader: FetchReader,
+    cached: Option<Cached>,
+) -> Response<Body<R>> {
+    let mut response = Response::from_parts(head.clone(), Body::boxed(Box::pin(reader)));
+    if let Some(cached) = cached {
+        let resident = Duration::from_nanos(clock::now().saturating_sub(cached.received));
+        response.headers_mut().insert(AGE, (cached.age + resident).as_secs().into());
+    }
+    with_role(response, if cached.is_some() { Role::Replayed } else { Role::Shared })
+}
+
+/// Builds a response that no other reader gets.
+fn own<R>(response: Response<Boxed>, role: Role) -> Response<Body<R>> {
+    with_role(response.map(Body::boxed), role)
+}
+
+fn with_role<B>(mut response: Response<B>, role: Role) -> Response<B> {
+    response.extensions_mut().insert(role);
+    response
+}
+
+/// Forwards a request that can't be compared.
+async fn pass<S: Inner<B>, B: HttpBody>(
+    registry: &Registry,
+    mut inner: S,
+    head: Parts,
+    body: Body<B>,
+) -> ResponseResult<S::Reply, S::Error> {
+    registry.settings.observer.notify(Step::Alone, &head);
+    let response = inner.call(Request::from_parts(head, body)).await?;
+    Ok(with_role(response.map(Body::passed), Role::Bypassed))
+}

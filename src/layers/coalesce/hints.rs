@@ -1,0 +1,182 @@
+//! Hints from earlier responses that save later requests a useless wait, and counters of writes.
+//!
+//! Marks and aspects come only from responses to reads, and never from a 5xx.
+//!
+//! | [`Mark`] | is set by | while it lasts | ends |
+//! |-|-|-|-|
+//! | `Visitor` | an unshareable response | this visitor's requests bypass | after `apart`, or with a shareable response to that visitor |
+//! | `Sessions` | such a response, if its visitor sent an ignored part and had no mark | a second such response makes all ignored parts learned aspects | after `apart`, or with a shareable response for the resource |
+//! | `Page` | a reader that bypasses after searching a page, unless the page was truncated | the resource's requests bypass | after `apart`, and at most [`MAX_PAGE_BYPASS`] |
+//!
+//! | other hint | is set by | later requests |
+//! |-|-|-|
+//! | learned aspects | each shareable response | include them in their first key |
+//! | restricted encoding | an HTML page in an unsearchable encoding that would have been shared or cached | accept only gzip or no encoding |
+//! | changes | a write, if there is a window (`invalidation.rs`) | have a different key from the responses that were cached earlier |
+//!
+//! The hints are a fixed-size hash table without locks or cleanup. A collision occasionally costs a
+//! shared response or a useless wait. A hint never decides that a request may get a response.
+
+use std::hash::BuildHasher;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use super::identity::{Aspects, Compared, Resource, Visitor};
+use crate::hash::RandomState;
+use crate::platform::clock;
+
+const BUCKETS: usize = 8192;
+
+/// Maximum duration of [`Mark::Page`]. It is short, because none of the resource's pages is
+/// searched meanwhile.
+const MAX_PAGE_BYPASS: Duration = Duration::from_secs(5);
+
+pub(super) struct Hints {
+    all: Box<[Bucket]>,
+    hasher: RandomState,
+    start: u64,
+}
+
+#[derive(Default)]
+struct Bucket {
+    changes: AtomicU64,
+    /// When a [`Mark`] expires, in milliseconds.
+    mark: Slot,
+    aspects: Slot,
+    restricts_encoding: Slot,
+}
+
+#[derive(Clone, Copy)]
+enum Mark {
+    Visitor(Visitor),
+    Sessions(Resource),
+    Page(Resource),
+}
+
+impl Mark {
+    fn hash(self) -> u64 {
+        match self {
+            Self::Visitor(Visitor(hash)) => hash,
+            Self::Sessions(Resource(hash)) => hash.rotate_left(32),
+            Self::Page(Resource(hash)) => hash ^ (1 << 63),
+        }
+    }
+}
+
+impl Hints {
+    pub fn new() -> Self {
+        let all = (0..BUCKETS).map(|_| Bucket::default()).collect();
+        Self { all, hasher: RandomState::new(), start: clock::now() }
+    }
+
+    fn bucket(&self, hash: u64) -> &Bucket {
+        &self.all[usize::try_from(hash % BUCKETS as u64).unwrap_or(0)]
+    }
+
+    /// Returns the sum of the write counters of these tags. Requests with different sums don't join
+    /// each other.
+    pub fn changes(&self, names: &[Vec<u8>]) -> u64 {
+        let buckets = names.iter().map(|name| self.bucket(self.hasher.hash_one(&name[..])));
+        buckets.map(|bucket| bucket.changes.load(Relaxed)).fold(0, u64::wrapping_add)
+    }
+
+    /// Records the start or end of a write to these tags.
+    pub fn count_change(&self, names: &[Vec<u8>]) {
+        for name in names {
+            self.bucket(self.hasher.hash_one(&name[..])).changes.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Records that the response to `sender` is shareable among requests that are equal in
+    /// `aspects`.
+    pub fn after_shareable(&self, sender: &Compared, aspects: Aspects) {
+        for mark in [Mark::Visitor(sender.visitor()), Mark::Sessions(sender.resource())] {
+            self.bucket(mark.hash()).mark.clear(mark.hash());
+        }
+        self.learn(sender.resource(), aspects);
+    }
+
+    pub fn after_unshareable(&self, sender: &Compared, apart: Duration) {
+        let resource = sender.resource();
+        let (visitor, sessions) = (Mark::Visitor(sender.visitor()), Mark::Sessions(resource));
+        if sender.aspects().intersects(Aspects::IGNORED) && !self.has(visitor, apart) {
+            // One private page may belong to a member. After a second one, every session is assumed
+            // to have its own.
+            if self.has(sessions, apart) {
+                self.learn(resource, self.learned(resource) | Aspects::IGNORED);
+            }
+            self.set(sessions, apart);
+        }
+        self.set(visitor, apart);
+    }
+
+    /// Records that a page of this resource may contain a key.
+    pub fn after_page(&self, resource: Resource, apart: Duration) {
+        self.set(Mark::Page(resource), apart.min(MAX_PAGE_BYPASS));
+    }
+
+    pub fn should_bypass(&self, request: &Compared, apart: Duration) -> bool {
+        self.has(Mark::Visitor(request.visitor()), apart)
+            || self.has(Mark::Page(request.resource()), apart)
+    }
+
+    fn set(&self, mark: Mark, time: Duration) {
+        let until = self.now().wrapping_add(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
+        self.bucket(mark.hash()).mark.set(mark.hash(), until);
+    }
+
+    fn has(&self, mark: Mark, max_duration: Duration) -> bool {
+        let until = self.bucket(mark.hash()).mark.get(mark.hash());
+        let left = until.map_or(0, |until| until.wrapping_sub(self.now()));
+        left > 0 && Duration::from_millis(left.into()) <= max_duration
+    }
+
+    fn learn(&self, Resource(hash): Resource, aspects: Aspects) {
+        match aspects.without(Aspects::PREFERRED) {
+            Aspects::NONE => self.bucket(hash).aspects.clear(hash),
+            Aspects(bits) => self.bucket(hash).aspects.set(hash, bits),
+        }
+    }
+
+    pub fn learned(&self, Resource(hash): Resource) -> Aspects {
+        Aspects(self.bucket(hash).aspects.get(hash).unwrap_or(0))
+    }
+
+    pub fn restrict_encoding(&self, Resource(hash): Resource) {
+        self.bucket(hash).restricts_encoding.set(hash, 1);
+    }
+
+    pub fn restricts_encoding(&self, Resource(hash): Resource) -> bool {
+        self.bucket(hash).restricts_encoding.get(hash) == Some(1)
+    }
+
+    /// Returns the time in milliseconds, which wraps after 49 days. `has` therefore ignores a mark
+    /// with more than its full duration left.
+    fn now(&self) -> u32 {
+        let since = (clock::now() - self.start) / 1_000_000;
+        u32::try_from(since & LOW).unwrap_or(0)
+    }
+}
+
+const LOW: u64 = 0xffff_ffff;
+
+/// A 32-bit value, tagged with the upper 32 bits of its hash.
+#[derive(Default)]
+struct Slot(AtomicU64);
+
+impl Slot {
+    /// Returns `None` if the slot belongs to another hash.
+    fn get(&self, hash: u64) -> Option<u32> {
+        u32::try_from(self.0.load(Relaxed) ^ (hash & !LOW)).ok()
+    }
+
+    fn set(&self, hash: u64, number: u32) {
+        self.0.store(hash & !LOW | u64::from(number), Relaxed);
+    }
+
+    fn clear(&self, hash: u64) {
+        if self.get(hash).is_some() {
+            self.0.store(0, Relaxed);
+        }
+    }
+}
