@@ -1,6 +1,7 @@
-//! What the stores share that take many keys in one call.
+//! Code shared by the stores that support batch operations.
 //!
-//! Such a call is a quick path: it does for a key what the call for that key alone would do, or leaves the key to that call.
+//! A batch call is a fast path. For each key, it either does what the single call would do or
+//! leaves the key to that call.
 
 use std::time::{Duration, Instant};
 
@@ -10,31 +11,32 @@ use crate::error::{Error, ErrorKind};
 /// The arguments of [`Store::complete`] for one of many keys.
 #[derive(Clone, Copy, Debug)]
 pub struct Completion<'a> {
-    /// The record.
+    /// The record to complete.
     pub key: &'a RecordKey,
-    /// Its lead.
+    /// The lead that owns the record.
     pub held: Held,
-    /// What is stored.
+    /// The response to store.
     pub response: &'a Response,
-    /// How long it is replayed.
+    /// How long the response is replayed.
     pub ttl: Duration,
 }
 
-/// The most keys in one call.
+/// Maximum number of keys in one call.
 const KEYS: usize = 1000;
 
-/// The most bytes in one call, unless one key has more.
+/// Maximum number of bytes in one call, unless a single key exceeds it.
 const BYTES: usize = 4 << 20;
 
 /// The keys of one call to a store.
 pub(crate) struct Part {
     pub server: u64,
-    /// Their places among all keys.
+    /// The positions of these keys in the whole batch.
     pub places: Vec<usize>,
 }
 
-/// Divides keys, each with the bytes that are sent with it, into calls. The keys of a call are on one server, so a server that is away fails
-/// no others. They are in the order of their ids, so two calls never wait for each other's rows.
+/// Splits keys, each paired with its payload size, into calls. The keys of a call are on one
+/// server, so an unavailable server affects no others. They are sorted by ID, so that two calls
+/// cannot deadlock on each other's rows.
 pub(crate) fn parts<'a>(
     store: &dyn Store,
     keys: impl Iterator<Item = (&'a RecordKey, usize)>,
@@ -101,7 +103,7 @@ pub(crate) fn is_outage(error: &Error, deadline: Instant) -> bool {
     error.is_unavailable() || error.kind() == ErrorKind::Store && Instant::now() >= deadline
 }
 
-/// The methods of [`Store`] for many keys, for a store that has them in its own `many.rs`.
+/// Implements the batch methods of [`Store`] by delegating to the store's own `many.rs`.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite"))]
 macro_rules! takes_many {
     () => {

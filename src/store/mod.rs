@@ -1,56 +1,51 @@
-//! Stores: they keep records for longer than a process lives, and decide which process leads. [`Store`] is the trait, and
-//! each store has a folder.
+//! Stores persist records beyond the lifetime of a process, and decide which process leads. They
+//! implement the [`Store`] trait.
 //!
-//! | store | URL | what survives | how other processes hear of a result |
+//! | Store | URL | Durability | Notification of other processes |
 //! |-|-|-|-|
-//! | [`MemoryStore`] | | nothing: it is for tests, and for tables of one process | at once |
-//! | `SqliteStore` | `sqlite:PATH` | crash and power cut | they check again and again |
-//! | `PostgresStore` | `postgres://…` | as the server is set up | `LISTEN` and `NOTIFY` |
-//! | `MysqlStore` | `mysql://…` | as the server is set up | they check again and again |
-//! | `RedisStore` | `redis://…`, `redis-cluster://…`, `redis+sentinel://…` | as the server is set up; a failover may lose records | publish and subscribe |
-//! | `MemcachedStore` | `memcached://…` | neither a restart nor an eviction | they check again and again |
+//! | [`MemoryStore`] | | None; for tests and single processes | Immediate |
+//! | `SqliteStore` | `sqlite:PATH` | Survives crashes and power failures | Polling |
+//! | `PostgresStore` | `postgres://…` | As the server is configured | `LISTEN` and `NOTIFY` |
+//! | `MysqlStore` | `mysql://…` | As the server is configured | Polling |
+//! | `RedisStore` | `redis://…` | As configured; a failover may lose records | Pub/sub |
+//! | `MemcachedStore` | `memcached://…` | Lost on restart or eviction | Polling |
 //!
-//! With the feature `tls`, there are also `rediss://…`, `rediss-cluster://…` and `memcacheds://…`.
+//! Redis also accepts `redis-cluster://…` and `redis+sentinel://…`. The `tls` feature adds
+//! `rediss://…`, `rediss-cluster://…` and `memcacheds://…`.
 //!
-//! A store decides who leads, keeps what the leader stores, notifies other processes, and drops records that have expired.
-//! Waiting, heartbeats and policies belong to the table ([`IdempotencyTable`](crate::IdempotencyTable)).
+//! A store elects the leader, holds its response, notifies other processes and deletes expired
+//! records. Waiting, heartbeats and policies belong to the
+//! [`IdempotencyTable`](crate::IdempotencyTable).
 //!
-//! | state of a record | `claim` returns | the state ends by |
+//! | Record state | `claim` returns | The state ends with |
 //! |-|-|-|
-//! | none, or expired | `Lead`, attempt 1 | |
-//! | in progress, with a lease | `InProgress` | `complete` or `release`, with the leader's token and epoch |
-//! | in progress, abandoned or without a lease that lasts | `Lead` with the next attempt, if the claim may take over; otherwise `Unknown` | the same, until another leader takes over |
-//! | released | `Lead` with the next attempt | |
-//! | completed | `Completed` | its ttl |
+//! | Absent or expired | `Lead`, attempt 1 | |
+//! | In progress, lease valid | `InProgress` | `complete` or `release` by the leader |
+//! | In progress, lease expired | `Lead` or `Unknown` | `complete`, `release` or a takeover |
+//! | Released | `Lead`, next attempt | |
+//! | Completed | `Completed` | Its TTL |
 //!
-//! Every store keeps these rules, and `tests/store` checks them:
+//! If a lease has expired or was abandoned, a claim that may take over leads with the next attempt
+//! number. Any other claim gets `Unknown`.
 //!
-//! - A claim is one atomic step. Of any number of claims at the same time, one leads.
-//! - A settle, renewal, checkpoint or release changes a record only with the leader's token and epoch. Otherwise it returns
-//!   [`Settled::Stale`], and nothing has changed.
-//! - Each call may be sent again with the same token, and returns the first result. So a lost answer does no harm.
-//! - What was sent, and given up, may arrive late: it changes nothing that is newer than its call.
-//! - The epochs of a key always grow, also after a purge or a restart, except where a store documents otherwise.
-//! - The fingerprint is compared first, also after the completion.
-//! - A claim that is refused changes nothing, except for a mark that a caller waits.
-//! - All times are those of the store's own clock. No clocks of two processes are compared.
-//! - A record that can't be read is an error. It never causes a panic or a wrong answer.
-//! - Every call ends at its deadline, or a moment later. If the answer isn't there by then, it is an error.
+//! Every store provides these guarantees, which `tests/store` checks:
+//!
+//! - A claim is atomic. Of any number of concurrent claims, one leads.
+//! - A completion, renewal, checkpoint or release changes a record only with the leader's token and
+//!   epoch. Otherwise it returns [`Settled::Stale`] and changes nothing.
+//! - Every call can be retried with the same token and returns its first result, so a lost reply is
+//!   harmless.
+//! - A request that timed out may still arrive later, but it never overwrites newer state.
+//! - The epochs of a key always increase, even across a purge or a restart, except where a store
+//!   documents otherwise.
+//! - The fingerprint is compared first, even for a completed record.
+//! - A claim that does not lead changes nothing, except for flagging that a caller waits.
+//! - All times come from the store's own clock. Clocks of different processes are never compared.
+//! - An unreadable record causes an error, never a panic or a wrong result.
+//! - Every call ends at its deadline or shortly after, with an error if no reply has arrived.
 
-// The files beside the stores' folders:
-//
-// | files | have |
-// |-|-|
-// | `record`, `transaction`, `many`, `capabilities` | the other public types |
-// | `url`, `late`, `dialects` | find a store by its URL or its name, also before its server is there |
-// | `rules`, `grace`, `checkpoints` | what all stores decide in the same way |
-// | `sql` | what SQLite, Postgres and MySQL share |
-// | `pool`, `owned`, `hosts`, `stream`, `tls` | connections |
-// | `health` | whether the store is available, for the log |
-// | `legacy` | compatibility with earlier releases |
-//
-// To add a store, implement `Store` in a new folder. Name it here, in `url.rs` and in `tests/store/harness.rs`, and add a feature to
-// `Cargo.toml`.
+// To add a store, implement `Store` in a new directory, register it here, in `url.rs` and in
+// `tests/store/harness.rs`, and add a feature to `Cargo.toml`.
 
 #![cfg_attr(not(feature = "stores"), allow(dead_code))] // few stores don't use all that they share
 
@@ -128,13 +123,14 @@ pub(crate) use url::open_within;
 
 use crate::error::Error;
 
-/// Keeps records, and decides who leads. All methods may be called from any thread. [`MemoryStore`] is the shortest
-/// implementation.
+/// Holds records and elects leaders. All methods may be called from any thread. [`MemoryStore`] is
+/// the simplest implementation.
 ///
 /// # Errors
-/// Every method returns [`Store`](crate::ErrorKind::Store) if the store failed, can't be reached, or didn't answer until
-/// `deadline`. The change may then be made or not. All calls may be sent again. [`Timeout`](crate::ErrorKind::Timeout): another
-/// transaction holds the key for longer than a moment. Nothing was changed; send the call again.
+/// Every method returns [`Store`](crate::ErrorKind::Store) if the store failed, is unreachable or
+/// did not respond by `deadline`. The change may or may not have been applied, and the call can be
+/// retried. [`Timeout`](crate::ErrorKind::Timeout) means that another transaction holds a lock on
+/// the key. Nothing was changed, and the call should be retried.
 ///
 /// ```
 /// use onceflight::Response;
@@ -159,7 +155,7 @@ use crate::error::Error;
 /// # Ok::<(), onceflight::Error>(())
 /// ```
 pub trait Store: Any + Send + Sync + fmt::Debug {
-    /// Claims `key` in one atomic step, or returns why that isn't possible.
+    /// Atomically claims `key`, or returns why the caller cannot lead.
     fn claim(
         &self,
         key: &RecordKey,
@@ -167,7 +163,7 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         deadline: Instant,
     ) -> Result<Claimed, Error>;
 
-    /// Makes the lease end `lease` from now. `None` never ends.
+    /// Sets the lease to end `lease` from now, or never if it is `None`.
     fn renew(
         &self,
         key: &RecordKey,
@@ -176,7 +172,7 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         deadline: Instant,
     ) -> Result<Settled, Error>;
 
-    /// Leaves bytes for the next leader, in place of earlier ones.
+    /// Stores data for the next leader, replacing any previous checkpoint.
     fn checkpoint(
         &self,
         key: &RecordKey,
@@ -185,10 +181,12 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         deadline: Instant,
     ) -> Result<Settled, Error>;
 
-    /// Stores the response. It is replayed until `ttl` has passed. Callers that already wait get it even if `ttl` is zero.
+    /// Stores the response. It is replayed until `ttl` has passed. Callers that already wait get it
+    /// even if `ttl` is zero.
     ///
     /// # Errors
-    /// [`TooLarge`](crate::ErrorKind::TooLarge): the store can't hold the response, and nothing has changed.
+    /// [`TooLarge`](crate::ErrorKind::TooLarge) if the store cannot hold the response. The record
+    /// is unchanged.
     fn complete(
         &self,
         key: &RecordKey,
@@ -198,10 +196,11 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         deadline: Instant,
     ) -> Result<Settled, Error>;
 
-    /// [`claim`](Self::claim) for many different keys, in one round trip or one transaction. Returns an answer for each, in their order.
+    /// Runs [`claim`](Self::claim) for many distinct keys in one round trip or transaction, and
+    /// returns the outcomes in order.
     ///
-    /// A store needn't do any of it, and by default does nothing. For each key without an answer, and after an error that has left time, the
-    /// table calls `claim` with the same token.
+    /// This is an optional optimization, and the default does nothing. The table calls `claim` with
+    /// the same token for each key without an outcome, and after an error if time remains.
     fn claim_many(
         &self,
         _claims: &[(&RecordKey, Claim<'_>)],
@@ -210,7 +209,8 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         Ok(Vec::new())
     }
 
-    /// The same for [`renew`](Self::renew). Returns for each key whether it is done. For all others, the table calls `renew`.
+    /// Runs [`renew`](Self::renew) for many keys, and returns for each whether it succeeded. The
+    /// table calls `renew` for the others.
     fn renew_many(
         &self,
         _leads: &[(&RecordKey, Held)],
@@ -220,7 +220,8 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         Ok(Vec::new())
     }
 
-    /// The same for [`complete`](Self::complete).
+    /// Runs [`complete`](Self::complete) for many keys, and returns for each whether it succeeded.
+    /// The table calls `complete` for the others.
     fn complete_many(
         &self,
         _completions: &[Completion<'_>],
@@ -249,7 +250,7 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         Ok(Vec::new())
     }
 
-    /// Ends a lead without a response. If the record is gone, that counts as done.
+    /// Ends a lead without a response. Also succeeds if the record no longer exists.
     fn release(
         &self,
         key: &RecordKey,
@@ -258,24 +259,27 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         deadline: Instant,
     ) -> Result<Settled, Error>;
 
-    /// Gives back a claim whose answer was lost, by its token. The record of a first attempt is dropped. A later attempt is
-    /// left as abandoned, because an earlier one may have taken effect. While any claim of the key is still being committed, this waits.
+    /// Undoes the claim with this token after its reply was lost. The record of a first attempt is
+    /// deleted. A later attempt is marked as abandoned, because an earlier one may have taken
+    /// effect. Waits for any claim of the key that has not committed yet.
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error>;
 
-    /// Drops a completed or released record, and returns whether there was one that hadn't expired. A record in progress stays, and is
-    /// completed as with a ttl of zero: the value may have been read before the change that this call is about. Claims that come from
-    /// now on are told a later epoch to follow than the lead's, and so don't get its response.
+    /// Deletes a completed or released record, and returns whether an unexpired one existed.
+    ///
+    /// An in-progress record is kept, but completes as if its TTL were zero, because its leader may
+    /// have read the data before the change that prompted this call. Later claims are given a
+    /// higher epoch to follow, so they don't receive its response.
     fn forget(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error>;
 
-    /// The record of a key, unless it has expired.
+    /// Returns the record of a key, unless it has expired.
     fn read(&self, key: &RecordKey, deadline: Instant) -> Result<Option<Record>, Error>;
 
-    /// At most `max` records of a scope, in the order of their ids, starting after `after`. Expired records, and the responses,
-    /// are left out.
+    /// Returns up to `max` records of a scope in ID order, starting after `after`. Expired records
+    /// and responses are omitted.
     ///
     /// # Errors
-    /// [`Timeout`](crate::ErrorKind::Timeout): the store has no index of scopes, and couldn't read everything until `deadline`.
-    /// Call it again with the same arguments, and it continues.
+    /// [`Timeout`](crate::ErrorKind::Timeout) if the store has no scope index and could not finish
+    /// its scan by `deadline`. Calling again with the same arguments resumes the scan.
     fn list(
         &self,
         scope: &[u8],
@@ -284,11 +288,11 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         deadline: Instant,
     ) -> Result<Vec<Record>, Error>;
 
-    /// At most `max` records of some scopes, in any order. A store without an index of scopes finds some sooner than it can list all, and those
-    /// of several scopes as fast as those of one.
+    /// Returns up to `max` records from the given scopes, in any order. Without a scope index, this
+    /// is faster than a complete listing, and several scopes cost no more than one.
     ///
     /// # Errors
-    /// [`Timeout`](crate::ErrorKind::Timeout): as [`list`](Self::list).
+    /// [`Timeout`](crate::ErrorKind::Timeout), as for [`list`](Self::list).
     fn some(&self, scopes: &[&[u8]], max: usize, deadline: Instant) -> Result<Vec<Record>, Error> {
         let mut found = Vec::new();
         for scope in scopes {
@@ -297,12 +301,12 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         Ok(found)
     }
 
-    /// At most `max` records of all scopes that wait for a decision: an attempt may have taken effect, and nobody leads before somebody
-    /// has looked.
+    /// Returns up to `max` records, from all scopes, that await an operator's decision: an attempt
+    /// may have taken effect, so the key is blocked until its outcome is known.
     ///
     /// # Errors
-    /// [`Timeout`](crate::ErrorKind::Timeout): as [`list`](Self::list). [`Unsupported`](crate::ErrorKind::Unsupported): the store can't
-    /// look through its records.
+    /// [`Timeout`](crate::ErrorKind::Timeout), as for [`list`](Self::list), and
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if the store cannot scan its records.
     fn undecided(&self, _max: usize, _deadline: Instant) -> Result<Vec<Undecided>, Error> {
         Err(Error::new(
             crate::ErrorKind::Unsupported,
@@ -310,22 +314,23 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         ))
     }
 
-    /// Drops a record in any state. Its leader gets `Stale` from then on. Returns whether there was a record.
+    /// Deletes a record in any state, and returns whether it existed. Its leader then gets `Stale`.
     fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error>;
 
-    /// Drops at most `max` records that expired some seconds ago, and returns how many. Fewer than `max` means that there are
-    /// no more, or that `deadline` has come. Stores that drop expired records by themselves return 0.
+    /// Deletes up to `max` records that expired at least a few seconds ago, and returns their
+    /// number. Fewer than `max` means that none remain or that `deadline` has passed. Stores that
+    /// expire records by themselves return 0.
     fn purge(&self, max: usize, deadline: Instant) -> Result<usize, Error>;
 
-    /// Does what the store needs now and then while a table over it is in use, and returns how long that can wait the next time. `None`:
-    /// there is nothing to do.
+    /// Performs periodic maintenance while a table uses the store. Returns the delay until the next
+    /// call, or `None` if the store needs no maintenance.
     fn keep_up(&self, deadline: Instant) -> Option<Duration> {
         let _ = deadline;
         None
     }
 
-    /// Which of the store's servers has this record, as any number. A table's heartbeats for one server never wait for those that
-    /// hang on another.
+    /// Returns an arbitrary number that identifies the server of this record. A table's heartbeats
+    /// for one server are never delayed by another server that hangs.
     fn server_of(&self, _key: &RecordKey) -> u64 {
         0
     }
@@ -344,11 +349,11 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         None
     }
 
-    /// Starts to listen for records that any process settles.
+    /// Subscribes to notifications of records that any process settles.
     fn listen(&self, deadline: Instant) -> Result<Box<dyn News>, Error>;
 }
 
-/// The notifications of a store.
+/// A listener for a store's notifications.
 ///
 /// ```
 /// # use onceflight::Response;
@@ -371,14 +376,16 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
 /// # Ok::<(), onceflight::Error>(())
 /// ```
 pub trait News: Send {
-    /// Waits until `until` at most, and reports records that were settled. Records that nobody waits for may be missing.
+    /// Waits until `until` at the latest, and reports records that were settled. Records that no
+    /// caller watches may be omitted.
     ///
     /// # Errors
-    /// Notifications may have been lost. Ask for all records that you wait for, and listen again.
+    /// After an error, notifications may have been lost. Recheck all watched records and listen
+    /// again.
     fn wait(&mut self, until: Instant, heard: &mut dyn FnMut(Heard)) -> Result<(), Error>;
 }
 
-/// Which record was settled.
+/// A notification that a record was settled.
 ///
 /// ```
 /// use onceflight::store::{Heard, RecordKey};
@@ -390,9 +397,9 @@ pub trait News: Send {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// This record.
+    /// This record was settled.
     Record(RecordId),
-    /// Any record may have been settled: ask for all that you wait for.
+    /// Any record may have been settled, so all watched records must be rechecked.
     Any,
 }
 
@@ -423,24 +430,26 @@ pub enum Heard {
 pub struct Claim<'a> {
     /// 16 random bytes that identify this claim, even if it is sent several times.
     pub token: Token,
-    /// Bytes that identify the payload. `None` equals only `None`.
+    /// Bytes that identify the payload. `None` matches only `None`.
     pub fingerprint: Option<&'a [u8]>,
-    /// How long the leader is safe from being replaced. `None`: until it settles.
+    /// How long the leader is protected from a takeover. `None` protects it until it settles.
     pub lease: Option<Duration>,
-    /// How long after its lease a lost lead is remembered. `None`: until it is settled, forgotten or evicted.
+    /// How long a lost lead is retained after its lease. `None` retains it until it is settled,
+    /// forgotten or evicted.
     pub keep: Option<Duration>,
-    /// Whether this claim may lead after a lead that was lost.
+    /// Whether this claim may take over from a lost lead.
     pub take_over: bool,
-    /// Whether the caller waits if the key is in progress. Then the store notifies it when the key is settled.
+    /// Whether the caller waits if the key is in progress, and so needs a notification when it is
+    /// settled.
     pub watch: bool,
-    /// The epoch of the leader that this caller already waits for. It gets that response, or a later one, even after it has
-    /// expired.
+    /// The epoch of the lead that this caller already waits for. The caller gets that response, or
+    /// a later one, even if it has expired.
     pub following: Option<u64>,
 }
 
 #[cfg(test)]
 impl Claim<'_> {
-    /// One that leads whatever it may, for longer than a test lasts.
+    /// Returns a claim that may take over, with a lease that outlasts any test.
     fn for_a_test() -> Self {
         let (token, hour) = (Token::draw().unwrap(), Some(Duration::from_secs(3600)));
         let (fingerprint, following) = (None, None);
@@ -456,7 +465,7 @@ impl Claim<'_> {
     }
 }
 
-/// The answer to a claim.
+/// The outcome of a claim.
 ///
 /// ```
 /// # use onceflight::Response;
@@ -480,13 +489,13 @@ impl Claim<'_> {
 pub enum Claimed {
     /// The caller leads.
     Lead(Grant),
-    /// There is a response.
+    /// The key has a stored response.
     Completed(Response),
     /// Another caller leads.
     InProgress {
-        /// The lead's epoch, to follow it by.
+        /// The epoch to pass as [`Claim::following`].
         epoch: u64,
-        /// What is left of its lease; `None`: it has none.
+        /// The remaining lease, or `None` if the lead has none.
         lease_left: Option<Duration>,
     },
     /// The key is in use with another fingerprint.
@@ -517,19 +526,20 @@ pub enum Claimed {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Grant {
-    /// The fence. It grows with every leader of the key.
+    /// The fence, which increases with every leader of the key.
     pub epoch: u64,
     /// 1 for the first leader, and one more for each successor.
     pub attempt: u32,
-    /// The bytes that an earlier leader left.
+    /// The checkpoint that an earlier leader stored.
     pub checkpoint: Option<Box<[u8]>>,
     /// Whether an earlier leader was lost.
     pub taken_over: bool,
 }
 
 impl Grant {
-    /// What a claim that is sent again is granted. Not every store has kept whether it took over from a lost lead, so any
-    /// successor did: it is better told of an attempt that did nothing than not told of one that may have taken effect.
+    /// Creates the grant for a retried claim. Not every store records whether the claim took over
+    /// from a lost lead, so every successor is reported as a takeover. A false alarm is safer than
+    /// hiding an attempt that may have taken effect.
     pub(crate) fn again(epoch: u64, attempt: u32, checkpoint: Option<Box<[u8]>>) -> Self {
         Self { epoch, attempt, checkpoint, taken_over: attempt > 1 }
     }
@@ -555,22 +565,24 @@ impl Grant {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
-    /// Nothing happened. The record goes, unless there is a checkpoint, or somebody waits: elsewhere, by
-    /// its mark, or here, as `successor` says. Then fingerprint, attempt and checkpoint stay for
-    /// `keep`. Without a checkpoint the fingerprint doesn't bind.
+    /// The work had no effect. The record is deleted, unless it has a checkpoint or a caller waits,
+    /// either in another process or locally (`successor`). In that case its fingerprint, attempt
+    /// and checkpoint are retained for `keep`. The fingerprint is enforced only if there is a
+    /// checkpoint.
     Cancel {
         /// Whether the next attempt of the same flight is about to be claimed.
         successor: bool,
-        /// How long what stays is kept.
+        /// How long the released record is retained.
         keep: Duration,
     },
-    /// It may have happened: as if the lease had passed, but for the lead itself, which is stale from
-    /// then on (the record's token becomes [`Token::NOBODY`]).
+    /// The work may have taken effect. Other callers see an expired lease, and the lead itself is
+    /// superseded immediately: the record's token becomes [`Token::NOBODY`].
     Abandon,
 }
 
 impl Release {
-    /// How a claim is withdrawn that nobody knows of, by a store that can't take its attempt back.
+    /// Returns how to withdraw a claim whose reply was lost, for a store that cannot decrement the
+    /// attempt number.
     pub const fn of_withdrawn(attempt: u32) -> Self {
         if attempt > 1 {
             Self::Abandon
@@ -580,7 +592,7 @@ impl Release {
     }
 }
 
-/// The answer to a settle, a renewal, a checkpoint or a release.
+/// The result of a completion, renewal, checkpoint or release.
 ///
 /// ```
 /// # use onceflight::Response;
@@ -601,8 +613,8 @@ impl Release {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "a stale lead has changed nothing"]
 pub enum Settled {
-    /// It is done, by this call or by an earlier one with the same token.
+    /// The change was applied, by this call or by an earlier one with the same token.
     Done,
-    /// Another leader has the record, or the record is gone. Nothing was changed.
+    /// The lead was superseded or its record no longer exists. Nothing was changed.
     Stale,
 }
