@@ -315,6 +315,7 @@ FEATURES = "capi capi-core header store sqlite postgres mysql redis memcached tl
 # Random runs at night. `make test` has the tests' own, shorter ones.
 LONGER = {
     "ONCEFLIGHT_FAULTS": "150",
+    "ONCEFLIGHT_HISTORIES": "500",
     "ONCEFLIGHT_SCHEDULES": "10000",
     "ONCEFLIGHT_SEEDS": "200",
     "ONCEFLIGHT_SEQUENCES": "1000",

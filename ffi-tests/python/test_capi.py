@@ -406,9 +406,10 @@ class Endings(unittest.TestCase):
 
             thread = Thread(other)
             until_waiting(t, 1)
-            self.assertEqual(begin_request(t, b"theirs", flags=flag).code, E_WOULD_DEADLOCK)
+            code = begin_request(t, b"theirs", flags=flag).code
             complete(t, mine)
-            self.assertEqual(thread.result(), SHARED)
+            # A follower is counted before it blocks, so either thread can be the one that closes the cycle.
+            self.assertCountEqual([code, thread.result()], [E_WOULD_DEADLOCK, SHARED])
 
 
 class Lifetimes(unittest.TestCase):

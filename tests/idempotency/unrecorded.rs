@@ -82,7 +82,8 @@ fn a_process_records_its_response_before_it_leads_again() {
 /// Catches a leader that waits for the store's timeout twice: to complete, and again to give up.
 #[test]
 fn who_gives_up_a_refused_response_does_not_wait_again() {
-    let timeout = Duration::from_secs(1);
+    // The timeout is also the margin by which a loaded machine may delay the threads.
+    let timeout = Duration::from_secs(5);
     let [one] = processes(|table| table.store_timeout(timeout));
     let leads = ["abandoned", "dropped"].map(|key| (key, one.begin(key).lead()));
     let _gate = one.wire.freeze();

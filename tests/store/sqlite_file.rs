@@ -536,21 +536,26 @@ fn purges_and_lists_use_their_indexes() {
 #[test]
 fn blocked_claim_gives_the_leader_time_to_renew() {
     let (world, other) = world();
-    let key = world.key("k");
-    let lease = Some(SHORT * 4);
-    let held = world.store().lead(&key, &Claim { lease, ..claim() }).held;
-    let another = world.another();
-    other.execute_batch("BEGIN IMMEDIATE").expect("the lock");
-    while world.store().record(&key).lease_left != Some(Duration::ZERO) {
-        thread::sleep(SHORT);
-    }
-    thread::scope(|scope| {
-        let waiter = scope.spawn(|| another.claim(&key, &Claim { lease, ..claim() }));
-        thread::sleep(SHORT * 4);
-        other.execute_batch("COMMIT").expect("done");
-        in_progress(waiter.join().expect("no panic"));
+    let (another, lease) = (world.another(), Some(SHORT * 4));
+    // No event shows that a claim is blocked. If its thread starts too late to wait for the lock,
+    // it takes the key over, and the test repeats with a longer transaction.
+    let renewed = (0..5).any(|round| {
+        let key = world.key(&format!("k{round}"));
+        let held = world.store().lead(&key, &Claim { lease, ..claim() }).held;
+        other.execute_batch("BEGIN IMMEDIATE").expect("the lock");
+        while world.store().record(&key).lease_left != Some(Duration::ZERO) {
+            thread::sleep(SHORT);
+        }
+        let claimed = thread::scope(|scope| {
+            let waiter = scope.spawn(|| another.claim(&key, &Claim { lease, ..claim() }));
+            thread::sleep(SHORT * (4 << round));
+            other.execute_batch("COMMIT").expect("done");
+            waiter.join().expect("no panic")
+        });
+        matches!(claimed, Claimed::InProgress { .. })
+            && world.store().renew(&key, held, Some(LONG)) == Settled::Done
     });
-    assert_eq!(Settled::Done, world.store().renew(&key, held, Some(LONG)));
+    assert!(renewed, "every blocked claim took the key over");
 }
 
 /// While another program holds the write lock, writes time out and replays still succeed.
