@@ -18,9 +18,9 @@ use super::response::{into_handle, onceflight_response};
 use super::table::{self, onceflight_lead, onceflight_table};
 use crate::error::Error;
 use crate::http::Keep;
-use crate::http::answer::settlement::{Settlement, Settles};
-use crate::http::answer::{AppAnswer, Content, Signs};
 use crate::http::headers::{self, HeaderField};
+use crate::http::outcome::settlement::{Settlement, Settles};
+use crate::http::outcome::{AppResponse, Content, ViewSignals};
 use crate::http::record::NOT_KEPT;
 use crate::response::Response;
 use crate::table::internal::Settle;
@@ -285,12 +285,12 @@ unsafe fn classify(
     let status = status(it.status);
     // An invalid status is treated as a success.
     let effective = status.as_ref().copied().unwrap_or_default();
-    let mut answer = AppAnswer::new(request.as_ref(), effective, headers, content);
+    let mut answer = AppResponse::new(request.as_ref(), effective, headers, content);
     answer.keep_by_status = explicit_decision(it.keep)?;
     answer.on_doubt.at_most_once = has(ONCEFLIGHT_HTTP_AT_MOST_ONCE);
-    answer.signs = Signs {
+    answer.signals = ViewSignals {
         shows_errors: has(ONCEFLIGHT_HTTP_SHOWS_ERRORS),
-        tells_of_an_error: has(ONCEFLIGHT_HTTP_TELLS_OF_AN_ERROR),
+        reports_error: has(ONCEFLIGHT_HTTP_TELLS_OF_AN_ERROR),
         has_written: has(ONCEFLIGHT_HTTP_HAS_WRITTEN),
         has_failed: has(ONCEFLIGHT_HTTP_HAS_FAILED),
         only_database: has(ONCEFLIGHT_HTTP_ONLY_DATABASE),

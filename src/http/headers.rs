@@ -76,7 +76,7 @@ pub(super) fn is_grpc(content_type: &[u8]) -> bool {
 }
 
 /// Whether a header tells a browser what a page of another origin may do (CORS).
-pub(crate) fn is_grant(name: &[u8]) -> bool {
+pub(crate) fn is_cors_header(name: &[u8]) -> bool {
     name.get(..15).is_some_and(|start| start.eq_ignore_ascii_case(b"access-control-"))
 }
 

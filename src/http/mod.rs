@@ -57,13 +57,13 @@
 // | whether a request was executed | `answer/verdict.rs` |
 // | what waiting callers and retries get then, and what follows a doubt | `answer/settlement.rs` |
 
-pub(crate) mod answer;
 mod call;
 pub(crate) mod defaults;
 pub(crate) mod headers;
 pub(crate) mod hook;
 pub(crate) mod legacy;
 pub(crate) mod name;
+pub(crate) mod outcome;
 mod payload;
 mod problem;
 pub(crate) mod reader;

@@ -15,7 +15,7 @@ use tower_service::Service;
 
 use super::Body;
 use super::preflight::grant;
-use crate::http::headers::is_grant;
+use crate::http::headers::is_cors_header;
 use crate::http::record::read;
 
 /// Decides whether preflight requests are sent. A service without CORS support might execute one as
@@ -42,7 +42,7 @@ impl PreflightPolicy {
     /// headers.
     pub fn learn_from(&self, data: &[u8]) {
         if !self.is_on()
-            && read(200, data).is_ok_and(|it| it.fields.iter().any(|it| is_grant(it.0)))
+            && read(200, data).is_ok_and(|it| it.fields.iter().any(|it| is_cors_header(it.0)))
         {
             self.has_granted.store(true, Relaxed);
         }
@@ -52,7 +52,7 @@ impl PreflightPolicy {
 /// Copies the CORS and `Vary` headers of the inner service's response to its replacement.
 pub(super) fn inherit(upstream: &HeaderMap, headers: &mut HeaderMap) {
     for (name, value) in
-        upstream.iter().filter(|(name, _)| is_grant(name.as_ref()) || *name == VARY)
+        upstream.iter().filter(|(name, _)| is_cors_header(name.as_ref()) || *name == VARY)
     {
         headers.append(name.clone(), value.clone());
     }

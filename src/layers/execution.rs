@@ -1,6 +1,6 @@
 //! Executes a request with a key, and settles its lead.
 //!
-//! `http/answer/settlement.rs` decides what follows a response. Without a response:
+//! `http/outcome/settlement.rs` decides what follows a response. Without a response:
 //!
 //! | the execution | the key |
 //! |-|-|
@@ -33,9 +33,9 @@ use super::settings::{Executed, LayerSettings};
 use super::{Body, HttpBody, Task, cors};
 use crate::asynchronous::{BlockingTask, StoreLead};
 use crate::error::Error;
-use crate::http::answer::settlement::Settlement;
-use crate::http::answer::{AppAnswer, Content, OnDoubt, is_events};
 use crate::http::headers::{NO, fields};
+use crate::http::outcome::settlement::Settlement;
+use crate::http::outcome::{AppResponse, Content, OnDoubt, is_events};
 use crate::http::{Execution, Idempotency, Keep, Keyed, Problem};
 use crate::table::Role;
 
@@ -202,10 +202,10 @@ impl Unsettled {
         content: Content<'_>,
     ) -> (Settlement, Result<(), Error>) {
         let headers = fields(&head.headers);
-        let answer = AppAnswer {
+        let answer = AppResponse {
             known: executed.map(Keep::from),
             on_doubt: self.settings.on_doubt(),
-            ..AppAnswer::new(Some(&self.keyed.request), head.status, &headers, content)
+            ..AppResponse::new(Some(&self.keyed.request), head.status, &headers, content)
         };
         (self.settings.idempotency.rules.settlement(&answer), answer.check())
     }
@@ -219,10 +219,10 @@ impl Unsettled {
     /// Ends the lead without a response, so that the request isn't executed again.
     fn hold(&mut self) -> BlockingTask<Result<(), Error>> {
         let (summary, status) = (Some(&self.keyed.request), StatusCode::INTERNAL_SERVER_ERROR);
-        let answer = AppAnswer {
+        let answer = AppResponse {
             known: Some(Keep::MayHaveHappened),
             on_doubt: OnDoubt { holds_unanswered: true, ..self.settings.on_doubt() },
-            ..AppAnswer::new(summary, status, &[], Content::Broken)
+            ..AppResponse::new(summary, status, &[], Content::Broken)
         };
         let settlement = self.settings.idempotency.rules.settlement(&answer);
         self.carry_out(settlement)

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::background::{Hook, Running};
 use super::{Memory, StepObserver, cors};
-use crate::http::answer::OnDoubt;
+use crate::http::outcome::OnDoubt;
 use crate::http::{Idempotency, Keep};
 
 /// Whether a request was executed. An inner service can insert this into its response's extensions.

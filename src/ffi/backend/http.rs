@@ -13,14 +13,14 @@ use crate::ffi::request::Parsed;
 use crate::http::hook::{HttpHook, UniqueKey};
 use crate::http::legacy::Fallbacks;
 use crate::http::reader::{ReaderMatch, carried_out, compare, is_verified};
-use crate::http::request::host::LONGEST_HOST;
-use crate::http::request::{LONGEST_NOTE, key};
+use crate::http::request::host::MAX_HOST_LEN;
+use crate::http::request::{MAX_NOTE_LEN, key};
 use crate::idempotency::internal::ClaimRequest;
 use crate::store::RecordKey;
 use crate::table::internal::{Arrived, Granted, Settle, Waker};
 
 // The buffers of `onceflight_http_name` fit the longest name (scope, key and host) and note.
-const _: () = assert!(32 + key::LONGEST + 1 + LONGEST_HOST <= 544 && LONGEST_NOTE <= 768);
+const _: () = assert!(32 + key::MAX_LEN + 1 + MAX_HOST_LEN <= 544 && MAX_NOTE_LEN <= 768);
 
 impl StoreBackend {
     /// Adds the record's other names and the note for operators to a request.

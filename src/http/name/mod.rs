@@ -36,7 +36,7 @@ pub(crate) use two_credentials::LatestCallers;
 
 use super::payload::{self, LeftOut};
 use super::request::ReceivedRequest;
-use super::request::host::LONGEST_HOST;
+use super::request::host::MAX_HOST_LEN;
 use super::rules::Rules;
 use crate::fingerprint::{Fingerprint, Fingerprinter};
 use unique::OperationName;
@@ -87,7 +87,7 @@ impl Rules {
         let service = self.service_of(host);
         // Text of what isn't UTF-8 is longer.
         let mut service = String::from_utf8_lossy(&service).into_owned();
-        while service.len() > LONGEST_HOST {
+        while service.len() > MAX_HOST_LEN {
             service.pop();
         }
         match (&*service, caller) {

@@ -11,7 +11,7 @@ use http::{Method, Response, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::Value;
 
-use super::headers::{HeaderField, KEEP, REPLAYED, find, is_field, is_grant, to_map};
+use super::headers::{HeaderField, KEEP, REPLAYED, find, is_cors_header, is_field, to_map};
 use super::problem::Problem;
 use super::record::{self, CLIENT};
 use super::request::{Format, Recipient};
@@ -60,7 +60,7 @@ impl Rules {
             is(REPLAYED)
                 || is(CLIENT)
                 || is("set-cookie") && !is_first_client
-                || is_grant(name) && !is_granted
+                || is_cors_header(name) && !is_granted
         };
         let headers = stored.fields.iter().filter(|(name, _)| !is_left_out(name));
         let mut reply = Reply {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use crate::http::rules::Rules;
 
 /// What is longer is no name that DNS has.
-pub(crate) const LONGEST_HOST: usize = 253;
+pub(crate) const MAX_HOST_LEN: usize = 253;
 
 impl Rules {
     pub fn alias(&mut self, hosts: impl IntoIterator<Item: AsRef<str>>) {
@@ -36,7 +36,7 @@ fn is_machine(host: &[u8]) -> bool {
 /// A host in lower case, without what needn't be said: the usual port, and the dot at the end.
 pub(crate) fn bare(host: &[u8]) -> Vec<u8> {
     let host = first(host);
-    let host = &host[..host.len().min(LONGEST_HOST)];
+    let host = &host[..host.len().min(MAX_HOST_LEN)];
     let name = host.strip_suffix(b":443").or(host.strip_suffix(b":80")).unwrap_or(host);
     name.strip_suffix(b".").unwrap_or(name).to_vec()
 }

@@ -8,7 +8,7 @@ const HEADER: &str = "idempotency-key";
 /// Many clients and frameworks say it so.
 const X_HEADER: &str = "x-idempotency-key";
 /// In characters, unquoted.
-pub(crate) const LONGEST: usize = 255;
+pub(crate) const MAX_LEN: usize = 255;
 
 const SEVERAL: &str = "There is more than one Idempotency-Key";
 
@@ -35,7 +35,7 @@ pub(crate) fn read(value: &[u8], strict: bool) -> Result<String, Problem> {
     let key = parse(value.trim_ascii(), strict).map_err(Problem::KeyInvalid)?;
     match key.len() {
         0 => Err(Problem::KeyInvalid("The key is empty")),
-        1..=LONGEST => Ok(key),
+        1..=MAX_LEN => Ok(key),
         _ => Err(Problem::KeyInvalid("The key has more than 255 characters")),
     }
 }

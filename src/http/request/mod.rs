@@ -96,7 +96,7 @@ pub(crate) struct RequestSummary {
 }
 
 /// The most bytes that [`write_note`] writes.
-pub(crate) const LONGEST_NOTE: usize = 768;
+pub(crate) const MAX_NOTE_LEN: usize = 768;
 
 /// What operators read of a request whose outcome nobody knows. Without it, they see the key alone.
 fn write_note(out: &mut impl fmt::Write, host: &[u8], path: &[u8], user: &[u8]) -> fmt::Result {

@@ -6,9 +6,9 @@ use http::{Response, StatusCode};
 
 use super::{Idempotency, Keyed};
 use crate::error::{Error, ErrorKind};
-use crate::http::answer::settlement::{Settlement, Settles};
-use crate::http::answer::{AppAnswer, Content};
 use crate::http::headers::fields;
+use crate::http::outcome::settlement::{Settlement, Settles};
+use crate::http::outcome::{AppResponse, Content};
 use crate::http::rules::Keep;
 use crate::idempotency::Lead;
 use crate::response::Response as Kept;
@@ -91,10 +91,10 @@ impl Idempotency {
         keyed: Option<&Keyed>,
         response: &Response<B>,
         content: Content<'_>,
-        with: impl FnOnce(&AppAnswer<'_>) -> T,
+        with: impl FnOnce(&AppResponse<'_>) -> T,
     ) -> T {
         let (request, headers) = (keyed.map(|it| &it.request), fields(response.headers()));
-        let mut answer = AppAnswer::new(request, response.status(), &headers, content);
+        let mut answer = AppResponse::new(request, response.status(), &headers, content);
         answer.on_doubt.at_most_once = self.rules.at_most_once;
         with(&answer)
     }

@@ -22,8 +22,8 @@ use ::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, response};
 
 use super::identity::relevance::{Relevance, cookies, name};
 use super::identity::{Aspects, Compared, Identity, accept};
-use crate::http::answer::grpc;
 use crate::http::headers::essence;
+use crate::http::outcome::grpc;
 use crate::layers::body::is_endless;
 use crate::layers::fields::list;
 use crate::platform::clock::Moment;

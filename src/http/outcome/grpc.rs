@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use http::{HeaderMap, StatusCode};
 
-use super::{AppAnswer, Content};
+use super::{AppResponse, Content};
 use crate::http::headers::{find, lines, status};
 use crate::http::rules::Keep;
 
@@ -19,7 +19,7 @@ pub(crate) fn status_of_head(code: StatusCode, headers: &HeaderMap) -> StatusCod
 }
 
 /// The HTTP status that says the same of a call's effects. `None`: the answer has no status of gRPC.
-pub(super) fn status_of(answer: &AppAnswer<'_>) -> Option<StatusCode> {
+pub(super) fn status_of(answer: &AppResponse<'_>) -> Option<StatusCode> {
     if let Some(told) = answer.header(STATUS) {
         return Some(to_http(told));
     }

@@ -2,7 +2,7 @@
 //!
 //! | file | its one idea |
 //! |-|-|
-//! | this one | an [`AppAnswer`]: the answer, and what its server knows beside it |
+//! | this one | an [`AppResponse`]: the answer, and what its server knows beside it |
 //! | `verdict.rs` | was the request executed: yes, no, or is that in *doubt*? |
 //! | `redirect.rs`, `grpc.rs` | two kinds of answers whose status doesn't tell that |
 //! | `settlement.rs` | so what is stored, how does the lead end, and what does a proxy in front hear? |
@@ -20,7 +20,7 @@ use super::rules::Keep;
 
 /// An application's answer to a request with a key.
 #[derive(Clone, Copy)]
-pub(crate) struct AppAnswer<'a> {
+pub(crate) struct AppResponse<'a> {
     /// `None`: the server doesn't know any more. Then redirects and calls count by their status alone.
     pub request: Option<&'a RequestSummary>,
     pub status: StatusCode,
@@ -30,7 +30,7 @@ pub(crate) struct AppAnswer<'a> {
     pub keep_by_status: Option<Keep>,
     /// What the layer knows by `layers::Executed`. It counts more than the answer's status and headers.
     pub known: Option<Keep>,
-    pub signs: Signs,
+    pub signals: ViewSignals,
     pub on_doubt: OnDoubt,
 }
 
@@ -53,11 +53,11 @@ pub(crate) enum Content<'a> {
 /// What a web framework has seen of a view, beside its answer.
 #[derive(Clone, Copy, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "each is seen by itself")]
-pub(crate) struct Signs {
+pub(crate) struct ViewSignals {
     /// The view has rendered a form with its errors.
     pub shows_errors: bool,
     /// The view has left the customer a message of an error, and none of a success.
-    pub tells_of_an_error: bool,
+    pub reports_error: bool,
     /// The view has written to the database, and not undone it.
     pub has_written: bool,
     /// The view has raised an exception, or its transaction can't commit.
@@ -77,7 +77,7 @@ pub(crate) struct OnDoubt {
     pub repeats_failures: bool,
 }
 
-impl<'a> AppAnswer<'a> {
+impl<'a> AppResponse<'a> {
     /// One of which the server knows nothing more.
     pub fn new(
         request: Option<&'a RequestSummary>,
@@ -85,8 +85,8 @@ impl<'a> AppAnswer<'a> {
         headers: &'a [HeaderField<'a>],
         content: Content<'a>,
     ) -> Self {
-        let (keep_by_status, known, signs, on_doubt) = Default::default();
-        Self { request, status, headers, content, keep_by_status, known, signs, on_doubt }
+        let (keep_by_status, known, signals, on_doubt) = Default::default();
+        Self { request, status, headers, content, keep_by_status, known, signals, on_doubt }
     }
 
     pub fn header(&self, name: &str) -> Option<&'a [u8]> {

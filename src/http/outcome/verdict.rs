@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
 
-use super::{AppAnswer, Content, grpc, is_events};
+use super::{AppResponse, Content, grpc, is_events};
 use crate::error::{Error, ErrorKind};
 use crate::http::call::HttpCall;
 use crate::http::headers::{KEEP, NO, is_grpc};
@@ -64,19 +64,19 @@ impl From<Keep> for Verdict {
 const ROLLED_BACK: [u16; 10] = [401, 403, 404, 405, 408, 412, 421, 425, 428, 429];
 
 impl Rules {
-    pub fn verdict(&self, answer: &AppAnswer<'_>) -> Verdict {
+    pub fn verdict(&self, answer: &AppResponse<'_>) -> Verdict {
         let mut verdict = answer.by_header().unwrap_or_else(|| self.by_status(answer).into());
         verdict.keep = answer.known.unwrap_or(verdict.keep);
         if verdict.keep == Keep::Response {
             verdict = answer.corrected(verdict);
         }
-        if verdict.keep == Keep::MayHaveHappened && answer.signs.only_database {
+        if verdict.keep == Keep::MayHaveHappened && answer.signals.only_database {
             verdict = Verdict { undoes: true, ..Keep::NothingHappened.into() };
         }
         verdict
     }
 
-    fn by_status(&self, answer: &AppAnswer<'_>) -> Keep {
+    fn by_status(&self, answer: &AppResponse<'_>) -> Keep {
         let status = answer.effective_status();
         let keep = answer.keep_by_status.unwrap_or_else(|| (self.keep)(status));
         let sends_away = || {
@@ -94,9 +94,9 @@ impl Rules {
 
     /// Whether the rows commit that a handler has written in its transaction. An answer such as 402 commits them, and frees
     /// the key: the rows may record a declined payment, and the next attempt may succeed.
-    pub fn commits(&self, answer: &AppAnswer<'_>) -> bool {
+    pub fn commits(&self, answer: &AppResponse<'_>) -> bool {
         // Without the request, a failed call of GraphQL or JSON-RPC counts as its 200. It may have noted something.
-        let answer = &AppAnswer { request: None, ..*answer };
+        let answer = &AppResponse { request: None, ..*answer };
         let is_kept = self.verdict(answer).keep == Keep::Response;
         if answer.by_header().is_some() {
             return is_kept;
@@ -111,7 +111,7 @@ impl Rules {
     }
 }
 
-impl AppAnswer<'_> {
+impl AppResponse<'_> {
     /// What the application says by `Onceflight-Keep`, if that can be read.
     pub(super) fn by_header(&self) -> Option<Verdict> {
         parse(self.header(KEEP)?)
@@ -141,21 +141,21 @@ impl AppAnswer<'_> {
 
     /// The verdict of an answer that looks like a success.
     fn corrected(&self, success: Verdict) -> Verdict {
-        let signs = self.signs;
+        let signals = self.signals;
         // With another status, the page with the errors isn't what the customer gets.
-        let shows_errors = signs.shows_errors && self.status == StatusCode::OK;
+        let shows_errors = signals.shows_errors && self.status == StatusCode::OK;
         let kind = self.content_type();
         let is_certain = self.known.is_some() || self.by_header().is_some();
         let tells_at_its_end =
             || !is_certain && (is_events(kind) || is_grpc(kind) || self.call() != HttpCall::Plain);
         let is_broken = matches!(self.content, Content::Broken);
-        if shows_errors || signs.tells_of_an_error && !signs.has_written {
+        if shows_errors || signals.reports_error && !signals.has_written {
             Keep::NothingHappened.into()
-        } else if signs.has_failed
+        } else if signals.has_failed
             || is_broken && (self.on_doubt.at_most_once || tells_at_its_end())
         {
             Keep::MayHaveHappened.into()
-        } else if signs.tells_of_an_error {
+        } else if signals.reports_error {
             Verdict { ttl: Some(BRIEFLY), ..success }
         } else {
             success
@@ -229,7 +229,7 @@ fn parse_time(text: &str) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::answer::Signs;
+    use crate::http::outcome::ViewSignals;
 
     #[test]
     fn what_an_application_can_say() {
@@ -256,7 +256,7 @@ mod tests {
                 .map(|(keep, ms)| Verdict { ttl: ms.map(Duration::from_millis), ..keep.into() });
             assert_eq!(parse(value.as_bytes()), expected, "{value:?}");
             let answer =
-                AppAnswer { headers: &[(KEEP.as_bytes(), value.as_bytes())], ..answered(200) };
+                AppResponse { headers: &[(KEEP.as_bytes(), value.as_bytes())], ..answered(200) };
             assert_eq!(answer.check().is_ok(), verdict.is_some(), "{value:?}");
             // A proxy in front reads it as it was meant.
             if let Some(said) = expected {
@@ -267,36 +267,36 @@ mod tests {
 
     const EMPTY: Content<'_> = Content::Whole { body: b"", trailers: &[] };
 
-    fn answered(code: u16) -> AppAnswer<'static> {
-        AppAnswer::new(None, StatusCode::from_u16(code).unwrap(), &[], EMPTY)
+    fn answered(code: u16) -> AppResponse<'static> {
+        AppResponse::new(None, StatusCode::from_u16(code).unwrap(), &[], EMPTY)
     }
 
     /// `tests/http/conformance/answers.json` has what the answer alone says.
     #[test]
     fn what_a_framework_has_seen_corrects_a_success() {
         use Keep::{MayHaveHappened as Maybe, NothingHappened as Free, Response as Kept};
-        let nothing = Signs::default();
-        let errors = Signs { shows_errors: true, ..nothing };
-        let message = Signs { tells_of_an_error: true, ..nothing };
-        let failed = Signs { has_failed: true, ..nothing };
+        let nothing = ViewSignals::default();
+        let errors = ViewSignals { shows_errors: true, ..nothing };
+        let message = ViewSignals { reports_error: true, ..nothing };
+        let failed = ViewSignals { has_failed: true, ..nothing };
         let undone = Verdict { undoes: true, ..Free.into() };
-        for (code, signs, verdict) in [
+        for (code, signals, verdict) in [
             (200, errors, Free.into()),
             (303, errors, Kept.into()),
             (500, errors, Maybe.into()),
             (302, message, Free.into()),
             (
                 302,
-                Signs { has_written: true, ..message },
+                ViewSignals { has_written: true, ..message },
                 Verdict { ttl: Some(BRIEFLY), ..Kept.into() },
             ),
             (200, failed, Maybe.into()),
             (404, failed, Free.into()),
-            (200, Signs { only_database: true, ..failed }, undone),
-            (500, Signs { only_database: true, ..nothing }, undone),
-            (402, Signs { only_database: true, ..nothing }, Free.into()),
+            (200, ViewSignals { only_database: true, ..failed }, undone),
+            (500, ViewSignals { only_database: true, ..nothing }, undone),
+            (402, ViewSignals { only_database: true, ..nothing }, Free.into()),
         ] {
-            let answer = AppAnswer { signs, ..answered(code) };
+            let answer = AppResponse { signals, ..answered(code) };
             assert_eq!(Rules::default().verdict(&answer), verdict, "{code}");
         }
     }
@@ -306,9 +306,9 @@ mod tests {
         let kept = Rules { keep: Box::new(|_| Keep::Response), ..Rules::default() };
         let all = Rules { replay_all: true, ..Rules::default() };
         for code in [409, 503] {
-            let again = AppAnswer { headers: &[(b"retry-after", b"1")], ..answered(code) };
+            let again = AppResponse { headers: &[(b"retry-after", b"1")], ..answered(code) };
             assert_eq!([&kept, &all].map(|it| it.verdict(&again).keep), [Keep::Response; 2]);
-            let said = AppAnswer { headers: &[(b"Onceflight-Keep", b"no")], ..again };
+            let said = AppResponse { headers: &[(b"Onceflight-Keep", b"no")], ..again };
             assert_eq!([&kept, &all].map(|it| it.verdict(&said).keep), [Keep::NothingHappened; 2]);
         }
     }

@@ -39,7 +39,7 @@ use std::time::Duration;
 use http::{HeaderValue, StatusCode};
 
 use super::verdict::Verdict;
-use super::{AppAnswer, Content, OnDoubt};
+use super::{AppResponse, Content, OnDoubt};
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
 use crate::http::headers::KEEP;
@@ -90,7 +90,7 @@ pub(crate) trait Settles {
 }
 
 impl Rules {
-    pub fn settlement(&self, answer: &AppAnswer<'_>) -> Settlement {
+    pub fn settlement(&self, answer: &AppResponse<'_>) -> Settlement {
         let verdict = self.verdict(answer);
         let ending = answer.ending(verdict.keep);
         let (status, record) = match ending {
@@ -108,7 +108,7 @@ impl Rules {
     }
 
     /// The data of an answer's record. `None`: the answer isn't whole.
-    pub fn record(&self, answer: &AppAnswer<'_>) -> Option<Vec<u8>> {
+    pub fn record(&self, answer: &AppResponse<'_>) -> Option<Vec<u8>> {
         let Content::Whole { body, trailers } = answer.content else { return None };
         let client = answer.request.and_then(|request| request.client);
         let mark = answer.header("set-cookie").and_then(|_| self.mark(client));
@@ -151,7 +151,7 @@ impl Rules {
     }
 }
 
-impl AppAnswer<'_> {
+impl AppResponse<'_> {
     fn ending(&self, keep: Keep) -> Ending {
         let OnDoubt { at_most_once, holds_unanswered, repeats_failures } = self.on_doubt;
         match (keep, keep == Keep::MayHaveHappened && self.is_unanswered()) {
@@ -181,7 +181,7 @@ impl AppAnswer<'_> {
             _ if is_held_here => Some(Keep::NothingHappened.into()),
             Keep::Response => self.by_header(),
             Keep::MayHaveHappened => {
-                (self.is_unanswered() || self.signs.has_failed).then_some(verdict)
+                (self.is_unanswered() || self.signals.has_failed).then_some(verdict)
             }
         }
     }
