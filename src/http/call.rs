@@ -1,4 +1,5 @@
-//! Calls whose failure is told with status 200: of GraphQL and JSON-RPC. Those of gRPC are in `answer/grpc.rs`.
+//! Recognises GraphQL and JSON-RPC calls, which report failures with status 200. `outcome/grpc.rs`
+//! handles gRPC.
 
 use http::StatusCode;
 use memchr::memmem;
@@ -6,22 +7,22 @@ use serde_json::Value;
 
 use super::headers::{is_type, status};
 
-/// How a request is answered.
+/// The protocol by which a response reports its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HttpCall {
-    /// By the status.
+    /// The HTTP status is the outcome.
     Plain,
     GraphQl,
     JsonRpc,
 }
 
-/// No call is longer, without its files. A longer text isn't parsed to find out.
-const LONGEST_CALL: usize = 1 << 20;
+/// Maximum length of a call without its files. Longer bodies aren't parsed.
+const MAX_CALL_LEN: usize = 1 << 20;
 
-/// What a GraphQL document begins with.
+/// The tokens that can start a GraphQL document.
 const OPERATIONS: [&str; 5] = ["{", "query", "mutation", "subscription", "fragment"];
 
-/// What names a document that the server has stored, in place of its text.
+/// The members that refer to a persisted document instead of containing its text.
 const STORED: [&str; 3] = ["documentId", "id", "doc_id"];
 
 impl HttpCall {
@@ -39,32 +40,33 @@ impl HttpCall {
         }
     }
 
-    /// The same call, or GraphQL if the response's `Content-Type` says so.
-    pub fn answered_as(self, content_type: &[u8]) -> Self {
-        let says_so = is_type(content_type, &["application/graphql-response+json"]);
-        if says_so { Self::GraphQl } else { self }
+    /// Returns `GraphQl` if the response's `Content-Type` declares it, and otherwise `self`.
+    pub fn with_response_type(self, content_type: &[u8]) -> Self {
+        let is_declared = is_type(content_type, &["application/graphql-response+json"]);
+        if is_declared { Self::GraphQl } else { self }
     }
 
-    /// The status that says the same as a response with status 200. Of several calls, one that was executed counts most.
+    /// Returns the HTTP status that is equivalent to a 200 response with this body. In a batch, a
+    /// call that was executed takes precedence.
     pub fn effective_status(self, body: &[u8]) -> StatusCode {
-        let (sign, judge): (&[u8], fn(&Value) -> u16) = match self {
+        let (marker, classify): (&[u8], fn(&Value) -> u16) = match self {
             Self::Plain => return StatusCode::OK,
             Self::GraphQl => (b"\"errors\"", graphql),
             Self::JsonRpc => (b"\"error\"", json_rpc),
         };
-        if !has(body, sign) {
+        if !has(body, marker) {
             return StatusCode::OK;
         }
         let Ok(parsed) = serde_json::from_slice::<Value>(body) else { return StatusCode::OK };
-        let statuses = each(&parsed).map(judge);
+        let statuses = each(&parsed).map(classify);
         statuses.max_by_key(|&code| (code == 200, code)).map_or(StatusCode::OK, status)
     }
 }
 
-/// A text that may be a call.
+/// Parses a body if it looks like a call.
 fn parse(text: &[u8]) -> Option<Value> {
-    let signs = ["\"query\"", "\"jsonrpc\"", "\"variables\"", "\"extensions\"", "\"documentId\""];
-    let may_be = text.len() <= LONGEST_CALL && signs.iter().any(|it| has(text, it.as_bytes()));
+    let markers = ["\"query\"", "\"jsonrpc\"", "\"variables\"", "\"extensions\"", "\"documentId\""];
+    let may_be = text.len() <= MAX_CALL_LEN && markers.iter().any(|it| has(text, it.as_bytes()));
     may_be.then(|| serde_json::from_slice(text).ok())?
 }
 
@@ -80,19 +82,21 @@ fn is_graphql(call: &Value) -> bool {
     is_stored || has_hash(call) || call["query"].as_str().is_some_and(is_document)
 }
 
-/// Whether a call is an automatic persisted query. Its client sends the hash alone first, and adds the text if the server asks.
+/// Returns whether a call is an automatic persisted query. Its client first sends only the hash,
+/// and adds the text if the server requests it.
 fn has_hash(call: &Value) -> bool {
     call["extensions"]["persistedQuery"]["sha256Hash"].is_string()
 }
 
-/// How deep the member `query` stands in a JSON text whose calls all have a hash of it. There it adds nothing to the payload.
+/// Returns the depth of the member `query` if all calls in a JSON text carry its hash. The member
+/// is then redundant in the payload.
 pub(super) fn depth_of_hashed_query(text: &[u8]) -> Option<usize> {
     let parsed = has(text, b"\"persistedQuery\"").then(|| parse(text))??;
     each(&parsed).all(has_hash).then(|| 1 + usize::from(parsed.is_array()))
 }
 
 fn is_document(text: &str) -> bool {
-    // Names and comments can't be told from prose at once, so only the first word counts.
+    // The document isn't parsed, so only its first token is checked.
     let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
     first.is_some_and(|line| OPERATIONS.iter().any(|word| line.starts_with(word)))
 }
@@ -103,23 +107,27 @@ fn graphql(response: &Value) -> u16 {
     match response.get("data") {
         _ if errors.is_empty() => 200,
         Some(Value::Object(fields)) if fields.iter().any(is_result) => 200,
-        // It was refused before it was executed. But other APIs have `errors` beside what they have done.
+        // The call was rejected before execution. Other APIs also return `errors`, but beside their
+        // results.
         None if is_only_errors(response, errors) => 400,
         None => 200,
-        Some(_) if errors.iter().all(asks_for_the_text) => 400,
-        Some(_) => 500, // it failed on the way
+        Some(_) if errors.iter().all(requests_query_text) => 400,
+        // The call failed during execution.
+        Some(_) => 500,
     }
 }
 
-/// Whether a response has the specification's form. In a batch, some servers add `id` and `status`.
+/// Returns whether a response has only the members that the specification allows. Some servers add
+/// `id` and `status` in a batch.
 fn is_only_errors(response: &Value, errors: &[Value]) -> bool {
     let is_usual = |name: &String| ["errors", "extensions", "id", "status"].contains(&&**name);
     response.as_object().is_some_and(|members| members.keys().all(is_usual))
         && errors.iter().all(Value::is_object)
 }
 
-/// Some servers say so with `"data": null`, although they have executed nothing.
-fn asks_for_the_text(error: &Value) -> bool {
+/// Returns whether an error requests the text of a persisted query. Some servers send it with
+/// `"data": null`, although they have executed nothing.
+fn requests_query_text(error: &Value) -> bool {
     let begins = |value: &Value, start| value.as_str().is_some_and(|it| it.starts_with(start));
     begins(&error["message"], "PersistedQueryNot")
         || begins(&error["extensions"]["code"], "PERSISTED_QUERY_NOT_")
@@ -129,23 +137,24 @@ fn json_rpc(response: &Value) -> u16 {
     match response.get("error").filter(|error| !error.is_null()) {
         None => 200,
         Some(error) => match error["code"].as_i64() {
-            // It can't be read, or names no method that there is, or arguments that it can't have.
+            // These are a parse error, an invalid request, an unknown method and invalid
+            // parameters.
             Some(-32700 | -32602..=-32600) => 400,
             _ => 500,
         },
     }
 }
 
-/// The calls of a batch, or the only one.
+/// Returns the calls of a batch, or the single call.
 fn each(parsed: &Value) -> impl Iterator<Item = &Value> {
     parsed.as_array().map_or(std::slice::from_ref(parsed), Vec::as_slice).iter()
 }
 
-fn has(body: &[u8], sign: &[u8]) -> bool {
-    memmem::find(body, sign).is_some()
+fn has(body: &[u8], marker: &[u8]) -> bool {
+    memmem::find(body, marker).is_some()
 }
 
-/// `tests/http/conformance/answers.json` has what their responses say.
+/// `tests/http/conformance/answers.json` covers the classification of responses.
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,4 +1,4 @@
-//! How long requests wait and answers stay, unless somebody chooses. All servers read it here, those in Python by the C ABI.
+//! Default timeouts and TTLs for all servers, including the Python ones through the C ABI.
 //! `docs/http.md` has the same table.
 
 use std::time::Duration;
@@ -8,18 +8,18 @@ use std::time::Duration;
 pub struct Defaults {
     /// How long a request waits for another one with its key.
     pub wait: Duration,
-    /// How long an answer stays.
+    /// How long a response is stored.
     pub keep: Duration,
-    /// When a refused client should try again.
+    /// The `Retry-After` of a rejection.
     pub retry_after: Duration,
-    /// How long a stream may go on after its client has left. Some streams never end.
+    /// How long a stream is read after its client has disconnected. Some streams never end.
     pub finish_within: Duration,
 }
 
 const DAY: u64 = 24 * 3600;
 
 impl Defaults {
-    /// Of the middlewares and layers. Answers stay as long as in any table over a store.
+    /// The defaults of the middlewares and layers. The TTL is that of any store-backed table.
     pub const MIDDLEWARE: Self = Self {
         wait: Duration::from_secs(10),
         keep: Duration::from_secs(DAY),
@@ -27,15 +27,17 @@ impl Defaults {
         finish_within: Duration::from_secs(600),
     };
 
-    /// A request that waits in the proxy costs the site nothing.
+    /// The defaults of the proxy, where a waiting request doesn't occupy the application.
     #[cfg_attr(not(feature = "tower"), allow(dead_code))]
     pub const PROXY: Self = Self { wait: Duration::from_secs(30), ..Self::MIDDLEWARE };
 
-    /// Of `@once`. Its keys stand in forms, which people send again from a browser's history after weeks.
+    /// The defaults of `@once`. Its keys are in forms, which people resubmit from their browser
+    /// history weeks later.
     #[cfg_attr(not(feature = "capi"), allow(dead_code))]
     pub const VIEW: Self = Self { keep: Duration::from_secs(30 * DAY), ..Self::MIDDLEWARE };
 
-    /// Of `@once` in Django and Flask, where a request that waits holds one of a few workers.
+    /// The defaults of `@once` in Django and Flask, where a waiting request occupies one of a few
+    /// workers.
     #[cfg_attr(not(feature = "capi"), allow(dead_code))]
     pub const VIEW_IN_WORKER: Self = Self { wait: Duration::from_secs(1), ..Self::VIEW };
 }

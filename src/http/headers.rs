@@ -1,14 +1,15 @@
-//! Our own headers, and how the headers and statuses of any server are read.
+//! This library's headers, and helpers for parsing headers and statuses.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
-/// An application sets it to decide about its key, and a server to tell a proxy in front. Other clients never get it.
+/// An application sets this header to decide its key's settlement, and a server sets it to inform a
+/// proxy in front. Other clients never receive it.
 pub(crate) const KEEP: &str = "onceflight-keep";
 
-/// As the value of [`KEEP`]: the answer isn't kept, and the same request may be sent again.
+/// The value of [`KEEP`] that means: the response isn't stored, and the request may be repeated.
 pub(crate) const NO: HeaderValue = HeaderValue::from_static("no");
 
-/// The proxy sends it with each execution of a key.
+/// The proxy sends this header with each execution of a key.
 pub(crate) const ATTEMPT: &str = "onceflight-attempt";
 
 /// Marks a replay.
@@ -17,20 +18,20 @@ pub(super) const REPLAYED: &str = "Idempotent-Replayed";
 /// A header's name and value.
 pub(crate) type HeaderField<'f> = (&'f [u8], &'f [u8]);
 
-/// The first field of that name.
+/// Returns the value of the first field with this name.
 pub(super) fn find<'f>(fields: &[HeaderField<'f>], name: &str) -> Option<&'f [u8]> {
     let field = fields.iter().find(|(found, _)| found.eq_ignore_ascii_case(name.as_bytes()));
     field.map(|&(_, value)| value)
 }
 
-/// Whether HTTP allows such a header.
+/// Returns whether a field is valid in HTTP.
 pub(super) fn is_field((name, value): HeaderField<'_>) -> bool {
     let is_token = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte);
     let is_text = |&byte: &u8| byte == b'\t' || !byte.is_ascii_control();
     (1..1 << 16).contains(&name.len()) && name.iter().all(is_token) && value.iter().all(is_text)
 }
 
-/// The headers of a text in which they stand as HTTP/1.1 sends them. An error is a line that is no header.
+/// Parses header lines in HTTP/1.1 format. The error is the first invalid line.
 pub(crate) fn lines(text: &[u8]) -> Result<Vec<HeaderField<'_>>, &[u8]> {
     let lines = text.split(|&byte| byte == b'\n').map(|it| it.strip_suffix(b"\r").unwrap_or(it));
     lines
@@ -47,7 +48,7 @@ pub(crate) fn fields(headers: &HeaderMap) -> Vec<HeaderField<'_>> {
     headers.iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes())).collect()
 }
 
-/// Leaves out what the crate `http` has no room for.
+/// Builds a header map, skipping fields that the `http` crate rejects.
 pub(super) fn to_map<'f>(fields: impl Iterator<Item = HeaderField<'f>>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in fields {
@@ -60,32 +61,32 @@ pub(super) fn to_map<'f>(fields: impl Iterator<Item = HeaderField<'f>>) -> Heade
     headers
 }
 
-/// A `Content-Type` without its parameters.
+/// Returns a `Content-Type` without its parameters.
 pub(crate) fn essence(content_type: &[u8]) -> &[u8] {
     content_type.split(|&byte| byte == b';').next().unwrap_or_default().trim_ascii()
 }
 
-/// Whether a `Content-Type` is one of these, whatever its parameters are.
+/// Returns whether a `Content-Type` is one of `types`, ignoring its parameters.
 pub(crate) fn is_type(content_type: &[u8], types: &[&str]) -> bool {
     types.iter().any(|kind| essence(content_type).eq_ignore_ascii_case(kind.as_bytes()))
 }
 
-/// Whether a request or a response with this `Content-Type` belongs to a call of gRPC.
+/// Returns whether a `Content-Type` belongs to gRPC.
 pub(super) fn is_grpc(content_type: &[u8]) -> bool {
     content_type.starts_with(b"application/grpc")
 }
 
-/// Whether a header tells a browser what a page of another origin may do (CORS).
+/// Returns whether a header is a CORS header.
 pub(crate) fn is_cors_header(name: &[u8]) -> bool {
     name.get(..15).is_some_and(|start| start.eq_ignore_ascii_case(b"access-control-"))
 }
 
-/// `None`: the number hasn't three digits.
+/// Converts a status code. Returns `None` unless it has three digits.
 pub(crate) fn valid_status(code: i32) -> Option<StatusCode> {
     StatusCode::from_u16(code.try_into().ok()?).ok()
 }
 
-/// A status that is known to be one.
+/// Converts a status code that is known to be valid.
 pub(super) const fn status(code: u16) -> StatusCode {
     match StatusCode::from_u16(code) {
         Ok(status) => status,
@@ -97,7 +98,7 @@ pub(super) const fn status(code: u16) -> StatusCode {
 mod tests {
     use super::*;
 
-    /// Else a replay would lose a header that the first response had.
+    /// A stricter check would lose headers in a replay.
     #[test]
     fn a_header_is_what_the_crate_http_takes_for_one() {
         for byte in 0..=u8::MAX {

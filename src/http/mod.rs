@@ -1,61 +1,49 @@
-//! `Idempotency-Key` for HTTP servers, on the types of the `http` crate.
+//! `Idempotency-Key` for HTTP servers, using the types of the `http` crate.
 //!
-//! A client that got no answer sends its request again, with the same key. It gets the response of the first request, and the
-//! work is done once, over the store of an [`IdempotencyTable`](crate::IdempotencyTable). The header is that of the IETF's draft
-//! (draft-ietf-httpapi-idempotency-key-header), and refusals are problem documents (RFC 9457): [`Problem`] lists them.
+//! A client that got no response repeats its request with the same key. It gets the response to the
+//! first request from the store of an [`IdempotencyTable`](crate::IdempotencyTable), so the work
+//! runs once. The header follows the IETF draft (draft-ietf-httpapi-idempotency-key-header).
+//! Rejections are problem documents (RFC 9457), which [`Problem`] lists.
 //!
 //! The response decides what a retry gets:
 //!
-//! | the response says | the key |
+//! | the response means | the key |
 //! |-|-|
 //! | that the request was executed | replays the response |
-//! | that nothing happened: a status for which [`Keep::usual`] says so, or any 4xx or 503 with `Retry-After` | is free |
-//! | that it may have happened: any other 5xx or 408, or a panic | is executed again, as the next attempt; or is held ([`OnLeaseExpired::Hold`](crate::OnLeaseExpired)) |
-//! | something else, by the header `Onceflight-Keep`: `yes`, `no`, `unknown`, or a time such as `24h` | follows the header |
+//! | that nothing happened: a status that [`Keep::usual`] classifies so, or any 4xx or 503 with `Retry-After` | is released |
+//! | that the outcome is unknown: any other 5xx or 408, or a panic | is executed again as the next attempt, or is blocked ([`OnLeaseExpired::Hold`](crate::OnLeaseExpired)) |
+//! | what its header `Onceflight-Keep` says: `yes`, `no`, `unknown`, or a duration such as `24h` | follows the header |
 //!
-//! `docs/http.md` is the guide: it has all answers and statuses.
+//! `docs/http.md` is the guide, and lists all responses and statuses.
 
-// # The map
+// # Structure
 //
-// A request takes these steps, one folder each. Steps 1 to 4 are methods of `Rules`, the server's options. They turn plain data into
-// plain data, without I/O, and use no later step.
+// A request takes these steps, each in its own folder. They are methods of `Rules`, the server's
+// options. They do no I/O, and don't depend on later steps.
 //
-// | step | folder | question | result |
+// | step | folder | purpose | result |
 // |-|-|-|-|
-// | 1 | `request/` | What has the server received? | `ReceivedRequest`; a `RequestSummary` stays for steps 3 and 4 |
-// | 2 | `name/`, with `payload/` | What is the record called, and what identifies the payload? | `Names` |
-// | | | The table begins under that name, and calls `hook/`. The request leads (step 4), or it doesn't (step 3). | |
-// | 3 | `reply/` | What does the client get in place of an execution? | `Reply`: a replay or a refusal |
-// | 4 | `answer/` | What does the application's answer mean for the key? | `Verdict`, then `Settlement` |
+// | 1 | `request/` | parses the request | `ReceivedRequest`; a `RequestSummary` remains for steps 3 and 4 |
+// | 2 | `name/`, `payload/` | names the record, and fingerprints the payload | `Names` |
+// | 3 | `reply/` | builds the response to a request that isn't executed | `Reply`: a replay or a rejection |
+// | 4 | `outcome/` | decides what the application's response means for the key | `Verdict`, then `Settlement` |
 //
-// Three servers take the steps and do the I/O: `server/` ([`Idempotency`]), `crate::layers` and `crate::ffi`. Read `handle` in
-// `server/mod.rs` first.
+// After step 2, the table claims the record and calls `hook/`. A leader continues with step 4, and
+// any other request with step 3. Three front ends take the steps and do the I/O: `server/`
+// ([`Idempotency`]), `crate::layers` and `crate::ffi`. Start at `handle` in `server/mod.rs`.
 //
-// | all steps share | |
+// | term | meaning |
 // |-|-|
-// | `rules.rs`, `defaults.rs` | the options |
-// | `headers.rs` | our own headers, and how any header is read |
-// | `record.rs` | an answer as the bytes of a record |
-// | `reader.rs` | which caller may read the response to a unique key |
-// | `legacy/` | compatibility with the records of earlier releases |
-// | `problem.rs` | the reasons for a refusal |
-// | `call.rs` | GraphQL and JSON-RPC, which report failures with status 200 |
-//
-// | word | meaning |
-// |-|-|
-// | answer, reply | The application makes an answer. This module makes a reply. |
-// | principal | The bytes that say who calls: by default `Authorization`. They are part of a record's name, unless the key is unique. |
-// | client | A browser, known by its cookies. Only the same client gets a `Set-Cookie` again, except with `old_names`. |
+// | reply | A response that this module generates, as opposed to the application's. |
+// | principal | The bytes that identify the caller, by default `Authorization`. They are part of a record's name unless the key is unique. |
+// | client | A browser, identified by its cookies. `Set-Cookie` is replayed only to the same client, except with `old_names`. |
 // | unique key | A random key, such as a UUID. It names its operation without the principal. |
-// | fallback | A name or a fingerprint that a record may have from before: from an earlier release, or an earlier cookie. |
-// | doubt | The request may have been executed: `Keep::MayHaveHappened`. |
-// | proxy | `onceflight proxy`. In front of a server, it learns by `Onceflight-Keep` what became of the key. |
+// | fallback | A name or fingerprint that a record may have from an earlier release or an earlier cookie. |
+// | in doubt | The request may have been executed: `Keep::MayHaveHappened`. |
+// | proxy | `onceflight proxy`. The server behind it reports each key's settlement in `Onceflight-Keep`. |
 //
-// | the table of | is at the head of |
-// |-|-|
-// | a record's name, also for a UUID | `name/mod.rs` |
-// | whether a request was executed | `answer/verdict.rs` |
-// | what waiting callers and retries get then, and what follows a doubt | `answer/settlement.rs` |
+// The decision tables are in `name/mod.rs` (a record's name), `outcome/verdict.rs` (whether a
+// request was executed) and `outcome/settlement.rs` (what followers and retries get).
 
 mod call;
 pub(crate) mod defaults;

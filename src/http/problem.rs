@@ -1,4 +1,4 @@
-//! Refusals, as problem details (RFC 9457).
+//! The reasons for a rejection, as problem details (RFC 9457).
 
 use http::StatusCode;
 
@@ -43,7 +43,7 @@ use crate::error::{Error, ErrorKind};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Problem {
-    /// There must be a key.
+    /// The request needs a key, and has none.
     KeyMissing,
     /// The key is invalid, for this reason.
     KeyInvalid(&'static str),
@@ -53,49 +53,55 @@ pub enum Problem {
     InProgress,
     /// An earlier request with the key may have been executed.
     OutcomeUnknown,
-    /// It was executed, and its response isn't there: it was too large, broke off, or staff have settled the request or dropped the response.
+    /// The request was executed, but its response isn't stored: it was too large or truncated, or
+    /// an operator settled the request or dropped the response.
     ResponseNotKept(StatusCode),
-    /// The body is longer than a request with a key may have.
+    /// The body exceeds the limit for requests with a key.
     RequestTooLarge {
-        /// Its length, in bytes.
+        /// The body's length in bytes.
         len: usize,
-        /// The longest.
+        /// The limit in bytes.
         most: usize,
     },
-    /// The body ended too early. For servers that read requests by themselves.
+    /// The body ended prematurely. This is for servers that read requests themselves.
     RequestIncomplete,
-    /// The body is in chunks, which this server can't read. For servers that read requests by themselves.
+    /// The body is chunked, which this server doesn't support. This is for servers that read
+    /// requests themselves.
     LengthRequired,
     /// The store can't be reached, and this request wasn't executed.
     Unavailable,
     /// Too many requests are in progress, and this one wasn't executed.
     Overloaded,
-    /// The commit of its transaction failed, or the answer to it was lost.
+    /// The transaction's commit failed, or its acknowledgement was lost.
     CommitFailed,
-    /// Its execution has failed, and says that nothing happened. For servers whose handlers can say so without a response.
+    /// The handler failed, and reported that nothing happened. This is for servers whose handlers
+    /// can report that without a response.
     NothingHappened,
     /// The stored response can't be read.
     RecordCorrupt,
-    /// It wasn't refused: its execution ended without a response, or in the midst of one. The client gets this status.
+    /// The request was accepted, but its execution ended without a complete response. The client
+    /// gets this status.
     NoResponse(StatusCode),
-    /// A request with this unique key was executed, and nobody knows whether its caller is this one.
+    /// A request with this unique key was executed, and its caller can't be confirmed to be this
+    /// one.
     CarriedOut,
 }
 
-// The statuses by which calls of gRPC are refused, since their clients read no problem documents.
+// gRPC clients don't read problem documents, so rejections use these status codes.
 const UNKNOWN: u8 = 2;
-/// Nothing was executed, and nobody should send the request again as it is.
+/// Nothing was executed, and the request must not be repeated unchanged.
 const INVALID_ARGUMENT: u8 = 3;
-/// Somebody has to look what has happened.
+/// The caller must check what has happened.
 const FAILED_PRECONDITION: u8 = 9;
-/// The client sends the request again, with its key.
+/// The client should retry with the same key.
 const ABORTED: u8 = 10;
-/// Clients send the request again by themselves.
+/// Clients retry automatically.
 const UNAVAILABLE: u8 = 14;
 const DATA_LOSS: u8 = 15;
 
 impl Problem {
-    /// The problem that a client gets for an error of the table. The text of the error is for the operator.
+    /// Returns the problem that a client gets for an error of the table. The error's message is for
+    /// the operator.
     pub fn of(error: &Error) -> Self {
         match error.kind() {
             ErrorKind::Mismatch => Self::KeyReused,
@@ -103,7 +109,7 @@ impl Problem {
                 Self::InProgress
             }
             ErrorKind::Unknown => Self::OutcomeUnknown,
-            // Only other users of the table cause this. The records here have a mark of their own for it.
+            // Only other users of the table cause this error, because HTTP records use `NOT_KEPT`.
             ErrorKind::NotKept => {
                 Self::ResponseNotKept(error.status().and_then(valid_status).unwrap_or_default())
             }
@@ -113,12 +119,12 @@ impl Problem {
         }
     }
 
-    /// The status of the response with this problem.
+    /// Returns the HTTP status for this problem.
     pub fn status(&self) -> StatusCode {
         status(self.codes().1)
     }
 
-    /// The last part of the problem's type. It never changes.
+    /// Returns the last part of the problem's type, which never changes.
     pub fn name(&self) -> &'static str {
         self.codes().0
     }
@@ -127,12 +133,12 @@ impl Problem {
         self.codes().2
     }
 
-    /// Whether the same request may succeed later.
+    /// Returns whether the same request may succeed later.
     pub(super) fn is_temporary(&self) -> bool {
         matches!(self.grpc_status(), ABORTED | UNAVAILABLE)
     }
 
-    /// Its name, its status in HTTP, and its status in gRPC.
+    /// Returns the problem's name, HTTP status and gRPC status.
     fn codes(&self) -> (&'static str, u16, u8) {
         match self {
             Self::KeyMissing => ("key-missing", 400, INVALID_ARGUMENT),
@@ -175,7 +181,7 @@ impl Problem {
         }
     }
 
-    /// What happened, and how the client goes on without having the work executed twice.
+    /// Returns what happened, and how the client can proceed without a second execution.
     pub(crate) fn detail(&self) -> String {
         let text = match self {
             Self::KeyMissing => {

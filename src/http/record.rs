@@ -1,14 +1,15 @@
-//! How a response is kept: its status is the record's, and its headers and body are the data.
+//! The stored format of a response. Its status is the record's status, and its headers and body are
+//! the record's data.
 //!
-//! | bytes | what |
+//! | bytes | content |
 //! |-|-|
-//! | 1 | the format: 1; 0 if the response was too large to keep or broke off, and nothing follows; 2 if it is sealed for another reader |
-//! | 2 | how many headers there are |
-//! | 2, n, 4, n | each: the name's length, the name, the value's length, the value |
+//! | 1 | the format: 1; 0 if the response was too large or truncated, and nothing follows; 2 if it is sealed for another reader |
+//! | 2 | the number of headers |
+//! | 2, n, 4, n | for each header: the name's length, the name, the value's length, the value |
 //! | the rest | the body |
 //!
-//! Lengths are little-endian. Headers stand in their order, repeated ones too, and values are any bytes. Trailers stand
-//! among them, with [`TRAILER`] before their names.
+//! Numbers are little-endian. Headers keep their order and repetitions, and values are arbitrary
+//! bytes. Trailers are stored as headers with the prefix [`TRAILER`].
 
 use http::StatusCode;
 
@@ -20,23 +21,24 @@ use crate::response::Response;
 const FORMAT: u8 = 1;
 const WITHOUT_BODY: u8 = 0;
 
-/// What is kept of a response that was too large, or broke off.
+/// The data for a response that was too large or truncated.
 pub(crate) const NOT_KEPT: &[u8] = &[WITHOUT_BODY];
 
-/// Stands before the name of each trailer.
+/// The prefix of a stored trailer's name.
 pub(crate) const TRAILER: &str = "onceflight-trailer-";
 
-/// The field that names the client, if the answer sets cookies: see `request/cookies.rs`. The first release passes it on.
+/// The field that identifies the client of a response that sets cookies: see `request/cookies.rs`.
+/// The first release replays it as an ordinary header.
 pub(super) const CLIENT: &str = "onceflight-client";
 
-/// The data of a record.
+/// Encodes headers and a body as a record's data.
 pub(crate) fn write<'f>(fields: impl IntoIterator<Item = HeaderField<'f>>, body: &[u8]) -> Vec<u8> {
     let mut data = Vec::with_capacity(256 + body.len());
     data.extend_from_slice(&[FORMAT, 0, 0]);
     let mut count: u16 = 0;
     for (name, value) in fields {
         let lengths = (u16::try_from(name.len()), u32::try_from(value.len()), count.checked_add(1));
-        // `http` has shorter and fewer ones only.
+        // The limits of the `http` crate are lower, so this never skips one of its headers.
         let (Ok(name_len), Ok(value_len), Some(next)) = lengths else { continue };
         count = next;
         data.extend_from_slice(&name_len.to_le_bytes());
@@ -49,7 +51,7 @@ pub(crate) fn write<'f>(fields: impl IntoIterator<Item = HeaderField<'f>>, body:
     data
 }
 
-/// What is in a record.
+/// A decoded record.
 pub(crate) struct Stored<'a> {
     pub status: StatusCode,
     pub fields: Vec<HeaderField<'a>>,
@@ -57,7 +59,7 @@ pub(crate) struct Stored<'a> {
 }
 
 impl Stored<'_> {
-    /// Whether it stands for an unknown outcome. No other record has this header.
+    /// Returns whether the record stands for an unknown outcome. No other record has this header.
     pub fn is_undecided(&self) -> bool {
         find(&self.fields, KEEP).is_some()
     }
@@ -107,9 +109,10 @@ mod tests {
         read(status, data).map(|it| it.status == 207 && it.fields == FIELDS && it.body == BODY)
     }
 
-    /// Cut off within its headers it is corrupt; one changed byte gives another response or none.
+    /// Truncation within the headers is detected, and any changed byte gives an error or a
+    /// different response.
     #[test]
-    fn corrupt_ones_are_told() {
+    fn corruption_is_detected() {
         let data = write(FIELDS, BODY);
         for len in 0..data.len() - BODY.len() {
             assert_eq!(is_as_written(207, &data[..len]), Err(Problem::RecordCorrupt), "{len}");

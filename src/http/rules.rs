@@ -1,4 +1,4 @@
-//! What a server can choose. Each step of a request adds its methods to [`Rules`].
+//! A server's options. Each step of a request adds its methods to [`Rules`].
 
 use std::time::Duration;
 
@@ -23,11 +23,11 @@ pub enum Requirement {
     Off,
     /// A request with a key is executed once. A request without one is executed each time.
     Optional,
-    /// A request without a key is answered 400.
+    /// A request without a key is rejected with 400.
     Required,
 }
 
-/// What a response says about its request, and so about the key.
+/// What a response means for its request, and therefore for the key.
 ///
 /// ```
 /// use http::StatusCode;
@@ -41,9 +41,10 @@ pub enum Requirement {
 pub enum Keep {
     /// The request was executed. The key replays the response.
     Response,
-    /// The request wasn't executed. The key is free.
+    /// The request wasn't executed. The key is released.
     NothingHappened,
-    /// The request may have been executed. The next attempt takes over, or the key is held, by the table's policy.
+    /// The request may have been executed. The table's policy decides whether the next attempt
+    /// takes over or the key is blocked.
     MayHaveHappened,
 }
 
@@ -59,19 +60,21 @@ impl Requirement {
 }
 
 impl Keep {
-    /// What a response says by its status alone. `docs/http.md` lists the statuses. With `Retry-After`, a 408 or a 503
-    /// frees the key, too.
+    /// Classifies a response by its status alone. `docs/http.md` lists the statuses. A 408 or 503
+    /// with `Retry-After` also releases the key.
     pub fn usual(status: StatusCode) -> Self {
         match status.as_u16() {
-            408 => Self::MayHaveHappened, // a gateway or a layer has given up, and the handler may go on
+            // A gateway or layer has timed out, and the handler may still be running.
+            408 => Self::MayHaveHappened,
             307 | 308 | 400..=499 | 501 => Self::NothingHappened,
             500.. => Self::MayHaveHappened,
             _ => Self::Response,
         }
     }
 
-    /// Whether gateways answer so when they got no answer themselves: 408, 502, 503, 504, and the statuses from 520 on, which
-    /// no standard has. The server behind the gateway may have executed the request, or be at it.
+    /// Returns whether gateways use this status when they got no response: 408, 502, 503, 504, and
+    /// the nonstandard statuses from 520. The server behind the gateway may have executed the
+    /// request, or may still be executing it.
     ///
     /// ```
     /// use http::StatusCode;
@@ -85,7 +88,7 @@ impl Keep {
     }
 }
 
-/// The segments of paths that lead to a login. `Builder::login_pages` replaces them.
+/// The path segments that identify a login page. `Builder::login_pages` replaces them.
 const LOGIN: [&str; 8] =
     ["login", "log-in", "log_in", "signin", "sign-in", "sign_in", "sign-on", "sso"];
 
@@ -94,34 +97,34 @@ type Principal = dyn Fn(&HeaderMap) -> Vec<u8> + Send + Sync;
 type Payload = dyn Fn(&Uri, &HeaderMap, &[u8]) -> Vec<u8> + Send + Sync;
 type ByStatus = dyn Fn(StatusCode) -> Keep + Send + Sync;
 
-/// The options of a server. `server/builder.rs` explains each of them.
+/// The options of a server. `server/builder.rs` documents each one.
 #[allow(clippy::struct_excessive_bools, reason = "each is a server's choice")]
 pub(crate) struct Rules {
     pub require: Box<Require>,
-    /// The server has set `require`, so it counts for calls of gRPC too.
+    /// Whether `require` was set explicitly, in which case it also applies to gRPC calls.
     pub requires_calls: bool,
     pub principal: Box<Principal>,
-    /// What the first release of this server took for the principal, if that differs.
+    /// The principal as the first release computed it, if that differs.
     pub former_principal: Option<Box<Principal>>,
-    /// The server has verified the principal.
+    /// Whether the server has verified the principal.
     pub is_verified: bool,
     /// The principal of a caller without credentials.
     pub nobody: Vec<u8>,
-    /// All keys are random, so each names its operation.
+    /// Whether all keys are random, so that each names its operation.
     pub unique_keys: bool,
-    /// `None`: what the body means.
+    /// `None` compares the canonical form of the body.
     pub payload: Option<Box<Payload>>,
-    /// Fields of forms and members of JSON that don't count, beside the usual tokens.
+    /// Form fields and JSON members that are ignored, in addition to the usual tokens.
     pub ignored_fields: Vec<String>,
     pub keep: Box<ByStatus>,
-    /// Whatever a response says.
+    /// Whether every response is stored, whatever its status.
     pub replay_all: bool,
     pub at_most_once: bool,
-    /// In lower case, as segments of a path, or whole.
+    /// Lower-case path segments, or whole paths.
     pub login_pages: Vec<String>,
-    /// Hosts of one service. The first one names it; `*` is any.
+    /// The hosts of one service. The first one names it, and `*` matches any host.
     pub aliases: Vec<Vec<u8>>,
-    /// Records are named as by the first release, which other processes still have.
+    /// Whether records are named as in the first release, which other processes still run.
     pub old_names: bool,
     pub strip: Vec<HeaderName>,
     pub strict: bool,
@@ -131,11 +134,11 @@ pub(crate) struct Rules {
     pub finish_within: Duration,
     pub max_request: usize,
     pub secret: [u8; 16],
-    /// The status of a POST's or PATCH's success at first, and when it is repeated.
+    /// The statuses of a successful POST or PATCH, for the first response and for replays.
     pub successes: Option<(StatusCode, StatusCode)>,
     pub problems: String,
     pub docs: Option<String>,
-    /// In place of the usual page for people.
+    /// A template that replaces the default HTML page.
     pub page: Option<String>,
 }
 
@@ -177,7 +180,7 @@ fn authorization(headers: &HeaderMap) -> Vec<u8> {
     headers.get(AUTHORIZATION).map(|value| value.as_bytes().to_vec()).unwrap_or_default()
 }
 
-/// The options of a builder or a layer that are set as they are given, through its method `with`.
+/// Defines setters that store their argument unchanged, through the type's method `with`.
 macro_rules! options {
     ($($(#[$text:meta])* $name:ident: $type:ty,)+) => {
         $(

@@ -9,7 +9,7 @@ control once-said layers unknown::the_inner_service_says_whether_a_request_was_e
 control once-gateway layers unknown::a_gateway_that_got_no_answer_leaves_the_outcome_unknown src/http/rules.rs \
     's/502\.\.=504 \| 520\.\./599/'
 control once-broken layers unknown::work_whose_success_was_told_isnt_executed_again_if_the_response_breaks_off src/http/outcome/verdict.rs \
-    's/\|\| tells_at_its_end\(\)/|| true/'
+    's/\|\| outcome_is_at_end\(\)/|| true/'
 broken once-trailers answers::each_answer_says_what_becomes_of_the_key execution.rs 's/trailers: &trailers/trailers: \&trailers[..0]/'
 broken once-only answers::each_answer_says_what_becomes_of_the_key idempotency.rs 's/if settings\.at_most_once \{/if false {/'
 control once-forgotten layers keys::a_proxy_in_front_is_told_what_becomes_of_the_key src/http/outcome/settlement.rs \

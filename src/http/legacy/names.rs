@@ -90,7 +90,7 @@ impl Rules {
         received: &ReceivedRequest<'_>,
         own: &OwnName,
     ) -> Option<Fingerprint> {
-        own.leaves_out_more.then(|| self.fingerprint(received, &LeftOut::as_at_first()))
+        own.leaves_out_more.then(|| self.fingerprint(received, &LeftOut::legacy()))
     }
 
     /// Returns the names that contain the proxy's previous names for this caller.

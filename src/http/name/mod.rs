@@ -1,31 +1,33 @@
-//! Step 2: what the record of a request is called, and what identifies its payload.
+//! Step 2: names a request's record, and fingerprints its payload.
 //!
-//! All servers for one route name its records alike, whatever their language, so one of them executes a request for all. A name is a
-//! scope and a key. The host isn't hashed, so operators see it.
+//! All servers for a route use the same names, whatever their language, so only one of them
+//! executes a request. A name is a scope and a key. The host isn't hashed, so that operators can
+//! read it.
 //!
 //! | name | scope: a hash of | key | fingerprint | file |
 //! |-|-|-|-|-|
-//! | the caller's *own* | principal, method, path | the client's, `@`, the host; behind the proxy also `@` and a [`Caller`] | of query and body | this one |
-//! | the *operation's* | method, path, and the principal of a caller without credentials | the client's (a UUID in lower case), `@`, the host | the same, and a mark of who may read the answer | `unique.rs` |
+//! | the caller's *own* | principal, method, path | the client's key, `@`, the host; behind the proxy also `@` and a [`Caller`] | of the query and body | this one |
+//! | the *operation's* | method, path, and the principal of an anonymous caller | the client's key (a UUID in lower case), `@`, the host | the same, and a reader mark | `unique.rs` |
 //! | *legacy* ones | | | | `../legacy/names.rs` |
 //!
-//! The host is the service's name (`request/host.rs`), which is empty for an address and for `localhost`. The first row that applies:
+//! The host is the service's name (`request/host.rs`), which is empty for an IP address and for
+//! `localhost`. The first matching row applies:
 //!
-//! | a request | begins under |
+//! | a request | uses |
 //! |-|-|
-//! | with `old_names`, or from a server that doesn't say the host | the first release's name, even with a UUID |
+//! | with `old_names`, or from a server that doesn't supply the host | the first release's name, even with a UUID |
 //! | with a *unique* key: a UUID of version 4 or 7, or any key with `unique_keys` | the operation's name |
-//! | any other | its own name; or under a legacy one, if a record is there |
+//! | any other | its own name, or a legacy name that has a record |
 //!
-//! A unique key has one record for all callers, since each mistake about the caller would execute it again. Its own name still has
-//! two uses:
+//! A unique key has one record for all callers, because any misidentified caller would otherwise
+//! cause a second execution. The caller's own name still has two uses:
 //!
 //! | when | the own name | see |
 //! |-|-|-|
-//! | the table *looks back* (`../legacy`), or the caller is a verified user | is claimed by the leader too, if it is another name, and gets a copy of the record. If a record that is no copy is already there or under a legacy name, the request goes on with that one | `../legacy/copy.rs` |
-//! | the caller is a verified user, and the operation's record is another verified user's | is where this request goes on | `../hook/unique.rs` |
+//! | during the lookback period (`../legacy`), or if the caller is a verified user | is also claimed by the leader, if it differs, and gets a copy of the record. If it or a legacy name already has an original record, the request continues with that one | `../legacy/copy.rs` |
+//! | the caller is a verified user, and the operation's record belongs to another verified user | is where this request continues | `../hook/unique.rs` |
 //!
-//! `two_credentials.rs` warns when a retry seems to come under another name.
+//! `two_credentials.rs` warns when a retry appears to arrive under another name.
 //!
 //! [`Caller`]: super::request::Caller
 
@@ -41,22 +43,22 @@ use super::rules::Rules;
 use crate::fingerprint::{Fingerprint, Fingerprinter};
 use unique::OperationName;
 
-/// What today's servers call the record of a request.
+/// The current names of a request's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Names {
     pub own: OwnName,
-    /// `None`: the key isn't unique.
+    /// Present if the key is unique.
     pub operation: Option<OperationName>,
 }
 
-/// The name with the caller in it.
+/// The name that includes the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OwnName {
     pub scope: Fingerprint,
     pub key: String,
-    /// Of the payload.
+    /// The payload's fingerprint.
     pub fingerprint: Fingerprint,
-    /// Whether that leaves out fields which earlier releases counted.
+    /// Whether the fingerprint ignores fields that earlier releases included.
     pub(super) leaves_out_more: bool,
 }
 
@@ -77,15 +79,16 @@ impl Rules {
         Names { own, operation }
     }
 
-    /// Hashed, since credentials don't belong into a store.
+    /// Returns a record's scope. It is hashed, because credentials must not be stored.
     pub fn scope(&self, principal: &[u8], method: &str, path: &[u8]) -> Fingerprint {
         Fingerprint::keyed(&self.secret, [b"scope", principal, method.as_bytes(), path])
     }
 
-    /// A key as its record has it. `caller`: empty, unless our proxy knows it by cookies.
+    /// Returns a record's key. `caller` is empty unless the proxy has identified the caller by its
+    /// cookies.
     pub(super) fn key_at(&self, key: &str, host: &[u8], caller: &str) -> String {
         let service = self.service_of(host);
-        // Text of what isn't UTF-8 is longer.
+        // Replacing invalid UTF-8 can make the text longer.
         let mut service = String::from_utf8_lossy(&service).into_owned();
         while service.len() > MAX_HOST_LEN {
             service.pop();
@@ -97,7 +100,7 @@ impl Rules {
         }
     }
 
-    /// Of the query, and of what the body means.
+    /// Fingerprints the query and the canonical form of the body.
     pub(super) fn fingerprint(
         &self,
         received: &ReceivedRequest<'_>,
@@ -115,7 +118,7 @@ impl Rules {
     }
 }
 
-/// `/a` and `/a?` aren't the same.
+/// Distinguishes `/a` from `/a?`.
 pub(super) fn question_mark(received: &ReceivedRequest<'_>) -> &'static [u8] {
     if received.query.is_some() { b"?" } else { b"" }
 }
@@ -134,7 +137,7 @@ mod tests {
         rules.receive(&request, path, Some(b"tea"), |it| call(it, rules.names("7", it)))
     }
 
-    /// The conformance suite has what else counts in a name.
+    /// The conformance suite covers the other parts of a name.
     #[test]
     fn a_url_counts_by_what_it_means() {
         let names = |uri| with(&Rules::default(), uri, |_, names| names);
@@ -148,7 +151,7 @@ mod tests {
         }
     }
 
-    /// What deployments have stored is found by these bytes.
+    /// Existing deployments find their records by these bytes.
     #[test]
     fn stored_records_keep_their_names() {
         const FIRST: &str = "f17f25837543e4207d50755da3d45044";

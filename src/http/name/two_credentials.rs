@@ -1,6 +1,6 @@
-//! Notices when one request arrives under two credentials, with a key that isn't unique. The same key and payload of two callers are two
-//! operations, and both are executed; but mostly it is one caller, whose token was renewed or whose signature
-//! differs, and then a retry has executed the work again.
+//! Detects a request that arrives under two credentials with a key that isn't unique. Two callers
+//! with the same key and payload are two operations, and both are executed. Usually, however, it is
+//! one caller whose token or signature has changed, and its retry has repeated the work.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,12 +11,13 @@ use crate::http::rules::Rules;
 
 const SLOTS: usize = 1024;
 
-/// The latest requests, each in the slot of its hash: 32 bits of the request above 32 bits of its caller. Two
-/// requests share all of it by chance once in 2⁴² pairs, and that costs a wrong line in a log.
+/// A hash table of recent requests. Each slot has 32 bits of the request's hash above 32 bits of
+/// its caller's. One in 2⁴² pairs of requests collides, which only causes a spurious warning.
 pub(crate) struct LatestCallers(Box<[AtomicU64]>);
 
 impl LatestCallers {
-    /// Whether a key that belongs to its caller came with this payload from another caller before. A verified user is never mistaken.
+    /// Returns whether this key and payload were recently sent by another caller. Unique keys and
+    /// verified users are exempt, because they can't be misidentified.
     pub fn differ(
         &self,
         rules: &Rules,

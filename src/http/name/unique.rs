@@ -1,17 +1,19 @@
-//! A unique key names its operation, whoever seems to call. The caller only decides who reads the answer.
+//! Names the operation of a unique key, independently of its caller. The caller only decides who
+//! may read the response.
 //!
-//! A UUID of version 4 or 7 is unique, and so is any key with `unique_keys`. Its operation has the name that a caller without
-//! credentials has always had for that key.
+//! A UUID of version 4 or 7 is unique, and so is any key with `unique_keys`. Its operation has the
+//! name that an anonymous caller has always had for that key.
 //!
-//! | a caller has | its answer is for |
+//! | a caller has | its response may be read by |
 //! |-|-|
-//! | a principal | the same principal; behind our proxy, with the same cookie that says who is logged in |
-//! | only cookies | the same cookies, except for those of analytics |
+//! | a principal | the same principal; behind the proxy, with the same login cookie |
+//! | only cookies | the same cookies, ignoring analytics cookies |
 //! | neither | every caller with neither |
 //!
-//! The mark of that reader is part of the fingerprint. Stores compare the fingerprint first, so no server can forget the check. Another
-//! verified user has a record of its own; any other caller gets 409 `carried-out` in place of the answer. `../hook/unique.rs`
-//! says what they get before there is one.
+//! The reader's mark is part of the fingerprint. Stores compare the fingerprint first, so no server
+//! can omit the check. Another verified user gets its own record, and any other caller gets 409
+//! `carried-out` instead of the response. `../hook/unique.rs` says what they get before there is a
+//! response.
 
 use super::OwnName;
 use crate::fingerprint::Fingerprint;
@@ -19,12 +21,12 @@ use crate::http::reader::ReaderMark;
 use crate::http::request::{ReceivedRequest, cookies};
 use crate::http::rules::Rules;
 
-/// What an operation's record is called.
+/// The name of an operation's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OperationName {
     pub scope: Fingerprint,
     pub key: String,
-    /// That of the payload, and the mark of the caller that may read the answer.
+    /// The payload's fingerprint, followed by the reader mark.
     pub fingerprint: Vec<u8>,
 }
 
@@ -54,7 +56,7 @@ impl Rules {
         OperationName { scope, key: name, fingerprint: fingerprint.concat() }
     }
 
-    /// `None`: the caller has no credentials.
+    /// Returns the caller's reader mark, or `None` if it has no credentials.
     fn reader(&self, received: &ReceivedRequest<'_>) -> Option<ReaderMark> {
         let has_principal = received.principal != self.nobody;
         let cookies = match received.caller {
@@ -70,8 +72,9 @@ impl Rules {
     }
 }
 
-/// Whether it is a UUID of version 4 or 7, with its dashes. Without them, a hash of an order could look like one. Versions 3 and
-/// 5 are such hashes. Python's `@once` has the same rule: `RANDOM_UUID` in `python/onceflight/_once/naming.py`.
+/// Returns whether a key is a hyphenated UUID of version 4 or 7. Without hyphens, a hash of an
+/// order could look like one, and versions 3 and 5 are such hashes. `RANDOM_UUID` in
+/// `python/onceflight/_once/naming.py` has the same rule for `@once`.
 pub fn is_random_uuid(key: &[u8]) -> bool {
     let fits = |(at, byte): (usize, u8)| match at {
         8 | 13 | 18 | 23 => byte == b'-',

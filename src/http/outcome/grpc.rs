@@ -1,5 +1,6 @@
-//! gRPC and gRPC-Web. A call that failed is answered 200 too, and has a status of its own: in the head if there is no message, or
-//! else in the trailers. gRPC-Web sends these as the last frame of its body.
+//! Reads the status of a gRPC or gRPC-Web call. A failed call also has HTTP status 200. Its own
+//! status is in the headers if there is no message, and otherwise in the trailers, which gRPC-Web
+//! sends as the last frame of the body.
 
 use std::borrow::Cow;
 
@@ -11,65 +12,67 @@ use crate::http::rules::Keep;
 
 const STATUS: &str = "grpc-status";
 
-/// The HTTP status that says the same, as far as the head tells it.
+/// Returns the equivalent HTTP status, as far as the headers show it.
 #[cfg_attr(not(feature = "tower"), allow(dead_code))]
 pub(crate) fn status_of_head(code: StatusCode, headers: &HeaderMap) -> StatusCode {
-    let told = headers.get(STATUS).filter(|_| code == StatusCode::OK);
-    told.map_or(code, |told| to_http(told.as_bytes()))
+    let value = headers.get(STATUS).filter(|_| code == StatusCode::OK);
+    value.map_or(code, |value| to_http(value.as_bytes()))
 }
 
-/// The HTTP status that says the same of a call's effects. `None`: the answer has no status of gRPC.
-pub(super) fn status_of(answer: &AppResponse<'_>) -> Option<StatusCode> {
-    if let Some(told) = answer.header(STATUS) {
-        return Some(to_http(told));
+/// Returns the HTTP status that implies the same effects as the call's, or `None` if the response
+/// has no gRPC status.
+pub(super) fn status_of(response: &AppResponse<'_>) -> Option<StatusCode> {
+    if let Some(value) = response.header(STATUS) {
+        return Some(to_http(value));
     }
-    let Content::Whole { body, trailers } = answer.content else { return None };
+    let Content::Whole { body, trailers } = response.content else { return None };
     let (same, has_messages) = match find(trailers, STATUS) {
-        Some(told) => (to_http(told), !body.is_empty()),
-        None => in_body(answer.content_type(), body)?,
+        Some(value) => (to_http(value), !body.is_empty()),
+        None => in_body(response.content_type(), body)?,
     };
-    // A call that has sent messages has done a part of its work, whatever it ends with.
+    // A call that has sent messages has done part of its work, whatever its final status is.
     let is_partly_done = has_messages && Keep::usual(same) == Keep::NothingHappened;
     Some(if is_partly_done { status(500) } else { same })
 }
 
-fn to_http(told: &[u8]) -> StatusCode {
-    status(match told {
+fn to_http(value: &[u8]) -> StatusCode {
+    status(match value {
         b"0" => 200,
         b"3" | b"9" | b"11" => 400,
         b"4" => 504,
         b"5" => 404,
         b"6" => 409,
         b"7" => 403,
-        // An aborted call had no effect, and is meant to be repeated.
+        // An aborted call had no effect, and is meant to be retried.
         b"8" | b"10" => 429,
         b"12" => 501,
         b"14" => 503,
         b"16" => 401,
-        // A cancelled call may have had an effect. What gRPC doesn't define is an unknown error, as 2 is.
+        // A cancelled call may have had an effect. Undefined codes count as `UNKNOWN` (2).
         _ => 500,
     })
 }
 
-/// The status in a body of gRPC-Web, and whether messages stand before it.
+/// Returns the status in a gRPC-Web body, and whether messages precede it.
 fn in_body(content_type: &[u8], body: &[u8]) -> Option<(StatusCode, bool)> {
-    /// In a frame's first byte. Four bytes of length follow.
+    /// The flag in a frame's first byte. A four-byte length follows that byte.
     const TRAILERS: u8 = 0x80;
     let is_text = content_type.strip_prefix(b"application/grpc-web")?.starts_with(b"-text");
     let body = if is_text { Cow::Owned(from_base64(body)?) } else { Cow::Borrowed(body) };
     let mut rest = &body[..];
     loop {
         let has_messages = rest.len() < body.len();
-        let (&[flags, length @ ..], behind) = rest.split_first_chunk::<5>()?;
-        let (frame, behind) = behind.split_at_checked(u32::from_be_bytes(length) as usize)?;
+        let (&[flags, length @ ..], after) = rest.split_first_chunk::<5>()?;
+        let (frame, after) = after.split_at_checked(u32::from_be_bytes(length) as usize)?;
         if flags & TRAILERS != 0 {
             return Some((to_http(find(&lines(frame).ok()?, STATUS)?), has_messages));
         }
-        rest = behind;
+        rest = after;
     }
 }
 
-/// Servers encode each frame by itself, so padding may stand anywhere. Libraries refuse that.
+/// Decodes Base64 with padding anywhere, because servers encode each frame separately. Libraries
+/// reject such input.
 fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
     const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
@@ -88,7 +91,7 @@ fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// Whatever a server sends, reading it ends, and doesn't panic.
+    /// Parsing terminates without a panic for every truncation.
     #[test]
     fn a_body_that_is_cut_off_has_no_status() {
         let binary = b"\0\0\0\0\x03tea\x80\0\0\0\x10grpc-status: 5\r\n";

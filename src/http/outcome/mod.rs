@@ -1,11 +1,8 @@
-//! Step 4: what the application's answer means for the key.
+//! Step 4: decides what the application's response means for the key.
 //!
-//! | file | its one idea |
-//! |-|-|
-//! | this one | an [`AppResponse`]: the answer, and what its server knows beside it |
-//! | `verdict.rs` | was the request executed: yes, no, or is that in *doubt*? |
-//! | `redirect.rs`, `grpc.rs` | two kinds of answers whose status doesn't tell that |
-//! | `settlement.rs` | so what is stored, how does the lead end, and what does a proxy in front hear? |
+//! `verdict.rs` decides whether the request was executed, with help from `redirect.rs` and
+//! `grpc.rs` where the status doesn't show it. `settlement.rs` then decides what is stored, how the
+//! lead ends, and what a proxy in front is told.
 
 pub(crate) mod grpc;
 mod redirect;
@@ -18,47 +15,49 @@ use super::headers::{HeaderField, find, is_type};
 use super::request::RequestSummary;
 use super::rules::Keep;
 
-/// An application's answer to a request with a key.
+/// An application's response to a request with a key.
 #[derive(Clone, Copy)]
 pub(crate) struct AppResponse<'a> {
-    /// `None`: the server doesn't know any more. Then redirects and calls count by their status alone.
+    /// `None` if the request is no longer known. Redirects and RPC calls are then classified by
+    /// their status alone.
     pub request: Option<&'a RequestSummary>,
     pub status: StatusCode,
     pub headers: &'a [HeaderField<'a>],
     pub content: Content<'a>,
-    /// What a server in another language says of this status, in place of the option `keep`.
+    /// The classification of the status by a server in another language. It replaces the option
+    /// `keep`.
     pub keep_by_status: Option<Keep>,
-    /// What the layer knows by `layers::Executed`. It counts more than the answer's status and headers.
+    /// The value of `layers::Executed`, which overrides the status and headers.
     pub known: Option<Keep>,
     pub signals: ViewSignals,
     pub on_doubt: OnDoubt,
 }
 
-/// What there is of an answer behind its head.
+/// The available part of a response's body.
 #[derive(Clone, Copy)]
 pub(crate) enum Content<'a> {
     Whole {
         body: &'a [u8],
         trailers: &'a [HeaderField<'a>],
     },
-    /// The body is still to come.
+    /// The body hasn't arrived yet.
     #[cfg_attr(not(any(feature = "tower", feature = "capi")), allow(dead_code))]
     Begun,
     TooLarge,
-    /// It broke off, or the server has stopped reading it.
+    /// The body failed, or the server stopped reading it.
     #[cfg_attr(not(any(feature = "tower", feature = "capi")), allow(dead_code))]
     Broken,
 }
 
-/// What a web framework has seen of a view, beside its answer.
+/// A web framework's observations of a view, in addition to its response.
 #[derive(Clone, Copy, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "each is seen by itself")]
 pub(crate) struct ViewSignals {
     /// The view has rendered a form with its errors.
     pub shows_errors: bool,
-    /// The view has left the customer a message of an error, and none of a success.
+    /// The view has queued an error message for the user, and no success message.
     pub reports_error: bool,
-    /// The view has written to the database, and not undone it.
+    /// The view has written to the database, and not rolled back.
     pub has_written: bool,
     /// The view has raised an exception, or its transaction can't commit.
     pub has_failed: bool,
@@ -66,19 +65,21 @@ pub(crate) struct ViewSignals {
     pub only_database: bool,
 }
 
-/// What a server does with a request that may have been executed. The head of `settlement.rs` says which server sets which.
+/// A server's policy for a request that may have been executed. `settlement.rs` lists which server
+/// sets which field.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct OnDoubt {
-    /// The table refuses the next attempt.
+    /// The table rejects the next attempt.
     pub at_most_once: bool,
-    /// The key refuses for its ttl if the application itself didn't answer.
+    /// The key is blocked for its TTL if the application itself didn't respond.
     pub holds_unanswered: bool,
-    /// A failure that the application has answered is repeated, although the table holds what was lost.
+    /// A failure response from the application allows another attempt, even if the table blocks
+    /// lost leads.
     pub repeats_failures: bool,
 }
 
 impl<'a> AppResponse<'a> {
-    /// One of which the server knows nothing more.
+    /// Creates a response without any additional observations.
     pub fn new(
         request: Option<&'a RequestSummary>,
         status: StatusCode,
@@ -93,14 +94,14 @@ impl<'a> AppResponse<'a> {
         find(self.headers, name)
     }
 
-    /// Its `Content-Type`, or an empty one.
+    /// Returns the `Content-Type`, or an empty slice.
     pub fn content_type(&self) -> &'a [u8] {
         self.header("content-type").unwrap_or_default()
     }
 }
 
-/// Whether a body of this type is a row of events. Its head is sent before the work is done, and says only that the work has
-/// begun.
+/// Returns whether this content type is an event stream. Its head is sent before the work is done,
+/// and only shows that the work has started.
 pub(crate) fn is_events(content_type: &[u8]) -> bool {
     const EVENTS: [&str; 6] = [
         "text/event-stream",

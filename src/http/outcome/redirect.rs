@@ -1,4 +1,5 @@
-//! Redirects that say that nothing was done: the same request is wanted elsewhere, or after a login.
+//! Recognises redirects that imply that nothing was executed, because they ask for the same request
+//! at another URL or after a login.
 
 use http::StatusCode;
 use percent_encoding::percent_decode;
@@ -7,18 +8,18 @@ use crate::http::request::RequestSummary;
 use crate::http::request::host::bare;
 use crate::http::rules::Rules;
 
-/// A `Location`, as far as it matters here. What it doesn't say is as in the request.
+/// A parsed `Location`. Missing parts are inherited from the request.
 struct Target<'t> {
     scheme: Option<&'t [u8]>,
     host: Option<&'t [u8]>,
-    /// `None`: it is relative to the request's.
+    /// `None` for a relative path.
     path: Option<&'t [u8]>,
     query: &'t [u8],
 }
 
 impl Rules {
-    /// Whether a redirect says that the request wasn't executed.
-    pub fn sends_away(
+    /// Returns whether a redirect implies that the request wasn't executed.
+    pub fn redirects_before_execution(
         &self,
         request: &RequestSummary,
         status: StatusCode,
@@ -28,7 +29,7 @@ impl Rules {
         match status.as_u16() {
             301 => self.is_same_elsewhere(request, &target),
             302 => {
-                // With another query, it is the page after the order.
+                // With another query, the target is a confirmation page.
                 target.query == request.query && self.is_same_elsewhere(request, &target)
                     || self.is_login(request, &target)
             }
@@ -37,10 +38,11 @@ impl Rules {
         }
     }
 
-    /// The same path of this service by https, at another of its hosts, or with another final slash.
+    /// Returns whether the target is the same path of this service, but with HTTPS, another of its
+    /// hosts, or another trailing slash.
     ///
-    /// A server behind a proxy may not know how it was asked. If it then leads to http, or to a host that only the proxy knows,
-    /// that is the page to show after an order.
+    /// A server behind a proxy may not know its public URL. If it redirects to HTTP or to an
+    /// internal host, the target is a confirmation page.
     fn is_same_elsewhere(&self, request: &RequestSummary, target: &Target<'_>) -> bool {
         let Some(path) = target.path.map(decoded) else { return false };
         let is_here = request.host.is_empty() || self.is_here(request, target);
@@ -58,7 +60,7 @@ impl Rules {
         target.host.is_none_or(|host| self.service_of(host) == self.service_of(&request.host))
     }
 
-    /// A login page of the same site, which leads back here.
+    /// Returns whether the target is a login page of the same site that leads back to this request.
     fn is_login(&self, request: &RequestSummary, target: &Target<'_>) -> bool {
         let Some(path) = target.path.map(decoded).filter(|_| self.is_here(request, target)) else {
             return false;
@@ -116,7 +118,8 @@ fn trimmed(path: &[u8]) -> &[u8] {
 mod tests {
     use super::*;
 
-    /// Catches an order that is taken again, since its page had a URL that only the server behind a proxy knows.
+    /// A confirmation page with an internal URL must not release the key, or the order would be
+    /// taken again.
     #[test]
     fn a_server_behind_a_proxy_shows_the_page_of_an_order() {
         let request = http::Request::post("/orders")
@@ -127,7 +130,7 @@ mod tests {
             .unwrap();
         let rules = Rules::default();
         let request = rules.receive(&request, "/orders", Some(b""), |it| rules.summarize(it));
-        for (location, is_away) in [
+        for (location, is_unexecuted) in [
             ("https://shop.example/orders", false),
             ("http://shop.example/orders", false),
             ("http://127.0.0.1:8000/orders", false),
@@ -136,8 +139,8 @@ mod tests {
             ("https://shop.example/orders/", true),
         ] {
             assert_eq!(
-                rules.sends_away(&request, StatusCode::FOUND, location.as_bytes()),
-                is_away,
+                rules.redirects_before_execution(&request, StatusCode::FOUND, location.as_bytes()),
+                is_unexecuted,
                 "{location}"
             );
         }

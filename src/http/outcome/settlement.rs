@@ -1,38 +1,42 @@
-//! What becomes of a key once the application has answered: what is stored, how the lead ends, and what a proxy in front hears.
+//! Decides how a key is settled after the application's response: what is stored, how the lead
+//! ends, and what a proxy in front is told.
 //!
-//! [`Rules::settlement`] decides it, as plain data and without I/O. `handle`, `handle_in`, the layer and the C ABI only carry it
-//! out, and so do all servers in other languages.
+//! [`Rules::settlement`] returns the decision as plain data, without I/O. `handle`, `handle_in`,
+//! the layer, the C ABI and the servers in other languages only carry it out.
 //!
-//! | [`Ending`] | after the verdict | callers that wait get | a later retry |
+//! | [`Ending`] | the request | followers get | a later retry |
 //! |-|-|-|-|
-//! | `Keep` | was executed | what a retry gets | gets the replay; 409 `response-not-kept` if the answer was too large or broke off |
-//! | `Free` | wasn't executed | the answer; in other processes only if the key has no earlier doubt and no checkpoint | is executed, also with another payload (but see below) |
-//! | `Abandon` | is in doubt | the answer, only in this process | is executed as the next attempt. With `at_most_once`, or a table that holds lost leads, it gets 409 `outcome-unknown` |
-//! | `HoldAsRefusal` | is in doubt | what a retry gets | gets 409 `outcome-unknown` for the ttl: that refusal is the record |
-//! | `FreeButBound` | is in doubt | the answer, only in this process | is executed, if it has the same payload |
+//! | `Keep` | was executed | the same as a retry | gets the replay, or 409 `response-not-kept` if the response was too large or truncated |
+//! | `Free` | wasn't executed | the response; in other processes only if the key has no earlier doubt and no checkpoint | is executed, even with another payload (but see below) |
+//! | `Abandon` | is in doubt | the response, in this process only | is executed as the next attempt. With `at_most_once`, or a table that blocks lost leads, it gets 409 `outcome-unknown` |
+//! | `HoldAsRefusal` | is in doubt | the same as a retry | gets 409 `outcome-unknown` for the TTL, because that rejection is stored as the response |
+//! | `FreeButBound` | is in doubt | the response, in this process only | is executed if it has the same payload |
 //!
-//! A caller that waits and gets no answer, also because that isn't whole, is like a retry. `Free` leaves the key as it was before this
-//! attempt. So after an earlier doubt or a checkpoint, the key stays with its payload: otherwise card B could pay what card A has paid.
+//! A follower that gets no response, for example because it is incomplete, is treated like a retry.
+//! `Free` restores the key's state from before this attempt. After an earlier doubt or a
+//! checkpoint, the key therefore stays bound to its payload. Otherwise card B could pay for an
+//! order that card A has already paid for.
 //!
-//! # What follows a doubt
+//! # Requests in doubt
 //!
-//! A doubt is *unanswered* if the application gave no answer of its own (a gateway's status, a success that broke off), or if
-//! `Onceflight-Keep` or `Executed` has a say in it. Any other is an *answered* failure, such as a plain 500.
+//! A doubt is *unanswered* if the application gave no response of its own (a gateway's status, or a
+//! truncated success), or if `Onceflight-Keep` or `Executed` is present. Any other is an *answered*
+//! failure, such as a plain 500.
 //!
-//! | the first server that fits | [`OnDoubt`] | unanswered | answered |
+//! | first matching server | [`OnDoubt`] | unanswered | answered |
 //! |-|-|-|-|
 //! | any with `at_most_once` | `at_most_once` | `Abandon` | `Abandon` |
-//! | the proxy by default. Its table holds lost leads | `holds_unanswered`, `repeats_failures` | `HoldAsRefusal` | `FreeButBound` |
+//! | the proxy by default, whose table blocks lost leads | `holds_unanswered`, `repeats_failures` | `HoldAsRefusal` | `FreeButBound` |
 //! | any other layer with `hold` | `holds_unanswered` | `HoldAsRefusal` | `Abandon` |
-//! | any other, also the proxy with `--take-over` | none | `Abandon` | `Abandon` |
+//! | any other, including the proxy with `--take-over` | none | `Abandon` | `Abandon` |
 //!
-//! Some doubts come without an answer, or end elsewhere:
+//! Some doubts arise without a response, or are resolved elsewhere:
 //!
-//! | | the key |
+//! | case | the key |
 //! |-|-|
-//! | the process dies; the handler of `handle` panics | is as after `Abandon`; after a death, once the lease has ended |
-//! | the layer's inner service returns an error or panics | is as after an unanswered doubt. `layers/execution.rs` has the exceptions |
-//! | `handle_in` | is mostly rolled back with the transaction: see its table |
+//! | the process crashes, or the handler of `handle` panics | is left as by `Abandon`; after a crash, once the lease has expired |
+//! | the layer's inner service returns an error or panics | is treated as an unanswered doubt, with the exceptions in `layers/execution.rs` |
+//! | `handle_in` | is usually rolled back with the transaction: see its table |
 
 use std::time::Duration;
 
@@ -48,17 +52,18 @@ use crate::http::record::{self, CLIENT, NOT_KEPT, TRAILER};
 use crate::http::request::{Recipient, RequestSummary};
 use crate::http::rules::{Keep, Rules};
 
-/// All that a server has to do with a lead.
+/// Instructions for settling a lead.
 pub(crate) struct Settlement {
     pub verdict: Verdict,
     ending: Ending,
-    /// The record's.
+    /// The status to store.
     pub status: i32,
-    /// What is stored, or shared with the callers that wait. `None`: the answer isn't whole.
+    /// The data to store or to share with the followers. It is `None` if the response is
+    /// incomplete.
     pub record: Option<Vec<u8>>,
-    /// The text of the lead's failure, if nobody knows the outcome. It has the words of the request's note.
+    /// The failure message for an unknown outcome. It has the same text as the request's note.
     failure: Option<String>,
-    /// The header `Onceflight-Keep` of the first response. `None`: it has none.
+    /// The value of `Onceflight-Keep` for the first response, if it gets one.
     pub for_proxy: Option<HeaderValue>,
 }
 
@@ -69,19 +74,21 @@ enum Ending {
     Free,
     Abandon,
     HoldAsRefusal,
-    /// A checkpoint with the answer's status binds the key to its payload. If that can't be stored, the lead is abandoned.
+    /// A checkpoint with the response's status binds the key to its payload. If that can't be
+    /// stored, the lead is abandoned.
     FreeButBound(StatusCode),
 }
 
 /// A lead in any table, or in a transaction.
 pub(crate) trait Settles {
-    /// After `TooLarge` it still leads.
+    /// Stores a response. The lead stays live after `TooLarge`.
     fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error>;
-    /// The callers that wait get `shared`, if there is one: mostly in other processes too, as the first table says.
+    /// Releases the key. The followers get `shared`, usually also in other processes: see the first
+    /// table.
     fn free(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error>;
-    /// Only the callers that wait in this process get `shared`.
+    /// Abandons the key. Only followers in this process get `shared`.
     fn abandon(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error>;
-    /// Tells operators what went wrong, unless the application has done so.
+    /// Sets the failure message for operators, unless the application has set one.
     fn explain(&mut self, _text: &str) {}
     /// Returns whether the checkpoint was stored. Only `Ending::FreeButBound` needs it.
     fn set_checkpoint(&mut self, _checkpoint: &[u8]) -> bool {
@@ -90,36 +97,37 @@ pub(crate) trait Settles {
 }
 
 impl Rules {
-    pub fn settlement(&self, answer: &AppResponse<'_>) -> Settlement {
-        let verdict = self.verdict(answer);
-        let ending = answer.ending(verdict.keep);
+    pub fn settlement(&self, response: &AppResponse<'_>) -> Settlement {
+        let verdict = self.verdict(response);
+        let ending = response.ending(verdict.keep);
         let (status, record) = match ending {
             Ending::HoldAsRefusal => {
                 (Problem::OutcomeUnknown.status(), Some(self.unknown_record()))
             }
-            _ => (answer.status, self.record(answer)),
+            _ => (response.status, self.record(response)),
         };
-        let in_doubt = answer.request.filter(|_| verdict.keep == Keep::MayHaveHappened);
+        let in_doubt = response.request.filter(|_| verdict.keep == Keep::MayHaveHappened);
         let failure = in_doubt.map(RequestSummary::to_string);
-        let is_from_proxy = answer.request.is_some_and(|request| request.recipient.is_proxy);
-        let said = if is_from_proxy { answer.for_proxy(verdict, ending) } else { None };
-        let for_proxy = said.and_then(Verdict::to_header);
+        let is_from_proxy = response.request.is_some_and(|request| request.recipient.is_proxy);
+        let reported = if is_from_proxy { response.for_proxy(verdict, ending) } else { None };
+        let for_proxy = reported.and_then(Verdict::to_header);
         Settlement { verdict, ending, status: status.as_u16().into(), record, failure, for_proxy }
     }
 
-    /// The data of an answer's record. `None`: the answer isn't whole.
-    pub fn record(&self, answer: &AppResponse<'_>) -> Option<Vec<u8>> {
-        let Content::Whole { body, trailers } = answer.content else { return None };
-        let client = answer.request.and_then(|request| request.client);
-        let mark = answer.header("set-cookie").and_then(|_| self.mark(client));
+    /// Encodes a response for its record. Returns `None` if it is incomplete.
+    pub fn record(&self, response: &AppResponse<'_>) -> Option<Vec<u8>> {
+        let Content::Whole { body, trailers } = response.content else { return None };
+        let client = response.request.and_then(|request| request.client);
+        let mark = response.header("set-cookie").and_then(|_| self.mark(client));
         let mark = mark.as_ref().map(|mark| (CLIENT.as_bytes(), mark.as_bytes()));
         let names: Vec<_> = trailers.iter().map(|it| [TRAILER.as_bytes(), it.0].concat()).collect();
         let trailers = names.iter().zip(trailers).map(|(name, &(_, value))| (&name[..], value));
-        let headers = answer.headers.iter().copied().filter(|(name, _)| !self.strips(name));
+        let headers = response.headers.iter().copied().filter(|(name, _)| !self.strips(name));
         Some(record::write(headers.chain(trailers).chain(mark), body))
     }
 
-    /// Headers that are of the connection or of the moment, and those that were chosen.
+    /// Returns whether a header is left out of the record, because it is specific to one connection
+    /// or transmission, or is configured in `strip`.
     fn strips(&self, name: &[u8]) -> bool {
         let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
         let ours = [
@@ -137,13 +145,14 @@ impl Rules {
         ours.into_iter().any(is) || self.strip.iter().any(|it| is(it.as_str()))
     }
 
-    /// What a record that sets cookies says of its client. `None`: that doesn't matter.
+    /// Returns the client mark for a record that sets cookies, or `None` if it needs none.
     fn mark(&self, client: Option<Fingerprint>) -> Option<String> {
         let matters = !self.strips(b"set-cookie") && !self.old_names;
         matters.then(|| client.map_or_else(|| "none".into(), |client| client.to_string()))
     }
 
-    /// The record of an execution with an unknown outcome. It is a whole refusal, so that older releases can replay it.
+    /// Returns the record for an unknown outcome. It is a complete rejection, so that older
+    /// releases can replay it.
     pub fn unknown_record(&self) -> Vec<u8> {
         let refusal = self.refusal(&Recipient::default(), &Problem::OutcomeUnknown);
         let mark = (KEEP.as_bytes(), &b"unknown"[..]);
@@ -163,22 +172,23 @@ impl AppResponse<'_> {
         }
     }
 
-    /// What a proxy of ours in front hears by `Onceflight-Keep`, since only the innermost server knows what became of the key.
-    /// If their options differ, the stricter one counts. The first row that applies:
+    /// Returns the `Onceflight-Keep` for a proxy in front, because only the innermost server knows
+    /// how the key was settled. If their options differ, the stricter one wins. The first matching
+    /// row applies:
     ///
-    /// | the request | the proxy hears | why |
+    /// | the request | the proxy gets | so that the proxy |
     /// |-|-|-|
-    /// | wasn't executed; or was, and the body isn't still to come | the verdict | it does the same with its key |
-    /// | is any other, and this server holds its doubt | `no` | it passes each retry on, and this server answers or refuses that |
-    /// | looks executed, and the body is still to come | what the application said, or nothing | it sees by itself how the body ends |
-    /// | is in doubt: unanswered, or the view has raised an exception | `unknown` | its own options decide |
-    /// | is an answered failure | nothing | it reads the status as this server does. `unknown` would make it hold the key |
+    /// | wasn't executed; or was, and the body isn't pending | the verdict | settles its key in the same way |
+    /// | is any other, and this server blocks keys in doubt | `no` | forwards each retry, which this server replays or rejects |
+    /// | appears executed, and the body is pending | the application's header, or nothing | observes the end of the body itself |
+    /// | is in doubt: unanswered, or the view has raised an exception | `unknown` | applies its own options |
+    /// | is an answered failure | nothing | classifies the status as this server does; `unknown` would make it block the key |
     fn for_proxy(&self, verdict: Verdict, ending: Ending) -> Option<Verdict> {
-        let is_held_here = self.on_doubt.at_most_once || ending == Ending::HoldAsRefusal;
+        let is_blocked_here = self.on_doubt.at_most_once || ending == Ending::HoldAsRefusal;
         match verdict.keep {
             Keep::NothingHappened => Some(verdict),
             Keep::Response if !matches!(self.content, Content::Begun) => Some(verdict),
-            _ if is_held_here => Some(Keep::NothingHappened.into()),
+            _ if is_blocked_here => Some(Keep::NothingHappened.into()),
             Keep::Response => self.by_header(),
             Keep::MayHaveHappened => {
                 (self.is_unanswered() || self.signals.has_failed).then_some(verdict)

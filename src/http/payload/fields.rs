@@ -1,4 +1,4 @@
-//! The fields of a form, and in which order they count.
+//! The fields of a form, and their canonical order.
 
 use std::borrow::Cow;
 use std::mem;
@@ -6,20 +6,21 @@ use std::ops::Range;
 
 use crate::fingerprint::Fingerprinter;
 
-/// A form with more fields counts by its bytes. Servers refuse fewer.
-pub(super) const MOST: usize = 10_000;
+/// Maximum number of fields. A larger form is compared by its bytes, and servers have lower limits
+/// anyway.
+pub(super) const MAX_FIELDS: usize = 10_000;
 
 pub(super) struct FormField<'b> {
     pub name: Cow<'b, [u8]>,
-    /// Of a part: its headers, with the name. `None`: it has none.
+    /// The headers of a multipart part, which include its name.
     pub headers: Option<Vec<u8>>,
     pub content: Cow<'b, [u8]>,
     pub is_file: bool,
 }
 
 impl FormField<'_> {
-    /// The list that the field belongs to: `item` for `item[]`, `item[0]` and `item[][count]`. Others are lists of
-    /// one name.
+    /// Returns the name of the field's list: `item` for `item[]`, `item[0]` and `item[][count]`.
+    /// Any other field's list has the field's own name.
     fn list(&self) -> &[u8] {
         let begins = |pair: &[u8]| matches!(pair, [b'[', b']' | b'0'..=b'9']);
         let end = self.name.windows(2).position(begins);
@@ -36,15 +37,15 @@ pub(super) fn write(to: &mut Fingerprinter, kind: &str, fields: &[FormField]) {
     }
 }
 
-/// Groups of fields, in an order that doesn't depend on theirs: by the name of a list in them.
+/// Returns groups of fields, sorted by the name of a list in each.
 ///
-/// The fields of one list keep their order, since servers read them in it. So do all that stand between them: with
-/// `article=5&gift=on&article=7`, the gift is article 5.
+/// The fields of a list keep their order, because servers read them in it. So do the fields between
+/// them: in `article=5&gift=on&article=7`, the gift is article 5.
 fn groups(fields: &[FormField]) -> impl Iterator<Item = Range<usize>> {
     let lists: Vec<_> = fields.iter().map(FormField::list).collect();
     let mut by_list: Vec<_> = (0..fields.len()).collect();
     by_list.sort_by_key(|&at| lists[at]);
-    // For each field, where the last one of its list stands, and then its group.
+    // For each field, this first holds the index of its list's last field, and later its group.
     let mut last = vec![0; fields.len()];
     for same in by_list.chunk_by(|&a, &b| lists[a] == lists[b]) {
         for &at in same {
@@ -61,6 +62,6 @@ fn groups(fields: &[FormField]) -> impl Iterator<Item = Range<usize>> {
             (start, end) = (at + 1, at + 1);
         }
     }
-    // A group is taken once. What is left of it is empty.
+    // Each group is yielded once, and is empty for its later fields.
     by_list.into_iter().map(move |at| mem::take(&mut groups[last[at]]))
 }

@@ -1,14 +1,14 @@
-//! Forms: `application/x-www-form-urlencoded`, and the parts of `multipart/form-data`.
+//! Parses `application/x-www-form-urlencoded` and `multipart/form-data` forms.
 
 use std::borrow::Cow;
 
-use super::fields::{FormField, MOST};
+use super::fields::{FormField, MAX_FIELDS};
 use super::left_out::LeftOut;
 
-/// The fields of an encoded form. `None`: it has what no form has, or too many fields.
+/// Parses a URL-encoded form. Returns `None` if it has invalid characters or too many fields.
 pub(super) fn encoded<'b>(body: &'b [u8], left_out: &LeftOut<'_>) -> Option<Vec<FormField<'b>>> {
-    // `curl -d` and some libraries call anything a form. In JSON, XML and text, `+` and `%41` are themselves.
-    // Every byte is looked at, since that is quicker than to stop at the first.
+    // `curl -d` and some libraries label anything as a form, but `+` and `%41` must not be decoded
+    // in JSON, XML or text. The check doesn't short-circuit, because scanning every byte is faster.
     #[allow(clippy::needless_bitwise_bool)]
     let is_forms = |&byte: &u8| {
         let others = [b'"', b'<', b'>', b'\\', b'^', b'`', b'{', b'|', b'}', b';'];
@@ -29,7 +29,7 @@ pub(super) fn encoded<'b>(body: &'b [u8], left_out: &LeftOut<'_>) -> Option<Vec<
         if !left_out.field(&field.name) {
             fields.push(field);
         }
-        if fields.len() > MOST {
+        if fields.len() > MAX_FIELDS {
             return None;
         }
     }
@@ -52,14 +52,14 @@ fn decoded(text: &str) -> Cow<'_, [u8]> {
     decoded.into()
 }
 
-/// The byte that two hexadecimal digits are, and what stands behind them.
+/// Decodes two leading hexadecimal digits, and returns the byte and the rest.
 fn coded(text: &[u8]) -> Option<(u8, &[u8])> {
     let digit = |at: usize| char::from(*text.get(at)?).to_digit(16);
     let byte = u8::try_from(digit(0)? << 4 | digit(1)?).ok()?;
     Some((byte, &text[2..]))
 }
 
-/// Text with line feeds. Browsers send a carriage return before each, and scripts don't.
+/// Converts CRLF to LF, because browsers send the former and scripts the latter.
 fn lines(text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
     if !text.contains(&b'\r') {
         return text;
@@ -73,9 +73,9 @@ fn lines(text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
     lines.into()
 }
 
-/// The fields that parts are. `None`: one of them isn't a field, or there are too many.
+/// Parses multipart parts as fields. Returns `None` if one isn't a field, or there are too many.
 pub(super) fn parts<'b>(parts: &[&'b [u8]], left_out: &LeftOut<'_>) -> Option<Vec<FormField<'b>>> {
-    if parts.len() > MOST {
+    if parts.len() > MAX_FIELDS {
         return None;
     }
     let fields = parts.iter().map(|part| field(part));
@@ -91,28 +91,28 @@ fn field(part: &[u8]) -> Option<FormField<'_>> {
     let disposition = headers.iter().find(|(name, _)| name == b"content-disposition")?.1;
     let is_file = ["filename", "filename*"].iter().any(|it| parameter(disposition, it).is_some());
     let content = Cow::Borrowed(&part[end + 4..]);
-    let mut told = Vec::with_capacity(end);
+    let mut header_lines = Vec::with_capacity(end);
     for (name, value) in &headers {
-        for piece in [name, &b":"[..], value, b"\n"] {
-            told.extend_from_slice(piece);
+        for fragment in [name, &b":"[..], value, b"\n"] {
+            header_lines.extend_from_slice(fragment);
         }
     }
     Some(FormField {
         name: Cow::Borrowed(parameter(disposition, "name")?),
-        // A part with a type is no text that somebody has typed.
+        // A part with its own headers isn't typed text, so its line endings are preserved.
         content: if is_file || headers.len() > 1 { content } else { lines(content) },
-        headers: Some(told),
+        headers: Some(header_lines),
         is_file,
     })
 }
 
-/// The name of a header, in lower case, and its value.
+/// Splits a header line into its lower-case name and its value.
 fn header(line: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let colon = line.iter().position(|&byte| byte == b':')?;
     Some((line[..colon].to_ascii_lowercase(), line[colon + 1..].trim_ascii()))
 }
 
-/// A parameter of a header's value, as it stands between its quotes.
+/// Returns a parameter of a header value without its quotes. Escapes aren't decoded.
 pub(super) fn parameter<'v>(value: &'v [u8], wanted: &str) -> Option<&'v [u8]> {
     let mut is_quoted = false;
     let mut is_escaped = false;

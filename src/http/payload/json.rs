@@ -1,72 +1,74 @@
-//! JSON by value: a text that is the same for all the ways to write one value.
+//! Canonical JSON: one text for all serializations of a value.
 //!
-//! It is the shortest JSON text, with the members of each object sorted by name. `docs/design/fingerprint.md` defines it.
+//! It is the shortest JSON text, with each object's members sorted by name.
+//! `docs/design/fingerprint.md` defines it.
 //!
-//! Nearly all of a usual body already stands as in that text. So the reader only notes where such pieces begin and
-//! end, and writes itself what a client has written in another way. It orders members by linking their pieces. Each
-//! byte is copied once, however deep it stands, and nothing is recursive.
+//! Most of a typical body is already canonical, so the parser only records the bounds of such
+//! segments, and rewrites the rest. It sorts members by relinking their segments. Each byte is
+//! copied once at any depth, and there is no recursion.
 
 use std::io::Write;
 use std::iter;
 
-/// Arrays and objects may stand in one another this deep. Most servers refuse less.
-const DEPTH: usize = 1000;
+/// Maximum nesting depth. Most servers have a lower limit.
+const MAX_DEPTH: usize = 1000;
 
-/// Places have 32 bits, also behind the end of the body.
-const LONGEST: usize = 1 << 30;
+/// Maximum body length. Offsets have 32 bits, and also address the rewritten bytes after the body.
+const MAX_LEN: usize = 1 << 30;
 
-/// A number is written out if that takes no more zeros than this.
-const ZEROS: usize = 9;
+/// Maximum number of padding zeros for writing a number without an exponent.
+const MAX_ZEROS: usize = 9;
 
-/// `None`: it isn't JSON, has a name twice in one object, or is nested too deep.
+/// Returns the canonical text, or `None` if the input is invalid, has a duplicate member name, or
+/// is nested too deeply.
 pub(super) fn text(body: &str) -> Option<Vec<u8>> {
-    if body.len() > LONGEST {
+    if body.len() > MAX_LEN {
         return None;
     }
     let mut reader = Reader {
         body: body.as_bytes(),
         at: 0,
         from: 0,
-        own: Vec::new(),
-        pieces: Vec::with_capacity(body.len() / 16),
+        rewritten: Vec::new(),
+        segments: Vec::with_capacity(body.len() / 16),
         cut: 0,
         members: Vec::with_capacity(32),
     };
     reader.read()?;
-    reader.note(reader.at);
-    Some(joined(reader.body, &reader.own, &reader.pieces))
+    reader.record(reader.at);
+    Some(joined(reader.body, &reader.rewritten, &reader.segments))
 }
 
 struct Reader<'b> {
     body: &'b [u8],
-    /// What comes next.
+    /// The offset of the next byte.
     at: usize,
-    /// Where the piece begins that isn't noted yet.
+    /// The start of the segment that isn't recorded yet.
     from: usize,
-    /// What had to be written anew. Its places follow on those of the body.
-    own: Vec<u8>,
-    pieces: Vec<Piece>,
-    /// How many of the pieces can't become longer.
+    /// The rewritten bytes. Their offsets continue after the end of the body.
+    rewritten: Vec<u8>,
+    segments: Vec<Segment>,
+    /// The number of segments that can no longer be extended.
     cut: usize,
-    /// Of the objects that are open. Those of the innermost stand last.
+    /// The members of the open objects, innermost last.
     members: Vec<Member>,
 }
 
 #[derive(Clone, Copy)]
-struct Piece {
+struct Segment {
     start: u32,
     end: u32,
-    /// The piece that follows in the text.
+    /// The index of the next segment in the output.
     next: u32,
-    /// A comma follows.
+    /// Whether a comma follows.
     comma: bool,
 }
 
 struct Member {
-    /// The first bytes of the name, which tell most names apart.
+    /// The first bytes of the name, which decide most comparisons.
     head: u64,
     name: (u32, u32),
-    /// Its pieces.
+    /// The index of the member's first segment.
     first: u32,
     last: u32,
 }
@@ -74,9 +76,9 @@ struct Member {
 impl Reader<'_> {
     #[inline(always)]
     fn read(&mut self) -> Option<()> {
-        /// An array is open, and not an object.
+        /// Marks an open array, as opposed to an object.
         const ARRAY: u32 = u32::MAX;
-        // The arrays and objects that are open; of an object, the place of its first member.
+        // The stack of open containers. An object's entry is the index of its first member.
         let mut outer = Vec::with_capacity(16);
         let mut open = None;
         loop {
@@ -90,7 +92,7 @@ impl Reader<'_> {
                         b'"' => {
                             outer.push(open);
                             open = Some(first);
-                            if outer.len() > DEPTH {
+                            if outer.len() > MAX_DEPTH {
                                 return None;
                             }
                             self.name()?;
@@ -104,7 +106,7 @@ impl Reader<'_> {
                     if self.peek()? != b']' {
                         outer.push(open);
                         open = Some(ARRAY);
-                        if outer.len() > DEPTH {
+                        if outer.len() > MAX_DEPTH {
                             return None;
                         }
                         continue;
@@ -136,7 +138,7 @@ impl Reader<'_> {
                         self.cut(self.at - 1);
                         self.from = self.at - 1;
                         let members = &mut self.members[first as usize..];
-                        sort(self.body, &self.own, members, &mut self.pieces)?;
+                        sort(self.body, &self.rewritten, members, &mut self.segments)?;
                         self.members.truncate(first as usize);
                     }
                     _ => return None,
@@ -146,14 +148,14 @@ impl Reader<'_> {
         }
     }
 
-    /// The next byte that isn't white space. What stands before white space ends a piece.
+    /// Returns the next byte that isn't whitespace. Whitespace ends the current segment.
     #[inline(always)]
     fn peek(&mut self) -> Option<u8> {
         let byte = *self.body.get(self.at)?;
         if byte > b' ' {
             return Some(byte);
         }
-        self.note(self.at);
+        self.record(self.at);
         let is_white = |byte: &&u8| matches!(byte, b' ' | b'\n' | b'\r' | b'\t');
         self.at += self.body[self.at..].iter().take_while(is_white).count();
         self.from = self.at;
@@ -167,43 +169,44 @@ impl Reader<'_> {
         Some(byte)
     }
 
-    /// Notes what stands from the last piece to here.
+    /// Records the bytes from the end of the last segment up to `end`.
     #[inline(always)]
-    fn note(&mut self, end: usize) {
+    fn record(&mut self, end: usize) {
         if self.from == end {
             return;
         }
-        if self.pieces.len() == self.cut {
-            self.piece(self.from, end);
+        if self.segments.len() == self.cut {
+            self.segment(self.from, end);
         } else {
-            // Between white space, pieces may be as short as a comma. They are copied, and together are one.
-            let start = self.own.len();
-            self.own.extend_from_slice(&self.body[self.from..end]);
-            self.note_own(start);
+            // Segments between whitespace may be as short as a comma, so they are copied and
+            // merged.
+            let start = self.rewritten.len();
+            self.rewritten.extend_from_slice(&self.body[self.from..end]);
+            self.record_rewritten(start);
         }
     }
 
-    /// Notes what was written anew from `start` on.
+    /// Records the rewritten bytes from `start` on.
     #[inline(always)]
-    fn note_own(&mut self, start: usize) {
-        let (start, end) = (self.body.len() + start, self.body.len() + self.own.len());
-        match self.pieces[self.cut..].last_mut() {
+    fn record_rewritten(&mut self, start: usize) {
+        let (start, end) = (self.body.len() + start, self.body.len() + self.rewritten.len());
+        match self.segments[self.cut..].last_mut() {
             Some(last) if last.end == u32(start) => last.end = u32(end),
-            _ => self.piece(start, end),
+            _ => self.segment(start, end),
         }
     }
 
     #[inline(always)]
-    fn piece(&mut self, start: usize, end: usize) {
-        let next = u32(self.pieces.len() + 1);
-        self.pieces.push(Piece { start: u32(start), end: u32(end), next, comma: false });
+    fn segment(&mut self, start: usize, end: usize) {
+        let next = u32(self.segments.len() + 1);
+        self.segments.push(Segment { start: u32(start), end: u32(end), next, comma: false });
     }
 
-    /// Ends a piece where a member begins or ends.
+    /// Ends a segment at the start or end of a member.
     #[inline(always)]
     fn cut(&mut self, end: usize) {
-        self.note(end);
-        self.cut = self.pieces.len();
+        self.record(end);
+        self.cut = self.segments.len();
     }
 
     #[inline(always)]
@@ -213,7 +216,7 @@ impl Reader<'_> {
         is_next.then_some(())
     }
 
-    /// Reads a member up to its value. Its first quote was read.
+    /// Reads a member's name and colon, after its opening quote.
     #[inline(always)]
     fn name(&mut self) -> Option<()> {
         self.cut(self.at - 1);
@@ -224,12 +227,12 @@ impl Reader<'_> {
             return None;
         }
         let (start, end) = (u32(start), u32(end));
-        let head = head(name_from(self.body, &self.own, start), end - start);
+        let head = head(name_from(self.body, &self.rewritten, start), end - start);
         self.members.push(Member { head, name: (start, end), first, last: 0 });
         Some(())
     }
 
-    /// Reads a string behind its first quote. Returns where its content stands.
+    /// Reads a string after its opening quote. Returns the offsets of its content.
     #[inline(always)]
     fn string(&mut self) -> Option<(usize, usize)> {
         let start = self.at;
@@ -248,15 +251,15 @@ impl Reader<'_> {
                 _ => return None,
             }
         }
-        self.note(start - 1);
-        let from = self.own.len();
-        self.at = rewrite_string(self.body, start, &mut self.own)?;
-        self.note_own(from);
+        self.record(start - 1);
+        let from = self.rewritten.len();
+        self.at = rewrite_string(self.body, start, &mut self.rewritten)?;
+        self.record_rewritten(from);
         self.from = self.at;
-        Some((self.body.len() + from + 1, self.body.len() + self.own.len() - 1))
+        Some((self.body.len() + from + 1, self.body.len() + self.rewritten.len() - 1))
     }
 
-    /// Reads a number behind its first character.
+    /// Reads a number after its first character.
     #[inline(always)]
     fn number(&mut self, first: u8) -> Option<()> {
         let start = self.at - 1;
@@ -277,16 +280,16 @@ impl Reader<'_> {
             [] => whole.iter().rev().take_while(is_zero).count(),
             _ => 0,
         };
-        let is_shortest = zeros <= ZEROS
+        let is_shortest = zeros <= MAX_ZEROS
             && !fraction.ends_with(b"0")
             && (first != b'-' || whole != b"0" || !fraction.is_empty());
         if is_shortest && !matches!(self.body.get(self.at), Some(b'e' | b'E')) {
             return Some(());
         }
-        self.note(start);
-        let from = self.own.len();
-        self.at = rewrite_number(self.body, start, &mut self.own)?;
-        self.note_own(from);
+        self.record(start);
+        let from = self.rewritten.len();
+        self.at = rewrite_number(self.body, start, &mut self.rewritten)?;
+        self.record_rewritten(from);
         self.from = self.at;
         Some(())
     }
@@ -301,72 +304,83 @@ impl Reader<'_> {
     }
 }
 
-/// Puts the members of an object in order. `None`: two have one name.
-fn sort(body: &[u8], own: &[u8], members: &mut [Member], pieces: &mut [Piece]) -> Option<()> {
+/// Sorts an object's members. Returns `None` if two have the same name.
+fn sort(
+    body: &[u8],
+    rewritten: &[u8],
+    members: &mut [Member],
+    segments: &mut [Segment],
+) -> Option<()> {
     let order = |a: &Member, b: &Member| {
-        let name = |it: &Member| bytes(body, own, it.name.0, it.name.1);
+        let name = |it: &Member| bytes(body, rewritten, it.name.0, it.name.1);
         a.head.cmp(&b.head).then_with(|| name(a).cmp(name(b)))
     };
     // Each member ends where the next one begins.
     let before = members[0].first as usize - 1;
-    let behind = u32(pieces.len());
-    let mut end = behind;
+    let after = u32(segments.len());
+    let mut end = after;
     for member in members.iter_mut().rev() {
         member.last = end - 1;
         end = member.first;
     }
     members.sort_unstable_by(order);
-    pieces[before].next = members[0].first;
+    segments[before].next = members[0].first;
     for pair in members.windows(2) {
         if order(&pair[0], &pair[1]).is_eq() {
             return None;
         }
-        let last = &mut pieces[pair[0].last as usize];
+        let last = &mut segments[pair[0].last as usize];
         (last.next, last.comma) = (pair[1].first, true);
     }
-    pieces[members[members.len() - 1].last as usize].next = behind;
+    segments[members[members.len() - 1].last as usize].next = after;
     Some(())
 }
 
-fn joined(body: &[u8], own: &[u8], pieces: &[Piece]) -> Vec<u8> {
+fn joined(body: &[u8], rewritten: &[u8], segments: &[Segment]) -> Vec<u8> {
     const SHORT: usize = 32;
-    let mut text = vec![0; body.len() + own.len() + SHORT];
+    let mut text = vec![0; body.len() + rewritten.len() + SHORT];
     let (mut end, mut next) = (0, 0);
-    while let Some(piece) = pieces.get(next as usize) {
-        let (from, length) = (piece.start as usize, (piece.end - piece.start) as usize);
-        // Most pieces are short, and a copy of a constant length is a few instructions.
+    while let Some(segment) = segments.get(next as usize) {
+        let (from, length) = (segment.start as usize, (segment.end - segment.start) as usize);
+        // Most segments are short, and a fixed-length copy takes only a few instructions.
         let short = body.get(from..).and_then(|from| from.first_chunk::<SHORT>());
         match (short, text[end..].first_chunk_mut::<SHORT>()) {
             (Some(from), Some(to)) if length <= SHORT => *to = *from,
-            _ => text[end..end + length].copy_from_slice(bytes(body, own, piece.start, piece.end)),
+            _ => text[end..end + length].copy_from_slice(bytes(
+                body,
+                rewritten,
+                segment.start,
+                segment.end,
+            )),
         }
         end += length;
         text[end] = b',';
-        end += usize::from(piece.comma);
-        next = piece.next;
+        end += usize::from(segment.comma);
+        next = segment.next;
     }
     text.truncate(end);
     text
 }
 
-#[allow(clippy::cast_possible_truncation)] // LONGEST
-fn u32(place: usize) -> u32 {
-    place as u32
+// `MAX_LEN` keeps all offsets within 32 bits.
+#[allow(clippy::cast_possible_truncation)]
+fn u32(offset: usize) -> u32 {
+    offset as u32
 }
 
 #[inline]
-fn bytes<'a>(body: &'a [u8], own: &'a [u8], start: u32, end: u32) -> &'a [u8] {
+fn bytes<'a>(body: &'a [u8], rewritten: &'a [u8], start: u32, end: u32) -> &'a [u8] {
     let (start, end) = (start as usize, end as usize);
     match start.checked_sub(body.len()) {
-        Some(start) => &own[start..end - body.len()],
+        Some(start) => &rewritten[start..end - body.len()],
         None => &body[start..end],
     }
 }
 
-/// How many bytes stand before the next quote, backslash or control character.
+/// Returns the number of bytes before the next quote, backslash or control character.
 fn plain(bytes: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 255;
-    // The lowest bit that is left is right: a borrow only reaches bytes above one that was found.
+    // The lowest set bit is exact, because a borrow only affects bytes above a match.
     let below = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word;
     let mut at = 0;
     while let Some(chunk) = bytes[at..].first_chunk::<8>() {
@@ -383,14 +397,14 @@ fn plain(bytes: &[u8]) -> usize {
     at + bytes[at..].iter().position(ends).unwrap_or(bytes.len() - at)
 }
 
-/// What stands from the beginning of a name on.
+/// Returns the bytes from the start of a name on.
 #[inline(always)]
-fn name_from<'a>(body: &'a [u8], own: &'a [u8], start: u32) -> &'a [u8] {
+fn name_from<'a>(body: &'a [u8], rewritten: &'a [u8], start: u32) -> &'a [u8] {
     let start = start as usize;
-    body.get(start..).unwrap_or_else(|| &own[start - body.len()..])
+    body.get(start..).unwrap_or_else(|| &rewritten[start - body.len()..])
 }
 
-/// The first eight bytes of a name of this length, as a number that has the order of names.
+/// Returns the first eight bytes of a name of this length, as a number that sorts like the name.
 #[inline(always)]
 fn head(from: &[u8], length: u32) -> u64 {
     let bytes = from.first_chunk().copied().unwrap_or_else(|| {
@@ -405,15 +419,16 @@ fn head(from: &[u8], length: u32) -> u64 {
     }
 }
 
-/// Writes a string in the shortest way, from what stands behind its first quote. Returns the place behind it.
+/// Writes the shortest form of the string whose content begins at `start`. Returns the offset after
+/// it.
 #[cold]
 fn rewrite_string(body: &[u8], start: usize, to: &mut Vec<u8>) -> Option<usize> {
     let mut rest = &body[start..];
     to.push(b'"');
     loop {
-        let (same, behind) = rest.split_at(plain(rest));
+        let (same, after) = rest.split_at(plain(rest));
         to.extend_from_slice(same);
-        rest = match behind {
+        rest = match after {
             [b'"', rest @ ..] => {
                 to.push(b'"');
                 return Some(body.len() - rest.len());
@@ -436,7 +451,7 @@ fn rewrite_string(body: &[u8], start: usize, to: &mut Vec<u8>) -> Option<usize> 
     }
 }
 
-/// Reads what stands behind `\u`. A character beyond the first 65536 is written as two units.
+/// Decodes the escape that follows `\u`, including a surrogate pair.
 fn unicode(text: &[u8]) -> Option<(char, &[u8])> {
     let unit = |text: &[u8]| {
         let digits = text.first_chunk::<4>()?;
@@ -469,8 +484,8 @@ fn write_char(to: &mut Vec<u8>, char: char) {
     to.extend_from_slice(&[b'\\', code as u8]);
 }
 
-/// Writes a number in the one way that its value has. Returns the place behind it. `None`: its power of ten has more
-/// than 18 digits.
+/// Writes the canonical form of a number. Returns the offset after it, or `None` if its exponent
+/// has more than 18 digits.
 #[cold]
 fn rewrite_number(body: &[u8], start: usize, to: &mut Vec<u8>) -> Option<usize> {
     let digits_of = |text: &[u8]| text.iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -480,15 +495,15 @@ fn rewrite_number(body: &[u8], start: usize, to: &mut Vec<u8>) -> Option<usize> 
     };
     let (whole, mut rest) = rest.split_at(digits_of(rest));
     let mut fraction: &[u8] = b"";
-    if let [b'.', behind @ ..] = rest {
-        (fraction, rest) = behind.split_at(digits_of(behind));
+    if let [b'.', after @ ..] = rest {
+        (fraction, rest) = after.split_at(digits_of(after));
     }
     let mut power = 0;
-    if let [b'e' | b'E', behind @ ..] = rest {
-        let sign = usize::from(matches!(behind, [b'+' | b'-', ..]));
-        let end = sign + digits_of(&behind[sign..]);
-        power = str::from_utf8(&behind[..end]).ok().filter(|it| it.len() <= 18)?.parse().ok()?;
-        rest = &behind[end..];
+    if let [b'e' | b'E', after @ ..] = rest {
+        let sign = usize::from(matches!(after, [b'+' | b'-', ..]));
+        let end = sign + digits_of(&after[sign..]);
+        power = str::from_utf8(&after[..end]).ok().filter(|it| it.len() <= 18)?.parse().ok()?;
+        rest = &after[end..];
     }
     if is_negative {
         to.push(b'-');
@@ -499,7 +514,8 @@ fn rewrite_number(body: &[u8], start: usize, to: &mut Vec<u8>) -> Option<usize> 
     let zeros = to[start..].iter().take_while(|&&digit| digit == b'0').count();
     to.drain(start..start + zeros);
     if to.len() == start {
-        to.truncate(start - usize::from(is_negative)); // there is one zero, without a sign
+        // Zero has no sign.
+        to.truncate(start - usize::from(is_negative));
         to.push(b'0');
     } else {
         write_point(to, start, power + signed(whole.len()) - signed(zeros));
@@ -507,22 +523,23 @@ fn rewrite_number(body: &[u8], start: usize, to: &mut Vec<u8>) -> Option<usize> 
     Some(body.len() - rest.len())
 }
 
-/// Finishes a number whose digits were written from `start` on: it is 0.DIGITS × 10^`point`.
+/// Finishes a number whose digits were written from `start` on. Its value is 0.DIGITS × 10^`point`.
 fn write_point(to: &mut Vec<u8>, start: usize, point: i64) {
     while to.ends_with(b"0") {
         to.pop();
     }
     let digits = to.len() - start;
     let power = point - signed(digits);
-    let zeros = |count: i64| usize::try_from(count).ok().filter(|&count| count <= ZEROS);
-    if let Some(behind) = zeros(power) {
-        to.resize(to.len() + behind, b'0');
+    let zeros = |count: i64| usize::try_from(count).ok().filter(|&count| count <= MAX_ZEROS);
+    if let Some(after) = zeros(power) {
+        to.resize(to.len() + after, b'0');
     } else if let Some(before) = zeros(-point) {
         to.splice(start..start, b"0.".iter().copied().chain(iter::repeat_n(b'0', before)));
     } else if (1..signed(digits)).contains(&point) {
         to.insert(start + usize::try_from(point).unwrap_or(digits), b'.');
     } else {
-        let _ = write!(to, "e{power}"); // a vector takes all
+        // Writing to a vector can't fail.
+        let _ = write!(to, "e{power}");
     }
 }
 

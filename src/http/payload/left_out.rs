@@ -1,13 +1,15 @@
-//! What doesn't count in a payload, because a retry has it anew.
+//! The fields that are left out of a fingerprint because they change on a retry.
 //!
-//! Stored fingerprints depend on these lists. Only two of a form's meaning are tried: by today's lists, and by [`FIRST`] alone. So a
-//! new entry in [`WORDS`] or [`OTHERS`] turns a retry into a 422 across the upgrade, if its form has that field and another one
-//! that only today's lists leave out. To add one, have `legacy/names.rs` try the lists before it, too.
+//! Stored fingerprints depend on these lists. Only two canonical forms are tried: with the current
+//! lists, and with [`ORIGINAL_TOKENS`] alone. A new entry in [`WORDS`] or [`OTHERS`] therefore
+//! turns a retry across the upgrade into a 422, if its form has that field and another one that
+//! only the current lists leave out. To add an entry, make `legacy/names.rs` also try the previous
+//! lists.
 
 use std::cell::Cell;
 
 /// The tokens that all releases leave out of forms.
-const FIRST: [&str; 9] = [
+const ORIGINAL_TOKENS: [&str; 9] = [
     "csrfmiddlewaretoken",
     "csrf_token",
     "authenticity_token",
@@ -19,11 +21,11 @@ const FIRST: [&str; 9] = [
     "_wpnonce",
 ];
 
-/// A field with one of these in its name, in any case, guards a form against forgery or robots.
-/// `token` and `nonce` aren't among them: a card that a payment service has taken is called so, too.
+/// Substrings that identify a CSRF or CAPTCHA field, in any case. `token` and `nonce` aren't
+/// listed, because payment services use them for cards.
 const WORDS: [&str; 5] = ["csrf", "xsrf", "captcha", "antiforgery", "wpnonce"];
 
-/// Tokens whose names don't say so.
+/// Tokens whose names contain none of [`WORDS`].
 const OTHERS: [&str; 17] = [
     "cf-turnstile-response",              // Cloudflare
     "altcha",                             // ALTCHA
@@ -44,9 +46,9 @@ const OTHERS: [&str; 17] = [
     "woocommerce-pay-nonce",              // WooCommerce
 ];
 
-/// Decides for one payload, and notes whether earlier releases would have decided otherwise.
+/// Filters one payload, and records whether earlier releases would have filtered it differently.
 pub(crate) struct LeftOut<'r> {
-    /// The server's own names. `None`: decide as earlier releases did.
+    /// The server's additional names, or `None` to filter as earlier releases did.
     chosen: Option<&'r [String]>,
     has_more: Cell<bool>,
 }
@@ -56,21 +58,21 @@ impl<'r> LeftOut<'r> {
         Self { chosen: Some(chosen), has_more: Cell::new(false) }
     }
 
-    pub fn as_at_first() -> Self {
+    pub fn legacy() -> Self {
         Self { chosen: None, has_more: Cell::new(false) }
     }
 
-    /// Whether it has left out something that is in the fingerprints of earlier releases.
+    /// Returns whether a field was left out that earlier releases included.
     pub fn has_more(&self) -> bool {
         self.has_more.get()
     }
 
-    /// Whether a form's field of that name is left out.
+    /// Returns whether the form field with this name is left out.
     pub(super) fn field(&self, whole: &[u8]) -> bool {
-        // Some frameworks write it into a group, as `order[_token]`.
+        // Some frameworks nest the token in a group, as in `order[_token]`.
         let inner = whole.strip_suffix(b"]").and_then(|name| name.rsplit(|&it| it == b'[').next());
         let name = inner.unwrap_or(whole);
-        if FIRST.iter().any(|it| it.as_bytes() == name) {
+        if ORIGINAL_TOKENS.iter().any(|it| it.as_bytes() == name) {
             return true;
         }
         let Some(chosen) = self.chosen else { return false };
@@ -84,7 +86,7 @@ impl<'r> LeftOut<'r> {
         )
     }
 
-    /// A canonical JSON text without the members that don't count.
+    /// Removes the ignored members from canonical JSON.
     pub(super) fn members(&self, text: Vec<u8>) -> Vec<u8> {
         let Some(chosen) = self.chosen else { return text };
         let hashed = crate::http::call::depth_of_hashed_query(&text);
@@ -103,37 +105,38 @@ impl<'r> LeftOut<'r> {
     }
 }
 
-/// `text` is valid JSON without white space. `is_left_out` gets a member's name, and how many objects and arrays it stands in.
+/// Removes members from valid JSON without whitespace. `is_left_out` receives a member's name and
+/// nesting depth.
 fn without(text: &[u8], is_left_out: impl Fn(&[u8], usize) -> bool) -> Vec<u8> {
-    let mut kept = Vec::with_capacity(text.len());
+    let mut output = Vec::with_capacity(text.len());
     let (mut rest, mut depth) = (text, 0);
     // The depth of the member that is being skipped.
     let mut skipped = None;
     while let Some(&first) = rest.first() {
-        let (token, behind) = rest.split_at(if first == b'"' { string_len(rest) } else { 1 });
-        rest = behind;
+        let (token, after) = rest.split_at(if first == b'"' { string_len(rest) } else { 1 });
+        rest = after;
         if skipped == Some(depth) && matches!(first, b',' | b'}') {
             skipped = None;
         }
         match first {
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth -= 1,
-            b'"' if skipped.is_none() && behind.starts_with(b":") => {
+            b'"' if skipped.is_none() && after.starts_with(b":") => {
                 skipped = is_left_out(&token[1..token.len() - 1], depth).then_some(depth);
                 if skipped.is_some() {
-                    kept.pop_if(|last| *last == b',');
+                    output.pop_if(|last| *last == b',');
                 }
             }
             _ => {}
         }
-        if skipped.is_none() && !(first == b',' && kept.ends_with(b"{")) {
-            kept.extend_from_slice(token);
+        if skipped.is_none() && !(first == b',' && output.ends_with(b"{")) {
+            output.extend_from_slice(token);
         }
     }
-    kept
+    output
 }
 
-/// Of the string that a text begins with, with its quotes.
+/// Returns the length of the string at the start of `text`, including its quotes.
 fn string_len(text: &[u8]) -> usize {
     let mut at = 1;
     while at < text.len() && text[at] != b'"' {
@@ -159,11 +162,11 @@ mod tests {
             let left_out = LeftOut::with(&chosen);
             assert_eq!(left_out.members(text.into()), rest.as_bytes(), "{text}");
             assert_eq!(left_out.has_more(), text != rest);
-            assert_eq!(LeftOut::as_at_first().members(text.into()), text.as_bytes());
+            assert_eq!(LeftOut::legacy().members(text.into()), text.as_bytes());
         }
     }
 
-    /// Another card is another payment.
+    /// A different card token means a different payment.
     #[test]
     fn what_only_looks_like_a_token_counts() {
         for name in ["stripeToken", "payment_method_nonce", "token", "card[token]", "reviewState"] {

@@ -1,16 +1,8 @@
-//! What a request's body means. A retry is the same request if it means the same, also with other bytes.
+//! Computes the canonical form of a request body, so that a retry matches even if it is serialized
+//! differently.
 //!
-//! | file | what it reads |
-//! |-|-|
-//! | `unpack.rs` | bodies with a `Content-Encoding` |
-//! | `json.rs` | JSON |
-//! | `form.rs` | forms, as URLs are encoded and as `multipart/form-data` |
-//! | `multipart.rs` | the parts of a multipart body |
-//! | `fields.rs` | the order of their fields |
-//! | `left_out.rs` | fields and members that don't count |
-//!
-//! Stores keep what is written here, so a change has to keep a way to write what earlier releases wrote (`legacy/names.rs`).
-//! `docs/design/fingerprint.md` defines it.
+//! The resulting fingerprints are stored, so any change must keep a way to compute those of earlier
+//! releases (`legacy/names.rs`). `docs/design/fingerprint.md` defines the format.
 
 mod fields;
 mod form;
@@ -29,32 +21,33 @@ pub(super) use unpack::unpack;
 use super::headers::essence;
 use crate::fingerprint::Fingerprinter;
 
-/// Adds what a body means to a fingerprint, as its last fields. Two bodies add the same if they mean the same, and
-/// otherwise not.
+/// Adds a body's canonical form to a fingerprint, as its last fields. Two bodies add the same
+/// fields exactly if they are equivalent.
 ///
-/// A body that says nothing more than its bytes adds these alone, as one field. All others add a name of their kind
-/// first. A body that is longer than `most` once it is unpacked counts by its bytes.
+/// An opaque body adds only its bytes, as one field. Any other first adds the name of its format. A
+/// body that exceeds `max_len` after decompression is compared by its compressed bytes.
 pub(crate) fn write(
     to: &mut Fingerprinter,
     content_type: &[u8],
     content_encoding: &[u8],
     body: &[u8],
-    most: usize,
+    max_len: usize,
     left_out: &LeftOut<'_>,
 ) {
     let content_encoding = content_encoding.trim_ascii();
-    let Some(body) = unpack(content_encoding, body, most) else {
+    let Some(body) = unpack(content_encoding, body, max_len) else {
         to.field("packed").field(content_encoding.to_ascii_lowercase()).field(body);
         return;
     };
-    if write_meaning(to, content_type, &body, left_out).is_none() {
+    if write_canonical(to, content_type, &body, left_out).is_none() {
         to.field(body);
     }
 }
 
-/// The content of a form's first field of that name. `None`: it has none, or is no form.
+/// Returns the content of a form's first field with this name, or `None` if there is none or the
+/// body isn't a form.
 pub(super) fn field<'b>(content_type: &[u8], body: &'b [u8], name: &str) -> Option<Cow<'b, [u8]>> {
-    let all = LeftOut::as_at_first();
+    let all = LeftOut::legacy();
     let may_have = || memchr::memmem::find(body, name.as_bytes()).is_some();
     let fields = match Kind::of(content_type) {
         Kind::Form if may_have() => form::encoded(body, &all),
@@ -66,8 +59,8 @@ pub(super) fn field<'b>(content_type: &[u8], body: &'b [u8], name: &str) -> Opti
     fields?.into_iter().find(|field| *field.name == *name.as_bytes()).map(|field| field.content)
 }
 
-/// `None`: the body says nothing more than its bytes, and nothing was added.
-fn write_meaning(
+/// Adds the canonical form of a structured body. Returns `None` and adds nothing for an opaque one.
+fn write_canonical(
     to: &mut Fingerprinter,
     content_type: &[u8],
     body: &[u8],
@@ -76,11 +69,11 @@ fn write_meaning(
     let mut write_json = |json| _ = to.field("json").field(left_out.members(json));
     match Kind::of(content_type) {
         Kind::Json => write_json(json::text(&text(content_type, body)?)?),
-        Kind::Text => write_json(untold_json(content_type, body)?),
+        Kind::Text => write_json(undeclared_json(content_type, body)?),
         Kind::Form => match form::encoded(body, left_out) {
             Some(fields) => fields::write(to, "form", &fields),
-            // `curl -d` and some libraries call any text a form.
-            None => write_json(untold_json(content_type, body)?),
+            // `curl -d` and some libraries label any text as a form.
+            None => write_json(undeclared_json(content_type, body)?),
         },
         Kind::FormData => {
             let parts = multipart::parts(content_type, body)?;
@@ -100,7 +93,7 @@ enum Kind {
     Form,
     FormData,
     Multipart,
-    /// Or none is told.
+    /// Plain text, or no declared type.
     Text,
     Other,
 }
@@ -120,19 +113,20 @@ impl Kind {
     }
 }
 
-/// Without what stands before the first part and behind the last one, which nobody reads.
+/// Returns the parts without the preamble and epilogue, which servers ignore.
 fn inner<'p, 'b>(parts: &'p [&'b [u8]]) -> &'p [&'b [u8]] {
     &parts[1..parts.len() - 1]
 }
 
-/// JSON that isn't called so. Only objects and arrays are taken for it: as text, `1.10` isn't `1.1`.
-fn untold_json(content_type: &[u8], body: &[u8]) -> Option<Vec<u8>> {
+/// Canonicalizes JSON that isn't declared as such. Only objects and arrays qualify, because `1.10`
+/// and `1.1` differ as text.
+fn undeclared_json(content_type: &[u8], body: &[u8]) -> Option<Vec<u8>> {
     let text = text(content_type, body)?;
     let is_json = text.trim_ascii_start().starts_with(['{', '[']);
     is_json.then(|| json::text(&text)).flatten()
 }
 
-/// A body as text, in UTF-8 or UTF-16. `None`: it is in another encoding, or broken.
+/// Decodes a UTF-8 or UTF-16 body. Returns `None` for another encoding or invalid data.
 fn text<'b>(content_type: &[u8], body: &'b [u8]) -> Option<Cow<'b, str>> {
     let utf16 = |units: &[u8], unit: fn([u8; 2]) -> u16| {
         let (units, rest) = units.as_chunks();
@@ -142,7 +136,8 @@ fn text<'b>(content_type: &[u8], body: &'b [u8]) -> Option<Cow<'b, str>> {
     match body {
         [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes),
         [0xfe, 0xff, units @ ..] => utf16(units, u16::from_be_bytes),
-        // Without a mark: JSON begins with a character below 128.
+        // Without a byte order mark, the zero byte of JSON's first ASCII character reveals the
+        // order.
         [1..=255, 0, ..] => utf16(body, u16::from_le_bytes),
         [0, 1..=255, ..] => utf16(body, u16::from_be_bytes),
         _ => {

@@ -1,46 +1,46 @@
-//! Multipart bodies by their parts. A client draws a new boundary whenever it sends the same parts, so the bytes
-//! of a repeated upload differ from those of the first.
+//! Splits multipart bodies into their parts. Clients generate a new boundary for each transmission,
+//! so the bytes of a repeated upload differ.
 
-/// The parts, each with its headers, between what stands before the first and behind the last one. `None`: it is
-/// no multipart body, or not a whole one.
+/// Returns the preamble, each part with its headers, and the epilogue. Returns `None` unless the
+/// body is a complete multipart body.
 pub fn parts<'b>(content_type: &[u8], body: &'b [u8]) -> Option<Vec<&'b [u8]>> {
     let boundary = boundary(str::from_utf8(content_type).ok()?)?;
     let delimiter = [b"--", boundary.as_bytes()].concat();
     let mut parts = Vec::new();
-    // The first delimiter may stand at the very beginning, without a line end before it.
-    let at_once = body.strip_prefix(&*delimiter).filter(|behind| ends_delimiter(behind));
-    let mut found = at_once.map(|behind| (&body[..0], behind)).or_else(|| split(body, &delimiter));
-    while let Some((part, behind)) = found {
+    // The first delimiter needs no preceding line break.
+    let at_once = body.strip_prefix(&*delimiter).filter(|after| ends_delimiter(after));
+    let mut found = at_once.map(|after| (&body[..0], after)).or_else(|| split(body, &delimiter));
+    while let Some((part, after)) = found {
         parts.push(part);
-        if let Some(epilogue) = behind.strip_prefix(b"--") {
+        if let Some(epilogue) = after.strip_prefix(b"--") {
             parts.push(epilogue);
             return Some(parts);
         }
-        found = split(line_end(behind)?, &delimiter);
+        found = split(line_end(after)?, &delimiter);
     }
     None
 }
 
-/// What stands before and behind the next delimiter and the line end before it.
+/// Splits `bytes` around the next delimiter and its preceding line break.
 fn split<'b>(bytes: &'b [u8], delimiter: &[u8]) -> Option<(&'b [u8], &'b [u8])> {
     memchr::memchr_iter(b'\r', bytes).find_map(|at| {
-        let behind = bytes[at + 1..].strip_prefix(b"\n")?.strip_prefix(delimiter)?;
-        ends_delimiter(behind).then(|| (&bytes[..at], behind))
+        let after = bytes[at + 1..].strip_prefix(b"\n")?.strip_prefix(delimiter)?;
+        ends_delimiter(after).then(|| (&bytes[..at], after))
     })
 }
 
-/// Whether the delimiter ends before these bytes: another boundary may begin like this one.
-fn ends_delimiter(behind: &[u8]) -> bool {
-    behind.starts_with(b"--") || line_end(behind).is_some()
+/// Returns whether these bytes end a delimiter. Another boundary may have this one as its prefix.
+fn ends_delimiter(after: &[u8]) -> bool {
+    after.starts_with(b"--") || line_end(after).is_some()
 }
 
-/// What stands behind the end of a delimiter's line, which may have blanks.
+/// Skips optional whitespace and the line break after a delimiter.
 fn line_end(bytes: &[u8]) -> Option<&[u8]> {
     let blanks = bytes.iter().take_while(|byte| matches!(byte, b' ' | b'\t')).count();
     bytes[blanks..].strip_prefix(b"\r\n")
 }
 
-/// Of a `Content-Type`. No boundary has a semicolon.
+/// Returns the boundary in a `Content-Type`. A boundary never contains a semicolon.
 fn boundary(content_type: &str) -> Option<&str> {
     let mut fields = content_type.split(';').map(str::trim);
     let kind = fields.next()?.get(..10)?;

@@ -1,7 +1,9 @@
-//! Step 3: what a client gets whose request isn't executed. It is plain data, which each server sends in its own way.
+//! Step 3: builds the response to a request that isn't executed. It is plain data, which each
+//! server sends in its own way.
 //!
-//! A *replay* is the answer in the key's record, without the headers that were for another client or origin. A *refusal* tells of a
-//! [`Problem`]: as a document, as a status of gRPC, or as a page for people (`page.rs`).
+//! A *replay* is the stored response, without the headers that were meant for another client or
+//! origin. A *rejection* reports a [`Problem`] as a document, a gRPC status, or an HTML page
+//! (`page.rs`).
 
 mod page;
 
@@ -18,22 +20,23 @@ use super::request::{Format, Recipient};
 use super::rules::Rules;
 use crate::fingerprint::Fingerprint;
 
-/// Names a refusal's problem, for scripts that get a page.
+/// The header with a rejection's problem name, for scripts that receive a page.
 const PROBLEM: &str = "Onceflight-Problem";
 
-/// What `grpc-message` has to escape.
+/// The characters that `grpc-message` must escape.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 pub(crate) struct Reply<'k> {
     pub status: StatusCode,
     headers: Vec<(&'k [u8], Cow<'k, [u8]>)>,
     pub body: Cow<'k, [u8]>,
-    /// `None`: it is a replay.
+    /// `None` for a replay.
     pub problem: Option<Problem>,
 }
 
 impl Rules {
-    /// The reply to a request whose key has this record. `client`: see `request/cookies.rs`.
+    /// Returns the reply to a request whose key has this record. `request/cookies.rs` explains
+    /// `client`.
     pub fn replay<'k>(
         &self,
         to: &Recipient,
@@ -45,7 +48,7 @@ impl Rules {
             Ok(stored) if stored.is_undecided() => {
                 return self.refusal(to, &Problem::OutcomeUnknown);
             }
-            // A copy has no mark of its reader.
+            // A copy has no reader mark, so it can't be released to any caller.
             Ok(stored) if stored.is_copy() => return self.refusal(to, &Problem::CarriedOut),
             Ok(stored) => stored,
             Err(problem) => return self.refusal(to, &problem),
@@ -70,14 +73,14 @@ impl Rules {
             problem: None,
         };
         reply.add(REPLAYED, "true");
-        // The proxy asks again: this server decides how much longer the answer stays.
+        // The proxy must not store the replay, because this server decides when it expires.
         if to.is_proxy {
             reply.add(KEEP, "no");
         }
         reply
     }
 
-    /// A problem document (RFC 9457), a page for people, or a status of gRPC.
+    /// Returns a rejection: a problem document (RFC 9457), an HTML page, or a gRPC status.
     pub fn refusal(&self, to: &Recipient, problem: &Problem) -> Reply<'static> {
         let mut reply = Reply {
             status: problem.status(),
@@ -96,14 +99,14 @@ impl Rules {
             reply.body = self.body(problem, to.format).into_bytes().into();
         }
         if problem.is_temporary() {
-            // Rounded up, so that nobody tries earlier.
+            // The delay is rounded up, so that no client retries too early.
             let after = self.retry_after;
             let seconds = after.as_secs().saturating_add(u64::from(after.subsec_nanos() > 0));
             reply.add("Retry-After", seconds.max(1).to_string());
         }
         reply.add(PROBLEM, problem.name());
-        // A refusal is no outcome to keep. But the proxy would take the Retry-After of a failed commit for "nothing happened",
-        // and the request may have had no key here.
+        // A rejection must not be stored. After a failed commit, however, the proxy would read
+        // `Retry-After` as "nothing happened", and the request may have had no key here.
         if to.is_proxy {
             let is_unknown = matches!(problem, Problem::CommitFailed | Problem::NoResponse(_));
             reply.add(KEEP, if is_unknown { "unknown" } else { "no" });
@@ -114,12 +117,13 @@ impl Rules {
         reply
     }
 
-    /// The status that the first client gets for an answer.
+    /// Returns the status of the first response.
     pub fn first_status(&self, method: &Method, status: StatusCode) -> StatusCode {
         self.successes(method, status).map_or(status, |(first, _)| first)
     }
 
-    /// A PUT or DELETE creates nothing anew when it is repeated, so its own status is right both times.
+    /// Returns the configured success statuses if they apply. PUT and DELETE are idempotent, so
+    /// they keep their own status.
     fn successes(&self, method: &Method, status: StatusCode) -> Option<(StatusCode, StatusCode)> {
         let creates = matches!(*method, Method::POST | Method::PATCH);
         self.successes.filter(|_| creates && status.is_success())
@@ -137,7 +141,7 @@ impl Rules {
 }
 
 impl Reply<'_> {
-    /// Leaves out what no header can have.
+    /// Adds a header, unless it is invalid.
     fn add(&mut self, name: &'static str, value: impl Into<Vec<u8>>) {
         let value = value.into();
         if is_field((name.as_bytes(), &value)) {
@@ -149,7 +153,7 @@ impl Reply<'_> {
         self.headers.iter().map(|(name, value)| (*name, &**value))
     }
 
-    /// The problem of a refusal is in its extensions.
+    /// Converts the reply. A rejection has its problem in the extensions.
     pub fn into_response(self) -> Response<Vec<u8>> {
         let headers = to_map(self.fields());
         let mut response = Response::new(self.body.into_owned());
@@ -168,13 +172,13 @@ mod tests {
     use super::*;
     use crate::http::headers::status;
 
-    /// The table of [`Problem`], row by row; names are stable.
+    /// Checks each row of the table of [`Problem`], whose names are stable.
     #[test]
-    fn what_a_client_is_told() {
+    fn rejections_match_the_problem_table() {
         let rules = Rules { docs: Some("https://example.org/keys".into()), ..Rules::default() };
         let not_kept = Problem::ResponseNotKept(status(202));
         let too_large = Problem::RequestTooLarge { len: 2, most: 1 };
-        for (problem, code, name, passes) in [
+        for (problem, code, name, is_temporary) in [
             (Problem::KeyMissing, 400, "key-missing", false),
             (Problem::KeyInvalid("a \"reason\""), 400, "key-invalid", false),
             (Problem::RequestIncomplete, 400, "request-incomplete", false),
@@ -192,13 +196,13 @@ mod tests {
             (Problem::RecordCorrupt, 500, "record-corrupt", false),
             (Problem::NoResponse(status(502)), 502, "no-response", false),
         ] {
-            let told = rules.refusal(&Recipient::default(), &problem).into_response();
-            assert_eq!(told.status(), code);
-            assert_eq!(told.headers()[CONTENT_TYPE], "application/problem+json");
-            assert_eq!(told.headers().contains_key(RETRY_AFTER), passes, "{name}");
-            assert_eq!(told.headers()["onceflight-problem"], name);
-            assert_eq!(told.headers()[LINK], "<https://example.org/keys>; rel=\"help\"");
-            let body: serde_json::Value = serde_json::from_slice(told.body()).unwrap();
+            let reply = rules.refusal(&Recipient::default(), &problem).into_response();
+            assert_eq!(reply.status(), code);
+            assert_eq!(reply.headers()[CONTENT_TYPE], "application/problem+json");
+            assert_eq!(reply.headers().contains_key(RETRY_AFTER), is_temporary, "{name}");
+            assert_eq!(reply.headers()["onceflight-problem"], name);
+            assert_eq!(reply.headers()[LINK], "<https://example.org/keys>; rel=\"help\"");
+            let body: serde_json::Value = serde_json::from_slice(reply.body()).unwrap();
             assert_eq!(body["type"], format!("urn:onceflight:problem:{name}"));
             assert_eq!(body["status"], code);
             assert_eq!(body["title"], problem.title());
@@ -208,9 +212,9 @@ mod tests {
     }
 
     #[test]
-    fn what_cant_be_a_header_is_left_out() {
+    fn invalid_header_values_are_omitted() {
         let rules = Rules { docs: Some("a\nb".into()), ..Rules::default() };
-        let told = rules.refusal(&Recipient::default(), &Problem::KeyMissing);
-        assert!(told.fields().all(|(name, _)| name != b"Link"));
+        let reply = rules.refusal(&Recipient::default(), &Problem::KeyMissing);
+        assert!(reply.fields().all(|(name, _)| name != b"Link"));
     }
 }

@@ -1,14 +1,17 @@
-//! Refusals as pages for people: what happened, whether they have paid, and what to do.
+//! Rejections as HTML pages, which tell users what happened, whether they were charged, and what to
+//! do.
 
 use crate::http::problem::Problem;
 
-/// The page, unless the server has one of its own. Both have the parts of a [`Notice`] in braces.
+/// The default template. Templates refer to the fields of a [`Notice`] in braces.
 const PAGE: &str = include_str!("page.html");
 
-/// Where an adapter may put a form that asks for the answer again. Only it knows the request's fields.
+/// The marker at which an adapter may insert a form that resubmits the request. Only the adapter
+/// knows the request's fields.
 const FORM: &str = "<!-- form -->";
 
-/// What a customer reads, who knows nothing of keys. The texts have no character that HTML would read as its own.
+/// The texts for a user who doesn't know about keys. They contain no character that needs HTML
+/// escaping.
 struct Notice {
     title: &'static str,
     payment: &'static str,
@@ -16,7 +19,7 @@ struct Notice {
 }
 
 const NOT_CHARGED: &str = "You haven’t been charged.";
-/// Nobody has looked whether an earlier request was executed.
+/// The text for cases in which the server hasn't checked for an earlier execution.
 const NOT_THIS_TIME: &str =
     "You haven’t been charged this time. If you have sent this before, you may have been.";
 const MAY_BE_CHARGED: &str = "You may have been charged.";
@@ -89,7 +92,7 @@ impl Problem {
         Notice { title, payment, advice }
     }
 
-    /// The page for this problem, by the server's template if it has one.
+    /// Renders the page for this problem, with the server's template if it has one.
     pub(super) fn page(&self, template: Option<&str>) -> String {
         let notice = self.notice();
         let status = self.status().as_u16().to_string();
@@ -118,7 +121,7 @@ fn size(bytes: usize) -> String {
 pub(super) mod tests {
     use super::*;
 
-    /// A customer whose money may have gone mustn't read that it hasn't, and the other way round.
+    /// Checks that the page and the document agree on whether the user may have been charged.
     pub fn agrees_with_the_document(problem: &Problem) {
         let (page, notice) = (problem.page(None), problem.notice());
         for text in [notice.title, notice.payment, &notice.advice] {
@@ -131,7 +134,8 @@ pub(super) mod tests {
         }
     }
 
-    /// Catches a customer who has paid, clicks again while the store is away, and reads that no money has gone.
+    /// A user who has paid, and clicks again during a store outage, must not read that nothing was
+    /// charged.
     #[test]
     fn a_page_promises_nothing_about_earlier_clicks_that_nobody_has_looked_up() {
         for problem in [Problem::Unavailable, Problem::Overloaded, Problem::RequestIncomplete] {

@@ -1,7 +1,7 @@
-//! Who gets a page: those who like HTML better than JSON, as browsers say when they load a page or send a form. Programs say
-//! `*/*`, or that they want JSON, and get the problem document.
+//! Chooses the format of a rejection. Clients that prefer HTML to JSON, as browsers do for pages
+//! and forms, get a page. Programs accept `*/*` or JSON, and get a problem document.
 
-/// What a refusal is sent as.
+/// The format of a rejection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Format {
     /// A problem document.
@@ -18,25 +18,26 @@ impl Format {
         }
     }
 
-    /// By the header `Accept`.
+    /// Chooses the format from an `Accept` header.
     pub fn preferred(accept: &[u8]) -> Self {
         let Ok(accept) = str::from_utf8(accept) else { return Self::Document };
         let [page, json, problem] =
             [("text", "html"), ("application", "json"), ("application", "problem+json")]
-                .map(|(kind, subtype)| liking(accept, kind, subtype));
+                .map(|(kind, subtype)| preference(accept, kind, subtype));
         if page.0 > 0 && page > json.max(problem) { Self::Page } else { Self::Document }
     }
 }
 
-/// How much a client likes a type: the weight in thousandths, and how closely a range has named the type.
-type Liking = (u16, u8);
+/// A client's preference for a media type: its weight in thousandths, and the specificity of the
+/// matching range.
+type Preference = (u16, u8);
 
-/// The closest range decides (RFC 9110, 12.5.1).
-fn liking(accept: &str, kind: &str, subtype: &str) -> Liking {
+/// Returns the preference for a media type. The most specific range applies (RFC 9110, 12.5.1).
+fn preference(accept: &str, kind: &str, subtype: &str) -> Preference {
     let ranges = accept.split(',').filter_map(|range| {
         let mut parts = range.split(';').map(str::trim);
         let (its_kind, its_subtype) = parts.next()?.split_once('/')?;
-        let closeness = match (its_kind, its_subtype) {
+        let specificity = match (its_kind, its_subtype) {
             ("*", "*") => 0,
             (its, "*") if its.eq_ignore_ascii_case(kind) => 1,
             (its, sub) if its.eq_ignore_ascii_case(kind) && sub.eq_ignore_ascii_case(subtype) => 2,
@@ -46,12 +47,12 @@ fn liking(accept: &str, kind: &str, subtype: &str) -> Liking {
             let (name, value) = part.split_once('=')?;
             name.trim().eq_ignore_ascii_case("q").then(|| thousandths(value.trim()))
         });
-        Some((closeness, weight.unwrap_or(1000)))
+        Some((specificity, weight.unwrap_or(1000)))
     });
-    ranges.max().map_or((0, 0), |(closeness, weight)| (weight, closeness))
+    ranges.max().map_or((0, 0), |(specificity, weight)| (weight, specificity))
 }
 
-/// A weight such as `0.8`. One that can't be read says nothing, so it counts like none.
+/// Parses a weight such as `0.8`. An invalid one is treated as absent.
 fn thousandths(weight: &str) -> u16 {
     match weight.split_once('.').unwrap_or((weight, "")) {
         ("0", decimals) => {

@@ -1,22 +1,23 @@
-//! Which client sent a request, by its cookies: a `Set-Cookie` that was kept is for no other. The principal wouldn't do: guests have
-//! none, and a late retry mustn't log a caller in again.
+//! Identifies a client by its cookies, so that a stored `Set-Cookie` is replayed to no other. The
+//! principal isn't enough: guests have none, and a late retry must not log a caller in again.
 
 use crate::fingerprint::Fingerprint;
 
-/// Cookies of analytics and advertising, which say nothing about a session, and nothing about what somebody has agreed to. Those that end
-/// with `*` are beginnings.
+/// Analytics and advertising cookies, which carry neither a session nor consent. A trailing `*`
+/// matches any suffix.
 const ANALYTICS: [&str; 25] = [
     "_ga", "_ga_*", "_gid", "_gat", "_gat_*", "_gcl_*", "_gac_*", "__utm*", "_fbp", "_fbc",
     "_pk_*", "_hj*", "_clck", "_clsk", "_uet*", "_tt_*", "_ttp", "_pin_*", "_scid*", "_rdt_*",
     "_li_*", "__hstc", "__hssc", "__hssrc", "ajs_*",
 ];
 
-/// Whether a cookie of that name says nothing about a session. Rails calls the sessions of a program `ga` `_ga_session`.
+/// Returns whether a cookie is only for analytics. `_ga_session` isn't: it is the session of a
+/// Rails application named `ga`.
 pub(crate) fn is_analytics(name: &str) -> bool {
     is_one_of(name, &ANALYTICS) && !name.ends_with("_session")
 }
 
-/// Whether a name is one of these, or begins with one that ends in `*`.
+/// Returns whether a name matches one of `names`, in which a trailing `*` matches any suffix.
 pub(crate) fn is_one_of(name: &str, names: &[impl AsRef<str>]) -> bool {
     names.iter().any(|known| match known.as_ref().strip_suffix('*') {
         Some(beginning) => name.starts_with(beginning),
@@ -24,17 +25,18 @@ pub(crate) fn is_one_of(name: &str, names: &[impl AsRef<str>]) -> bool {
     })
 }
 
-/// The client with these cookies, as one `Cookie` header has them. `None`: it has none that tells it from others.
+/// Identifies a client by its `Cookie` header. Returns `None` if no cookie distinguishes it from
+/// others.
 pub(crate) fn client(secret: &[u8; 16], cookies: &[u8]) -> Option<Fingerprint> {
     let pairs = cookies.split(|&byte| byte == b';').map(<[u8]>::trim_ascii);
-    let mut telling: Vec<&[u8]> = pairs.filter(|pair| tells(pair)).collect();
-    telling.sort_unstable();
-    telling.dedup();
-    (!telling.is_empty())
-        .then(|| Fingerprint::keyed(secret, [&b"client"[..]].into_iter().chain(telling)))
+    let mut identifying: Vec<&[u8]> = pairs.filter(|pair| identifies_client(pair)).collect();
+    identifying.sort_unstable();
+    identifying.dedup();
+    (!identifying.is_empty())
+        .then(|| Fingerprint::keyed(secret, [&b"client"[..]].into_iter().chain(identifying)))
 }
 
-fn tells(pair: &[u8]) -> bool {
+fn identifies_client(pair: &[u8]) -> bool {
     let name = pair.split(|&byte| byte == b'=').next().unwrap_or_default();
     !pair.is_empty() && !str::from_utf8(name).is_ok_and(is_analytics)
 }

@@ -1,10 +1,11 @@
-//! Which hosts are one service. A retry may come by another spelling, an alias, or the address of another machine.
+//! Maps hosts to services. A retry may use another spelling, an alias, or another machine's
+//! address.
 
 use std::net::IpAddr;
 
 use crate::http::rules::Rules;
 
-/// What is longer is no name that DNS has.
+/// Maximum length of a DNS name.
 pub(crate) const MAX_HOST_LEN: usize = 253;
 
 impl Rules {
@@ -13,12 +14,12 @@ impl Rules {
         self.aliases.extend(hosts.into_iter().map(|it| name(&bare(it.as_ref().as_bytes()))));
     }
 
-    /// One name for all hosts of a service. It is empty if the host doesn't count: an address names a machine, and a retry may
-    /// come to another one.
+    /// Returns the name that all hosts of a service share. It is empty if the host is ignored. An
+    /// IP address is ignored, because a retry may reach another machine.
     pub fn service_of(&self, host: &[u8]) -> Vec<u8> {
         let host = bare(host);
         let host = host.strip_prefix(b"www.").unwrap_or(&host);
-        if is_machine(host) || self.aliases.iter().any(|alias| alias == b"*") {
+        if is_address(host) || self.aliases.iter().any(|alias| alias == b"*") {
             return Vec::new();
         }
         let alias = self.aliases.first().filter(|_| self.aliases.iter().any(|it| it == host));
@@ -26,14 +27,14 @@ impl Rules {
     }
 }
 
-fn is_machine(host: &[u8]) -> bool {
+fn is_address(host: &[u8]) -> bool {
     let Ok(host) = str::from_utf8(host) else { return false };
     let name = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
     let name = if host.parse::<IpAddr>().is_ok() { host } else { name.map_or(host, |it| it.0) };
     name == "localhost" || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
-/// A host in lower case, without what needn't be said: the usual port, and the dot at the end.
+/// Returns a host in lower case, without a default port or trailing dot.
 pub(crate) fn bare(host: &[u8]) -> Vec<u8> {
     let host = first(host);
     let host = &host[..host.len().min(MAX_HOST_LEN)];
@@ -41,7 +42,8 @@ pub(crate) fn bare(host: &[u8]) -> Vec<u8> {
     name.strip_suffix(b".").unwrap_or(name).to_vec()
 }
 
-/// Each proxy on the way may have added its own; the first one was written by the client.
+/// Returns the first entry of a forwarded header, in lower case. It describes the client's request,
+/// and proxies append their own.
 pub(super) fn first(forwarded: &[u8]) -> Vec<u8> {
     let first = forwarded.split(|&byte| byte == b',').next().unwrap_or_default();
     first.trim_ascii().to_ascii_lowercase()

@@ -1,24 +1,25 @@
-//! The `Idempotency-Key` header: a String of RFC 8941, or, unless keys are strict, a bare token.
+//! Parses the `Idempotency-Key` header: an RFC 8941 String or, unless keys are strict, a bare
+//! token.
 
 use http::HeaderMap;
 
 use crate::http::problem::Problem;
 
 const HEADER: &str = "idempotency-key";
-/// Many clients and frameworks say it so.
+/// The alternative name that many clients and frameworks use.
 const X_HEADER: &str = "x-idempotency-key";
-/// In characters, unquoted.
+/// Maximum length of an unquoted key, in characters.
 pub(crate) const MAX_LEN: usize = 255;
 
 const SEVERAL: &str = "There is more than one Idempotency-Key";
 
-/// Whether a header of that name has the key.
+/// Returns whether a header with this name carries the key.
 #[cfg_attr(not(feature = "tower"), allow(dead_code))]
 pub(crate) fn is_header(name: &str) -> bool {
     [HEADER, X_HEADER].iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// The key of a request, unquoted. One that can't be used is a problem, never ignored.
+/// Returns a request's unquoted key. An invalid key is an error, and is never ignored.
 pub(crate) fn of(headers: &HeaderMap, strict: bool) -> Result<Option<String>, Problem> {
     let mut values = headers.get_all(HEADER).iter();
     let mut others = headers.get_all(X_HEADER).iter();
@@ -30,7 +31,7 @@ pub(crate) fn of(headers: &HeaderMap, strict: bool) -> Result<Option<String>, Pr
     read(value.as_bytes(), strict).map(Some)
 }
 
-/// The key in a header's value.
+/// Parses and validates a header value.
 pub(crate) fn read(value: &[u8], strict: bool) -> Result<String, Problem> {
     let key = parse(value.trim_ascii(), strict).map_err(Problem::KeyInvalid)?;
     match key.len() {
@@ -48,7 +49,8 @@ fn parse(value: &[u8], strict: bool) -> Result<String, &'static str> {
     }
 }
 
-/// RFC 8941, section 4.2.5, from behind the first quote on. Parameters aren't taken: none is defined.
+/// Parses a String after its opening quote (RFC 8941, section 4.2.5). Parameters are rejected,
+/// because none is defined.
 fn unquote(quoted: &[u8]) -> Result<String, &'static str> {
     let mut key = String::new();
     let mut bytes = quoted.iter();
@@ -95,19 +97,21 @@ mod tests {
     use super::*;
     use crate::fingerprint::Fingerprint;
 
-    /// What is taken is printable, and is what was meant: quoted anew, it is the same key. No byte
-    /// sequence is anything else than a key or a refusal.
+    /// Every input is either rejected, or gives a printable key that round-trips through quoting.
     #[test]
-    fn whatever_is_sent() {
-        const PIECES: [&[u8]; 12] =
+    fn arbitrary_input_is_rejected_or_round_trips() {
+        const FRAGMENTS: [&[u8]; 12] =
             [b"\"", b"\"", b"\"", b"\\", b"\\\"", b"a", b" ", b",", b"\t", b"\x7f", b"\xff", b"0"];
         let mut taken = 0;
         for number in 0..20_000_u32 {
-            let drawn = Fingerprint::of([number.to_le_bytes()]);
-            let (len, choices) = drawn.as_bytes().split_at(1);
+            let random = Fingerprint::of([number.to_le_bytes()]);
+            let (len, choices) = random.as_bytes().split_at(1);
             let chosen = &choices[..usize::from(len[0] % 10)];
-            let value: Vec<u8> =
-                chosen.iter().flat_map(|&byte| PIECES[usize::from(byte) % 12]).copied().collect();
+            let value: Vec<u8> = chosen
+                .iter()
+                .flat_map(|&byte| FRAGMENTS[usize::from(byte) % 12])
+                .copied()
+                .collect();
             let (strict, lenient) = (parse(&value, true).ok(), parse(&value, false).ok());
             assert!(strict.is_none() || strict == lenient, "{value:?}");
             let Some(key) = lenient else { continue };

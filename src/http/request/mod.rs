@@ -1,11 +1,4 @@
-//! Step 1: a request as plain data, whatever server received it.
-//!
-//! | file | what it reads |
-//! |-|-|
-//! | `key.rs` | the `Idempotency-Key` |
-//! | `host.rs` | which service was asked |
-//! | `cookies.rs` | which client asks |
-//! | `recipient.rs`, `accept.rs` | in which form the client wants replies |
+//! Step 1: converts a request from any server into plain data.
 
 mod accept;
 pub(crate) mod cookies;
@@ -33,14 +26,14 @@ use crate::fingerprint::Fingerprint;
 /// A request as a server has received it.
 pub(crate) struct ReceivedRequest<'a> {
     pub method: &'a str,
-    /// Of the client's URL, as far as the server knows it. `None`: the server doesn't say it. Then records have the names of
-    /// the first release.
+    /// The host of the client's URL, as far as the server knows it. If the server supplies none,
+    /// records get the names of the first release.
     pub host: Option<&'a [u8]>,
-    /// Of the client's URL, if the server knows it.
+    /// The scheme of the client's URL, if the server knows it.
     pub scheme: Option<&'a [u8]>,
-    /// As the server has it.
+    /// The path as the server provides it.
     pub path: &'a [u8],
-    /// Whether its percent-encoding was undone.
+    /// Whether `path` is already percent-decoded.
     pub path_is_decoded: bool,
     pub query: Option<&'a [u8]>,
     pub principal: &'a [u8],
@@ -49,26 +42,27 @@ pub(crate) struct ReceivedRequest<'a> {
     /// See [`Caller`].
     pub caller: Option<&'a Caller>,
     pub cookies: Cow<'a, [u8]>,
-    /// `None`: the payload isn't the body.
+    /// `None` if `payload` was computed by a custom function, and isn't the body.
     pub content_type: Option<&'a [u8]>,
     pub content_encoding: Option<&'a [u8]>,
     pub payload: &'a [u8],
     pub recipient: Recipient,
 }
 
-/// In a request's extensions: who calls, if our proxy has found that out by the cookies. It stands in the key's record behind the host, so
-/// operators find the key without it.
+/// A request extension with the caller that the proxy has identified by its cookies. It follows the
+/// host in the record's key, so operators can find the key without it.
 #[derive(Clone, Debug)]
 pub struct Caller {
     pub(super) name: String,
-    /// Its key may have been sent under these names before. Empty: by nobody in particular.
+    /// The previous names under which the key may have been sent. An empty name is an anonymous
+    /// caller.
     pub(super) earlier: Vec<String>,
-    /// The hash of the cookies that say who it is.
+    /// The hash of the identifying cookies.
     pub(super) value: [u8; 16],
 }
 
 impl Caller {
-    /// By 16 bytes each. Zeros stand for nobody in particular.
+    /// Creates a caller from 16-byte IDs. An ID of zeros is an anonymous caller.
     pub fn new(value: [u8; 16], id: &[u8; 16], earlier: &[[u8; 16]]) -> Self {
         let name = |id: &[u8; 16]| match u128::from_be_bytes(*id) {
             0 => String::new(),
@@ -78,46 +72,46 @@ impl Caller {
     }
 }
 
-/// What is still needed of a request when the application has answered, and has used up the request itself.
+/// The parts of a request that are still needed after the application has consumed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RequestSummary {
-    /// In lower case, without its usual port. Empty: it isn't known; so is the scheme.
+    /// The host in lower case, without a default port. Like `scheme`, it is empty if unknown.
     pub host: Vec<u8>,
     pub scheme: Vec<u8>,
-    /// Decoded.
+    /// The percent-decoded path.
     pub path: Vec<u8>,
     pub query: Vec<u8>,
-    /// By its cookies. `None`: it has sent none that tells it from others.
+    /// The client's identity, or `None` if no cookie distinguishes it.
     pub client: Option<Fingerprint>,
-    /// The user that the server has verified. Empty: there is none.
+    /// The verified user, or empty if there is none.
     pub user: Vec<u8>,
     pub call: HttpCall,
     pub recipient: Recipient,
 }
 
-/// The most bytes that [`write_note`] writes.
+/// Maximum number of bytes that [`write_note`] writes.
 pub(crate) const MAX_NOTE_LEN: usize = 768;
 
-/// What operators read of a request whose outcome nobody knows. Without it, they see the key alone.
+/// Describes a request with an unknown outcome for operators, who would otherwise see only its key.
 fn write_note(out: &mut impl fmt::Write, host: &[u8], path: &[u8], user: &[u8]) -> fmt::Result {
-    let cut = |bytes: &[u8], most: usize| {
+    let cut = |bytes: &[u8], max_len: usize| {
         let mut text = String::from_utf8_lossy(bytes).replace('\0', "");
-        text.truncate((0..=most).rfind(|&end| text.is_char_boundary(end)).unwrap_or_default());
+        text.truncate((0..=max_len).rfind(|&end| text.is_char_boundary(end)).unwrap_or_default());
         text
     };
     let of = if user.is_empty() { "" } else { ", user " };
-    let (place, user) = (cut(&[host, path].concat(), 512), cut(user, 200));
-    write!(out, "nobody knows the outcome of the request to {place}{of}{user}")
+    let (url, user) = (cut(&[host, path].concat(), 512), cut(user, 200));
+    write!(out, "nobody knows the outcome of the request to {url}{of}{user}")
 }
 
-/// Its note for operators.
+/// Formats the note for operators.
 impl fmt::Display for RequestSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_note(f, &self.host, &self.path, &self.user)
     }
 }
 
-/// Its note for operators.
+/// Formats the note for operators.
 impl fmt::Display for ReceivedRequest<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_note(f, &self.host.map(bare).unwrap_or_default(), &self.decoded_path(), self.user())
@@ -125,7 +119,7 @@ impl fmt::Display for ReceivedRequest<'_> {
 }
 
 impl ReceivedRequest<'_> {
-    /// Empty, unless the server has verified the caller: credentials don't belong into a store.
+    /// Returns the principal only if it is a verified user, because credentials must not be stored.
     fn user(&self) -> &[u8] {
         if self.is_verified { self.principal } else { b"" }
     }
@@ -157,13 +151,13 @@ impl Rules {
         let (kind, coding) =
             (received.content_type?, received.content_encoding.unwrap_or_default());
         let body = payload::unpack(coding.trim_ascii(), received.payload, self.max_request)?;
-        // An upload of GraphQL is a form that has the call in this field.
+        // A GraphQL upload is a form with the call in this field.
         let operations = payload::field(kind, &body, "operations");
         Some(HttpCall::of(kind, operations.as_deref().unwrap_or(&body)))
     }
 
-    /// Calls `with` with a request of the crate `http`, for this path. `body`: `None` if the payload doesn't matter. A server may
-    /// say in the extensions by which [`Scheme`] it was asked.
+    /// Converts an `http` request with this path, and passes it to `with`. `body` is `None` if the
+    /// payload isn't needed. A server may supply the [`Scheme`] in the extensions.
     pub fn receive<B, T>(
         &self,
         request: &Request<B>,
@@ -175,10 +169,10 @@ impl Rules {
         let chosen = self.payload.as_ref().zip(body).map(|(of, body)| of(uri, headers, body));
         let header = |name: HeaderName| headers.get(name).map(HeaderValue::as_bytes);
         let authority = uri.authority().map(|it| it.as_str().as_bytes());
-        // A proxy may have changed what the client wrote.
+        // A proxy may have changed the client's host and scheme.
         let [host, scheme] = ["x-forwarded-host", "x-forwarded-proto"]
             .map(|name| header(HeaderName::from_static(name)));
-        // One that says nothing of the scheme may have undone TLS.
+        // A proxy that doesn't report the scheme may have terminated TLS.
         let is_forwarded =
             ["x-forwarded-for", "x-real-ip", "via"].iter().any(|&it| headers.contains_key(it));
         let known = request.extensions().get::<Scheme>().or(uri.scheme());
@@ -208,7 +202,7 @@ impl Rules {
     }
 }
 
-/// HTTP/2 sends them in several lines.
+/// Joins the `Cookie` headers, which HTTP/2 may split.
 fn cookies_of(headers: &HeaderMap) -> Cow<'_, [u8]> {
     let mut lines = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes);
     let first = lines.next().unwrap_or_default();

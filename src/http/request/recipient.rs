@@ -1,4 +1,4 @@
-//! How a client wants to be answered: by a document, a page or a status of gRPC, and whether it is a proxy of ours.
+//! The properties of a client that affect the format of a reply.
 
 use http::header::{ACCEPT, CONTENT_TYPE, ORIGIN};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -7,15 +7,15 @@ use super::accept::Format;
 use crate::http::headers::{ATTEMPT, KEEP, is_grpc};
 use crate::http::rules::Requirement;
 
-/// The parts of a request that say how its client wants to be answered.
+/// The parts of a request that decide how its reply is formatted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Recipient {
     pub format: Format,
-    /// A proxy of ours sent the request. No other client gets the header `Onceflight-Keep`.
+    /// Whether the `onceflight` proxy sent the request. No other client gets `Onceflight-Keep`.
     pub is_proxy: bool,
-    /// Of the page that sent the request.
+    /// The origin of the page that sent the request.
     pub origin: Option<Vec<u8>>,
-    /// The `Content-Type`, if it is a call of gRPC.
+    /// The `Content-Type` of a gRPC call.
     pub grpc: Option<Vec<u8>>,
 }
 
@@ -34,21 +34,22 @@ impl Recipient {
         }
     }
 
-    /// Lowers the usual requirement for a call of gRPC. Health checks have no key.
+    /// Makes the key optional for a gRPC call, because health checks have none.
     pub fn requirement(&self, usual: Requirement) -> Requirement {
-        let is_excused = usual == Requirement::Required && self.grpc.is_some();
-        if is_excused { Requirement::Optional } else { usual }
+        let is_exempt = usual == Requirement::Required && self.grpc.is_some();
+        if is_exempt { Requirement::Optional } else { usual }
     }
 }
 
-/// Whether a proxy of ours sent this request.
+/// Returns whether the `onceflight` proxy sent this request.
 pub(crate) fn is_from_proxy(request: &HeaderMap) -> bool {
     request.contains_key(ATTEMPT)
 }
 
-/// Takes `Onceflight-Keep` out of the answer to a request without a key. A proxy still gets it, since it may know a key.
-pub(crate) fn hide_keep(is_from_proxy: bool, answer: &mut HeaderMap) {
+/// Removes `Onceflight-Keep` from the response to a request without a key. A proxy still gets it,
+/// because it may have a key of its own.
+pub(crate) fn hide_keep(is_from_proxy: bool, response: &mut HeaderMap) {
     if !is_from_proxy {
-        answer.remove(KEEP);
+        response.remove(KEEP);
     }
 }

@@ -1,4 +1,4 @@
-//! Sets up an [`Idempotency`].
+//! The builder of an [`Idempotency`].
 
 use std::io::{self, Write};
 use std::sync::Once;
@@ -17,26 +17,27 @@ use crate::idempotency::IdempotencyTable;
 /// | option | default |
 /// |-|-|
 /// | [`require`](Self::require) | POST and PATCH must have a key, PUT and DELETE may have one |
-/// | [`strict_keys`](Self::strict_keys) | off: a key may have quotes or not |
+/// | [`strict_keys`](Self::strict_keys) | off: quotes around a key are optional |
 /// | [`principal`](Self::principal), [`verified_principal`](Self::verified_principal) | the header `Authorization` |
-/// | [`unique_keys`](Self::unique_keys) | no: only a UUID of version 4 or 7 names its operation |
-/// | [`aliases`](Self::aliases) | none: each host is a service of its own, except for `www.` |
-/// | [`payload`](Self::payload) | what the body means, and the query |
-/// | [`ignore_fields`](Self::ignore_fields) | tokens against forgery and robots, in forms |
-/// | [`at_most_once`](Self::at_most_once) | no: what may have happened is executed again |
-/// | [`keep`](Self::keep), [`replay_all`](Self::replay_all) | by the response: see the [module](crate::http) |
-/// | [`login_pages`](Self::login_pages) | `login`, `signin`, `sso` and the like |
-/// | [`strip`](Self::strip) | headers of the connection, `Date`, `Content-Length` |
+/// | [`unique_keys`](Self::unique_keys) | off: only a UUID of version 4 or 7 names its operation |
+/// | [`aliases`](Self::aliases) | none: each host is a separate service, ignoring `www.` |
+/// | [`payload`](Self::payload) | the canonical form of the body, and the query |
+/// | [`ignore_fields`](Self::ignore_fields) | CSRF and CAPTCHA tokens in forms |
+/// | [`at_most_once`](Self::at_most_once) | off: a request with an unknown outcome is executed again |
+/// | [`keep`](Self::keep), [`replay_all`](Self::replay_all) | decided by the response: see the [module](crate::http) |
+/// | [`login_pages`](Self::login_pages) | `login`, `signin`, `sso` and similar |
+/// | [`strip`](Self::strip) | hop-by-hop headers, `Date`, `Content-Length` |
 /// | [`wait`](Self::wait), [`retry_after`](Self::retry_after), [`finish_within`](Self::finish_within) | see `docs/http.md` |
 /// | [`max_request`](Self::max_request) | 16 MiB |
 /// | [`secret`](Self::secret) | a public one |
 /// | [`problems`](Self::problems), [`docs`](Self::docs) | `urn:onceflight:problem:`, none |
-/// | [`page`](Self::page) | a plain one |
-/// | [`old_names`](Self::old_names) | no; for the time of an upgrade |
-/// | [`disabled`](Self::disabled) | no; for tests only |
+/// | [`page`](Self::page) | a plain page |
+/// | [`old_names`](Self::old_names) | off; for use during an upgrade |
+/// | [`disabled`](Self::disabled) | off; for tests only |
 ///
-/// How long a response is kept, how large it may be, and what happens after a lost execution are options of the table:
-/// [`ttl`](crate::idempotency::Builder::ttl), [`max_response_len`](crate::idempotency::Builder::max_response_len),
+/// The table's options set how long a response is stored, its maximum size, and what happens after
+/// a lost execution: [`ttl`](crate::idempotency::Builder::ttl),
+/// [`max_response_len`](crate::idempotency::Builder::max_response_len),
 /// [`on_lease_expired`](crate::idempotency::Builder::on_lease_expired).
 ///
 /// ```
@@ -68,16 +69,18 @@ impl Builder {
         self
     }
 
-    /// Answers a successful POST or PATCH with 201 at first, and with 200 when it is repeated. While the first request is in
-    /// progress, others with its key get 409 at once. PUT and DELETE need no key and keep their status. This replaces earlier
-    /// settings of [`require`](Self::require) and [`wait`](Self::wait).
+    /// Responds to a successful POST or PATCH with 201 the first time, and with 200 on a replay.
+    /// While the first request is in progress, others with its key get 409 immediately. PUT and
+    /// DELETE need no key, and keep their status. This overrides earlier calls of
+    /// [`require`](Self::require) and [`wait`](Self::wait).
     pub fn created_then_ok(mut self) -> Self {
         self.rules.successes = Some((StatusCode::CREATED, StatusCode::OK));
         self.rules.wait = Duration::ZERO;
         self.require(|method, _| Requirement::usual(method))
     }
 
-    /// Decides by method and URL whether a request must have a key. Otherwise calls of gRPC need none.
+    /// Decides by method and URL whether a request must have a key. Without this option, gRPC calls
+    /// need none.
     pub fn require(
         mut self,
         require: impl Fn(&Method, &Uri) -> Requirement + Send + Sync + 'static,
@@ -87,8 +90,8 @@ impl Builder {
         self
     }
 
-    /// Refuses keys without quotes, as the draft standard does (a String of RFC 8941). By default `4f2c81` and `"4f2c81"` are
-    /// the same key, because many clients send no quotes.
+    /// Rejects keys without quotes, as the draft standard does (an RFC 8941 String). By default
+    /// `4f2c81` and `"4f2c81"` are the same key, because many clients send no quotes.
     pub fn strict_keys(self, strict: bool) -> Self {
         self.with(|rules| rules.strict = strict)
     }
@@ -98,8 +101,9 @@ impl Builder {
         self.strict_keys(!lenient)
     }
 
-    /// Returns who calls: credentials, or nothing for a guest. Only a retry with the same ones gets the response. With others,
-    /// a unique key gets [`CarriedOut`](crate::http::Problem::CarriedOut), and any other key is executed again.
+    /// Sets a function that returns the caller's credentials, or nothing for a guest. Only a retry
+    /// with the same credentials gets the response. With others, a unique key gets
+    /// [`CarriedOut`](crate::http::Problem::CarriedOut), and any other key is executed again.
     pub fn principal(
         mut self,
         principal: impl Fn(&HeaderMap) -> Vec<u8> + Send + Sync + 'static,
@@ -109,9 +113,8 @@ impl Builder {
         self
     }
 
-    /// Does what [`principal`](Self::principal) does, for a user whom the server has verified. Then another user has an
-    /// operation of their own with the same unique key. Never return a token, or what a client only claims: after a change of
-    /// that, a retry would be executed again.
+    /// Like [`principal`](Self::principal), but for a user that the server has verified. Another
+    /// user with the same unique key then has a separate operation.
     ///
     /// ```
     /// use onceflight::http::Idempotency;
@@ -122,7 +125,8 @@ impl Builder {
     /// });
     /// ```
     ///
-    /// Return an id, and no token: operators read it where the outcome of a request is unknown.
+    /// Return a stable user ID, never a token or an unverified claim. If the value changes, a retry
+    /// is executed again. Operators also see it for requests with an unknown outcome.
     pub fn verified_principal(
         mut self,
         user: impl Fn(&HeaderMap) -> Vec<u8> + Send + Sync + 'static,
@@ -132,7 +136,8 @@ impl Builder {
         self
     }
 
-    /// Returns who called by the names of the first release, if they were others. For our proxy.
+    /// Sets the principal that the first release used, if it differs. This is for the `onceflight`
+    /// proxy.
     #[doc(hidden)]
     pub fn former_principal(
         self,
@@ -141,7 +146,7 @@ impl Builder {
         self.with(|rules| rules.former_principal = Some(Box::new(principal)))
     }
 
-    /// Hosts that are one service: the same key at any of them is the same key. `*` is any host.
+    /// Declares hosts to be one service, so that they share their keys. `*` matches any host.
     ///
     /// ```
     /// use onceflight::http::Idempotency;
@@ -152,8 +157,8 @@ impl Builder {
         self.with(|rules| rules.alias(hosts))
     }
 
-    /// Returns what identifies the payload, in place of what the body means: some of its fields, for example. The query string
-    /// always counts.
+    /// Sets a function that returns the bytes that identify the payload, such as some of the body's
+    /// fields. They replace the canonical form of the body. The query string is always included.
     pub fn payload(
         self,
         payload: impl Fn(&Uri, &HeaderMap, &[u8]) -> Vec<u8> + Send + Sync + 'static,
@@ -161,92 +166,103 @@ impl Builder {
         self.with(|rules| rules.payload = Some(Box::new(payload)))
     }
 
-    /// Fields of forms and members of JSON, at any depth, that don't count in a payload, because a retry has them anew: `sent_at`,
-    /// for example.
+    /// Ignores form fields and JSON members with these names, at any depth, because they change on
+    /// a retry. An example is `sent_at`.
     pub fn ignore_fields(self, names: impl IntoIterator<Item: Into<String>>) -> Self {
         self.with(|rules| rules.ignored_fields.extend(names.into_iter().map(Into::into)))
     }
 
-    /// Decides by status what a response says about its request. The default is [`Keep::usual`].
+    /// Sets a function that classifies a response by its status. The default is [`Keep::usual`].
     pub fn keep(self, keep: impl Fn(StatusCode) -> Keep + Send + Sync + 'static) -> Self {
         self.with(|rules| rules.keep = Box::new(keep))
     }
 
-    /// Which paths are login pages, in place of the default. A redirect to one of them that leads back to this request says
-    /// that it wasn't executed. A page is a part of a path, such as `login`, or a whole path, such as `/account/enter`.
+    /// Replaces the default login pages. A redirect to one of them that leads back to the request
+    /// implies that it wasn't executed. Each is a path segment such as `login`, or a whole path
+    /// such as `/account/enter`.
     pub fn login_pages(self, pages: impl IntoIterator<Item: Into<String>>) -> Self {
         self.with(|rules| rules.login_pages = pages.into_iter().map(Into::into).collect())
     }
 
-    /// Leaves a header out of the response that is kept, such as one with a secret of the caller.
+    /// Omits a header from stored responses, for example because it contains a caller's secret.
     pub fn strip(self, name: HeaderName) -> Self {
         self.with(|rules| rules.strip.push(name))
     }
 
-    /// The beginning of a problem's type. The problem's name follows it.
+    /// Sets the prefix of a problem's type, which the problem's name follows.
     pub fn problems(self, base: impl Into<String>) -> Self {
         self.with(|rules| rules.problems = base.into())
     }
 
-    /// A page where clients read about keys. It is the `Link` of a problem.
+    /// Sets the URL of your documentation on keys. Rejections have it in their `Link` header.
     pub fn docs(self, url: impl Into<String>) -> Self {
         self.with(|rules| rules.docs = Some(url.into()))
     }
 
-    /// The page for people who are refused something, in place of the usual one. Browsers ask for HTML and get it; programs get
-    /// the problem document. These parts are filled in: `{title}` says what happened, `{payment}` whether they have paid, and
-    /// `{advice}` what to do; `{status}` is the status, and `{name}` the last part of the [problem's](crate::http::Problem) type.
+    /// Replaces the HTML page for rejections. Browsers get the page, and programs get the problem
+    /// document. The template's placeholders are `{title}` (what happened), `{payment}` (whether
+    /// the user was charged), `{advice}` (what to do), `{status}`, and `{name}` (the last part of
+    /// the [problem's](crate::http::Problem) type).
     pub fn page(self, template: impl Into<String>) -> Self {
         self.with(|rules| rules.page = Some(template.into()))
     }
 
     options! {
-        /// Says that all keys are random. Then each names its operation, whoever calls, as a UUID of version 4 or 7 always does.
-        /// Don't set it if two clients may send the same key, such as `order-7` or a hash of the order: only one would be executed.
+        /// Declares that all keys are random. Each then names its operation independently of its
+        /// caller, as a UUID of version 4 or 7 always does. Don't set this if two clients may send
+        /// the same key, such as `order-7` or a hash of the order, because only one would be
+        /// executed.
         unique_keys: bool,
 
-        /// The principal of a caller without credentials, if that isn't empty. For our proxy.
+        /// Sets the principal of an anonymous caller, if that isn't empty. This is for the
+        /// `onceflight` proxy.
         #[doc(hidden)]
         nobody: Vec<u8>,
 
-        /// Never executes a request again that may have been executed: for payments, orders and whatever else costs money. After a
-        /// 500, a crash or a lost connection, retries get 409 `outcome-unknown` until somebody has decided.
-        /// [`idempotency::Builder::at_most_once`](crate::idempotency::Builder::at_most_once) says how long such a key stays.
+        /// Never repeats a request that may have been executed. Use this for payments and orders.
+        /// After a 500, a crash or a lost connection, retries get 409 `outcome-unknown` until an
+        /// operator decides the outcome.
+        /// [`idempotency::Builder::at_most_once`](crate::idempotency::Builder::at_most_once) says
+        /// how long such a key is stored.
         at_most_once: bool,
 
-        /// Replays every answer, whatever it says, as the draft standard has it. So a declined card stays declined for this key.
+        /// Replays every response whatever its status, as the draft standard specifies. A declined
+        /// card then stays declined for this key.
         replay_all: bool,
 
-        /// Names records as builds up to commit 0fa65cf do, and compares payloads by their bytes. Set it while such a build serves the
-        /// same store. Without it, this build finds the old one's records, but the old one doesn't find this one's.
+        /// Names records as builds up to commit 0fa65cf do, and compares payloads by their bytes.
+        /// Set this while such a build uses the same store. Without it, this build finds the old
+        /// build's records, but not the other way round.
         old_names: bool,
 
-        /// How long a request waits for another one with its key. With zero it gets 409 at once.
+        /// Sets how long a request waits for another one with its key. With zero, it gets 409
+        /// immediately.
         wait: Duration,
 
-        /// How long a client should wait before it tries again, in whole seconds.
+        /// Sets the `Retry-After` of rejections, which is rounded up to whole seconds.
         retry_after: Duration,
 
-        /// How long the layer reads a stream after its client has left, so that a retry finds all of it. Then the stream counts as
-        /// broken off.
+        /// Sets how long the layer keeps reading a stream after its client has disconnected, so
+        /// that a retry gets all of it. After that, the stream counts as truncated.
         finish_within: Duration,
 
-        /// The longest body of a request with a key, in bytes.
+        /// Sets the maximum body length of a request with a key, in bytes.
         max_request: usize,
 
-        /// The secret with which callers and payloads are hashed in the store. All processes over one store need the same one, as
-        /// long as there are records. With the public one, somebody who reads the store can test guesses of credentials.
+        /// Sets the secret with which callers and payloads are hashed. All processes that share a
+        /// store need the same one for as long as its records exist. With the public default,
+        /// anyone who can read the store can test guessed credentials.
         secret: [u8; 16],
 
-        /// Turns keys off, for tests of handlers. Every request is executed, the store isn't asked, and nothing is kept. Handlers
-        /// that expect an [`Execution`](super::Execution) find one.
+        /// Disables keys, for testing handlers. Every request is executed, and the store isn't
+        /// used. Handlers that expect an [`Execution`](super::Execution) still get one.
         ///
-        /// The process prints a warning on stderr. There is no environment variable for this, so that no forgotten setting can turn
-        /// the protection off on a server.
+        /// The process prints a warning to stderr. There is no environment variable for this
+        /// option, so that a forgotten setting can't disable the protection in production.
         disabled: bool,
     }
 
-    /// Uses this table. Its own scope isn't used.
+    /// Builds an [`Idempotency`] that uses this table. The table's own scope is ignored.
     pub fn over(self, table: IdempotencyTable) -> Idempotency {
         if self.rules.disabled {
             warn();
@@ -260,8 +276,8 @@ impl Builder {
     }
 }
 
-/// Says, once a process, that there is no safety. To stderr, since there is no log that everybody has; and
-/// not by `eprintln`, which panics where there is no stderr.
+/// Warns once per process that keys are disabled. It writes to stderr, because the program may have
+/// no logger, and avoids `eprintln`, which panics if stderr is closed.
 fn warn() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

@@ -1,5 +1,5 @@
-//! What a handler finds of its execution, and what it can leave for the next one. It doesn't get the lead: only the response decides
-//! how that is settled.
+//! A handler's view of its execution. The handler doesn't get the lead, because only its response
+//! decides the settlement.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::{Checkpoints, Lead, LeadIn};
 
-/// What a handler can know about its execution. It is in the request's extensions.
+/// Information about the current execution, which a handler finds in its request's extensions.
 ///
-/// A handler that works with several systems, one after the other, can store how far it got. If the execution is lost, the next
-/// one continues from there:
+/// A handler that calls several systems in sequence can store its progress. If the execution is
+/// lost, the next one resumes from there:
 ///
 /// ```
 /// use http::{Request, Response};
@@ -31,26 +31,27 @@ use crate::idempotency::{Checkpoints, Lead, LeadIn};
 /// # fn pack(key: &str) -> Vec<u8> { key.into() }
 /// ```
 ///
-/// A clone may go to other threads.
+/// Clones can be sent to other threads.
 #[derive(Clone, Debug)]
 pub struct Execution {
-    /// The client's key, without quotes. Send it to other systems, or a key made from it.
+    /// The client's key, without quotes. Pass it, or a key derived from it, to other systems.
     pub key: String,
-    /// Grows with every execution of the key. Another system can refuse a lower number.
+    /// A fencing token that increases with every execution of the key, so that another system can
+    /// reject a lower one.
     pub fence: u64,
     /// 1, or more if an earlier execution was lost.
     pub attempt: u32,
-    /// The bytes that an earlier execution left.
+    /// The checkpoint of an earlier execution.
     pub checkpoint: Option<Vec<u8>>,
-    place: Place,
+    target: CheckpointTarget,
 }
 
-/// Where a checkpoint is left.
+/// Where checkpoints are stored.
 #[derive(Clone, Debug)]
-enum Place {
-    /// In the key's record, while the key is led.
+enum CheckpointTarget {
+    /// In the key's record, while the lead is live.
     Record(Checkpoints),
-    /// Inside a transaction, which takes everything with it.
+    /// A transaction has no checkpoints, because a rollback would discard them.
     Transaction,
     /// Keys are disabled.
     Nowhere,
@@ -63,7 +64,7 @@ impl Execution {
             fence: lead.fence(),
             attempt: lead.attempt(),
             checkpoint: lead.checkpoint().map(Into::into),
-            place: Place::Record(lead.checkpoints()),
+            target: CheckpointTarget::Record(lead.checkpoints()),
         }
     }
 
@@ -73,36 +74,38 @@ impl Execution {
             fence: lead.fence(),
             attempt: lead.attempt(),
             checkpoint: lead.checkpoint().map(Into::into),
-            place: Place::Transaction,
+            target: CheckpointTarget::Transaction,
         }
     }
 
-    /// One that no store knows of, for a handler that expects one. Without a key it has one of its own:
-    /// what is sent downstream with it isn't taken for the same, in the next run neither.
+    /// Creates an execution that isn't stored, for a handler that expects one. Without a key it
+    /// gets a random one, so that downstream systems never deduplicate it, even across runs.
     pub(super) fn unrecorded(key: Option<String>) -> Self {
         static FENCE: AtomicU64 = AtomicU64::new(0);
         let fence = FENCE.fetch_add(1, Ordering::Relaxed) + 1;
-        let drawn = || RandomState::new().hash_one(fence);
-        let key = key.unwrap_or_else(|| format!("disabled-{:016x}{:016x}", drawn(), drawn()));
-        Self { key, fence, attempt: 1, checkpoint: None, place: Place::Nowhere }
+        let random = || RandomState::new().hash_one(fence);
+        let key = key.unwrap_or_else(|| format!("disabled-{:016x}{:016x}", random(), random()));
+        Self { key, fence, attempt: 1, checkpoint: None, target: CheckpointTarget::Nowhere }
     }
 
-    /// Leaves bytes for the next execution of the key, in place of earlier ones. If this execution is lost, or its response
-    /// isn't kept, the next one finds them in [`checkpoint`](Self::checkpoint). From then on something has happened: the key
-    /// stays with its payload, whatever the response is.
+    /// Stores a checkpoint, replacing any earlier one. If this execution is lost or its response
+    /// isn't stored, the next one finds it in [`checkpoint`](Self::checkpoint). A checkpoint
+    /// implies an effect, so the key stays bound to its payload whatever the response is.
     ///
-    /// This blocks for the store. If keys are [`disabled`](super::Builder::disabled), it does nothing.
+    /// This blocks on the store. It does nothing if keys are
+    /// [`disabled`](super::Builder::disabled).
     ///
     /// # Errors
-    /// [`Stale`](ErrorKind::Stale): the request was answered, or another execution took over.
-    /// [`TooLarge`](ErrorKind::TooLarge): the bytes are longer than a response may be. [`Store`](ErrorKind::Store): the store
-    /// can't be reached. [`Invalid`](ErrorKind::Invalid): this is inside of a [transaction](super::Idempotency::handle_in), of
-    /// which nothing is left if it is lost.
+    /// [`Stale`](ErrorKind::Stale): the request is already settled, or another execution took over.
+    /// [`TooLarge`](ErrorKind::TooLarge): the data exceeds the maximum response length.
+    /// [`Store`](ErrorKind::Store): the store is unavailable. [`Invalid`](ErrorKind::Invalid): the
+    /// execution runs in a [transaction](super::Idempotency::handle_in), whose rollback would
+    /// discard the checkpoint.
     pub fn set_checkpoint(&self, data: &[u8]) -> Result<(), Error> {
         self.record()?.map_or(Ok(()), |record| record.set(data))
     }
 
-    /// Does what [`set_checkpoint`](Self::set_checkpoint) does, without blocking the thread.
+    /// Like [`set_checkpoint`](Self::set_checkpoint), but doesn't block the thread.
     ///
     /// # Errors
     /// Those of [`set_checkpoint`](Self::set_checkpoint).
@@ -113,15 +116,15 @@ impl Execution {
         }
     }
 
-    /// Where it is left. `None`: nowhere.
+    /// Returns the handle for writing checkpoints, or `None` if keys are disabled.
     fn record(&self) -> Result<Option<&Checkpoints>, Error> {
-        match &self.place {
-            Place::Record(record) => Ok(Some(record)),
-            Place::Transaction => {
+        match &self.target {
+            CheckpointTarget::Record(record) => Ok(Some(record)),
+            CheckpointTarget::Transaction => {
                 let detail = "there are no checkpoints within a transaction, because nothing is left of one that is lost; write to the transaction instead";
                 Err(Error::new(ErrorKind::Invalid, detail))
             }
-            Place::Nowhere => Ok(None),
+            CheckpointTarget::Nowhere => Ok(None),
         }
     }
 }

@@ -1,13 +1,5 @@
-//! [`Idempotency`]: takes the steps of the folder above with a table, for requests of the crate `http`.
-//!
-//! | file | its one job |
-//! |-|-|
-//! | this file | `handle`, and its first steps: identify and begin |
-//! | `execution.rs` | what a handler finds in its request |
-//! | `settle.rs`, `replay.rs` | the last steps: settle the lead, and answer each client |
-//! | `transaction.rs` | `handle_in`: the same inside the handler's transaction |
-//! | `operate.rs`, `locate.rs` | how operators find a request's record |
-//! | `builder.rs` | the options |
+//! [`Idempotency`] runs the steps of the parent module against a table, for requests of the `http`
+//! crate. This file has `handle` and its first steps, `identify` and `begin`.
 
 mod builder;
 mod execution;
@@ -41,12 +33,12 @@ use crate::store::RecordKey;
 
 /// Executes requests with the same `Idempotency-Key` once.
 ///
-/// Share it by reference or in an `Arc`, and call it from any thread. It blocks for the store, and for other requests with the
-/// same key.
+/// Share it by reference or in an `Arc`, and call it from any thread. It blocks while it waits for
+/// the store or for another request with the same key.
 ///
 /// | your server | use |
 /// |-|-|
-/// | has whole requests and responses | [`handle`](Self::handle) |
+/// | buffers requests and responses | [`handle`](Self::handle) |
 /// | writes to the database that has the records | [`handle_in`](Self::handle_in) |
 /// | is built on `tower` | `onceflight::layers::IdempotencyLayer` |
 /// | streams | the steps of `handle`: [`identify`](Self::identify), [`begin`](Self::begin), [`settle_for`](Self::settle_for), [`first_to`](Self::first_to), [`replay_for`](Self::replay_for), [`refusal`](Self::refusal) |
@@ -110,17 +102,17 @@ pub struct Keyed {
     /// Other names and fingerprints that its record may have.
     fallbacks: Option<Arc<Fallbacks>>,
     pub(crate) request: RequestSummary,
-    /// It came under other credentials before.
-    is_from_another: bool,
+    /// Whether the same request has arrived with other credentials before.
+    has_other_credentials: bool,
 }
 
 impl Keyed {
-    /// A warning for the server's log: the same key and payload came with other credentials before, so both requests are
-    /// executed.
+    /// Returns a warning for the server's log if the same key and payload have arrived with other
+    /// credentials before. Both requests are then executed.
     pub fn warning(&self) -> Option<Error> {
         let text = "an Idempotency-Key came with one payload under two credentials, so both requests are executed; if they \
                     are from one caller, send a UUID as the key, or choose a principal that a retry doesn't change";
-        self.is_from_another.then(|| Error::new(ErrorKind::Invalid, text))
+        self.has_other_credentials.then(|| Error::new(ErrorKind::Invalid, text))
     }
 
     /// Returns the request's hook, without a note.
@@ -133,7 +125,7 @@ impl Keyed {
         HttpHook::new(unique, self.fallbacks.clone(), self.looks_back)
     }
 
-    /// What its record is called.
+    /// Returns the current name of the request's record.
     #[cfg(feature = "tower")]
     pub(crate) fn record(&self) -> Result<RecordKey, Error> {
         match &self.names.operation {
@@ -150,24 +142,24 @@ impl HookFactory for Keyed {
 }
 
 impl Idempotency {
-    /// Uses this table, with the defaults of [`Builder`].
+    /// Creates an instance that uses this table and the defaults of [`Builder`].
     pub fn new(table: IdempotencyTable) -> Self {
         Self::builder().over(table)
     }
 
-    /// Sets the options.
+    /// Returns a builder for the options.
     pub fn builder() -> Builder {
         Builder::default()
     }
 
-    /// Answers a request. It calls `handler` if the request is to be executed. A request without a key that needs none is
-    /// executed, and the store isn't asked.
+    /// Responds to a request, and calls `handler` if it is to be executed. A request that has no
+    /// key and needs none is executed without the store.
     ///
-    /// If `handler` panics, the panic continues, and the key is settled as after a 500. If the store doesn't take the response,
-    /// the client gets it anyway.
+    /// If `handler` panics, the key is settled as after a 500, and the panic propagates. If the
+    /// response can't be stored, the client gets it anyway.
     ///
-    /// The response's extensions have an [`Error`] for the server's log if the table failed, if a request was refused (409,
-    /// 422), or if there is a [`warning`](Keyed::warning).
+    /// The response's extensions have an [`Error`] for the server's log if the table failed, if the
+    /// request was rejected (409, 422), or if there is a [`warning`](Keyed::warning).
     pub fn handle<B: AsRef<[u8]>>(
         &self,
         mut request: Request<B>,
@@ -195,16 +187,17 @@ impl Idempotency {
                 }
                 self.first_with(settlement.for_proxy, &method, response)
             }
-            Ok(Begin::Shared(kept) | Begin::Replayed(kept)) => {
-                self.replay_for(&keyed, &method, &kept)
+            Ok(Begin::Shared(stored) | Begin::Replayed(stored)) => {
+                self.replay_for(&keyed, &method, &stored)
             }
-            // Not by us: a table of the same keys that declines leaves nothing to answer with.
+            // This type never declines to share, but another user of the same keys may. There is
+            // then no response to replay.
             Ok(Begin::Bypass) => self.refuse(to, &Problem::InProgress),
             Err(error) => self.refused(to, &Problem::of(&error), error),
         }
     }
 
-    /// Has a request executed that goes without a key.
+    /// Executes a request without a key.
     fn unkeyed<B>(
         &self,
         mut request: Request<B>,
@@ -216,7 +209,7 @@ impl Idempotency {
         self.first_to(&method, handler(request))
     }
 
-    /// With keys disabled: what a handler finds that expects an execution.
+    /// If keys are disabled, returns a substitute execution for a handler that expects one.
     pub(crate) fn unrecorded<B>(&self, request: &Request<B>) -> Option<Execution> {
         if !self.rules.disabled {
             return None;
@@ -228,10 +221,11 @@ impl Idempotency {
         }
     }
 
-    /// Finds out which key, scope and payload a request has. `None`: the request has no key and needs none, so execute it.
+    /// Determines a request's key, scope and payload. Returns `None` if the request has no key and
+    /// needs none, so that you should execute it.
     ///
     /// # Errors
-    /// The problem to answer with. [`refusal`](Self::refusal) makes the response.
+    /// The problem to respond with. [`refusal`](Self::refusal) builds the response.
     pub fn identify<B: AsRef<[u8]>>(&self, request: &Request<B>) -> Result<Option<Keyed>, Problem> {
         let Some(key) = self.key_of(request)? else { return Ok(None) };
         let (len, most) = (request.body().as_ref().len(), self.rules.max_request);
@@ -241,7 +235,7 @@ impl Idempotency {
         Ok(Some(self.keyed(key, request, request.uri().path())))
     }
 
-    /// The key that counts for a request, of whose body nothing has to be there.
+    /// Returns the key that applies to a request. This doesn't need the body.
     pub(crate) fn key_of<B>(&self, request: &Request<B>) -> Result<Option<String>, Problem> {
         let requirement = (self.rules.require)(request.method(), request.uri());
         if requirement == Requirement::Off || self.rules.disabled {
@@ -257,7 +251,8 @@ impl Idempotency {
         }
     }
 
-    /// Takes steps 1 and 2 for a request with this key. `path`: the one that the client asked for.
+    /// Runs steps 1 and 2 for a request with this key. `path` is the path that the client
+    /// requested.
     pub(crate) fn keyed<B: AsRef<[u8]>>(
         &self,
         key: String,
@@ -266,7 +261,7 @@ impl Idempotency {
     ) -> Keyed {
         self.rules.receive(request, path, Some(request.body().as_ref()), |received| {
             let names = self.rules.names(&key, received);
-            let is_from_another = self.callers.differ(&self.rules, &key, received, &names);
+            let has_other_credentials = self.callers.differ(&self.rules, &key, received, &names);
             let looks_back = self.lookback.is_active(self.table.shared());
             let uses_own_name = looks_back || received.is_verified;
             let fallbacks = if looks_back {
@@ -275,20 +270,29 @@ impl Idempotency {
                 self.rules.caller_fallbacks(&key, received, &names)
             };
             let (fallbacks, request) = (fallbacks.map(Arc::new), self.rules.summarize(received));
-            Keyed { key, names, uses_own_name, looks_back, fallbacks, request, is_from_another }
+            Keyed {
+                key,
+                names,
+                uses_own_name,
+                looks_back,
+                fallbacks,
+                request,
+                has_other_credentials,
+            }
         })
     }
 
-    /// Begins a request on this thread: leads, waits for the leader, or gets a response that was kept.
+    /// Begins a request on this thread: it leads, waits for the leader, or gets a stored response.
     ///
     /// # Errors
-    /// Those of the table. [`Problem::of`] turns them into answers.
+    /// Those of the table. [`Problem::of`] converts them for the client.
     pub fn begin(&self, keyed: &Keyed) -> Result<Begin<'_>, Error> {
         self.request(keyed).same_thread().begin()
     }
 
-    /// Does what [`begin`](Self::begin) does, without blocking the thread. It is for asynchronous servers that call the steps
-    /// themselves. Others use the layer (`onceflight::layers`, feature `tower`).
+    /// Like [`begin`](Self::begin), but doesn't block the thread. This is for asynchronous servers
+    /// that call the steps themselves. Others use the layer (`onceflight::layers`, feature
+    /// `tower`).
     ///
     /// # Errors
     /// Those of [`begin`](Self::begin).
@@ -296,21 +300,25 @@ impl Idempotency {
         self.request(keyed).begin_async().await
     }
 
-    /// The table's request for a key, if you need more options than [`begin`](Self::begin) has.
+    /// Returns the table's request for a key, so that you can set more options than
+    /// [`begin`](Self::begin) has.
     pub fn request<'t, 'r>(&'t self, keyed: &'r Keyed) -> idempotency::Request<'t, 'r> {
         let Names { own, operation } = &keyed.names;
-        let ask = |scope: &'r [u8; 16], key: &'r String| self.table.request(key).scope(scope);
+        let request_for =
+            |scope: &'r [u8; 16], key: &'r String| self.table.request(key).scope(scope);
         let request = match operation {
             Some(OperationName { scope, key, fingerprint }) => {
-                ask(scope.as_bytes(), key).fingerprint(fingerprint)
+                request_for(scope.as_bytes(), key).fingerprint(fingerprint)
             }
-            None => ask(own.scope.as_bytes(), &own.key).fingerprint(own.fingerprint.as_bytes()),
+            None => {
+                request_for(own.scope.as_bytes(), &own.key).fingerprint(own.fingerprint.as_bytes())
+            }
         };
         let request = request.hook(keyed).timeout(self.rules.wait);
         if self.rules.at_most_once { request.at_most_once() } else { request }
     }
 
-    /// The table with the records.
+    /// Returns the table with the records.
     pub fn table(&self) -> &IdempotencyTable {
         &self.table
     }

@@ -1,4 +1,4 @@
-//! How operators find the record of a request.
+//! Lets operators find a request's record.
 
 use std::time::Instant;
 
@@ -12,15 +12,15 @@ use crate::idempotency::IdempotencyTable;
 use crate::store::{RecordKey, Store};
 
 impl Idempotency {
-    /// For operators: the scope in the store of a caller's keys, for this method and path. Unique keys are in the scope of a
-    /// request without credentials.
+    /// Returns the scope of a caller's keys for this method and path. Unique keys are in the scope
+    /// of a request without credentials.
     pub fn scope_of<B>(&self, request: &Request<B>) -> Fingerprint {
         let path = request.uri().path();
         self.rules.receive(request, path, None, |received| self.rules.names("", received).own.scope)
     }
 
-    /// For operators: what the record of a client's key may be called in the store. Today's name comes first, then those of
-    /// earlier releases.
+    /// Returns the names that the record of a client's key may have. The current name comes first,
+    /// followed by those of earlier releases.
     ///
     /// ```
     /// # use onceflight::{IdempotencyTable, http::Idempotency, store::MemoryStore};
@@ -36,9 +36,9 @@ impl Idempotency {
             let names = self.rules.names(key, received);
             let fallbacks = self.rules.fallbacks(key, request.headers(), received, &names.own);
             let operation = names.operation.map(|it| (it.scope, it.key));
-            let today = operation.into_iter().chain([(names.own.scope, names.own.key)]);
-            let today = today.filter_map(|(scope, key)| RecordKey::new(scope, key).ok());
-            let mut all: Vec<_> = today.chain(fallbacks.legacy_names).collect();
+            let current = operation.into_iter().chain([(names.own.scope, names.own.key)]);
+            let current = current.filter_map(|(scope, key)| RecordKey::new(scope, key).ok());
+            let mut all: Vec<_> = current.chain(fallbacks.legacy_names).collect();
             all.dedup();
             all
         })
@@ -46,7 +46,8 @@ impl Idempotency {
 }
 
 impl IdempotencyTable {
-    /// The record of an HTTP request whose key is given without the host that stands behind it. For our program.
+    /// Finds the record of an HTTP request from a key without its host suffix. This is for the
+    /// `onceflight` binary.
     #[doc(hidden)]
     pub fn find(&self, key: impl AsRef<[u8]>) -> Result<RecordKey, Error> {
         let exact = self.record_key(key.as_ref())?;
@@ -68,7 +69,7 @@ impl IdempotencyTable {
     }
 }
 
-/// The records whose names continue this one, without copies.
+/// Returns the records whose names extend `name`, excluding copies.
 fn with_host(
     store: &dyn Store,
     name: &RecordKey,
@@ -78,7 +79,7 @@ fn with_host(
     let (mut found, mut after) = (Vec::new(), None);
     loop {
         let page = match store.list(name.scope(), after, PAGE, deadline) {
-            // It goes on where it stopped.
+            // A scan that timed out resumes where it stopped.
             Err(error) if error.kind() == ErrorKind::Timeout && Instant::now() < deadline => {
                 continue;
             }
@@ -91,7 +92,7 @@ fn with_host(
             break;
         }
     }
-    // The record of a unique key has no customer in its name. Those of its copies have.
+    // The name of a unique key's record has no caller suffix, but the names of its copies do.
     let is_unique = |name: &RecordKey| {
         let record = store.read(name, deadline).ok().flatten();
         record.and_then(|it| it.fingerprint).is_some_and(|it| has_mark(&it))
@@ -100,7 +101,7 @@ fn with_host(
     Ok(found.iter().filter(|it| !is_copy(it)).cloned().collect())
 }
 
-/// Whether a name is another one with a host or a caller behind it.
+/// Returns whether `name` is `other` followed by a host or caller suffix.
 fn continues(name: &RecordKey, other: &RecordKey) -> bool {
     name.key().strip_prefix(other.key()).is_some_and(|rest| rest.starts_with(b"@"))
 }

@@ -1,4 +1,4 @@
-//! What the clients get: the first response, replays and refusals. `../reply` decides what they say.
+//! Builds the first response, replays and rejections for clients. `../reply` decides their content.
 
 use http::{HeaderMap, HeaderValue, Method, Response};
 
@@ -8,21 +8,22 @@ use crate::fingerprint::Fingerprint;
 use crate::http::headers::KEEP;
 use crate::http::problem::Problem;
 use crate::http::request::Recipient;
-use crate::response::Response as Kept;
+use crate::response::Response as StoredResponse;
 
 impl Idempotency {
-    /// Does what [`first_to`](Self::first_to) does, for a POST.
+    /// Like [`first_to`](Self::first_to), for a POST.
     pub fn first(&self, response: Response<Vec<u8>>) -> Response<Vec<u8>> {
         self.first_to(&Method::POST, response)
     }
 
-    /// The response to send to the first caller, after the lead was settled. It is the handler's, without the header
-    /// `Onceflight-Keep`, and with the status of [`created_then_ok`](super::Builder::created_then_ok) if that is set.
+    /// Prepares the handler's response for the first caller, after the lead is settled. It removes
+    /// `Onceflight-Keep`, and applies [`created_then_ok`](super::Builder::created_then_ok) if that
+    /// is set.
     pub fn first_to<B>(&self, method: &Method, response: Response<B>) -> Response<B> {
         self.first_with(None, method, response)
     }
 
-    /// `for_proxy`: what a proxy of ours in front hears of the key.
+    /// Like [`first_to`](Self::first_to), but sets `Onceflight-Keep` to `for_proxy`.
     pub(crate) fn first_with<B>(
         &self,
         for_proxy: Option<HeaderValue>,
@@ -37,20 +38,26 @@ impl Idempotency {
         response
     }
 
-    /// Does what [`replay_to`](Self::replay_to) does, for a POST.
-    pub fn replay(&self, kept: &Kept) -> Response<Vec<u8>> {
-        self.replay_to(&Method::POST, kept)
+    /// Like [`replay_to`](Self::replay_to), for a POST.
+    pub fn replay(&self, stored: &StoredResponse) -> Response<Vec<u8>> {
+        self.replay_to(&Method::POST, stored)
     }
 
-    /// Does what [`replay_for`](Self::replay_for) does, without knowing the request. So it has no `Set-Cookie`.
-    pub fn replay_to(&self, method: &Method, kept: &Kept) -> Response<Vec<u8>> {
-        self.replay_with(&Recipient::default(), None, method, kept)
+    /// Like [`replay_for`](Self::replay_for), but without the request. The result therefore has no
+    /// `Set-Cookie`.
+    pub fn replay_to(&self, method: &Method, stored: &StoredResponse) -> Response<Vec<u8>> {
+        self.replay_with(&Recipient::default(), None, method, stored)
     }
 
-    /// The response to send to a retry: the one that was kept, with `Idempotent-Replayed: true`. It has a `Set-Cookie` only if
-    /// the retry has the cookies of the first request.
-    pub fn replay_for(&self, keyed: &Keyed, method: &Method, kept: &Kept) -> Response<Vec<u8>> {
-        self.replay_with(&keyed.request.recipient, keyed.request.client, method, kept)
+    /// Returns the stored response for a retry, with `Idempotent-Replayed: true`. It has
+    /// `Set-Cookie` only if the retry has the cookies of the first request.
+    pub fn replay_for(
+        &self,
+        keyed: &Keyed,
+        method: &Method,
+        stored: &StoredResponse,
+    ) -> Response<Vec<u8>> {
+        self.replay_with(&keyed.request.recipient, keyed.request.client, method, stored)
     }
 
     fn replay_with(
@@ -58,9 +65,9 @@ impl Idempotency {
         to: &Recipient,
         client: Option<Fingerprint>,
         method: &Method,
-        kept: &Kept,
+        stored: &StoredResponse,
     ) -> Response<Vec<u8>> {
-        let reply = self.rules.replay(to, client, method, (kept.status(), kept.data()));
+        let reply = self.rules.replay(to, client, method, (stored.status(), stored.data()));
         let is_unknown = reply.problem == Some(Problem::OutcomeUnknown);
         let mut response = reply.into_response();
         if is_unknown {
@@ -69,13 +76,14 @@ impl Idempotency {
         response
     }
 
-    /// Does what [`refusal_to`](Self::refusal_to) does, without knowing the request. So it is a problem document.
+    /// Like [`refusal_to`](Self::refusal_to), but without the request. The result is always a
+    /// problem document.
     pub fn refusal(&self, problem: &Problem) -> Response<Vec<u8>> {
         self.refuse(&Recipient::default(), problem)
     }
 
-    /// The response to send for a problem: a problem document, a page if the request's `Accept` prefers HTML, or a status of
-    /// gRPC for such a call. The problem is in its extensions, too.
+    /// Returns the response for a problem: a problem document, a page if the request's `Accept`
+    /// prefers HTML, or a gRPC status for a gRPC call. The problem is also in its extensions.
     pub fn refusal_to(&self, request: &HeaderMap, problem: &Problem) -> Response<Vec<u8>> {
         self.refuse(&Recipient::of(request), problem)
     }
@@ -84,7 +92,7 @@ impl Idempotency {
         self.rules.refusal(to, problem).into_response()
     }
 
-    /// With the error in its extensions, for the server's log.
+    /// Returns a rejection with `error` in its extensions, for the server's log.
     pub(crate) fn refused(
         &self,
         to: &Recipient,

@@ -1,4 +1,4 @@
-//! Settles a lead by the response of its request. `../answer` decides how.
+//! Settles a lead with the response to its request. `../outcome` decides how.
 
 use std::time::Duration;
 
@@ -11,14 +11,15 @@ use crate::http::outcome::settlement::{Settlement, Settles};
 use crate::http::outcome::{AppResponse, Content};
 use crate::http::rules::Keep;
 use crate::idempotency::Lead;
-use crate::response::Response as Kept;
+use crate::response::Response as StoredResponse;
 
 impl Idempotency {
-    /// Settles the lead by the response: see the table of the [module](crate::http).
+    /// Settles the lead according to the response: see the table of the [module](crate::http).
     ///
     /// # Errors
-    /// If the store can't be reached, the client can have the response anyway, and the next attempt learns that there was one.
-    /// [`Invalid`](ErrorKind::Invalid): the header `Onceflight-Keep` can't be read, and was ignored.
+    /// If the store is unavailable, you can still send the response, and the next attempt learns
+    /// that there was an earlier one. [`Invalid`](ErrorKind::Invalid): the header `Onceflight-Keep`
+    /// is invalid, and was ignored.
     pub fn settle_for(
         &self,
         keyed: &Keyed,
@@ -28,8 +29,8 @@ impl Idempotency {
         self.conclude(Some(keyed), lead, response, whole(response)).1
     }
 
-    /// Does what [`settle_for`](Self::settle_for) does, without knowing the request. So a redirect counts by its status
-    /// alone, and a replay has no `Set-Cookie`.
+    /// Like [`settle_for`](Self::settle_for), but without the request. A redirect is then
+    /// classified by its status alone, and a replay has no `Set-Cookie`.
     ///
     /// # Errors
     /// Those of [`settle_for`](Self::settle_for).
@@ -37,7 +38,7 @@ impl Idempotency {
         self.conclude(None, lead, response, whole(response)).1
     }
 
-    /// Settles the lead for a response that is too large to keep. A retry learns its status.
+    /// Settles the lead for a response that is too large to store. A retry learns its status.
     ///
     /// # Errors
     /// Those of [`settle_for`](Self::settle_for).
@@ -47,7 +48,7 @@ impl Idempotency {
         self.settle_without_body(lead, &response)
     }
 
-    /// Does what [`settle_unkept`](Self::settle_unkept) does, and also considers the response's headers.
+    /// Like [`settle_unkept`](Self::settle_unkept), but also considers the response's headers.
     ///
     /// # Errors
     /// Those of [`settle_for`](Self::settle_for).
@@ -59,18 +60,19 @@ impl Idempotency {
         self.conclude(None, lead, response, Content::TooLarge).1
     }
 
-    /// What a response says about its request, by these rules: see the table of the [module](crate::http).
+    /// Classifies a response by these rules: see the table of the [module](crate::http).
     pub fn keep_of(&self, keyed: &Keyed, response: &Response<impl AsRef<[u8]>>) -> Keep {
         self.read(Some(keyed), response, whole(response), |it| self.rules.verdict(it).keep)
     }
 
-    /// Turns a response into the form that is kept, if you settle a lead yourself. A replay has no `Set-Cookie`.
-    pub fn keep(&self, response: &Response<Vec<u8>>) -> Kept {
+    /// Converts a response to its stored form, if you settle a lead yourself. Its replay has no
+    /// `Set-Cookie`.
+    pub fn keep(&self, response: &Response<Vec<u8>>) -> StoredResponse {
         let data = self.read(None, response, whole(response), |it| self.rules.record(it));
-        Kept::new(response.status().as_u16().into(), &data.unwrap_or_default())
+        StoredResponse::new(response.status().as_u16().into(), &data.unwrap_or_default())
     }
 
-    /// Returns how the lead was to be settled, and how that went.
+    /// Settles the lead. Returns the chosen settlement, and the result of carrying it out.
     pub(super) fn conclude<B>(
         &self,
         keyed: Option<&Keyed>,
@@ -78,14 +80,14 @@ impl Idempotency {
         response: &Response<B>,
         content: Content<'_>,
     ) -> (Settlement, Result<(), Error>) {
-        self.read(keyed, response, content, |answer| {
-            let settlement = self.rules.settlement(answer);
-            let settled = settlement.carry_out(&mut Some(lead)).and_then(|()| answer.check());
+        self.read(keyed, response, content, |app_response| {
+            let settlement = self.rules.settlement(app_response);
+            let settled = settlement.carry_out(&mut Some(lead)).and_then(|()| app_response.check());
             (settlement, settled)
         })
     }
 
-    /// Calls `with` with a response as the rules know it.
+    /// Converts a response for the rules, and passes it to `with`.
     pub(super) fn read<B, T>(
         &self,
         keyed: Option<&Keyed>,
@@ -94,9 +96,9 @@ impl Idempotency {
         with: impl FnOnce(&AppResponse<'_>) -> T,
     ) -> T {
         let (request, headers) = (keyed.map(|it| &it.request), fields(response.headers()));
-        let mut answer = AppResponse::new(request, response.status(), &headers, content);
-        answer.on_doubt.at_most_once = self.rules.at_most_once;
-        with(&answer)
+        let mut app_response = AppResponse::new(request, response.status(), &headers, content);
+        app_response.on_doubt.at_most_once = self.rules.at_most_once;
+        with(&app_response)
     }
 }
 
@@ -104,13 +106,14 @@ pub(super) fn whole(response: &Response<impl AsRef<[u8]>>) -> Content<'_> {
     Content::Whole { body: response.body().as_ref(), trailers: &[] }
 }
 
-/// `None` once the lead is over.
+/// The option is `None` once the lead has ended.
 impl Settles for Option<Lead<'_>> {
     fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error> {
-        let (lead, kept) = (self.take().ok_or(ErrorKind::Stale)?, Kept::new(status, data));
+        let (lead, stored) =
+            (self.take().ok_or(ErrorKind::Stale)?, StoredResponse::new(status, data));
         let completed = match ttl {
-            Some(ttl) => lead.complete_for(kept, ttl),
-            None => lead.complete(kept),
+            Some(ttl) => lead.complete_for(stored, ttl),
+            None => lead.complete(stored),
         };
         completed.map_err(|refused| {
             *self = refused.lead;
@@ -121,7 +124,7 @@ impl Settles for Option<Lead<'_>> {
     fn free(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error> {
         let lead = self.take().ok_or(ErrorKind::Stale)?;
         match shared {
-            Some(data) => lead.reject_with(Kept::new(status, data)),
+            Some(data) => lead.reject_with(StoredResponse::new(status, data)),
             None => lead.cancel(),
         }
     }
@@ -129,7 +132,7 @@ impl Settles for Option<Lead<'_>> {
     fn abandon(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error> {
         let lead = self.take().ok_or(ErrorKind::Stale)?;
         match shared {
-            Some(data) => lead.abandon_with(Kept::new(status, data)),
+            Some(data) => lead.abandon_with(StoredResponse::new(status, data)),
             None => lead.abandon(),
         }
     }

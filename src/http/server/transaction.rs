@@ -1,4 +1,4 @@
-//! One transaction around what a handler writes and the record of its request.
+//! Runs a handler and stores its response in one transaction.
 
 use std::time::Duration;
 
@@ -13,27 +13,30 @@ use crate::http::problem::Problem;
 use crate::http::record::NOT_KEPT;
 use crate::http::request::{Recipient, hide_keep};
 use crate::idempotency::{BeginIn, LeadIn, RefusedIn, Uncommitted};
-use crate::response::Response as Kept;
+use crate::response::Response as StoredResponse;
 use crate::store::Transaction;
 
 impl Idempotency {
-    /// Does what [`handle`](Self::handle) does, inside a transaction on the database that has the records. The handler's rows
-    /// and the record of the request commit together, or neither does.
+    /// Like [`handle`](Self::handle), but inside a transaction on the database that has the
+    /// records. The handler's rows and the request's record commit atomically.
     ///
-    /// | the handler answers | the transaction | the key |
+    /// | the handler's response | the transaction | the key |
     /// |-|-|-|
-    /// | with a response that is kept: [`Keep::Response`](crate::http::Keep::Response) | commits | replays it |
-    /// | with another 3xx, or a 4xx such as 402, 409 or 422 | commits | is free |
-    /// | with 200 and a call of GraphQL or JSON-RPC that failed on the way | commits | is free. With `at_most_once` it refuses for its ttl |
-    /// | with 401, 403, 404, 405, 408, 412, 421, 425, 428, 429, or a 5xx; or it panics | is rolled back: nothing happened | is as before; the next caller that waits is executed |
+    /// | is stored: [`Keep::Response`](crate::http::Keep::Response) | commits | replays it |
+    /// | is another 3xx, or a 4xx such as 402, 409 or 422 | commits | is released |
+    /// | is a 200 for a GraphQL or JSON-RPC call that failed during execution | commits | is released, or blocked for its TTL with `at_most_once` |
+    /// | is 401, 403, 404, 405, 408, 412, 421, 425, 428, 429 or a 5xx, or the handler panics | is rolled back | is unchanged; the next waiting caller is executed |
     ///
-    /// `Onceflight-Keep: yes` makes any response one that is kept. With `Retry-After`, any 4xx is rolled back.
+    /// With `Onceflight-Keep: yes`, any response is stored. With `Retry-After`, any 4xx is rolled
+    /// back.
     ///
-    /// So a handler that fails says so by its status. If the commit fails, the client gets
-    /// [`CommitFailed`](Problem::CommitFailed), and the next request with the key finds out whether it was committed.
+    /// A handler therefore reports a failure by its status. If the commit fails, the client gets
+    /// [`CommitFailed`](Problem::CommitFailed), and the next request with the key finds out whether
+    /// it was committed.
     ///
-    /// Begin the transaction for this call, because its locks stay while the request waits for another one with its key. A
-    /// request without a key that needs none is handled in the transaction, too.
+    /// Begin the transaction just for this call, because it keeps its locks while the request waits
+    /// for another one with its key. A request that has no key and needs none also runs in the
+    /// transaction.
     pub fn handle_in<B: AsRef<[u8]>, T: Transaction>(
         &self,
         request: Request<B>,
@@ -57,10 +60,10 @@ impl Idempotency {
         };
         match self.request(&keyed).same_thread().claim_in(&mut tx) {
             Ok(BeginIn::Lead(lead)) => self.lead_in(&keyed, lead, request, tx, handler),
-            Ok(BeginIn::Shared(kept) | BeginIn::Replayed(kept)) => {
-                self.replay_for(&keyed, request.method(), &kept)
+            Ok(BeginIn::Shared(stored) | BeginIn::Replayed(stored)) => {
+                self.replay_for(&keyed, request.method(), &stored)
             }
-            // As in `handle`.
+            // Another user of the same keys has declined to share, as in `handle`.
             Ok(BeginIn::Bypass) => self.refuse(&to, &Problem::InProgress),
             Err(error) => self.refused(&to, &Problem::of(&error), error),
         }
@@ -81,12 +84,12 @@ impl Idempotency {
             (self.rules.commits(it), self.rules.settlement(it))
         });
         if !commits {
-            // Before the lead is, which gives the next in line its turn.
+            // The rollback must precede the drop of the lead, which lets the next follower claim.
             drop(tx);
             return self.first_with(to.is_proxy.then_some(NO), &method, response);
         }
         let unknown = self.rules.at_most_once.then(|| self.rules.unknown_record());
-        let mut inside = Inside { lead: Some(lead), tx: &mut tx, written: None, unknown };
+        let mut inside = TransactionLead { lead: Some(lead), tx: &mut tx, written: None, unknown };
         let carried_out = settlement.carry_out(&mut inside);
         let written = carried_out.and_then(|()| inside.written.ok_or(ErrorKind::Stale.into()));
         match written.map(|written| written.commit(tx)) {
@@ -94,7 +97,8 @@ impl Idempotency {
             Ok(Err(error)) => {
                 let mut refusal = self.refused(to, &Problem::CommitFailed, error);
                 if to.is_proxy {
-                    // With its key, the next request finds out.
+                    // The proxy may forward a retry, whose key reveals whether the commit
+                    // succeeded.
                     refusal.headers_mut().insert(KEEP, NO);
                 }
                 refusal
@@ -105,15 +109,15 @@ impl Idempotency {
 }
 
 /// A lead that ends with its transaction's commit.
-struct Inside<'t, 'x, T> {
+struct TransactionLead<'t, 'x, T> {
     lead: Option<LeadIn<'t>>,
     tx: &'x mut T,
     written: Option<Uncommitted<'t>>,
-    /// The record that refuses all retries, if nothing may be repeated.
+    /// With `at_most_once`, the record that rejects all retries.
     unknown: Option<Vec<u8>>,
 }
 
-impl<'t, T: Transaction> Inside<'t, '_, T> {
+impl<'t, T: Transaction> TransactionLead<'t, '_, T> {
     fn write(
         &mut self,
         write: impl FnOnce(LeadIn<'t>, &mut T) -> Result<Uncommitted<'t>, RefusedIn<'t>>,
@@ -127,20 +131,20 @@ impl<'t, T: Transaction> Inside<'t, '_, T> {
     }
 }
 
-impl<T: Transaction> Settles for Inside<'_, '_, T> {
+impl<T: Transaction> Settles for TransactionLead<'_, '_, T> {
     fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error> {
         self.write(|mut lead, tx| {
             if let Some(ttl) = ttl {
                 lead.keep_for(ttl);
             }
-            lead.complete_in(tx, Kept::new(status, data))
+            lead.complete_in(tx, StoredResponse::new(status, data))
         })
     }
 
     fn free(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error> {
         let data = shared.unwrap_or(NOT_KEPT);
-        match self.write(|lead, tx| lead.cancel_in(tx, Kept::new(status, data))) {
-            // A transaction that can't give the key back keeps the response.
+        match self.write(|lead, tx| lead.cancel_in(tx, StoredResponse::new(status, data))) {
+            // If the transaction doesn't support releasing the key, the response is stored instead.
             Err(error) if error.kind() == ErrorKind::Invalid && self.lead.is_some() => {
                 self.complete(status, data, None).or_else(|error| match error.kind() {
                     ErrorKind::TooLarge => self.complete(status, NOT_KEPT, None),
@@ -151,7 +155,8 @@ impl<T: Transaction> Settles for Inside<'_, '_, T> {
         }
     }
 
-    /// A transaction has no statement that abandons.
+    /// Stores a rejection or releases the key, because a transaction has no operation for
+    /// abandoning.
     fn abandon(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error> {
         match self.unknown.take() {
             Some(unknown) => {

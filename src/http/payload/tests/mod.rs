@@ -1,4 +1,4 @@
-mod drawn;
+mod properties;
 
 use std::io::Write as _;
 
@@ -17,14 +17,14 @@ fn of(content_type: &str, body: impl AsRef<[u8]>) -> Fingerprint {
     packed("", content_type, body, usize::MAX)
 }
 
-fn packed(coding: &str, content_type: &str, body: impl AsRef<[u8]>, most: usize) -> Fingerprint {
+fn packed(coding: &str, content_type: &str, body: impl AsRef<[u8]>, max_len: usize) -> Fingerprint {
     let mut to = Fingerprinter::new();
     let left_out = LeftOut::with(&[]);
-    write(&mut to, content_type.as_bytes(), coding.as_bytes(), body.as_ref(), most, &left_out);
+    write(&mut to, content_type.as_bytes(), coding.as_bytes(), body.as_ref(), max_len, &left_out);
     to.finish()
 }
 
-/// Stores keep this. docs/design/fingerprint.md defines it.
+/// These fingerprints are stored. docs/design/fingerprint.md defines them.
 #[test]
 fn what_is_written_never_changes() {
     let upload = "--b\r\ncontent-type: text/plain\r\nContent-Disposition:  form-data; name=\"b\"; filename=\"c\"\r\n\r\n\
@@ -90,14 +90,14 @@ fn what_is_written_never_changes() {
     for (coding, content_type, body, fields) in vectors {
         assert_eq!(packed(coding, content_type, body, 100), Fingerprint::of(fields), "{body}");
     }
-    // What tests/vectors/reference.py makes of these two fields.
+    // tests/vectors/reference.py computes this value for the two fields.
     assert_eq!(of(JSON, "{}").to_string(), "92e5eb4b0f99163874c96f79817b5090");
 }
 
 type Body<'a> = (&'a str, &'a [u8]);
 
-/// The bodies of a row mean the same, and those of two rows don't.
-fn mean(rows: &[&[Body]]) {
+/// Asserts that bodies are equivalent exactly if they are in the same row.
+fn assert_classes(rows: &[&[Body]]) {
     let mut known: Vec<(Fingerprint, &Body)> = Vec::new();
     for row in rows {
         let fingerprint = of(row[0].0, row[0].1);
@@ -114,7 +114,7 @@ fn mean(rows: &[&[Body]]) {
 
 #[test]
 fn json_counts_by_its_value() {
-    mean(&[
+    assert_classes(&[
         &[
             (JSON, br#"{"article":5,"count":1}"#),
             (JSON, br#"{"count": 1, "article": 5}"#),
@@ -153,7 +153,7 @@ fn json_counts_by_its_value() {
 
 #[test]
 fn numbers_are_exact_decimals() {
-    mean(&[
+    assert_classes(&[
         &[
             (JSON, b"10"),
             (JSON, b"10.0"),
@@ -176,7 +176,7 @@ fn numbers_are_exact_decimals() {
         &[(JSON, b"1e-999999999999999999")],
         &[(JSON, b"1e9999999999999999999")], // beyond, by its bytes
         &[(JSON, b"10e9999999999999999998")],
-        // On both sides of where a power of ten is written.
+        // These lie on both sides of the threshold for exponent notation.
         &[(JSON, b"1e9"), (JSON, b"1000000000"), (JSON, b"10e8")],
         &[(JSON, b"1e10"), (JSON, b"10000000000"), (JSON, b"10e9"), (JSON, b"10000000000.0")],
         &[(JSON, b"-12e10"), (JSON, b"-120000000000")],
@@ -191,7 +191,7 @@ fn numbers_are_exact_decimals() {
 
 #[test]
 fn strings_are_the_same_with_other_escapes() {
-    mean(&[
+    assert_classes(&[
         &[(JSON, "\"é\"".as_bytes()), (JSON, br#""\u00e9""#), (JSON, br#""\u00E9""#)],
         &[(JSON, "\"😀\"".as_bytes()), (JSON, br#""\ud83d\ude00""#)],
         &[(JSON, br#""/""#), (JSON, br#""\/""#), (JSON, br#""\u002f""#)],
@@ -205,7 +205,7 @@ fn strings_are_the_same_with_other_escapes() {
         &[(JSON, br#""\u0001\u001f""#), (JSON, br#""\u0001\u001F""#)],
         &[(JSON, b"\"\x7f\""), (JSON, br#""\u007f""#)],
         &[(JSON, br#"{"\u0061/":1,"b":2}"#), (JSON, br#"{"b":2,"a\/":1}"#)],
-        // In names that begin alike, and in those that are short.
+        // Escapes also occur in short names, and in names with a common prefix.
         &[
             (JSON, br#"{"customer_name":1,"customer_nam":2}"#),
             (JSON, br#"{"customer_nam":2,"customer_name":1}"#),
@@ -215,13 +215,13 @@ fn strings_are_the_same_with_other_escapes() {
     ]);
 }
 
-/// One fingerprint for all would also be no refusal.
+/// Distinct invalid bodies must not share a fingerprint.
 #[test]
 fn what_json_leaves_open_counts_by_its_bytes() {
     let deep =
         |depth: usize, space: &str| format!("{}1{space}{}", "[".repeat(depth), "]".repeat(depth));
     let (deep, deeper) = ((deep(1000, ""), deep(1000, " ")), (deep(1001, ""), deep(1001, " ")));
-    mean(&[
+    assert_classes(&[
         &[(JSON, deep.0.as_bytes()), (JSON, deep.1.as_bytes())],
         &[(JSON, deeper.0.as_bytes()), ("image/png", deeper.0.as_bytes())],
         &[(JSON, deeper.1.as_bytes())],
@@ -273,7 +273,7 @@ fn json_may_be_in_utf_16() {
     let text = r#"{"name":"Zoë","count":1}"#;
     let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-    mean(&[
+    assert_classes(&[
         &[
             (JSON, text.as_bytes()),
             (JSON, &little),
@@ -294,7 +294,7 @@ fn json_may_be_in_utf_16() {
 
 #[test]
 fn forms_count_by_their_fields() {
-    mean(&[
+    assert_classes(&[
         &[
             (FORM, b"article=5&note=for+Ada"),
             (FORM, b"note=for+Ada&article=5"),
@@ -326,10 +326,10 @@ fn forms_count_by_their_fields() {
     ]);
 }
 
-/// Of each row, a server reads the same.
+/// A server parses all bodies of a row identically.
 #[test]
 fn the_order_of_fields_counts_where_a_server_reads_it() {
-    mean(&[
+    assert_classes(&[
         &[(FORM, b"tag=a&tag=b&name=c"), (FORM, b"name=c&tag=a&tag=b")],
         &[(FORM, b"tag=b&tag=a&name=c")],
         // Columns of a table.
@@ -342,16 +342,16 @@ fn the_order_of_fields_counts_where_a_server_reads_it() {
         // A box that is ticked in one row.
         &[(FORM, b"item=5&gift=on&item=7"), (FORM, b"item=5&_token=a&gift=on&item=7")],
         &[(FORM, b"item=5&item=7&gift=on"), (FORM, b"gift=on&item=5&item=7")],
-        // Rails begins a row where a name comes again, and PHP with each name.
+        // Rails starts a new row when a name repeats, and PHP with every name.
         &[(FORM, b"x[][a]=1&x[][b]=2&x[][a]=3")],
         &[(FORM, b"x[][a]=1&x[][a]=3&x[][b]=2")],
         &[(FORM, b"x[][b]=2&x[][a]=1&x[][a]=3")],
         &[(FORM, b"x[][a]=1&x[][b]=2")],
         &[(FORM, b"x[][b]=2&x[][a]=1")],
-        // Both read these in the order in which they come, whatever the numbers are.
+        // Both read these in order of appearance, whatever the indexes are.
         &[(FORM, b"task[7]=a&task[3]=b")],
         &[(FORM, b"task[3]=b&task[7]=a")],
-        // Django goes by the numbers, and all go by names.
+        // Django orders by index, and all servers look fields up by name.
         &[
             (FORM, b"form-0-item=1&form-0-count=2&form-1-item=3"),
             (FORM, b"form-1-item=3&form-0-count=2&form-0-item=1"),
@@ -361,10 +361,10 @@ fn the_order_of_fields_counts_where_a_server_reads_it() {
     ]);
 }
 
-/// `curl -d` calls anything a form. What stands for itself there must not be decoded, or left out.
+/// `curl -d` labels anything as a form. Literal text must be neither decoded nor left out.
 #[test]
 fn what_is_no_form_counts_by_its_bytes() {
-    mean(&[
+    assert_classes(&[
         &[(FORM, br#"{"url":"/?a=1&_token=2"}"#), (JSON, br#"{"url":"/?a=1&_token=2"}"#)],
         &[(FORM, br#"{"url":"/?a=1&_token=3"}"#)],
         &[(FORM, br#"{"phone":"+49=1"}"#)],
@@ -383,7 +383,7 @@ fn what_is_no_form_counts_by_its_bytes() {
     assert_ne!(of(FORM, fields(10_001, "b=+")), of(FORM, fields(10_001, "b=%20")));
 }
 
-/// As Chrome, Firefox, curl and .NET send them.
+/// These uploads are formatted as Chrome, Firefox, curl and .NET send them.
 #[test]
 fn uploads_count_by_their_parts() {
     let file = |boundary: &str, token: &str, file: &str, kind: &str, content: &str| {
@@ -402,7 +402,7 @@ fn uploads_count_by_their_parts() {
     let lower =
         first.replace("Content-", "content-").replace("note\"\r\n\r\na\r\n", "note\"\r\n\r\na\n");
     let starred = "filename=\"a.txt\"; filename*=utf-8''%C3%A4.txt";
-    mean(&[
+    assert_classes(&[
         &[
             (PARTS, first.as_bytes()),
             (again_type, again.as_bytes()),
@@ -435,7 +435,7 @@ fn fields_of_uploads_may_stand_in_another_order() {
     let body = |fields: &[(&str, &str)]| {
         fields.iter().map(|(name, value)| part(name, value)).collect::<String>() + "--b--\r\n"
     };
-    mean(&[
+    assert_classes(&[
         &[
             (PARTS, body(&[("a", "1"), ("b;c", "2")]).as_bytes()),
             (PARTS, body(&[("b;c", "2"), ("a", "1")]).as_bytes()),
@@ -477,7 +477,8 @@ fn packed_bodies_count_by_what_they_have() {
         if coding == "identity" {
             continue;
         }
-        // Broken, with more behind it, longer than the limit, or in another coding: by its bytes.
+        // Corrupt, oversized or unsupported data, and trailing garbage, are compared by their
+        // bytes.
         let mut broken = packed_body.clone();
         broken.pop();
         let longer = [&packed_body[..], b"x"].concat();
@@ -496,7 +497,7 @@ fn packed_bodies_count_by_what_they_have() {
     }
 }
 
-/// A megabyte that would be a gigabyte.
+/// The input is a megabyte that decompresses to a gigabyte.
 #[test]
 fn a_body_is_unpacked_up_to_the_limit() {
     let bomb = gzip(&vec![0; 1 << 17], 0).repeat(1 << 13);

@@ -1,4 +1,4 @@
-//! Values and forms that are drawn at random, and written in ways that are drawn, too.
+//! Property tests with random values and forms in random serializations.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,8 @@ use super::super::json;
 use super::{FORM, JSON, of};
 
 #[path = "../../../../tests/support/random.rs"]
-#[allow(dead_code)] // it has more than is needed here
+// These tests use only part of the shared helper.
+#[allow(dead_code)]
 mod random;
 use random::Random;
 
@@ -21,17 +22,19 @@ enum Value {
 }
 
 impl Value {
-    fn draw(random: &mut Random, depth: u64) -> Self {
+    fn generate(random: &mut Random, depth: u64) -> Self {
         let names = ["", "a", "b", "aé", "\"", "longer than eight", "longer than nine"];
         match random.below(4 + depth.min(2)) {
             0 => Self::Word(["true", "false", "null"][random.index(3)]),
             1 if random.one_in(4) => Self::Number(0, 0),
             1 => Self::Number(*random.of(&[1, -1, 12, 105]), *random.of(&[-40, -3, -1, 0, 2, 40])),
             2 | 3 => Self::Text((*random.of(&names)).into()),
-            4 => Self::List((0..random.below(3)).map(|_| Self::draw(random, depth - 1)).collect()),
+            4 => Self::List(
+                (0..random.below(3)).map(|_| Self::generate(random, depth - 1)).collect(),
+            ),
             _ => Self::Object(
                 (0..random.below(5))
-                    .map(|_| ((*random.of(&names)).into(), Self::draw(random, depth - 1)))
+                    .map(|_| ((*random.of(&names)).into(), Self::generate(random, depth - 1)))
                     .collect(),
             ),
         }
@@ -90,13 +93,13 @@ fn write_text(text: &str, random: &mut Random) -> String {
     format!("\"{}\"", chars.collect::<String>())
 }
 
-/// Values are drawn from so few that many of them are equal.
+/// The value space is small, so that many pairs are equal.
 #[test]
 fn json_is_the_same_if_its_value_is() {
     let mut random = Random(35);
     let mut same = 0;
     for _ in 0..4_000 {
-        let [one, other] = [0; 2].map(|_| Value::draw(&mut random, 3));
+        let [one, other] = [0; 2].map(|_| Value::generate(&mut random, 3));
         let (text, other_text) = (one.write(&mut random), other.write(&mut random));
         assert_eq!(of(JSON, &text) == of(JSON, &other_text), one == other, "{text}\n{other_text}");
         assert_eq!(of(JSON, &text), of(JSON, one.write(&mut random)), "{text}");
@@ -106,7 +109,7 @@ fn json_is_the_same_if_its_value_is() {
     assert!(same > 100, "{same}");
 }
 
-/// Two forms with one fingerprint give a server the same lists, by whichever names it asks.
+/// Forms with the same fingerprint must give a server the same list for every name.
 #[test]
 fn forms_are_the_same_only_if_a_server_reads_the_same() {
     let mut random = Random(35);
