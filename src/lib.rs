@@ -96,6 +96,8 @@ pub mod model {
 mod pages {
     #[doc = include_str!("../README.md")]
     struct Readme;
+    #[doc = include_str!("../docs/tutorials/rust.md")]
+    struct Tutorial;
     #[doc = include_str!("../docs/sessions.md")]
     struct Sessions;
     #[cfg(feature = "sqlite")]
