@@ -1299,7 +1299,7 @@ typedef struct onceflight_http_options {
     /// If 1, every response is stored and replayed, whatever its status.
     uint32_t replay_all;
     /// If 1, records have their legacy names. Set this during a rolling upgrade from a release for
-    /// which CHANGELOG.md asks for it.
+    /// which docs/upgrading.md asks for it.
     uint32_t old_names;
     /// The HTML template for rejections that are shown in a browser, or NULL for a plain page. Its
     /// placeholders are `{title}` (what happened), `{payment}` (whether the user has paid),

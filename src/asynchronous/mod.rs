@@ -94,12 +94,12 @@ use std::task;
 
 #[cfg(feature = "tower")]
 pub(crate) use crate::idempotency::internal::BlockingTask;
-use crate::platform::signals::survive;
+use crate::platform::signals::catch_panic;
 use crate::table::internal::Waker;
 
 /// Catches panics from the runtime's waker, so that the remaining followers are still woken.
 impl Waker for task::Waker {
     fn wake(&self) {
-        let _ = survive(|| self.wake_by_ref());
+        let _ = catch_panic(|| self.wake_by_ref());
     }
 }

@@ -15,7 +15,7 @@ use super::exchange::Exchange;
 use super::outcome::SharedOutcome;
 use super::parts::{BodyError, ResponseHead};
 use crate::platform::clock::NEVER;
-use crate::platform::signals::{spawn, survive};
+use crate::platform::signals::{catch_panic, spawn};
 use crate::platform::sync::{Condvar, Mutex, MutexGuard};
 
 /// The responses being read incrementally, by the hash of the request key.
@@ -96,7 +96,7 @@ impl LiveBody {
         let Some(mut reader) = state.reader.take() else { return self.progress.wait(state, NEVER) };
         drop(state);
         let mut chunk = [0; 1 << 13];
-        let read = survive(|| reader.read(&mut chunk));
+        let read = catch_panic(|| reader.read(&mut chunk));
         let mut state = self.state.lock();
         let end = match read.unwrap_or_else(|| Err(io::Error::other("the body's reader panicked")))
         {
@@ -120,7 +120,7 @@ impl LiveBody {
                 }
             };
             drop(state);
-            survive(|| match &end {
+            catch_panic(|| match &end {
                 None => exchange.decline(),
                 Some(end) => {
                     let body_error = end.as_ref().err().map(BodyError::of);

@@ -15,7 +15,7 @@ use ureq::{Body, BodyReader};
 
 use super::parts::{BodyError, ResponseHead};
 use crate::platform::clock::NEVER;
-use crate::platform::signals::{spawn, survive};
+use crate::platform::signals::{catch_panic, spawn};
 use crate::platform::sync::{Condvar, Mutex, MutexGuard};
 
 pub(super) struct SharedStream {
@@ -83,7 +83,7 @@ impl SharedStream {
         let Some(mut source) = state.source.take() else { return self.progress.wait(state, NEVER) };
         drop(state);
         let mut chunk = [0; 1 << 13];
-        let read = survive(|| source.read(&mut chunk));
+        let read = catch_panic(|| source.read(&mut chunk));
         let read = read.unwrap_or_else(|| Err(io::Error::other("the body's reader panicked")));
         let mut state = self.state.lock();
         let was_too_long = state.is_too_long;

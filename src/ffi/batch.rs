@@ -15,9 +15,9 @@ use super::request::{Parsed, Versioned, onceflight_request, parse, read, timeout
 use super::response::{into_handle, onceflight_response};
 use super::table::{onceflight_lead, onceflight_table, table_ref};
 use crate::error::Error;
-use crate::platform::clock::{self, Moment};
+use crate::platform::clock::{self, Timestamp};
 use crate::response::Response;
-use crate::table::internal::Arrived;
+use crate::table::internal::BeginOutcome;
 use crate::table::many::firsts;
 
 /// Requests that are begun and completed together. A batch may be used by one thread at a time.
@@ -246,7 +246,7 @@ impl onceflight_batch {
     }
 
     /// Returns the result code and the indexes of the requests that it refers to.
-    fn next(&mut self, until: Moment) -> Result<(i32, Vec<usize>), Error> {
+    fn next(&mut self, until: Timestamp) -> Result<(i32, Vec<usize>), Error> {
         self.source.check_fork()?;
         self.abandon();
         let mut timed_out = false;
@@ -335,13 +335,13 @@ impl onceflight_batch {
     }
 }
 
-impl From<Arrived<Response>> for KeyState {
-    fn from(arrived: Arrived<Response>) -> Self {
+impl From<BeginOutcome<Response>> for KeyState {
+    fn from(arrived: BeginOutcome<Response>) -> Self {
         match arrived {
-            Arrived::Lead(granted) => Self::Missing(Some(granted.id.get())),
-            Arrived::Shared(response) => Self::Done(ONCEFLIGHT_SHARED, response),
-            Arrived::Replayed(response) => Self::Done(ONCEFLIGHT_REPLAYED, response),
-            Arrived::Bypass => Self::Missing(None),
+            BeginOutcome::Lead(granted) => Self::Missing(Some(granted.id.get())),
+            BeginOutcome::Shared(response) => Self::Done(ONCEFLIGHT_SHARED, response),
+            BeginOutcome::Replayed(response) => Self::Done(ONCEFLIGHT_REPLAYED, response),
+            BeginOutcome::Bypass => Self::Missing(None),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::response::{into_handle, onceflight_response};
 use super::table::{onceflight_lead, onceflight_table, table_ref};
 use crate::platform::thread;
 use crate::response::Response;
-use crate::table::internal::{Arrived, Granted};
+use crate::table::internal::{BeginOutcome, Granted};
 
 /// Begins a request. One caller per key becomes the leader, and the others wait for its response.
 ///
@@ -116,14 +116,14 @@ unsafe fn start(
 
 /// Returns the code of an outcome, and its lead or its response.
 pub(super) fn outcome(
-    arrived: Arrived<Response>,
+    arrived: BeginOutcome<Response>,
 ) -> (i32, onceflight_lead, *mut onceflight_response) {
     let none = std::ptr::null_mut();
     match arrived {
-        Arrived::Lead(Granted { id, .. }) => (ONCEFLIGHT_LEAD, id.get(), none),
-        Arrived::Shared(response) => (ONCEFLIGHT_SHARED, 0, into_handle(response)),
-        Arrived::Replayed(response) => (ONCEFLIGHT_REPLAYED, 0, into_handle(response)),
-        Arrived::Bypass => (ONCEFLIGHT_BYPASS, 0, none),
+        BeginOutcome::Lead(Granted { id, .. }) => (ONCEFLIGHT_LEAD, id.get(), none),
+        BeginOutcome::Shared(response) => (ONCEFLIGHT_SHARED, 0, into_handle(response)),
+        BeginOutcome::Replayed(response) => (ONCEFLIGHT_REPLAYED, 0, into_handle(response)),
+        BeginOutcome::Bypass => (ONCEFLIGHT_BYPASS, 0, none),
     }
 }
 
@@ -163,7 +163,7 @@ impl Outs {
     }
 
     #[inline(always)]
-    pub fn put(self, arrived: Arrived<Response>) -> i32 {
+    pub fn put(self, arrived: BeginOutcome<Response>) -> i32 {
         let (code, lead, response) = outcome(arrived);
         // SAFETY: `reset` has checked both pointers, which stay writable until the call returns.
         unsafe {

@@ -193,7 +193,7 @@ thread_local! {
 
 /// Performs the process-wide setup that every table and queue needs. Later calls are cheap.
 pub(super) fn prepare_process() {
-    dylib::keep_this();
+    dylib::pin_self();
     sanitizer::detect();
 }
 

@@ -77,7 +77,7 @@ pub struct onceflight_http_options {
     /// If 1, every response is stored and replayed, whatever its status.
     pub replay_all: u32,
     /// If 1, records have their legacy names. Set this during a rolling upgrade from a release for
-    /// which CHANGELOG.md asks for it.
+    /// which docs/upgrading.md asks for it.
     pub old_names: u32,
     /// The HTML template for rejections that are shown in a browser, or NULL for a plain page. Its
     /// placeholders are `{title}` (what happened), `{payment}` (whether the user has paid),

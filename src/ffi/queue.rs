@@ -31,12 +31,12 @@ use super::request::{OutFields, Parsed, Versioned, key_bytes, onceflight_request
 use super::response::{onceflight_response, onceflight_response_free};
 use super::table::{onceflight_lead, onceflight_table, table_ref};
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::platform::fork;
 use crate::platform::sync::{Condvar, Mutex, MutexGuard};
-use crate::platform::timer::{AlarmKind, Timer};
+use crate::platform::timer::{Timer, TimerKind};
 use crate::response::Response;
-use crate::table::internal::{Arrived, Waker};
+use crate::table::internal::{BeginOutcome, Waker};
 
 /// Delivers the outcomes of non-blocking calls on any number of tables. It is thread-safe.
 pub struct onceflight_queue(Arc<CompletionQueue>);
@@ -178,7 +178,7 @@ impl CompletionQueue {
     }
 
     /// Returns the first event, and waits for it until the deadline.
-    fn next(&self, deadline: Moment) -> Result<onceflight_event, CallFailure> {
+    fn next(&self, deadline: Timestamp) -> Result<onceflight_event, CallFailure> {
         let mut state = self.state.lock();
         loop {
             if state.freed {
@@ -208,7 +208,7 @@ impl CompletionQueue {
             }
             drop(state);
             // If the timer thread could not be started, this thread runs the timers.
-            let until = Timer::shared(AlarmKind::Transition).before_wait(deadline);
+            let until = Timer::shared(TimerKind::Transition).before_wait(deadline);
             state = self.state.lock();
             if !state.ready.is_empty() || state.freed {
                 continue;
@@ -235,7 +235,7 @@ impl State {
 }
 
 /// Converts a result into an event. `Ok(None)` means that a lead was settled.
-fn event(tag: u64, result: Result<Option<Arrived<Response>>, Error>) -> onceflight_event {
+fn event(tag: u64, result: Result<Option<BeginOutcome<Response>>, Error>) -> onceflight_event {
     let mut event = onceflight_event { tag, ..Versioned::zeroed() };
     match result {
         Ok(None) => event.outcome = ONCEFLIGHT_OK,
@@ -306,7 +306,7 @@ unsafe fn make(
             arrived: Condvar::default(),
             polled: Condvar::default(),
             pipe: pipe()?,
-            generation: fork::enrol(),
+            generation: fork::register(),
         };
         out.put(Box::into_raw(Box::new(onceflight_queue(Arc::new(created)))));
         Ok(ONCEFLIGHT_OK)

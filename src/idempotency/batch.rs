@@ -12,7 +12,7 @@ use super::{IdempotencyTable, Request};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::NEVER;
 use crate::store::Response;
-use crate::table::internal::Arrived;
+use crate::table::internal::BeginOutcome;
 use crate::table::many::{self, Batch, Round};
 use crate::table::{Outcome, Role};
 
@@ -93,7 +93,7 @@ impl IdempotencyTable {
 struct StoreBatch<'t> {
     shared: &'t StoreTable,
     claims: ClaimBatch,
-    rejected: Round<Arrived<Response, ()>>,
+    rejected: Round<BeginOutcome<Response, ()>>,
     /// The IDs of the unsettled leads, by request index.
     leads: HashMap<usize, u64>,
 }
@@ -101,7 +101,7 @@ struct StoreBatch<'t> {
 impl Batch for StoreBatch<'_> {
     type Value = Response;
 
-    fn next(&mut self) -> Option<Round<Arrived<Response, ()>>> {
+    fn next(&mut self) -> Option<Round<BeginOutcome<Response, ()>>> {
         if !self.rejected.is_empty() {
             return Some(mem::take(&mut self.rejected));
         }

@@ -16,10 +16,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::leases::GrantedLead;
 use super::listener::Subscription;
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::Moment;
+use crate::platform::clock::Timestamp;
 use crate::store::{RecordKey, Response, Token};
 use crate::table::internal::{
-    Arrived, BytesKey, Completion, Granted, MemoryTable, Settle, SharedValue, TableConfig, lead_id,
+    BeginOutcome, BytesKey, Completion, Granted, MemoryTable, Settle, SharedValue, TableConfig,
+    lead_id,
 };
 
 pub(crate) struct LocalGroups {
@@ -75,7 +76,7 @@ pub(crate) struct ClaimPermit {
     /// Whether another connection's transaction had locked the record at the last claim.
     pub is_locked: bool,
     /// When the current series of failed store requests began.
-    pub failing_since: Option<Moment>,
+    pub failing_since: Option<Timestamp>,
     /// Whether the holder has waited for another process.
     has_waited: bool,
 }
@@ -138,10 +139,10 @@ impl GroupOutcome {
     }
 
     /// Returns the result for one caller.
-    pub fn to_begun(&self) -> Result<Arrived<Response, GrantedLead>, Error> {
+    pub fn to_begun(&self) -> Result<BeginOutcome<Response, GrantedLead>, Error> {
         match self {
-            Self::Shared(response) => require_body(response).map(Arrived::Shared),
-            Self::Replayed(response) => require_body(response).map(Arrived::Replayed),
+            Self::Shared(response) => require_body(response).map(BeginOutcome::Shared),
+            Self::Replayed(response) => require_body(response).map(BeginOutcome::Replayed),
             Self::Failed(error) => Err(error.clone()),
         }
     }
@@ -228,9 +229,9 @@ impl ClaimPermit {
     }
 
     /// Marks the group as waiting for another process, which is logged from `log_at` on.
-    pub fn mark_waiting(&mut self, log_at: Moment) {
+    pub fn mark_waiting(&mut self, log_at: Timestamp) {
         if !mem::replace(&mut self.has_waited, true) {
-            self.groups.flights.set_elsewhere(lead_id(self.group), Some(log_at));
+            self.groups.flights.set_remote_wait(lead_id(self.group), Some(log_at));
         }
     }
 
@@ -238,7 +239,7 @@ impl ClaimPermit {
     /// [`mark_waiting`](Self::mark_waiting).
     pub fn mark_leading(&self) {
         if self.has_waited || !self.is_first {
-            self.groups.flights.set_elsewhere(lead_id(self.group), None);
+            self.groups.flights.set_remote_wait(lead_id(self.group), None);
         }
     }
 

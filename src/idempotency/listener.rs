@@ -27,8 +27,8 @@ use super::group::Sequence;
 use super::notify::Notify;
 use super::pool::WorkerPool;
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, Moment};
-use crate::platform::signals::survive;
+use crate::platform::clock::{self, Timestamp};
+use crate::platform::signals::catch_panic;
 use crate::platform::sync::{Condvar, Mutex};
 use crate::store::{Heard, News, RecordId, Store};
 use crate::table::internal::Waker;
@@ -232,7 +232,7 @@ impl Subscription {
     }
 
     /// Returns when to read the record even without a notification, given the rest of its lease.
-    pub fn next_poll(&mut self, lease_left: Option<Duration>) -> Moment {
+    pub fn next_poll(&mut self, lease_left: Option<Duration>) -> Timestamp {
         let poll_interval = if self.shared.state.lock().phase == ListenerPhase::Disconnected {
             let now = self.poll_interval;
             self.poll_interval = (now * 2).min(MAX_POLL_INTERVAL);
@@ -246,7 +246,7 @@ impl Subscription {
     }
 
     /// Blocks until a notification arrives or `until` has passed.
-    pub fn wait(&self, until: Moment) {
+    pub fn wait(&self, until: Timestamp) {
         self.subscriber.notify.wait(until);
     }
 
@@ -285,14 +285,14 @@ impl Shared {
                         }
                     })
                 };
-                if matches!(survive(receive), Some(Ok(()))) {
+                if matches!(catch_panic(receive), Some(Ok(()))) {
                     backoff = MIN_BACKOFF;
                     continue;
                 }
                 connection = None;
             } else {
                 let listen = || self.store.listen(clock::instant_after(self.store_timeout));
-                connection = survive(listen).and_then(Result::ok);
+                connection = catch_panic(listen).and_then(Result::ok);
                 if connection.is_some() {
                     self.set_phase(ListenerPhase::Listening);
                     continue;
@@ -314,7 +314,7 @@ impl Shared {
             if connection.is_some() && clock::passed(until) {
                 state.phase = ListenerPhase::Starting;
                 drop(state);
-                survive(|| *connection = None);
+                catch_panic(|| *connection = None);
                 state = self.state.lock();
             } else {
                 let until = if connection.is_some() { until } else { clock::NEVER };

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use crate::platform::clock::{self, Moment};
+use crate::platform::clock::{self, Timestamp};
 use crate::platform::sync::{Condvar, Mutex};
 use crate::table::internal::Waker;
 
@@ -19,7 +19,7 @@ impl Notify {
     }
 
     /// Blocks until a notification arrives or `until` has passed.
-    pub fn wait(&self, until: Moment) {
+    pub fn wait(&self, until: Timestamp) {
         let mut is_notified = self.is_notified.lock();
         while !mem::take(&mut *is_notified) && !clock::passed(until) {
             is_notified = self.condvar.wait(is_notified, until);

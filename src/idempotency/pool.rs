@@ -24,8 +24,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, Moment, NEVER, Span};
-use crate::platform::signals::{self, survive};
+use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
+use crate::platform::signals::{self, catch_panic};
 use crate::platform::sync::{Condvar, Mutex};
 use crate::platform::thread::serial;
 
@@ -69,16 +69,16 @@ impl Timer {
     }
 
     /// Sets the timer to exactly this time. [`NEVER`] cancels it.
-    pub fn fire_at(&self, at: Moment) {
+    pub fn fire_at(&self, at: Timestamp) {
         self.set(at, |_, _| true);
     }
 
     /// Sets the timer to this time, unless it already fires earlier.
-    pub fn fire_by(&self, at: Moment) {
+    pub fn fire_by(&self, at: Timestamp) {
         self.set(at, |before, now| now < before);
     }
 
-    fn set(&self, at: Moment, should_replace: impl FnOnce(Moment, Moment) -> bool) {
+    fn set(&self, at: Timestamp, should_replace: impl FnOnce(Timestamp, Timestamp) -> bool) {
         let shared = &self.pool.0;
         let mut state = shared.state.lock();
         let before = state.deadlines.get(&self.id).copied().unwrap_or(NEVER);
@@ -129,9 +129,9 @@ struct State {
     lanes: BTreeMap<Lane, LaneQueue>,
     /// For each lead with a queued or running job, the tasks that must run after it.
     serial_queues: HashMap<u64, VecDeque<Task>>,
-    timers: BTreeMap<(Moment, u64), Weak<dyn OnTimer>>,
+    timers: BTreeMap<(Timestamp, u64), Weak<dyn OnTimer>>,
     /// The deadline of each timer, by ID.
-    deadlines: HashMap<u64, Moment>,
+    deadlines: HashMap<u64, Timestamp>,
     last_timer_id: u64,
     /// The number of unfinished jobs in the `Settle` lane.
     pending_settles: usize,
@@ -142,9 +142,9 @@ struct State {
     starting: usize,
     has_timer_thread: bool,
     /// When the timer thread intends to wake up.
-    wakes_at: Option<Moment>,
+    wakes_at: Option<Timestamp>,
     /// The end of the last suspension of this process, and its minimum length.
-    suspension: (Moment, Span),
+    suspension: (Timestamp, Nanos),
     /// The number of threads that are spawned and still hold references.
     live_threads: usize,
     closed: bool,
@@ -169,10 +169,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_TIMER_SLEEP: Duration = Duration::from_secs(1);
 
 /// The timer thread counts as suspended if it wakes this much later than it intended.
-const MIN_SUSPENSION: Span = 250_000_000;
+const MIN_SUSPENSION: Nanos = 250_000_000;
 
 /// How long a suspension is remembered. A shorter one doesn't replace it during that time.
-const SUSPENSION_MEMORY: Span = 10_000_000_000;
+const SUSPENSION_MEMORY: Nanos = 10_000_000_000;
 
 /// Upper bound on the grace period after a suspension. A leader's process needs up to
 /// [`MAX_TIMER_SLEEP`] to notice that the machine has slept.
@@ -222,7 +222,7 @@ impl WorkerPool {
     /// Blocks until the `Settle` lane is empty or `until` has passed, so that completions reach the
     /// store before the program exits. Returns immediately on a worker, which would wait for
     /// itself.
-    pub fn wait_for_settles(&self, until: Moment) {
+    pub fn wait_for_settles(&self, until: Timestamp) {
         let mut state = self.0.state.lock();
         while state.pending_settles > 0
             && !state.workers.contains(&serial())
@@ -252,7 +252,7 @@ impl WorkerPool {
     ///
     /// Leases keep running while a machine sleeps or a container is paused. Their leaders may have
     /// been suspended too, so they get half a lease to send a heartbeat.
-    pub fn grace_after_suspension(&self, lease: Option<Duration>) -> Option<Moment> {
+    pub fn grace_after_suspension(&self, lease: Option<Duration>) -> Option<Timestamp> {
         let lease = lease?;
         let resumed = self.resumed_after(lease / 4)?;
         Some(resumed + clock::span(MAX_GRACE.min(lease / 2))).filter(|until| !clock::passed(*until))
@@ -268,7 +268,7 @@ impl WorkerPool {
     }
 
     /// Returns when this process resumed, if it was recently suspended for longer than `time`.
-    fn resumed_after(&self, time: Duration) -> Option<Moment> {
+    fn resumed_after(&self, time: Duration) -> Option<Timestamp> {
         let mut state = self.0.state.lock();
         if state.detect_suspension(clock::now()) {
             self.0.timers_changed.notify_one();
@@ -286,7 +286,7 @@ impl WorkerPool {
     }
 
     /// Blocks until all threads have ended, or `until`.
-    pub fn join(&self, until: Moment) {
+    pub fn join(&self, until: Timestamp) {
         let mut state = self.0.state.lock();
         while state.live_threads > 0 && !clock::passed(until) {
             state = self.0.done.wait(state, until);
@@ -297,7 +297,7 @@ impl WorkerPool {
 impl State {
     /// Records a suspension if the timer thread is late, and returns whether it is. Any thread may
     /// be the first to run after a suspension.
-    fn detect_suspension(&mut self, now: Moment) -> bool {
+    fn detect_suspension(&mut self, now: Timestamp) -> bool {
         let Some(due) = self.wakes_at.take_if(|due| now.saturating_sub(*due) > MIN_SUSPENSION)
         else {
             return false;
@@ -377,7 +377,7 @@ impl Shared {
     ) -> io::Result<()> {
         let shared = Arc::clone(self);
         let started = signals::spawn(name, move || {
-            let _ = survive(task);
+            let _ = catch_panic(task);
             shared.state.lock().live_threads -= 1;
             shared.done.notify_all();
         });
@@ -401,7 +401,7 @@ impl Shared {
         loop {
             if let Some((lane, Job(lead, task))) = state.next() {
                 drop(state);
-                let _ = survive(task);
+                let _ = catch_panic(task);
                 state = self.state.lock();
                 state.end(lane, lead);
                 self.done.notify_all();
@@ -433,7 +433,7 @@ impl Shared {
                 let callback = state.timers.remove(&key).and_then(|callback| callback.upgrade());
                 state.deadlines.remove(&key.1);
                 drop(state);
-                let _ = survive(|| callback.map(OnTimer::fire));
+                let _ = catch_panic(|| callback.map(OnTimer::fire));
                 state = self.state.lock();
             } else if state.closed && first.is_none() {
                 (state.has_timer_thread, state.wakes_at) = (false, None);

@@ -14,10 +14,10 @@ use super::leases::{ActiveLead, Cleanup, GrantedLead, LeadState, check_lease, ch
 use super::stale::Renewal;
 use super::table::StoreTable;
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{FOREVER, Moment, ending};
+use crate::platform::clock::{FOREVER, Timestamp, ending};
 use crate::platform::thread;
 use crate::store::{Claim, Claimed, Grant, Held, RecordKey, Response, Token};
-use crate::table::internal::{Arrived, Refresh, Staleness, TableConfig, stale_options};
+use crate::table::internal::{BeginOutcome, Refresh, Staleness, TableConfig, stale_options};
 use crate::table::{OnLeaseExpired, Outcome, Role};
 
 impl IdempotencyTable {
@@ -307,10 +307,10 @@ impl fmt::Debug for Request<'_, '_> {
 }
 
 /// The outcome of a `begin`, before it is wrapped for Rust or C.
-pub(crate) type Begun = Arrived<Response, GrantedLead>;
+pub(crate) type Begun = BeginOutcome<Response, GrantedLead>;
 
 /// The default TTL with `at_most_once`. It is finite, so that the remaining TTL reveals a record's
-/// age, and it fits a [`Span`](crate::platform::clock::Span), which holds 584 years.
+/// age, and it fits a [`Nanos`](crate::platform::clock::Nanos), which holds 584 years.
 pub(super) const PERMANENT_TTL: Duration = Duration::from_secs(500 * 365 * 24 * 3600);
 
 /// Returns how long the store remembers a lost or cancelled lead for its successor.
@@ -400,7 +400,7 @@ impl ClaimRequest {
         config: &TableConfig,
         permit: &ClaimPermit,
         grant: Grant,
-        sent: Moment,
+        sent: Timestamp,
         hook: Option<Arc<dyn LeadHook>>,
     ) -> ActiveLead {
         ActiveLead {

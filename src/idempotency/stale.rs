@@ -21,7 +21,7 @@ use copies::{CopyWrite, Outdated};
 
 use super::leases::ActiveLead;
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, ENDLESS, FOREVER, Span};
+use crate::platform::clock::{self, ENDLESS, FOREVER, Nanos};
 use crate::platform::sync::Mutex;
 use crate::store::{RecordId, Response, Settled, Store};
 use crate::table::internal::{Refresh, Staleness, log_failed_renewal};
@@ -161,6 +161,6 @@ impl Drop for Renewal {
     }
 }
 
-fn duration(span: Span) -> Duration {
+fn duration(span: Nanos) -> Duration {
     if span == ENDLESS { FOREVER } else { Duration::from_nanos(span) }
 }

@@ -265,7 +265,7 @@ impl StoreTable {
         self.close();
         let deadline = self.driver.cleanup_deadline();
         self.driver.shutdown(deadline);
-        self.groups.flights.abolish();
+        self.groups.flights.shutdown();
         self.housekeeper.drain(deadline);
         self.detach();
     }

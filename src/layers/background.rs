@@ -26,7 +26,7 @@ use super::{Body, Task};
 use crate::platform::clock;
 use crate::platform::oneshot;
 use crate::platform::sync::Mutex;
-use crate::platform::timer::{Alarm, AlarmKind, Alarmed, Timer};
+use crate::platform::timer::{Timer, TimerEvent, TimerHandler, TimerKind};
 
 /// Timeout of [`finished`]. Docker kills a server 10 seconds after the stop signal, and cancelled
 /// executions must be recorded before that.
@@ -80,9 +80,9 @@ struct State {
 
 struct Sleeper(Mutex<Option<oneshot::Sender<()>>>);
 
-impl Alarmed for Sleeper {
+impl TimerHandler for Sleeper {
     /// Ends the sleep. Only one timer is ever set, so its kind doesn't matter.
-    fn ring(&self, _: Alarm) {
+    fn fire(&self, _: TimerEvent) {
         let sender = self.0.lock().take();
         drop(sender);
     }
@@ -92,8 +92,8 @@ impl Alarmed for Sleeper {
 pub(super) async fn sleep(time: Duration) {
     let (sender, receiver) = oneshot::channel();
     let sleeper = Arc::new(Sleeper(Mutex::new(Some(sender))));
-    let (timer, alarmed) = (Timer::shared(AlarmKind::Transition), Arc::downgrade(&sleeper));
-    timer.set(clock::from_now(time), alarmed, Alarm::Expiry);
+    let (timer, alarmed) = (Timer::shared(TimerKind::Transition), Arc::downgrade(&sleeper));
+    timer.set(clock::from_now(time), alarmed, TimerEvent::Expiry);
     receiver.await;
 }
 

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 /// A point in time on this clock, in nanoseconds.
-pub(crate) type Moment = u64;
+pub(crate) type Timestamp = u64;
 
 /// A deadline that never passes.
-pub(crate) const NEVER: Moment = Moment::MAX;
+pub(crate) const NEVER: Timestamp = Timestamp::MAX;
 
 /// An infinite duration.
 pub(crate) const FOREVER: Duration = Duration::MAX;
@@ -20,28 +20,28 @@ pub(crate) fn ending(time: Duration) -> Option<Duration> {
 }
 
 /// A duration in nanoseconds.
-pub(crate) type Span = u64;
+pub(crate) type Nanos = u64;
 
 /// An infinite duration in nanoseconds.
-pub(crate) const ENDLESS: Span = Span::MAX;
+pub(crate) const ENDLESS: Nanos = Nanos::MAX;
 
-pub(crate) fn span(duration: Duration) -> Span {
+pub(crate) fn span(duration: Duration) -> Nanos {
     u64::try_from(duration.as_nanos()).unwrap_or(ENDLESS)
 }
 
 /// Returns the time `span` from now, without reading the clock if `span` is infinite.
 #[inline]
-pub(crate) fn after(span: Span) -> Moment {
+pub(crate) fn after(span: Nanos) -> Timestamp {
     if span == ENDLESS { NEVER } else { now().saturating_add(span) }
 }
 
 /// Returns the deadline that is `time` from now.
-pub(crate) fn from_now(time: Duration) -> Moment {
+pub(crate) fn from_now(time: Duration) -> Timestamp {
     after(span(time))
 }
 
 /// Returns the time remaining until a deadline, or zero if it has passed.
-pub(crate) fn left_until(moment: Moment) -> Duration {
+pub(crate) fn left_until(moment: Timestamp) -> Duration {
     Duration::from_nanos(moment.saturating_sub(now()))
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn instant_after(time: Duration) -> std::time::Instant {
 }
 
 /// Returns whether `deadline` has passed, without reading the clock for [`NEVER`].
-pub(crate) fn passed(deadline: Moment) -> bool {
+pub(crate) fn passed(deadline: Timestamp) -> bool {
     deadline != NEVER && now() >= deadline
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn passed(deadline: Moment) -> bool {
 /// the coarse clock, which usually lags by a few milliseconds, and uses the precise one only if
 /// less than a second remains.
 #[inline(always)]
-pub(crate) fn before(deadline: Moment) -> bool {
+pub(crate) fn before(deadline: Timestamp) -> bool {
     const CLOSE: u64 = 1_000_000_000;
     ticks() + CLOSE < deadline || now() < deadline
 }
@@ -82,9 +82,9 @@ use real::ticks;
 mod real {
     use std::cell::Cell;
 
-    use super::{Moment, Span, read};
+    use super::{Nanos, Timestamp, read};
 
-    pub(crate) fn now() -> Moment {
+    pub(crate) fn now() -> Timestamp {
         read(libc::CLOCK_BOOTTIME)
     }
 
@@ -92,10 +92,10 @@ mod real {
     /// measures the suspended time once per tick. A tick never spans a suspension, because the
     /// clock advances while the kernel freezes the threads.
     #[inline]
-    pub(super) fn ticks() -> Moment {
+    pub(super) fn ticks() -> Timestamp {
         std::thread_local! {
             /// The last tick that this thread saw, and the total suspended time at that tick.
-            static LAST: Cell<(Moment, Span)> = const { Cell::new((0, 0)) };
+            static LAST: Cell<(Timestamp, Nanos)> = const { Cell::new((0, 0)) };
         }
         let tick = read(libc::CLOCK_MONOTONIC_COARSE);
         let (last, mut slept) = LAST.get();
@@ -113,7 +113,7 @@ mod real {
 #[cfg(unix)]
 #[allow(unsafe_code)] // The standard library has no coarse or boot-time clock.
 #[inline]
-fn read(clock: libc::clockid_t) -> Moment {
+fn read(clock: libc::clockid_t) -> Timestamp {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is valid for writes. The clocks exist on every system that Rust supports, so
     // the call cannot fail; if it did, the time would stay 0.
@@ -126,17 +126,17 @@ fn read(clock: libc::clockid_t) -> Moment {
 
 #[cfg(all(not(onceflight_shuttle), not(target_os = "linux")))]
 mod real {
-    use super::{Moment, span};
+    use super::{Timestamp, span};
     use std::sync::LazyLock;
     use std::time::Instant;
 
-    pub(crate) fn now() -> Moment {
+    pub(crate) fn now() -> Timestamp {
         static START: LazyLock<Instant> = LazyLock::new(Instant::now);
         // Adding 1 keeps 0 earlier than every real time.
         span(START.elapsed()) + 1
     }
 
-    pub(super) fn ticks() -> Moment {
+    pub(super) fn ticks() -> Timestamp {
         now()
     }
 }
@@ -171,7 +171,7 @@ pub(crate) fn boot_id() -> std::io::Result<[u8; 16]> {
 /// OS thread, so a thread-local clock lets models be checked in parallel.
 #[cfg(onceflight_shuttle)]
 pub(crate) mod model {
-    use super::{Moment, span};
+    use super::{Timestamp, span};
     use std::cell::RefCell;
     use std::sync::Arc;
     use std::time::Duration;
@@ -183,7 +183,7 @@ pub(crate) mod model {
     #[derive(Default)]
     struct Clock {
         elapsed: Duration,
-        sleepers: Vec<(u64, Moment, Arc<shuttle::sync::Condvar>)>,
+        sleepers: Vec<(u64, Timestamp, Arc<shuttle::sync::Condvar>)>,
         next: u64,
     }
 
@@ -191,7 +191,7 @@ pub(crate) mod model {
         CLOCK.with_borrow_mut(act)
     }
 
-    pub(crate) fn now() -> Moment {
+    pub(crate) fn now() -> Timestamp {
         with(|clock| span(clock.elapsed)) + 1
     }
 
@@ -199,7 +199,7 @@ pub(crate) mod model {
     pub(crate) struct Sleeper(u64);
 
     impl Sleeper {
-        pub(crate) fn new(deadline: Moment, condvar: Arc<shuttle::sync::Condvar>) -> Self {
+        pub(crate) fn new(deadline: Timestamp, condvar: Arc<shuttle::sync::Condvar>) -> Self {
             with(|clock| {
                 clock.next += 1;
                 clock.sleepers.push((clock.next, deadline, condvar));

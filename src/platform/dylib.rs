@@ -32,7 +32,7 @@ mod loader {
     }
 
     /// Pins the module that contains this library, because its threads outlive a `dlclose`.
-    pub(crate) fn keep_this() {
+    pub(crate) fn pin_self() {
         keep(PINNED.as_ptr().cast());
     }
 
@@ -125,7 +125,7 @@ mod loader {
         true
     }
 
-    pub(crate) fn keep_this() {}
+    pub(crate) fn pin_self() {}
 }
 
 pub(crate) use loader::*;

@@ -16,7 +16,7 @@ pub(crate) fn generation() -> u64 {
 }
 
 /// Installs the fork handler if necessary, and returns the generation for a new object.
-pub(crate) fn enrol() -> u64 {
+pub(crate) fn register() -> u64 {
     #[cfg(unix)]
     watch::install();
     generation()

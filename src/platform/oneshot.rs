@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use crate::platform::signals::survive;
+use crate::platform::signals::catch_panic;
 use crate::platform::sync::Mutex;
 
 type Shared<T> = Arc<Mutex<State<T>>>;
@@ -39,7 +39,7 @@ impl<T> Sender<T> {
             std::mem::replace(&mut *state, State::Ready(value))
         };
         if let State::Pending(Some(waker)) = before {
-            let _ = survive(|| waker.wake_by_ref()); // A runtime's waker may panic.
+            let _ = catch_panic(|| waker.wake_by_ref()); // A runtime's waker may panic.
         }
     }
 }

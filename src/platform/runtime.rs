@@ -6,7 +6,7 @@
 //! | The last thread of a runtime | Rejects the wait if the leader is a task there | No thread could run that task |
 //! | A rayon worker | `isolate` gives parallel work its own pool | rayon cannot hand off jobs lower on a thread's stack |
 
-use crate::platform::clock::Moment;
+use crate::platform::clock::Timestamp;
 
 /// Blocks until woken or until `until`, by calling `sleep` with a deadline. Returns `false` if the
 /// wait would deadlock the runtime.
@@ -14,9 +14,9 @@ use crate::platform::clock::Moment;
 /// `leader` returns the thread that began the lead, if only that lead can end the wait.
 #[cfg_attr(not(feature = "tokio"), allow(unused_variables))]
 pub(crate) fn block(
-    until: Moment,
+    until: Timestamp,
     leader: impl Fn() -> Option<u32>,
-    sleep: impl Fn(Moment),
+    sleep: impl Fn(Timestamp),
 ) -> bool {
     #[cfg(feature = "tokio")]
     if compat::is_worker()
@@ -118,12 +118,12 @@ mod worker {
     use tokio::task::{JoinHandle, block_in_place};
 
     use super::compat::runtime_id;
-    use crate::platform::clock::{self, Moment, Span};
-    use crate::platform::signals::survive;
+    use crate::platform::clock::{self, Nanos, Timestamp};
+    use crate::platform::signals::catch_panic;
     use crate::platform::sync::{StaticMutex, static_mutex};
     use crate::platform::thread;
 
-    const STALL_TIMEOUT: Span = 1_000_000_000;
+    const STALL_TIMEOUT: Nanos = 1_000_000_000;
 
     /// The blocked workers, by serial number.
     static BLOCKED: StaticMutex<BTreeMap<u32, Blocked>> = static_mutex!(BTreeMap::new());
@@ -143,7 +143,7 @@ mod worker {
 
     /// Empty tasks that a runtime would have run by `due` if it were making progress.
     struct Probe {
-        due: Moment,
+        due: Timestamp,
         task: JoinHandle<()>,
         /// A blocking task, which a multi-threaded runtime still runs if it is merely busy.
         on_new_thread: Option<JoinHandle<()>>,
@@ -151,9 +151,9 @@ mod worker {
 
     pub(super) fn block(
         runtime: &Handle,
-        until: Moment,
+        until: Timestamp,
         leader: impl Fn() -> Option<u32>,
-        sleep: impl Fn(Moment),
+        sleep: impl Fn(Timestamp),
     ) -> bool {
         let me = thread::serial();
         let has_threads = runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
@@ -177,7 +177,7 @@ mod worker {
         let blocked = Blocked { runtime: runtime_id(runtime), leader: None, is_rejected: false };
         BLOCKED.lock().insert(me, blocked);
         // `block_in_place` panics if it cannot start a thread.
-        let handed_off = has_threads.then(|| survive(|| block_in_place(wait))).flatten();
+        let handed_off = has_threads.then(|| catch_panic(|| block_in_place(wait))).flatten();
         let may_end = handed_off.unwrap_or_else(wait);
         BLOCKED.lock().remove(&me);
         may_end
@@ -217,7 +217,7 @@ mod worker {
             {
                 return clock::passed(*due);
             }
-            *probe = survive(|| Probe {
+            *probe = catch_panic(|| Probe {
                 due: clock::after(STALL_TIMEOUT),
                 task: runtime.spawn(async {}),
                 on_new_thread: has_threads.then(|| runtime.spawn_blocking(|| ())),

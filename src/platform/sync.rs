@@ -91,7 +91,7 @@ mod blocking {
 
     pub(crate) use std::sync::MutexGuard;
 
-    use crate::platform::clock::{self, Moment, NEVER};
+    use crate::platform::clock::{self, NEVER, Timestamp};
 
     /// The standard mutex, which has no global state and so works in the child of a fork.
     #[derive(Debug, Default)]
@@ -137,7 +137,7 @@ mod blocking {
         pub(crate) fn wait<'a, T>(
             &self,
             guard: MutexGuard<'a, T>,
-            deadline: Moment,
+            deadline: Timestamp,
         ) -> MutexGuard<'a, T> {
             if deadline == NEVER {
                 return self.0.wait(guard).unwrap_or_else(PoisonError::into_inner);
@@ -156,7 +156,7 @@ mod blocking {
 mod blocking {
     pub(crate) use parking_lot::MutexGuard;
 
-    use crate::platform::clock::{self, Moment, NEVER};
+    use crate::platform::clock::{self, NEVER, Timestamp};
 
     #[derive(Debug, Default)]
     pub(crate) struct Mutex<T>(parking_lot::Mutex<T>);
@@ -194,7 +194,7 @@ mod blocking {
         pub(crate) fn wait<'a, T>(
             &self,
             mut guard: MutexGuard<'a, T>,
-            deadline: Moment,
+            deadline: Timestamp,
         ) -> MutexGuard<'a, T> {
             if deadline == NEVER {
                 self.0.wait(&mut guard);
@@ -216,7 +216,7 @@ mod model {
     pub(crate) use shuttle::thread_local;
 
     use crate::platform::clock::model::Sleeper;
-    use crate::platform::clock::{Moment, NEVER, now};
+    use crate::platform::clock::{NEVER, Timestamp, now};
 
     pub(crate) type ByteMutex<T> = Mutex<T>;
     pub(crate) type ByteGuard<'a, T> = MutexGuard<'a, T>;
@@ -271,7 +271,7 @@ mod model {
         pub(crate) fn wait<'a, T>(
             &self,
             guard: MutexGuard<'a, T>,
-            deadline: Moment,
+            deadline: Timestamp,
         ) -> MutexGuard<'a, T> {
             if now() >= deadline {
                 return guard;
@@ -322,7 +322,7 @@ mod tests {
     /// A child's threads must not park in the table of parked threads inherited from the parent.
     #[test]
     fn contended_lock_works_after_fork() {
-        fork::enrol();
+        fork::register();
         // SAFETY: The child uses no lock that another thread of its parent may hold, and exits
         // without unwinding into the harness.
         #[allow(unsafe_code)]

@@ -18,7 +18,7 @@
 //! Lock order: the timer's state → the list of running handlers. Neither is held while a handler
 //! runs.
 
-use crate::platform::clock::{self, Moment, Span};
+use crate::platform::clock::{self, Nanos, Timestamp};
 use crate::platform::sync::{Condvar, Mutex};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ use std::sync::{Arc, Weak};
 
 /// A timer event. It carries only identifiers, so an outdated event finds nothing to do.
 #[derive(Debug, Clone)]
-pub(crate) enum Alarm {
+pub(crate) enum TimerEvent {
     /// The lease of lead `id`, or the offer to follower `id`, may have expired.
     Flight { hash: u32, id: u64 },
     /// The deadline of a non-blocking follower has passed. Its ID can change, so the handler reads
@@ -39,22 +39,22 @@ pub(crate) enum Alarm {
 }
 
 /// The receiver of timer events. It is called with no lock held.
-pub(crate) trait Alarmed: Send + Sync {
-    fn ring(&self, event: Alarm);
+pub(crate) trait TimerHandler: Send + Sync {
+    fn fire(&self, event: TimerEvent);
 }
 
 /// Identifies a scheduled event, so that it can be cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct AlarmKey(Moment, u64);
+pub(crate) struct TimerKey(Timestamp, u64);
 
-impl AlarmKey {
-    pub(crate) fn at(self) -> Moment {
+impl TimerKey {
+    pub(crate) fn at(self) -> Timestamp {
         self.0
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum AlarmKind {
+pub(crate) enum TimerKind {
     Transition,
     Reaping,
 }
@@ -65,7 +65,7 @@ pub(crate) struct Timer(Arc<Inner>);
 struct Inner {
     /// The fork generation. A timer from another generation has no threads in this process.
     generation: u64,
-    kind: AlarmKind,
+    kind: TimerKind,
     state: Mutex<State>,
     changed: Condvar,
     /// Whether events are scheduled but no thread could be started for them.
@@ -74,7 +74,7 @@ struct Inner {
 
 #[derive(Default)]
 struct State {
-    events: BTreeMap<AlarmKey, (Weak<dyn Alarmed>, Alarm)>,
+    events: BTreeMap<TimerKey, (Weak<dyn TimerHandler>, TimerEvent)>,
     next: u64,
     /// The number of threads. The first starts with the first event, since most tables schedule
     /// none.
@@ -88,10 +88,10 @@ struct State {
 const MAX_THREADS: usize = 8;
 
 /// How often a blocking follower retries starting the timer thread.
-const RETRY_INTERVAL: Span = 1_000_000_000;
+const RETRY_INTERVAL: Nanos = 1_000_000_000;
 
 impl Timer {
-    fn new(kind: AlarmKind) -> Self {
+    fn new(kind: TimerKind) -> Self {
         Self(Arc::new(Inner {
             generation: crate::platform::fork::generation(),
             kind,
@@ -102,10 +102,15 @@ impl Timer {
     }
 
     /// Schedules `event` to be delivered to `handler` as soon as possible after `at`.
-    pub(crate) fn set(&self, at: Moment, handler: Weak<dyn Alarmed>, event: Alarm) -> AlarmKey {
+    pub(crate) fn set(
+        &self,
+        at: Timestamp,
+        handler: Weak<dyn TimerHandler>,
+        event: TimerEvent,
+    ) -> TimerKey {
         let mut state = self.0.state.lock();
         state.next += 1;
-        let key = AlarmKey(at, state.next);
+        let key = TimerKey(at, state.next);
         let first = state.events.first_key_value().is_none_or(|(earliest, _)| key < *earliest);
         state.events.insert(key, (handler, event));
         self.0.ensure_thread(&mut state);
@@ -118,7 +123,7 @@ impl Timer {
 
     /// Returns how long a follower may block before it must call this method again. That is until
     /// `deadline` if the timer has a thread; otherwise this method fires the due events itself.
-    pub(crate) fn before_wait(&self, deadline: Moment) -> Moment {
+    pub(crate) fn before_wait(&self, deadline: Timestamp) -> Timestamp {
         if !self.0.lacks_thread.load(Ordering::Relaxed) {
             return deadline;
         }
@@ -131,14 +136,14 @@ impl Timer {
     }
 
     /// Cancels an event, unless it is already firing.
-    pub(crate) fn cancel(&self, key: AlarmKey) {
+    pub(crate) fn cancel(&self, key: TimerKey) {
         let cancelled = self.0.state.lock().events.remove(&key);
         drop(cancelled);
     }
 
     /// Fires all due events in order, and returns the time of the next one.
     #[cfg_attr(not(onceflight_shuttle), allow(dead_code))]
-    pub(crate) fn fire_due(&self) -> Option<Moment> {
+    pub(crate) fn fire_due(&self) -> Option<Timestamp> {
         self.0.fire_due()
     }
 }
@@ -162,13 +167,13 @@ impl Inner {
 
     /// Starts another thread to wait for events while this one runs destructors, which may be slow.
     fn ensure_idle_thread(self: &Arc<Self>, state: &mut State) {
-        if state.idle == 0 && matches!(self.kind, AlarmKind::Reaping) && state.threads < MAX_THREADS
+        if state.idle == 0 && matches!(self.kind, TimerKind::Reaping) && state.threads < MAX_THREADS
         {
             state.threads += usize::from(start(Arc::clone(self)));
         }
     }
 
-    fn fire_due(&self) -> Option<Moment> {
+    fn fire_due(&self) -> Option<Timestamp> {
         loop {
             let mut state = self.state.lock();
             let entry = state.events.first_entry()?;
@@ -179,7 +184,7 @@ impl Inner {
             let (handler, event) = entry.remove();
             drop(state);
             if let Some(handler) = handler.upgrade() {
-                handler.ring(event);
+                handler.fire(event);
             }
         }
     }
@@ -187,16 +192,16 @@ impl Inner {
 
 #[cfg(not(onceflight_shuttle))]
 mod service {
-    use super::{AlarmKind, Alarmed, Arc, Inner, Span, Timer, Weak};
+    use super::{Arc, Inner, Nanos, Timer, TimerHandler, TimerKind, Weak};
     use crate::error::{Error, ErrorKind};
-    use crate::platform::clock::{self, Moment, NEVER};
+    use crate::platform::clock::{self, NEVER, Timestamp};
     use crate::platform::sync::{Condvar, StaticMutex, static_mutex};
     use crate::platform::{exit, signals};
     use std::cell::Cell;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     /// How long a surplus thread stays idle before it exits.
-    const IDLE_TIMEOUT: Span = 10_000_000_000;
+    const IDLE_TIMEOUT: Nanos = 10_000_000_000;
 
     static TRANSITION: StaticMutex<Weak<Timer>> = static_mutex!(Weak::new());
     static REAPING: StaticMutex<Weak<Timer>> = static_mutex!(Weak::new());
@@ -219,13 +224,13 @@ mod service {
         static RUNS_DESTRUCTORS: Cell<bool> = const { Cell::new(false) };
     }
 
-    fn address(of: &Weak<dyn Alarmed>) -> usize {
+    fn address(of: &Weak<dyn TimerHandler>) -> usize {
         of.as_ptr().addr()
     }
 
     /// Registers a running handler. Returns `false` if the process is exiting and it must not run.
-    fn begin(kind: AlarmKind, handler: &Weak<dyn Alarmed>) -> bool {
-        if matches!(kind, AlarmKind::Transition) {
+    fn begin(kind: TimerKind, handler: &Weak<dyn TimerHandler>) -> bool {
+        if matches!(kind, TimerKind::Transition) {
             return true;
         }
         let mut running = RUNNING.lock();
@@ -235,8 +240,8 @@ mod service {
         !running.ended
     }
 
-    fn end(kind: AlarmKind, handler: &Weak<dyn Alarmed>) {
-        if matches!(kind, AlarmKind::Reaping) {
+    fn end(kind: TimerKind, handler: &Weak<dyn TimerHandler>) {
+        if matches!(kind, TimerKind::Reaping) {
             let mut running = RUNNING.lock();
             let found = running.at.iter().position(|at| *at == address(handler));
             found.map(|at| running.at.swap_remove(at));
@@ -250,7 +255,7 @@ mod service {
     /// # Errors
     ///
     /// Returns `Timeout` at `until`, and `WouldDeadlock` if called from such a destructor.
-    pub(crate) fn wait_for_handlers(handler: Option<usize>, until: Moment) -> Result<(), Error> {
+    pub(crate) fn wait_for_handlers(handler: Option<usize>, until: Timestamp) -> Result<(), Error> {
         if RUNS_DESTRUCTORS.get() {
             return Err(ErrorKind::WouldDeadlock.into());
         }
@@ -267,7 +272,7 @@ mod service {
 
     /// How long an exiting process waits for destructors. The wait is bounded because one may need
     /// a lock that the exiting thread holds.
-    const EXIT_TIMEOUT: Span = 8_000_000_000;
+    const EXIT_TIMEOUT: Nanos = 8_000_000_000;
 
     extern "C" fn at_exit() {
         if wait_for_handlers(None, clock::after(EXIT_TIMEOUT)).is_err() {
@@ -278,10 +283,10 @@ mod service {
 
     impl Timer {
         /// Returns the process-wide timer of this kind.
-        pub(crate) fn shared(kind: AlarmKind) -> Arc<Self> {
+        pub(crate) fn shared(kind: TimerKind) -> Arc<Self> {
             let mut shared = match kind {
-                AlarmKind::Transition => TRANSITION.lock(),
-                AlarmKind::Reaping => REAPING.lock(),
+                TimerKind::Transition => TRANSITION.lock(),
+                TimerKind::Reaping => REAPING.lock(),
             };
             // Fork generations reuse the slots of a `StaticMutex`, so the timer may be an
             // ancestor's.
@@ -299,17 +304,17 @@ mod service {
     /// because every begin also checks leases and every lookup checks expiry.
     pub(super) fn start(inner: Arc<Inner>) -> bool {
         let name = match inner.kind {
-            AlarmKind::Transition => "onceflight-timer",
-            AlarmKind::Reaping => "onceflight-reap",
+            TimerKind::Transition => "onceflight-timer",
+            TimerKind::Reaping => "onceflight-reap",
         };
-        if matches!(inner.kind, AlarmKind::Reaping) && !AWAITED.swap(true, Ordering::Relaxed) {
+        if matches!(inner.kind, TimerKind::Reaping) && !AWAITED.swap(true, Ordering::Relaxed) {
             exit::first(at_exit);
         }
         signals::spawn(name, move || serve(&inner)).is_ok()
     }
 
     fn serve(inner: &Arc<Inner>) {
-        RUNS_DESTRUCTORS.set(matches!(inner.kind, AlarmKind::Reaping));
+        RUNS_DESTRUCTORS.set(matches!(inner.kind, TimerKind::Reaping));
         let mut state = inner.state.lock();
         while !state.stopped {
             let next = state.events.first_key_value().map_or(NEVER, |(key, _)| key.0);
@@ -322,8 +327,8 @@ mod service {
                 inner.ensure_idle_thread(&mut state);
                 drop(state);
                 // A panic in a user's destructor must not stop the timer that all tables share.
-                let ring = || handler.upgrade().map(|handler| handler.ring(event));
-                let _ = signals::survive(ring);
+                let ring = || handler.upgrade().map(|handler| handler.fire(event));
+                let _ = signals::catch_panic(ring);
                 end(inner.kind, &handler);
                 state = inner.state.lock();
             } else {
@@ -345,12 +350,12 @@ mod service {
 
 #[cfg(onceflight_shuttle)]
 mod service {
-    use super::{AlarmKind, Arc, Inner, Timer};
+    use super::{Arc, Inner, Timer, TimerKind};
 
     impl Timer {
         /// Returns a new timer, so that executions of a model share no state. The model fires it
         /// manually.
-        pub(crate) fn shared(kind: AlarmKind) -> Arc<Self> {
+        pub(crate) fn shared(kind: TimerKind) -> Arc<Self> {
             Arc::new(Self::new(kind))
         }
     }
@@ -375,8 +380,8 @@ mod tests {
     #[derive(Default)]
     struct Counter(AtomicUsize);
 
-    impl Alarmed for Counter {
-        fn ring(&self, _: Alarm) {
+    impl TimerHandler for Counter {
+        fn fire(&self, _: TimerEvent) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -384,10 +389,10 @@ mod tests {
     /// Events must fire even if no thread could be started when the first was scheduled.
     #[test]
     fn followers_fire_timers_until_thread_starts() {
-        let (timer, counter) = (Timer::new(AlarmKind::Transition), Arc::new(Counter::default()));
+        let (timer, counter) = (Timer::new(TimerKind::Transition), Arc::new(Counter::default()));
         let set = || {
-            let handler = Arc::downgrade(&counter) as Weak<dyn Alarmed>;
-            timer.set(clock::now(), handler, Alarm::Expiry);
+            let handler = Arc::downgrade(&counter) as Weak<dyn TimerHandler>;
+            timer.set(clock::now(), handler, TimerEvent::Expiry);
         };
         refused::set(Some("onceflight-timer"));
         set();

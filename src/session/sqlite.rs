@@ -146,7 +146,7 @@ impl DurableSessions {
     }
 
     fn set_up(connection: Connection, file: DatabaseFile, limits: Builder) -> Result<Self, Error> {
-        let connection = Own::new(connection, fork::enrol());
+        let connection = Own::new(connection, fork::register());
         let mut sessions = Self { connection, file, table: limits.build()?, cached_change: None };
         let Self { connection, file, table, cached_change } = &mut sessions;
         prepare(connection, table, cached_change).map_err(|fault| fault.at(&file.path))?;

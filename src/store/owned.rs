@@ -17,7 +17,7 @@ pub(super) struct Owned<T> {
 
 impl<T> Owned<T> {
     pub fn new(value: T) -> Self {
-        Self { value: Some(value), generation: fork::enrol() }
+        Self { value: Some(value), generation: fork::register() }
     }
 
     /// # Errors

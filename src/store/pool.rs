@@ -54,9 +54,9 @@ use super::owned::Owned;
 #[cfg(feature = "servers")]
 use super::stream::extended;
 use crate::error::Error;
-use crate::platform::clock::{self, Moment, NEVER, from_now};
+use crate::platform::clock::{self, NEVER, Timestamp, from_now};
 use crate::platform::sync::{Condvar, Mutex, MutexGuard};
-use crate::platform::timer::{Alarm, AlarmKind, Alarmed, Timer};
+use crate::platform::timer::{Timer, TimerEvent, TimerHandler, TimerKind};
 
 /// Default maximum number of connections of a store.
 pub(crate) const MAX_CONNECTIONS: usize = 16;
@@ -122,11 +122,11 @@ struct State<C> {
     free: usize,
     suspended: usize,
     /// When the first waiter may retry a suspended slot.
-    retry_at: Moment,
+    retry_at: Timestamp,
     /// The error of a full server, and the time until which the server is considered full.
-    full_error: Option<(Error, Moment)>,
+    full_error: Option<(Error, Timestamp)>,
     /// When a waiter last got a connection while slots were suspended.
-    moved_at: Moment,
+    moved_at: Timestamp,
     /// Idle connections, ordered by expiry. The last one is reused first, so connections that only
     /// a burst needed expire at the front.
     idle: Vec<Idle<C>>,
@@ -134,17 +134,17 @@ struct State<C> {
     waiters: VecDeque<Arc<Condvar>>,
     timer: Arc<Timer>,
     /// This state and its lock, as the target of timer callbacks.
-    this: Weak<dyn Alarmed>,
+    this: Weak<dyn TimerHandler>,
     /// When the timer fires next: the expiry of the first idle connection, or of an earlier one.
-    timer_at: Moment,
+    timer_at: Timestamp,
 }
 
 struct Idle<C> {
     connection: C,
     /// When the connection is closed.
-    until: Moment,
+    until: Timestamp,
     /// The end of the connection's time slice, or `NEVER`.
-    slice_ends: Moment,
+    slice_ends: Timestamp,
 }
 
 /// The reason why a call on a connection failed.
@@ -178,7 +178,7 @@ impl<C: Poolable> Pool<C> {
                 moved_at: 0,
                 idle: Vec::new(),
                 waiters: VecDeque::new(),
-                timer: Timer::shared(AlarmKind::Reaping),
+                timer: Timer::shared(TimerKind::Reaping),
                 this: Weak::<Mutex<State<C>>>::clone(this),
                 timer_at: NEVER,
             })
@@ -359,7 +359,7 @@ impl<C> State<C> {
     /// Schedules the timer for the expiry of the first idle connection.
     fn schedule_expiry(&mut self) {
         if let Some(first) = self.idle.first().filter(|first| first.until < self.timer_at) {
-            self.timer.set(first.until, Weak::clone(&self.this), Alarm::Expiry);
+            self.timer.set(first.until, Weak::clone(&self.this), TimerEvent::Expiry);
             self.timer_at = first.until;
         }
     }
@@ -396,13 +396,13 @@ fn extended(deadline: Instant) -> Instant {
 }
 
 /// Returns the expiry of a connection that becomes idle now.
-fn idle_until<C: Poolable>() -> Moment {
+fn idle_until<C: Poolable>() -> Timestamp {
     C::IDLE.map_or(NEVER, |idle| clock::after(clock::span(idle)))
 }
 
-impl<C: Poolable> Alarmed for Mutex<State<C>> {
+impl<C: Poolable> TimerHandler for Mutex<State<C>> {
     /// Closes the idle connections that have expired.
-    fn ring(&self, _: Alarm) {
+    fn fire(&self, _: TimerEvent) {
         let mut state = self.lock();
         let now = clock::now();
         let old = state.idle.partition_point(|idle| idle.until <= now);
@@ -422,8 +422,8 @@ pub(crate) struct Pooled<'a, C: Poolable> {
     /// `None` only while the connection is being opened or returned.
     connection: Option<C>,
     /// The idle expiry that the connection had when it was taken, or 0 if it is new.
-    until: Moment,
-    slice_ends: Moment,
+    until: Timestamp,
+    slice_ends: Timestamp,
     /// Whether this use resets the idle timeout.
     resets_idle: bool,
     /// `false` while waiting for another slot because the server was full.
@@ -448,7 +448,7 @@ impl<'a, C: Poolable> Pooled<'a, C> {
         drop(self.connection.take());
     }
 
-    fn idle_until(&self) -> Moment {
+    fn idle_until(&self) -> Timestamp {
         if self.resets_idle {
             idle_until::<C>()
         } else {

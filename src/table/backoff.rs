@@ -1,22 +1,22 @@
 //! Exponential backoff for refreshes of a stale result that keep failing.
 
 use super::entry::Refresh;
-use crate::platform::clock::{Moment, Span};
+use crate::platform::clock::{Nanos, Timestamp};
 
 /// The number of consecutive failures after which refreshes are delayed.
 const THRESHOLD: u32 = 3;
-const FIRST_DELAY: Span = 1_000_000_000;
-const MAX_DELAY: Span = 30 * FIRST_DELAY;
+const FIRST_DELAY: Nanos = 1_000_000_000;
+const MAX_DELAY: Nanos = 30 * FIRST_DELAY;
 
 /// The consecutive failures to refresh one stale result.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Backoff {
     failures: u32,
-    retry_at: Moment,
+    retry_at: Timestamp,
 }
 
 impl Backoff {
-    pub fn record_failure(&mut self, now: Moment) {
+    pub fn record_failure(&mut self, now: Timestamp) {
         self.failures = self.failures.saturating_add(1);
         if let Some(doublings) = self.failures.checked_sub(THRESHOLD) {
             let delay = FIRST_DELAY.saturating_mul(2_u64.saturating_pow(doublings));
@@ -25,7 +25,7 @@ impl Backoff {
     }
 
     /// Returns whether a caller with this policy takes the stale result instead of refreshing it.
-    pub fn skips(self, policy: Refresh, now: Moment) -> bool {
+    pub fn skips(self, policy: Refresh, now: Timestamp) -> bool {
         match policy {
             Refresh::Always => false,
             Refresh::BackOff => now < self.retry_at,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::cached::CachedEntry;
 use super::deadlock;
 use super::entries::{Entries, Slot};
-use super::entry::{Entry, Extras, QueuedFollower, StoredKey, StoredResponse, Terms};
+use super::entry::{Entry, Extras, LeadOptions, QueuedFollower, StoredKey, StoredResponse};
 use super::flight::{Flight, FlightEvent, FlightStage, LeadId, ToCaller};
 use super::per_thread::ThreadState;
 use super::policy::Reason;
@@ -15,7 +15,7 @@ use super::stale::CacheLookup;
 use super::table::{Deferred, MemoryTable};
 use super::waiters::{FollowerState, Waiters, Waker};
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::platform::thread::{has_promised, mark, serial_of};
 
 /// A borrowed key with which a caller looks up an entry.
@@ -66,7 +66,7 @@ fn entry_of<K: StoredKey, R, Q: Query<K>>(
     query: Q,
     key: &mut Option<K>,
     thread: u32,
-    (id, until): (LeadId, Moment),
+    (id, until): (LeadId, Timestamp),
     extras: Option<Box<Extras<K, R>>>,
 ) -> Box<Entry<K, R>> {
     let mut entry = local.take_spare().unwrap_or_else(Entry::new);
@@ -83,17 +83,17 @@ fn entry_of<K: StoredKey, R, Q: Query<K>>(
 
 /// The parameters of a begin.
 #[derive(Clone, Copy)]
-pub(crate) struct MemoryAsk<'a> {
-    pub terms: Terms,
+pub(crate) struct MemoryRequest<'a> {
+    pub terms: LeadOptions,
     pub fingerprint: Option<&'a [u8]>,
     pub follow: Follow,
     /// The time at which a non-blocking follower leaves the queue.
-    pub deadline: Moment,
+    pub deadline: Timestamp,
 }
 
 /// A caller that has found its key in flight.
 struct Caller<'a, R> {
-    request: &'a MemoryAsk<'a>,
+    request: &'a MemoryRequest<'a>,
     waker: Option<&'a Arc<dyn Waker>>,
     /// Boxed, so that a table without stale results moves and drops only one word.
     lookup: Option<Box<CacheLookup<R>>>,
@@ -117,20 +117,20 @@ pub(crate) struct Granted {
 }
 
 /// The final result of a begin in any table, after any wait. `L` is the type of the lead.
-pub(crate) enum Arrived<R, L = Granted> {
+pub(crate) enum BeginOutcome<R, L = Granted> {
     Lead(L),
     Shared(R),
     Replayed(R),
     Bypass,
 }
 
-impl<R, L> Arrived<R, L> {
-    pub fn map_lead<T>(self, map: impl FnOnce(L) -> T) -> Arrived<R, T> {
+impl<R, L> BeginOutcome<R, L> {
+    pub fn map_lead<T>(self, map: impl FnOnce(L) -> T) -> BeginOutcome<R, T> {
         match self {
-            Self::Lead(lead) => Arrived::Lead(map(lead)),
-            Self::Shared(response) => Arrived::Shared(response),
-            Self::Replayed(response) => Arrived::Replayed(response),
-            Self::Bypass => Arrived::Bypass,
+            Self::Lead(lead) => BeginOutcome::Lead(map(lead)),
+            Self::Shared(response) => BeginOutcome::Shared(response),
+            Self::Replayed(response) => BeginOutcome::Replayed(response),
+            Self::Bypass => BeginOutcome::Bypass,
         }
     }
 }
@@ -154,7 +154,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// `None` without changing anything. `tests/table/optimizations.rs` checks that it agrees with
     /// `begin`.
     #[inline(always)]
-    pub fn begin_fast<Q: Query<K>>(&self, query: Q, thread: u32) -> Option<Arrived<R>> {
+    pub fn begin_fast<Q: Query<K>>(&self, query: Q, thread: u32) -> Option<BeginOutcome<R>> {
         if self.is_forked() {
             return None;
         }
@@ -166,7 +166,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             let response = cached.replay_plain()?.clone();
             drop(shard);
             local.counters.replayed.increment();
-            return Some(Arrived::Replayed(response));
+            return Some(BeginOutcome::Replayed(response));
         }
         let id = if key.is_none() && Q::RUNS_USER_CODE {
             // A follower never copies the key.
@@ -176,7 +176,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         } else {
             self.lead_fast(local, shard, query, &mut key, thread)
         };
-        Some(Arrived::Lead(Granted { id: id?, attempt: 1 }))
+        Some(BeginOutcome::Lead(Granted { id: id?, attempt: 1 }))
     }
 
     /// Creates the key with no lock held, then repeats the lookup.
@@ -219,7 +219,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     pub fn begin<Q: Query<K>>(
         &self,
         query: Q,
-        request: &MemoryAsk<'_>,
+        request: &MemoryRequest<'_>,
         waker: Option<&Arc<dyn Waker>>,
     ) -> Result<MemoryBegun<K, R>, Error> {
         self.check_fork()?;
@@ -309,9 +309,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 
     /// Allocates `Extras` if the request has a fingerprint or options other than the defaults.
     #[inline(always)]
-    fn extras_for(&self, request: &MemoryAsk<'_>) -> Option<Box<Extras<K, R>>> {
-        let Terms { thread, refresh, .. } = request.terms;
-        let is_default = Terms { thread, refresh, ..self.defaults } == request.terms;
+    fn extras_for(&self, request: &MemoryRequest<'_>) -> Option<Box<Extras<K, R>>> {
+        let LeadOptions { thread, refresh, .. } = request.terms;
+        let is_default = LeadOptions { thread, refresh, ..self.defaults } == request.terms;
         if is_default && request.fingerprint.is_none() {
             return None;
         }
@@ -321,7 +321,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 
     #[inline(always)]
-    fn count_lead(&self, local: &ThreadState<K, R>, thread: u32, until: Moment) {
+    fn count_lead(&self, local: &ThreadState<K, R>, thread: u32, until: Timestamp) {
         local.counters.leads.increment();
         deadlock::lead_taken(thread);
         if until != NEVER {
@@ -344,7 +344,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
         let hash = entries.at(slot).hash;
         let id = entries.next_id(hash);
-        let Terms { lease, recovers, .. } = request.terms;
+        let LeadOptions { lease, recovers, .. } = request.terms;
         let begin = FlightEvent::Begin { id, until: clock::after(lease), recovers };
         match self.apply(local, entries, slot, begin, None, deferred) {
             ToCaller::Unknown => return Err(ErrorKind::Unknown.into()),
@@ -383,7 +383,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let waiters = Arc::clone(waiters);
         let state =
             Arc::new(FollowerState::new(id, request.follow == Follow::Blocking, waker.cloned()));
-        let (MemoryAsk { terms, deadline, .. }, log_at) =
+        let (MemoryRequest { terms, deadline, .. }, log_at) =
             (*request, clock::after(self.long_waits.after));
         let follower =
             QueuedFollower { state: Arc::clone(&state), terms, deadline, log_at, is_paused: false };
@@ -400,7 +400,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         local: &ThreadState<K, R>,
         entries: &mut Entries<K, R>,
         slot: Slot,
-        terms: Terms,
+        terms: LeadOptions,
         reason: Reason,
     ) -> Granted {
         let entry = entries.at(slot);

@@ -3,15 +3,15 @@
 use super::backoff::Backoff;
 use super::entry::{StoredKey, StoredResponse};
 use super::flight::{LeadId, Staleness};
-use crate::platform::clock::{self, Moment, Span};
+use crate::platform::clock::{self, Nanos, Timestamp};
 
-const CENTURY: Span = 100 * 365 * 24 * 60 * 60 * 1_000_000_000;
+const CENTURY: Nanos = 100 * 365 * 24 * 60 * 60 * 1_000_000_000;
 
 /// A table may hold millions of these, so size matters: with a 16-byte key, an entry takes 56
 /// bytes.
 pub(super) struct CachedEntry<K, R> {
     pub key: K,
-    pub expires: Moment,
+    pub expires: Timestamp,
     body: Body<R>,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Details<R> {
 /// The state of a response that becomes stale before it expires. See `stale.rs`.
 #[derive(Clone, Copy)]
 pub(super) struct Freshness {
-    pub fresh_until: Moment,
+    pub fresh_until: Timestamp,
     /// The lead that produced the response. A refresh finds the response by this ID, without
     /// calling the key's `Eq`.
     pub made_by: LeadId,
@@ -43,7 +43,7 @@ pub(super) struct Freshness {
 
 impl Freshness {
     /// Returns how long a result with this TTL is cached and, if it can become stale, when it does.
-    pub fn new(staleness: Staleness, ttl: Span, made_by: LeadId) -> (Span, Option<Self>) {
+    pub fn new(staleness: Staleness, ttl: Nanos, made_by: LeadId) -> (Nanos, Option<Self>) {
         let (fresh, lasts) = staleness.lifetime(ttl);
         let freshness =
             || Self { fresh_until: expiry(fresh), made_by, backoff: Backoff::default() };
@@ -53,7 +53,7 @@ impl Freshness {
 
 impl<K, R> CachedEntry<K, R> {
     #[inline(always)]
-    pub fn new(key: K, hash: u32, expires: Moment, details: Details<R>) -> Self {
+    pub fn new(key: K, hash: u32, expires: Timestamp, details: Details<R>) -> Self {
         let body = match details {
             Details { response: Some(response), weight: 0, fingerprint: None, freshness: None } => {
                 Body::Plain { hash, response }
@@ -142,6 +142,6 @@ pub(super) fn weight(
 }
 
 /// Returns the expiry of a response that completes now. The TTL is capped at a century.
-pub(super) fn expiry(ttl: Span) -> Moment {
+pub(super) fn expiry(ttl: Nanos) -> Timestamp {
     clock::after(ttl.min(CENTURY))
 }

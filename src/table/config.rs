@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::flight::Staleness;
 use super::policy::{OnCancel, OnLeaseExpired};
 use crate::error::Error;
-use crate::platform::clock::{self, FOREVER, Span};
+use crate::platform::clock::{self, FOREVER, Nanos};
 
 /// Defines builder methods that each set one field of `config`: `method(argument: Type) = field`.
 macro_rules! config_options {
@@ -123,7 +123,7 @@ impl TableConfig {
     /// Returns the effective length of a requested lease. A heartbeat renews a lease while the
     /// process is alive, up to `max_lead`. An in-memory table cannot outlive its process, so all
     /// renewals are granted in advance.
-    pub fn lease_of(&self, lease: Duration) -> Span {
+    pub fn lease_of(&self, lease: Duration) -> Nanos {
         let granted = self.heartbeat && lease != FOREVER;
         clock::span(if granted { lease.max(self.max_lead) } else { lease })
     }

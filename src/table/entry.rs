@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::flight::{Flight, FlightStage, FollowerQueue, LeadId, Staleness};
 use super::policy::Policy;
 use super::waiters::{FollowerState, Waiters};
-use crate::platform::clock::{Moment, NEVER, Span};
-use crate::platform::timer::AlarmKey;
+use crate::platform::clock::{NEVER, Nanos, Timestamp};
+use crate::platform::timer::TimerKey;
 
 /// A key in its stored form. The default value is a placeholder for an unused entry.
 pub(crate) trait StoredKey: Eq + Default + Send + Sync + 'static {
@@ -47,9 +47,9 @@ pub(super) struct Entry<K, R> {
 
 /// The options that apply if a request becomes the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Terms {
-    pub lease: Span,
-    pub ttl: Span,
+pub(crate) struct LeadOptions {
+    pub lease: Nanos,
+    pub ttl: Nanos,
     pub staleness: Staleness,
     /// The thread that promises to settle the lead, or 0. See `deadlock.rs`.
     pub thread: u32,
@@ -73,7 +73,7 @@ pub(crate) enum Refresh {
 /// State that most flights do not need, such as followers and custom options. It is allocated on
 /// demand.
 pub(super) struct Extras<K, R> {
-    pub terms: Terms,
+    pub terms: LeadOptions,
     pub fingerprint: Option<Box<[u8]>>,
     pub followers: Followers,
     /// The state shared by the followers, created when the first one joins.
@@ -86,9 +86,9 @@ pub(super) struct Extras<K, R> {
     /// The fencing token, or 0 if it has not been requested.
     pub fence: u64,
     /// The timer for `FlightEvent::Time`, with its due time and its lead.
-    pub timer_key: Option<(Moment, LeadId, AlarmKey)>,
+    pub timer_key: Option<(Timestamp, LeadId, TimerKey)>,
     /// If the leader is waiting for another process, the time at which to log that wait.
-    pub elsewhere: Option<Moment>,
+    pub elsewhere: Option<Timestamp>,
     /// The last attempt that `long_waits.rs` has logged.
     pub logged: u32,
     /// The lead that produced the stale result that this flight refreshes: see `stale.rs`.
@@ -98,7 +98,7 @@ pub(super) struct Extras<K, R> {
 }
 
 impl<K, R> Extras<K, R> {
-    pub fn new(terms: Terms) -> Self {
+    pub fn new(terms: LeadOptions) -> Self {
         Self {
             terms,
             fingerprint: None,
@@ -126,12 +126,12 @@ pub(super) static NO_FOLLOWERS: Followers = Followers(BTreeMap::new());
 
 pub(super) struct QueuedFollower {
     pub state: Arc<FollowerState>,
-    pub terms: Terms,
+    pub terms: LeadOptions,
     /// The time at which the timer removes the follower. It is `NEVER` for a blocking follower,
     /// which tracks its own deadline.
-    pub deadline: Moment,
+    pub deadline: Timestamp,
     /// The time at which to log this wait as long.
-    pub log_at: Moment,
+    pub log_at: Timestamp,
     /// Its batch is busy with other keys, so it is not offered the lead.
     pub is_paused: bool,
 }
@@ -143,7 +143,7 @@ impl Followers {
         &mut self,
         follower: LeadId,
         renumbered: Option<LeadId>,
-        now: Moment,
+        now: Timestamp,
     ) -> Option<Arc<FollowerState>> {
         if self.0.get(&follower)?.deadline <= now {
             return self.time_out(follower);
@@ -186,7 +186,7 @@ impl FollowerQueue for Followers {
         self.0.get(&follower).is_some_and(|follower| follower.state.blocks())
     }
 
-    fn deadline(&self, follower: LeadId) -> Moment {
+    fn deadline(&self, follower: LeadId) -> Timestamp {
         self.0.get(&follower).map_or(0, |follower| follower.deadline)
     }
 }
@@ -204,8 +204,8 @@ impl<K, R> Entry<K, R> {
         self.extras.as_deref()
     }
 
-    pub fn extras_or_new(&mut self, defaults: &Terms) -> &mut Extras<K, R> {
-        let terms = Terms { thread: self.thread, ..*defaults };
+    pub fn extras_or_new(&mut self, defaults: &LeadOptions) -> &mut Extras<K, R> {
+        let terms = LeadOptions { thread: self.thread, ..*defaults };
         self.extras.get_or_insert_with(|| Box::new(Extras::new(terms)))
     }
 
@@ -214,7 +214,7 @@ impl<K, R> Entry<K, R> {
     }
 
     /// Returns the options of the current leader.
-    pub fn terms<'a>(&'a self, defaults: &'a Terms) -> &'a Terms {
+    pub fn terms<'a>(&'a self, defaults: &'a LeadOptions) -> &'a LeadOptions {
         self.extras().map_or(defaults, |extras| &extras.terms)
     }
 
@@ -228,7 +228,7 @@ impl<K, R> Entry<K, R> {
         !self.flight.is_forgotten()
     }
 
-    pub fn is_abandoned(&self, now: Moment, policy: Policy) -> bool {
+    pub fn is_abandoned(&self, now: Timestamp, policy: Policy) -> bool {
         let queue = self.extras().map_or(&NO_FOLLOWERS, |extras| &extras.followers);
         self.flight.is_abandoned(queue, now, policy)
     }

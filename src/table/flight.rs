@@ -24,7 +24,7 @@ use std::num::NonZero;
 
 use super::policy::{Policy, Reason};
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{Moment, NEVER, Span};
+use crate::platform::clock::{NEVER, Nanos, Timestamp};
 
 /// Identifies a lead, or a follower that may become one. IDs are unique within a table.
 pub(crate) type LeadId = NonZero<u64>;
@@ -36,7 +36,7 @@ pub(crate) struct Flight {
     /// The follower that has been offered the lead.
     offered: Option<LeadId>,
     /// The expiry of the offer if there is one, and otherwise of the lease.
-    until: Moment,
+    until: Timestamp,
     /// The attempt number, starting at 1.
     attempt: u32,
     /// Why the lead is on offer.
@@ -61,9 +61,9 @@ pub(crate) enum FlightStage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FlightEvent {
     /// A caller arrives. If it may lead, it does so as `id`, with a lease that ends at `until`.
-    Begin { id: LeadId, until: Moment, recovers: bool },
+    Begin { id: LeadId, until: Timestamp, recovers: bool },
     /// The follower accepts the offered lead.
-    Accept { until: Moment },
+    Accept { until: Timestamp },
     /// The follower that had the offer has left the queue.
     PassOn,
     /// The follower that had the offer stays in the queue, but cannot lead for now.
@@ -84,7 +84,7 @@ pub(crate) enum FlightEvent {
     /// unless the policy forbids repeating the work.
     Fail(ToFollowers),
     /// The leader extends its lease to `until`.
-    Renew { until: Moment },
+    Renew { until: Timestamp },
     /// Hides the flight from new callers.
     Forget,
     /// The table closes.
@@ -162,13 +162,13 @@ pub(crate) trait FollowerQueue {
     /// Returns whether the follower blocks a thread, and so cannot miss an offer.
     fn blocks(&self, follower: LeadId) -> bool;
     /// Returns the time at which the follower times out.
-    fn deadline(&self, follower: LeadId) -> Moment;
+    fn deadline(&self, follower: LeadId) -> Timestamp;
 }
 
 /// The inputs of a transition other than the flight and the event.
 pub(crate) struct FlightContext<'a, Q> {
     pub queue: &'a Q,
-    pub now: Moment,
+    pub now: Timestamp,
     pub policy: Policy,
     /// Whether the table is closed, so that no new caller can arrive.
     pub closed: bool,
@@ -185,7 +185,7 @@ impl<Q> Copy for FlightContext<'_, Q> {}
 impl Flight {
     /// Returns the initial state, in which the first caller leads.
     #[inline(always)]
-    pub fn begun(id: LeadId, until: Moment) -> Self {
+    pub fn begun(id: LeadId, until: Timestamp) -> Self {
         Self {
             leader: Some(id),
             offered: None,
@@ -217,7 +217,7 @@ impl Flight {
         self.offered == Some(id)
     }
 
-    pub fn until(&self) -> Moment {
+    pub fn until(&self) -> Timestamp {
         self.until
     }
 
@@ -231,7 +231,7 @@ impl Flight {
 
     /// Returns whether the flight can be reclaimed, because it has no active leader and no
     /// followers. Under `Hold` it must be retained unless it was forgotten.
-    pub fn is_abandoned(&self, queue: &impl FollowerQueue, now: Moment, policy: Policy) -> bool {
+    pub fn is_abandoned(&self, queue: &impl FollowerQueue, now: Timestamp, policy: Policy) -> bool {
         (self.leader.is_none() || now >= self.until)
             && queue.len() == 0
             && (self.forgotten || policy.takes_over(false))
@@ -379,7 +379,7 @@ impl Flight {
     }
 
     /// Makes `id` the next leader.
-    fn led(self, id: LeadId, until: Moment, reason: Reason) -> (Self, Effects) {
+    fn led(self, id: LeadId, until: Timestamp, reason: Reason) -> (Self, Effects) {
         let flight = Self {
             attempt: self.attempt.saturating_add(1),
             may_have_run: self.may_have_run || reason == Reason::Lost,
@@ -427,7 +427,7 @@ impl Flight {
     }
 
     /// Withdraws any offer, in which case the previous leader's lease counts as expired.
-    fn withdrawn(self, now: Moment) -> Self {
+    fn withdrawn(self, now: Timestamp) -> Self {
         let until = if self.offered.is_some() { now } else { self.until };
         Self { offered: None, until, lapsed: false, ..self }
     }
@@ -450,8 +450,8 @@ impl Flight {
 /// The period around the end of its TTL in which a result is stale.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Staleness {
-    pub stale_for: Span,
-    pub renew_before: Span,
+    pub stale_for: Nanos,
+    pub renew_before: Nanos,
 }
 
 impl Staleness {
@@ -461,7 +461,7 @@ impl Staleness {
 
     /// Returns how long a result with this TTL is fresh and how long it is cached. With a TTL of
     /// zero, as after an error, it is not cached at all.
-    pub fn lifetime(self, ttl: Span) -> (Span, Span) {
+    pub fn lifetime(self, ttl: Nanos) -> (Nanos, Nanos) {
         if ttl == 0 {
             return (0, 0);
         }
@@ -485,7 +485,12 @@ pub(crate) enum Age {
 }
 
 impl Age {
-    pub fn at(now: Moment, fresh_until: Moment, expires: Moment, takes_stale: bool) -> Self {
+    pub fn at(
+        now: Timestamp,
+        fresh_until: Timestamp,
+        expires: Timestamp,
+        takes_stale: bool,
+    ) -> Self {
         if now < fresh_until {
             Self::Fresh
         } else if now < expires && takes_stale {

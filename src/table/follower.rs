@@ -7,9 +7,9 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use once_cell::sync::OnceCell;
 
-use super::begin::{Arrived, Follow, Granted, Joined, MemoryAsk, MemoryBegun, Query};
+use super::begin::{BeginOutcome, Follow, Granted, Joined, MemoryBegun, MemoryRequest, Query};
 use super::deadlock;
-use super::entry::{StoredKey, StoredResponse, Terms};
+use super::entry::{LeadOptions, StoredKey, StoredResponse};
 use super::shards::folded;
 use super::shared::SharedValue;
 use super::table::MemoryTable;
@@ -19,10 +19,10 @@ use super::work::SharedWork;
 use super::{Begin, DedupTable, Key, Value};
 use crate::error::{Error, ErrorKind, RunError};
 use crate::hash::RandomState;
-use crate::platform::clock::{self, Moment, NEVER, Span};
+use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
 use crate::platform::runtime;
 use crate::platform::sync::yield_now;
-use crate::platform::timer::{Alarm, AlarmKey};
+use crate::platform::timer::{TimerEvent, TimerKey};
 
 /// The number of times that a thread yields before it sleeps. A yield on an idle core takes a third
 /// of a microsecond, so eight cost less than one wake-up.
@@ -30,7 +30,7 @@ const YIELDS: usize = if cfg!(onceflight_shuttle) { 1 } else { 8 };
 
 /// With less time left, a thread sleeps immediately, because one yield can take milliseconds on a
 /// busy core.
-const MIN_TIME_TO_YIELD: Span = 1_000_000_000;
+const MIN_TIME_TO_YIELD: Nanos = 1_000_000_000;
 
 const LAST_THREAD: &str = "this wait would never end: it blocks the last thread of a tokio runtime, and a task of that runtime leads; \
     await `run_async` or `begin_async` instead";
@@ -39,13 +39,13 @@ const LAST_THREAD: &str = "this wait would never end: it blocks the last thread 
 pub(crate) struct Waiter<K: StoredKey, R: StoredResponse> {
     table: Arc<MemoryTable<K, R>>,
     hash: u64,
-    terms: Terms,
+    terms: LeadOptions,
     follow: Follow,
-    deadline: Moment,
+    deadline: Timestamp,
     waker: Option<Arc<dyn Waker>>,
     waiters: Arc<Waiters<K, R>>,
     state: Arc<FollowerState>,
-    timer_key: Option<AlarmKey>,
+    timer_key: Option<TimerKey>,
     /// Returns whether this follower can receive an error of its leader's work.
     accepts_error: fn(&WorkError) -> bool,
     is_paused: bool,
@@ -56,11 +56,11 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
     pub fn new(
         joined: Joined<K, R>,
         hash: u64,
-        request: &MemoryAsk<'_>,
+        request: &MemoryRequest<'_>,
         waker: Option<Arc<dyn Waker>>,
     ) -> Self {
         let Joined { table, waiters, state } = joined;
-        let MemoryAsk { terms, follow, deadline, .. } = *request;
+        let MemoryRequest { terms, follow, deadline, .. } = *request;
         let (timer_key, accepts_error, done) = (None, (|_| false) as fn(&WorkError) -> bool, false);
         let mut waiter = Self {
             table,
@@ -110,8 +110,8 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
     }
 
     /// Returns whether the flight has an outcome or this follower has a pending notification.
-    pub fn is_told(&self) -> bool {
-        self.waiters.is_told(&self.state)
+    pub fn is_notified(&self) -> bool {
+        self.waiters.is_notified(&self.state)
     }
 
     /// Returns the flight's response, if it is available.
@@ -130,14 +130,14 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
     /// Schedules the follower's removal at its deadline, since no blocked thread is tracking that.
     fn update_timer(&mut self) {
         if self.deadline != NEVER {
-            let event = Alarm::Deadline { hash: self.folded(), id: self.state.shared_id() };
+            let event = TimerEvent::Deadline { hash: self.folded(), id: self.state.shared_id() };
             self.timer_key =
                 Some(self.table.timer.set(self.deadline, self.table.timer_handler(), event));
         }
     }
 
     /// Returns the outcome if it is available, without blocking.
-    pub fn poll(&mut self) -> Option<Result<Arrived<R>, Error>> {
+    pub fn poll(&mut self) -> Option<Result<BeginOutcome<R>, Error>> {
         if let Err(error) = self.table.check_fork() {
             return Some(Err(error));
         }
@@ -164,7 +164,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
 
     /// Blocks until the outcome is available or `deadline` passes. On a timeout, the follower
     /// leaves the queue if `leave` is set, and otherwise keeps its position.
-    pub fn wait(&mut self, deadline: Moment, leave: bool) -> Result<Arrived<R>, Error> {
+    pub fn wait(&mut self, deadline: Timestamp, leave: bool) -> Result<BeginOutcome<R>, Error> {
         loop {
             if let Some(arrived) = self.poll() {
                 return arrived;
@@ -196,7 +196,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
 
     /// Sleeps until woken or until `deadline`. Returns `false` if the leader needs this thread to
     /// make progress.
-    fn sleep(&self, deadline: Moment) -> bool {
+    fn sleep(&self, deadline: Timestamp) -> bool {
         let until = self.table.timer.before_wait(deadline);
         let leader =
             || (deadline == NEVER).then(|| self.table.leader_thread(self.folded(), &self.state))?;
@@ -205,7 +205,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
 
     /// Yields a few times, which often lets the leader finish when cores are scarce. Returns
     /// whether the outcome is available.
-    fn yields(&self, deadline: Moment) -> bool {
+    fn yields(&self, deadline: Timestamp) -> bool {
         if deadline != NEVER && clock::passed(deadline.saturating_sub(MIN_TIME_TO_YIELD)) {
             return false;
         }
@@ -217,16 +217,16 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
 
     /// Takes the flight's outcome. Returns `None` if the follower began again and joined another
     /// queue.
-    fn outcome(&mut self) -> Result<Option<Arrived<R>>, Error> {
+    fn outcome(&mut self) -> Result<Option<BeginOutcome<R>>, Error> {
         let waiters = Arc::clone(&self.waiters);
         let arrived = match waiters.outcome.get().expect("the caller checked the outcome") {
             FollowerOutcome::Shared(response) => {
                 self.table.threads.local().counters.shared.increment();
-                Arrived::Shared(response.clone())
+                BeginOutcome::Shared(response.clone())
             }
             FollowerOutcome::Bypass => {
                 self.table.threads.local().counters.bypassed.increment();
-                Arrived::Bypass
+                BeginOutcome::Bypass
             }
             FollowerOutcome::Failed(kind) => return Err(self.failed(*kind)),
             FollowerOutcome::WorkError(error, _) if (self.accepts_error)(error) => {
@@ -249,7 +249,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         &mut self,
         key: &K,
         fingerprint: Option<&[u8]>,
-    ) -> Result<Option<Arrived<R>>, Error> {
+    ) -> Result<Option<BeginOutcome<R>>, Error> {
         let begun = self.rejoin(key, fingerprint);
         if !matches!(begun, Ok(None)) {
             self.finish();
@@ -257,12 +257,16 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         begun
     }
 
-    fn rejoin(&mut self, key: &K, fingerprint: Option<&[u8]>) -> Result<Option<Arrived<R>>, Error> {
+    fn rejoin(
+        &mut self,
+        key: &K,
+        fingerprint: Option<&[u8]>,
+    ) -> Result<Option<BeginOutcome<R>>, Error> {
         let Self { terms, follow, deadline, hash, .. } = *self;
-        let request = MemoryAsk { terms, fingerprint, follow, deadline };
+        let request = MemoryRequest { terms, fingerprint, follow, deadline };
         match self.table.begin(SameKey { key, hash }, &request, self.waker.as_ref())? {
-            MemoryBegun::Lead(granted) => Ok(Some(Arrived::Lead(granted))),
-            MemoryBegun::Replayed(response) => Ok(Some(Arrived::Replayed(response))),
+            MemoryBegun::Lead(granted) => Ok(Some(BeginOutcome::Lead(granted))),
+            MemoryBegun::Replayed(response) => Ok(Some(BeginOutcome::Replayed(response))),
             MemoryBegun::Follow(Joined { waiters, state, .. }) => {
                 (self.waiters, self.state) = (waiters, state);
                 self.cancel_timer();
@@ -276,9 +280,9 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         }
     }
 
-    fn leads(&mut self, granted: Granted) -> Arrived<R> {
+    fn leads(&mut self, granted: Granted) -> BeginOutcome<R> {
         self.finish();
-        Arrived::Lead(granted)
+        BeginOutcome::Lead(granted)
     }
 
     fn failed(&mut self, kind: ErrorKind) -> Error {
@@ -476,7 +480,7 @@ where
         Ok(())
     }
 
-    fn arrive(&self, arrived: Arrived<SharedValue<V>>) -> Begin<'t, K, V> {
+    fn arrive(&self, arrived: BeginOutcome<SharedValue<V>>) -> Begin<'t, K, V> {
         self.table.begun(self.waiter.terms.thread, arrived.with_value())
     }
 }

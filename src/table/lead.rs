@@ -13,7 +13,7 @@ use super::values::{Hooks, ValueTable};
 use super::work::SharedWork;
 use super::{DedupTable, Key, Role, Value};
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, Span};
+use crate::platform::clock::{self, Nanos};
 
 /// The right to settle a flight. Do the work, then call [`complete`](Self::complete) or another
 /// method that consumes the lead.
@@ -94,8 +94,8 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
     }
 
     #[inline(always)]
-    fn finish(self, value: V, ttl: Option<Span>) -> Result<(), Refused<'t, K, V>> {
-        if self.hooks.are_unset() && self.table.complete_unseen(self.parts.id, ttl) {
+    fn finish(self, value: V, ttl: Option<Nanos>) -> Result<(), Refused<'t, K, V>> {
+        if self.hooks.are_unset() && self.table.complete_fast(self.parts.id, ttl) {
             std::mem::forget(self);
             return Ok(());
         }
@@ -109,7 +109,7 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
         hooks: &'t Hooks<K, V>,
         parts: LeadParts,
         value: V,
-        ttl: Option<Span>,
+        ttl: Option<Nanos>,
     ) -> Result<(), Refused<'t, K, V>> {
         let lead = Self { table, hooks, parts };
         match table.complete_value(hooks, parts.id, value, ttl) {

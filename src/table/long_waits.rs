@@ -15,15 +15,15 @@ use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::FlightStage;
 use super::shards::SHARDS;
 use super::table::MemoryTable;
-use crate::platform::clock::{self, ENDLESS, Moment, NEVER, Span};
+use crate::platform::clock::{self, ENDLESS, NEVER, Nanos, Timestamp};
 use crate::platform::sync::Mutex;
 use crate::platform::thread;
-use crate::platform::timer::{Alarm, AlarmKey};
+use crate::platform::timer::{TimerEvent, TimerKey};
 
 pub(super) struct LongWaits {
     /// The duration after which a wait is logged.
-    pub after: Span,
-    timer_key: Mutex<Option<AlarmKey>>,
+    pub after: Nanos,
+    timer_key: Mutex<Option<TimerKey>>,
     /// Whether the timer is set. It is cleared before a scan, so the shard lock guarantees that a
     /// follower missed by the scan sees `false`.
     is_set: AtomicBool,
@@ -40,7 +40,7 @@ impl LongWaits {
 /// The contents of one log message.
 struct LongWait {
     /// The time at which the oldest wait became long.
-    from: Moment,
+    from: Timestamp,
     callers: usize,
     /// The thread that began the lead, or `None` if another process leads.
     leader: Option<u32>,
@@ -57,7 +57,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 
     #[cold]
-    pub(super) fn schedule_wait_check(&self, at: Moment) {
+    pub(super) fn schedule_wait_check(&self, at: Timestamp) {
         if at == NEVER {
             return;
         }
@@ -66,7 +66,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             return;
         }
         if let Some(later) =
-            timer_key.replace(self.reaper.set(at, self.timer_handler(), Alarm::LongWaits))
+            timer_key.replace(self.reaper.set(at, self.timer_handler(), TimerEvent::LongWaits))
         {
             self.reaper.cancel(later);
         }
@@ -82,7 +82,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 
     /// Scans all flights, logs their long waits and schedules the next scan.
     pub(super) fn log_long_waits(&self) {
-        const PAUSE: Span = 10_000_000;
+        const PAUSE: Nanos = 10_000_000;
         {
             let mut timer_key = self.long_waits.timer_key.lock();
             *timer_key = None;
@@ -110,9 +110,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     fn check_waits(
         &self,
         entry: &mut Entry<K, R>,
-        now: Moment,
+        now: Timestamp,
         found: &mut Vec<LongWait>,
-    ) -> Moment {
+    ) -> Timestamp {
         let Entry { flight, extras: Some(extras), thread, .. } = entry else { return NEVER };
         let followers = extras.followers.0.values().map(|follower| follower.log_at);
         let from = followers.chain(extras.elsewhere).min().unwrap_or(NEVER);

@@ -9,19 +9,19 @@ use super::shards::SHARDS;
 use super::table::{Deferred, MemoryTable, ScanCursor};
 use super::window::Window;
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, Moment, NEVER, Span};
-use crate::platform::timer::{Alarm, Alarmed};
+use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
+use crate::platform::timer::{TimerEvent, TimerHandler};
 
-impl<K: StoredKey, R: StoredResponse> Alarmed for MemoryTable<K, R> {
-    fn ring(&self, event: Alarm) {
+impl<K: StoredKey, R: StoredResponse> TimerHandler for MemoryTable<K, R> {
+    fn fire(&self, event: TimerEvent) {
         if self.is_forked() {
             return;
         }
         match event {
-            Alarm::Flight { hash, id } => self.on_flight_timer(hash, LeadId::new(id)),
-            Alarm::Deadline { hash, id } => self.time_out(hash, &id),
-            Alarm::LongWaits => self.log_long_waits(),
-            Alarm::Expiry => {
+            TimerEvent::Flight { hash, id } => self.on_flight_timer(hash, LeadId::new(id)),
+            TimerEvent::Deadline { hash, id } => self.time_out(hash, &id),
+            TimerEvent::LongWaits => self.log_long_waits(),
+            TimerEvent::Expiry => {
                 *self.sweep.lock() = None;
                 let next = self.window.sweep(&self.shards);
                 if next != NEVER {
@@ -78,7 +78,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// if there is none.
     #[cold]
     pub(super) fn free_capacity(&self) -> Result<(), Error> {
-        const PAUSE: Span = 100_000_000;
+        const PAUSE: Nanos = 100_000_000;
         let max = self.config.max_in_flight;
         let full = || {
             let detail = format!(
@@ -129,9 +129,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     fn reclaim(
         &self,
         cursor: &mut ScanCursor,
-        now: Moment,
+        now: Timestamp,
         found: &mut Option<Deferred<K, R>>,
-    ) -> Moment {
+    ) -> Timestamp {
         let local = self.threads.local();
         let mut shard = self.shards.lock_number(cursor.shard);
         let is_abandoned = |entry: &Entry<K, R>| entry.is_abandoned(now, self.policy);
@@ -155,7 +155,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// Schedules a sweep shortly after `expires`. Sweeps only free memory; lookups check expiry
     /// themselves.
     #[cold]
-    pub(super) fn schedule_sweep(&self, expires: Moment) {
+    pub(super) fn schedule_sweep(&self, expires: Timestamp) {
         let mut sweep = self.sweep.lock();
         let at = self.window.plan(expires);
         if self.is_closed() || sweep.is_some_and(|timer_key| timer_key.at() <= at) {
@@ -164,7 +164,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         if let Some(timer_key) = sweep.take() {
             self.reaper.cancel(timer_key);
         }
-        *sweep = Some(self.reaper.set(at, self.timer_handler(), Alarm::Expiry));
+        *sweep = Some(self.reaper.set(at, self.timer_handler(), TimerEvent::Expiry));
     }
 
     /// Rejects new callers and dismisses all followers. Leaders may still settle.
@@ -189,7 +189,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 
     /// Closes the table when its owner drops it.
-    pub fn abolish(self: &std::sync::Arc<Self>) {
+    pub fn shutdown(self: &std::sync::Arc<Self>) {
         if self.is_forked() {
             // A thread of the parent may have been modifying the table, so it is leaked.
             std::mem::forget(std::sync::Arc::clone(self));

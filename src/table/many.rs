@@ -12,14 +12,14 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
-use super::begin::Arrived;
+use super::begin::BeginOutcome;
 use super::entry::{StoredKey, StoredResponse};
 use super::flight::LeadId;
 use super::follower::Waiter;
 use super::table::MemoryTable;
 use super::{Outcome, Role};
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::Moment;
+use crate::platform::clock::Timestamp;
 
 /// The outcomes of one round, each with the index of its request.
 pub(crate) type Round<T> = Vec<(usize, Result<T, Error>)>;
@@ -33,7 +33,7 @@ pub(crate) trait Batch {
 
     /// Returns the next round, or `None` if every request has an outcome. The batch retains the
     /// round's leads.
-    fn next(&mut self) -> Option<Round<Arrived<Self::Value, ()>>>;
+    fn next(&mut self) -> Option<Round<BeginOutcome<Self::Value, ()>>>;
 
     /// Settles the leads of the round.
     fn publish(&mut self, places: &[usize], values: &[Self::Value]) -> Vec<Role>;
@@ -58,10 +58,10 @@ pub(crate) fn run<B: Batch, E>(
         let mut missing = Vec::new();
         for (place, arrived) in round {
             outcomes[place] = Some(match arrived {
-                Ok(Arrived::Shared(value)) => Ok(Outcome { value, role: Role::Shared }),
-                Ok(Arrived::Replayed(value)) => Ok(Outcome { value, role: Role::Replayed }),
+                Ok(BeginOutcome::Shared(value)) => Ok(Outcome { value, role: Role::Shared }),
+                Ok(BeginOutcome::Replayed(value)) => Ok(Outcome { value, role: Role::Replayed }),
                 Err(error) => Err(error.for_rust()),
-                Ok(Arrived::Lead(()) | Arrived::Bypass) => {
+                Ok(BeginOutcome::Lead(()) | BeginOutcome::Bypass) => {
                     missing.push(place);
                     continue;
                 }
@@ -121,7 +121,7 @@ pub(crate) struct Followers<K: StoredKey, R: StoredResponse>(Vec<Following<K, R>
 pub(crate) struct Following<K: StoredKey, R: StoredResponse> {
     pub place: usize,
     pub hash: u64,
-    pub deadline: Moment,
+    pub deadline: Timestamp,
     pub waiter: Waiter<K, R>,
 }
 
@@ -140,7 +140,7 @@ impl<K: StoredKey, R: StoredResponse> Followers<K, R> {
     }
 
     /// Returns the next round, which is empty if no outcome arrives before `until`.
-    pub fn next(&mut self, until: Moment) -> Round<Arrived<R>> {
+    pub fn next(&mut self, until: Timestamp) -> Round<BeginOutcome<R>> {
         let Some(Following { place, deadline, waiter, .. }) = self.0.first_mut() else {
             return Vec::new();
         };

@@ -77,11 +77,13 @@ use values::{Borrowed, Hooks, ValueTable};
 pub(crate) mod internal {
     //! The parts of the table that the C ABI, store-backed tables and sessions use.
     pub(crate) use super::backoff::Backoff;
-    pub(crate) use super::begin::{Arrived, Follow, Granted, MemoryAsk, MemoryBegun, Query};
+    pub(crate) use super::begin::{
+        BeginOutcome, Follow, Granted, MemoryBegun, MemoryRequest, Query,
+    };
     pub(crate) use super::bytes::{BytesKey, BytesQuery};
     pub(crate) use super::config::{TableConfig, config_options, stale_options};
     pub(crate) use super::entries::lead_id;
-    pub(crate) use super::entry::{Refresh, StoredResponse, Terms};
+    pub(crate) use super::entry::{LeadOptions, Refresh, StoredResponse};
     pub(crate) use super::flight::Staleness;
     pub(crate) use super::follower::Waiter;
     pub(crate) use super::refresh::{Refresher, Runtime};
@@ -414,7 +416,7 @@ where
 
 impl<K: Key, V: Value, S> Drop for DedupTable<K, V, S> {
     fn drop(&mut self) {
-        self.table.abolish();
+        self.table.shutdown();
     }
 }
 

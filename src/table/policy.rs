@@ -1,6 +1,6 @@
 //! Policies that decide which caller leads after a leader fails to complete.
 
-use crate::platform::clock::Span;
+use crate::platform::clock::Nanos;
 
 /// The policy for followers whose leader cancels.
 ///
@@ -61,7 +61,7 @@ pub(crate) struct Policy {
     pub on_cancel: OnCancel,
     pub on_lease_expired: OnLeaseExpired,
     /// How long a non-blocking follower has to accept the lead.
-    pub offer: Span,
+    pub offer: Nanos,
 }
 
 impl Policy {

@@ -6,9 +6,9 @@ use std::borrow::Borrow;
 use std::hash::{BuildHasher, Hash};
 use std::time::Duration;
 
-use super::begin::{Arrived, Follow, MemoryAsk, MemoryBegun};
+use super::begin::{BeginOutcome, Follow, MemoryBegun, MemoryRequest};
 use super::config::stale_options;
-use super::entry::{Refresh, Terms};
+use super::entry::{LeadOptions, Refresh};
 use super::flight::Staleness;
 use super::follower::{Follower, Waiter};
 use super::lead::{DetachedLead, Lead, Refused};
@@ -175,22 +175,22 @@ where
         query: Borrowed<'_, K, Q>,
         thread: u32,
         refresh: Refresh,
-    ) -> Result<Arrived<V>, Error> {
-        let terms = Terms { thread, refresh, ..table.table.defaults };
+    ) -> Result<BeginOutcome<V>, Error> {
+        let terms = LeadOptions { thread, refresh, ..table.table.defaults };
         let follow = Follow::Blocking;
-        let request = MemoryAsk { terms, fingerprint: None, follow, deadline: NEVER };
+        let request = MemoryRequest { terms, fingerprint: None, follow, deadline: NEVER };
         Self::begin_as(table, query, &request, FOREVER)
     }
 
     fn begin_as(
         table: &DedupTable<K, V, S>,
         query: Borrowed<'_, K, Q>,
-        request: &MemoryAsk<'_>,
+        request: &MemoryRequest<'_>,
         timeout: Duration,
-    ) -> Result<Arrived<V>, Error> {
+    ) -> Result<BeginOutcome<V>, Error> {
         let arrived = match table.table.begin(query, request, None)? {
-            MemoryBegun::Replayed(value) => Arrived::Replayed(value),
-            MemoryBegun::Lead(granted) => Arrived::Lead(granted),
+            MemoryBegun::Replayed(value) => BeginOutcome::Replayed(value),
+            MemoryBegun::Lead(granted) => BeginOutcome::Lead(granted),
             MemoryBegun::Follow(joined) => {
                 let deadline = clock::after(clock::span(timeout));
                 Waiter::new(joined, query.hash, request, None)
@@ -213,11 +213,11 @@ where
         self.same_thread = false;
         let request =
             self.build_request(if self.timeout.is_zero() { Follow::No } else { Follow::Later });
-        self.try_begin_as(&MemoryAsk { deadline: clock::from_now(self.timeout), ..request })
+        self.try_begin_as(&MemoryRequest { deadline: clock::from_now(self.timeout), ..request })
     }
 
     #[inline(always)]
-    fn try_begin_as(&self, request: &MemoryAsk<'_>) -> Result<TryBegin<'t, K, V, S>, Error> {
+    fn try_begin_as(&self, request: &MemoryRequest<'_>) -> Result<TryBegin<'t, K, V, S>, Error> {
         let table = self.table;
         let query = table.query(self.key);
         Ok(match table.table.begin(query, request, None)? {
@@ -290,15 +290,15 @@ where
     }
 
     #[inline(always)]
-    pub(super) fn blocking_request(&self) -> MemoryAsk<'r> {
+    pub(super) fn blocking_request(&self) -> MemoryRequest<'r> {
         self.build_request(if self.timeout.is_zero() { Follow::No } else { Follow::Blocking })
     }
 
     #[inline(always)]
-    fn build_request(&self, follow: Follow) -> MemoryAsk<'r> {
+    fn build_request(&self, follow: Follow) -> MemoryRequest<'r> {
         let table = &self.table.table;
-        let Terms { lease, ttl, staleness, .. } = table.defaults;
-        let terms = Terms {
+        let LeadOptions { lease, ttl, staleness, .. } = table.defaults;
+        let terms = LeadOptions {
             lease: self.lease.map_or(lease, |lease| table.config.lease_of(lease)),
             ttl: self.ttl.map_or(ttl, clock::span),
             staleness: self.staleness.unwrap_or(staleness),
@@ -306,19 +306,19 @@ where
             recovers: self.recover,
             refresh: self.refresh,
         };
-        MemoryAsk { terms, fingerprint: self.fingerprint, follow, deadline: NEVER }
+        MemoryRequest { terms, fingerprint: self.fingerprint, follow, deadline: NEVER }
     }
 }
 
 impl<K: Key, V: Value, S> DedupTable<K, V, S> {
     /// Converts the internal result of a begin to the public type.
     #[inline(always)]
-    pub(super) fn begun(&self, thread: u32, arrived: Arrived<V>) -> Begin<'_, K, V> {
+    pub(super) fn begun(&self, thread: u32, arrived: BeginOutcome<V>) -> Begin<'_, K, V> {
         match arrived {
-            Arrived::Lead(granted) => Begin::Lead(Lead::new(self, granted, thread)),
-            Arrived::Shared(value) => Begin::Shared(value),
-            Arrived::Replayed(value) => Begin::Replayed(value),
-            Arrived::Bypass => Begin::Bypass,
+            BeginOutcome::Lead(granted) => Begin::Lead(Lead::new(self, granted, thread)),
+            BeginOutcome::Shared(value) => Begin::Shared(value),
+            BeginOutcome::Replayed(value) => Begin::Replayed(value),
+            BeginOutcome::Bypass => Begin::Bypass,
         }
     }
 }

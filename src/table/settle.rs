@@ -17,7 +17,7 @@ use super::table::{Deferred, MemoryTable};
 use super::waiters::{FollowerOutcome, WorkError};
 use super::work::SharedWork;
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, Moment, NEVER, Span};
+use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
 
 /// The ways to end a lead without caching a response, in any table.
 pub(crate) enum Settle<R> {
@@ -75,7 +75,7 @@ pub(crate) struct Completion<R> {
     /// Whether the response may be cached.
     pub keep: bool,
     /// The TTL, or `None` for that of the request.
-    pub ttl: Option<Span>,
+    pub ttl: Option<Nanos>,
 }
 
 /// The information about a flight that its leader can read.
@@ -179,7 +179,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// The fast path for completing a flight that has no followers and caches nothing, so that its
     /// response need not be built. Otherwise returns `false` without changing anything.
     #[inline(always)]
-    pub fn complete_unseen(&self, lead: LeadId, ttl: Option<Span>) -> bool {
+    pub fn complete_fast(&self, lead: LeadId, ttl: Option<Nanos>) -> bool {
         if ttl.unwrap_or(self.defaults.ttl) != 0 || self.is_forked() {
             return false;
         }
@@ -271,7 +271,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         (slot, id): (Slot, LeadId),
         mut details: Details<R>,
         uncached: Option<R>,
-        ttl: Option<Span>,
+        ttl: Option<Nanos>,
     ) {
         let mut deferred = Deferred::default();
         let entry = shard.entries.at(slot);
@@ -322,7 +322,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 
     /// Sets the lease to expire `lease` from now. `None` uses the request's lease.
-    pub fn renew(&self, lead: LeadId, lease: Option<Span>) -> Result<(), Error> {
+    pub fn renew(&self, lead: LeadId, lease: Option<Nanos>) -> Result<(), Error> {
         self.check_fork()?;
         let mut deferred = Deferred::default();
         {
@@ -373,7 +373,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 
     /// Records that the leader is waiting for another process, and when to log that wait. `None`
     /// records the end of the wait.
-    pub fn set_elsewhere(&self, lead: LeadId, log_at: Option<Moment>) {
+    pub fn set_remote_wait(&self, lead: LeadId, log_at: Option<Timestamp>) {
         let _ = self.with_extras(lead, |extras, _| {
             if log_at.is_none() {
                 extras.logged = 0; // The followers now wait for a different leader.

@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering;
 
 use super::cached::CachedEntry;
-use super::entry::{Entry, StoredKey, StoredResponse, Terms};
+use super::entry::{Entry, LeadOptions, StoredKey, StoredResponse};
 use super::flight::{Age, LeadId, Staleness};
 use super::shards::Shard;
 use super::slab::Slab;
@@ -30,7 +30,7 @@ impl<R: Clone> CacheLookup<R> {
     pub fn of<K>(
         cached: Option<&CachedEntry<K, R>>,
         fingerprint: Option<&[u8]>,
-        terms: &Terms,
+        terms: &LeadOptions,
     ) -> Result<Self, Error> {
         let Some(cached) = cached else {
             return Ok(Self { old: None, skips_refresh: false, made_by: None });

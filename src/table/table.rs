@@ -18,7 +18,9 @@ use std::sync::{Arc, Weak};
 
 use super::config::TableConfig;
 use super::entries::{Entries, Slot};
-use super::entry::{Entry, Followers, NO_FOLLOWERS, Refresh, StoredKey, StoredResponse, Terms};
+use super::entry::{
+    Entry, Followers, LeadOptions, NO_FOLLOWERS, Refresh, StoredKey, StoredResponse,
+};
 use super::flight::{
     FlightContext, FlightEvent, FlightStage, FollowerQueue, ToCaller, ToFollowers,
 };
@@ -32,16 +34,16 @@ use super::stats::Stats;
 use super::waiters::{FollowerOutcome, FollowerState, Waiters};
 use super::window::Window;
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::platform::fork;
 use crate::platform::sync::{AtomicBool, AtomicU64, Mutex};
-use crate::platform::timer::{Alarm, AlarmKey, AlarmKind, Alarmed, Timer};
+use crate::platform::timer::{Timer, TimerEvent, TimerHandler, TimerKey, TimerKind};
 
 /// A table with keys `K` and shared responses `R`.
 pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
     pub config: TableConfig,
     pub(super) policy: Policy,
-    pub defaults: Terms,
+    pub defaults: LeadOptions,
     pub(super) shards: Shards<K, R>,
     pub(super) threads: PerThread<K, R>,
     pub(super) window: Window,
@@ -49,7 +51,7 @@ pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
     pub(super) dormant: DormantFlights,
     pub refresher: Refresher,
     /// The timer for the next sweep of expired responses.
-    pub(super) sweep: Mutex<Option<AlarmKey>>,
+    pub(super) sweep: Mutex<Option<TimerKey>>,
     /// No flight loses its leader before this time, so an earlier search would find nothing.
     pub(super) lost_from: AtomicU64,
     /// Serializes searches for lost flights, and records where the next one starts.
@@ -115,14 +117,14 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             );
         }
         // The fork handler is installed first, so that the timers belong to this generation.
-        let generation = fork::enrol();
+        let generation = fork::register();
         Arc::new_cyclic(|weak_self| Self {
             policy: Policy {
                 on_cancel: config.on_cancel,
                 on_lease_expired: config.on_lease_expired,
                 offer: clock::span(config.offer),
             },
-            defaults: Terms {
+            defaults: LeadOptions {
                 lease: config.lease_of(config.lease),
                 ttl: clock::span(config.ttl),
                 staleness: config.staleness,
@@ -143,8 +145,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             has_stale: config.staleness.is_set().into(),
             generation,
             weak_self: Weak::clone(weak_self),
-            timer: Timer::shared(AlarmKind::Transition),
-            reaper: Timer::shared(AlarmKind::Reaping),
+            timer: Timer::shared(TimerKind::Transition),
+            reaper: Timer::shared(TimerKind::Reaping),
             config,
         })
     }
@@ -248,7 +250,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 
     /// Records that a flight may have no leader from `at` onwards.
     #[inline]
-    pub(super) fn expect_loss(&self, at: Moment) {
+    pub(super) fn expect_loss(&self, at: Timestamp) {
         // Loading first avoids contention on a cache line that every begin would otherwise write.
         if at < self.lost_from.load(Ordering::Relaxed) {
             self.lost_from.fetch_min(at, Ordering::Relaxed);
@@ -278,13 +280,13 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             self.timer.cancel(timer_key);
         }
         extras.timer_key = wanted.map(|(at, lead)| {
-            let event = Alarm::Flight { hash, id: lead.get() };
+            let event = TimerEvent::Flight { hash, id: lead.get() };
             (at, lead, self.timer.set(at, self.timer_handler(), event))
         });
     }
 
-    pub(super) fn timer_handler(&self) -> Weak<dyn Alarmed> {
-        Weak::clone(&self.weak_self) as Weak<dyn Alarmed>
+    pub(super) fn timer_handler(&self) -> Weak<dyn TimerHandler> {
+        Weak::clone(&self.weak_self) as Weak<dyn TimerHandler>
     }
 
     /// Performs the deferred side effects of an event. No lock may be held.

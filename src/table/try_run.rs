@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 
-use super::begin::{Arrived, MemoryBegun};
+use super::begin::{BeginOutcome, MemoryBegun};
 use super::follower::Waiter;
 use super::request::publish;
 use super::{Begin, DedupTable, Key, Outcome, Request, Role, Value};
@@ -94,8 +94,8 @@ where
         let arrived = match fast.flatten() {
             Some(arrived) => arrived,
             None => match table.table.begin(query, &request, None)? {
-                MemoryBegun::Lead(granted) => Arrived::Lead(granted),
-                MemoryBegun::Replayed(value) => Arrived::Replayed(value),
+                MemoryBegun::Lead(granted) => BeginOutcome::Lead(granted),
+                MemoryBegun::Replayed(value) => BeginOutcome::Replayed(value),
                 MemoryBegun::Follow(joined) => {
                     let mut waiter = Waiter::new(joined, query.hash, &request, None);
                     waiter.accept_errors::<E>();

@@ -4,14 +4,14 @@ use std::borrow::Borrow;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use super::begin::{Arrived, Query};
+use super::begin::{BeginOutcome, Query};
 use super::entry::StoredKey;
 use super::flight::LeadId;
 use super::settle::Completion;
 use super::shared::SharedValue;
 use super::table::MemoryTable;
 use crate::error::Error;
-use crate::platform::clock::Span;
+use crate::platform::clock::Nanos;
 
 /// The bound for keys, implemented for every owned, thread-safe type that has `Eq`.
 ///
@@ -186,15 +186,15 @@ impl<K, V> Hooks<K, V> {
 
 pub(crate) type ValueTable<K, V> = MemoryTable<TypedKey<K>, SharedValue<V>>;
 
-impl<V: Clone + 'static> Arrived<SharedValue<V>> {
+impl<V: Clone + 'static> BeginOutcome<SharedValue<V>> {
     /// Clones the value out of its shared storage. That runs user code, so no lock may be held.
     #[inline(always)]
-    pub fn with_value(self) -> Arrived<V> {
+    pub fn with_value(self) -> BeginOutcome<V> {
         match self {
-            Self::Lead(granted) => Arrived::Lead(granted),
-            Self::Shared(value) => Arrived::Shared(value.into_value()),
-            Self::Replayed(value) => Arrived::Replayed(value.into_value()),
-            Self::Bypass => Arrived::Bypass,
+            Self::Lead(granted) => BeginOutcome::Lead(granted),
+            Self::Shared(value) => BeginOutcome::Shared(value.into_value()),
+            Self::Replayed(value) => BeginOutcome::Replayed(value.into_value()),
+            Self::Bypass => BeginOutcome::Bypass,
         }
     }
 }
@@ -206,7 +206,7 @@ impl<K: Key, V: Value> ValueTable<K, V> {
         hooks: &Hooks<K, V>,
         lead: LeadId,
         value: V,
-        ttl: Option<Span>,
+        ttl: Option<Nanos>,
     ) -> Result<(), (Error, V)> {
         // Both hooks are user code, so they run with no lock held.
         let keep = hooks.retain.as_ref().is_none_or(|retain| retain(&value));

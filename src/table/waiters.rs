@@ -21,7 +21,7 @@ use once_cell::sync::OnceCell;
 use super::flight::LeadId;
 use super::work::SharedWork;
 use crate::error::ErrorKind;
-use crate::platform::clock::{self, Moment};
+use crate::platform::clock::{self, Timestamp};
 use crate::platform::sync::{Condvar, Mutex};
 
 /// How a flight ended for its followers.
@@ -113,7 +113,7 @@ impl<K, R> Waiters<K, R> {
     }
 
     /// Sleeps until the outcome is available, the follower is notified, or the deadline passes.
-    pub(super) fn sleep(&self, state: &FollowerState, deadline: Moment) {
+    pub(super) fn sleep(&self, state: &FollowerState, deadline: Timestamp) {
         let mut sleepers = self.sleepers.lock();
         while !sleepers.over && !state.notified.load(Ordering::Relaxed) && !clock::passed(deadline)
         {
@@ -139,7 +139,7 @@ impl<K, R> Waiters<K, R> {
     }
 
     /// Returns whether the outcome is available or the follower has a pending notification.
-    pub(super) fn is_told(&self, state: &FollowerState) -> bool {
+    pub(super) fn is_notified(&self, state: &FollowerState) -> bool {
         self.outcome.get().is_some() || {
             let _sleepers = self.sleepers.lock();
             state.notified.load(Ordering::Relaxed)
@@ -149,7 +149,7 @@ impl<K, R> Waiters<K, R> {
     /// Registers the follower's waker, and wakes it immediately if an event is already pending.
     pub(super) fn watch(&self, state: &FollowerState, waker: &Arc<dyn Waker>) {
         *state.waker.lock() = Some(Arc::clone(waker));
-        if self.is_told(state) {
+        if self.is_notified(state) {
             waker.wake();
         }
     }

@@ -15,8 +15,8 @@ use super::cached::CachedEntry;
 use super::entry::{StoredKey, StoredResponse};
 use super::shards::{SHARDS, Shards, folded, shard_of};
 use super::slab::Slab;
-use crate::platform::clock::{self, Moment, NEVER};
-use crate::platform::signals::survive;
+use crate::platform::clock::{self, NEVER, Timestamp};
+use crate::platform::signals::catch_panic;
 use crate::platform::sync::{AtomicU64, AtomicUsize, Mutex, yield_now};
 
 const MILLISECOND: u64 = 1_000_000;
@@ -193,7 +193,7 @@ impl Window {
         let each = if self.usage.lock().entries > SAMPLE { 2 } else { SAMPLE };
         let start = self.cursor.load(Ordering::Relaxed);
         let (mut cursor, mut seen) = (start, 0);
-        let mut first: Option<(Moment, usize, usize)> = None;
+        let mut first: Option<(Timestamp, usize, usize)> = None;
         while seen < SAMPLE && cursor.wrapping_sub(start) < SHARDS {
             let number = cursor % SHARDS;
             let (marks, bit) = self.mark(number);
@@ -231,12 +231,12 @@ impl Window {
 
     /// Returns whether a response with this expiry needs an earlier sweep than the scheduled one.
     #[inline]
-    pub fn is_sooner(&self, expires: Moment) -> bool {
+    pub fn is_sooner(&self, expires: Timestamp) -> bool {
         expires < self.soonest.load(Ordering::Relaxed)
     }
 
     /// Records an expiry and returns when to sweep for it. A short delay batches nearby expiries.
-    pub fn plan(&self, expires: Moment) -> Moment {
+    pub fn plan(&self, expires: Timestamp) -> Timestamp {
         const DELAY: u64 = 10 * MILLISECOND;
         self.soonest.fetch_min(expires, Ordering::Relaxed);
         expires.saturating_add(DELAY).max(self.earliest_sweep.load(Ordering::Relaxed))
@@ -247,7 +247,7 @@ impl Window {
     /// The sweep takes one short step per shard in rotation, so a caller waits for at most one
     /// step. Each step removes at most one response, so while a destructor is slow, the others
     /// remain in their shards for another sweep to find.
-    pub fn sweep<K: StoredKey, R: StoredResponse>(&self, shards: &Shards<K, R>) -> Moment {
+    pub fn sweep<K: StoredKey, R: StoredResponse>(&self, shards: &Shards<K, R>) -> Timestamp {
         self.soonest.store(NEVER, Ordering::Relaxed);
         let (began, mut dropping) = (clock::now(), 0);
         let (mut next, mut unmerged) = (NEVER, 0);
@@ -264,7 +264,7 @@ impl Window {
                     unmerged += 1;
                     // A panicking destructor must not prevent the other responses from being
                     // dropped.
-                    _ = survive(|| drop(cached));
+                    _ = catch_panic(|| drop(cached));
                     if unmerged >= MERGED {
                         consolidate_arena(shards, *number);
                         unmerged = 0;
@@ -291,8 +291,8 @@ impl Window {
         &self,
         slab: &mut Slab<K, R>,
         remaining: &mut usize,
-        now: Moment,
-        next: &mut Moment,
+        now: Timestamp,
+        next: &mut Timestamp,
     ) -> Option<CachedEntry<K, R>> {
         *remaining = slab.all().len().min(*remaining);
         let end = remaining.saturating_sub(STEP);

@@ -24,7 +24,7 @@ use std::{mem, thread};
 
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::FOREVER;
-use crate::platform::signals::survive;
+use crate::platform::signals::catch_panic;
 use crate::platform::sync::{AtomicBool, Mutex, StaticMutex, static_mutex};
 
 /// The work for one key and its callers. It holds no future while it has no callers.
@@ -60,7 +60,7 @@ impl SharedWork {
         let take = |caller: &mut Caller| caller.waker.take();
         let wakers: Vec<_> = self.0.lock().callers.values_mut().filter_map(take).collect();
         for waker in wakers {
-            survive(|| waker.wake());
+            catch_panic(|| waker.wake());
         }
     }
 

@@ -190,7 +190,7 @@ broken lease-taken-after-a-lock store sqlite_file::blocked_claim_gives_the_leade
 broken silence-is-a-leader layers asynchronous::a_short_wait_for_others_leaves_the_store_its_time src/idempotency/claim/pending.rs \
     's/let error = if others_lead/let error = if true/'
 broken told-too-late layers asynchronous::a_response_that_came_in_time_is_replayed_however_busy_the_threads_are \
-    src/idempotency/claim/attempt.rs 's/!waiter\.is_told\(\) \|\| waiter\.has_timed_out\(\)/true/' \
+    src/idempotency/claim/attempt.rs 's/!waiter\.is_notified\(\) \|\| waiter\.has_timed_out\(\)/true/' \
     src/idempotency/claim/pending.rs 's/if attempt\.has_group_outcome\(\)/if false/'
 broken told-after-questions idempotency failures::who_does_not_block_has_its_response_though_other_questions_hang \
     src/idempotency/claim/pending.rs 's/if attempt\.has_group_outcome\(\)/if false/'

@@ -5,7 +5,7 @@ returns a replay or the lead. A ``Collector`` passes the application's response 
 it before the client has received all of it. The application doesn't run if a required key is missing (400), the payload
 differs (422), the key is blocked or still in progress after ``wait`` (409), or the store is unavailable (503).
 
-The C library classifies each response. These are the defaults; ``src/http/answer/verdict.rs`` has the exceptions.
+The C library classifies each response. These are the defaults; ``src/http/outcome/verdict.rs`` has the exceptions.
 
 | The application returns | ``Verdict.keep`` | A retry |
 |-|-|-|

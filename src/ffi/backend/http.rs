@@ -17,7 +17,7 @@ use crate::http::request::host::MAX_HOST_LEN;
 use crate::http::request::{MAX_NOTE_LEN, key};
 use crate::idempotency::internal::ClaimRequest;
 use crate::store::RecordKey;
-use crate::table::internal::{Arrived, Granted, Settle, Waker};
+use crate::table::internal::{BeginOutcome, Granted, Settle, Waker};
 
 // The buffers of `onceflight_http_name` fit the longest name (scope, key and host) and note.
 const _: () = assert!(32 + key::MAX_LEN + 1 + MAX_HOST_LEN <= 544 && MAX_NOTE_LEN <= 768);
@@ -62,7 +62,7 @@ impl MemoryBackend {
             return self.begin_own(name, parsed, waker);
         }
         match self.begin_key(self.query(parsed.key), parsed, waker.clone()) {
-            Ok(Next::Have(Arrived::Lead(granted))) if self.has_own_record(name) => {
+            Ok(Next::Have(BeginOutcome::Lead(granted))) if self.has_own_record(name) => {
                 self.begin_again(name, &granted, parsed, waker)
             }
             Err(error) if name.is_unique() && error.kind() == ErrorKind::Mismatch => {
@@ -127,14 +127,14 @@ impl MemoryBackend {
                 return match self.begin_own(name, parsed, waker.clone())? {
                     // The other user has released the key since, and a retry of this request has
                     // claimed it.
-                    Next::Have(Arrived::Lead(granted)) if is_mine() => {
+                    Next::Have(BeginOutcome::Lead(granted)) if is_mine() => {
                         self.begin_again(name, &granted, parsed, waker)
                     }
                     next => Ok(next),
                 };
             }
             ReaderMatch::Unsure { .. } if is_done => {
-                return Ok(Next::Have(Arrived::Replayed(carried_out())));
+                return Ok(Next::Have(BeginOutcome::Replayed(carried_out())));
             }
             ReaderMatch::Unsure { is_same_payload } => {
                 let to = if is_same_payload { mine } else { &stored };

@@ -8,12 +8,12 @@ use crate::Stats;
 use crate::error::Error;
 use crate::ffi::request::Parsed;
 use crate::hash::RandomState;
-use crate::platform::clock::{self, Moment, NEVER, Span};
+use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
 use crate::platform::thread;
 use crate::response::Response;
 use crate::table::internal::{
-    Arrived, BytesKey, BytesQuery, Completion, Follow, MemoryAsk, MemoryBegun, MemoryTable, Query,
-    Settle, TableConfig, Terms, Waiter, Waker, lead_id,
+    BeginOutcome, BytesKey, BytesQuery, Completion, Follow, LeadOptions, MemoryBegun,
+    MemoryRequest, MemoryTable, Query, Settle, TableConfig, Waiter, Waker, lead_id,
 };
 use crate::table::many::{Followers, Following};
 
@@ -72,7 +72,7 @@ impl MemoryBackend {
         lead: u64,
         status: i32,
         data: Option<&[u8]>,
-        ttl: Option<Span>,
+        ttl: Option<Nanos>,
     ) -> Result<usize, Error> {
         let response = data.map(|data| Response::new(status, data));
         let completion = Completion { response, weight: 0, keep: true, ttl };
@@ -107,7 +107,7 @@ impl MemoryBackend {
         };
         let config = &self.table.config;
         let defaults = &self.table.defaults;
-        let terms = Terms {
+        let terms = LeadOptions {
             lease: request.lease.map_or(defaults.lease, |lease| config.lease_of(lease)),
             ttl: request.ttl.map_or(defaults.ttl, clock::span),
             staleness: request.staleness(config).unwrap_or(defaults.staleness),
@@ -119,10 +119,10 @@ impl MemoryBackend {
             Follow::Later => clock::after(clock::span(request.timeout)),
             Follow::No | Follow::Blocking => NEVER,
         };
-        let ask = MemoryAsk { terms, fingerprint: request.fingerprint, follow, deadline };
+        let ask = MemoryRequest { terms, fingerprint: request.fingerprint, follow, deadline };
         Ok(match self.table.begin(query, &ask, waker.as_ref())? {
-            MemoryBegun::Lead(granted) => Next::Have(Arrived::Lead(granted)),
-            MemoryBegun::Replayed(response) => Next::Have(Arrived::Replayed(response)),
+            MemoryBegun::Lead(granted) => Next::Have(BeginOutcome::Lead(granted)),
+            MemoryBegun::Replayed(response) => Next::Have(BeginOutcome::Replayed(response)),
             MemoryBegun::Follow(joined) => Next::Wait(Waiter::new(joined, query.hash, &ask, waker)),
         })
     }
@@ -142,7 +142,7 @@ impl Backend for MemoryBackend {
         &self,
         request: &Parsed<'_>,
         waker: Arc<dyn Waker>,
-    ) -> Result<Result<EventFollower, Arrived<Response>>, Error> {
+    ) -> Result<Result<EventFollower, BeginOutcome<Response>>, Error> {
         Ok(match self.begin_request(self.query(request.key), request, Some(waker))? {
             Next::Have(arrived) => Err(arrived),
             Next::Wait(waiter) => Ok(EventFollower::Memory(Box::new(waiter))),
@@ -177,7 +177,7 @@ impl Backend for MemoryBackend {
         ttl: Option<Duration>,
     ) -> Result<usize, Error> {
         let ttl = ttl.map(clock::span);
-        if data.is_some() && self.table.complete_unseen(lead_id(lead), ttl) {
+        if data.is_some() && self.table.complete_fast(lead_id(lead), ttl) {
             return Ok(0);
         }
         self.publish(lead, status, data, ttl)
@@ -265,7 +265,7 @@ impl Backend for MemoryBackend {
     }
 
     fn shut_down(&self) {
-        self.table.abolish();
+        self.table.shutdown();
     }
 }
 
@@ -304,7 +304,7 @@ impl Batch for MemoryBatch {
         self.followers.awaited()
     }
 
-    fn next(&mut self, deadline: Moment) -> Outcomes {
+    fn next(&mut self, deadline: Timestamp) -> Outcomes {
         self.followers.next(deadline)
     }
 

@@ -26,9 +26,9 @@ use super::options::{Lengths, MAX_LEN, onceflight_options};
 use super::request::Parsed;
 use crate::Stats;
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::Moment;
+use crate::platform::clock::Timestamp;
 use crate::response::Response;
-use crate::table::internal::{Arrived, BytesQuery, Settle, TableConfig, Waker};
+use crate::table::internal::{BeginOutcome, BytesQuery, Settle, TableConfig, Waker};
 
 /// The operations that every kind of table supports.
 pub(super) trait Backend: Any + Send + Sync {
@@ -43,7 +43,7 @@ pub(super) trait Backend: Any + Send + Sync {
         &self,
         request: &Parsed<'_>,
         waker: Arc<dyn Waker>,
-    ) -> Result<Result<EventFollower, Arrived<Response>>, Error>;
+    ) -> Result<Result<EventFollower, BeginOutcome<Response>>, Error>;
 
     /// Starts the requests of a batch, each with its index. Also returns the outcomes that are
     /// already known.
@@ -125,7 +125,7 @@ pub(super) trait Batch: Send + Sync {
     fn awaited(&self) -> Option<usize>;
 
     /// Waits until some requests have an outcome, or until the deadline.
-    fn next(&mut self, deadline: Moment) -> Outcomes;
+    fn next(&mut self, deadline: Timestamp) -> Outcomes;
 
     fn complete(&self, responses: &[(u64, &Response)]) -> Vec<Result<(), Error>>;
 
@@ -140,7 +140,7 @@ pub(super) trait Batch: Send + Sync {
 }
 
 /// Outcomes of a batch's requests, each with the request's index.
-pub(super) type Outcomes = Vec<(usize, Result<Arrived<Response>, Error>)>;
+pub(super) type Outcomes = Vec<(usize, Result<BeginOutcome<Response>, Error>)>;
 
 pub(super) struct LeadDetails {
     pub fence: u64,
@@ -217,7 +217,7 @@ impl Table {
     /// vacant key. Otherwise nothing changes, and `Err` has the key's hash for `begin_slow`.
     /// `thread` identifies the thread that will settle the lead, or is 0.
     #[inline(always)]
-    pub fn begin_fast(&self, key: &[u8], thread: u32) -> Result<Arrived<Response>, u64> {
+    pub fn begin_fast(&self, key: &[u8], thread: u32) -> Result<BeginOutcome<Response>, u64> {
         let Some(memory) = self.memory() else { return Err(0) };
         let query = memory.query(key);
         memory.table.begin_fast(query, thread).ok_or(query.hash)

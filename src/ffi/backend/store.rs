@@ -14,14 +14,14 @@ use crate::http::legacy::Lookback;
 use crate::idempotency::internal::{
     Begun, ClaimAttempt, ClaimBatch, ClaimRequest, GrantedLead, PendingBegin, StoreTable,
 };
-use crate::platform::clock::{self, Moment, ending};
-use crate::platform::signals::survive;
+use crate::platform::clock::{self, Timestamp, ending};
+use crate::platform::signals::catch_panic;
 use crate::platform::sync::Mutex;
 use crate::platform::thread;
 use crate::response::Response;
 use crate::store::RecordKey;
 use crate::table::OnLeaseExpired;
-use crate::table::internal::{Arrived, Granted, Settle, TableConfig, Waker, lead_id};
+use crate::table::internal::{BeginOutcome, Granted, Settle, TableConfig, Waker, lead_id};
 
 #[derive(Clone)]
 pub struct StoreBackend {
@@ -89,7 +89,7 @@ impl StoreBackend {
         let pending = PendingSettle(Arc::default());
         let (result, backend) = (Arc::clone(&pending.0), self.clone());
         self.table.run_on_worker(lead, move || {
-            let settled = survive(|| settle(&backend));
+            let settled = catch_panic(|| settle(&backend));
             let settled = settled.unwrap_or_else(|| Err(Error::store("the store panicked")));
             *result.lock() = Some(settled);
             waker.wake();
@@ -112,7 +112,7 @@ impl Backend for StoreBackend {
         &self,
         request: &Parsed<'_>,
         waker: Arc<dyn Waker>,
-    ) -> Result<Result<EventFollower, Arrived<Response>>, Error> {
+    ) -> Result<Result<EventFollower, BeginOutcome<Response>>, Error> {
         let pending = PendingBegin::begin(&self.table, self.request(request)?, waker)?;
         Ok(Ok(EventFollower::Store(Box::new(pending))))
     }
@@ -263,7 +263,7 @@ impl Batch for StoreBatch {
         self.claims.awaited()
     }
 
-    fn next(&mut self, deadline: Moment) -> Outcomes {
+    fn next(&mut self, deadline: Timestamp) -> Outcomes {
         let outcomes = self.claims.next(deadline).into_iter();
         outcomes.map(|(index, begun)| (index, begun.map(arrived))).collect()
     }
@@ -309,7 +309,7 @@ impl StoreCall for PendingSettle {
 }
 
 /// Converts a store's outcome into the form that the in-memory table uses.
-fn arrived(begun: Begun) -> Arrived<Response> {
+fn arrived(begun: Begun) -> BeginOutcome<Response> {
     begun.map_lead(|lead| Granted { id: lead_id(lead.id), attempt: lead.attempt })
 }
 

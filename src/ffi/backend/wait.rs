@@ -5,20 +5,20 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::platform::clock;
 use crate::response::Response;
-use crate::table::internal::{Arrived, BytesKey, Waiter};
+use crate::table::internal::{BeginOutcome, BytesKey, Waiter};
 
 /// The state of a blocking `begin`. It does not borrow the table, whose handle may be freed while
 /// the caller waits.
 pub enum Next {
-    Have(Arrived<Response>),
+    Have(BeginOutcome<Response>),
     Wait(Waiter<BytesKey, Response>),
     /// Claims the key in a store.
-    Claim(Box<dyn FnOnce() -> Result<Arrived<Response>, Error>>),
+    Claim(Box<dyn FnOnce() -> Result<BeginOutcome<Response>, Error>>),
 }
 
 impl Next {
     /// Blocks until there is an outcome.
-    pub fn wait(self, timeout: Duration) -> Result<Arrived<Response>, Error> {
+    pub fn wait(self, timeout: Duration) -> Result<BeginOutcome<Response>, Error> {
         match self {
             Self::Have(arrived) => Ok(arrived),
             Self::Wait(mut waiter) => waiter.wait(clock::after(clock::span(timeout)), true),
@@ -28,7 +28,7 @@ impl Next {
 }
 
 /// The result of a call on an event queue. `Ok(None)` means that a lead was settled.
-pub type EventResult = Result<Option<Arrived<Response>>, Error>;
+pub type EventResult = Result<Option<BeginOutcome<Response>>, Error>;
 
 /// A store call that runs on one of the table's threads.
 pub trait StoreCall: Send {
@@ -48,7 +48,7 @@ impl EventFollower {
     /// Returns whether `poll` may have a result.
     pub fn is_ready(&self) -> bool {
         match self {
-            Self::Memory(waiter) => waiter.is_told(),
+            Self::Memory(waiter) => waiter.is_notified(),
             Self::Store(call) => call.is_ready(),
         }
     }

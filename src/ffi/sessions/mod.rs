@@ -205,7 +205,7 @@ unsafe fn make(
         // SAFETY: the caller upholds this function's safety contract.
         let out = unsafe { Out::reset(sessions, std::ptr::null_mut(), "sessions") }?;
         prepare_process();
-        let generation = fork::enrol();
+        let generation = fork::register();
         let table = table()?;
         let clock = Mutex::new(ClusterClock::start(table.now_ms()));
         let created = onceflight_sessions { table: Mutex::new(table), clock, generation };

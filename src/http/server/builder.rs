@@ -230,7 +230,7 @@ impl Builder {
         /// card then stays declined for this key.
         replay_all: bool,
 
-        /// Names records as builds up to commit 0fa65cf do, and compares payloads by their bytes.
+        /// Names records as builds A and B in `docs/upgrading.md` do, and compares raw payloads.
         /// Set this while such a build uses the same store. Without it, this build finds the old
         /// build's records, but not the other way round.
         old_names: bool,

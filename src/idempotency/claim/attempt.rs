@@ -34,12 +34,12 @@ use crate::idempotency::leases::{Lease, Reservation};
 use crate::idempotency::request::{Begun, ClaimRequest, PERMANENT_TTL};
 use crate::idempotency::stale::copies::{self, Outdated};
 use crate::idempotency::table::StoreTable;
-use crate::platform::clock::{self, Moment, NEVER, from_now};
+use crate::platform::clock::{self, NEVER, Timestamp, from_now};
 use crate::platform::runtime;
 use crate::store::{Claimed, Grant, Record, RecordKey, RecordState, Token};
 use crate::table::internal::{
-    Arrived, BytesKey, BytesQuery, Follow, Granted, MemoryAsk, MemoryBegun, SharedValue, Terms,
-    Waiter, Waker,
+    BeginOutcome, BytesKey, BytesQuery, Follow, Granted, LeadOptions, MemoryBegun, MemoryRequest,
+    SharedValue, Waiter, Waker,
 };
 
 /// Minimum timeout for the first store request. The caller's deadline limits waiting for a leader,
@@ -60,14 +60,14 @@ pub(crate) struct ClaimAttempt {
     sequence_key: Arc<RecordKey>,
     group_key: Box<[u8]>,
     hash: u64,
-    deadline: Moment,
+    deadline: Timestamp,
     /// The real timeout and deadline of a caller that accepts outdated responses. Its first pass
     /// doesn't wait.
-    deferred_timeout: Option<(Duration, Moment)>,
+    deferred_timeout: Option<(Duration, Timestamp)>,
     /// Whether it has yet to decide if it takes an outdated response instead of leading.
     may_skip_refresh: bool,
     /// When its wait is logged.
-    log_wait_at: Moment,
+    log_wait_at: Timestamp,
     /// The last store request that was sent before this caller began. Only later results are valid
     /// for it.
     began_after: Sequence,
@@ -96,7 +96,7 @@ enum ClaimState {
     Following(Box<GroupFollower>),
     Claiming(ClaimPermit),
     /// Carries the time of the next claim, unless a notification arrives earlier.
-    Watching(ClaimPermit, Moment),
+    Watching(ClaimPermit, Timestamp),
     Over,
 }
 
@@ -190,7 +190,7 @@ impl ClaimAttempt {
                 self.shared.groups.flights.is_in_flight(query)
             }
             // The wait is over once the outcome or the permit has arrived.
-            ClaimState::Following(waiter) => !waiter.is_told() || waiter.has_timed_out(),
+            ClaimState::Following(waiter) => !waiter.is_notified() || waiter.has_timed_out(),
             ClaimState::Watching(..) => true,
             ClaimState::Peeking | ClaimState::Claiming(_) | ClaimState::Over => false,
         }
@@ -211,7 +211,7 @@ impl ClaimAttempt {
 
     /// Returns when the attempt must advance even if its waker isn't called. Followers are woken at
     /// their deadlines.
-    pub fn next_poll(&self) -> Moment {
+    pub fn next_poll(&self) -> Timestamp {
         if let ClaimState::Watching(_, until) = &self.state { *until } else { NEVER }
     }
 
@@ -318,15 +318,16 @@ impl ClaimAttempt {
         }
     }
 
-    fn join_options(&self) -> MemoryAsk<'static> {
+    fn join_options(&self) -> MemoryRequest<'static> {
         let follow = match (self.may_wait(), self.blocks()) {
             (false, _) => Follow::No,
             (true, true) => Follow::Blocking,
             (true, false) => Follow::Later,
         };
-        let terms = Terms { thread: self.request.thread, ..self.shared.groups.flights.defaults };
+        let terms =
+            LeadOptions { thread: self.request.thread, ..self.shared.groups.flights.defaults };
         let deadline = if follow == Follow::Later { self.deadline } else { NEVER };
-        MemoryAsk { terms, fingerprint: None, follow, deadline }
+        MemoryRequest { terms, fingerprint: None, follow, deadline }
     }
 
     fn follow(&mut self, mut waiter: Box<GroupFollower>) -> Transition {
@@ -339,9 +340,9 @@ impl ClaimAttempt {
             }
         };
         match arrived {
-            Ok(Arrived::Lead(granted)) => self.on_permit(granted),
-            Ok(Arrived::Bypass) => done(Ok(Begun::Bypass)),
-            Ok(Arrived::Shared(found) | Arrived::Replayed(found)) => {
+            Ok(BeginOutcome::Lead(granted)) => self.on_permit(granted),
+            Ok(BeginOutcome::Bypass) => done(Ok(Begun::Bypass)),
+            Ok(BeginOutcome::Shared(found) | BeginOutcome::Replayed(found)) => {
                 if self.accepts(&found) {
                     return done(found.outcome.to_begun());
                 }
@@ -444,7 +445,7 @@ impl ClaimAttempt {
         &mut self,
         mut permit: ClaimPermit,
         reservation: Reservation<'_>,
-        (sequence, sent): (Sequence, Moment),
+        (sequence, sent): (Sequence, Timestamp),
         claimed: Result<Claimed, Error>,
         hook: Option<Arc<dyn LeadHook>>,
     ) -> Transition {
@@ -489,7 +490,7 @@ impl ClaimAttempt {
         &self,
         permit: ClaimPermit,
         reservation: Reservation<'_>,
-        sent: Moment,
+        sent: Timestamp,
         grant: Grant,
         hook: Option<Arc<dyn LeadHook>>,
     ) -> Transition {
@@ -514,7 +515,7 @@ impl ClaimAttempt {
         done(Ok(Begun::Lead(granted)))
     }
 
-    fn on_claim_error(&self, mut permit: ClaimPermit, sent: Moment, error: Error) -> Transition {
+    fn on_claim_error(&self, mut permit: ClaimPermit, sent: Timestamp, error: Error) -> Transition {
         // `Timeout` means that the store has waited for another connection's transaction.
         let is_locked = error.kind() == ErrorKind::Timeout;
         let is_closed = self.shared.driver.registry.is_closed();
@@ -531,7 +532,7 @@ impl ClaimAttempt {
     }
 
     /// Queues the release of a claim that the store may have granted although no caller holds it.
-    fn release_claim_later(&self, token: Token, sent: Moment) {
+    fn release_claim_later(&self, token: Token, sent: Timestamp) {
         let Self { shared, request, .. } = self;
         let (cleanup, expiry) = (request.cleanup(token), Lease::expiry(sent, request.lease));
         shared.housekeeper.release_claim(&request.key, cleanup, request.at_most_once, expiry);
@@ -539,7 +540,7 @@ impl ClaimAttempt {
 
     /// Handles a failed store request. The store may be restarting, so a caller that follows
     /// another process keeps waiting until the store has been unavailable for its timeout.
-    fn on_store_error(&self, mut permit: ClaimPermit, sent: Moment, error: Error) -> Transition {
+    fn on_store_error(&self, mut permit: ClaimPermit, sent: Timestamp, error: Error) -> Transition {
         if self.may_wait() && clock::passed(self.deadline) {
             // This caller's deadline may have caused the error, so the next follower tries again.
             return done(Err(error));
@@ -578,7 +579,7 @@ impl ClaimAttempt {
         (ClaimState::Watching(permit, until.min(self.deadline)), ClaimStep::Continue)
     }
 
-    fn watch(&mut self, mut permit: ClaimPermit, until: Moment) -> Transition {
+    fn watch(&mut self, mut permit: ClaimPermit, until: Timestamp) -> Transition {
         permit.mark_waiting(self.log_wait_at);
         let Some(subscription) = &permit.subscription else {
             // The record is locked, and stores send no notification when a transaction ends.

@@ -25,8 +25,8 @@ use crate::error::{Error, ErrorKind};
 use crate::idempotency::pool::{Lane, OnTimer, Timer};
 use crate::idempotency::request::{Begun, ClaimRequest};
 use crate::idempotency::table::{PendingCaller, StoreTable};
-use crate::platform::clock::{self, FOREVER, Moment, NEVER, from_now};
-use crate::platform::signals::survive;
+use crate::platform::clock::{self, FOREVER, NEVER, Timestamp, from_now};
+use crate::platform::signals::catch_panic;
 use crate::platform::sync::{Mutex, MutexGuard};
 use crate::table::internal::Waker;
 
@@ -37,7 +37,7 @@ struct SharedBegin {
     shared: Arc<StoreTable>,
     request: ClaimRequest,
     /// The caller's own deadline.
-    deadline: Moment,
+    deadline: Timestamp,
     timer: Timer,
     state: Mutex<BeginState>,
     /// Called once there is an outcome.
@@ -47,7 +47,7 @@ struct SharedBegin {
 struct BeginState {
     phase: BeginPhase,
     /// When the timer fires.
-    timer_at: Moment,
+    timer_at: Timestamp,
     /// Whether the deadline has passed, and the store has been given extra time.
     has_extra_time: bool,
 }
@@ -57,7 +57,7 @@ enum BeginPhase {
         attempt: ClaimAttempt,
         /// If no worker has started by then and the store is failing, the caller fails without a
         /// store call.
-        late_from: Moment,
+        late_from: Timestamp,
     },
     Stepping {
         /// Whether another process was known to lead when the worker started.
@@ -233,7 +233,7 @@ impl SharedBegin {
             is_woken: false,
         };
         drop(state);
-        let stepped = survive(|| attempt.step());
+        let stepped = catch_panic(|| attempt.step());
         let outcome = stepped.unwrap_or_else(|| Some(Err(Error::store("the store panicked"))));
         let mut state = self.state.lock();
         let BeginPhase::Stepping { is_woken, .. } = state.phase else {
@@ -258,7 +258,7 @@ impl SharedBegin {
     }
 
     /// Resets the timer.
-    fn fire_at(&self, state: &mut BeginState, at: Moment) {
+    fn fire_at(&self, state: &mut BeginState, at: Timestamp) {
         if mem::replace(&mut state.timer_at, at) != at {
             self.timer.fire_at(at);
         }

@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::platform::clock::{self, Moment};
+use crate::platform::clock::{self, Timestamp};
 use crate::store::{RecordKey, RecordState, Store};
 
 /// Interval between reads of the record. Stores send no notification for a heartbeat.
@@ -16,7 +16,7 @@ pub(super) fn wait_for_heartbeat(
     store: &dyn Store,
     key: &RecordKey,
     has_seen_leader: bool,
-    grace_until: Moment,
+    grace_until: Timestamp,
 ) {
     let deadline = clock::instant_after(clock::left_until(grace_until));
     while !clock::passed(grace_until) {

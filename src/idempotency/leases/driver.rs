@@ -39,7 +39,7 @@ use crate::platform::{clock, fork};
 use crate::store::health::StoreHealth;
 use crate::store::{Record, Release, Response, Settled, Store};
 use crate::table::OnCancel;
-use crate::table::internal::{Arrived, Settle, TableConfig};
+use crate::table::internal::{BeginOutcome, Settle, TableConfig};
 
 /// Timeout of a single attempt against a store that is known to be unavailable.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -120,7 +120,7 @@ impl LeadDriver {
             notes: Notes::new(store, config.store_timeout, housekeeper),
             counters: Counters::default(),
             is_started: AtomicBool::new(false),
-            generation: fork::enrol(),
+            generation: fork::register(),
         }
     }
 
@@ -580,14 +580,14 @@ impl LeadDriver {
     }
 
     /// Counts the outcome of a `begin`. Leads are counted when they are granted.
-    pub fn count_outcome(&self, outcome: &Result<Arrived<Response, GrantedLead>, Error>) {
+    pub fn count_outcome(&self, outcome: &Result<BeginOutcome<Response, GrantedLead>, Error>) {
         let counters = &self.counters;
         match outcome {
-            Ok(Arrived::Shared(_)) => increment(&counters.shared),
-            Ok(Arrived::Replayed(_)) => increment(&counters.replayed),
-            Ok(Arrived::Bypass) => increment(&counters.bypassed),
+            Ok(BeginOutcome::Shared(_)) => increment(&counters.shared),
+            Ok(BeginOutcome::Replayed(_)) => increment(&counters.replayed),
+            Ok(BeginOutcome::Bypass) => increment(&counters.bypassed),
             Err(error) if error.kind() == ErrorKind::Timeout => increment(&counters.timeouts),
-            Ok(Arrived::Lead(_)) | Err(_) => {}
+            Ok(BeginOutcome::Lead(_)) | Err(_) => {}
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use super::driver::LeadDriver;
 use crate::idempotency::pool::{Lane, OnTimer, Timer, WorkerPool};
-use crate::platform::signals::survive;
+use crate::platform::signals::catch_panic;
 use crate::store::Store;
 use crate::store::many::parts;
 
@@ -56,7 +56,7 @@ impl OnTimer for Heartbeat {
             let ids: Vec<_> = part.places.iter().map(|at| due[*at].0).collect();
             let (me, lane) = (Arc::clone(&self), Lane::Renew(part.server));
             self.pool.run(lane, move || {
-                for id in survive(|| me.driver.heartbeat_many(&ids)).unwrap_or(ids) {
+                for id in catch_panic(|| me.driver.heartbeat_many(&ids)).unwrap_or(ids) {
                     me.dispatch(lane, id);
                 }
             });

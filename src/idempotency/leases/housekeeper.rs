@@ -10,8 +10,8 @@ use super::registry::ActiveLead;
 use super::state::Phase;
 use crate::error::Error;
 use crate::idempotency::pool::{Lane, OnTimer, Timer, WorkerPool};
-use crate::platform::clock::{self, Moment, NEVER, from_now};
-use crate::platform::signals::survive;
+use crate::platform::clock::{self, NEVER, Timestamp, from_now};
+use crate::platform::signals::catch_panic;
 use crate::platform::sync::{Condvar, Mutex};
 use crate::store::health::StoreHealth;
 use crate::store::{Held, RecordKey, Release, Settled, Store, Token};
@@ -38,7 +38,7 @@ struct PendingRelease {
     key: Arc<RecordKey>,
     cleanup: Cleanup,
     /// When the release becomes unnecessary, because lease expiry has the same effect.
-    expires_at: Moment,
+    expires_at: Timestamp,
     /// Untried releases go first. A primary whose replicas are down applies each immediately, but
     /// confirms none.
     was_tried: bool,
@@ -51,7 +51,7 @@ struct PendingRelease {
 struct ServerQueue {
     queue: VecDeque<PendingRelease>,
     /// When the first release is sent.
-    at: Moment,
+    at: Timestamp,
 }
 
 impl ServerQueue {
@@ -135,13 +135,13 @@ struct State {
     queues: HashMap<u64, ServerQueue>,
     /// The kind of release that is being sent.
     in_flight: Option<Attempt>,
-    purge_at: Moment,
-    keep_up_at: Moment,
+    purge_at: Timestamp,
+    keep_up_at: Timestamp,
     /// The time of the latest requested purge. An earlier purge doesn't replace it, because its
     /// records haven't expired by then.
-    requested_purge_at: Moment,
+    requested_purge_at: Timestamp,
     /// The earliest time of the next purge, which limits the load on the store.
-    min_purge_at: Moment,
+    min_purge_at: Timestamp,
     interval: Duration,
     /// Whether the last purge failed.
     purge_failed: bool,
@@ -153,7 +153,7 @@ enum Step {
     Release(u64, PendingRelease),
     Purge,
     KeepUp,
-    Wait(Moment),
+    Wait(Timestamp),
 }
 
 impl Housekeeper {
@@ -202,7 +202,7 @@ impl Housekeeper {
         key: &Arc<RecordKey>,
         cleanup: Cleanup,
         at_most_once: bool,
-        lease_until: Moment,
+        lease_until: Timestamp,
     ) {
         self.enqueue_release(key, cleanup, at_most_once, lease_until, MAX_QUEUED);
     }
@@ -227,7 +227,7 @@ impl Housekeeper {
         key: &Arc<RecordKey>,
         cleanup: Cleanup,
         at_most_once: bool,
-        lease_until: Moment,
+        lease_until: Timestamp,
         max_queued: usize,
     ) {
         // An expired lead counts as abandoned, which blocks an `at_most_once` key. Its release is
@@ -262,7 +262,7 @@ impl Housekeeper {
     }
 
     /// Requests a purge by this time.
-    fn purge_by(&self, at: Moment) {
+    fn purge_by(&self, at: Timestamp) {
         let mut state = self.state.lock();
         let at = at.max(state.min_purge_at);
         state.requested_purge_at = state.requested_purge_at.max(at);
@@ -299,7 +299,7 @@ impl Housekeeper {
             {
                 drop(state);
                 let soon = deadline.min(clock::instant_after(FIRST_ATTEMPT_TIMEOUT));
-                let result = survive(|| release.cleanup.send(&*self.store, &release.key, soon));
+                let result = catch_panic(|| release.cleanup.send(&*self.store, &release.key, soon));
                 if !matches!(result, Some(Ok(()))) {
                     // A distant store may need more than the short timeout.
                     self.state.lock().unconfirmed(server, release);
@@ -349,7 +349,7 @@ impl State {
     }
 
     /// Returns when the next release is due.
-    fn next_release_at(&self) -> Moment {
+    fn next_release_at(&self) -> Timestamp {
         let waiting = self.queues.values().filter(|pending| !pending.queue.is_empty());
         waiting.map(|pending| pending.at).min().unwrap_or(NEVER)
     }
@@ -378,7 +378,7 @@ impl State {
 
     /// Schedules the next purge for `regular_at`, or for a requested time that is not before
     /// `earliest`.
-    fn purged(&mut self, regular_at: Moment, earliest: Moment) {
+    fn purged(&mut self, regular_at: Timestamp, earliest: Timestamp) {
         let requested = if clock::passed(self.requested_purge_at) {
             NEVER
         } else {
@@ -412,7 +412,7 @@ impl Housekeeper {
                     return self.timer.fire_by(at);
                 }
                 Step::Release(server, release) => {
-                    let result = survive(|| self.send(&release));
+                    let result = catch_panic(|| self.send(&release));
                     let mut state = self.state.lock();
                     let has_new =
                         |it: &ServerQueue| it.queue.front().is_some_and(|next| !next.was_tried);
@@ -428,7 +428,7 @@ impl Housekeeper {
                     }
                 }
                 Step::KeepUp => {
-                    let interval = survive(|| self.store.keep_up(self.deadline())).flatten();
+                    let interval = catch_panic(|| self.store.keep_up(self.deadline())).flatten();
                     self.state.lock().keep_up_at = interval.map_or(NEVER, from_now);
                 }
                 Step::Purge => {
@@ -436,7 +436,7 @@ impl Housekeeper {
                     // arrives.
                     self.pool.wait_out_grace();
                     let began = clock::now();
-                    let result = survive(|| self.store.purge(PURGE_BATCH, self.deadline()));
+                    let result = catch_panic(|| self.store.purge(PURGE_BATCH, self.deadline()));
                     let elapsed = Duration::from_nanos(clock::now() - began);
                     if let Some(result) = &result {
                         self.record_purge(result);

@@ -19,8 +19,8 @@ use super::housekeeper::{Cleanup, Housekeeper};
 use crate::error::Error;
 use crate::idempotency::aux_keys::AuxRecord;
 use crate::idempotency::hook::{SettledLead, Settlement};
-use crate::platform::clock::{self, Moment, from_now};
-use crate::platform::signals::survive;
+use crate::platform::clock::{self, Timestamp, from_now};
+use crate::platform::signals::catch_panic;
 use crate::platform::sync::Mutex;
 use crate::store::{RecordKey, Store, Token, Undecided};
 
@@ -32,7 +32,7 @@ pub(crate) struct Notes {
     store_timeout: Duration,
     housekeeper: Arc<Housekeeper>,
     /// Until when each server is skipped.
-    backoff_until: Mutex<HashMap<u64, Moment>>,
+    backoff_until: Mutex<HashMap<u64, Timestamp>>,
 }
 
 /// Which thread deletes a note.
@@ -124,7 +124,7 @@ impl Notes {
         }
         let timeout = TIMEOUT.min(self.store_timeout);
         let deadline = clock::instant_after(lease.map_or(timeout, |lease| timeout.min(lease / 8)));
-        let result = survive(|| call(&*self.store, deadline)).and_then(Result::ok);
+        let result = catch_panic(|| call(&*self.store, deadline)).and_then(Result::ok);
         if result.is_none() {
             let server = self.store.server_of(note);
             self.backoff_until.lock().insert(server, from_now(BACKOFF));

@@ -15,7 +15,7 @@ use crate::idempotency::group::Sequence;
 use crate::idempotency::hook::LeadHook;
 use crate::idempotency::pool::Timer;
 use crate::idempotency::stale::Renewal;
-use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::platform::sync::{Mutex, MutexGuard};
 use crate::store::{Held, RecordId, RecordKey};
 
@@ -63,10 +63,10 @@ pub(crate) struct Reservation<'a>(&'a LeaseRegistry);
 struct Inner {
     leads: HashMap<u64, ActiveLead>,
     /// The leads' timers. A timer that has fired is absent until an event sets it again.
-    schedule: BTreeSet<(Moment, u64)>,
+    schedule: BTreeSet<(Timestamp, u64)>,
     /// When `timer` fires at the latest. Later entries don't touch it, so most requests avoid the
     /// pool's lock.
-    timer_at: Moment,
+    timer_at: Timestamp,
     /// The IDs of the unrecorded leads, by record.
     unrecorded: HashMap<RecordId, u64>,
     unrecorded_bytes: usize,
@@ -205,7 +205,7 @@ impl LeaseRegistry {
         inner
     }
 
-    fn schedule(&self, mut inner: MutexGuard<'_, Inner>, at: Moment, id: u64) {
+    fn schedule(&self, mut inner: MutexGuard<'_, Inner>, at: Timestamp, id: u64) {
         if at == NEVER {
             return;
         }

@@ -29,7 +29,7 @@ mod tests;
 
 use std::time::Duration;
 
-use crate::platform::clock::{FOREVER, Moment, NEVER, span};
+use crate::platform::clock::{FOREVER, NEVER, Timestamp, span};
 use crate::store::Response;
 
 /// Lower bound on the heartbeat interval, which is normally a quarter of the lease.
@@ -50,7 +50,7 @@ pub(crate) struct LeadState {
     /// Whether local followers still wait for this lead, rather than querying the store.
     pub has_group: bool,
     /// When the lead's timer fires next.
-    pub timer_at: Moment,
+    pub timer_at: Timestamp,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -60,7 +60,7 @@ pub(crate) enum Phase {
     Staged {
         result: StagedResult,
         /// When the table writes the result if the leader hasn't.
-        settle_at: Moment,
+        settle_at: Timestamp,
     },
     Queued {
         result: StagedResult,
@@ -70,7 +70,7 @@ pub(crate) enum Phase {
     Unrecorded {
         result: StagedResult,
         failures: u32,
-        retry_at: Moment,
+        retry_at: Timestamp,
     },
 }
 
@@ -79,7 +79,7 @@ pub(crate) enum Phase {
 pub(crate) struct StagedResult {
     pub response: Response,
     /// The end of its TTL, which is counted from the end of the work.
-    pub expires_at: Moment,
+    pub expires_at: Timestamp,
 }
 
 /// The progress of the store call that settles a lead.
@@ -99,9 +99,9 @@ pub(crate) struct Lease {
     pub duration: Option<Duration>,
     /// The earliest time at which the store can consider the lease expired. It is counted on the
     /// local clock from before the claim or renewal was sent.
-    pub expires_at: Moment,
+    pub expires_at: Timestamp,
     /// When automatic renewal stops. It is 0 if heartbeats are disabled.
-    pub heartbeat_until: Moment,
+    pub heartbeat_until: Timestamp,
 }
 
 /// How a leader ends its lead without a new response to store.
@@ -152,9 +152,9 @@ pub(super) enum Event {
     /// The leader is about to renew the lease with this duration.
     SetLease(Option<Duration>),
     /// The store has accepted the leader's renewal, which was sent at `sent`.
-    Renewed { duration: Option<Duration>, sent: Moment },
+    Renewed { duration: Option<Duration>, sent: Timestamp },
     /// The leader's renewal has failed, so the `previous` duration applies again.
-    RenewFailed { previous: Option<Duration>, sent: Moment },
+    RenewFailed { previous: Option<Duration>, sent: Timestamp },
     /// The store has rejected the leader's renewal or checkpoint as stale.
     UpdateRejected,
 
@@ -162,9 +162,9 @@ pub(super) enum Event {
     /// suspension of this process.
     Timer { was_suspended: bool },
     /// The store has accepted a heartbeat, which was sent at `sent`.
-    HeartbeatAccepted { duration: Option<Duration>, sent: Moment },
+    HeartbeatAccepted { duration: Option<Duration>, sent: Timestamp },
     /// A heartbeat has failed. `was_expired` is true if the expiry has been handled already.
-    HeartbeatFailed { retry_at: Moment, was_expired: bool },
+    HeartbeatFailed { retry_at: Timestamp, was_expired: bool },
     /// The store has rejected a heartbeat as stale.
     HeartbeatRejected,
     /// The driver has carried out [`Action::ReleaseFollowers`].
@@ -174,7 +174,7 @@ pub(super) enum Event {
 /// The inputs of a transition other than the state and the event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Env {
-    pub now: Moment,
+    pub now: Timestamp,
     /// The request's TTL.
     pub ttl: Duration,
     /// How long the store remembers the lead after its lease has expired.
@@ -254,7 +254,11 @@ pub(super) enum Followers {
 impl LeadState {
     /// Returns the state of a lead whose claim was sent at `sent`. Heartbeats last for `max_lead`,
     /// or are disabled if that is `None`.
-    pub fn granted(duration: Option<Duration>, sent: Moment, max_lead: Option<Duration>) -> Self {
+    pub fn granted(
+        duration: Option<Duration>,
+        sent: Timestamp,
+        max_lead: Option<Duration>,
+    ) -> Self {
         let heartbeat_until = max_lead.map_or(0, |max| after(sent, max));
         let lease = Lease { duration, expires_at: Lease::expiry(sent, duration), heartbeat_until };
         let timer_at = lease.next_timer(sent);
@@ -441,12 +445,12 @@ impl LeadState {
     }
 
     /// Returns whether a timer that fires at `now` would only send a heartbeat.
-    pub fn needs_only_heartbeat(&self, now: Moment) -> bool {
+    pub fn needs_only_heartbeat(&self, now: Timestamp) -> bool {
         now < self.settle_at().min(self.lease.expires_at).min(self.lease.heartbeat_until)
     }
 
     /// Returns when the table writes the response itself.
-    fn settle_at(&self) -> Moment {
+    fn settle_at(&self) -> Timestamp {
         match self.phase {
             _ if self.write.is_in_flight() => NEVER,
             Phase::Working | Phase::Cancelled | Phase::Queued { .. } => NEVER,
@@ -480,18 +484,18 @@ impl LeadState {
 
     /// Sets the timer to `at`, or to the time when the table must write the response if that is
     /// earlier.
-    fn with_timer(self, at: Moment, action: Action) -> (Self, Effects) {
+    fn with_timer(self, at: Timestamp, action: Action) -> (Self, Effects) {
         let (next, effects) = Self { timer_at: at.min(self.settle_at()), ..self }.then(action);
         (next, Effects { sets_timer: true, ..effects })
     }
 
-    fn staging(self, result: StagedResult, now: Moment) -> (Self, Effects) {
+    fn staging(self, result: StagedResult, now: Timestamp) -> (Self, Effects) {
         let timer_at = self.timer_at;
         self.in_phase(Phase::Staged { result, settle_at: after(now, SETTLE_TIMEOUT) })
             .with_timer(timer_at, Action::None)
     }
 
-    fn renewed(self, duration: Option<Duration>, sent: Moment) -> (Self, Effects) {
+    fn renewed(self, duration: Option<Duration>, sent: Timestamp) -> (Self, Effects) {
         let lease = Lease { expires_at: Lease::expiry(sent, duration), ..self.lease };
         Self { lease, ..self }.with_timer(lease.next_timer(sent), Action::None)
     }
@@ -532,7 +536,7 @@ impl Phase {
 }
 
 impl StagedResult {
-    pub fn ttl_left(&self, now: Moment) -> Duration {
+    pub fn ttl_left(&self, now: Timestamp) -> Duration {
         match self.expires_at {
             NEVER => FOREVER,
             at => Duration::from_nanos(at.saturating_sub(now)),
@@ -560,20 +564,20 @@ impl Write {
 
 impl Lease {
     /// Returns the earliest expiry of a lease that was requested at `sent`.
-    pub fn expiry(sent: Moment, duration: Option<Duration>) -> Moment {
+    pub fn expiry(sent: Timestamp, duration: Option<Duration>) -> Timestamp {
         after(sent, duration.unwrap_or(FOREVER))
     }
 
     /// Returns the time of the heartbeat that follows a renewal at `renewed_at`, or the expiry if
     /// heartbeats have stopped by then.
-    fn next_timer(self, renewed_at: Moment) -> Moment {
+    fn next_timer(self, renewed_at: Timestamp) -> Timestamp {
         let Some(duration) = self.duration else { return NEVER };
         let next = after(renewed_at, (duration / 4).max(MIN_HEARTBEAT_INTERVAL));
         if next < self.heartbeat_until { next } else { self.expires_at }
     }
 
     /// Returns [`next_timer`](Self::next_timer) for the last successful renewal.
-    fn next_heartbeat(self) -> Moment {
+    fn next_heartbeat(self) -> Timestamp {
         self.next_timer(self.expires_at.saturating_sub(span(self.duration.unwrap_or_default())))
     }
 }
@@ -584,6 +588,6 @@ impl Followers {
     }
 }
 
-fn after(start: Moment, duration: Duration) -> Moment {
+fn after(start: Timestamp, duration: Duration) -> Timestamp {
     start.saturating_add(span(duration))
 }

@@ -7,7 +7,7 @@ use crate::error::{Error, ErrorKind};
 use crate::idempotency::aux_keys::{AuxRecord, internal_claim};
 use crate::idempotency::leases::ActiveLead;
 use crate::idempotency::request::ClaimRequest;
-use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::store::many::read_all;
 use crate::store::{Claim, Claimed, Completion, Held, RecordKey, Response, Store, Token};
 
@@ -21,7 +21,7 @@ type Deadline<'a> = &'a dyn Fn() -> Instant;
 #[derive(Clone)]
 pub(crate) struct Outdated {
     pub response: Response,
-    expires_at: Moment,
+    expires_at: Timestamp,
 }
 
 /// The new copy of a lead that is about to complete.

@@ -26,7 +26,7 @@ use crate::http::headers::essence;
 use crate::http::outcome::grpc;
 use crate::layers::body::is_endless;
 use crate::layers::fields::list;
-use crate::platform::clock::Moment;
+use crate::platform::clock::Timestamp;
 
 /// How a response may be shared and cached.
 #[derive(Clone, Copy)]
@@ -43,8 +43,8 @@ pub(super) struct Sharing {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cached {
     /// When the response stops being fresh.
-    pub until: Moment,
-    pub received: Moment,
+    pub until: Timestamp,
+    pub received: Timestamp,
     /// The response's age when it was received.
     pub age: Duration,
     /// Whether the server declared a freshness lifetime.

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use super::wall;
 use crate::fingerprint::Fingerprint;
-use crate::platform::clock::{self, ENDLESS, Span};
+use crate::platform::clock::{self, ENDLESS, Nanos};
 use crate::store::grace::grace;
 use crate::store::{Held, RecordKey, RecordState, Response, Token};
 
@@ -53,9 +53,9 @@ pub(super) struct Item<'a> {
     pub held: Held,
     pub attempt: u32,
     /// How long the lead is protected after each write of the record.
-    pub lease: Span,
+    pub lease: Nanos,
     /// How long the record is retained after its lease expires.
-    pub keep: Span,
+    pub keep: Nanos,
     /// Wall-clock expiry. [`wall::NEVER`] while in progress, when `lease` and `keep` apply instead.
     pub expires: wall::Time,
     pub status: i32,
@@ -138,7 +138,7 @@ impl<'a> Item<'a> {
 
     /// Returns whether the record has expired. `unchanged` is how long an in-progress record has
     /// been observed without a heartbeat.
-    pub fn is_expired(&self, unchanged: Span, now: wall::Time) -> bool {
+    pub fn is_expired(&self, unchanged: Nanos, now: wall::Time) -> bool {
         match self.state {
             Some(RecordState::InProgress) => {
                 let lasts = self.lease.saturating_add(self.keep);
@@ -149,15 +149,15 @@ impl<'a> Item<'a> {
     }
 
     /// Returns whether the lease is still valid, so that no other caller may lead.
-    pub fn is_live(&self, unchanged: Span) -> bool {
+    pub fn is_live(&self, unchanged: Nanos) -> bool {
         self.state == Some(RecordState::InProgress) && unchanged < self.lease
     }
 
-    pub fn lease_left(&self, unchanged: Span) -> Option<Duration> {
+    pub fn lease_left(&self, unchanged: Nanos) -> Option<Duration> {
         left(self.lease, unchanged).filter(|_| self.state == Some(RecordState::InProgress))
     }
 
-    pub fn expires_in(&self, unchanged: Span, now: wall::Time) -> Option<Duration> {
+    pub fn expires_in(&self, unchanged: Nanos, now: wall::Time) -> Option<Duration> {
         match self.state {
             Some(RecordState::InProgress) => left(self.lease.saturating_add(self.keep), unchanged),
             _ => left(wall::until(now, self.expires), 0),
@@ -227,7 +227,7 @@ impl<'a> Item<'a> {
 
 /// Returns the memcached expiration time for an item that must live for `lasts`: seconds from now,
 /// a Unix timestamp if that exceeds 30 days, or 0 for never.
-fn exptime(lasts: Span, now: wall::Time) -> i32 {
+fn exptime(lasts: Nanos, now: wall::Time) -> i32 {
     if lasts == ENDLESS {
         return 0;
     }
@@ -241,12 +241,12 @@ fn exptime(lasts: Span, now: wall::Time) -> i32 {
     i32::try_from(at).unwrap_or(0)
 }
 
-fn left(span: Span, passed: Span) -> Option<Duration> {
+fn left(span: Nanos, passed: Nanos) -> Option<Duration> {
     (span != ENDLESS).then(|| Duration::from_nanos(span.saturating_sub(passed)))
 }
 
 /// Converts a duration to its encoding in an item.
-pub(super) fn span(duration: Option<Duration>) -> Span {
+pub(super) fn span(duration: Option<Duration>) -> Nanos {
     duration.map_or(ENDLESS, clock::span)
 }
 
@@ -390,8 +390,8 @@ mod tests {
 
     #[test]
     fn exptime_exceeds_retention() {
-        const SECOND: Span = 1_000_000_000;
-        const DAY: Span = 24 * 3600 * SECOND;
+        const SECOND: Nanos = 1_000_000_000;
+        const DAY: Nanos = 24 * 3600 * SECOND;
         let exptime = |lasts| exptime(lasts, wall::now());
         assert_eq!(exptime(ENDLESS), 0);
         assert_eq!(exptime(0), 12);

@@ -12,7 +12,7 @@
 use std::collections::HashMap;
 
 use super::wire::FoundItem;
-use crate::platform::clock::Moment;
+use crate::platform::clock::Timestamp;
 use crate::platform::sync::Mutex;
 use crate::store::Held;
 
@@ -26,7 +26,7 @@ pub(super) struct Leads(Mutex<HashMap<Held, CachedLead>>);
 pub(super) struct CachedLead {
     pub found: FoundItem,
     /// A time no later than the write.
-    pub since: Moment,
+    pub since: Timestamp,
 }
 
 impl Leads {

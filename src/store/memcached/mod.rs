@@ -50,7 +50,7 @@ use super::{
     Response, Settled, Store, Token,
 };
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, Moment, Span};
+use crate::platform::clock::{self, Nanos, Timestamp};
 
 /// A store backed by one or more memcached servers, for work that may occasionally run twice.
 ///
@@ -214,7 +214,7 @@ impl MemcachedStore {
         &self,
         key: &RecordKey,
         found: &'a FoundItem,
-        requested_at: Option<Moment>,
+        requested_at: Option<Timestamp>,
         now: Time,
     ) -> Result<Observed<'a>, Error> {
         let decode = if requested_at.is_some() { Item::decode } else { Item::decode_trusted };
@@ -286,7 +286,7 @@ enum Assumption {
 struct Observed<'a> {
     item: Item<'a>,
     /// For an in-progress record, a lower bound on the time since its last change.
-    unchanged: Span,
+    unchanged: Nanos,
     now: Time,
 }
 

@@ -10,7 +10,7 @@
 
 use std::collections::HashMap;
 
-use crate::platform::clock::{self, Moment, Span};
+use crate::platform::clock::{self, Nanos, Timestamp};
 use crate::platform::sync::Mutex;
 use crate::store::RecordId;
 
@@ -22,7 +22,7 @@ pub(super) struct Observations(Mutex<HashMap<RecordId, Observation>>);
 #[derive(Clone, Copy, Debug)]
 struct Observation {
     version: Version,
-    since: Moment,
+    since: Timestamp,
 }
 
 /// The fields that identify a version of a record, to detect heartbeats.
@@ -49,7 +49,7 @@ impl Version {
 impl Observations {
     /// Records an observation, and returns how long the record has been unchanged. Call it after
     /// the response to the read sent at `requested_at` has arrived.
-    pub fn unchanged(&self, id: RecordId, version: Version, requested_at: Moment) -> Span {
+    pub fn unchanged(&self, id: RecordId, version: Version, requested_at: Timestamp) -> Nanos {
         let mut observed = self.0.lock();
         let observation = observed.get_mut(&id);
         if let Some(observation) =

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::error::Error;
-use crate::platform::clock::{self, Moment, Span};
+use crate::platform::clock::{self, Nanos, Timestamp};
 use crate::platform::sync::{Condvar, Mutex};
 use crate::store::owned::Owned;
 use crate::store::{Heard, News};
 
-const MIN_INTERVAL: Span = 2_000_000;
-const MAX_INTERVAL: Span = 8_000_000;
+const MIN_INTERVAL: Nanos = 2_000_000;
+const MAX_INTERVAL: Nanos = 8_000_000;
 
 /// Counts the flights that callers have started to wait for.
 #[derive(Debug, Default)]
@@ -39,8 +39,8 @@ impl Watch {
 pub(super) struct Poll {
     watch: Owned<Arc<Watch>>,
     known: u64,
-    step: Span,
-    next: Moment,
+    step: Nanos,
+    next: Timestamp,
 }
 
 impl News for Poll {

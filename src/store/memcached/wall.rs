@@ -6,7 +6,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::platform::clock::{self, ENDLESS, Moment, Span};
+use crate::platform::clock::{self, ENDLESS, Nanos, Timestamp};
 
 /// Microseconds since the Unix epoch.
 pub(super) type Time = u64;
@@ -27,7 +27,7 @@ const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 pub(super) struct ServerClock {
     /// `None` if the server does not report its time.
     time: Option<Time>,
-    read: Moment,
+    read: Timestamp,
 }
 
 impl ServerClock {
@@ -64,6 +64,6 @@ pub(super) fn after(now: Time, duration: Duration) -> Time {
 }
 
 /// Returns the nanoseconds from `now` until `time`.
-pub(super) fn until(now: Time, time: Time) -> Span {
+pub(super) fn until(now: Time, time: Time) -> Nanos {
     if time == NEVER { ENDLESS } else { time.saturating_sub(now).saturating_mul(1000) }
 }

@@ -17,7 +17,7 @@ use std::time::Instant;
 
 use super::wall::{ServerClock, Time};
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, Moment};
+use crate::platform::clock::{self, Timestamp};
 use crate::store::pool::{ConnectionFailure, Poolable};
 use crate::store::stream::{Stream, Tls};
 
@@ -38,7 +38,7 @@ pub(super) struct MemcachedConnection {
     command: Vec<u8>,
     response: Vec<u8>,
     /// When the connection was established. The server has not restarted since.
-    pub opened: Moment,
+    pub opened: Timestamp,
     clock: ServerClock,
     spare_capacity: Option<i64>,
 }

@@ -71,7 +71,7 @@ impl MemoryStore {
         let shared = Shared {
             state: Mutex::new(state),
             settled: Condvar::default(),
-            generation: fork::enrol(),
+            generation: fork::register(),
         };
         Self { shared: Arc::new(shared) }
     }

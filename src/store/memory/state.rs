@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, FOREVER, Moment, NEVER};
+use crate::platform::clock::{self, FOREVER, NEVER, Timestamp};
 use crate::store::grace::grace;
 use crate::store::legacy::is_undecided;
 use crate::store::rules::Standing;
@@ -18,7 +18,7 @@ use crate::store::{
 pub(super) struct MemoryRecords {
     pub rows: BTreeMap<RowId, MemoryRow>,
     /// The expiry times of records. An entry is outdated if its record now expires later.
-    pub expiries: BinaryHeap<Reverse<(Moment, RowId)>>,
+    pub expiries: BinaryHeap<Reverse<(Timestamp, RowId)>>,
     /// The total size of all records, which `max_bytes` limits.
     pub bytes: usize,
     max_bytes: Option<usize>,
@@ -71,9 +71,9 @@ pub(super) struct MemoryRow {
     pub held: Held,
     pub attempt: u32,
     /// The end of the lease, while in progress.
-    pub lease_until: Moment,
+    pub lease_until: Timestamp,
     /// When the record expires. While in progress, this is never before the end of its lease.
-    pub expires: Moment,
+    pub expires: Timestamp,
     /// How long the record is retained after its lease.
     keep: Option<Duration>,
     pub response: Option<Response>,
@@ -148,11 +148,11 @@ impl MemoryRow {
     }
 }
 
-pub(super) fn after(time: Option<Duration>) -> Moment {
+pub(super) fn after(time: Option<Duration>) -> Timestamp {
     clock::after(clock::span(time.unwrap_or(FOREVER)))
 }
 
-pub(super) fn left(until: Moment) -> Option<Duration> {
+pub(super) fn left(until: Timestamp) -> Option<Duration> {
     (until != NEVER).then(|| Duration::from_nanos(until.saturating_sub(clock::now())))
 }
 
@@ -203,7 +203,7 @@ impl MemoryRecords {
         }
     }
 
-    fn expires(&mut self, id: RowId, at: Moment) {
+    fn expires(&mut self, id: RowId, at: Timestamp) {
         if at == NEVER {
             return;
         }

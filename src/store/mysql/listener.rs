@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 use super::connection::{MysqlConnection, MysqlServer};
 use super::wire::value;
 use crate::error::Error;
-use crate::platform::clock::{self, Moment, Span};
+use crate::platform::clock::{self, Nanos, Timestamp};
 use crate::platform::sync::{Condvar, Mutex};
 use crate::store::owned::Owned;
 use crate::store::pool::spare;
 use crate::store::{Heard, News, RecordId};
 
 /// Bounds of the polling interval, in nanoseconds.
-const MIN_INTERVAL: Span = 1_000_000;
-const MAX_INTERVAL: Span = 50_000_000;
+const MIN_INTERVAL: Nanos = 1_000_000;
+const MAX_INTERVAL: Nanos = 50_000_000;
 
 /// After this long, a wait is reported as ended and dropped. A caller that still waits claims
 /// again.
@@ -40,9 +40,9 @@ pub(super) struct MysqlWaits {
 #[derive(Default)]
 struct State {
     /// The active waits, each with its lead's epoch and its expiry.
-    open: HashMap<RecordId, (u64, Moment)>,
+    open: HashMap<RecordId, (u64, Timestamp)>,
     /// When the newest wait started.
-    begun: Moment,
+    begun: Timestamp,
     /// The most recently ended waits. `count` is the total number.
     ended: VecDeque<RecordId>,
     count: u64,
@@ -84,7 +84,7 @@ pub(super) struct MysqlListener {
     /// The number of ended waits that this listener has reported.
     reported: u64,
     /// The time and duration of the last poll.
-    last_poll: (Moment, Span),
+    last_poll: (Timestamp, Nanos),
 }
 
 impl MysqlListener {

@@ -103,11 +103,11 @@ fn closes_expired_idle_connections() {
         }
     };
     age(2);
-    pool.state.ring(Alarm::Expiry);
+    pool.state.fire(TimerEvent::Expiry);
     assert_eq!(idle(), [2]);
     assert_ne!(pool.state.lock().timer_at, NEVER, "the last has its time, too");
     age(1);
-    pool.state.ring(Alarm::Expiry);
+    pool.state.fire(TimerEvent::Expiry);
     assert!(idle().is_empty() && pool.state.lock().timer_at == NEVER);
     assert_eq!(*pool.get(soon()).unwrap(), 3);
 }

@@ -20,7 +20,7 @@ use super::registry::{self, CountedConnection, InsideSqlite, Known};
 use super::schema;
 use super::times::Times;
 use crate::error::Error;
-use crate::platform::clock::{self, Moment};
+use crate::platform::clock::{self, Timestamp};
 use crate::platform::fork;
 use crate::platform::sync::AtomicU64;
 use crate::store::owned::Owned;
@@ -298,12 +298,12 @@ impl FileInfo {
     }
 }
 
-pub(crate) fn moment(deadline: Instant) -> Moment {
+pub(crate) fn moment(deadline: Instant) -> Timestamp {
     clock::after(clock::span(deadline.saturating_duration_since(Instant::now())))
 }
 
 /// Sleeps before a lock is retried. Returns `false` if the deadline has passed.
-pub(crate) fn wait(tries: i32, until: Moment) -> bool {
+pub(crate) fn wait(tries: i32, until: Timestamp) -> bool {
     let left = until.saturating_sub(clock::now());
     let pause = Duration::from_millis(1 << tries.clamp(0, 3));
     thread::sleep(pause.min(Duration::from_nanos(left)));

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
-use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::platform::sync::{Condvar, Mutex};
 
 /// A queue of threads that each have a job `J` to run.
@@ -78,7 +78,7 @@ impl<J> CommitQueue<J> {
 
     /// Blocks until the caller becomes the writer, another thread has run `job`, or `until` passes.
     /// A job that is already batched is awaited even after `until`.
-    pub fn wait(&self, job: J, until: Moment) -> Waited<'_, J> {
+    pub fn wait(&self, job: J, until: Timestamp) -> Waited<'_, J> {
         let waiter =
             Arc::new(CommitWaiter { job, signal: Mutex::new(None), condvar: Condvar::default() });
         let mut alone = false;
@@ -112,7 +112,11 @@ impl<J> CommitQueue<J> {
     }
 
     /// Waits for a signal. Returns `None` after leaving the queue because `until` has passed.
-    fn wait_for_signal(&self, waiter: &Arc<CommitWaiter<J>>, mut until: Moment) -> Option<Signal> {
+    fn wait_for_signal(
+        &self,
+        waiter: &Arc<CommitWaiter<J>>,
+        mut until: Timestamp,
+    ) -> Option<Signal> {
         let mut signal = waiter.signal.lock();
         loop {
             if let Some(signal) = signal.take() {

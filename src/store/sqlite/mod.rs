@@ -228,7 +228,7 @@ impl SqliteStore {
         let file = registry::share(path, read_only, fits, |path, listing| {
             let known = listing.known();
             let info =
-                Arc::new(FileInfo { path, read_only, known, boot, generation: fork::enrol() });
+                Arc::new(FileInfo { path, read_only, known, boot, generation: fork::register() });
             let (for_writer, for_readers) = (Arc::clone(&info), Arc::clone(&info));
             File {
                 writer: Writer::new(move |deadline| Db::open(&for_writer, deadline)),

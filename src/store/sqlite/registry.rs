@@ -140,7 +140,7 @@ fn enter(
     path: &Path,
     read_only: bool,
 ) -> Result<(PathBuf, FileIdentity, MutexGuard<'static, Vec<Listed>>), Error> {
-    fork::enrol();
+    fork::register();
     let _inside = InsideSqlite::enter();
     if others(&INSIDE).any(|inside| inside.load(Ordering::Relaxed) > 0) {
         return Err(forked("SQLite can't be used in this process: another thread was using it"));

@@ -16,9 +16,9 @@ const B: LeadId = LeadId::new(2).unwrap();
 const C: LeadId = LeadId::new(3).unwrap();
 const D: LeadId = LeadId::new(4).unwrap();
 
-const SECOND: Moment = 1_000_000_000;
+const SECOND: Timestamp = 1_000_000_000;
 /// The expiry of all later leases.
-const LATER: Moment = 10 * SECOND;
+const LATER: Timestamp = 10 * SECOND;
 
 const ACCEPT: FlightEvent = FlightEvent::Accept { until: LATER };
 const RENEW: FlightEvent = FlightEvent::Renew { until: LATER };
@@ -262,7 +262,7 @@ fn a_closed_table_keeps_no_flight_without_a_leader() {
 struct Case {
     flight: Flight,
     queue: Queue,
-    now: Moment,
+    now: Timestamp,
     policy: Policy,
     closed: bool,
 }
@@ -275,7 +275,7 @@ struct Follower {
     id: LeadId,
     recovers: bool,
     blocks: bool,
-    deadline: Moment,
+    deadline: Timestamp,
 }
 
 impl FollowerQueue for Queue {
@@ -296,7 +296,7 @@ impl FollowerQueue for Queue {
         self.0.iter().any(|it| it.id == follower && it.blocks)
     }
 
-    fn deadline(&self, follower: LeadId) -> Moment {
+    fn deadline(&self, follower: LeadId) -> Timestamp {
         self.0.iter().find(|it| it.id == follower).map_or(0, |it| it.deadline)
     }
 }
@@ -329,7 +329,7 @@ impl Case {
         self
     }
 
-    fn at(mut self, now: Moment) -> Self {
+    fn at(mut self, now: Timestamp) -> Self {
         self.now = now;
         self
     }

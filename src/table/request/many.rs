@@ -9,7 +9,7 @@ use super::{Request, publish};
 use crate::error::Error;
 use crate::platform::clock::{self, NEVER};
 use crate::platform::thread;
-use crate::table::begin::{Arrived, Follow, MemoryAsk, MemoryBegun};
+use crate::table::begin::{BeginOutcome, Follow, MemoryBegun, MemoryRequest};
 use crate::table::follower::Waiter;
 use crate::table::many::{self, Batch, Followers, Following, Round};
 use crate::table::shared::SharedValue;
@@ -89,10 +89,10 @@ where
             let (query, deadline) = (self.query(request.key), clock::from_now(request.timeout));
             let follow = if request.timeout.is_zero() { Follow::No } else { Follow::Later };
             let request =
-                MemoryAsk { deadline, ..request.for_run().same_thread().build_request(follow) };
+                MemoryRequest { deadline, ..request.for_run().same_thread().build_request(follow) };
             let arrived = match self.table.begin(query, &request, None) {
-                Ok(MemoryBegun::Lead(granted)) => Ok(Arrived::Lead(granted)),
-                Ok(MemoryBegun::Replayed(value)) => Ok(Arrived::Replayed(value.into_value())),
+                Ok(MemoryBegun::Lead(granted)) => Ok(BeginOutcome::Lead(granted)),
+                Ok(MemoryBegun::Replayed(value)) => Ok(BeginOutcome::Replayed(value.into_value())),
                 Ok(MemoryBegun::Follow(joined)) => {
                     let waiter = Waiter::new(joined, query.hash, &request, None);
                     following.push(Following { place, hash: query.hash, deadline, waiter });
@@ -111,7 +111,7 @@ where
 struct MemoryBatch<'t, K: Key, V: Value, S> {
     table: &'t DedupTable<K, V, S>,
     /// The outcomes for the next round.
-    begun: Round<Arrived<V, Lead<'t, K, V>>>,
+    begun: Round<BeginOutcome<V, Lead<'t, K, V>>>,
     followers: Followers<TypedKey<K>, SharedValue<V>>,
     leads: HashMap<usize, Lead<'t, K, V>>,
 }
@@ -119,12 +119,12 @@ struct MemoryBatch<'t, K: Key, V: Value, S> {
 impl<K: Key, V: Clone + Value, S> Batch for MemoryBatch<'_, K, V, S> {
     type Value = V;
 
-    fn next(&mut self) -> Option<Round<Arrived<V, ()>>> {
+    fn next(&mut self) -> Option<Round<BeginOutcome<V, ()>>> {
         if self.begun.is_empty() {
             self.followers.awaited()?;
             let mut round = self.followers.next(NEVER);
             // Leads are wrapped first, so that a panic while cloning a value abandons them.
-            round.sort_by_key(|(_, arrived)| !matches!(arrived, Ok(Arrived::Lead(_))));
+            round.sort_by_key(|(_, arrived)| !matches!(arrived, Ok(BeginOutcome::Lead(_))));
             for (place, arrived) in round {
                 let own = |granted| Lead::new(self.table, granted, thread::serial());
                 self.begun.push((place, arrived.map(|it| it.with_value().map_lead(own))));

@@ -40,7 +40,7 @@
 //! | truncates the body of a success | 502, or an aborted connection if the response has started | rejects retries with 409; is blocked if the body could still have reported a failure, as in gRPC, GraphQL or events |
 //! | sends a success longer than `--max-body` | that response | rejects retries with 409 |
 //!
-//! With `--take-over`, a retry is executed wherever the key would be blocked. `src/http/answer/`
+//! With `--take-over`, a retry is executed wherever the key would be blocked. `src/http/outcome/`
 //! has the exceptions to the first four rows, such as a redirect to a login page, and decides which
 //! responses are stored.
 

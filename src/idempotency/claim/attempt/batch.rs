@@ -18,7 +18,7 @@ use crate::idempotency::notify::Notify;
 use crate::idempotency::request::{Begun, ClaimRequest};
 use crate::idempotency::stale::copies;
 use crate::idempotency::table::StoreTable;
-use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::platform::runtime;
 use crate::store::many::{is_outage, parts, read_all};
 use crate::store::{Claim, Claimed};
@@ -53,7 +53,7 @@ struct OpenClaim<'a> {
     reservation: Reservation<'a>,
     sequence: Sequence,
     /// When the claim was first sent.
-    sent: Option<Moment>,
+    sent: Option<Timestamp>,
 }
 
 impl ClaimBatch {
@@ -74,7 +74,7 @@ impl ClaimBatch {
     }
 
     /// Returns the next round of outcomes, which may be empty. The caller must settle its leads.
-    pub fn next(&mut self, until: Moment) -> Round<Begun> {
+    pub fn next(&mut self, until: Timestamp) -> Round<Begun> {
         if let Err(error) = self.shared.check_fork() {
             return self.open.drain(..).map(|it| (it.index, Err(error.clone()))).collect();
         }
@@ -99,7 +99,7 @@ impl ClaimBatch {
     }
 
     /// Waits for the first request like a single caller. Returns whether it has an outcome.
-    fn wait(&mut self, until: Moment) -> bool {
+    fn wait(&mut self, until: Timestamp) -> bool {
         let shared = Arc::clone(&self.shared);
         let Some(member) = self.open.first_mut() else { return false };
         // Only a blocking attempt detects deadlocks.

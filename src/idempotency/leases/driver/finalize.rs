@@ -19,7 +19,7 @@ use crate::idempotency::leases::notes::Timing;
 use crate::idempotency::leases::registry::ActiveLead;
 use crate::idempotency::leases::state::{Action, Event, Phase};
 use crate::platform::clock;
-use crate::platform::signals::survive;
+use crate::platform::signals::catch_panic;
 use crate::table::internal::Settle;
 
 /// Interval between attempts to settle the remaining leads during shutdown.
@@ -162,7 +162,7 @@ impl LeadDriver {
             cleanup.send(&*self.store, &lead.key, deadline)
         };
         // This may run during unwinding, where a second panic would abort the process.
-        if Instant::now() < deadline && matches!(survive(write), Some(Ok(()))) {
+        if Instant::now() < deadline && matches!(catch_panic(write), Some(Ok(()))) {
             self.after_settle(lead, Timing::Deferred);
             self.apply(lead.id, Event::Remove);
             return;

@@ -9,13 +9,13 @@ use crate::idempotency::leases::failure;
 use crate::idempotency::leases::registry::ActiveLead;
 use crate::idempotency::leases::state::{Action, Event, MIN_HEARTBEAT_INTERVAL};
 use crate::platform::clock::{self, ending, from_now};
-use crate::platform::signals::survive;
+use crate::platform::signals::catch_panic;
 use crate::store::{RecordKey, Settled};
 
 impl LeadDriver {
     /// Handles a lead whose timer has fired. This may block on the store.
     pub(in crate::idempotency::leases) fn on_timer(&self, id: u64) {
-        if survive(|| self.run_timer(id)).is_none()
+        if catch_panic(|| self.run_timer(id)).is_none()
             && let Some(lead) = self.registry.get(id)
         {
             let retry_at = from_now(retry_interval(lead.state.lease.duration));

@@ -98,7 +98,7 @@ fn hanging_servers_are_tried_round_robin() {
     assert!(matches!(state.next(), Step::Wait(_)));
 }
 
-fn release(expires_at: Moment) -> PendingRelease {
+fn release(expires_at: Timestamp) -> PendingRelease {
     let key = Arc::new(RecordKey::new("", "k").unwrap());
     PendingRelease {
         key,

@@ -3,13 +3,13 @@
 use super::*;
 use Write::{Idle, InDoubt, InFlight, Retrying};
 
-const SECOND: Moment = 1_000_000_000;
+const SECOND: Timestamp = 1_000_000_000;
 const LEASE: Duration = Duration::from_secs(40);
 const TTL: Duration = Duration::from_secs(1000);
 
 /// The lead is granted at time 0, so its first heartbeat is due now.
-const NOW: Moment = 10 * SECOND;
-const EXPIRY: Moment = 40 * SECOND;
+const NOW: Timestamp = 10 * SECOND;
+const EXPIRY: Timestamp = 40 * SECOND;
 
 const ENV: Env = Env {
     now: NOW,
@@ -45,7 +45,7 @@ fn result(status: i32) -> StagedResult {
     StagedResult { response: response(status), expires_at: after(NOW, TTL) }
 }
 
-fn staged(status: i32, settle_at: Moment) -> Phase {
+fn staged(status: i32, settle_at: Timestamp) -> Phase {
     Phase::Staged { result: result(status), settle_at }
 }
 
@@ -53,7 +53,7 @@ fn queued(status: i32, is_orphaned: bool) -> Phase {
     Phase::Queued { result: result(status), is_orphaned }
 }
 
-fn unrecorded(failures: u32, retry_at: Moment) -> Phase {
+fn unrecorded(failures: u32, retry_at: Timestamp) -> Phase {
     Phase::Unrecorded { result: result(1), failures, retry_at }
 }
 
@@ -66,7 +66,7 @@ fn working() -> LeadState {
 }
 
 impl LeadState {
-    fn at(self, timer_at: Moment) -> Self {
+    fn at(self, timer_at: Timestamp) -> Self {
         Self { timer_at, ..self }
     }
 
@@ -74,7 +74,7 @@ impl LeadState {
         Self { has_group: false, ..self }
     }
 
-    fn expiring(self, expires_at: Moment) -> Self {
+    fn expiring(self, expires_at: Timestamp) -> Self {
         Self { lease: Lease { expires_at, ..self.lease }, ..self }
     }
 
