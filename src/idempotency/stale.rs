@@ -17,9 +17,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 pub(super) use backoffs::Backoffs;
-use copies::{CopyWrite, Outdated};
+use copies::{CopyWrite, Outdated, RefreshClaim};
 
-use super::leases::ActiveLead;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, ENDLESS, FOREVER, Nanos};
 use crate::platform::sync::Mutex;
@@ -95,7 +94,7 @@ impl Renewal {
     /// Returns the write that must precede the completion of `lead`, if there is one.
     pub(super) fn copy_write<'a>(
         &self,
-        lead: &'a ActiveLead,
+        lead: RefreshClaim<'a>,
         response: &'a Response,
         ttl: Duration,
     ) -> Option<CopyWrite<'a>> {
@@ -114,17 +113,16 @@ impl Renewal {
     pub(super) fn before_complete(
         &self,
         store: &dyn Store,
-        lead: &ActiveLead,
+        lead: RefreshClaim<'_>,
         response: &Response,
         ttl: Duration,
         deadline: Instant,
     ) -> Result<Duration, Error> {
         if let Some(write) = self.copy_write(lead, response, ttl) {
-            let replaced =
-                match store.renew(&lead.key, lead.held, lead.state.lease.duration, deadline)? {
-                    Settled::Done => copies::replace(store, &[write], &|| deadline),
-                    Settled::Stale => Ok(()),
-                };
+            let replaced = match store.renew(lead.key, lead.held, lead.lease, deadline)? {
+                Settled::Done => copies::replace(store, &[write], &|| deadline),
+                Settled::Stale => Ok(()),
+            };
             match replaced {
                 Ok(()) => self.mark_done(),
                 Err(error) => self.on_copy_error(error)?,

@@ -415,7 +415,9 @@ impl LeadDriver {
     ) -> Result<Settled, Error> {
         let (store, key, held) = (&*self.store, &*lead.key, lead.held);
         let ttl = match &lead.renewal {
-            Some(renewal) => renewal.before_complete(store, lead, response, ttl, deadline)?,
+            Some(renewal) => {
+                renewal.before_complete(store, lead.refresh_claim(), response, ttl, deadline)?
+            }
             None => ttl,
         };
         match &lead.hook {

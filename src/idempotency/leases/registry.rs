@@ -15,6 +15,7 @@ use crate::idempotency::group::Sequence;
 use crate::idempotency::hook::LeadHook;
 use crate::idempotency::pool::Timer;
 use crate::idempotency::stale::Renewal;
+use crate::idempotency::stale::copies::RefreshClaim;
 use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::platform::sync::{Mutex, MutexGuard};
 use crate::store::{Held, RecordId, RecordKey};
@@ -48,6 +49,17 @@ pub(crate) struct ActiveLead {
     pub invalidated_at: Option<Sequence>,
 
     pub state: LeadState,
+}
+
+impl ActiveLead {
+    pub fn refresh_claim(&self) -> RefreshClaim<'_> {
+        RefreshClaim {
+            key: &self.key,
+            fingerprint: self.fingerprint.as_deref(),
+            held: self.held,
+            lease: self.state.lease.duration,
+        }
+    }
 }
 
 pub(crate) struct LeaseRegistry {

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::aux_keys::{AuxRecord, internal_claim};
-use crate::idempotency::leases::ActiveLead;
 use crate::idempotency::request::ClaimRequest;
 use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::store::many::read_all;
@@ -24,9 +23,18 @@ pub(crate) struct Outdated {
     expires_at: Timestamp,
 }
 
+/// The store's claim on a key whose response is being refreshed.
+#[derive(Clone, Copy)]
+pub(crate) struct RefreshClaim<'a> {
+    pub key: &'a RecordKey,
+    pub fingerprint: Option<&'a [u8]>,
+    pub held: Held,
+    pub lease: Option<Duration>,
+}
+
 /// The new copy of a lead that is about to complete.
 pub(crate) struct CopyWrite<'a> {
-    lead: &'a ActiveLead,
+    lead: RefreshClaim<'a>,
     /// The key of the copy.
     key: RecordKey,
     response: &'a Response,
@@ -37,16 +45,16 @@ pub(crate) struct CopyWrite<'a> {
 
 impl<'a> CopyWrite<'a> {
     pub(super) fn new(
-        lead: &'a ActiveLead,
+        lead: RefreshClaim<'a>,
         response: &'a Response,
         ttl: Duration,
         previous: Option<Outdated>,
     ) -> Self {
-        Self { lead, key: AuxRecord::StaleCopy.key_of(&lead.key), response, ttl, previous }
+        Self { lead, key: AuxRecord::StaleCopy.key_of(lead.key), response, ttl, previous }
     }
 
     fn claim(&self) -> Result<Claim<'a>, Error> {
-        Ok(internal_claim(Token::draw()?, self.lead.fingerprint.as_deref(), Some(CLAIM_LEASE)))
+        Ok(internal_claim(Token::draw()?, self.lead.fingerprint, Some(CLAIM_LEASE)))
     }
 
     fn complete(&self, store: &dyn Store, held: Held, deadline: Instant) -> Result<(), Error> {
@@ -131,7 +139,7 @@ fn retain_current<'w, 'a>(
     granted: Vec<(&'w CopyWrite<'a>, Held)>,
     deadline: Deadline<'_>,
 ) -> Result<Vec<(&'w CopyWrite<'a>, Held)>, Error> {
-    let probes = granted.iter().map(|(write, _)| Ok((&*write.lead.key, write.claim()?)));
+    let probes = granted.iter().map(|(write, _)| Ok((write.lead.key, write.claim()?)));
     let probes = probes.collect::<Result<Vec<_>, Error>>()?;
     let results = claim_all(store, &probes, deadline)?;
     let mut current = Vec::new();
