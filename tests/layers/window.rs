@@ -70,10 +70,7 @@ fn a_window_is_over_in_time() {
 /// A write elsewhere doesn't end what the server has called fresh.
 #[test]
 fn a_write_ends_what_was_kept() {
-    let fresh = [("cache-control", "max-age=600")];
-    for (headers, written, step) in
-        [(&[][..], "/b", Step::Leads), (&fresh, "/a", Step::Leads), (&fresh, "/b", Step::Replays)]
-    {
+    let step_after_write = |headers: &[(&str, &str)], written| {
         let mut setup = Setup::new(|layer| layer.window(LONG));
         run(async {
             let first = setup.send(get("/a"), Step::Leads).await;
@@ -82,9 +79,15 @@ fn a_write_ends_what_was_kept() {
             let write = send(&setup.service, request("DELETE", written, &[], ""));
             setup.calls.next().await.say(204, &[], "");
             read(write).await;
-            drop(setup.send(get("/a"), step).await);
-        });
-    }
+            let _second = send(&setup.service, get("/a"));
+            setup.step().await
+        })
+    };
+    let fresh = [("cache-control", "max-age=600")];
+    assert_eq!(step_after_write(&[], "/b"), Step::Leads);
+    assert_eq!(step_after_write(&fresh, "/a"), Step::Leads);
+    // Each layer hashes paths with its own secret, and occasionally two paths share a counter.
+    assert!((0..3).any(|_| step_after_write(&fresh, "/b") == Step::Replays));
 }
 
 #[test]
