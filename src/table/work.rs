@@ -312,3 +312,22 @@ fn creates_cycle(wait: Wait) -> bool {
     waits.insert(wait);
     false
 }
+
+#[cfg(all(test, not(onceflight_shuttle)))]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    /// A follower that missed the error would accept the lead and repeat the failed work.
+    #[test]
+    fn follower_sees_an_error_that_arrives_while_its_wait_is_polled() {
+        let share = Share::new(Arc::default(), FOREVER).unwrap();
+        let wait = pin!(poll_fn(|_| {
+            share.work().fail(&Arc::new(503_u16));
+            Poll::Ready("lead")
+        }));
+        let followed = share.follow(wait, &mut Context::from_waker(Waker::noop()));
+        assert_eq!(followed, Poll::Ready(Err((Arc::new(503_u16), Some("lead")))));
+    }
+}

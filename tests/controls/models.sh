@@ -51,8 +51,8 @@ broken woken-while-polled-not-repeated work::polling_caller_is_dropped src/table
     's/has_ended \|\| self\.task_waker\.is_woken\.load\(Ordering::Acquire\)/has_ended/'
 broken work-ends-with-any-caller work::polling_caller_is_dropped src/table/work.rs \
     's/if state\.callers\.is_empty\(\)/if true/'
-broken failure-looked-for-once work::work_fails_while_others_poll src/table/work.rs \
-    's/\|ended\| match self\.take_failure\(\)/|ended| match None/'
+broken error-not-shared work::work_fails_while_others_poll src/table/run_async.rs \
+    's/follower\.waiter\.accept_errors::<E>\(\);//'
 
 # Forgotten, and closed.
 broken forgotten-flight-visible forget::then_complete src/table/entry.rs \

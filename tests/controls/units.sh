@@ -62,3 +62,7 @@ broken same-text-is-a-number http::payload::tests::numbers_are_exact_decimals sr
     's/is_json\.then/(is_json || true).then/'
 broken same-packed-without-end http::payload::tests::packed_bodies_count_by_what_they_have src/http/payload/unpack.rs \
     's/\(decoder\.total_in\(\) == body\.len\(\) as u64\)/(true)/'
+
+# Shared asynchronous work over a store.
+broken failure-looked-for-once table::work::tests::follower_sees_an_error_that_arrives_while_its_wait_is_polled src/table/work.rs \
+    's/\|ended\| match self\.take_failure\(\)/|ended| match None/'
