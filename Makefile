@@ -9,9 +9,9 @@
 # make dist      what a release has, in target/dist: archives, Debian packages, wheels, checksums; TARGETS names Rust's targets
 # make test      every test that a change must pass; installs what is missing, and runs private servers
 # make sanitize  ThreadSanitizer, AddressSanitizer, and the bounds of instructions and allocations
-# make verify    the same, and the controls whose source or test differs from BASE (HEAD~1)
+# make verify    the same, and the mutation tests whose source or test differs from BASE (HEAD~1)
 # make nightly   everything else but a soak: an hour or two
-# make soak      all controls, and the long random runs; scripts/suites.py says how much of each
+# make soak      all mutation tests, and the long random runs; scripts/suites.py says how much of each
 # make clean     everything that was built
 
 PREFIX ?= /usr/local

@@ -81,7 +81,7 @@ TEST: Sequence[Stage] = [
             Step("python-lint", PYTHON_LINT),
             Step("format", "cargo fmt --check"),
             Step("vectors", "python3 tests/vectors/reference.py --check"),
-            Step("selection", "python3 tests/controls/test_selection.py"),
+            Step("selection", "python3 tests/mutations/test_selection.py"),
             Step("folders", "python3 scripts/check_folders_test.py\nscripts/check_folders.py"),
             Step("locks", LOCKS),
             Step("demo", "CARGO_TARGET_DIR=$TARGET/demo demo/check.sh"),
@@ -182,8 +182,8 @@ SANITIZE: Sequence[Stage] = [
     ],
 ]
 
-CONTROLS = "python3 tests/controls"
-VERIFY: Sequence[Stage] = [*SANITIZE, [[Step("controls", CONTROLS)]]]
+MUTATIONS = "python3 tests/mutations"
+VERIFY: Sequence[Stage] = [*SANITIZE, [[Step("mutations", MUTATIONS)]]]
 
 # How much of each a soak runs. Each time from another seed, which it prints.
 SOAK = {
@@ -372,5 +372,5 @@ SUITES: Mapping[str, Sequence[Stage]] = {
     "verify": VERIFY,
     "nightly": NIGHTLY,
     # With servers of their own: the random runs use some of the same keys.
-    "soak": [[[Step("controls", f"BASE= env -u ONCEFLIGHT_TEST_SERVERS {CONTROLS}")], soak()]],
+    "soak": [[[Step("mutations", f"BASE= env -u ONCEFLIGHT_TEST_SERVERS {MUTATIONS}")], soak()]],
 }

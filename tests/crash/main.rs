@@ -24,7 +24,7 @@
 //! | `ONCEFLIGHT_RECORDS` | how many records are many | 1000 |
 //! | `ONCEFLIGHT_SEED` | what random choices are drawn from | another each time, and printed |
 //!
-//! `tests/controls/store.sh` breaks the crate in many places and demands that these tests fail.
+//! `tests/mutations/store.sh` breaks the crate in many places and demands that these tests fail.
 //! Workers are this program, started again ([`worker`]). The servers' addresses come from
 //! `scripts/servers.sh run`.
 

@@ -18,7 +18,7 @@
 //! | `killed` | what an operator reads of a request after a crash |
 //! | `payments` | the example, killed in the midst of things |
 //!
-//! `tests/controls/http.sh` breaks `src/http` in many places and demands that the suite fails.
+//! `tests/mutations/http.sh` breaks `src/http` in many places and demands that the suite fails.
 //! Servers' addresses come from `scripts/servers.sh run`.
 
 #![cfg(unix)]

@@ -1,7 +1,7 @@
-"""A copy of the source in target/controls, broken by controls, and built.
+"""A copy of the source in target/mutations, broken by mutations, and built.
 
-Most controls are built together: a function that they change gets a body for each of them, and the variable
-ONCEFLIGHT_CONTROL chooses the body when the test runs. A control that changes more than bodies is built alone.
+Most mutations are built together: a function that they change gets a body for each of them, and the variable
+ONCEFLIGHT_MUTATION chooses the body when the test runs. A mutation that changes more than bodies is built alone.
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ import subprocess
 import sys
 from pathlib import Path
 
-from selection import SUITES, Control, git
+from selection import SUITES, Mutation, git
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
-COPY = TARGET / "controls/source"
-Changes = dict[Control, dict[str, str]]  # the files that a control changes, as it leaves them
+COPY = TARGET / "mutations/source"
+Changes = dict[Mutation, dict[str, str]]  # the files that a mutation changes, as it leaves them
 
 
 class UselessError(Exception):
-    """Why a control proves nothing, and the output that shows it."""
+    """Why a mutation proves nothing, and the output that shows it."""
 
 
 class CompileError(UselessError):
-    """Also has the names of the controls where the errors are."""
+    """Also has the names of the mutations where the errors are."""
 
 
 # Fails unless each of the substitutions changes something.
@@ -45,9 +45,9 @@ PERL = r"""
 MACRO = "sql_text!(statement)"
 
 
-def patch(control: Control) -> dict[str, str]:
+def patch(mutation: Mutation) -> dict[str, str]:
     files: dict[str, str] = {}
-    for file, perl in control.patches:
+    for file, perl in mutation.patches:
         text = (ROOT / file).read_text()
         done = subprocess.run(["perl", "-e", PERL, perl], input=text, capture_output=True, text=True, check=False)
         if done.returncode:
@@ -55,12 +55,12 @@ def patch(control: Control) -> dict[str, str]:
         files[file] = done.stdout
     # Of a file that isn't Rust, the broken text gets a name of its own, and the function that includes it changes.
     for file in [file for file in files if not file.endswith(".rs")]:
-        files[f"{file}.{control.name}"] = files.pop(file)
+        files[f"{file}.{mutation.name}"] = files.pop(file)
         included = False
         for source in (ROOT / "src").rglob("*.rs"):
             name, path = os.path.relpath(ROOT / file, source.parent), str(source.relative_to(ROOT))
             text = files.get(path) or source.read_text()
-            broken = f'include_str!("{name}.{control.name}")'
+            broken = f'include_str!("{name}.{mutation.name}")'
             changed = text.replace(f'include_str!("{name}")', broken)
             # The macro includes the statements that lie beside its caller. Other files there are parts of statements.
             if name == f"sql/{Path(file).name}" and f'"{name}"' in (ROOT / "src/store/sql/mod.rs").read_text():
@@ -78,8 +78,8 @@ def patch(control: Control) -> dict[str, str]:
 # As rustfmt writes a function, the line that ends the body has the indentation of the first line.
 HEAD = r"fn (?:[^;{]|; \w+\])*\{\n"
 FUNCTION = re.compile(rf"(?ms)^( *)(?:pub(?:\([^)]*\))? )?(?:const )?{HEAD}(.*?)^\1\}}$")
-CHOSEN = """{ static CONTROL: std::sync::LazyLock<bool> = std::sync::LazyLock::new(||
-    std::env::var("ONCEFLIGHT_CONTROL").is_ok_and(|name| name == "%s")); *CONTROL }"""
+CHOSEN = """{ static ACTIVE: std::sync::LazyLock<bool> = std::sync::LazyLock::new(||
+    std::env::var("ONCEFLIGHT_MUTATION").is_ok_and(|name| name == "%s")); *ACTIVE }"""
 
 
 def split(text: str) -> list[str]:
@@ -92,22 +92,22 @@ def split(text: str) -> list[str]:
 
 
 def join(changes: Changes) -> tuple[dict[str, str], Changes]:
-    """Files with the bodies of all controls, and the controls that change nothing else."""
+    """Files with the bodies of all mutations, and the mutations that change nothing else."""
     files: dict[str, str] = {}
     joined: Changes = {}
     together: dict[str, list[str]] = {}
-    for control, changed in changes.items():
+    for mutation, changed in changes.items():
         sound = {file: split((ROOT / file).read_text()) for file in changed if (ROOT / file).exists()}
         broken = {file: split(changed[file]) for file in sound}
         if any(broken[file][::2] != parts[::2] for file, parts in sound.items()):
             continue
-        joined[control] = changed
+        joined[mutation] = changed
         files |= changed
         for file, parts in sound.items():
             choice = together.setdefault(file, list(parts))
             for place, body in enumerate(broken[file]):
                 if body != parts[place]:
-                    choice[place] = f"if {CHOSEN % control.name} {{\n{body}}} else {{\n{choice[place]}}}\n"
+                    choice[place] = f"if {CHOSEN % mutation.name} {{\n{body}}} else {{\n{choice[place]}}}\n"
                     # A constant function can't choose.
                     choice[place - 1] = re.sub(rf"const ({HEAD})$", r"\1", choice[place - 1])
     return files | {file: "".join(parts) for file, parts in together.items()}, joined
@@ -127,20 +127,20 @@ def write(files: dict[str, str]) -> None:
             path.write_bytes(content)
 
 
-def build(control: Control) -> str:
-    """The program that has the control's test, or the library that it is put to."""
-    suite = SUITES[control.suite]
-    command = ["cargo", *suite.build.split(), control.target, "--locked", "--message-format=json"]
+def build(mutation: Mutation) -> str:
+    """The program that has the mutation's test, or the library that it is put to."""
+    suite = SUITES[mutation.suite]
+    command = ["cargo", *suite.build.split(), mutation.target, "--locked", "--message-format=json"]
     # The ordinary build has the dependencies. In its directory, options of its own give ours other names.
     command += [f"--config=profile.dev.package.{suite.package}.{it}" for it in ("debug=false", "codegen-units=255")]
-    place, shared = (COPY / "models", ROOT / "models/target") if control.suite == "models" else (COPY, TARGET)
-    environment = os.environ | {"CARGO_BUILD_BUILD_DIR": str(shared), "CARGO_TARGET_DIR": str(TARGET / "controls")}
+    place, shared = (COPY / "models", ROOT / "models/target") if mutation.suite == "models" else (COPY, TARGET)
+    environment = os.environ | {"CARGO_BUILD_BUILD_DIR": str(shared), "CARGO_TARGET_DIR": str(TARGET / "mutations")}
     done = subprocess.run(command, cwd=place, env=environment, capture_output=True, text=True, check=False)
     messages = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
     if done.returncode == 0:
         programs = {it["target"]["name"]: str(it["executable"]) for it in messages if it.get("executable")}
         libraries = [file for it in messages for file in it.get("filenames", []) if file.endswith("/libonceflight.so")]
-        return programs.get(control.target) or libraries[-1]
+        return programs.get(mutation.target) or libraries[-1]
     errors = [it["message"] for it in messages if it.get("message", {}).get("level") == "error"]
     names = set()
     for span in (span for error in errors for span in error["spans"]):
@@ -150,23 +150,23 @@ def build(control: Control) -> str:
     raise CompileError("the broken library doesn't compile", output, names)
 
 
-def build_alone(control: Control, files: dict[str, str]) -> str:
+def build_alone(mutation: Mutation, files: dict[str, str]) -> str:
     write(files)
-    return build(control)
+    return build(mutation)
 
 
-def build_together(changes: Changes) -> dict[Control, str]:
-    """The programs for those controls that can be built at once."""
+def build_together(changes: Changes) -> dict[Mutation, str]:
+    """The programs for those mutations that can be built at once."""
     while True:
         files, changes = join(changes)
         write(files)
         programs: dict[str, str] = {}
         try:
-            for control in changes:
-                programs[control.target] = programs.get(control.target) or build(control)
-            return {control: programs[control.target] for control in changes}
+            for mutation in changes:
+                programs[mutation.target] = programs.get(mutation.target) or build(mutation)
+            return {mutation: programs[mutation.target] for mutation in changes}
         except CompileError as error:
             _, output, names = error.args
             if not names:
                 sys.exit(output)
-            changes = {control: files for control, files in changes.items() if control.name not in names}
+            changes = {mutation: files for mutation, files in changes.items() if mutation.name not in names}

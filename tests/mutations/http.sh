@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Breaks src/http in one place at a time, and demands that a case of the conformance suite fails for it.
 #
-# | control | the guarantee that is taken out |
+# | mutation | the guarantee that is taken out |
 # |-|-|
 # | key-* | a key that can't be used is refused |
 # | scope-* | another caller, method, path or host has other keys, and earlier names are found |
@@ -14,7 +14,7 @@
 # | disabled-* | keys that are disabled count for nothing, and that is said |
 
 # broken NAME CASE FILE PERL: with FILE of src/http changed by PERL, CASE must fail.
-broken() { control "$1" http_target "$2" "src/http/$3" "$4"; }
+broken() { mutation "$1" http_target "$2" "src/http/$3" "$4"; }
 
 broken key-doubled test_05 request/key.rs 's/if values\.next\(\)\.is_some\(\)/if false/'
 broken key-long test_04_unusable request/key.rs 's/1\.\.=MAX_LEN/1..=300/'

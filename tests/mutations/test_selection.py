@@ -1,4 +1,4 @@
-"""Which controls a change selects: `python3 tests/controls/test_selection.py`."""
+"""Which mutations a change selects: `python3 tests/mutations/test_selection.py`."""
 
 import subprocess
 import tempfile
@@ -7,14 +7,14 @@ from pathlib import Path
 
 from selection import SUITES, select
 
-FILES = dict.fromkeys([f"tests/controls/{suite}.sh" for suite in SUITES], "") | {
-    "tests/controls/session.sh": """
-        control time session time::back src/session/mod.rs 's/a/b/'
-        control rows session rows::gone src/session/save.rs 's/a/b/'""",
-    "tests/controls/http.sh": "control key http_target test_05 src/http/key.rs 's/a/b/'",
-    "tests/controls/store.sh": """
+FILES = dict.fromkeys([f"tests/mutations/{suite}.sh" for suite in SUITES], "") | {
+    "tests/mutations/session.sh": """
+        mutation time session time::back src/session/mod.rs 's/a/b/'
+        mutation rows session rows::gone src/session/save.rs 's/a/b/'""",
+    "tests/mutations/http.sh": "mutation key http_target test_05 src/http/key.rs 's/a/b/'",
+    "tests/mutations/store.sh": """
         for verb in renew release; do
-            control $verb store settles::redis::held src/store/redis/$verb.lua 's/a/b/' src/store/redis/mod.rs 's/a/b/'
+            mutation $verb store settles::redis::held src/store/redis/$verb.lua 's/a/b/' src/store/redis/mod.rs 's/a/b/'
         done""",
     "src/store/redis/mod.rs": "",
     "src/store/redis/renew.lua": "",
@@ -43,7 +43,7 @@ class Selection(unittest.TestCase):
         self.git("commit", "-q", "--allow-empty", "-m", "Change")
 
     def selected(self, base="HEAD"):
-        return {control.name for control in select(self.root, base)}
+        return {mutation.name for mutation in select(self.root, base)}
 
     def test_all_without_a_base(self):
         self.assertEqual(self.selected(""), {"time", "rows", "key", "renew", "release"})
@@ -67,8 +67,8 @@ class Selection(unittest.TestCase):
                 self.assertEqual(self.selected("HEAD~1"), names)
 
     def test_those_whose_own_text_changed(self):
-        script = self.root / "tests/controls/session.sh"
-        script.write_text(script.read_text().replace("gone", "missing") + "\ncontrol new a b::c src/d 's/e/f/'")
+        script = self.root / "tests/mutations/session.sh"
+        script.write_text(script.read_text().replace("gone", "missing") + "\nmutation new a b::c src/d 's/e/f/'")
         self.assertEqual(self.selected(), {"rows", "new"})
 
 

@@ -1,6 +1,6 @@
-"""The suites' controls, and which of them a change concerns.
+"""The suites' mutations, and which of them a change concerns.
 
-The shell script of a suite lists its controls by calls of `control NAME TARGET TEST FILE PERL [FILE PERL]...`.
+The shell script of a suite lists its mutations by calls of `mutation NAME TARGET TEST FILE PERL [FILE PERL]...`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ SUITES = {
 
 
 @dataclass(frozen=True)
-class Control:
+class Mutation:
     suite: str
     name: str
     target: str
@@ -41,14 +41,14 @@ class Control:
     patches: tuple[tuple[str, str], ...]  # a file, and Perl's substitutions
 
 
-def listed(script: str, text: str) -> list[Control]:
-    shell = ["bash", "-c", 'control() { printf "%s\\0" "$@" ""; }; . /dev/stdin']
+def listed(script: str, text: str) -> list[Mutation]:
+    shell = ["bash", "-c", 'mutation() { printf "%s\\0" "$@" ""; }; . /dev/stdin']
     calls = subprocess.run(shell, input=text, capture_output=True, text=True, check=False).stdout
-    controls = []
+    mutations = []
     for call in calls.split("\0\0")[:-1]:
         name, target, test, *patches = call.split("\0")
-        controls.append(Control(Path(script).stem, name, target, test, tuple(zip(patches[::2], patches[1::2]))))
-    return controls
+        mutations.append(Mutation(Path(script).stem, name, target, test, tuple(zip(patches[::2], patches[1::2]))))
+    return mutations
 
 
 def git(root: Path, *arguments: str) -> list[str]:
@@ -57,21 +57,21 @@ def git(root: Path, *arguments: str) -> list[str]:
     return done.stdout.splitlines() if done.returncode == 0 else sys.exit(done.stderr)
 
 
-def select(root: Path, base: str) -> list[Control]:
-    """All controls, or those that are new since the revision `base`, or whose patched file or test file changed."""
-    scripts = [f"tests/controls/{suite}.sh" for suite in SUITES]
-    controls = [it for script in scripts for it in listed(script, (root / script).read_text())]
+def select(root: Path, base: str) -> list[Mutation]:
+    """All mutations, or those that are new since the revision `base`, or whose patched file or test file changed."""
+    scripts = [f"tests/mutations/{suite}.sh" for suite in SUITES]
+    mutations = [it for script in scripts for it in listed(script, (root / script).read_text())]
     if not base:
-        return controls
+        return mutations
     changed = git(root, "diff", "--name-only", "--no-renames", base)
     changed += git(root, "ls-files", "--others", "--exclude-standard")
     sources = [root / file for file in changed if file.endswith((".py", ".rs"))]
     tests = "\n".join(source.read_text() for source in sources if source.exists())
-    old = [file for file in git(root, "ls-tree", "--name-only", base, "tests/controls/") if file.endswith(".sh")]
+    old = [file for file in git(root, "ls-tree", "--name-only", base, "tests/mutations/") if file.endswith(".sh")]
     before = {it for script in old for it in listed(script, "\n".join(git(root, "show", f"{base}:{script}")))}
     return [
         it
-        for it in controls
+        for it in mutations
         if it not in before
         or any(file in changed for file, _ in it.patches)
         or re.search(rf"\b(fn|def) {it.test.rpartition('::')[2]}", tests)

@@ -3,7 +3,7 @@
 
 # broken NAME TEST FILE PERL: TEST must fail after the PERL substitution is applied to
 # src/session/FILE.
-broken() { control "$1" session "$2" "src/session/$3" "$4"; }
+broken() { mutation "$1" session "$2" "src/session/$3" "$4"; }
 
 broken time-goes-back expiry::log_time_never_decreases expiry.rs 's/self\.clock\.max\(now_ms\)/now_ms/'
 broken time-expires-late expiry::session_expires_exactly_at_timeout expiry.rs \

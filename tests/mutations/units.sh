@@ -2,7 +2,7 @@
 # Breaks the table in one place at a time: a unit test of the crate must fail.
 
 # broken NAME TEST FILE PERL [FILE PERL]...: with each FILE changed by its PERL, TEST must fail.
-broken() { control "$1" onceflight "${@:2}"; }
+broken() { mutation "$1" onceflight "${@:2}"; }
 
 # The state machine.
 broken overtaken-lead-still-settles table::flight::tests::transitions_during_offer_with_expired_leader src/table/flight.rs \

@@ -2,7 +2,7 @@
 # Breaks a store, or the table over it, in one place at a time and demands that a test fails for it.
 
 # broken NAME TARGET TEST FILE PERL [FILE PERL]...: with each FILE changed by its PERL, TEST of that TARGET must fail.
-broken() { control "$@"; }
+broken() { mutation "$@"; }
 
 # rule NAME TEST: the same in several stores, of which each has an
 # at STORE FILE PERL [FILE PERL]...: with each FILE of src/store/STORE changed by its PERL, TEST must fail there.
@@ -13,7 +13,7 @@ at() {
         file=src/store/$store/${!n}
         patches+=("${file/$store\/..\//}" "${@:n+1:1}") # ../rules.rs is what stores have in common
     done
-    control "$rule-$store" store "${test/\%/$store}" "${patches[@]}"
+    mutation "$rule-$store" store "${test/\%/$store}" "${patches[@]}"
 }
 
 rule token-unchecked settles::%::only_token_and_epoch_together_settle

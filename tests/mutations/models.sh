@@ -1,8 +1,8 @@
 # shellcheck shell=bash
-# Breaks the table in one place at a time: a model must fail. (The state machine has unit tests, and controls in units.sh.)
+# Breaks the table in one place at a time: a model must fail. (The state machine has unit tests, and mutations in units.sh.)
 
 # broken NAME MODEL FILE PERL [FILE PERL]: with each FILE changed by its PERL, MODEL must fail.
-broken() { control "$1" schedules "${@:2}"; }
+broken() { mutation "$1" schedules "${@:2}"; }
 
 # What is left to do once the shard is unlocked.
 broken followers-not-woken settle::complete_is_shared src/table/table.rs \

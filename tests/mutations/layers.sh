@@ -2,17 +2,17 @@
 # Breaks the layers of tower in one place at a time, and demands that a test fails for it.
 
 # broken NAME TEST FILE PERL: with FILE of src/layers changed by PERL, TEST must fail.
-broken() { control "$1" layers "$2" "src/layers/$3" "$4"; }
+broken() { mutation "$1" layers "$2" "src/layers/$3" "$4"; }
 
-control once-said layers unknown::the_inner_service_says_whether_a_request_was_executed src/http/outcome/settlement.rs \
+mutation once-said layers unknown::the_inner_service_says_whether_a_request_was_executed src/http/outcome/settlement.rs \
     's/holds_unanswered && !at_most_once/holds_unanswered && false/'
-control once-gateway layers unknown::a_gateway_that_got_no_answer_leaves_the_outcome_unknown src/http/rules.rs \
+mutation once-gateway layers unknown::a_gateway_that_got_no_answer_leaves_the_outcome_unknown src/http/rules.rs \
     's/502\.\.=504 \| 520\.\./599/'
-control once-broken layers unknown::work_whose_success_was_told_isnt_executed_again_if_the_response_breaks_off src/http/outcome/verdict.rs \
+mutation once-broken layers unknown::work_whose_success_was_told_isnt_executed_again_if_the_response_breaks_off src/http/outcome/verdict.rs \
     's/\|\| outcome_is_at_end\(\)/|| true/'
 broken once-trailers answers::each_answer_says_what_becomes_of_the_key execution.rs 's/trailers: &trailers/trailers: \&trailers[..0]/'
 broken once-only answers::each_answer_says_what_becomes_of_the_key idempotency.rs 's/if settings\.at_most_once \{/if false {/'
-control once-forgotten layers keys::a_proxy_in_front_is_told_what_becomes_of_the_key src/http/outcome/settlement.rs \
+mutation once-forgotten layers keys::a_proxy_in_front_is_told_what_becomes_of_the_key src/http/outcome/settlement.rs \
     's/request\.recipient\.is_proxy/request.path.is_empty()/'
 broken once-coalesced coalesce::writes_that_are_coalesced_are_one_whatever_the_response_says coalesce/registry.rs \
     's/fits && may_share_write/false && may_share_write/'
@@ -23,9 +23,9 @@ broken late-done-twice unknown::an_execution_that_its_runtime_cuts_off_is_held e
 broken nested-by-another-axum nested::nor_is_it_with_axum_0_7 mod.rs 's/current\.or_else\(previous\)/current/'
 broken nested-by-an-unknown-axum nested::a_version_of_axum_that_is_not_known_gets_no_answers_of_others mod.rs \
     's/!type_name::<B>\(\)\.ends_with\(BODY\)/true/'
-control grpc-without-a-key layers grpc::a_call_without_a_key_is_passed_on src/http/request/recipient.rs 's/self\.grpc\.is_some\(\)/self.is_proxy/'
-control cors-key layers keys::a_page_may_send_a_key_where_it_may_send_the_rest src/layers/allow_key.rs 's/!status\.is_success\(\)/true/'
-control cors-repeated layers keys::no_origin_is_granted_more_than_the_inner_service_does src/http/reply/mod.rs 's/granted == Some\(it\)/!it.is_empty()/'
+mutation grpc-without-a-key layers grpc::a_call_without_a_key_is_passed_on src/http/request/recipient.rs 's/self\.grpc\.is_some\(\)/self.is_proxy/'
+mutation cors-key layers keys::a_page_may_send_a_key_where_it_may_send_the_rest src/layers/allow_key.rs 's/!status\.is_success\(\)/true/'
+mutation cors-repeated layers keys::no_origin_is_granted_more_than_the_inner_service_does src/http/reply/mod.rs 's/granted == Some\(it\)/!it.is_empty()/'
 broken shared-private coalesce::what_isnt_for_sharing_goes_to_one_and_parts_the_others coalesce/sharing.rs \
     's/it\.name == "private"/it.name == "none"/'
 broken shared-cookie coalesce::what_isnt_for_sharing_goes_to_one_and_parts_the_others coalesce/sharing.rs \
@@ -51,11 +51,11 @@ broken stream-ended readers::no_reader_depends_on_another coalesce/reader.rs \
     's/let wakes_all = Waker::from\(Arc::clone\(&self\.fetch\)\);(\s+let polling = Polling\(&self\);\s+let polled)/let wakes_all = cx.waker().clone();$1/'
 broken stream-woken readers::nobody_is_woken_in_vain coalesce/reader.rs 's/if was_woken/if false/'
 broken stream-unbounded readers::who_is_too_far_behind_is_cut_off_alone_and_delays_nobody coalesce/buffer.rs 's/while !self\.fits\(len, max_len\.saturating_mul\(MAX_LAG_FACTOR\)\)\s+&& self\.disconnect_slowest\(\)\s+\{\}//'
-control stream-reset proxy connections::rejected_http_2_upload_receives_its_response \
+mutation stream-reset proxy connections::rejected_http_2_upload_receives_its_response \
     src/bin/onceflight/server/upload.rs 's/if !body\.is_end_stream\(\) =>/if false =>/'
-control lost-at-the-end proxy backend::unsafe_request_avoids_connections_that_may_be_closing \
+mutation lost-at-the-end proxy backend::unsafe_request_avoids_connections_that_may_be_closing \
     src/bin/onceflight/proxy/backend/pool.rs 's/let lasts = .*?;/let lasts = true;/'
-control late-from-the-start proxy backend::backend_timeout_restarts_for_each_request \
+mutation late-from-the-start proxy backend::backend_timeout_restarts_for_each_request \
     src/bin/onceflight/proxy/backend/connection.rs 's/(full timeout\.\s+)activity\.restart\(\);/$1if activity.since().is_none() { activity.restart() }/'
-control stream-crowded proxy connections::unread_http_2_upload_blocks_no_other_stream \
+mutation stream-crowded proxy connections::unread_http_2_upload_blocks_no_other_stream \
     src/bin/onceflight/server/http2.rs 's/MAX_UNREAD: u32 = 1 << 20/MAX_UNREAD: u32 = 64 << 20/'
