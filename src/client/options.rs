@@ -176,7 +176,7 @@ impl Wish {
 /// let agent: ureq::Agent = ureq::Agent::config_builder().middleware(coalesce).build().into();
 /// ```
 #[derive(Default)]
-#[must_use = "a builder does nothing until it builds"]
+#[must_use = "a builder does nothing until `build` is called"]
 pub struct Builder {
     pub(super) defaults: Options,
     has_ttl: bool,

@@ -73,7 +73,7 @@ impl BodyError {
     }
 
     pub fn abandoned() -> Self {
-        let message = "the caller that sent the request didn't read the rest of its response";
+        let message = "the caller that sent the request stopped reading the response";
         Self {
             error: Mutex::new(None),
             failure: SharedFailure::Other(message.into()),

@@ -147,8 +147,9 @@ pub fn retry<T>(
                 if !is_unsent(&error) && !key.used.load(Ordering::Relaxed) {
                     return Err(ureq::Error::Other(
                         format!(
-                            "the request isn't sent again, because it had no Idempotency-Key; send it with \
-                             onceflight::client::Operation, or give the agent the middleware Coalesce ({error})"
+                            "the request was not retried, because it had no Idempotency-Key; send \
+                             it with onceflight::client::Operation, or add the Coalesce \
+                             middleware to the agent ({error})"
                         )
                         .into(),
                     ));

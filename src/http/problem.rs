@@ -192,17 +192,19 @@ impl Problem {
                 return format!("{why}. Nothing was executed. Correct the key, and send it again.");
             }
             Self::KeyReused => {
-                "An earlier request with this key and another payload was executed, is being executed, or may have been. This \
-                 one wasn't. To see what became of the earlier one, send its payload again with this key, or ask the API what \
-                 there is. Only if this is another operation, send it with a new key."
+                "An earlier request with this key and a different payload was, or may have been, \
+                 executed. This request was not. To get the earlier result, send the earlier \
+                 payload again with this key, or look it up in the API. Use a new key only if \
+                 this is a different operation."
             }
             Self::InProgress => {
                 "The server is still executing an earlier request with this key. To get its response, send the request \
                  again later, with the same key."
             }
             Self::OutcomeUnknown => {
-                "An earlier request with this key may have been executed, so the server doesn't execute it again. Check its \
-                 effect. Only if it had none, send the request with a new key."
+                "An earlier request with this key may have been executed, so the server won't \
+                 execute it again. Check whether it took effect. Only if it didn't, send the \
+                 request with a new key."
             }
             Self::ResponseNotKept(status) => {
                 let status = status.as_u16();
@@ -212,24 +214,27 @@ impl Problem {
                 );
             }
             Self::CarriedOut => {
-                "A request with this key was carried out. If you don't find it among your orders, send it again as a new one, \
-                 with a new key. Its response is only for the credentials that it came with."
+                "A request with this key was carried out. Its response is available only to the \
+                 credentials that sent it. If you don't find it among your orders, send it again \
+                 with a new key."
             }
             Self::RequestTooLarge { most, .. } => {
                 return format!(
-                    "Nothing was executed. The body of a request with a key may have {most} bytes. Send a smaller one."
+                    "Nothing was executed. The body of a request with a key is limited to {most} \
+                     bytes. Send a smaller one."
                 );
             }
             Self::LengthRequired => {
-                "Nothing was executed, because this server can't read a body in chunks. Send the request again with a \
-                 Content-Length, and with the same key."
+                "Nothing was executed, because this server can't read a chunked body. Send the \
+                 request again with a Content-Length, and with the same key."
             }
             Self::RequestIncomplete => {
-                "Nothing was executed, because the body ended too early. Send the whole request again, with the same key."
+                "Nothing was executed, because the body was truncated. Send the whole request \
+                 again, with the same key."
             }
             Self::Unavailable => {
-                "This request wasn't executed, because the server can't reach its store of keys. An earlier one with the \
-                 key may have been. Send it again later, with the same key."
+                "This request wasn't executed, because the server can't reach its key store. An \
+                 earlier one with the key may have been. Send it again later, with the same key."
             }
             Self::Overloaded => {
                 "This request wasn't executed, because the server is busy. An earlier one with the key may have been. Send \
@@ -240,7 +245,8 @@ impl Problem {
                  had no key, check its effect before you send it again."
             }
             Self::NothingHappened => {
-                "Nothing was executed, because something failed before. Send the request again later, with the same key."
+                "Nothing was executed, because a preliminary step failed. Send the request again \
+                 later, with the same key."
             }
             Self::RecordCorrupt => {
                 "The request was executed before, so the server doesn't execute it again. Look up the result, and don't send \

@@ -66,7 +66,8 @@ pub(crate) fn unseal(sealed: &Response) -> Option<(&[u8], Response)> {
 }
 
 pub(super) fn seal(mark: &[u8], data: &[u8]) -> Vec<u8> {
-    [SEALED, &[u8::try_from(mark.len()).expect("a mark is short")], mark, data].concat()
+    [SEALED, &[u8::try_from(mark.len()).expect("a marker is within the length limit")], mark, data]
+        .concat()
 }
 
 /// Returns the mark and the data, if they are sealed.

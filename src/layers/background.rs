@@ -60,7 +60,7 @@ type ExecutionTask<R, E> = Pin<Box<dyn Future<Output = ExecutionResult<R, E>> + 
 pub async fn finished() {
     if with_cancellation(sleep(SHUTDOWN_TIMEOUT), ALL.finished()).await.is_none() {
         let left = ALL.0.lock().count;
-        log::warn!(target: "onceflight", "{left} requests are still being executed {SHUTDOWN_TIMEOUT:?} after the server has stopped");
+        log::warn!(target: "onceflight", "{left} requests are still executing {SHUTDOWN_TIMEOUT:?} after the server stopped");
     }
 }
 
@@ -236,7 +236,7 @@ impl<R: Send + 'static, E: Send + 'static> Future for SpawnOnDrop<R, E> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         // The execution is taken out during the poll, so that it isn't spawned after a panic.
-        let (mut execution, background) = self.0.take().expect("nobody polls what is over");
+        let (mut execution, background) = self.0.take().expect("future polled after completion");
         let Poll::Ready(executed) = execution.as_mut().poll(cx) else {
             self.0 = Some((execution, background));
             return Poll::Pending;

@@ -103,7 +103,11 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
                 collect(body, max_len, &mut reservation, |it| writer.pass(it)),
             )
             .await;
-            let overdue = || format!("it went on for {finish_within:?} after its client had left");
+            let overdue = || {
+                format!(
+                    "the response was still streaming {finish_within:?} after its client disconnected"
+                )
+            };
             (end.unwrap_or_else(|| Collected::Broken(overdue().into())), writer, reservation)
         });
         let first_poll = poll_fn(|cx| Poll::Ready(reading.as_mut().poll(cx))).await;
@@ -113,7 +117,7 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
             let mut rest = Some(Box::pin(async move {
                 let (end, writer, reservation) = reading.await;
                 if let Err(error) = unsettled.settle(&head, executed, &end).1.await {
-                    log::warn!(target: "onceflight", "a response was passed on and not kept: {error}");
+                    log::warn!(target: "onceflight", "a response was forwarded, but not stored: {error}");
                 }
                 writer.end(end, reservation);
             }) as Task);
@@ -135,7 +139,7 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
     }
     let mut response = match end {
         Collected::Broken(error) => {
-            log::warn!(target: "onceflight", "a response broke off before any of it was sent: {error}");
+            log::warn!(target: "onceflight", "a response body failed before any of it was sent: {error}");
             // The problem document isn't the key's response, so a proxy must not store it.
             for_proxy = keyed.request.recipient.is_proxy.then_some(NO);
             lost(server, &keyed, head).map(|text| Body::from(Bytes::from(text)))
@@ -166,10 +170,10 @@ async fn collect<R: HttpBody>(
         let why = match limit {
             Limit::Length => &format!("it is longer than {max_len} bytes (the proxy's --max-body)"),
             Limit::Memory => {
-                "other bodies take all of the memory for them (the proxy's --max-body-memory)"
+                "the memory limit for bodies is reached (the proxy's --max-body-memory)"
             }
         };
-        log::warn!(target: "onceflight", "a response to a key isn't kept: {why}");
+        log::warn!(target: "onceflight", "the response to a request with a key was not stored: {why}");
     }
     collected
 }
@@ -212,7 +216,7 @@ impl Unsettled {
 
     /// Starts the settlement immediately. It continues even if the future is dropped.
     fn carry_out(&mut self, settlement: Settlement) -> BlockingTask<Result<(), Error>> {
-        let lead = self.lead.take().expect("it is settled once");
+        let lead = self.lead.take().expect("a lead is settled only once");
         lead.settle(move |lead| settlement.carry_out(&mut Some(lead)))
     }
 
@@ -234,7 +238,9 @@ impl Unsettled {
         self.client_left = None;
         // The caller gets the service's error. If the store also fails, the outcome stays unknown.
         let _ = match executed {
-            Some(Executed::No) => self.lead.take().expect("it is settled once").cancel().await,
+            Some(Executed::No) => {
+                self.lead.take().expect("a lead is settled only once").cancel().await
+            }
             // There is no response to store.
             Some(Executed::Yes) => self.hold().await,
             Some(Executed::Unknown) | None => Ok(()),
@@ -274,16 +280,17 @@ impl Drop for Unsettled {
             // The handler may have depended on its request's task, for example on a task-local
             // value. Each retry could then charge and panic again.
             Some(left) if thread::panicking() => {
-                left.load(Relaxed).then_some("a handler panicked after its client had left")
+                left.load(Relaxed).then_some("a handler panicked after its client disconnected")
             }
             // After a restart for an update, the next server must not repeat the execution.
             Some(_) => Some(
-                "the runtime ended while a request was being executed; await onceflight::layers::finished() before, when the server has stopped",
+                "the runtime shut down while a request was executing; await \
+                 onceflight::layers::finished() after the server stops",
             ),
             None => None,
         };
         if let Some(why) = why {
-            log::warn!(target: "onceflight", "{why}. A retry is answered that the outcome is unknown");
+            log::warn!(target: "onceflight", "{why}. Retries get 409 outcome-unknown");
         }
         if why.is_some() || self.settings.on_doubt().holds_unanswered {
             drop(self.hold());

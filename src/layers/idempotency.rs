@@ -304,7 +304,8 @@ async fn begin<B: HttpBody>(
 ) -> Result<StartedExecution<B>, Box<Response<Vec<u8>>>> {
     let server = &settings.idempotency;
     if !knows_original_uri::<B>() {
-        let why = "the layer doesn't know this version of axum, whose nested routers hide which URL was asked for; upgrade onceflight";
+        let why = "this version of axum is not supported, and its nested routers hide the requested \
+             URL; upgrade onceflight";
         let error = Error::new(ErrorKind::Unsupported, why);
         log::error!(target: "onceflight", "{error}");
         return Err(Box::new(server.refused(to, &Problem::Unavailable, error)));

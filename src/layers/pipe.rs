@@ -82,7 +82,7 @@ impl<B> PipeWriter<B> {
 impl<B> Drop for PipeWriter<B> {
     fn drop(&mut self) {
         self.update(|state| {
-            let cut_off = || Collected::Broken("the execution was cut off".into()).into_body();
+            let cut_off = || Collected::Broken("the execution was cancelled".into()).into_body();
             state.end.get_or_insert_with(cut_off);
         });
     }

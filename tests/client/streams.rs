@@ -81,7 +81,7 @@ fn unread_response_still_deduplicates() {
         let mut again = pay();
         assert_eq!(again.status(), 200);
         let error = again.body_mut().read_to_string().unwrap_err().to_string();
-        assert!(error.contains("didn't read the rest"), "{error}");
+        assert!(error.contains("stopped reading"), "{error}");
         drop(connection.join());
     });
 }

@@ -89,7 +89,7 @@ fn one_request_under_two_credentials_is_warned_of() {
         request.headers_mut().insert("authorization", HeaderValue::from_static(token));
         let response = idempotency.handle(request, |_| answer(201));
         let warning = response.extensions().get::<Error>().map(ToString::to_string);
-        assert_eq!(warning.is_some_and(|it| it.contains("under two credentials")), warned);
+        assert_eq!(warning.is_some_and(|it| it.contains("with two different credentials")), warned);
     }
 }
 

@@ -17,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// A note has an eighth of it.
 const LEASE_MS: u64 = 2000;
 const TOKEN: &str = "Bearer s3cret";
-const NOTE: &str = "nobody knows the outcome of the request to shop.example/pay";
+const NOTE: &str = "the outcome of the request to shop.example/pay is unknown";
 
 fn notes_of(scope: &[u8]) -> Vec<u8> {
     [&b"\0onceflight: notes"[..], Fingerprint::of([scope]).as_bytes()].concat()

@@ -82,7 +82,7 @@ fn the_reason_that_an_application_gives_is_kept() {
     let keyed = idempotency.identify(&request()).expect("a key").expect("one");
     for (said, expected) in [
         (Some("the bank said 504"), "the bank said 504"),
-        (None, "nobody knows the outcome of the request to /payments"),
+        (None, "the outcome of the request to /payments is unknown"),
     ] {
         let Ok(Begin::Lead(lead)) = idempotency.begin(&keyed) else { panic!("it is free") };
         if let Some(text) = said {

@@ -68,8 +68,8 @@ fn advice_names_irrelevant_differences_and_works() {
         "{settings}"
     );
     for figures in [
-        "# 10 requests kept apart; pairs of answers: 22 equal, 0 different\npublic",
-        "# parameter page: 5 requests kept apart; pairs of answers: 0 equal, 11 different\n# It has to count",
+        "# 10 requests not coalesced; response pairs: 22 equal, 0 different\npublic",
+        "# parameter page: 5 requests not coalesced; response pairs: 0 equal, 11 different\n# Must be compared",
     ] {
         assert!(settings.contains(figures), "{settings}");
     }
@@ -100,7 +100,10 @@ fn login_and_private_cookies_are_never_advised() {
         visit(&shop, &proxy, "/news", cookies);
     }
     let settings = settings(&proxy);
-    assert!(!settings.contains("ignore-cookie") && settings.contains("from a login"), "{settings}");
+    assert!(
+        !settings.contains("ignore-cookie") && settings.contains("a login cookie"),
+        "{settings}"
+    );
     // A public page would ignore it by itself.
     assert!(flags(&settings).ends_with(&["public /news", "count-cookie PHPSESSID"]), "{settings}");
 }
@@ -137,7 +140,7 @@ fn the_cost_of_writes_is_shown_by_their_route() {
     shop.wait_for(3);
     shop.release();
     all(readers);
-    let advice = "# POST /collect/* kept 1 requests from joining. If it changes no page:\n# ignore-writes /collect/*\n";
+    let advice = "# POST /collect/* kept 1 requests from being coalesced. If it changes no page, add:\n# ignore-writes /collect/*\n";
     assert!(settings(&proxy).ends_with(advice), "{}", settings(&proxy));
 }
 
@@ -150,6 +153,6 @@ fn recipe_is_selected_by_name() {
     for name in names.split(", ").chain(["WooCommerce"]) {
         let output = check(name);
         let said = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.success() && said.contains("the recipe has --"), "{said}");
+        assert!(output.status.success() && said.contains("the recipe sets --"), "{said}");
     }
 }

@@ -31,18 +31,22 @@ fn a_server_that_creates_and_then_says_ok_follows_the_rules() {
     let proxy = Proxy::before(&backend, &["--created-then-ok"]);
     let (code, said) = check(&proxy.url("/orders"), &["--parallel", "20"]);
     assert_eq!(code, Some(0), "{said}");
-    assert!(said.starts_with("This sends REAL requests to http://127.0.0.1:"), "{said}");
+    assert!(
+        said.starts_with("This sends up to ")
+            && said.contains(" REAL requests to http://127.0.0.1:"),
+        "{said}"
+    );
     says(
         &said,
         &[
             "once                        201 Created: order 1",
-            "the same again              200 OK: order 1 (another status, the same body)",
-            "A server that executes each operation once has executed 3 now.",
+            "repeated request            200 OK: order 1 (different status, same body)",
+            "If the server executes each operation once, it has now executed 3.",
             "created-then-ok: followed",
             "draft standard: not followed",
         ],
     );
-    assert!(said.contains("another body, the same key  422 "), "{said}");
+    assert!(said.contains("same key, different body    422 "), "{said}");
     assert!(said.contains("without a key               400 "), "{said}");
     assert_eq!(backend.seen(), 3);
 }
@@ -69,16 +73,16 @@ fn server_that_ignores_keys_fails() {
         &[
             "created-then-ok: not followed",
             "draft standard: not followed",
-            "  a repeated request has another response, so it was executed again",
-            "  concurrent requests have different responses, so more than one was executed",
-            "  a request without a key is 201, not 400",
+            "  a repeated request returned a different body, so it was executed again",
+            "  concurrent requests returned different bodies, so more than one was executed",
+            "  a request without a key returned 201, not 400",
         ],
     );
     // It may answer always the same: then another body under the same key shows it.
     let backend = Backend::start(|_, _| text(StatusCode::OK, "done"));
     let (code, said) = check(&backend.url, &["--parallel", "2"]);
     assert_eq!(code, Some(1), "{said}");
-    says(&said, &["  another body under the same key is 200, not 422"]);
+    says(&said, &["  a different body with the same key returned 200, not 422"]);
 }
 
 #[test]
@@ -86,7 +90,7 @@ fn a_request_that_fails_by_itself_is_sent_once() {
     let backend = Backend::start(|_, _| text(StatusCode::NOT_FOUND, ""));
     let (code, said) = check(&backend.url, &[]);
     assert_eq!(code, Some(1));
-    assert!(said.contains("the request has to succeed"), "{said}");
+    assert!(said.contains("the first request must succeed"), "{said}");
     assert_eq!(backend.seen(), 1);
     let dead = Dead::new();
     let (code, said) = check(&dead.url, &[]);

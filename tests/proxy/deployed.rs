@@ -163,7 +163,7 @@ fn a_reload_names_what_needs_a_restart() {
     let proxy = Proxy::start(&["--backend", &dead.url, "--config", &file]);
     fs::write(&file, "ttl 2h\nlease=10s\nobserve\npublic '/b/*'\ncount-cookie a\n").unwrap();
     proxy.signal("HUP");
-    proxy.wait_for_line("WARN: these have changed, and need a restart: --observe, --ttl, --via");
+    proxy.wait_for_line("WARN: these changed flags need a restart: --observe, --ttl, --via");
 }
 
 #[test]

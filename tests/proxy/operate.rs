@@ -211,7 +211,7 @@ fn undecided_keys_are_listed_as_evict_flags() {
         assert_eq!(String::from_utf8_lossy(&output.stdout), "evicted\n", "{options}");
         assert_eq!(order(), 201);
         let (code, said) = operate("inspect", &store, &["--unknown"]);
-        assert_eq!((code, said.trim()), (Some(0), "nothing waits for a decision"));
+        assert_eq!((code, said.trim()), (Some(0), "no key has an unknown outcome"));
     }
 }
 
@@ -301,9 +301,9 @@ fn missing_arguments_are_reported() {
     let store = scratch.store();
     drop(onceflight::store::open(&store).unwrap()); // makes the file
     for (subcommand, flags, missing) in [
-        ("inspect", &["--path", "/"][..], "--store URL is missing"),
-        ("evict", &["--store", &store], "--url, --path or --scope is missing"),
-        ("evict", &["--store", &store, "--path", "/"], "--key is missing"),
+        ("inspect", &["--path", "/"][..], "--store URL is required"),
+        ("evict", &["--store", &store], "no records are selected"),
+        ("evict", &["--store", &store, "--path", "/"], "--key is required"),
         ("evict", &["--path", "no path"], "no path"),
         ("inspect", &["--store", &store, "--unknown", "--scope", "shop"], "leave out"),
         ("purge", &["--max", "some"], "some"),
@@ -341,7 +341,7 @@ fn a_list_says_when_there_is_more() {
     let (code, said) = operate("inspect", &store, &["--path", "/", "--max", "2"]);
     assert_eq!((code, said.matches("completed").count()), (Some(0), 2), "{said}");
     assert!(said.contains("more than these 2"), "{said}");
-    assert!(!operate("inspect", &store, &["--path", "/", "--max", "3"]).1.contains("more than"));
+    assert!(!operate("inspect", &store, &["--path", "/", "--max", "3"]).1.contains("raise --max"));
 }
 
 /// As `onceflight inspect … | head` does.

@@ -14,7 +14,7 @@ use crate::harness::{Backend, Proxy, Scratch, get, piped, wait_until};
 use crate::raw::Client;
 use crate::server::text;
 
-const RELOADED: &str = "INFO: reloaded: the certificate, and which requests are the same";
+const RELOADED: &str = "INFO: reloaded the certificates and the coalescing rules";
 
 #[test]
 fn a_renewed_certificate_is_served_without_a_restart() {
@@ -36,7 +36,7 @@ fn a_renewed_certificate_is_served_without_a_restart() {
     let whole = fs::read(&certificate).unwrap();
     fs::write(&certificate, &whole[..whole.len() / 2]).unwrap();
     proxy.signal("HUP");
-    proxy.wait_for(|line| line.starts_with("ERROR: nothing is reloaded: --tls-cert"));
+    proxy.wait_for(|line| line.starts_with("ERROR: reload failed: --tls-cert"));
     assert_eq!(served(), before);
 
     let (new, new_key) = authority.issue("DNS:new.example");

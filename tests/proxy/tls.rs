@@ -105,7 +105,7 @@ fn tls_mismatch_is_reported_immediately_and_logged() {
     let said = Client::of(&plain).say(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03").rest();
     assert!(said.starts_with("HTTP/1.1 400 "), "{said}");
     plain.wait_for_line(
-        "WARN: 127.0.0.1 speaks HTTPS to this port, which speaks plain HTTP: use http://, or give --tls-cert",
+        "WARN: 127.0.0.1 sent HTTPS to this plain HTTP port; use http://, or set --tls-cert",
     );
 
     let authority = Authority::new();
@@ -114,6 +114,6 @@ fn tls_mismatch_is_reported_immediately_and_logged() {
     let secure = Proxy::before(&backend, &flags);
     let said = Client::of(&secure).say("GET / HTTP/1.1\r\nhost: x\r\n\r\n").rest();
     assert!(said.starts_with("HTTP/1.1 400 ") && said.contains("use https://"), "{said}");
-    secure.wait_for_line("WARN: 127.0.0.1 speaks plain HTTP to this port, which speaks HTTPS");
+    secure.wait_for_line("WARN: 127.0.0.1 sent plain HTTP to this HTTPS port");
     assert_eq!(backend.seen(), 0);
 }

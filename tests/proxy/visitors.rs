@@ -164,7 +164,7 @@ fn ignored_login_cookie_leaks_no_page_and_is_logged() {
     });
     let proxy = Proxy::before(&shop, &["--ignore-cookie", "connect.sid"]);
     proxy.wait_for(|line| {
-        line.starts_with("WARN: --ignore-cookie connect.sid: that may identify the user")
+        line.starts_with("WARN: --ignore-cookie connect.sid: this may identify the user")
     });
     let customer = |number| vec![("cookie", format!("connect.sid={number}"))];
     for (number, reply) in burst(&shop, &proxy, "/basket", customer).1.iter().enumerate() {
@@ -188,7 +188,7 @@ fn explain_logs_differing_names_without_values() {
         )
     });
     proxy.wait_for_line(
-        "DEBUG: not joined: GET /tea: it differs from one under way in cookie sid, parameter page",
+        "DEBUG: not joined: GET /tea: it differs from a request in flight in cookie sid, parameter page",
     );
     site.release();
     all(visitors);

@@ -63,5 +63,5 @@ fn replay_exits_with_125_only_if_stdout_is_truncated() {
     site.run(&format!("{flags} --no-capture"), "").is(0, "").was_quiet();
 
     site.run(&format!("{flags} --anew"), "echo result; seq 400000 >&2").is(0, "result\n");
-    site.run(&flags, "").is(0, "result\n").said("are left out");
+    site.run(&flags, "").is(0, "result\n").said("are omitted");
 }

@@ -17,7 +17,7 @@ fn follower_takes_over_after_a_lost_machine() {
     site.open_gate();
     let ended = followers.map(Started::end);
     assert!(ended.iter().all(|it| it.status.success() && it.out.ends_with("begin 2\nend 2\n")));
-    assert_eq!(ended.iter().filter(|it| it.err.contains("takes over")).count(), 1);
+    assert_eq!(ended.iter().filter(|it| it.err.contains("taking over")).count(), 1);
     assert_eq!(site.runs(), 2);
 }
 
@@ -71,7 +71,7 @@ fn superseded_leader_stops_its_job() {
     let next = site.start("b", "", GATED);
     next.prints("begin 2");
     paused.signal(libc::SIGCONT);
-    paused.end().is(123, "begin 1\n").said("another one has taken over");
+    paused.end().is(123, "begin 1\n").said("another command has taken over");
     site.open_gate();
     next.end().is(0, "begin 2\nend 2\n");
 }
@@ -102,7 +102,7 @@ fn only_local_followers_get_the_result_during_a_long_outage() {
     servers.order("redis", "kill");
     site.open_gate();
     far.end().is(121, "").said("can't be read");
-    leader.end().is(0, "begin 1\nend 1\n").said("its result isn't stored");
+    leader.end().is(0, "begin 1\nend 1\n").said("its result could not be stored");
     near.end().is(0, "begin 1\nend 1\n");
 }
 
@@ -131,7 +131,7 @@ fn at_any_moment() {
         let mut has_led = false;
         if let Some(victim) = victim {
             victim.kill();
-            has_led = site.read("0.err").contains("leads on");
+            has_led = site.read("0.err").contains("running the job on");
         } else {
             servers.order("postgres", "kill");
             servers.order("postgres", "start");
@@ -139,11 +139,11 @@ fn at_any_moment() {
         let ended = others.map(Started::end);
         let runs = site.runs();
         assert!(runs <= 1 + usize::from(has_led && !at_most_once), "round {round}: {runs} runs");
-        assert!(runs < 2 || ended.iter().any(|it| it.err.contains("takes over")), "round {round}");
+        assert!(runs < 2 || ended.iter().any(|it| it.err.contains("taking over")), "round {round}");
         for one in &ended {
             let is_right = match one.status.code() {
                 Some(0) => one.out.ends_with(&format!("begin {runs}\nend {runs}\n")),
-                Some(121) => kills_store && !one.err.contains("waits for"),
+                Some(121) => kills_store && !one.err.contains("waiting for"),
                 Some(122) => at_most_once,
                 _ => false,
             };

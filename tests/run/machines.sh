@@ -74,7 +74,7 @@ on anna "$job >~/cable 2>&1; echo \$? >~/code" &
 await grep -qs anna "$work/anna/cable"
 ip link set anna down
 check "the other machine takes over" prints bert on bert "$job 2>~/cable"
-check "it says so" grep -q 'takes over' "$work/bert/cable"
+check "it says so" grep -q 'taking over' "$work/bert/cable"
 ip link set anna up
 await test -s "$work/anna/code"
 check "the first machine stops its job" prints 123 cat "$work/anna/code"

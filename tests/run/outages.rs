@@ -14,7 +14,7 @@ fn first_connection_is_retried_unless_anyway_is_set() {
     let site = Site::over(&servers.url);
     servers.order("redis", "kill");
     let anyway = site.run("--anyway --verbose", "echo $run");
-    assert!(!anyway.is(0, "1\n").said("runs without the store").err.contains("retrying"));
+    assert!(!anyway.is(0, "1\n").said("running without the store").err.contains("retrying"));
     let command = site.start("a", "--verbose", "echo $run");
     command.says("retrying");
     servers.order("redis", "start");
@@ -71,7 +71,7 @@ fn follower_takes_over_if_both_record_and_leader_are_lost() {
     let follower = site.follower("b", "--key k --lease 1s", "echo $run");
     leader.kill();
     site.shell("$PROGRAM evict --key k").is(0, "evicted\n");
-    follower.end().is(0, "2\n").said("takes over");
+    follower.end().is(0, "2\n").said("taking over");
 }
 
 #[test]

@@ -12,7 +12,7 @@ fn all_get_the_same(site: &Site) {
     site.open_gate();
     assert_eq!(leader.end().is(3, "begin\nend\n").err, "warning\n");
     for follower in [near, far] {
-        follower.end().is(3, "begin\nend\n").said("waits for the run on").said("\nwarning\n");
+        follower.end().is(3, "begin\nend\n").said("waiting for the run on").said("\nwarning\n");
     }
     assert_eq!(site.runs(), 1);
     site.run("", job).is(3, "begin\nend\n");
@@ -84,7 +84,7 @@ fn piped_input_runs_by_itself_unless_it_has_a_key() {
             "late\n",
         ),
     ] {
-        site.shell(line).is(0, out).said("runs by itself");
+        site.shell(line).is(0, out).said("is not deduplicated");
     }
     site.shell("echo one | $PROGRAM run --key k cat").is(0, "one\n").was_quiet();
     site.shell("echo two | $PROGRAM run --key k cat").is(0, "one\n").was_quiet();
@@ -123,7 +123,7 @@ fn large_binary_output_is_whole_here_and_shortened_elsewhere() {
     assert_eq!(whole.len(), 17_000_000);
     assert!(near.end().bytes == whole);
     assert!(far.bytes == [&whole[..HALF], &whole[whole.len() - HALF..]].concat());
-    far.said("222784 bytes of output are left out");
+    far.said("222784 bytes of output are omitted");
     assert_eq!(far.status.code(), Some(125));
 }
 
@@ -134,7 +134,7 @@ fn output_is_truncated_to_the_store_limit() {
     site.run("--ttl 1h", job).was_quiet();
     let replayed = site.run("--ttl 1h", job);
     assert!(replayed.out.starts_with("1\n2\n") && replayed.out.ends_with("\n400000\n"));
-    replayed.said("are left out");
+    replayed.said("are omitted");
     assert_eq!(site.runs(), 1);
 }
 
@@ -157,5 +157,5 @@ fn a_slow_follower_here_gets_the_run_that_it_has_waited_for() {
 fn recursive_job_is_rejected() {
     let site = Site::new();
     let inner = format!("{PROGRAM} run --key other -- {PROGRAM} run --key k -- true");
-    site.run("--key k", &inner).is(125, "").said("would wait for the job that has started it");
+    site.run("--key k", &inner).is(125, "").said("would wait for the job that started it");
 }

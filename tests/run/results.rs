@@ -50,7 +50,7 @@ fn lost_run_blocks_only_its_own_period() {
     let run = |time| site.spawn(&mut at(&site, time, "--once-a day --at-most-once", job)).end();
     assert!(!run("2026-05-07 03:00").status.success());
     run("2026-05-07 04:00").is(122, "").said("--anew");
-    run("2026-05-08 03:00").is(0, "done\n").said("takes over");
+    run("2026-05-08 03:00").is(0, "done\n").said("taking over");
 }
 
 #[test]
@@ -95,9 +95,9 @@ fn replay_is_announced_only_on_a_terminal_or_with_verbose() {
     let site = Site::new();
     site.run("--key k", "echo first").is(0, "first\n").was_quiet();
     site.run("--key k", "echo second").is(0, "first\n").was_quiet();
-    site.run("--key k -v", "echo second").is(0, "first\n").said("replays the cached result");
+    site.run("--key k -v", "echo second").is(0, "first\n").said("replaying the cached result");
     let terminal = site.in_terminal("$PROGRAM run --key k echo second").end();
-    assert!(terminal.out.contains("replays the cached result"), "{}", terminal.out);
+    assert!(terminal.out.contains("replaying the cached result"), "{}", terminal.out);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn skip_doesnt_wait_and_anew_does() {
     site.run("--key k --skip", GATED).is(0, "").was_quiet();
     let anew = site.follower("a", "--key k --anew", GATED);
     anew.says(&format!("(process {}, since 20", leader.child.id()));
-    site.run("--key k --skip --verbose", GATED).is(0, "").said("skips: the run on");
+    site.run("--key k --skip --verbose", GATED).is(0, "").said("skipping: the run on");
     assert_eq!(site.runs(), 1);
     site.open_gate();
     leader.end().is(0, "begin 1\nend 1\n");
@@ -191,7 +191,7 @@ fn job_runs_without_the_store_only_with_anyway() {
     std::thread::spawn(move || server.incoming().for_each(drop)); // it hangs up on everybody
     let refused = site.run("--wait 1s", "echo $run");
     assert!(!refused.is(121, "").said("127.0.0.1").said("--anyway").err.contains("sesame"));
-    site.run("--anyway", "echo $run; exit 5").is(5, "1\n").said("runs without the store");
+    site.run("--anyway", "echo $run; exit 5").is(5, "1\n").said("running without the store");
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn invalid_command_line_is_reported_and_runs_nothing() {
         ("--once-a day --ttl 1h", "cannot be used with"),
         ("--skip --wait 1s", "cannot be used with"),
         ("--retry-faild", "--retry-failed"),
-        ("--zone UTC", "add --once-a"),
+        ("--zone UTC", "requires --once-a"),
         ("--key", "--key has no value"),
         ("--lease 0", "--lease"),
         ("--time-limit 0", "--time-limit"),

@@ -33,7 +33,7 @@ fn an_interrupted_leader_ends_its_job_and_hands_over_at_once() {
     let ended = leader.end();
     assert_eq!(ended.status.signal(), Some(SIGTERM));
     assert!(is_gone(&ended.out));
-    follower.end().is(0, "end 2\n").said("takes over");
+    follower.end().is(0, "end 2\n").said("taking over");
 }
 
 #[test]

@@ -42,7 +42,7 @@ fn waiting_command_names_the_host_only_on_a_terminal() {
     let terminal = site.in_terminal("$PROGRAM run --key k true");
     let host = site.shell("uname -n").out;
     terminal.prints(&format!(
-        "waits for the run on {} (process {}",
+        "waiting for the run on {} (process {}",
         host.trim(),
         leader.child.id()
     ));

@@ -139,7 +139,7 @@ pub fn secret() -> Result<[u8; 16], Failed> {
         Some(&text).filter(|it| it.len() == 32 && it.bytes().all(|d| d.is_ascii_hexdigit()));
     match digits.and_then(|digits| u128::from_str_radix(digits, 16).ok()) {
         Some(secret) => Ok(secret.to_be_bytes()),
-        None => Err(Failed::Usage("ONCEFLIGHT_SECRET isn't 32 hexadecimal digits".into())),
+        None => Err(Failed::Usage("ONCEFLIGHT_SECRET must be 32 hexadecimal digits".into())),
     }
 }
 

@@ -39,7 +39,7 @@ const AFTER_HELP: &str = "\
 Environment:
   ONCEFLIGHT_STORE   The store's URL, if no flag names one
   ONCEFLIGHT_SECRET  32 hexadecimal digits that key the hashes of callers and
-                     payloads; all programs that share a store need the same
+                     payloads; must be equal in all programs that share a store
   RUST_LOG           The proxy's log level, such as debug
 
 Files:

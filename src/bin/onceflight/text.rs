@@ -11,7 +11,7 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
 pub fn plain(mut text: Vec<u8>) -> io::Result<Vec<u8>> {
     match text[..] {
         [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, ..] => {
-            return Err(io::Error::other("this text is UTF-16: save it as UTF-8"));
+            return Err(io::Error::other("the text is UTF-16; save it as UTF-8"));
         }
         [0xef, 0xbb, 0xbf, ..] => drop(text.drain(..3)),
         _ => {}

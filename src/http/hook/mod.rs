@@ -129,7 +129,7 @@ impl HttpHook {
         }
         if self.has_stray_lead {
             let detail =
-                "an earlier release has begun this request; repeat it outside of a transaction";
+                "this request was started by an earlier release; retry it outside a transaction";
             return Err(Error::new(ErrorKind::Unknown, detail));
         }
         Ok(Review::Accept(claimed, lead.with_note(self.note.clone()).into_hook()))

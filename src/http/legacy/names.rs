@@ -36,7 +36,8 @@ impl Rules {
         let principal = principal.as_deref().unwrap_or(received.principal);
         let scope = self.scope(principal, received.method, received.path);
         let is_other = scope != own.scope || key != own.key;
-        let name = is_other.then(|| RecordKey::new(scope, key).expect("the scope is short"));
+        let name = is_other
+            .then(|| RecordKey::new(scope, key).expect("the scope is within the length limit"));
         let later = self.fingerprint_of_later_releases(received, own);
         let fingerprints = self.fingerprints_of_first_release(received).into_iter().chain(later);
         Fallbacks {

@@ -20,26 +20,27 @@ struct Notice {
 
 const NOT_CHARGED: &str = "You haven’t been charged.";
 /// The text for cases in which the server hasn't checked for an earlier execution.
-const NOT_THIS_TIME: &str =
-    "You haven’t been charged this time. If you have sent this before, you may have been.";
+const NOT_THIS_TIME: &str = "You haven’t been charged this time. If you sent this form before, you may have been charged \
+     then.";
 const MAY_BE_CHARGED: &str = "You may have been charged.";
 
 const RELOAD: &str =
-    "If the browser asks whether to send the form again, agree: it counts only once.";
-const LOOK_FIRST: &str = "Please look at your orders, or ask us, before you send it again.";
+    "If your browser asks to resend the form, confirm. It will be processed only once.";
+const LOOK_FIRST: &str = "Please check your orders, or contact us, before you send it again.";
 
 impl Problem {
     fn notice(&self) -> Notice {
         let (title, payment, advice) = match self {
             Self::KeyMissing | Self::KeyInvalid(_) => (
-                "This form can’t be sent like this",
+                "We can’t accept this form",
                 NOT_CHARGED,
                 "Go back, reload the page with the form, and send it again.".into(),
             ),
             Self::KeyReused => (
                 "This form was sent before, with other details",
-                "You haven’t been charged for what you have just sent. You may have been for what you sent before.",
-                "Please look at your orders. If you want another one, open the form anew.".into(),
+                "You haven’t been charged this time. You may have been charged when you first \
+                 sent it.",
+                "Please check your orders. To place another order, open the form again.".into(),
             ),
             Self::InProgress => (
                 "We’re still working on it",
@@ -49,39 +50,40 @@ impl Problem {
             Self::OutcomeUnknown => (
                 "We don’t know yet whether this went through",
                 MAY_BE_CHARGED,
-                "Please don’t send it again. Look at your orders, or ask us: we can find out."
+                "Please don’t send it again. Check your orders, or contact us and we’ll find out."
                     .into(),
             ),
             Self::ResponseNotKept(_) | Self::RecordCorrupt => (
-                "We have done this already",
+                "This has already been processed",
                 "You won’t be charged again.",
-                "We can’t show you the answer. Please look at your orders.".into(),
+                "We can’t show you the confirmation. Please check your orders.".into(),
             ),
             Self::CarriedOut => (
                 "A request with this key was carried out",
                 "You haven’t been charged a second time.",
-                "If you don’t find it among your orders, send it again as a new one.".into(),
+                "If you don’t find it among your orders, send it again as a new order.".into(),
             ),
             Self::RequestTooLarge { most, .. } => (
-                "This is too large",
+                "This form is too large",
                 NOT_CHARGED,
                 format!(
-                    "All that you send may have {} together. Go back, and choose smaller files.",
+                    "The form and its files are limited to {} in total. Go back, and choose \
+                     smaller files.",
                     size(*most)
                 ),
             ),
             Self::RequestIncomplete | Self::LengthRequired => (
-                "Your form didn’t arrive as a whole",
+                "We received only part of your form",
                 NOT_THIS_TIME,
                 "Go back, and send it again.".into(),
             ),
             Self::NothingHappened => (
-                "This didn’t work",
+                "Something went wrong",
                 NOT_CHARGED,
                 "Wait a minute, then go back, and send it again.".into(),
             ),
             Self::Unavailable | Self::Overloaded => (
-                "We can’t take your form right now",
+                "We can’t process your form right now",
                 NOT_THIS_TIME,
                 format!("Wait a minute, then reload this page. {RELOAD}"),
             ),

@@ -73,7 +73,7 @@ fn unquote(quoted: &[u8]) -> Result<String, &'static str> {
     match bytes.as_slice() {
         [] => Ok(key),
         [b',', ..] => Err(SEVERAL),
-        _ => Err("There is something after the closing quote of the key"),
+        _ => Err("The key has extra characters after its closing quote"),
     }
 }
 

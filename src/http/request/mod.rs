@@ -101,7 +101,7 @@ fn write_note(out: &mut impl fmt::Write, host: &[u8], path: &[u8], user: &[u8]) 
     };
     let of = if user.is_empty() { "" } else { ", user " };
     let (url, user) = (cut(&[host, path].concat(), 512), cut(user, 200));
-    write!(out, "nobody knows the outcome of the request to {url}{of}{user}")
+    write!(out, "the outcome of the request to {url}{of}{user} is unknown")
 }
 
 /// Formats the note for operators.

@@ -58,7 +58,7 @@ use crate::idempotency::IdempotencyTable;
 /// # Ok::<(), onceflight::Error>(())
 /// ```
 #[derive(Default)]
-#[must_use = "a builder does nothing until it has a table"]
+#[must_use = "a builder does nothing until it is given a table"]
 pub struct Builder {
     rules: Rules,
 }
@@ -283,8 +283,8 @@ fn warn() {
     ONCE.call_once(|| {
         let _ = writeln!(
             io::stderr(),
-            "onceflight: Idempotency-Keys are disabled, so every request is executed, also when it is repeated. Use this \
-             for tests only."
+            "onceflight: Idempotency-Keys are disabled, so every request is executed, even a \
+             repeated one. Use this for tests only."
         );
     });
 }

@@ -121,7 +121,8 @@ impl Execution {
         match &self.target {
             CheckpointTarget::Record(record) => Ok(Some(record)),
             CheckpointTarget::Transaction => {
-                let detail = "there are no checkpoints within a transaction, because nothing is left of one that is lost; write to the transaction instead";
+                let detail = "checkpoints are not available in a transaction, because a lost transaction \
+                     is rolled back completely; write to the transaction instead";
                 Err(Error::new(ErrorKind::Invalid, detail))
             }
             CheckpointTarget::Nowhere => Ok(None),

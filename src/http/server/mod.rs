@@ -110,8 +110,9 @@ impl Keyed {
     /// Returns a warning for the server's log if the same key and payload have arrived with other
     /// credentials before. Both requests are then executed.
     pub fn warning(&self) -> Option<Error> {
-        let text = "an Idempotency-Key came with one payload under two credentials, so both requests are executed; if they \
-                    are from one caller, send a UUID as the key, or choose a principal that a retry doesn't change";
+        let text = "the same Idempotency-Key and payload arrived with two different credentials, so both \
+             requests are executed; if they are from one caller, send a UUID as the key, or \
+             choose a principal that stays the same across retries";
         self.has_other_credentials.then(|| Error::new(ErrorKind::Invalid, text))
     }
 

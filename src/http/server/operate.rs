@@ -61,7 +61,7 @@ impl IdempotencyTable {
             [one, other, ..] => {
                 let [one, other] = [one, other].map(|it| it.key().escape_ascii().to_string());
                 let detail = format!(
-                    "this key is there for several hosts or customers; write {one} or {other}"
+                    "this key exists for several hosts or customers; write {one} or {other}"
                 );
                 Err(Error::new(ErrorKind::Invalid, detail))
             }

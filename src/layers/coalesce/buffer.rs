@@ -122,7 +122,7 @@ impl Buffer {
     }
 
     pub fn cursor(&mut self, cursor: usize) -> &mut Cursor {
-        self.cursors[cursor].as_mut().expect("a reader has its seat")
+        self.cursors[cursor].as_mut().expect("every reader has a cursor")
     }
 
     /// Takes the wakers of all waiting readers.
@@ -143,7 +143,7 @@ impl Buffer {
         let (offset, tip) = (self.offset, self.tip());
         let cursor = self.cursor(cursor);
         if cursor.is_disconnected {
-            let why = "this reader was too far behind the others, and memory for that is short";
+            let why = "this reader fell too far behind the others, and the buffer is full";
             return Some(Err(why.into()));
         }
         let at = cursor.next - offset;

@@ -87,11 +87,11 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
         // Only reads bypass here, because identical writes would be executed twice.
         if waiter.ours.reads && registry.hints.should_bypass(&waiter.ours, registry.settings.apart)
         {
-            explain::log_reason(&head, format_args!("the last response to it couldn't be shared"));
+            explain::log_reason(&head, format_args!("the previous response couldn't be shared"));
             break;
         }
         if waiter.ours.reads && waiter.ours.requests_events() {
-            explain::log_reason(&head, format_args!("it asks for a stream of events"));
+            explain::log_reason(&head, format_args!("it requests an event stream"));
             break;
         }
         let key = waiter.ours.key(waiter.aspects, waiter.changes);
@@ -194,14 +194,17 @@ impl<'s> Waiter<'s> {
     /// Joins a fetch. Returns `None` if a new fetch must replace it.
     fn join(&self, fetch: &Arc<Fetch>, head: &Parts) -> Option<FetchReader> {
         if self.readers.iter().any(|reader| Arc::ptr_eq(reader.fetch(), fetch)) {
-            explain::log_reason(head, format_args!("it has waited too long for the one under way"));
+            explain::log_reason(
+                head,
+                format_args!("it timed out waiting for the request in flight"),
+            );
             return None;
         }
         let is_older = fetch.sent.writes_before < self.writes_before;
         if is_older && !fetch.cached().is_some_and(|it| it.has_lifetime) {
             explain::log_reason(
                 head,
-                format_args!("a write has succeeded since the one before began"),
+                format_args!("a write has succeeded since the request in flight began"),
             );
             return None;
         }
@@ -256,7 +259,7 @@ impl<'s> Waiter<'s> {
     /// Returns why a fetch gave this request no response.
     fn miss(&self, fetch: &Fetch) -> Miss {
         match fetch.sharing.get().map(|it| (it.depends, it.is_failure)) {
-            None => Miss::Failure { why: "didn't come" },
+            None => Miss::Failure { why: "never arrived" },
             Some((Err(why), true)) => Miss::Failure { why },
             Some((Err(why), false)) => {
                 let is_same_visitor = fetch.sent.compared.visitor() == self.ours.visitor();
@@ -314,7 +317,7 @@ impl<'s> Waiter<'s> {
             if let Some(names) = self.registry.latest.begin(leader, reader.fetch()) {
                 explain::log_reason(
                     &head,
-                    format_args!("it differs from one under way in {names}"),
+                    format_args!("it differs from a request in flight in {names}"),
                 );
             }
         }
@@ -393,12 +396,12 @@ fn for_sender<R, E: 'static>(reader: FetchReader, outcome: HeadOutcome) -> Respo
         HeadOutcome::Shared(head) => Ok(with_role(shared(&head, reader, None), Role::Led)),
         HeadOutcome::Own(response, role) => Ok(own(response, role)),
         HeadOutcome::Failed(failure) => Err(error(failure)),
-        HeadOutcome::Nothing => unreachable!("the sender has the response, or an error"),
+        HeadOutcome::Nothing => unreachable!("the sender always gets a response or an error"),
     }
 }
 
 fn error<E: 'static>(failure: InnerError) -> E {
-    *failure.downcast().expect("it is this service's own error")
+    *failure.downcast().expect("the error has this service's error type")
 }
 
 /// Builds a response whose body is shared with other readers.

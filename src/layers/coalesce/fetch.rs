@@ -74,13 +74,13 @@ impl Deref for Locked<'_> {
     type Target = State;
 
     fn deref(&self) -> &State {
-        self.state.as_ref().expect("it is locked")
+        self.state.as_ref().expect("the guard is held until drop")
     }
 }
 
 impl DerefMut for Locked<'_> {
     fn deref_mut(&mut self) -> &mut State {
-        self.state.as_mut().expect("it is locked")
+        self.state.as_mut().expect("the guard is held until drop")
     }
 }
 
@@ -206,7 +206,8 @@ impl State {
             return None;
         }
         self.buffer.close();
-        let stage = std::mem::replace(&mut self.stage, Stage::Over(Err("nobody waits".into())));
+        let stage =
+            std::mem::replace(&mut self.stage, Stage::Over(Err("all readers have left".into())));
         Some((stage, self.for_sender.take()))
     }
 }

@@ -63,12 +63,13 @@ impl fmt::Display for Miss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (what, why) = match *self {
             Self::Differs(aspects) => {
-                let advice = " (these count unless the response says Cache-Control: public, or its path is called public)";
+                let advice = " (these are compared unless the response has Cache-Control: public, or its \
+                     path is declared public)";
                 let advice = if aspects.intersects(Aspects::IGNORED) { advice } else { "" };
                 return write!(f, "the response may depend on {}{advice}", aspects.names());
             }
             Self::Failure { why } | Self::Unshareable { why, .. } => ("response", why),
-            Self::OutOfMemory => ("response", "found no room in memory"),
+            Self::OutOfMemory => ("response", "exceeded the memory limit"),
             Self::Page(page) => ("page", why_not(page)),
         };
         write!(f, "the {what} that it waited for {why}")
@@ -78,9 +79,9 @@ impl fmt::Display for Miss {
 fn why_not(page: Page) -> &'static str {
     match page {
         Page::Encoded => "is in an encoding that can't be searched for an idempotency key",
-        Page::Broken => "broke off",
-        Page::OutOfMemory => "found no room in memory",
+        Page::Broken => "was truncated",
+        Page::OutOfMemory => "exceeded the memory limit",
         Page::Unsearchable => "is too long or too slow to be searched for a key",
-        Page::WithKey | Page::WithoutKey => "may have an idempotency key in it",
+        Page::WithKey | Page::WithoutKey => "may contain an idempotency key",
     }
 }

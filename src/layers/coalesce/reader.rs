@@ -162,7 +162,7 @@ impl FetchReader {
         let is_senders_only = self.fetch.sharing.get().is_some_and(|it| it.depends.is_err());
         let mut outcome = Some(outcome);
         let mut state = self.fetch.lock();
-        state.stage = Stage::Over(Err("it was another's".into()));
+        state.stage = Stage::Over(Err("the response went to another reader".into()));
         let has_sender = state.buffer.has_sender();
         if self.cursor != SENDER && has_sender {
             state.for_sender = outcome.take();
@@ -198,7 +198,7 @@ impl Body for FetchReader {
             if let Some(read) = state.buffer.read(self.cursor) {
                 drop(state);
                 if let Err(why) = &read {
-                    log::warn!(target: "onceflight", "a shared response breaks off for one of its readers: {why}");
+                    log::warn!(target: "onceflight", "a shared response failed for one of its readers: {why}");
                 }
                 return Poll::Ready(Some(self.count(read)));
             }

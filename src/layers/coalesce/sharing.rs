@@ -104,18 +104,18 @@ pub(super) fn depends(
         return Err(why);
     }
     if page == Some(&PublicPage::WithKey) {
-        return Err("has an idempotency key in it");
+        return Err("contains an idempotency key");
     }
     for directive in cache_control(headers) {
         match &*directive.name {
-            "no-store" if !is_verified_public => return Err("says no-store"),
-            "no-cache" if !is_verified_public => return Err("says no-cache"),
+            "no-store" if !is_verified_public => return Err("has Cache-Control: no-store"),
+            "no-cache" if !is_verified_public => return Err("has Cache-Control: no-cache"),
             _ => {}
         }
     }
     let mut aspects = Aspects::PREFERRED;
     for name in list(headers, &VARY) {
-        aspects |= varied(identity, &name).ok_or("varies on what can't be compared")?;
+        aspects |= varied(identity, &name).ok_or("varies on a header that can't be compared")?;
     }
     if (request.is_public || identity.ignores_any()) && !is_verified_public && !is_for_all(headers)
     {
@@ -140,7 +140,9 @@ pub(super) fn private_reason(response: &response::Parts) -> Option<&'static str>
     } else if headers.contains_key(SET_COOKIE) {
         Some("sets a cookie")
     } else {
-        cache_control(headers).any(|it| it.name == "private").then_some("says private")
+        cache_control(headers)
+            .any(|it| it.name == "private")
+            .then_some("has Cache-Control: private")
     }
 }
 

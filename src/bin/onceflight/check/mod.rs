@@ -52,7 +52,7 @@ impl Check<'_> {
         let max = parallel + 6 + MAX_RETRIES;
         writeln!(
             io::stdout(),
-            "This sends REAL requests to {url}, {max} at most. The server executes them.\n"
+            "This sends up to {max} REAL requests to {url}. The server will execute them.\n"
         )?;
         self.sequential()?;
         self.concurrent()?;
@@ -71,18 +71,18 @@ impl Check<'_> {
         let CheckOptions { body, other_body, .. } = self.client.0;
         let key = key()?;
         let first = self.send(Some(&key), body)?;
-        print_row("once", &first)?;
+        print_row("first request", &first)?;
         if !first.status.is_success() {
-            let why = "the request has to succeed before its repetition can be checked";
+            let why = "the first request must succeed before a repeated request can be checked";
             return Err(Failed::Run(why.into()));
         }
         self.operations += 1;
         self.evaluation.first(&first);
         let again = self.send(Some(&key), body)?;
-        compare("the same again", &first, &again)?;
+        compare("repeated request", &first, &again)?;
         self.evaluation.repeated(&first, &again);
         let reused = self.send(Some(&key), other_body)?;
-        print_row("another body, the same key", &reused)?;
+        print_row("same key, different body", &reused)?;
         self.evaluation.reused(&first, &reused);
         Ok(())
     }
@@ -97,7 +97,7 @@ impl Check<'_> {
                 client.send(Some(&key), body)
             };
             let clients: Vec<_> = (0..*parallel).map(|_| scope.spawn(send)).collect();
-            clients.into_iter().map(|it| it.join().expect("no client panics")).collect()
+            clients.into_iter().map(|it| it.join().expect("a client thread panicked")).collect()
         });
         self.operations += 1;
         let mut tally: Vec<(String, usize)> = Vec::new();
@@ -109,7 +109,7 @@ impl Check<'_> {
             }
         }
         for (text, count) in tally {
-            print_row(&format!("{count} of {parallel} at once"), &text)?;
+            print_row(&format!("{count} of {parallel} concurrent"), &text)?;
         }
         self.evaluation.concurrent(&responses);
         Ok(())
@@ -120,21 +120,21 @@ impl Check<'_> {
     fn lost(&mut self) -> Result<(), Failed> {
         let (key, body) = (key()?, &self.client.0.body);
         self.client.send_and_disconnect(&key, body).map_err(|fault| self.failed(&fault))?;
-        print_row("a lost connection", &"no response, as intended")?;
+        print_row("dropped connection", &"no response, as intended")?;
         self.operations += 1;
         let mut retry = self.send(Some(&key), body)?;
         for _ in 1..MAX_RETRIES {
             if retry.status != StatusCode::CONFLICT {
                 break;
             }
-            print_row("its retry", &retry)?;
+            print_row("retry", &retry)?;
             let pause = retry.retry_after.unwrap_or(Duration::from_secs(1));
             thread::sleep(pause.min(MAX_PAUSE));
             retry = self.send(Some(&key), body)?;
         }
-        print_row("its retry", &retry)?;
+        print_row("retry", &retry)?;
         let again = self.send(Some(&key), body)?;
-        compare("the retry again", &retry, &again)?;
+        compare("repeated retry", &retry, &again)?;
         self.evaluation.repeated(&retry, &again);
         Ok(())
     }
@@ -143,7 +143,7 @@ impl Check<'_> {
         let count = self.operations;
         writeln!(
             io::stdout(),
-            "\nA server that executes each operation once has executed {count} now."
+            "\nIf the server executes each operation once, it has now executed {count}."
         )?;
         for (rules, against) in [
             ("created-then-ok", &self.evaluation.created_then_ok.0),
@@ -173,8 +173,8 @@ fn print_row(what: &str, response: &dyn Display) -> io::Result<()> {
 
 /// Prints a response, and how it differs from the first one.
 fn compare(what: &str, first: &CheckResponse, again: &CheckResponse) -> io::Result<()> {
-    let same = if first.status == again.status { "the same" } else { "another" };
-    let body = if first.body == again.body { "the same" } else { "another" };
+    let same = if first.status == again.status { "same" } else { "different" };
+    let body = if first.body == again.body { "same" } else { "different" };
     print_row(what, &format!("{again} ({same} status, {body} body)"))
 }
 

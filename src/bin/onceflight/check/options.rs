@@ -104,8 +104,8 @@ impl CheckOptions {
         };
         let takes_key =
             [Method::POST, Method::PATCH, Method::PUT, Method::DELETE].contains(&method);
-        require(takes_key, "--method: keys are for POST, PATCH, PUT and DELETE")?;
-        require((2..=MAX_PARALLEL).contains(&parallel), "--parallel: from 2 to 100 requests")?;
+        require(takes_key, "--method must be POST, PATCH, PUT or DELETE")?;
+        require((2..=MAX_PARALLEL).contains(&parallel), "--parallel must be between 2 and 100")?;
         require(!timeout.is_zero(), "--timeout must be longer than 0")?;
         let other_body = other_body.map_or_else(|| changed(&body), String::into_bytes);
         require(other_body != body, "--other-body must differ from the body")?;

@@ -39,24 +39,28 @@ impl Evaluation {
 
     pub fn first(&mut self, first: &CheckResponse) {
         if self.creates && first.status != StatusCode::CREATED {
-            self.created_then_ok.add(format!("the first success is {}, not 201", code(first)));
+            self.created_then_ok
+                .add(format!("the first success returned {}, not 201", code(first)));
         }
     }
 
     pub fn repeated(&mut self, first: &CheckResponse, again: &CheckResponse) {
         if !again.status.is_success() {
-            return self.neither(format!("a repeated request is answered {}", code(again)));
+            return self.neither(format!("a repeated request returned {}", code(again)));
         }
         if again.body != first.body {
-            let why = "a repeated request has another response, so it was executed again";
+            let why = "a repeated request returned a different body, so it was executed again";
             return self.neither(why.into());
         }
         if self.creates && again.status != StatusCode::OK {
-            self.created_then_ok.add(format!("a repeated success is {}, not 200", code(again)));
+            self.created_then_ok
+                .add(format!("a repeated success returned {}, not 200", code(again)));
         }
         if again.status != first.status {
             let (first, again) = (code(first), code(again));
-            self.draft.add(format!("a repeated success is {again}, not {first} as before"));
+            self.draft.add(format!(
+                "a repeated success returned {again}, but the first returned {first}"
+            ));
         }
     }
 
@@ -65,9 +69,10 @@ impl Evaluation {
         let status = code(reused);
         let executed = reused.status.is_success() && reused.body != first.body;
         if executed || reused.status.is_server_error() {
-            self.neither(format!("another body under the same key is answered {status}, not 422"));
+            self.neither(format!("a different body with the same key returned {status}, not 422"));
         } else if reused.status != StatusCode::UNPROCESSABLE_ENTITY {
-            self.draft.add(format!("another body under the same key is {status}, not 422"));
+            self.draft
+                .add(format!("a different body with the same key returned {status}, not 422"));
         }
     }
 
@@ -78,23 +83,27 @@ impl Evaluation {
                 Ok(response) if response.status.is_success() => successes.push(response),
                 Ok(response) if response.status == StatusCode::CONFLICT => {}
                 Ok(response) => {
-                    self.neither(format!("a concurrent request is {}, not 409", code(response)));
+                    self.neither(format!(
+                        "a concurrent request returned {}, not 409",
+                        code(response)
+                    ));
                 }
                 Err(fault) => {
-                    self.neither(format!("a concurrent request has no response: {fault}"));
+                    self.neither(format!("a concurrent request got no response: {fault}"));
                 }
             }
         }
         let Some(first) = successes.first() else {
-            return self.neither("no concurrent request succeeds".into());
+            return self.neither("no concurrent request succeeded".into());
         };
         if successes.iter().any(|response| response.body != first.body) {
-            let why = "concurrent requests have different responses, so more than one was executed";
+            let why =
+                "concurrent requests returned different bodies, so more than one was executed";
             return self.neither(why.into());
         }
         let created = successes.iter().filter(|it| it.status == StatusCode::CREATED).count();
         if self.creates && created > 1 {
-            let why = format!("{created} concurrent requests are 201, not one");
+            let why = format!("{created} concurrent requests returned 201, not one");
             self.created_then_ok.add(why);
         }
     }
@@ -103,7 +112,7 @@ impl Evaluation {
         if response.status == StatusCode::BAD_REQUEST {
             return;
         }
-        let why = format!("a request without a key is {}, not 400", code(response));
+        let why = format!("a request without a key returned {}, not 400", code(response));
         if response.status.is_success() {
             self.created_then_ok.add(why);
         } else {

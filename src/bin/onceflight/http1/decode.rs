@@ -53,7 +53,7 @@ impl Decoder {
     fn decode(&mut self, read: &mut Bytes) -> Result<Option<Frame<Bytes>>, &'static str> {
         loop {
             match self {
-                Self::Broken => return Err("the body is broken"),
+                Self::Broken => return Err("the body has already failed"),
                 Self::Ended => return Ok(None),
                 _ if read.is_empty() => return Ok(None),
                 Self::UntilClose => return Ok(Some(Frame::data(mem::take(read)))),

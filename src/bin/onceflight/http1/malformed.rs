@@ -28,7 +28,7 @@ pub fn loses_cookie(head: &[u8]) -> Result<bool, String> {
             continue;
         }
         if is_needed {
-            return Err(format!("a header can't be read: {}", line.escape_ascii()));
+            return Err(format!("invalid header: {}", line.escape_ascii()));
         }
         loses_cookie |= is_cookie;
     }

@@ -164,7 +164,7 @@ fn target(mut written: Bytes) -> Result<Uri, ParseError> {
         .map_err(|_| invalid("invalid URL: write < as %3C, and > as %3E"))
 }
 
-const BAD_LENGTH: &str = "the Content-Length isn't one number";
+const BAD_LENGTH: &str = "the Content-Length is not a single number";
 
 /// The framing and connection headers of a head.
 #[derive(Default)]
@@ -237,8 +237,10 @@ impl Declared {
         match self.codings {
             0 if self.is_length_wrong => Err(invalid(BAD_LENGTH)),
             0 => Ok(self.length.map(Framing::Length)),
-            _ if version == Version::HTTP_10 => Err(invalid("HTTP/1.0 has no Transfer-Encoding")),
-            _ if self.has_other_coding => Err(invalid("the Transfer-Encoding isn't chunked")),
+            _ if version == Version::HTTP_10 => {
+                Err(invalid("HTTP/1.0 does not support Transfer-Encoding"))
+            }
+            _ if self.has_other_coding => Err(invalid("the Transfer-Encoding is not chunked")),
             _ => Ok(Some(Framing::Chunks)),
         }
     }
@@ -283,7 +285,7 @@ impl From<httparse::Error> for ParseError {
 impl fmt::Display for ParseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TooLong => f.write_str("the head is too long"),
+            Self::TooLong => f.write_str("the header section is too long"),
             Self::Invalid(why) => f.write_str(why),
         }
     }

@@ -100,7 +100,7 @@ impl<S: AsyncRead + Unpin> Reader<S> {
                 self.read.advance(self.read.len() - rest.len());
                 (self.searched, self.empty) = (0, self.empty + 1);
                 if self.empty > MAX_EMPTY_LINES {
-                    let why = ParseError::Invalid("there are only empty lines".into());
+                    let why = ParseError::Invalid("too many empty lines before the message".into());
                     return Poll::Ready(Err(HeadError::ParseError(why)));
                 }
             }

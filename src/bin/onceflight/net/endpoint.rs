@@ -61,7 +61,7 @@ impl Endpoint {
         let rest = url.split_once("://unix:").filter(|(_, rest)| rest.starts_with(['/', '.']));
         match rest.or_else(|| Some(("http", url.strip_prefix("unix:")?))) {
             Some(("http", socket)) => Self::at_socket(socket),
-            Some(_) => Err("a Unix socket speaks plain HTTP: write unix:/PATH".into()),
+            Some(_) => Err("TLS is not supported on a Unix socket; write unix:/PATH".into()),
             None => Self::in_network(url, ours),
         }
     }

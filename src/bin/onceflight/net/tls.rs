@@ -76,7 +76,7 @@ fn certified(flags: &str, certificate: &str, key: &str) -> Result<CertifiedKey, 
         .and_then(|text| CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>())
         .map_err(wrong_chain)?;
     if chain.is_empty() {
-        return Err(format!("{flags}-cert: {certificate} has no certificate"));
+        return Err(format!("{flags}-cert: {certificate} contains no certificate"));
     }
     let text = read(key).map_err(wrong_key)?;
     if text.windows(9).any(|word| word == b"ENCRYPTED") {
@@ -113,7 +113,8 @@ pub fn connectors(ours: Option<Arc<Certificate>>) -> Result<[TlsConnector; 2], S
     if roots.add_parsable_certificates(found.certs).0 == 0 {
         let why = found.errors.first().map_or(String::new(), |error| format!(": {error}"));
         return Err(format!(
-            "there is no certificate authority to trust{why}; name a file with them in SSL_CERT_FILE"
+            "no trusted CA certificates were found{why}; set SSL_CERT_FILE to a file that \
+             contains them"
         ));
     }
     let config = ClientConfig::builder_with_provider(provider())
@@ -135,7 +136,8 @@ pub fn with_advice(error: io::Error) -> io::Error {
     if !error.to_string().contains("CaUsedAsEndEntity") {
         return error;
     }
-    let advice = "make a self-signed one with -addext basicConstraints=CA:FALSE, and name it in SSL_CERT_FILE";
+    let advice = "create a self-signed certificate with -addext basicConstraints=CA:FALSE, and set \
+         SSL_CERT_FILE to its path";
     io::Error::new(
         error.kind(),
         format!(

@@ -106,7 +106,7 @@ fn list_unknown(selection: &Selection, out: &mut impl Write) -> Result<ExitCode,
     let max = selection.max.unwrap_or(DEFAULT_MAX);
     let mut found = selection.table(b"")?.undecided(max.saturating_add(1))?;
     if found.is_empty() {
-        eprintln!("nothing waits for a decision");
+        eprintln!("no key has an unknown outcome");
     }
     shorten(&mut found, max);
     for Undecided { key, attempt, since, last_failure, note, .. } in &found {
@@ -128,7 +128,7 @@ fn list_unknown(selection: &Selection, out: &mut impl Write) -> Result<ExitCode,
 fn shorten<T>(list: &mut Vec<T>, max: usize) {
     if list.len() > max {
         list.truncate(max);
-        eprintln!("there are more than these {max}: see --max");
+        eprintln!("only the first {max} are shown; raise --max to see more");
     }
 }
 
@@ -163,7 +163,7 @@ pub fn evict(args: EvictArgs) -> Result<ExitCode, Failed> {
     // A corrupt record cannot be read, but must be evictable. An unavailable store fails below.
     let is_there = |key: &RecordKey| Ok(!matches!(selection.read(key), Ok(None)));
     let Some(keys) = selection.records(is_there)? else {
-        return Err(Failed::Usage("--key is missing, or --all for a whole scope".into()));
+        return Err(Failed::Usage("--key is required, or --all to evict a whole scope".into()));
     };
     let mut is_dropped = false;
     for key in &keys {
@@ -198,7 +198,7 @@ pub fn purge(args: PurgeArgs) -> Result<ExitCode, Failed> {
 
 fn none(selection: &Selection) -> ExitCode {
     if selection.is_of_jobs {
-        eprintln!("there is no such record of a job; other keys need --url, --path or --scope");
+        eprintln!("there is no such record of a job; for other keys, add --url, --path or --scope");
     } else {
         eprintln!("there is no such record");
     }

@@ -43,7 +43,7 @@ impl Selection {
         let (unknown, all) = (purpose == Use::ListUnknown, purpose == Use::EvictScope);
         let is_named = target.is_some() || scope.is_some();
         let is_scope_alone = scope.is_some() && target.is_none() && key.is_none();
-        require(!all || is_scope_alone, "--all drops a whole scope; give it --scope alone")?;
+        require(!all || is_scope_alone, "--all evicts a whole scope; use it with --scope only")?;
         let store = args.store.resolve()?;
         // Without a scope or a request, the key is a job's, and the store may be the default one.
         let is_of_jobs = !is_named && (key.is_some() || store.is_none() || purpose == Use::Inspect)
@@ -164,11 +164,13 @@ impl Selection {
 }
 
 fn no_store() -> Failed {
-    Failed::Usage("--store URL is missing".into())
+    Failed::Usage("--store URL is required".into())
 }
 
 fn no_selector() -> Failed {
-    Failed::Usage("whose key? --url, --path or --scope is missing, or the --key of a job".into())
+    Failed::Usage(
+        "no records are selected; add --url, --path or --scope, or the --key of a job".into(),
+    )
 }
 
 /// Returns the deadline for one store request.

@@ -76,10 +76,15 @@ impl Demo {
         let orders = || (0..64).map(order).collect();
         let rounds: [(&str, Vec<DemoRequest>, usize); 5] = [
             ("64 clients GET the same URL", report(), 1),
-            ("once more: those responses were shared, and not kept", report(), 1),
+            (
+                "the same GETs again, which reach the backend because shared responses are not \
+                 cached",
+                report(),
+                1,
+            ),
             ("60 clients GET three URLs", pages, 3),
             ("64 clients POST two orders, each with its Idempotency-Key", orders(), 2),
-            ("they all try again, and get the responses that were kept", orders(), 0),
+            ("all of them retry, and get the stored responses", orders(), 0),
         ];
         let mut as_promised = true;
         for (number, (title, requests, different)) in rounds.into_iter().enumerate() {
@@ -197,7 +202,7 @@ impl std::fmt::Display for Counts {
 /// Prints commands to try while the demonstration keeps serving.
 pub fn invite(proxy: SocketAddr) -> io::Result<()> {
     let mut out = io::stdout();
-    writeln!(out, "\nTry it (Ctrl-C ends it):")?;
+    writeln!(out, "\nTry it (press Ctrl-C to exit):")?;
     writeln!(out, "  for i in 1 2 3 4 5; do curl -si http://{proxy}/x & done | grep onceflight")?;
     writeln!(
         out,

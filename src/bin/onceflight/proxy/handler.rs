@@ -106,7 +106,7 @@ impl Handler for Core {
         let has_key = !method.is_safe() && key_of(request.headers()).is_some();
         let accept = request.headers().get(ACCEPT).cloned();
         let checked = if target::is_too_long(&request) {
-            Err((StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the head is longer than 64 KiB"))
+            Err((StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the header section exceeds 64 KiB"))
         } else {
             target::normalize(&mut request, &client, &self.proxy.backend.endpoint.authority)
                 .map_err(|why| (StatusCode::BAD_REQUEST, why))
@@ -115,7 +115,7 @@ impl Handler for Core {
         let mut waiting = match checked {
             Ok(()) => self.start(&client, request, has_key),
             Err((status, why)) => {
-                let why = format!("not a request: {why}");
+                let why = format!("invalid request: {why}");
                 let refusal = if has_key {
                     OwnProblem::RequestInvalid.response(status, &why)
                 } else {

@@ -101,7 +101,7 @@ pub struct ProxyOptions {
     pub check: bool,
     #[command(flatten)]
     store_args: StoreArgs,
-    /// Only count what would be deduplicated
+    /// Only count the requests that would be deduplicated
     ///
     /// Forwards every request, and reports the possible savings on the admin page and in /metrics.
     /// A POST with a body and no key is not counted. /settings, and the log at exit, suggest flags
@@ -235,12 +235,12 @@ pub struct ProxyOptions {
     pub login_pages: Option<Vec<String>>,
     /// Also use the legacy record names during a rolling upgrade
     ///
-    /// Set this only while the store is shared with proxies so old that they lack this flag.
+    /// Set this only while the store is shared with older proxies that lack this flag.
     #[arg(long, help_heading = KEYS)]
     pub old_names: bool,
     /// Always set the legacy client-ID cookie during a rolling upgrade
     ///
-    /// Set this only while the store is shared with proxies so old that they lack this flag. Those
+    /// Set this only while the store is shared with older proxies that lack this flag. Those
     /// proxies find a client's keys by that cookie.
     #[arg(long, help_heading = KEYS)]
     pub badges: bool,
@@ -442,7 +442,8 @@ impl ProxyOptions {
         let conflicts = self.at_most_once && self.take_over;
         require(!conflicts, "--at-most-once cannot be used with --take-over")?;
         if let [only] = &self.aliases[..] {
-            let others = format!("--alias {only}: name the other hosts of the service, too");
+            let others =
+                format!("--alias {only}: add an --alias for each other host name of the service");
             require(only == "*", &others)?;
         }
         let methods = self.identity_args.coalesce.as_ref();
@@ -501,22 +502,24 @@ impl ProxyOptions {
     pub fn log(&self) {
         for (note, flags) in self.settings.recipes.iter().filter_map(|it| it[2..].split_once('\n'))
         {
-            log::info!("the recipe has --{}. {note}", flags.trim_end().replace('\n', " --"));
+            log::info!("the recipe sets --{}. {note}", flags.trim_end().replace('\n', " --"));
         }
         for flag in ["ignore-cookie", "ignore-header", "ignore-parameter"] {
             let names = self.settings.values(flag);
             if !names.is_empty() {
                 log::warn!(
-                    "--{flag} {}: that may identify the user. Visitors who differ in it share a page \
-                     only if the backend says Cache-Control: public, or --public names the page",
+                    "--{flag} {}: this may identify the user. Requests that differ in it share a \
+                     page only if the response has Cache-Control: public, or the path matches \
+                     --public",
                     names.join(", ")
                 );
             }
         }
         if !self.identity_args.public.is_empty() {
             log::warn!(
-                "--public: visitors share these pages whatever their PHPSESSID is. If one shows \
-                 who is logged in, give it Cache-Control: private, or say --count-cookie PHPSESSID"
+                "--public: these pages are shared regardless of PHPSESSID. If one shows the \
+                 logged-in user, send it with Cache-Control: private, or add --count-cookie \
+                 PHPSESSID"
             );
         }
     }

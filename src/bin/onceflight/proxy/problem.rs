@@ -13,14 +13,15 @@ use onceflight::store::MemoryStore;
 use crate::server::Reply;
 
 /// The remedy for a key whose outcome is unknown.
-pub const REMEDY: &str = "`onceflight evict` frees a key in a --store. With --take-over, the proxy executes such requests again";
+pub const REMEDY: &str = "`onceflight evict` releases a key in a --store. With --take-over, the proxy executes such \
+     requests again";
 
 /// Describes the limit that rejected a request. A rejection by a table always has an error, so one
 /// without an error comes from the memory budget.
 pub fn limit(error: Option<&Error>) -> String {
     match error {
         Some(error) => error.to_string().replace("max_in_flight", "--max-in-flight"),
-        None => "requests and responses that are in progress take all of --max-body-memory".into(),
+        None => "the bodies in flight have reached --max-body-memory".into(),
     }
 }
 
@@ -122,8 +123,9 @@ pub fn for_operator(response: &mut Response<Reply>, store: &dyn Any) {
     }
     let (title, detail) = match problem {
         Problem::Overloaded if store.downcast_ref().is_some_and(MemoryStore::is_full) => (
-            "No more keys can be kept",
-            "Nothing was executed. The responses that are kept take all of --max-kept. Send it again later, with the same key."
+            "The key store is full",
+            "Nothing was executed. The stored responses have reached --max-kept. Send the request \
+             again later, with the same key."
                 .into(),
         ),
         Problem::Overloaded => (
@@ -136,17 +138,20 @@ pub fn for_operator(response: &mut Response<Reply>, store: &dyn Any) {
         Problem::ResponseNotKept(status) => (
             "The request was executed, but its response wasn't kept",
             format!(
-                "The request was executed, with the status {}. Its response was truncated, was a stream of events, was too large, or an operator has \
-                 settled the request or dropped the response. Look up the result, and don't send the request again. For the proxy's \
-                 operator: --max-body, --max-body-memory and --max-kept limit what is kept, and the log says if one of them was reached.",
+                "The request was executed, with the status {}. Its response was truncated, was an \
+                 event stream or was too large, or an operator has settled the request or deleted \
+                 the response. Look up the result, and don't send the request again. For the \
+                 proxy's operator: --max-body, --max-body-memory and --max-kept limit the stored \
+                 responses, and the log shows whether a limit was reached.",
                 status.as_u16()
             ),
         ),
         Problem::OutcomeUnknown => (
             "It is unknown whether the request was executed",
             format!(
-                "An earlier request with this key may have been executed, so the proxy doesn't execute it again. Check its \
-                 effect. Only if it had none, send the request with a new key. For the proxy's operator: {REMEDY}."
+                "An earlier request with this key may have been executed, so the proxy won't \
+                 execute it again. Check whether it took effect. Only if it didn't, send the \
+                 request with a new key. For the proxy's operator: {REMEDY}."
             ),
         ),
         _ => return,

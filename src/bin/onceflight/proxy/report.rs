@@ -56,15 +56,17 @@ pub fn request(
     }
     if let Some(key) = response.extensions().get::<RecordKey>() {
         let remedy = if (&**proxy.table().store() as &dyn Any).is::<MemoryStore>() {
-            "Its key is free after a restart of the proxy. With a --store, `onceflight evict` frees it".into()
+            "Restarting the proxy releases the key. With a --store, `onceflight evict` releases it"
+                .into()
         } else {
             format!(
-                "If it wasn't, free the key: onceflight evict --store URL {}",
+                "If it wasn't, release the key: onceflight evict --store URL {}",
                 names::options(key)
             )
         };
         log::warn!(
-            "{method} {} was answered 409: it is unknown whether an earlier request with its key was executed. {remedy}",
+            "{method} {} was rejected with 409: it is unknown whether an earlier request with its \
+             key was executed. {remedy}",
             uri.path()
         );
     }

@@ -41,7 +41,7 @@ const MAX_IDLE: usize = 512;
 /// Implements `--check`, which performs every step of a start except listening.
 pub fn check(options: &ProxyOptions) -> Result<(), Failed> {
     let Some(url) = &options.backend else {
-        return Err(Failed::Usage("--check: there is no --backend".into()));
+        return Err(Failed::Usage("--check requires --backend".into()));
     };
     let [_, for_backend] = certificates(options)?;
     backend(options, url, for_backend, 1)?;
@@ -187,20 +187,18 @@ fn table(options: &ProxyOptions) -> Result<IdempotencyTable, Failed> {
     let table = if let Some(url) = url {
         table.open_late(url)?
     } else {
-        log::info!("without --store, keys are remembered in memory, until this process ends");
+        log::info!("without --store, keys are kept in memory until this process exits");
         table.over(Arc::new(MemoryStore::bounded(options.max_kept)))?
     };
     if options.ttl() < Duration::from_secs(60) {
         let ttl = options.ttl();
-        log::warn!("a key is kept for {ttl:?} only (--ttl). A later retry is executed again");
+        log::warn!("keys expire after only {ttl:?} (--ttl); a later retry is executed again");
     }
     if options.take_over {
-        log::info!(
-            "a request whose execution got no response is executed again when it is retried"
-        );
+        log::info!("if an execution gets no response, its retry is executed again");
     } else {
         log::info!(
-            "a request whose execution got no response is not executed again; its retries get 409. {}",
+            "if an execution gets no response, it is not repeated, and its retries get 409. {}",
             problem::REMEDY
         );
     }

@@ -32,14 +32,14 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub fn reload(arguments: &[OsString], running: &ProxyOptions, proxy: &Proxy) {
     match read_again(arguments, proxy) {
         Ok(options) => {
-            log::info!("reloaded: the certificate, and which requests are the same");
+            log::info!("reloaded the certificates and the coalescing rules");
             let flags = running.needs_restart_for(&options);
             if !flags.is_empty() {
-                log::warn!("these have changed, and need a restart: {}", flags.join(", "));
+                log::warn!("these changed flags need a restart: {}", flags.join(", "));
             }
         }
-        Err(Failed::Usage(why)) => log::error!("nothing is reloaded: {why}"),
-        Err(Failed::Run(why)) => log::error!("nothing is reloaded: {why}"),
+        Err(Failed::Usage(why)) => log::error!("reload failed: {why}"),
+        Err(Failed::Run(why)) => log::error!("reload failed: {why}"),
     }
 }
 
@@ -76,14 +76,14 @@ pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
     log::info!("stopping: finishing the requests in flight");
     let busy = clients.drain(left());
     if busy > 0 {
-        return log::warn!("stopped, with {busy} requests still busy");
+        return log::warn!("stopped with {busy} requests still in flight");
     }
     // The table retries a failed write by itself, and counts the lead as in flight until then.
     let unsaved = || proxy.table().stats().in_flight;
     // Executions continue after their clients disconnect.
     while proxy.keys.finished().now_or_never().is_none() {
         if left().is_zero() {
-            return log::warn!("stopped, with {} requests still busy", unsaved());
+            return log::warn!("stopped with {} requests still in flight", unsaved());
         }
         thread::sleep(PAUSE);
     }
@@ -96,7 +96,7 @@ pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
     match unsaved() {
         0 => log::info!("stopped"),
         lost => {
-            log::warn!("stopped, and the store lacks {lost} responses that clients have received");
+            log::warn!("stopped before {lost} responses that clients had received were stored");
         }
     }
 }

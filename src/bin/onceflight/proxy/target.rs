@@ -25,12 +25,16 @@ pub fn normalize(
     client: &Client,
     usual: &HeaderValue,
 ) -> Result<(), &'static str> {
-    const TARGET: &str = "the target isn't a path or an http URL";
+    const TARGET: &str = "the request target is neither a path nor an http URL";
     let mut hosts = request.headers().get_all(HOST).iter();
     let has_host = match (hosts.next(), hosts.next()) {
-        (Some(_), Some(_)) => return Err("there is more than one Host"),
-        (Some(host), None) if !is_valid_host(host.as_bytes()) => return Err("the Host is invalid"),
-        (None, _) if request.version() == Version::HTTP_11 => return Err("there is no Host"),
+        (Some(_), Some(_)) => return Err("there is more than one Host header"),
+        (Some(host), None) if !is_valid_host(host.as_bytes()) => {
+            return Err("the Host header is invalid");
+        }
+        (None, _) if request.version() == Version::HTTP_11 => {
+            return Err("the Host header is missing");
+        }
         (host, _) => host.is_some(),
     };
     if let Some(authority) = request.uri().authority() {

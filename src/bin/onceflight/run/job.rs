@@ -197,5 +197,5 @@ fn not_started(options: &Options, error: &io::Error) -> Exit {
         (false, true) => "there is no such file".into(),
         (false, false) => "it isn't in PATH".into(),
     };
-    Exit::new(exit::NOT_FOUND, format!("{name} isn't found: {hint}"))
+    Exit::new(exit::NOT_FOUND, format!("{name} was not found: {hint}"))
 }

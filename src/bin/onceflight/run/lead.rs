@@ -61,7 +61,7 @@ pub fn lead(
         env::var(WITHIN).map_or_else(|_| run.id.clone(), |runs| format!("{runs} {}", run.id));
     job.command.env(WITHIN, within);
     if options.verbose {
-        notify(format_args!("leads on {run}"));
+        notify(format_args!("running the job on {run}"));
     }
     let spool = SpoolWriter::create(&run).unwrap_or_default();
     let lead = Lead { slot, lease: Lease::new(slot, granted.held, options), options };
@@ -89,7 +89,7 @@ pub fn lead(
         }
         End::Interrupted(_) => lead.release(options.at_most_once),
         End::Overtaken => {
-            notify("the command was stopped: another one has taken over");
+            notify("the job was stopped, because another command has taken over");
         }
     }
     drop(spool);
@@ -121,7 +121,7 @@ impl Lead<'_> {
             match self.retry(STORE_TIMEOUT, |until| store.checkpoint(key, held, &name, until)) {
                 Ok(Settled::Done) => {}
                 Ok(Settled::Stale) => {
-                    return Err(not_run(exit::OVERTAKEN, &"another one has taken over"));
+                    return Err(not_run(exit::OVERTAKEN, &"another command has taken over"));
                 }
                 Err(error) => return Err(not_run(exit::STORE_UNAVAILABLE, &error)),
             }
@@ -158,10 +158,13 @@ impl Lead<'_> {
         match &completed {
             Ok(Settled::Done) => self.purge_expired(outcome.output.end()),
             Ok(Settled::Stale) => {
-                notify("the command has ended, but another one has taken over; it may run twice");
+                notify(
+                    "the job has ended, but another command has taken over, so it may run twice",
+                );
             }
             Err(error) => notify(format_args!(
-                "the command has ended, but its result isn't stored, so it may run again: {error}"
+                "the job has ended, but its result could not be stored, so it may run again: \
+                 {error}"
             )),
         }
         !matches!(completed, Ok(Settled::Stale))

@@ -83,11 +83,13 @@ fn once(options: &Options) -> Result<u8, Exit> {
     if options.key.is_none() && has_input()? {
         if options.period.is_some() || options.at_most_once {
             return Err(Exit::own(
-                "nothing was run: with piped input, --once-a and --at-most-once can't tell which commands are the same; add --key, or </dev/null if the command needs no input",
+                "nothing was run: --once-a and --at-most-once cannot compare commands with piped \
+                 input; add --key, or </dev/null if the command needs no input",
             ));
         }
         notify(
-            "its input is piped, so this command runs by itself; add --key to run it once, or </dev/null if it needs no input",
+            "stdin is piped, so this command is not deduplicated; add --key to run it once, or \
+             </dev/null if it needs no input",
         );
         return alone();
     }
@@ -109,7 +111,7 @@ fn once(options: &Options) -> Result<u8, Exit> {
         let why = format!("nothing was run (--anyway would run it): {unavailable}");
         return Err(Exit::new(exit::STORE_UNAVAILABLE, why));
     }
-    notify(format_args!("runs without the store: {unavailable}"));
+    notify(format_args!("running without the store: {unavailable}"));
     alone()
 }
 

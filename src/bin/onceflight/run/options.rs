@@ -67,7 +67,7 @@ pub struct Options {
     store_args: StoreArgs,
     /// Name the job; its result is cached for 22 hours
     ///
-    /// Commands with the same key are equal, whatever they run. The 22 hours count from the job's
+    /// Commands with the same key are equal, even if they run different jobs. The 22 hours count from the job's
     /// start; --once-a or --ttl replaces them. Without a key, no result is cached by default, and
     /// a command with piped input always runs, or is rejected with --once-a or --at-most-once.
     #[arg(long, value_parser = key)]
@@ -93,8 +93,9 @@ pub struct Options {
     pub retry_failed: bool,
     /// Pass stdin, stdout and stderr through; store no output
     ///
-    /// Pagers and dialogs work, and stdout and stderr keep their order. The store records only who
-    /// ran the job, when, and its exit code. A command that does not run the job prints no output.
+    /// Pagers and dialogs work, and stdout and stderr keep their order. The store records only
+    /// where and when the job ran, and its exit code. A command that does not run the job prints no
+    /// output.
     #[arg(long)]
     pub no_capture: bool,
     /// Exit with 0 if the job is already running
@@ -121,7 +122,7 @@ pub struct Options {
     /// without it.
     #[arg(long)]
     pub anyway: bool,
-    /// How long after a machine is lost another one takes over; at least 1s
+    /// How long other machines wait before they take over from a lost one; at least 1s
     #[arg(long, value_name = "TIME", value_parser = time, default_value = "30s")]
     pub lease: Duration,
     /// Report where the job runs, and whether it is a replay
@@ -158,7 +159,7 @@ impl Options {
         require(self.lease >= Duration::from_secs(1), why)?;
         let why = "--time-limit 0 would stop the command at once; leave the flag out";
         require(self.time_limit != Some(Duration::ZERO), why)?;
-        let why = "--zone says when the periods of --once-a begin; add --once-a";
+        let why = "--zone requires --once-a, whose periods it aligns";
         require(self.once_a.is_some() || self.zone.is_none(), why)?;
         self.invoked_at = now();
         let zone = self.zone.take().unwrap_or_else(TimeZone::utc);
@@ -169,7 +170,8 @@ impl Options {
         // run the job.
         require(
             self.store.is_some() || std::env::var_os("ONCEFLIGHT_STORE").is_none(),
-            "ONCEFLIGHT_STORE is empty: give it a store's URL, or unset it for this machine alone",
+            "ONCEFLIGHT_STORE is empty; set it to a store's URL, or unset it to use this \
+             machine's default store",
         )?;
         self.secret = command::secret()?;
         Ok(self)

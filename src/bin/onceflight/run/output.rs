@@ -187,7 +187,8 @@ impl Printer {
             let missing = chunk.at - self.shown;
             self.has_gap = true;
             notify(format_args!(
-                "{missing} bytes of output are left out here, because the store keeps only the beginning and end"
+                "{missing} bytes of output are omitted here, because the store keeps only the \
+                 beginning and end"
             ));
         }
         let to = if chunk.stream == Stream::Out { &self.out } else { &self.err };
@@ -218,7 +219,7 @@ impl Printer {
     pub fn reset_output(&mut self) {
         (self.stdout_len, self.has_gap) = (0, false);
         if std::mem::take(&mut self.shown) > 0 {
-            notify("that run has no result; the output restarts");
+            notify("that run ended without a result; the output restarts");
         }
     }
 }

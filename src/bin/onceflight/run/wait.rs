@@ -280,7 +280,7 @@ impl Waiter<'_> {
         }
         if grant.taken_over || has_waited {
             let last = last.or(self.run.take());
-            notify(format_args!("takes over: {} has no result", describe_run(last.as_ref())));
+            notify(format_args!("taking over: {} has no result", describe_run(last.as_ref())));
         }
         Ok(Step::Lead(Granted { held, is_takeover: grant.taken_over }))
     }
@@ -313,10 +313,10 @@ impl Waiter<'_> {
         }
         if is_replay && code == 0 && is_interactive(self.options) {
             notify(format_args!(
-                "replays the cached result of the run on {run}; --anew runs it again"
+                "replaying the cached result of the run on {run}; --anew runs it again"
             ));
         } else if self.options.verbose {
-            notify(format_args!("shows the result of the run on {run}"));
+            notify(format_args!("showing the result of the run on {run}"));
         }
         if !self.options.no_capture {
             self.printer.show_all(&output)?;
@@ -370,7 +370,7 @@ impl Waiter<'_> {
         if options.skip {
             if options.verbose {
                 let run = self.last_run().ok().flatten();
-                notify(format_args!("skips: {} is in progress", describe_run(run.as_ref())));
+                notify(format_args!("skipping: {} is in progress", describe_run(run.as_ref())));
             }
             return end(0);
         }
@@ -408,7 +408,7 @@ impl Waiter<'_> {
     fn attach(&mut self, run: Run, following: u64) -> Result<(), NoLead> {
         if lead::is_within(&run) {
             let why =
-                "this command would wait for the job that has started it; give it another --key";
+                "this command would wait for the job that started it; give it a different --key";
             return fail(exit::OWN_ERROR, why);
         }
         self.printer.reset_output();
@@ -416,7 +416,7 @@ impl Waiter<'_> {
         self.spool =
             SpoolReader::open(&run).filter(|_| run.epoch >= following && self.accepts(&run));
         if self.options.verbose {
-            notify(format_args!("waits for the run on {run}"));
+            notify(format_args!("waiting for the run on {run}"));
         }
         self.run = Some(run);
         Ok(())

@@ -40,7 +40,7 @@ impl WaitTimer {
         let remaining = Some(self.remaining()).filter(|it| !it.is_zero())?;
         match (self.notice_at.map(|at| at.saturating_duration_since(Instant::now())), run) {
             (Some(Duration::ZERO), Some(run)) => {
-                notify(format_args!("waits for the run on {run}"));
+                notify(format_args!("waiting for the run on {run}"));
                 self.notice_at = None;
             }
             (Some(Duration::ZERO) | None, _) => {}

@@ -94,8 +94,8 @@ async fn handshake(
     if let Ok(Ok(1)) = timeout(limit, stream.peek(&mut first)).await
         && first[0].is_ascii_uppercase()
     {
-        log::warn!("{} speaks plain HTTP to this port, which speaks HTTPS", client.address);
-        let why = "this port speaks HTTPS: use https://".into();
+        log::warn!("{} sent plain HTTP to this HTTPS port", client.address);
+        let why = "this port requires HTTPS; use https://".into();
         Http1Connection::new(stream.into(), slot, limit).reject(StatusCode::BAD_REQUEST, why).await;
         return None;
     }

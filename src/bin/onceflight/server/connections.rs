@@ -166,9 +166,9 @@ impl State {
         if !self.has_warned {
             self.has_warned = true;
             log::warn!(
-                "{max} clients are connected, which uses all file descriptors except those that the \
-                 backend and the store need: idle clients are disconnected. Raise the limit: ulimit -n, or LimitNOFILE \
-                 of systemd"
+                "{max} clients are connected, which leaves only the file descriptors reserved for \
+                 the backend and the store, so idle clients are being disconnected. Raise the \
+                 limit with ulimit -n, or LimitNOFILE in systemd"
             );
         }
         let those = |busy: bool, asked: bool| {

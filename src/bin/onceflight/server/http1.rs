@@ -290,26 +290,26 @@ fn rejection(why: &HeadError, reader: &Reader, client: &Client) -> End {
     let (read, is_first) = (reader.unread(), !client.has_requested());
     match why {
         HeadError::Closed(_) if read.is_empty() => End::Close,
-        HeadError::Closed(_) => reject("the request ended too early"),
+        HeadError::Closed(_) => reject("the request was truncated"),
         HeadError::ParseError(ParseError::TooLong) => End::Reject(
             StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-            "the head is too long: it may have 64 KiB and 100 headers".into(),
+            "the header section is too long; the limits are 64 KiB and 100 headers".into(),
         ),
         HeadError::ParseError(_) if read.starts_with(b"PRI * HTTP/2") => {
             let switches = is_first && !client.is_secure;
-            if switches { End::Http2 } else { reject("this connection speaks HTTP/1.1") }
+            if switches { End::Http2 } else { reject("this connection uses HTTP/1.1") }
         }
         HeadError::ParseError(why) => {
             // A TLS handshake record starts with this byte.
             if is_first && read.starts_with(&[0x16]) {
                 log::warn!(
-                    "{} speaks HTTPS to this port, which speaks plain HTTP: use http://, or give --tls-cert",
+                    "{} sent HTTPS to this plain HTTP port; use http://, or set --tls-cert",
                     client.address
                 );
             } else {
-                log::debug!("{}: not a request: {why}", client.address);
+                log::debug!("{}: invalid request: {why}", client.address);
             }
-            reject(&format!("not a request: {why}"))
+            reject(&format!("invalid request: {why}"))
         }
     }
 }

@@ -16,7 +16,8 @@ const BACKLOG: i32 = i32::MAX;
 pub fn inherited(count: usize) -> Result<Option<Vec<TcpListener>>, Failed> {
     let mut sockets = ListenFd::from_env();
     if sockets.len() > 1 {
-        let why = "systemd passes several sockets: name one `ListenStream=` in onceflight.socket";
+        let why =
+            "systemd passed several sockets; use only one `ListenStream=` in onceflight.socket";
         return Err(Failed::Usage(why.into()));
     }
     let Some(first) = sockets.take_tcp_listener(0)? else { return Ok(None) };

@@ -85,16 +85,16 @@ impl BitAnd for Aspects {
 }
 
 const NAMES: [(Aspects, &str); 10] = [
-    (Aspects::PREFERRED, "the favourite type, language or encoding"),
+    (Aspects::PREFERRED, "the preferred type, language or encoding"),
     (Aspects::TYPES, "Accept"),
     (Aspects::LANGUAGES, "Accept-Language"),
     (Aspects::CODINGS, "Accept-Encoding"),
-    (Aspects::QUERY, "parameters of analytics"),
-    (Aspects::CONSENT, "cookies of consent tools"),
+    (Aspects::QUERY, "analytics parameters"),
+    (Aspects::CONSENT, "consent cookies"),
     (Aspects::IGNORED_COOKIES, "ignored cookies"),
     (Aspects::IGNORED_HEADERS, "ignored headers"),
     (Aspects::IGNORED_PARAMETERS, "ignored parameters"),
-    (Aspects::ROUTE, "headers of gateways"),
+    (Aspects::ROUTE, "gateway headers"),
 ];
 
 const FIRST_BROWSER_BIT: u32 = 10;

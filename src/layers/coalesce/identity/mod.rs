@@ -100,7 +100,8 @@ impl Identity {
     #[allow(clippy::needless_pass_by_value, reason = "released programs call it so")]
     pub fn ignore(&mut self, name: HeaderName) -> Result<(), Error> {
         if always_counts(&name) {
-            let why = format!("{name} says who asks, or for what, and can't be ignored");
+            let why =
+                format!("{name} identifies the caller or selects a variant, and can't be ignored");
             return Err(Error::new(ErrorKind::Invalid, why));
         }
         self.headers.set(name.as_str(), false);

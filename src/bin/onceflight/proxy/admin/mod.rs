@@ -89,15 +89,16 @@ impl Admin {
             }
             "/settings" => match &self.proxy.observation {
                 Some(observation) => content("text/plain; charset=utf-8", observation.settings()),
-                None => {
-                    text(StatusCode::NOT_FOUND, "with --observe, the proxy writes settings here")
-                }
+                None => text(
+                    StatusCode::NOT_FOUND,
+                    "suggested settings are available only with --observe",
+                ),
             },
             "/healthz" if self.proxy.is_stopping.load(Relaxed) => {
                 text(StatusCode::SERVICE_UNAVAILABLE, "stopping")
             }
             "/healthz" | "/livez" => text(StatusCode::OK, "ok"),
-            _ => text(StatusCode::NOT_FOUND, "there are /, /metrics, /healthz and /livez"),
+            _ => text(StatusCode::NOT_FOUND, "not found; try /, /metrics, /healthz or /livez"),
         }
     }
 

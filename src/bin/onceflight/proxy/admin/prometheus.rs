@@ -35,7 +35,7 @@ impl Page {
             ("slow", metrics.sum(|it| &it.slow)),
             ("broken", metrics.sum(|it| &it.broken)),
         ];
-        let help = "Requests that the backend gave no response to.";
+        let help = "Backend requests that got no response.";
         self.family("backend_failures_total", help, "reason", failures)?;
         let errors = metrics.sum(|it| &it.store_errors);
         self.single("store_errors_total", "Requests that failed because of the store.", errors)?;
@@ -47,14 +47,14 @@ impl Page {
             "kind",
             kinds(in_flight, keyed.in_flight),
         )?;
-        let help = "Requests that wait for another.";
+        let help = "Requests that are waiting for another request's response.";
         self.family("waiting", help, "kind", kinds(waiting, keyed.waiting))?;
-        let help = "Executions of a key whose earlier one was lost.";
+        let help = "Executions that took over a key from a lost execution.";
         self.single("takeovers_total", help, keyed.takeovers)?;
-        let help = "Responses kept by --window-ms.";
+        let help = "Size of the responses cached by --window-ms.";
         self.single("window_bytes", help, proxy.coalesce.window_bytes())?;
         self.single("body_bytes", "Memory used by buffered bodies.", proxy.memory.used())?;
-        self.single("connections", "Clients connected.", clients)?;
+        self.single("connections", "Open client connections.", clients)?;
         self.observed(proxy)?;
         self.histogram(proxy)
     }
@@ -62,7 +62,8 @@ impl Page {
     fn observed(&mut self, proxy: &Proxy) -> fmt::Result {
         let observed = proxy.observed();
         if !observed.is_empty() {
-            let help = "Requests that would have been joined to another, replayed, or parted by a write to this route.";
+            let help = "Requests that would have been coalesced or replayed, or that a write to this \
+                 route kept from coalescing.";
             self.describe("observed_total", help)?;
         }
         for (route, counts) in observed {
@@ -77,7 +78,7 @@ impl Page {
 
     fn histogram(&mut self, proxy: &Proxy) -> fmt::Result {
         let (page, name) = (&mut self.0, "onceflight_request_duration_seconds");
-        writeln!(page, "# HELP {name} From a request's arrival to its response's head.")?;
+        writeln!(page, "# HELP {name} Time from a request's arrival to its response headers.")?;
         writeln!(page, "# TYPE {name} histogram")?;
         let [within @ .., total] = proxy.metrics.took();
         for (bound, count) in BOUNDS.map(Duration::from_millis).iter().zip(within) {

@@ -42,7 +42,7 @@ impl Source for Download {
             return Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::TimedOut, why).into())));
         };
         if let Some(Err(error)) = &frame {
-            log::warn!("the backend's response ended too early: {error}");
+            log::warn!("the backend's response was truncated: {error}");
         }
         self.connection.idle_timer.restart();
         Poll::Ready(frame)

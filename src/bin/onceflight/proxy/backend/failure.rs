@@ -118,17 +118,17 @@ impl fmt::Display for Failure {
         match self {
             Self::NoFiles(error) => write!(
                 f,
-                "there is no file descriptor for a connection to the backend ({error}): raise the limit (ulimit -n, or \
-                 LimitNOFILE of systemd)"
+                "no file descriptor is available for a backend connection ({error}); raise the \
+                 limit with ulimit -n, or LimitNOFILE in systemd"
             ),
             Self::Unreachable(error) => write!(f, "the backend can't be reached: {error}"),
             Self::NeverSent => f.write_str("the backend can't be reached: connection aborted"),
-            Self::Slow => f.write_str("the backend is too slow"),
+            Self::Slow => f.write_str("the backend timed out"),
             Self::Closed(why) | Self::Broken(why) => {
                 write!(f, "the backend gave no response: {why}")
             }
             Self::Cut { is_slow: true } => f.write_str("timed out reading the request"),
-            Self::Cut { is_slow: false } => f.write_str("the request ended too early"),
+            Self::Cut { is_slow: false } => f.write_str("the request was truncated"),
         }
     }
 }

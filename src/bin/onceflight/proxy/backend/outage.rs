@@ -49,7 +49,7 @@ impl Outage {
         *refusals = Some([since, now]);
         drop(refusals);
         if known.is_none() {
-            log::warn!("the backend is unavailable, and GETs wait for it: {error}");
+            log::warn!("the backend is unavailable; GETs are waiting for it to restart: {error}");
         }
         self.limit.checked_sub(now - since).map(|left| left.min(PAUSE))
     }

@@ -81,7 +81,9 @@ pub(super) fn response(
     head.version = Version::HTTP_11;
     let switches = head.status == StatusCode::SWITCHING_PROTOCOLS;
     if switches && !exchange.upgrades {
-        return Err(Failure::Broken("it switched protocols without an upgrade request".into()));
+        return Err(Failure::Broken(
+            "the backend switched protocols without an upgrade request".into(),
+        ));
     }
     let protocol = head.headers.get(UPGRADE).filter(|_| switches).cloned();
     remove_hop_by_hop(&mut head.headers);

@@ -212,8 +212,9 @@ impl CallerCookies {
                  --caller-cookie NAME to name the login cookie"
             ),
             Some(cookie) => log::warn!(
-                "a key came with the cookies {names}, and without {cookie}, which --caller-cookie names. If that is not the login \
-                 cookie, users with the same key get each other's responses"
+                "a request with a key has the cookies {names}, but not the --caller-cookie \
+                 {cookie}. Check that it names the login cookie, or users with the same key will \
+                 get each other's responses"
             ),
         }
     }

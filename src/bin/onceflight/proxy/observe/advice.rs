@@ -156,7 +156,7 @@ impl Advice {
             }
             let is_login = |login: &String| is_named(name.1.as_bytes(), login);
             if name.0 == "cookie" && self.login.as_ref().is_some_and(is_login) {
-                findings.must_count(name, "--caller-cookie names it");
+                findings.must_count(name, "it is the --caller-cookie");
             }
         }
         let page = (request.method == Method::GET).then(|| findings.visited(&path)).flatten();
@@ -251,10 +251,10 @@ impl Visit {
         for set in headers.get_all(SET_COOKIE).iter().filter(|_| may_log_in) {
             let name = set.as_bytes().split(|byte| *byte == b'=').next().unwrap_or_default();
             let name = ("cookie", name.trim_ascii().escape_ascii().to_string());
-            findings.must_count(&name, "it may have come from a login");
+            findings.must_count(&name, "it may be a login cookie");
         }
         for (name, _) in self.visitor.parts.iter().filter(|_| is_private) {
-            findings.must_count(name, "a response with it was private");
+            findings.must_count(name, "a request that sent it got a private response");
         }
         let page = findings.pages.get_mut(&self.path).filter(|_| request.method == Method::GET)?;
         if let (Some(names), Some(needs_public)) = (&self.split, joins)

@@ -25,7 +25,7 @@ impl fmt::Display for Figures {
         let Self { saved, equal, different } = self;
         write!(
             f,
-            "{saved} requests kept apart; pairs of answers: {equal} equal, {different} different"
+            "{saved} requests not coalesced; response pairs: {equal} equal, {different} different"
         )
     }
 }
@@ -44,7 +44,8 @@ impl Findings {
     fn write(&self, text: &mut String, parted: &[(String, u64)]) -> fmt::Result {
         writeln!(
             text,
-            "# Settings for --config, by what was observed. Read them first: only you know all pages."
+            "# Suggested settings for --config. Review them first: they cover only the observed \
+             pages."
         )?;
         let mut names: BTreeMap<&Name, Figures> = BTreeMap::new();
         for (name, known) in &self.names {
@@ -63,13 +64,13 @@ impl Findings {
             let is_implied = self.names[name].is_implied;
             writeln!(text, "\n# {kind} {bare}: {figures}")?;
             match self.objection(name, figures) {
-                None if self.names[name].is_given => writeln!(text, "# You ignore it already.")?,
+                None if self.names[name].is_given => writeln!(text, "# Already ignored.")?,
                 Some(why) if is_implied && !paths.is_empty() => {
-                    writeln!(text, "# It has to count: {why}.\ncount-{kind} {bare}")?;
+                    writeln!(text, "# Must be compared: {why}.\ncount-{kind} {bare}")?;
                 }
-                Some(why) => writeln!(text, "# It has to count: {why}.")?,
+                Some(why) => writeln!(text, "# Must be compared: {why}.")?,
                 None if is_implied && !paths.is_empty() => {
-                    writeln!(text, "# It doesn't count on public pages.")?;
+                    writeln!(text, "# Already ignored on public pages.")?;
                 }
                 None => writeln!(text, "ignore-{kind} {bare}")?,
             }
@@ -78,7 +79,8 @@ impl Findings {
             let path = route.rsplit(' ').next().unwrap_or_default();
             writeln!(
                 text,
-                "\n# {route} kept {count} requests from joining. If it changes no page:"
+                "\n# {route} kept {count} requests from being coalesced. If it changes no page, \
+                 add:"
             )?;
             writeln!(text, "# ignore-writes {path}")?;
         }
@@ -103,7 +105,7 @@ impl Findings {
             .counts
             .or((figures.different > tolerated).then_some("the pages differed"))
             .or((figures.equal < PAIRS).then_some("too few pages were compared"))
-            .or((!is_word).then_some("its name is unusual"))
+            .or((!is_word).then_some("its name contains unusual characters"))
     }
 
     /// Sums the figures of these pages, for the requests whose differences satisfy `matter`.
