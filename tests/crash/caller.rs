@@ -18,7 +18,7 @@ use onceflight::idempotency::{Begin, Builder};
 use onceflight::store::{RecordState, Response};
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 
-use crate::harness::{PATIENCE, Random, response};
+use crate::harness::{MAX_WAIT, Random, response};
 use crate::ledger::{self, Entry, History, Ledger};
 use crate::mortal::Point;
 use crate::worker::Fate;
@@ -123,7 +123,7 @@ pub fn in_time<T>(time: Duration, call: impl FnOnce() -> T) -> T {
 pub fn judge(mut caller: Caller<'_>, ledger: &Path, end: u64) -> Verdict {
     let begun = ledger::read(ledger).keys().next_back().map_or(0, |last| last + 1);
     for key in 0..end.max(begun) {
-        while !caller.visit(key, PATIENCE) {}
+        while !caller.visit(key, MAX_WAIT) {}
     }
     let keys = ledger::read(ledger);
     for (key, history) in &keys {

@@ -12,7 +12,7 @@ use onceflight::ErrorKind;
 use onceflight::idempotency::{Begin, Lead};
 use serde::{Deserialize, Serialize};
 
-use crate::harness::{Found, PATIENCE, Place, on_every_store, response};
+use crate::harness::{Found, MAX_WAIT, Place, on_every_store, response};
 use crate::worker::{self, Worker};
 
 on_every_store!(
@@ -162,7 +162,7 @@ fn a_lease_ends_whatever_the_wall_clock_says(place: &Place) {
         };
         let table = place.table(|table| table);
         // Its record may be forgotten by then, where it ended years ago.
-        let lead = table.begin_timeout(key, PATIENCE).lead();
+        let lead = table.begin_timeout(key, MAX_WAIT).lead();
         assert!(lead.fence() > fence, "{} after {fence}", lead.fence());
         lead.complete(response("done")).unwrap();
     }

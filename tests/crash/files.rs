@@ -11,7 +11,7 @@ use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{self, User};
-use crate::harness::{Found, PATIENCE, Place, Random, eventually, on_sqlite, response, seed};
+use crate::harness::{Found, MAX_WAIT, Place, Random, eventually, on_sqlite, response, seed};
 use crate::worker::{self, Worker};
 
 on_sqlite!(
@@ -27,7 +27,7 @@ on_sqlite!(
 const LATE: Duration = Duration::from_secs(5);
 
 fn patient(table: Builder) -> Builder {
-    table.store_timeout(PATIENCE)
+    table.store_timeout(MAX_WAIT)
 }
 
 fn impatient(table: Builder) -> Builder {

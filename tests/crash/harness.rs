@@ -12,15 +12,15 @@ use onceflight::{Error, IdempotencyTable};
 
 use crate::worker::{self, Address};
 
-#[path = "../support/patience.rs"]
-#[allow(dead_code, reason = "shared")]
-mod patience;
 #[path = "../support/random.rs"]
 #[allow(dead_code, reason = "shared")]
 mod random;
-use patience::within;
-pub use patience::{PATIENCE, eventually};
+#[path = "../support/waiting.rs"]
+#[allow(dead_code, reason = "shared")]
+mod waiting;
 pub use random::Random;
+use waiting::within;
+pub use waiting::{MAX_WAIT, eventually};
 
 /// One `#[test]` of each case for each store: `on_every_store!(case, …)`.
 macro_rules! on_every_store {
@@ -146,7 +146,7 @@ pub fn run(store: &'static str, test: &'static str, case: fn(&Place)) {
     let amounts = amount("ONCEFLIGHT_KILLS", 0)
         + amount("ONCEFLIGHT_RECORDS", 0)
         + 5 * amount("ONCEFLIGHT_FAULTS", 0);
-    let time = 5 * PATIENCE + Duration::from_secs(amounts as u64);
+    let time = 5 * MAX_WAIT + Duration::from_secs(amounts as u64);
     within(time, move || case(&Place::new(store, test)));
 }
 

@@ -10,7 +10,7 @@ use std::{mem, thread};
 use onceflight::IdempotencyTable;
 
 use crate::grace;
-use crate::harness::{AtTheEnd, Found, PATIENCE, Place, amount, on_every_store, response};
+use crate::harness::{AtTheEnd, Found, MAX_WAIT, Place, amount, on_every_store, response};
 
 on_every_store!(many_records_are_listed_and_purged);
 on_every_store!(memory: many_records_are_listed_and_purged);
@@ -23,7 +23,7 @@ const AT_ONCE: Duration = Duration::from_millis(1);
 const IDLE: Duration = grace::TIME.saturating_add(Duration::from_secs(2));
 
 fn many_records_are_listed_and_purged(place: &Place) {
-    grace::in_short(place.test, || match place.store {
+    grace::with_short_period(place.test, || match place.store {
         #[cfg(feature = "postgres")]
         "postgres" => list_and_purge(&in_own_schema(place)),
         #[cfg(feature = "mysql")]
@@ -53,7 +53,7 @@ fn in_own_schema(place: &Place) -> Place {
 
 fn list_and_purge(place: &Place) {
     let count = amount("ONCEFLIGHT_RECORDS", 1_000);
-    let table = place.table(|table| table.ttl(LONG).max_lead(LONG).store_timeout(PATIENCE));
+    let table = place.table(|table| table.ttl(LONG).max_lead(LONG).store_timeout(MAX_WAIT));
     // Those in progress are spared, however little their responses will be kept.
     let mut leads: Vec<_> =
         (0..LED).map(|key| table.request(&led(key)).ttl(AT_ONCE).begin().lead()).collect();

@@ -19,7 +19,7 @@ use onceflight::{Error, ErrorKind};
 
 use crate::caller::{self, Caller, STORE_TIMEOUT, Tally};
 use crate::harness::{
-    AtTheEnd, Found, PATIENCE, Place, Random, eventually, on_every_server, response, seed,
+    AtTheEnd, Found, MAX_WAIT, Place, Random, eventually, on_every_server, response, seed,
 };
 use crate::ledger::Ledger;
 use crate::servers::Servers;
@@ -75,7 +75,7 @@ fn outage(place: &Place, servers: &Servers, down: &str, up: &str, forgets: bool)
         }
         let waiting = [0, 1, 1].map(|table| {
             let table = &tables[table];
-            scope.spawn(move || table.begin_timeout("held", PATIENCE).map(end))
+            scope.spawn(move || table.begin_timeout("held", MAX_WAIT).map(end))
         });
         eventually("a follower", || (tables[0].stats().waiting > 0).then_some(()));
         await_more(&tally.responses, 8);

@@ -8,7 +8,7 @@ use onceflight::store::RecordState;
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 use serde::{Deserialize, Serialize};
 
-use crate::harness::{Found, PATIENCE, Place, eventually, on_every_store, response};
+use crate::harness::{Found, MAX_WAIT, Place, eventually, on_every_store, response};
 use crate::worker::{self, Worker};
 
 on_every_store!(two_stale_leaders_change_nothing, a_frozen_leader_comes_back_too_late);
@@ -74,7 +74,7 @@ fn a_frozen_leader_comes_back_too_late(place: &Place) {
     let table = place.table(|table| table);
     let lead = eventually("a lead", || {
         worker.freeze();
-        match table.begin_timeout("k", PATIENCE) {
+        match table.begin_timeout("k", MAX_WAIT) {
             // Frozen in the middle of a renewal it keeps the lock of a file, and nobody can lead.
             Err(error) if error.kind() == ErrorKind::Store => {
                 worker.thaw();

@@ -10,7 +10,7 @@ use onceflight::{Error, ErrorKind, IdempotencyTable};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::{
-    Found, PATIENCE, Place, Random, eventually, on_every_database, response, seed,
+    Found, MAX_WAIT, Place, Random, eventually, on_every_database, response, seed,
 };
 use crate::kills::{Task, kill_many};
 use crate::worker::{self, Fate, Worker};
@@ -222,7 +222,7 @@ fn a_killed_transaction_holds_nobody_up(place: &Place) {
     // A server may notice only in time that its client is dead.
     eventually("the end of the dead one's transaction", || bank.pay(&payer).ok());
     assert_eq!(bank.all(), [("k".into(), "kept".into())]);
-    match table.begin_timeout("k", PATIENCE) {
+    match table.begin_timeout("k", MAX_WAIT) {
         Ok(Begin::Replayed(response)) => assert_eq!(response.data(), b"kept"),
         other => panic!("{other:?}"),
     }
@@ -232,14 +232,14 @@ mod in_sqlite {
     use onceflight::Error;
     use rusqlite::{Connection, TransactionBehavior, params};
 
-    use super::{PATIENCE, Payer, Place};
+    use super::{MAX_WAIT, Payer, Place};
 
     pub struct Bank(Connection);
 
     impl Bank {
         pub fn open(place: &Place) -> Self {
             let connection = Connection::open(place.file()).expect("a file");
-            connection.busy_timeout(PATIENCE).expect("a setting");
+            connection.busy_timeout(MAX_WAIT).expect("a setting");
             Self(connection)
         }
     }

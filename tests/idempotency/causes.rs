@@ -25,7 +25,7 @@ fn a_replaced_leader_hears_of_it_though_the_store_takes_nothing() {
         let [one, two] = processes(usual);
         let late = one.request("k").lease(SHORT).begin().lead();
         one.wire.every(Verb::Renew, Fault::Fail);
-        let next = two.request("k").timeout(PATIENCE).lease(LONG).begin().lead();
+        let next = two.request("k").timeout(MAX_WAIT).lease(LONG).begin().lead();
         one.wire.every(verb, Fault::Fail);
         assert_eq!(ErrorKind::Stale, kind(call(late)), "{verb:?}");
         next.complete(response(2)).unwrap();
@@ -48,7 +48,7 @@ fn a_leader_that_nobody_replaced_is_told_of_the_store() {
 fn a_replaced_leader_hears_of_it_though_its_response_is_too_large() {
     let [one, two] = processes(|table| fleeting(table).max_response_len(16));
     let late = one.begin("k").lead();
-    let next = two.request("k").timeout(PATIENCE).lease(LONG).begin().lead();
+    let next = two.request("k").timeout(MAX_WAIT).lease(LONG).begin().lead();
     let refused = late.complete(onceflight::Response::new(1, &[0; 17])).unwrap_err();
     assert_eq!(ErrorKind::Stale, refused.error.kind());
     assert!(refused.lead.is_none());

@@ -20,7 +20,7 @@ fn a_claim_that_fails_fails_all_who_joined_it() {
     let [one] = processes(usual);
     let executed = AtomicUsize::new(0);
     let run = || {
-        one.request("k").timeout(PATIENCE).run(|| {
+        one.request("k").timeout(MAX_WAIT).run(|| {
             executed.fetch_add(1, Ordering::Relaxed);
             response(1)
         })
@@ -242,7 +242,7 @@ fn who_does_not_block_has_its_response_though_other_questions_hang() {
         }
         hung.wait_together(PLACES);
         lead.complete(response(1)).unwrap();
-        let outcome = told.recv_timeout(PATIENCE / 4);
+        let outcome = told.recv_timeout(MAX_WAIT / 4);
         hung.send_back();
         assert!(matches!(outcome, Ok(Ok(StoreBegin::Shared(_)))), "{outcome:?}");
     });

@@ -12,7 +12,7 @@ use onceflight::{Error, ErrorKind, OnLeaseExpired};
 use crate::support::*;
 
 fn begin<'t>(process: &'t Process, fingerprint: &str) -> Result<Begin<'t>, Error> {
-    process.request("k").fingerprint(fingerprint).timeout(PATIENCE).begin()
+    process.request("k").fingerprint(fingerprint).timeout(MAX_WAIT).begin()
 }
 
 fn look<'t>(process: &'t Process, fingerprint: &str) -> Result<Begin<'t>, Error> {
@@ -74,15 +74,15 @@ fn an_absent_fingerprint_equals_only_an_absent_one() {
     }
     for (mine, other) in [(None, Some("")), (Some(""), None)] {
         let [one, two] = processes(usual);
-        let lead = ask(&one, mine, PATIENCE).lead();
+        let lead = ask(&one, mine, MAX_WAIT).lead();
         for process in [&one, &two] {
-            assert_eq!(ErrorKind::Mismatch, kind(ask(process, other, PATIENCE)));
+            assert_eq!(ErrorKind::Mismatch, kind(ask(process, other, MAX_WAIT)));
             assert_eq!(ErrorKind::Timeout, kind(ask(process, mine, Duration::ZERO)));
         }
         lead.complete(response(1)).unwrap();
         for process in [&one, &two] {
-            assert_eq!(ErrorKind::Mismatch, kind(ask(process, other, PATIENCE)));
-            assert_eq!(1, ask(process, mine, PATIENCE).replayed());
+            assert_eq!(ErrorKind::Mismatch, kind(ask(process, other, MAX_WAIT)));
+            assert_eq!(1, ask(process, mine, MAX_WAIT).replayed());
         }
     }
 }

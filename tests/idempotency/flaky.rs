@@ -14,7 +14,7 @@ use onceflight::store::{
 };
 use parking_lot::{Condvar, Mutex, MutexGuard}; // ThreadSanitizer can't see into std's
 
-use crate::support::PATIENCE;
+use crate::support::MAX_WAIT;
 
 /// A method of [`Store`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -140,7 +140,7 @@ impl Flaky {
     fn wait_for(&self, there: impl Fn(&State) -> bool, verb: Verb) {
         let mut state = self.state();
         let late =
-            self.changed.wait_while_for(&mut state, |state| !there(state), PATIENCE).timed_out();
+            self.changed.wait_while_for(&mut state, |state| !there(state), MAX_WAIT).timed_out();
         // Let go first: what unwinds calls the store.
         drop(state);
         assert!(!late, "{verb:?}: it never came");
@@ -302,7 +302,7 @@ impl Gate {
     #[track_caller]
     fn wait_while(&self, lacking: impl Fn(&Pass) -> bool) {
         let mut state = self.state.lock();
-        let waited = self.changed.wait_while_for(&mut state, |pass| lacking(pass), PATIENCE);
+        let waited = self.changed.wait_while_for(&mut state, |pass| lacking(pass), MAX_WAIT);
         assert!(!waited.timed_out(), "nobody came to the gate");
     }
 

@@ -168,7 +168,7 @@ fn a_forget_leaves_another_process_its_lead() {
     let lost = one.begin("k").lead();
     one.wire.every(Verb::Complete, Fault::Fail);
     drop(lost.complete(response(1)).unwrap_err());
-    let work = two.request("k").lease(LONG).timeout(PATIENCE).begin().lead();
+    let work = two.request("k").lease(LONG).timeout(MAX_WAIT).begin().lead();
     one.forget("k").unwrap();
     assert_eq!(ErrorKind::Timeout, kind(two.look("k")));
     work.complete(response(2)).unwrap();
@@ -176,7 +176,7 @@ fn a_forget_leaves_another_process_its_lead() {
 
 #[test]
 fn later_caller_does_not_share_the_forgotten_successor_of_the_awaited_lead() {
-    let [one, two] = processes(|table| table.store_timeout(PATIENCE));
+    let [one, two] = processes(|table| table.store_timeout(MAX_WAIT));
     let first = two.begin("k").lead();
     thread::scope(|scope| {
         let watcher = watch(scope, &one, "k");

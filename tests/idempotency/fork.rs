@@ -83,7 +83,7 @@ fn forks() {
 /// Runs `work` in a forked child, with an end set to it, and waits for that.
 fn in_child(work: impl FnOnce()) -> ExitStatus {
     use std::os::unix::process::ExitStatusExt;
-    let patience = u32::try_from(PATIENCE.as_secs()).unwrap();
+    let patience = u32::try_from(MAX_WAIT.as_secs()).unwrap();
     // SAFETY: the process runs this test alone. Its other threads are the harness's, which waits, and
     // those of the tables, whose locks the child must not touch: that is what is tested. The child
     // ends without unwinding into the harness.

@@ -56,7 +56,7 @@ fn a_follower_that_may_recover_leads_though_another_asked() {
     thread::scope(|scope| {
         let timid = scope.spawn(|| one.begin_patiently("k"));
         gate.wait_arrived(1);
-        let bold = scope.spawn(|| one.request("k").timeout(PATIENCE).recover().begin());
+        let bold = scope.spawn(|| one.request("k").timeout(MAX_WAIT).recover().begin());
         in_line(&one, 1);
         gate.open();
         assert_eq!(ErrorKind::Unknown, kind(timid.join().unwrap()));
@@ -74,7 +74,7 @@ fn of_many_who_recover_one_leads() {
     drop(one.begin("k").lead());
     let recover = |process: &Process| {
         let work = || response(7);
-        process.request("k").timeout(PATIENCE).recover().run(work).unwrap().role
+        process.request("k").timeout(MAX_WAIT).recover().run(work).unwrap().role
     };
     thread::scope(|scope| {
         let callers: Vec<_> =

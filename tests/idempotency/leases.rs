@@ -11,7 +11,7 @@ use crate::support::*;
 /// A lead that has been overtaken, and the one that overtook it.
 fn overtaken<'t>(one: &'t Process, two: &'t Process, key: &str) -> [Lead<'t>; 2] {
     let late = one.begin(key).lead();
-    let successor = two.request(key).timeout(PATIENCE).lease(LONG).begin().lead();
+    let successor = two.request(key).timeout(MAX_WAIT).lease(LONG).begin().lead();
     assert_eq!(2, successor.attempt());
     [late, successor]
 }

@@ -130,7 +130,7 @@ fn a_note_goes_when_an_operator_decides() {
 fn a_note_goes_with_its_scope_even_without_its_record() {
     let shop = Shop::new();
     drop(shop.begin());
-    assert!(shop.operator.store().evict(&shop.record, Instant::now() + PATIENCE).unwrap());
+    assert!(shop.operator.store().evict(&shop.record, Instant::now() + MAX_WAIT).unwrap());
     assert!(shop.has_note());
     shop.operator.evict_scope(shop.record.scope()).unwrap();
     assert!(!shop.has_note());

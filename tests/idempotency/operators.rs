@@ -158,7 +158,10 @@ fn list_walks_the_records_of_a_scope() {
 /// more than it was told, or nothing at all.
 #[test]
 fn purge_drops_what_expired_some_seconds_ago() {
-    grace::in_short("operators::purge_drops_what_expired_some_seconds_ago", purge_in_batches);
+    grace::with_short_period(
+        "operators::purge_drops_what_expired_some_seconds_ago",
+        purge_in_batches,
+    );
 }
 
 fn purge_in_batches() {

@@ -117,7 +117,7 @@ fn later_caller_polls_the_refresh_of_an_idle_runtime() {
     let entered = runtime.enter();
     assert_eq!(pollster::block_on(one.run_async("0", async { response(2) })).unwrap(), old());
     drop(entered);
-    let fresh = one.request("0").renew_before(Duration::ZERO).timeout(PATIENCE);
+    let fresh = one.request("0").renew_before(Duration::ZERO).timeout(MAX_WAIT);
     let outcome = pollster::block_on(fresh.run_async(async { response(3) })).unwrap();
     // The caller leads if the refresh has ended before it could join.
     assert!(outcome.value == response(2) || outcome.role == Role::Led, "{outcome:?}");

@@ -26,7 +26,7 @@ impl Transaction for Tx {
         key: &RecordKey,
         claim: &Claim<'_>,
     ) -> Result<Claimed, Error> {
-        store.claim(key, claim, Instant::now() + PATIENCE)
+        store.claim(key, claim, Instant::now() + MAX_WAIT)
     }
     fn complete(
         &mut self,
@@ -36,7 +36,7 @@ impl Transaction for Tx {
         response: &Response,
         ttl: Duration,
     ) -> Result<Settled, Error> {
-        store.complete(key, held, response, ttl, Instant::now() + PATIENCE)
+        store.complete(key, held, response, ttl, Instant::now() + MAX_WAIT)
     }
     fn commit(self) -> Result<(), Error> {
         Err(Error::store("the commit was done, and its answer lost"))
@@ -354,7 +354,7 @@ fn forget_and_begin(table: &Arc<IdempotencyTable>) -> thread::JoinHandle<bool> {
     assert!(table.forget("k").unwrap());
     let late = Arc::clone(table);
     let since = thread::spawn(move || {
-        matches!(late.begin_timeout("k", PATIENCE), Ok(onceflight::idempotency::Begin::Lead(_)))
+        matches!(late.begin_timeout("k", MAX_WAIT), Ok(onceflight::idempotency::Begin::Lead(_)))
     });
     wait_until("the caller that came since", || table.stats().waiting == 1);
     since

@@ -123,7 +123,7 @@ fn a_panic_of_a_bypassed_caller_settles_nothing() {
 /// Catches work that begins its own key and waits for itself.
 #[test]
 fn run_that_begins_its_own_key_is_told() {
-    within(PATIENCE, || {
+    within(MAX_WAIT, || {
         let [one] = processes(usual);
         let outcome = one.run("k", || {
             assert_eq!(ErrorKind::WouldDeadlock, kind(one.run("k", || unreachable!())));
@@ -142,7 +142,7 @@ fn run_that_begins_its_own_key_is_told() {
 /// Catches a promise that is forgotten for requests without `run`, or kept after the settle.
 #[test]
 fn requests_that_promise_their_thread_are_told() {
-    within(PATIENCE, || {
+    within(MAX_WAIT, || {
         let [one] = processes(usual);
         let lead = one.request("k").same_thread().begin().lead();
         assert_eq!(ErrorKind::WouldDeadlock, kind(one.begin("k")));
@@ -157,7 +157,7 @@ fn requests_that_promise_their_thread_are_told() {
 #[test]
 fn a_ring_of_two_is_found() {
     for _ in 0..10 {
-        within(PATIENCE, || {
+        within(MAX_WAIT, || {
             let [one] = processes(usual);
             let both_lead = Barrier::new(2);
             let run = |own: &str, other: &str| {
@@ -184,7 +184,7 @@ fn a_ring_of_two_is_found() {
 /// Catches a false alarm: a thread whose lead was promoted away, settled or overtaken leads no more.
 #[test]
 fn a_lead_that_is_over_deadlocks_nobody() {
-    within(PATIENCE, || {
+    within(MAX_WAIT, || {
         let [one, two] = processes(usual);
         let late = one.request("k").same_thread().begin().lead();
         assert!(two.evict("k").unwrap());
@@ -211,7 +211,7 @@ fn work_may_wait_for_another_key_elsewhere() {
                 one.wire.wait_ended(Verb::Claim, 2);
                 lead.complete(response(2)).unwrap();
             });
-            one.request("l").timeout(PATIENCE).run(|| unreachable!()).unwrap().value
+            one.request("l").timeout(MAX_WAIT).run(|| unreachable!()).unwrap().value
         });
         assert_eq!(response(2), outcome.unwrap().value);
     });

@@ -82,7 +82,7 @@ impl Storm<'_> {
         if self.random.one_in(20) {
             return self.forget(key, &name);
         }
-        let timeout = [Duration::ZERO, Duration::from_millis(2), PATIENCE];
+        let timeout = [Duration::ZERO, Duration::from_millis(2), MAX_WAIT];
         let timeout = *self.random.of(&timeout);
         let ledger = self.ledger;
         let call = ledger.calls(key).read();
@@ -96,7 +96,7 @@ impl Storm<'_> {
             }
             Ok(Begin::Bypass) => {}
             Err(error) => match error.kind() {
-                ErrorKind::Timeout => assert_ne!(PATIENCE, timeout, "it hangs"),
+                ErrorKind::Timeout => assert_ne!(MAX_WAIT, timeout, "it hangs"),
                 ErrorKind::Store => {}
                 other => panic!("{other:?}"),
             },
@@ -214,7 +214,7 @@ fn nothing_is_done_twice_and_nobody_is_left_behind() {
         let name = format!("k{key}");
         for process in processes {
             let run = || response(ledger.status(key));
-            let outcome = process.request(&name).timeout(PATIENCE).run(run).unwrap();
+            let outcome = process.request(&name).timeout(MAX_WAIT).run(run).unwrap();
             ledger.saw(key, outcome.value.status());
         }
     }

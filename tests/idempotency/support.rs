@@ -11,10 +11,10 @@ use onceflight::{Error, ErrorKind, IdempotencyTable};
 
 pub use crate::flaky::{Fault, Flaky, Line, Verb};
 
-#[path = "../support/patience.rs"]
+#[path = "../support/waiting.rs"]
 #[allow(dead_code, reason = "shared")]
-mod patience;
-pub use patience::{PATIENCE, eventually, pass, wait_until, within};
+mod waiting;
+pub use waiting::{MAX_WAIT, eventually, pass, wait_until, within};
 
 /// A lease or a ttl that never passes during a test.
 pub const LONG: Duration = Duration::from_secs(3600);
@@ -42,7 +42,7 @@ impl Process {
     }
 
     pub fn begin_patiently(&self, key: &str) -> Result<Begin<'_>, Error> {
-        self.begin_timeout(key, PATIENCE)
+        self.begin_timeout(key, MAX_WAIT)
     }
 
     pub fn record(&self, key: &str) -> Record {

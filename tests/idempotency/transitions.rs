@@ -264,7 +264,7 @@ fn superseded_lead_changes_nothing() {
 /// Calls `complete` in one process, and lets the lease expire while the store call is in flight.
 /// `meanwhile` runs in another process after the expiry.
 fn complete_across_expiry(meanwhile: impl FnOnce(&Process)) -> (Option<ErrorKind>, Gets) {
-    let [here, elsewhere] = processes(|table| table.heartbeat(false).store_timeout(PATIENCE));
+    let [here, elsewhere] = processes(|table| table.heartbeat(false).store_timeout(MAX_WAIT));
     let lead = here.request("k").lease(SHORT).begin().lead();
     let gate = here.wire.hold_next(Verb::Complete);
     let error = thread::scope(|scope| {

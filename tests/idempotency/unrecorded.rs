@@ -139,7 +139,7 @@ fn who_waits_for_a_store_that_hangs_waits_once() {
         in_line(&one, 2);
         one.wire.every(Verb::Complete, Fault::Wait(Arc::clone(&later)));
         first.send_back();
-        let told = [(); 3].map(|()| told.recv_timeout(PATIENCE / 4));
+        let told = [(); 3].map(|()| told.recv_timeout(MAX_WAIT / 4));
         later.send_back(); // whoever else asked
         assert_eq!([Ok(ErrorKind::NotKept); 3], told);
     });

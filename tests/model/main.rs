@@ -13,14 +13,14 @@
 
 mod faults;
 mod history;
-#[path = "../support/patience.rs"]
-#[allow(dead_code, reason = "shared")]
-mod patience;
 #[path = "../support/random.rs"]
 #[allow(dead_code, reason = "shared")]
 mod random;
 mod rules;
 mod tables;
+#[path = "../support/waiting.rs"]
+#[allow(dead_code, reason = "shared")]
+mod waiting;
 mod workload;
 
 use tables::Subject;

@@ -10,9 +10,9 @@ use onceflight::Response;
 use parking_lot::Mutex;
 
 use crate::history::{Call, History, Id, LONG, LeadDetails, Operation, Request, SHORT, Work};
-use crate::patience::{PATIENCE, wait_until, within};
 use crate::random::Random;
 use crate::tables::{Subject, Worker};
+use crate::waiting::{MAX_WAIT, wait_until, within};
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const THREADS: Id = 4;
@@ -45,7 +45,7 @@ impl Recorder {
 
 /// Returns the history for a seed. Panics if a call hangs, or if a lead or a follower remains.
 pub fn run(subject: Subject, seed: u64) -> History {
-    within(PATIENCE, move || {
+    within(MAX_WAIT, move || {
         let (recorder, start) = (Arc::default(), Barrier::new(THREADS as usize));
         let mut calls: Vec<_> = thread::scope(|scope| {
             let (subject, recorder, start) = (&subject, &recorder, &start);

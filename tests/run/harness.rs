@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 use std::{env, process, thread};
 
-use crate::patience::PATIENCE;
+use crate::waiting::MAX_WAIT;
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_onceflight");
 pub const FAKETIME: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/faketime.sh");
@@ -226,7 +226,7 @@ impl Ended {
 pub fn wait_until(what: &str, mut is_there: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_there() {
-        assert!(began.elapsed() < PATIENCE, "{what}: it never came");
+        assert!(began.elapsed() < MAX_WAIT, "{what}: it never came");
         thread::sleep(
             (began.elapsed() / 4).clamp(Duration::from_millis(5), Duration::from_millis(50)),
         );

@@ -13,7 +13,7 @@ use crate::proxy::Proxy;
 suite!(proxied: alone: tables_of_one_url_share_their_connections);
 
 fn patient() -> Builder {
-    IdempotencyTable::builder().store_timeout(PATIENCE / 4)
+    IdempotencyTable::builder().store_timeout(MAX_WAIT / 4)
 }
 
 /// Creates a table that shares no connections with others.
@@ -140,7 +140,7 @@ fn tables_of_one_url_share_their_connections(world: &World) {
     at_once(tenants.len(), |tenant| follow(&leader, &tenants[tenant]));
     // Two of the leader's, two of the tenants', and their listener. Otherwise idle ones would stay
     // for a minute.
-    let few = std::time::Instant::now() + PATIENCE / 4;
+    let few = std::time::Instant::now() + MAX_WAIT / 4;
     while proxies.iter().any(|proxy| proxy.connections() > 5) {
         assert!(std::time::Instant::now() < few, "each table has its own");
         thread::sleep(SHORT / 10);

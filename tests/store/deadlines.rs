@@ -110,7 +110,7 @@ fn a_server_that_is_frozen_from_the_start_is_an_error(world: &World) {
         Ok(store) => ends(|at| store.claim(&world.key("k"), &claim(), at)),
         Err(error) => failed(Err::<(), _>(error)),
     }
-    assert!(start.elapsed() < PATIENCE / 2 + MARGIN, "{:?}", start.elapsed());
+    assert!(start.elapsed() < MAX_WAIT / 2 + MARGIN, "{:?}", start.elapsed());
 }
 
 /// There are more callers than connections.
@@ -243,7 +243,7 @@ fn lost_notifications_are_an_error(world: &World) {
     in_progress(line.store.claim(&key, &Claim { watch: true, ..claim() }));
     line.all(Proxy::cut);
     assert_eq!(leader.complete(&key, led.held, b"done", LONG), Settled::Done);
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + MAX_WAIT;
     let mut told = false;
     while !told {
         assert!(Instant::now() < until, "nothing was told");

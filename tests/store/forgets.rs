@@ -108,7 +108,7 @@ fn later_follower_gets_new_response_after_remote_forget(world: &World) {
     };
     let Ok(Begin::Lead(old)) = loads.begin("price") else { panic!("the key is new") };
     thread::scope(|scope| {
-        let caller = || price(waits.begin_timeout("price", PATIENCE));
+        let caller = || price(waits.begin_timeout("price", MAX_WAIT));
         let before = scope.spawn(caller);
         wire.wait_ended(Verb::Claim, 2); // the second is the look after it has subscribed
         assert!(!forgets.forget("price").expect("an answer"));

@@ -45,7 +45,7 @@ fn a_leader_loses_nothing(
     assert!(matches!(here.begin("k"), Ok(Begin::Replayed(kept)) if kept == response));
 
     empty();
-    match elsewhere.begin_timeout("k", PATIENCE) {
+    match elsewhere.begin_timeout("k", MAX_WAIT) {
         Ok(Begin::Shared(recorded) | Begin::Replayed(recorded)) => assert!(recorded == response),
         other => panic!("a response was due: {other:?}"),
     }

@@ -12,10 +12,10 @@ use onceflight::store::{
     Settled, Store, Token,
 };
 
-#[path = "../support/patience.rs"]
+#[path = "../support/waiting.rs"]
 #[allow(dead_code, reason = "shared")]
-mod patience;
-pub use patience::{PATIENCE, eventually, within};
+mod waiting;
+pub use waiting::{MAX_WAIT, eventually, within};
 
 /// A lease or TTL that never expires during a test.
 pub const LONG: Duration = Duration::from_secs(3600);
@@ -116,7 +116,7 @@ pub fn run(backend: &'static Backend, case: Case) {
 }
 
 fn run_in(world: World, case: Case) {
-    within(2 * PATIENCE, move || case(&world));
+    within(2 * MAX_WAIT, move || case(&world));
 }
 
 /// Runs all cases, each in a scope of its own, and names those that fail.
@@ -344,7 +344,7 @@ impl Client {
 
 /// Returns a generous deadline.
 pub fn soon() -> Instant {
-    Instant::now() + PATIENCE / 2
+    Instant::now() + MAX_WAIT / 2
 }
 
 /// Returns a claim with a long lease that may take over.

@@ -47,7 +47,7 @@ mod slow_network;
 
 /// The items that `flaky` imports from its own test crate.
 mod support {
-    pub use crate::harness::PATIENCE;
+    pub use crate::harness::MAX_WAIT;
 }
 
 #[cfg(feature = "tls")]

@@ -45,7 +45,7 @@ mod held_up {
 type Outcomes = Vec<Result<Outcome<Response>, Error>>;
 
 fn options(world: &World) -> Builder {
-    IdempotencyTable::builder().scope(&world.scope).store_timeout(PATIENCE / 2)
+    IdempotencyTable::builder().scope(&world.scope).store_timeout(MAX_WAIT / 2)
 }
 
 fn table(world: &World) -> IdempotencyTable {
@@ -377,7 +377,7 @@ fn a_batch_that_works_holds_up_nobody_else() {
         let (tell, told) = mpsc::channel();
         thread::scope(|scope| {
             scope.spawn(|| {
-                tell.send(table.request("far").timeout(PATIENCE).run(|| answer("again")))
+                tell.send(table.request("far").timeout(MAX_WAIT).run(|| answer("again")))
             });
             far.take().unwrap().complete(answer("far")).unwrap();
             assert_eq!(told.recv().unwrap().unwrap().value, answer("far"));

@@ -240,7 +240,7 @@ fn a_frozen_server_is_an_error_at_the_deadline() {
     for _ in 0..3 {
         let deadline = Instant::now() + SHORT;
         failed(store.0.renew(&key, led.held, None, deadline));
-        assert!(deadline.elapsed() < PATIENCE / 2);
+        assert!(deadline.elapsed() < MAX_WAIT / 2);
     }
     server.signal("-CONT");
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);

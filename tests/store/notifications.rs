@@ -26,7 +26,7 @@ fn watch() -> Claim<'static> {
 /// Waits for a notification that may concern this record. Spurious ones are allowed.
 #[track_caller]
 fn hear(news: &mut dyn News, key: &RecordKey) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + MAX_WAIT;
     let mut heard = false;
     while !heard {
         assert!(Instant::now() < until, "it was never told");
@@ -166,7 +166,7 @@ fn all_of_many_records_notify(world: &World) {
             }
         });
         let mut open: Vec<_> = keys.iter().collect();
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + MAX_WAIT;
         while !open.is_empty() {
             assert!(Instant::now() < until, "{} were never told", open.len());
             let mut told = Vec::new();

@@ -167,7 +167,7 @@ fn completion_notifies_on_commit() {
         scope.spawn(move || news.wait(soon(), &mut |_| told.send(()).expect("a listener")));
         assert_eq!(tell.try_recv(), Err(mpsc::TryRecvError::Empty));
         tx.commit().expect("a commit");
-        tell.recv_timeout(PATIENCE).expect("news");
+        tell.recv_timeout(MAX_WAIT).expect("news");
     });
 }
 
@@ -291,7 +291,7 @@ fn few_wait_for_transactions_at_once() {
     let table = IdempotencyTable::builder().scope("shop").over(Arc::new(shop.schema.open()));
     let table = table.expect("a table");
     thread::scope(|scope| {
-        let begin = |name| table.request(name).timeout(PATIENCE).begin().map(drop);
+        let begin = |name| table.request(name).timeout(MAX_WAIT).begin().map(drop);
         let waiting: Vec<_> = names.iter().map(|name| scope.spawn(move || begin(name))).collect();
         shop.until_session_blocks();
         let mut sql = shop.connect();

@@ -365,7 +365,7 @@ fn completes_without_publish_permission() {
     let (here, elsewhere) = (open(), open());
     let Ok(Begin::Lead(lead)) = here.request("k").begin() else { panic!("a lead was due") };
     std::thread::scope(|scope| {
-        let follower = scope.spawn(|| elsewhere.request("k").timeout(PATIENCE / 4).begin());
+        let follower = scope.spawn(|| elsewhere.request("k").timeout(MAX_WAIT / 4).begin());
         eventually("a follower", || {
             // The waiting caller flags the record.
             let names: Vec<String> = server.ask("KEYS onceflight:*");
@@ -498,7 +498,7 @@ fn a_server_may_freeze_and_be_restarted() {
     at_once(20, |_| {
         let deadline = Instant::now() + SHORT;
         failed(store.0.read(&key, deadline));
-        assert!(deadline.elapsed() < PATIENCE / 2, "{:?} late", deadline.elapsed());
+        assert!(deadline.elapsed() < MAX_WAIT / 2, "{:?} late", deadline.elapsed());
     });
     server.thaw();
     assert!(store.read(&key).is_some());
@@ -508,9 +508,9 @@ fn a_server_may_freeze_and_be_restarted() {
     server.restart();
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
     server.kill();
-    let far = Instant::now() + PATIENCE;
+    let far = Instant::now() + MAX_WAIT;
     failed(store.0.read(&key, far));
-    assert!(Instant::now() + PATIENCE / 2 < far, "a refused connection is an error at once");
+    assert!(Instant::now() + MAX_WAIT / 2 < far, "a refused connection is an error at once");
 }
 
 #[test]
@@ -519,7 +519,7 @@ fn listener_detects_unresponsive_server() {
     let store = server.store();
     let mut news = store.listen();
     server.freeze();
-    let far = Instant::now() + PATIENCE;
+    let far = Instant::now() + MAX_WAIT;
     failed(news.wait(far, &mut |_| ()));
     assert!(Instant::now() < far);
     server.thaw();

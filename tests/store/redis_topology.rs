@@ -186,14 +186,14 @@ fn a_frozen_server_holds_up_its_own_partitions_only() {
     for key in &its {
         let deadline = Instant::now() + SHORT;
         failed(store.0.read(key, deadline));
-        assert!(deadline.elapsed() < PATIENCE / 2, "{:?} late", deadline.elapsed());
+        assert!(deadline.elapsed() < MAX_WAIT / 2, "{:?} late", deadline.elapsed());
     }
     // A new store gets the slot map from the other nodes. It may ask the frozen one first, for a
     // third of the call's time.
     let late = open(&url);
     for key in others {
         store.record(key);
-        let record = late.0.read(key, Instant::now() + PATIENCE / 10).expect("an answer");
+        let record = late.0.read(key, Instant::now() + MAX_WAIT / 10).expect("an answer");
         assert!(record.is_some());
     }
     frozen.thaw();
@@ -267,7 +267,7 @@ fn a_store_that_is_still_starting_is_waited_for() {
     assert_eq!(late.begin("k").expect_err("nobody is there").kind(), ErrorKind::Store);
 
     let waiting = thread::spawn(move || {
-        IdempotencyTable::builder().open_timeout(PATIENCE).open(&url).map(drop)
+        IdempotencyTable::builder().open_timeout(MAX_WAIT).open(&url).map(drop)
     });
     let _server = Server::start_at(port, Vec::new()).expect("the port was free");
     waiting.join().expect("no panic").expect("a table");
@@ -280,7 +280,7 @@ fn a_port_that_is_open_too_early_is_waited_for() {
     let listener = listen();
     let port = listener.local_addr().expect("its address").port();
     let table = thread::spawn(move || {
-        let builder = IdempotencyTable::builder().open_timeout(PATIENCE);
+        let builder = IdempotencyTable::builder().open_timeout(MAX_WAIT);
         builder.open(&format!("redis://127.0.0.1:{port}")).map(drop)
     });
     for _ in 0..3 {

@@ -101,7 +101,7 @@ fn trickling_reply_ends_at_the_deadline() {
     });
     let deadline = Instant::now() + SHORT;
     failed(store.0.read(&key(), deadline));
-    assert!(deadline.elapsed() < PATIENCE / 2, "{:?} late", deadline.elapsed());
+    assert!(deadline.elapsed() < MAX_WAIT / 2, "{:?} late", deadline.elapsed());
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn undecided_uses_the_servers_clock() {
     let found = store.0.undecided(10, soon()).expect("a list");
     assert_eq!(found.iter().map(|it| &it.key).collect::<Vec<_>>(), [&key()]);
     let since = found[0].since.expect("a time");
-    assert!(since + Duration::from_secs(1) >= AGO && since < AGO + PATIENCE, "{since:?}");
+    assert!(since + Duration::from_secs(1) >= AGO && since < AGO + MAX_WAIT, "{since:?}");
 }
 
 /// A fragmented notification is neither lost nor misparsed.

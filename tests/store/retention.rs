@@ -128,7 +128,7 @@ fn the_lease_is_not_the_retention(world: &World) {
 fn purge_deletes_only_expired_records(world: &World) {
     const CASE: &str = "purge_deletes_only_expired_records";
     let test = format!("retention::{}::{CASE}", world.backend.name);
-    grace::in_short(&test, || {
+    grace::with_short_period(&test, || {
         #[cfg(feature = "postgres")]
         if world.backend.name == "postgres" {
             // A purge covers all scopes, so use a separate schema to protect other tests' records.

@@ -23,7 +23,7 @@ pub fn connect(world: &World) -> Connection {
 
 fn connect_to(path: &str) -> Connection {
     let other = Connection::open(path).expect("a connection");
-    other.busy_timeout(PATIENCE).expect("patience");
+    other.busy_timeout(MAX_WAIT).expect("patience");
     other
 }
 
@@ -574,7 +574,7 @@ fn foreign_transaction_blocks_no_call_past_its_deadline() {
         failed(store.claim(&world.key(&format!("new{number}")), &claim(), at()));
         start.elapsed()
     });
-    assert!(waits.iter().all(|waited| *waited >= SHORT && *waited < PATIENCE / 2), "{waits:?}");
+    assert!(waits.iter().all(|waited| *waited >= SHORT && *waited < MAX_WAIT / 2), "{waits:?}");
     failed(store.renew(&key, held, Some(LONG), at()));
     failed(store.purge(1, at()));
     completed(world.store().claim(&replayed, &claim()));

@@ -317,7 +317,7 @@ fn a_writer_that_is_killed_leaves_no_trace() {
     assert_eq!(0, unsafe { libc::kill(child.id().cast_signed(), libc::SIGSTOP) });
     let deadline = Instant::now() + SHORT;
     failed(world.store().0.claim(&other, &claim(), deadline));
-    assert!(deadline.elapsed() < PATIENCE / 4, "{:?} late", deadline.elapsed());
+    assert!(deadline.elapsed() < MAX_WAIT / 4, "{:?} late", deadline.elapsed());
     in_progress(world.store().claim(&key, &claim()));
     child.kill().expect("it lives");
     child.wait().expect("its end");

@@ -25,7 +25,7 @@ suite!(
 );
 
 fn builder(world: &World) -> Builder {
-    IdempotencyTable::builder().scope(&world.scope).store_timeout(PATIENCE)
+    IdempotencyTable::builder().scope(&world.scope).store_timeout(MAX_WAIT)
 }
 
 /// A process whose results are stale as soon as they are made.
@@ -60,7 +60,7 @@ fn waits(begun: Result<Begin<'_>, Error>) -> bool {
 fn until(what: &str, is_so: impl Fn() -> bool) {
     let start = Instant::now();
     while !is_so() {
-        assert!(start.elapsed() < PATIENCE, "{what}");
+        assert!(start.elapsed() < MAX_WAIT, "{what}");
         thread::sleep(Duration::from_millis(5));
     }
 }

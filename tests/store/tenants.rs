@@ -25,7 +25,7 @@ fn fill(table: &IdempotencyTable, scope: &[u8], count: usize) {
 
 fn a_scope_is_listed_and_dropped_and_no_other(world: &World) {
     let table =
-        IdempotencyTable::builder().store_timeout(PATIENCE / 2).over(world.another().0).unwrap();
+        IdempotencyTable::builder().store_timeout(MAX_WAIT / 2).over(world.another().0).unwrap();
     let (own, other) = (&world.scope, [&world.scope[..], b"2"].concat());
     if !world.backend.lists {
         assert_eq!(table.list_scope(own, 1).unwrap_err().kind(), ErrorKind::Unsupported);
@@ -79,7 +79,7 @@ fn with_an_index_a_scope_is_listed_by_that_alone(world: &World) {
     let open = |more: &str| Client(onceflight::store::open(&format!("{url}{more}")).unwrap());
     let store = open("&scopes=index");
     let table =
-        IdempotencyTable::builder().store_timeout(PATIENCE / 2).over(store.0.clone()).unwrap();
+        IdempotencyTable::builder().store_timeout(MAX_WAIT / 2).over(store.0.clone()).unwrap();
     // Use more than one ZSCAN step. A cluster divides the records among 256 sets.
     let count = if world.backend.name == "redis" { 1100 } else { 30 };
     fill(&table, &world.scope, count);

@@ -182,6 +182,6 @@ fn a_port_without_tls_is_named() {
         let error =
             table.and_then(|table| table.request("k").begin().map(drop)).expect_err("no TLS");
         assert!(error.to_string().contains("on this port"), "{error}");
-        assert!(begun.elapsed() < PATIENCE / 2);
+        assert!(begun.elapsed() < MAX_WAIT / 2);
     }
 }

@@ -11,7 +11,7 @@ pub const TIME: Duration = Duration::from_secs(if cfg!(debug_assertions) { 1 } e
 
 /// Runs the calling test again, in a process where records are dropped soon, and there does `work`.
 /// `test` is its name, as the test harness has it.
-pub fn in_short(test: &str, work: impl FnOnce()) {
+pub fn with_short_period(test: &str, work: impl FnOnce()) {
     if env::var_os(VARIABLE).is_some() {
         return work();
     }

@@ -32,7 +32,7 @@ fn close_wakes_every_waiter() {
     thread::scope(|scope| {
         let waiters: Vec<_> = ["a", "a", "b", "c"]
             .into_iter()
-            .map(|key| scope.spawn(|| kind(table.begin_timeout(key, PATIENCE))))
+            .map(|key| scope.spawn(|| kind(table.begin_timeout(key, MAX_WAIT))))
             .collect();
         wait_for_followers(&table, 6);
         table.forget("b").unwrap();
@@ -43,7 +43,7 @@ fn close_wakes_every_waiter() {
         }
     });
     for mut follower in [object, offered] {
-        follower.receiver().recv_timeout(PATIENCE).unwrap();
+        follower.receiver().recv_timeout(MAX_WAIT).unwrap();
         assert_eq!(ErrorKind::Closed, kind(follower.wait()));
     }
     let stats = table.stats();
@@ -108,7 +108,7 @@ fn timer_threads_restart_with_next_table() {
         let table = Table::builder().completed_ttl(Duration::from_millis(1)).build();
         table.begin("k").lead().complete(1).unwrap();
         let late = table.request("l").lease(Duration::from_millis(1)).begin().lead();
-        let lead = table.begin_timeout("l", PATIENCE).lead();
+        let lead = table.begin_timeout("l", MAX_WAIT).lead();
         wait_until("the window", || table.stats().completed == 0);
         lead.complete(1).unwrap();
         drop(late);

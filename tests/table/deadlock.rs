@@ -27,7 +27,7 @@ fn run_nested(table: &Table, own: &str, other: (&Table, &str), all_lead: &Barrie
 /// Each thread leads one key and requests the next. Exactly one gets an error, which unblocks the
 /// others.
 fn check_cycle(size: usize, tables: usize) {
-    within(PATIENCE, move || {
+    within(MAX_WAIT, move || {
         let tables: Vec<_> = (0..tables).map(|_| Table::new()).collect();
         let all_lead = Barrier::new(size);
         let nested: Vec<Nested> = thread::scope(|scope| {
@@ -58,7 +58,7 @@ fn check_cycle(size: usize, tables: usize) {
 
 #[test]
 fn recursive_run_is_rejected() {
-    within(PATIENCE, || {
+    within(MAX_WAIT, || {
         let table = Table::new();
         let outcome = table.run("k", || {
             assert_eq!(ErrorKind::WouldDeadlock, kind(table.run("k", || unreachable!())));
@@ -76,7 +76,7 @@ fn recursive_run_is_rejected() {
 
 #[test]
 fn indirectly_recursive_run_is_rejected() {
-    within(PATIENCE, || {
+    within(MAX_WAIT, || {
         let table = Table::new();
         let outer = table.run("a", || {
             let inner = table.run("b", || {
@@ -91,7 +91,7 @@ fn indirectly_recursive_run_is_rejected() {
 
 #[test]
 fn recursive_same_thread_request_is_rejected() {
-    within(PATIENCE, || {
+    within(MAX_WAIT, || {
         let table = Table::new();
         let lead = table.request("k").same_thread().begin().lead();
         assert_eq!(ErrorKind::WouldDeadlock, kind(table.begin("k")));
@@ -129,7 +129,7 @@ fn cycle_across_tables_is_detected() {
 /// key.
 #[test]
 fn cycle_through_promoted_leader_is_detected() {
-    within(PATIENCE, || {
+    within(MAX_WAIT, || {
         let table = Table::new();
         let first = table.begin("b").lead();
         thread::scope(|scope| {
@@ -160,7 +160,7 @@ fn cycle_through_promoted_leader_is_detected() {
 #[test]
 fn cycle_with_deadline_is_not_a_deadlock() {
     for _ in 0..10 {
-        within(PATIENCE, || {
+        within(MAX_WAIT, || {
             let table = Table::new();
             let both_lead = Barrier::new(2);
             thread::scope(|scope| {
@@ -185,7 +185,7 @@ fn cycle_with_deadline_is_not_a_deadlock() {
 
 #[test]
 fn chain_is_not_a_deadlock() {
-    within(PATIENCE, || {
+    within(MAX_WAIT, || {
         let table = Table::new();
         let release = Barrier::new(2);
         thread::scope(|scope| {
@@ -218,7 +218,7 @@ fn lead_without_same_thread_is_waited_for() {
             wait_for_followers(&table, 1);
             lead.complete(1).unwrap();
         });
-        assert_eq!(1, table.begin_timeout("k", PATIENCE).shared());
+        assert_eq!(1, table.begin_timeout("k", MAX_WAIT).shared());
     });
 }
 
@@ -236,7 +236,7 @@ fn polling_own_flight_is_not_a_deadlock() {
 /// A superseded leader may wait for its successor like any other caller.
 #[test]
 fn an_overtaken_leader_may_wait_for_its_successor() {
-    within(PATIENCE, || {
+    within(MAX_WAIT, || {
         let table = Table::new();
         let (table, ready) = (&table, &Barrier::new(2));
         thread::scope(|scope| {

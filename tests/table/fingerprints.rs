@@ -107,5 +107,5 @@ fn mismatch_does_not_affect_flight_or_queue() {
     let mut waiting = follower(table.request("k").fingerprint(b"a").try_begin());
     assert_eq!(ErrorKind::Mismatch, kind(table.begin("k")));
     lead.complete(4).unwrap();
-    assert_eq!(4, waiting.wait_timeout(PATIENCE).shared());
+    assert_eq!(4, waiting.wait_timeout(MAX_WAIT).shared());
 }

@@ -29,14 +29,14 @@ fn receiver_works_in_select() {
         select! {
             recv(a.receiver()) -> _ => panic!("that one is still in flight"),
             recv(b.receiver()) -> rang => rang.unwrap(),
-            default(PATIENCE) => panic!("it never rang"),
+            default(MAX_WAIT) => panic!("it never rang"),
         }
     });
     let [mut a, mut b] = waiting;
     assert_eq!(2, b.wait_timeout(Duration::ZERO).shared());
     assert_eq!(ErrorKind::Timeout, kind(a.wait_timeout(Duration::ZERO)));
     first.complete(1).unwrap();
-    a.receiver().recv_timeout(PATIENCE).unwrap();
+    a.receiver().recv_timeout(MAX_WAIT).unwrap();
     assert_eq!(1, a.wait().shared());
 }
 
@@ -61,7 +61,7 @@ fn receiver_is_notified_of_offer() {
     let mut next = follower(table.try_begin("k"));
     next.receiver();
     lead.cancel().unwrap();
-    next.receiver().recv_timeout(PATIENCE).unwrap();
+    next.receiver().recv_timeout(MAX_WAIT).unwrap();
     assert_eq!(2, next.wait_timeout(Duration::ZERO).lead().attempt());
 }
 
@@ -89,7 +89,7 @@ fn timed_out_wait_keeps_queue_position() {
     assert_eq!(2, table.stats().waiting);
     lead.cancel().unwrap();
     assert_eq!(ErrorKind::Timeout, kind(second.wait_timeout(Duration::ZERO)));
-    assert_eq!(2, first.wait_timeout(PATIENCE).lead().attempt());
+    assert_eq!(2, first.wait_timeout(MAX_WAIT).lead().attempt());
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn dropped_follower_does_not_affect_flight() {
     let stats = table.stats();
     assert_eq!((1, 1, 0), (stats.waiting, stats.in_flight, stats.timeouts));
     lead.cancel().unwrap();
-    assert_eq!(2, staying.wait_timeout(PATIENCE).lead().attempt());
+    assert_eq!(2, staying.wait_timeout(MAX_WAIT).lead().attempt());
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_follower_dropped_with_an_offer_passes_it_on() {
     let lead = table.begin("k").lead();
     let offered = follower(table.try_begin("k"));
     thread::scope(|scope| {
-        let next = scope.spawn(|| table.begin_timeout("k", PATIENCE).lead().attempt());
+        let next = scope.spawn(|| table.begin_timeout("k", MAX_WAIT).lead().attempt());
         wait_for_followers(&table, 2);
         lead.cancel().unwrap();
         wait_for_followers(&table, 1);
@@ -157,7 +157,7 @@ fn offer_rotates_until_accepted() {
     lead.cancel().unwrap();
     // Each is offered it in turn, the first one again after the last.
     for round in 0..5 {
-        line[round % 3].receiver().recv_timeout(PATIENCE).unwrap();
+        line[round % 3].receiver().recv_timeout(MAX_WAIT).unwrap();
     }
     let mut taken = None;
     wait_until("an offer in time", || {
@@ -179,7 +179,7 @@ fn offer_rotates_until_accepted() {
     assert_eq!(2, lead.attempt());
     lead.complete(3).unwrap();
     for waiting in &mut line {
-        assert_eq!(3, waiting.wait_timeout(PATIENCE).shared());
+        assert_eq!(3, waiting.wait_timeout(MAX_WAIT).shared());
     }
     let stats = table.stats();
     assert_eq!((1, 0, 0), (stats.promotions, stats.waiting, stats.in_flight));
@@ -200,7 +200,7 @@ fn expired_offer_to_only_follower_goes_to_next_begin() {
     assert_eq!(2, lead.attempt());
     assert_eq!(ErrorKind::Timeout, kind(sleepy.wait_timeout(Duration::ZERO)));
     lead.complete(5).unwrap();
-    assert_eq!(5, sleepy.wait_timeout(PATIENCE).shared());
+    assert_eq!(5, sleepy.wait_timeout(MAX_WAIT).shared());
 }
 
 #[test]
@@ -209,20 +209,20 @@ fn a_follower_has_one_outcome() {
     let lead = table.begin("k").lead();
     let mut waiting = follower(table.try_begin("k"));
     lead.complete(1).unwrap();
-    assert_eq!(1, waiting.wait_timeout(PATIENCE).shared());
-    assert_eq!(ErrorKind::Invalid, kind(waiting.wait_timeout(PATIENCE)));
+    assert_eq!(1, waiting.wait_timeout(MAX_WAIT).shared());
+    assert_eq!(ErrorKind::Invalid, kind(waiting.wait_timeout(MAX_WAIT)));
     assert_eq!(ErrorKind::Invalid, kind(waiting.wait()));
     assert_eq!(1, table.stats().shared);
 }
 
 #[test]
 fn a_follower_that_has_led_does_not_wait_for_itself() {
-    let result = within(PATIENCE, || {
+    let result = within(MAX_WAIT, || {
         let table = Table::new();
         let lead = table.begin("k").lead();
         let mut waiting = follower(table.try_begin("k"));
         lead.cancel().unwrap();
-        waiting.wait_timeout(PATIENCE).lead().complete(1).unwrap();
+        waiting.wait_timeout(MAX_WAIT).lead().complete(1).unwrap();
         waiting.wait().map(drop).map_err(|error| error.kind())
     });
     assert_eq!(Err(ErrorKind::Invalid), result);
@@ -235,11 +235,11 @@ fn a_follower_may_wait_on_another_thread() {
     let mut waiting = follower(table.try_begin("k"));
     thread::scope(|scope| {
         scope.spawn(move || {
-            waiting.receiver().recv_timeout(PATIENCE).unwrap();
+            waiting.receiver().recv_timeout(MAX_WAIT).unwrap();
             waiting.wait().lead().complete(2).unwrap();
         });
         let mut second = follower(table.try_begin("k"));
         lead.cancel().unwrap();
-        assert_eq!(2, second.wait_timeout(PATIENCE).shared());
+        assert_eq!(2, second.wait_timeout(MAX_WAIT).shared());
     });
 }

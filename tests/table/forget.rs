@@ -35,7 +35,7 @@ fn forget_ignores_expired_response() {
     impl Drop for Slow {
         fn drop(&mut self) {
             let _ = self.0.send(());
-            let _ = self.1.recv_timeout(PATIENCE);
+            let _ = self.1.recv_timeout(MAX_WAIT);
         }
     }
 
@@ -50,7 +50,7 @@ fn forget_ignores_expired_response() {
         }
         _ => panic!(),
     }
-    reaping.recv_timeout(PATIENCE).unwrap();
+    reaping.recv_timeout(MAX_WAIT).unwrap();
     table.begin("k").lead().complete(1).unwrap();
     pass(SHORT);
     let forgotten = table.forget("k");
@@ -64,7 +64,7 @@ fn followers_of_a_detached_flight_still_get_its_outcome() {
     let lead = table.begin("k").lead();
     thread::scope(|scope| {
         let followers: Vec<_> =
-            (0..3).map(|_| scope.spawn(|| table.begin_timeout("k", PATIENCE).shared())).collect();
+            (0..3).map(|_| scope.spawn(|| table.begin_timeout("k", MAX_WAIT).shared())).collect();
         wait_for_followers(&table, 3);
         assert!(table.forget("k").unwrap());
         lead.complete(4).unwrap();
@@ -92,8 +92,8 @@ fn begin_after_forget_starts_new_flight() {
     // Each settles its own, in any order, and only the new one's is kept.
     new.complete(2).unwrap();
     old.complete(1).unwrap();
-    assert_eq!(1, old_follower.wait_timeout(PATIENCE).shared());
-    assert_eq!(2, new_follower.wait_timeout(PATIENCE).shared());
+    assert_eq!(1, old_follower.wait_timeout(MAX_WAIT).shared());
+    assert_eq!(2, new_follower.wait_timeout(MAX_WAIT).shared());
     assert_eq!(2, table.request("k").fingerprint(b"new").begin().replayed());
     assert_eq!(0, table.stats().in_flight);
 }
@@ -120,7 +120,7 @@ fn followers_of_a_detached_flight_that_fails_begin_again() {
                 let followers: Vec<_> = (0..4)
                     .map(|_| {
                         scope.spawn(|| {
-                            match table.request("k").fingerprint(b"f").timeout(PATIENCE).begin() {
+                            match table.request("k").fingerprint(b"f").timeout(MAX_WAIT).begin() {
                                 Ok(Begin::Lead(lead)) => {
                                     assert_eq!(1, lead.attempt());
                                     lead.complete(5).unwrap();
@@ -158,11 +158,11 @@ fn followers_that_begin_again_join_the_flight_that_is_there_by_then() {
     table.forget("k").unwrap();
     let new = table.begin("k").lead();
     old.cancel().unwrap();
-    waiting.receiver().recv_timeout(PATIENCE).unwrap();
+    waiting.receiver().recv_timeout(MAX_WAIT).unwrap();
     assert_eq!(ErrorKind::Timeout, kind(waiting.wait_timeout(Duration::ZERO)));
     assert_eq!(1, table.stats().waiting);
     new.complete(6).unwrap();
-    waiting.receiver().recv_timeout(PATIENCE).unwrap();
+    waiting.receiver().recv_timeout(MAX_WAIT).unwrap();
     assert_eq!(6, waiting.wait_timeout(Duration::ZERO).shared());
 }
 
@@ -174,7 +174,7 @@ fn followers_that_begin_again_may_find_another_fingerprint() {
     table.forget("k").unwrap();
     let _new = table.request("k").fingerprint(b"new").begin().lead();
     old.cancel().unwrap();
-    assert_eq!(ErrorKind::Mismatch, kind(waiting.wait_timeout(PATIENCE)));
+    assert_eq!(ErrorKind::Mismatch, kind(waiting.wait_timeout(MAX_WAIT)));
 }
 
 /// A detached flight has no successor: its followers begin again, and its lead can still settle.
@@ -185,7 +185,7 @@ fn expired_detached_flight_releases_followers_but_can_settle() {
     let mut waiting = follower(table.try_begin("k"));
     table.forget("k").unwrap();
     late.renew(SHORT).unwrap();
-    let fresh = waiting.wait_timeout(PATIENCE).lead();
+    let fresh = waiting.wait_timeout(MAX_WAIT).lead();
     assert_eq!((1, 2), (fresh.attempt(), table.stats().in_flight));
     late.renew(LONG).unwrap();
     late.complete(1).unwrap();
@@ -209,7 +209,7 @@ fn a_flight_that_is_forgotten_while_on_offer_has_no_other_leader() {
     }
     next.complete(3).unwrap();
     for mut follower in [offered, behind] {
-        assert_eq!(3, follower.wait_timeout(PATIENCE).shared());
+        assert_eq!(3, follower.wait_timeout(MAX_WAIT).shared());
     }
 }
 
@@ -222,7 +222,7 @@ fn a_follower_dropped_with_the_offer_of_a_detached_flight_ends_it() {
     lead.cancel().unwrap();
     table.forget("k").unwrap();
     drop(offered);
-    assert!(behind.wait_timeout(PATIENCE).is_ok());
+    assert!(behind.wait_timeout(MAX_WAIT).is_ok());
     drop(behind);
     table.forget("k").unwrap();
     assert_eq!((0, 0), (table.stats().waiting, table.stats().in_flight));

@@ -25,7 +25,7 @@ fn an_abandoned_flight_is_unknown() {
 fn lease_expiry_fails_followers_without_another_call() {
     let table = hold();
     let lead = table.request("k").lease(SHORT).begin().lead();
-    assert_eq!(ErrorKind::Unknown, kind(table.begin_timeout("k", PATIENCE)));
+    assert_eq!(ErrorKind::Unknown, kind(table.begin_timeout("k", MAX_WAIT)));
     // The lead goes on: nobody has recovered.
     lead.complete(1).unwrap();
     assert_eq!(1, table.begin("k").replayed());
@@ -56,17 +56,17 @@ fn a_follower_that_recovers_leads_and_the_others_wait_on() {
     let mut recovering = follower(table.request("k").recover().try_begin());
     drop(lead);
     assert_eq!(ErrorKind::Timeout, kind(plain.wait_timeout(Duration::ZERO)));
-    let second = recovering.wait_timeout(PATIENCE).lead();
+    let second = recovering.wait_timeout(MAX_WAIT).lead();
     assert_eq!(2, second.attempt());
     second.complete(3).unwrap();
-    assert_eq!(3, plain.wait_timeout(PATIENCE).shared());
+    assert_eq!(3, plain.wait_timeout(MAX_WAIT).shared());
 }
 
 #[test]
 fn a_follower_that_recovers_leads_once_the_lease_has_passed() {
     let table = hold();
     let late = table.request("k").lease(SHORT).begin().lead();
-    let lead = table.request("k").recover().lease(LONG).timeout(PATIENCE).begin().lead();
+    let lead = table.request("k").recover().lease(LONG).timeout(MAX_WAIT).begin().lead();
     assert_eq!(2, lead.attempt());
     assert_eq!(ErrorKind::Stale, late.complete(1).unwrap_err().error.kind());
     lead.complete(2).unwrap();
@@ -121,7 +121,7 @@ fn a_lead_on_offer_after_a_cancel_is_not_unknown() {
     lead.cancel().unwrap();
     pass(SHORT);
     assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::ZERO)));
-    assert_eq!(2, offered.wait_timeout(PATIENCE).lead().attempt());
+    assert_eq!(2, offered.wait_timeout(MAX_WAIT).lead().attempt());
 }
 
 /// Reclaiming the flight would let the next caller repeat work that may still be running.

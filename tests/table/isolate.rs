@@ -11,7 +11,7 @@ use crate::support::*;
 /// Runs the work on a single-threaded pool that has a second job queued for the same key, which the
 /// work may steal.
 fn second_job(work: fn() -> u64) -> Result<Role, onceflight::Error> {
-    within(PATIENCE, move || {
+    within(MAX_WAIT, move || {
         let table = Table::builder().completed_ttl(LONG).build();
         let mut second = None;
         ThreadPoolBuilder::new().num_threads(1).build().unwrap().scope(|scope| {
@@ -41,7 +41,7 @@ fn deadlock_error_suggests_isolate() {
 
 #[test]
 fn isolated_work_is_parallel_while_all_threads_of_its_callers_wait() {
-    within(PATIENCE, || {
+    within(MAX_WAIT, || {
         let (table, both) = (Table::new(), Barrier::new(2));
         let work = || {
             wait_for_followers(&table, 1);

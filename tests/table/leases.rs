@@ -31,7 +31,7 @@ fn follower_takes_over_expired_lease_without_another_call() {
     let table = Table::builder().lease(SHORT).build();
     let start = Instant::now();
     let late = table.begin("k").lead();
-    let lead = table.request("k").lease(LONG).timeout(PATIENCE).begin().lead();
+    let lead = table.request("k").lease(LONG).timeout(MAX_WAIT).begin().lead();
     assert!(start.elapsed() >= SHORT);
     assert_eq!(2, lead.attempt());
     lead.complete(2).unwrap();
@@ -71,7 +71,7 @@ fn an_overtaken_lead_that_is_dropped_leaves_the_successor_alone() {
     let table = Table::new();
     let [late, successor] = overtaken(&table, "k");
     thread::scope(|scope| {
-        let follower = scope.spawn(|| table.begin_timeout("k", PATIENCE).shared());
+        let follower = scope.spawn(|| table.begin_timeout("k", MAX_WAIT).shared());
         wait_for_followers(&table, 1);
         drop(late);
         successor.complete(42).unwrap();
@@ -106,7 +106,7 @@ fn renewal_keeps_a_waiting_follower_waiting() {
         pass(lease);
         assert_eq!(ErrorKind::Timeout, kind(waiting.wait_timeout(SHORT)));
         lead.complete(1).unwrap();
-        waiting.wait_timeout(PATIENCE).shared() == 1
+        waiting.wait_timeout(MAX_WAIT).shared() == 1
     });
 }
 
@@ -116,7 +116,7 @@ fn renewal_to_a_shorter_lease_wakes_the_follower_sooner() {
     let late = table.request("k").lease(LONG).begin().lead();
     thread::scope(|scope| {
         let follower = scope.spawn(|| {
-            table.request("k").timeout(PATIENCE).begin().lead().complete(2).unwrap();
+            table.request("k").timeout(MAX_WAIT).begin().lead().complete(2).unwrap();
         });
         wait_for_followers(&table, 1);
         late.renew(SHORT).unwrap();
@@ -131,8 +131,8 @@ fn a_promoted_follower_leads_under_its_own_requests_lease() {
     let first = table.begin("k").lead();
     let mut second = follower(table.request("k").lease(SHORT).try_begin());
     first.cancel().unwrap();
-    let late = second.wait_timeout(PATIENCE).lead();
-    assert_eq!(3, table.begin_timeout("k", PATIENCE).lead().attempt());
+    let late = second.wait_timeout(MAX_WAIT).lead();
+    assert_eq!(3, table.begin_timeout("k", MAX_WAIT).lead().attempt());
     drop(late);
 }
 
@@ -144,8 +144,8 @@ fn lease_of_promoted_leader_expires_for_followers() {
     let mut second = follower(table.request("k").lease(SHORT).try_begin());
     let mut third = follower(table.try_begin("k"));
     first.cancel().unwrap();
-    let late = second.wait_timeout(PATIENCE).lead();
-    assert_eq!(3, third.wait_timeout(PATIENCE).lead().attempt());
+    let late = second.wait_timeout(MAX_WAIT).lead();
+    assert_eq!(3, third.wait_timeout(MAX_WAIT).lead().attempt());
     drop(late);
 }
 
@@ -156,8 +156,8 @@ fn lease_of_successor_expires_for_followers() {
     let mut second = follower(table.request("k").lease(SHORT).try_begin());
     let mut third = follower(table.try_begin("k"));
     drop(first);
-    let late = second.wait_timeout(PATIENCE).lead();
-    assert_eq!(3, third.wait_timeout(PATIENCE).lead().attempt());
+    let late = second.wait_timeout(MAX_WAIT).lead();
+    assert_eq!(3, third.wait_timeout(MAX_WAIT).lead().attempt());
     drop(late);
 }
 
@@ -169,7 +169,7 @@ fn successive_expired_leases_are_each_taken_over() {
     first.renew(SHORT).unwrap();
     let mut late = vec![first];
     for (number, follower) in followers.iter_mut().enumerate() {
-        let lead = follower.wait_timeout(PATIENCE).lead();
+        let lead = follower.wait_timeout(MAX_WAIT).lead();
         assert_eq!(number + 2, lead.attempt() as usize);
         late.push(lead);
     }
@@ -191,7 +191,7 @@ fn a_heartbeat_holds_the_lease_up_to_max_lead() {
     let table = Table::builder().lease(SHORT).heartbeat(true).max_lead(bounded).build();
     let start = Instant::now();
     let late = table.begin("k").lead();
-    assert_eq!(2, table.begin_timeout("k", PATIENCE).lead().attempt());
+    assert_eq!(2, table.begin_timeout("k", MAX_WAIT).lead().attempt());
     assert!(start.elapsed() >= bounded);
     drop(late);
 }

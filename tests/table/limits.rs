@@ -84,7 +84,7 @@ fn active_flights_are_not_reclaimed() {
     let mut offered = follower(table.try_begin("a"));
     drop(lead);
     assert_eq!(ErrorKind::Overloaded, kind(table.begin("b")));
-    assert_eq!(2, offered.wait_timeout(PATIENCE).lead().attempt());
+    assert_eq!(2, offered.wait_timeout(MAX_WAIT).lead().attempt());
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn oversized_response_is_rejected_and_lead_stays_live() {
     let lead = refused.lead.unwrap();
     lead.renew(LONG).unwrap();
     lead.complete(2).unwrap();
-    assert_eq!(2, waiting.wait_timeout(PATIENCE).shared());
+    assert_eq!(2, waiting.wait_timeout(MAX_WAIT).shared());
     assert_eq!(2, table.begin("k").replayed());
 }
 

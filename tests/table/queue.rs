@@ -18,7 +18,7 @@ fn followers_lead_in_arrival_order() {
         for number in 0..6 {
             let (table, order) = (&table, &order);
             scope.spawn(move || {
-                let lead = table.begin_timeout("k", PATIENCE).lead();
+                let lead = table.begin_timeout("k", MAX_WAIT).lead();
                 order.lock().unwrap().push(number);
                 assert_eq!(number + 2, lead.attempt());
                 if number % 2 == 0 { lead.cancel().unwrap() } else { drop(lead) }
@@ -37,7 +37,7 @@ fn a_lost_leader_has_exactly_one_successor() {
     let lead = table.begin("k").lead();
     thread::scope(|scope| {
         for _ in 0..8 {
-            scope.spawn(|| match table.begin_timeout("k", PATIENCE).unwrap() {
+            scope.spawn(|| match table.begin_timeout("k", MAX_WAIT).unwrap() {
                 Begin::Lead(lead) => {
                     successors.fetch_add(1, Ordering::SeqCst);
                     lead.complete(5).unwrap();
@@ -68,11 +68,11 @@ fn followers_time_out_independently() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     thread::scope(|scope| {
-        let before = scope.spawn(|| table.begin_timeout("k", PATIENCE).shared());
+        let before = scope.spawn(|| table.begin_timeout("k", MAX_WAIT).shared());
         wait_for_followers(&table, 1);
         let impatient: Vec<_> =
             (0..4).map(|_| scope.spawn(|| kind(table.begin_timeout("k", SHORT)))).collect();
-        let after = scope.spawn(|| table.begin_timeout("k", PATIENCE).shared());
+        let after = scope.spawn(|| table.begin_timeout("k", MAX_WAIT).shared());
         for follower in impatient {
             assert_eq!(ErrorKind::Timeout, follower.join().unwrap());
         }
@@ -90,7 +90,7 @@ fn a_follower_that_left_is_not_promoted() {
     let lead = table.begin("k").lead();
     assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::from_millis(1))));
     thread::scope(|scope| {
-        let next = scope.spawn(|| table.begin_timeout("k", PATIENCE).lead().attempt());
+        let next = scope.spawn(|| table.begin_timeout("k", MAX_WAIT).lead().attempt());
         wait_for_followers(&table, 1);
         lead.cancel().unwrap();
         assert_eq!(2, next.join().unwrap());
@@ -140,7 +140,7 @@ fn a_successor_finds_the_checkpoint() {
     first.set_checkpoint(b"two").unwrap();
     let mut promoted = follower(table.try_begin("k"));
     first.cancel().unwrap();
-    let second = promoted.wait_timeout(PATIENCE).lead();
+    let second = promoted.wait_timeout(MAX_WAIT).lead();
     assert_eq!(b"two", &*second.checkpoint().unwrap().unwrap());
     drop(second);
     let third = table.begin("k").lead();

@@ -17,7 +17,7 @@ fn holding() -> Builder<String, u64> {
 
 /// Waits until the follower is offered the lead, without accepting it.
 fn await_offer(follower: &mut Follower<'_, String, u64>) {
-    follower.receiver().recv_timeout(PATIENCE).expect("the lead is offered");
+    follower.receiver().recv_timeout(MAX_WAIT).expect("the lead is offered");
 }
 
 /// Returns an expired lead and the follower that it has been offered to.
@@ -34,7 +34,7 @@ fn an_accepted_offer_makes_the_late_leader_stale() {
     let table = Table::new();
     let (late, mut offered) = overdue_on_offer(&table);
     let fence = late.fence();
-    let successor = offered.wait_timeout(PATIENCE).lead();
+    let successor = offered.wait_timeout(MAX_WAIT).lead();
     assert_eq!(2, successor.attempt());
     assert!(successor.fence() > fence);
     assert_eq!(ErrorKind::Stale, kind(late.renew(LONG)));
@@ -53,10 +53,10 @@ fn renewal_withdraws_offer_and_keeps_queue_position() {
     wait_for_followers(&table, 2);
     assert_eq!(ErrorKind::Timeout, kind(first.wait_timeout(Duration::ZERO)));
     late.cancel().unwrap();
-    let lead = first.wait_timeout(PATIENCE).lead();
+    let lead = first.wait_timeout(MAX_WAIT).lead();
     assert_eq!(2, lead.attempt());
     lead.complete(2).unwrap();
-    assert_eq!(2, second.wait_timeout(PATIENCE).shared());
+    assert_eq!(2, second.wait_timeout(MAX_WAIT).shared());
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn a_lead_that_was_renewed_while_on_offer_is_offered_again_once_overdue() {
     assert_eq!(ErrorKind::Timeout, kind(offered.wait_timeout(Duration::ZERO)));
     late.renew(Duration::ZERO).unwrap();
     await_offer(&mut offered);
-    assert_eq!(2, offered.wait_timeout(PATIENCE).lead().attempt());
+    assert_eq!(2, offered.wait_timeout(MAX_WAIT).lead().attempt());
     assert_eq!(ErrorKind::Stale, late.complete(1).unwrap_err().error.kind());
 }
 
@@ -80,7 +80,7 @@ fn follower_that_joins_during_offer_leads_after_it_expires() {
         let (late, offered) = overdue_on_offer(&table);
         // On a machine that stalls, the offer may have lapsed before anybody joins.
         let Ok(TryBegin::Follower(mut behind)) = table.try_begin("k") else { continue };
-        assert_eq!(2, behind.wait_timeout(PATIENCE).lead().attempt());
+        assert_eq!(2, behind.wait_timeout(MAX_WAIT).lead().attempt());
         drop((late, offered));
         return;
     }
@@ -92,7 +92,7 @@ fn under_hold_a_late_leader_completes_though_its_recovery_is_on_offer() {
     let (late, mut offered) = overdue_on_offer(&table);
     assert_eq!(ErrorKind::Unknown, kind(table.begin_timeout("k", Duration::ZERO)));
     late.complete(1).unwrap();
-    assert_eq!(1, offered.wait_timeout(PATIENCE).shared());
+    assert_eq!(1, offered.wait_timeout(MAX_WAIT).shared());
     assert_eq!(1, table.begin("k").replayed());
 }
 
@@ -103,8 +103,8 @@ fn under_hold_a_late_cancel_opens_a_recovery_on_offer_to_all() {
     let (late, mut offered) = overdue_on_offer(&table);
     late.cancel().unwrap();
     let mut plain = follower(table.try_begin("k"));
-    offered.wait_timeout(PATIENCE).lead().complete(2).unwrap();
-    assert_eq!(2, plain.wait_timeout(PATIENCE).shared());
+    offered.wait_timeout(MAX_WAIT).lead().complete(2).unwrap();
+    assert_eq!(2, plain.wait_timeout(MAX_WAIT).shared());
 }
 
 /// Queued followers fail when the offer expires, without waiting for another call.
@@ -115,7 +115,7 @@ fn under_hold_expired_recovery_offer_fails_followers() {
     let recovering = follower(table.request("k").recover().try_begin());
     let mut plain = follower(table.try_begin("k"));
     lead.abandon().unwrap();
-    assert_eq!(ErrorKind::Unknown, kind(plain.wait_timeout(PATIENCE)));
+    assert_eq!(ErrorKind::Unknown, kind(plain.wait_timeout(MAX_WAIT)));
     assert_eq!(0, table.stats().waiting);
     assert_eq!(2, table.request("k").recover().begin().lead().attempt());
     drop(recovering);

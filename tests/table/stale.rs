@@ -199,7 +199,7 @@ fn refresh_on_an_idle_runtime_is_polled_by_later_callers() {
     let entered = idle.enter();
     assert_eq!(pollster::block_on(table.run_async("k", async { 2 })).unwrap().value, 1);
     drop(entered);
-    let fresh_only = table.request("k").stale_for(Duration::ZERO).timeout(PATIENCE);
+    let fresh_only = table.request("k").stale_for(Duration::ZERO).timeout(MAX_WAIT);
     let outcome = pollster::block_on(fresh_only.run_async(async { 3 })).unwrap();
     assert_eq!(outcome, Outcome { value: 2, role: Role::Shared });
 }

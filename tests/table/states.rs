@@ -36,7 +36,7 @@ fn begin_of_a_key_in_flight_waits_and_shares() {
     let lead = table.begin("k").lead();
     thread::scope(|scope| {
         let followers: Vec<_> =
-            (0..4).map(|_| scope.spawn(|| table.begin_timeout("k", PATIENCE).shared())).collect();
+            (0..4).map(|_| scope.spawn(|| table.begin_timeout("k", MAX_WAIT).shared())).collect();
         wait_for_followers(&table, 4);
         lead.complete(42).unwrap();
         for follower in followers {
@@ -99,7 +99,7 @@ fn retention_is_the_settling_leaders_ttl() {
     let first = table.request("k").ttl(LONG).begin().lead();
     let mut second = follower(table.try_begin("k"));
     first.cancel().unwrap();
-    second.wait_timeout(PATIENCE).lead().complete(1).unwrap();
+    second.wait_timeout(MAX_WAIT).lead().complete(1).unwrap();
     assert_eq!(0, table.stats().completed);
 }
 
@@ -110,7 +110,7 @@ fn cancel_promotes_first_follower() {
     let fence = first.fence();
     thread::scope(|scope| {
         let follower = scope.spawn(|| {
-            let lead = table.begin_timeout("k", PATIENCE).lead();
+            let lead = table.begin_timeout("k", MAX_WAIT).lead();
             assert_eq!(2, lead.attempt());
             assert!(lead.fence() > fence);
             lead.complete(1).unwrap();
@@ -128,7 +128,7 @@ fn cancel_may_fail_all_followers() {
     let lead = table.begin("k").lead();
     thread::scope(|scope| {
         let followers: Vec<_> =
-            (0..3).map(|_| scope.spawn(|| kind(table.begin_timeout("k", PATIENCE)))).collect();
+            (0..3).map(|_| scope.spawn(|| kind(table.begin_timeout("k", MAX_WAIT)))).collect();
         wait_for_followers(&table, 3);
         lead.cancel().unwrap();
         for follower in followers {
@@ -146,7 +146,7 @@ fn cancel_with_and_abandon_with_share_a_value() {
         let lead = table.begin("k").lead();
         thread::scope(|scope| {
             let followers: Vec<_> = (0..3)
-                .map(|_| scope.spawn(|| table.begin_timeout("k", PATIENCE).shared()))
+                .map(|_| scope.spawn(|| table.begin_timeout("k", MAX_WAIT).shared()))
                 .collect();
             wait_for_followers(&table, 3);
             if cancels { lead.cancel_with(7) } else { lead.abandon_with(7) }.unwrap();
@@ -165,7 +165,7 @@ fn abandon_promotes_first_follower() {
     let first = table.begin("k").lead();
     thread::scope(|scope| {
         let follower = scope.spawn(|| {
-            let lead = table.begin_timeout("k", PATIENCE).lead();
+            let lead = table.begin_timeout("k", MAX_WAIT).lead();
             assert_eq!(2, lead.attempt());
             lead.complete(1).unwrap();
         });
@@ -204,7 +204,7 @@ fn decline_sends_every_follower_to_its_own_work() {
     let lead = table.begin("k").lead();
     thread::scope(|scope| {
         let followers: Vec<_> =
-            (0..3).map(|_| scope.spawn(|| table.begin_timeout("k", PATIENCE))).collect();
+            (0..3).map(|_| scope.spawn(|| table.begin_timeout("k", MAX_WAIT))).collect();
         wait_for_followers(&table, 3);
         lead.decline().unwrap();
         for follower in followers {

@@ -93,7 +93,7 @@ fn cancels_and_promotions() {
     lead.cancel().unwrap();
     // A promotion is counted when the lead is taken up.
     assert_counts(&table, |stats| (stats.leads, stats.cancels, stats.in_flight) = (1, 1, 1));
-    waiting.wait_timeout(PATIENCE).lead().cancel().unwrap();
+    waiting.wait_timeout(MAX_WAIT).lead().cancel().unwrap();
     assert_counts(&table, |stats| {
         (stats.leads, stats.cancels, stats.promotions) = (2, 2, 1);
     });
@@ -116,7 +116,7 @@ fn takeovers_include_new_callers_and_followers() {
     let lead = table.begin("k").lead();
     let mut waiting = follower(table.try_begin("k"));
     lead.abandon().unwrap();
-    waiting.wait_timeout(PATIENCE).lead().complete(1).unwrap();
+    waiting.wait_timeout(MAX_WAIT).lead().complete(1).unwrap();
     assert_counts(&table, |stats| (stats.leads, stats.takeovers) = (3, 2));
 }
 

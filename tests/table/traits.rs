@@ -92,7 +92,7 @@ fn a_response_is_one_value_shared_by_all() {
     let lead = table.begin(&1).lead();
     let mut waiting = follower(table.try_begin(&1));
     lead.complete(Arc::clone(&value)).unwrap();
-    assert!(Arc::ptr_eq(&value, &waiting.wait_timeout(PATIENCE).shared()));
+    assert!(Arc::ptr_eq(&value, &waiting.wait_timeout(MAX_WAIT).shared()));
     assert!(Arc::ptr_eq(&value, &table.begin(&1).replayed()));
 }
 

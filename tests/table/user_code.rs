@@ -114,7 +114,7 @@ impl std::fmt::Debug for Reentrant {
 
 /// Runs the scenario with a probe on a separate thread, so that a hang is detected.
 fn scenario(play: impl FnOnce(&Probe) + Send + 'static) {
-    within(PATIENCE, move || {
+    within(MAX_WAIT, move || {
         let probe = Probe::default();
         play(&probe);
         assert!(probe.calls() > 0, "no user code was called");
@@ -130,7 +130,7 @@ fn values_shared_replayed_and_forgotten_may_call_back() {
         let mut waiting = follower(table.try_begin(&key));
         lead.complete(probe.reentrant(1)).unwrap();
         assert!(probe.calls() > 0);
-        drop(waiting.wait_timeout(PATIENCE).shared());
+        drop(waiting.wait_timeout(MAX_WAIT).shared());
         assert!(probe.calls() > 0);
         drop(table.begin(&key).replayed());
         assert!(probe.calls() > 0);
@@ -211,10 +211,10 @@ fn keys_of_detached_flights_that_fail_may_call_back() {
         let mut waiting = [follower(table.try_begin(&key)), follower(table.try_begin(&key))];
         table.forget(&key).unwrap();
         lead.cancel().unwrap();
-        let lead = waiting[0].wait_timeout(PATIENCE).lead();
+        let lead = waiting[0].wait_timeout(MAX_WAIT).lead();
         assert_eq!(ErrorKind::Timeout, kind(waiting[1].wait_timeout(Duration::ZERO)));
         lead.complete(probe.reentrant(1)).unwrap();
-        drop(waiting[1].wait_timeout(PATIENCE));
+        drop(waiting[1].wait_timeout(MAX_WAIT));
     });
 }
 
@@ -346,7 +346,7 @@ fn a_panic_in_retain_or_weigher_abandons() {
         let lead = table.begin("k").lead();
         let mut next = follower(table.try_begin("k"));
         assert!(catch_unwind(AssertUnwindSafe(|| lead.complete(1).is_ok())).is_err());
-        next.wait_timeout(PATIENCE).lead().complete(2).unwrap();
+        next.wait_timeout(MAX_WAIT).lead().complete(2).unwrap();
         assert_eq!(2, table.begin("k").replayed());
     }
 }
@@ -407,7 +407,7 @@ fn a_panic_in_a_destructor_does_not_end_the_reaper() {
             table.begin(&key).lead().complete(value).unwrap();
         }
         for _ in 0..5 {
-            dropped.recv_timeout(PATIENCE).unwrap_or_else(|_| panic!("round {round}"));
+            dropped.recv_timeout(MAX_WAIT).unwrap_or_else(|_| panic!("round {round}"));
         }
     }
 }
@@ -430,7 +430,7 @@ fn panic_in_value_clone_affects_only_its_caller() {
     lead.complete(FragileClone(Arc::clone(&lit))).unwrap();
     for waiting in &mut waiting {
         lit.store(true, Ordering::SeqCst);
-        let unread = || waiting.wait_timeout(PATIENCE).is_ok();
+        let unread = || waiting.wait_timeout(MAX_WAIT).is_ok();
         assert!(catch_unwind(AssertUnwindSafe(unread)).is_err());
     }
     table.begin(&1).replayed();
@@ -449,11 +449,11 @@ fn distinct_keys_never_wait_for_each_others_work() {
         let blocked = scope.spawn(move || {
             table.run(&0, || {
                 leads.send(()).unwrap();
-                released.recv_timeout(PATIENCE).unwrap();
+                released.recv_timeout(MAX_WAIT).unwrap();
                 7
             })
         });
-        leading.recv_timeout(PATIENCE).unwrap();
+        leading.recv_timeout(MAX_WAIT).unwrap();
         let waiting = scope.spawn(|| table.run(&0, || unreachable!()).unwrap());
         wait_for_followers(table, 1);
         // In the very same shard, with the very same hash.
@@ -491,7 +491,7 @@ fn a_weigher_that_blocks_holds_up_no_other_key() {
         .weigher(move |key: &u64, _: &u64| {
             if *key == 0 {
                 entered.send(()).unwrap();
-                released.lock().unwrap().recv_timeout(PATIENCE).unwrap();
+                released.lock().unwrap().recv_timeout(MAX_WAIT).unwrap();
             }
             1
         })
@@ -499,7 +499,7 @@ fn a_weigher_that_blocks_holds_up_no_other_key() {
         .build();
     thread::scope(|scope| {
         let slow = scope.spawn(|| table.run(&0, || 5).unwrap().role);
-        weighing.recv_timeout(PATIENCE).unwrap();
+        weighing.recv_timeout(MAX_WAIT).unwrap();
         for key in 1..100 {
             assert_eq!(Role::Led, table.run(&key, || key).unwrap().role);
         }

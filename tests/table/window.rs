@@ -95,7 +95,7 @@ fn expired_response_is_freed_without_lookup() {
     }
     // On a slow machine both have expired when the first sweep comes, which drops them in any
     // order.
-    let mut swept = [(); 2].map(|()| dropped.recv_timeout(PATIENCE).unwrap());
+    let mut swept = [(); 2].map(|()| dropped.recv_timeout(MAX_WAIT).unwrap());
     swept.sort_unstable();
     for ((key, at), expected) in swept.into_iter().zip([1, 2]) {
         assert_eq!(expected, key);
@@ -103,7 +103,7 @@ fn expired_response_is_freed_without_lookup() {
     }
     wait_until("the count", || table.stats().completed == 1);
     drop(table);
-    assert_eq!(0, dropped.recv_timeout(PATIENCE).unwrap().0);
+    assert_eq!(0, dropped.recv_timeout(MAX_WAIT).unwrap().0);
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn response_above_max_bytes_is_shared_but_not_cached() {
     let lead = table.begin(&101).lead();
     let mut waiting = follower(table.try_begin(&101));
     lead.complete(census.member(101)).unwrap();
-    assert_eq!(101, waiting.wait_timeout(PATIENCE).shared().id);
+    assert_eq!(101, waiting.wait_timeout(MAX_WAIT).shared().id);
     // It evicted nobody in vain.
     assert_eq!(vec![50], held(&table, 1..102));
     assert_eq!(0, table.stats().evictions);
@@ -215,7 +215,7 @@ fn unretained_response_is_still_shared() {
     let lead = table.begin("k").lead();
     let mut waiting = follower(table.try_begin("k"));
     lead.complete(503).unwrap();
-    assert_eq!(503, waiting.wait_timeout(PATIENCE).shared());
+    assert_eq!(503, waiting.wait_timeout(MAX_WAIT).shared());
     table.begin("k").lead().complete(200).unwrap();
     assert_eq!(200, table.begin("k").replayed());
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use std::{panic, thread};
 
 /// Longer than anything here takes, but for what is counted. Who waits this long has hung.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const MAX_WAIT: Duration = Duration::from_secs(120);
 
 /// Asks again and again: for what no event tells, such as that time has passed.
 #[track_caller]
@@ -15,7 +15,7 @@ pub fn eventually<T>(what: &str, mut there: impl FnMut() -> Option<T>) -> T {
         if let Some(it) = there() {
             return it;
         }
-        assert!(start.elapsed() < PATIENCE, "{what}: it never came");
+        assert!(start.elapsed() < MAX_WAIT, "{what}: it never came");
         thread::sleep(Duration::from_millis(1));
     }
 }
