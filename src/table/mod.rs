@@ -19,6 +19,7 @@ mod deadlock;
 mod entries;
 #[allow(clippy::unnecessary_box_returns)]
 mod entry;
+mod expiry_tree;
 mod flight;
 mod follower;
 #[cfg(feature = "capi")]

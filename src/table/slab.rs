@@ -1,14 +1,16 @@
 //! The cached responses of a shard, at most one per key, in a dense array with a hash index.
 //!
 //! A hash table of whole entries would be half empty after each doubling. Here only the index
-//! doubles, at four bytes per word, while the array grows by an eighth. Sweeps for expired
-//! responses read the array sequentially.
+//! doubles, at four bytes per word, while the array grows by an eighth. An `ExpiryTree` records
+//! which parts of the array may contain expired responses.
 
 use std::mem::{replace, take};
 
 use super::arena::ArenaAnchor;
 use super::cached::CachedEntry;
+use super::expiry_tree::{BLOCK_LEN, ExpiryTree};
 use super::index::SlabIndex;
+use crate::platform::clock::{NEVER, Timestamp};
 
 /// The minimum number of entries by which the array grows, and the spare capacity left when it
 /// shrinks.
@@ -17,13 +19,19 @@ const MIN_GROWTH: usize = 4;
 pub(super) struct Slab<K, R> {
     index: SlabIndex,
     all: Vec<CachedEntry<K, R>>,
+    expiries: ExpiryTree,
     /// An allocation in the arena of the thread that last grew the array.
     pub anchor: ArenaAnchor,
 }
 
 impl<K, R> Default for Slab<K, R> {
     fn default() -> Self {
-        Self { index: SlabIndex::default(), all: Vec::new(), anchor: ArenaAnchor::default() }
+        Self {
+            index: SlabIndex::default(),
+            all: Vec::new(),
+            expiries: ExpiryTree::default(),
+            anchor: ArenaAnchor::default(),
+        }
     }
 }
 
@@ -34,7 +42,7 @@ impl<K, R> Slab<K, R> {
         &self.all
     }
 
-    /// Returns a response for a change that leaves its key, hash and weight as they are.
+    /// Returns a response for a change that leaves its key, hash, weight and expiry as they are.
     pub fn at_mut(&mut self, position: usize) -> &mut CachedEntry<K, R> {
         &mut self.all[position]
     }
@@ -52,12 +60,39 @@ impl<K, R> Slab<K, R> {
         })
     }
 
+    /// Returns a lower bound on the expiries of all entries.
+    pub fn earliest_expiry(&self) -> Timestamp {
+        self.expiries.earliest()
+    }
+
+    /// Examines at most one block, and returns the position of an entry that has expired by `now`.
+    /// Other blocks may still contain such entries as long as `earliest_expiry() <= now`.
+    ///
+    /// The search runs from the end of the array, where a removal moves no other entry.
+    pub fn find_expired(&mut self, now: Timestamp) -> Option<usize> {
+        let block = self.expiries.last_due(now)?;
+        let entries = self.all.chunks(BLOCK_LEN).nth(block).unwrap_or_default();
+        let mut earliest = NEVER;
+        for (offset, cached) in entries.iter().enumerate().rev() {
+            if cached.expires <= now {
+                return Some(block * BLOCK_LEN + offset);
+            }
+            earliest = earliest.min(cached.expires);
+        }
+        self.expiries.reset(block, earliest);
+        None
+    }
+
     pub fn insert(&mut self, cached: CachedEntry<K, R>) {
         if self.all.len() == self.all.capacity() {
             self.all.reserve_exact(MIN_GROWTH.max(self.all.len() / 8));
             self.anchor = ArenaAnchor::here();
         }
         let (hash, position) = (cached.hash(), self.all.len());
+        if position == self.expiries.capacity() {
+            self.expiries = self.expiries.resized(position + 1);
+        }
+        self.expiries.insert(position, cached.expires);
         self.all.push(cached);
         if position < self.index.capacity() {
             self.index.insert(hash, position);
@@ -77,6 +112,7 @@ impl<K, R> Slab<K, R> {
         let cached = self.all.swap_remove(position);
         if let Some(moved) = self.all.get(position) {
             self.index.change(moved.hash(), self.all.len(), position);
+            self.expiries.insert(position, moved.expires);
         }
         cached
     }
@@ -99,13 +135,15 @@ impl<K, R> Slab<K, R> {
         let capacity = self.all.len() + MIN_GROWTH;
         let mut all = replace(&mut self.all, Vec::with_capacity(capacity));
         self.all.append(&mut all);
-        Self { index: self.rebuild_index(), all, anchor: ArenaAnchor::default() }
+        let resized = self.expiries.resized(self.all.len());
+        let expiries = replace(&mut self.expiries, resized);
+        Self { index: self.rebuild_index(), all, expiries, anchor: ArenaAnchor::default() }
     }
 }
 
 #[cfg(all(test, not(onceflight_shuttle)))]
 mod tests {
-    use super::{CachedEntry, Slab};
+    use super::{BLOCK_LEN, CachedEntry, NEVER, Slab, Timestamp};
     use crate::table::cached::Details;
 
     /// Losing a response when entries move or the array shrinks would repeat its work.
@@ -122,9 +160,7 @@ mod tests {
             |slab: &Slab<u32, ()>, key| Some(slab.find(hash(key), |it| it.key == key)?.0);
         let mut slab = Slab::default();
         for key in 0..200 {
-            let plain =
-                Details { response: Some(()), weight: 0, fingerprint: None, freshness: None };
-            slab.insert(CachedEntry::new(key, hash(key), 0, plain));
+            slab.insert(entry(key, hash(key), 0));
         }
         let order: Vec<u32> = (0..200).map(|round| round * 77 % 200).collect();
         for (round, key) in order.iter().enumerate() {
@@ -135,5 +171,40 @@ mod tests {
             assert!(left.iter().all(|key| position(&slab, *key).is_some()));
         }
         assert!(slab.all.capacity() <= 16 && slab.index.capacity() <= 32);
+    }
+
+    /// A response that the search misses would occupy memory until it is evicted.
+    #[test]
+    fn expired_responses_are_found_after_moves_and_resizing() {
+        let count = u32::try_from(11 * BLOCK_LEN).unwrap();
+        let mut slab = Slab::default();
+        for key in 0..count {
+            slab.insert(entry(key, key.wrapping_mul(0x9e37_79b9), (1 + key * 389 % count).into()));
+        }
+        for now in 1..=count {
+            // Removing an arbitrary entry moves the last one into a different block.
+            if now % 5 == 0 && !slab.all.is_empty() {
+                slab.remove(now as usize * 31 % slab.all.len());
+            }
+            let (now, mut steps) = (now.into(), 0);
+            while slab.earliest_expiry() <= now {
+                if let Some(position) = slab.find_expired(now) {
+                    assert_eq!(now, slab.remove(position).expires);
+                }
+                steps += 1;
+            }
+            slab.trim();
+            assert!(
+                slab.all.iter().all(|it| it.expires > now && it.expires >= slab.earliest_expiry())
+            );
+            // One step removes the entry, and one corrects each block in which it has been.
+            assert!(steps <= 5, "{steps} blocks were examined for one expiry");
+        }
+        assert_eq!((NEVER, BLOCK_LEN), (slab.earliest_expiry(), slab.expiries.capacity()));
+    }
+
+    fn entry(key: u32, hash: u32, expires: Timestamp) -> CachedEntry<u32, ()> {
+        let plain = Details { response: Some(()), weight: 0, fingerprint: None, freshness: None };
+        CachedEntry::new(key, hash, expires, plain)
     }
 }

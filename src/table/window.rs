@@ -1,8 +1,8 @@
 //! The window of completed responses: capacity accounting, eviction and expiry.
 //!
 //! A response is counted from before its insertion until after its removal, so the limits hold at
-//! every instant. Expired responses are found by sweeping all shards. A list ordered by expiry
-//! would cost 16 bytes per response and another lock per completion.
+//! every instant. A sweep visits all shards, but examines only the blocks in which a shard's
+//! `ExpiryTree` expects an expired response.
 //!
 //! No response is missed: a sweep resets `soonest` before it locks each shard, and an inserting
 //! thread reads `soonest` after its insertion. Either the sweep sees the response, or the thread
@@ -20,9 +20,6 @@ use crate::platform::signals::catch_panic;
 use crate::platform::sync::{AtomicU64, AtomicUsize, Mutex, yield_now};
 
 const MILLISECOND: u64 = 1_000_000;
-
-/// The maximum number of responses that a sweep examines while it holds a shard lock.
-const STEP: usize = if cfg!(onceflight_shuttle) { 1 } else { 128 };
 
 /// The number of expired responses after which freed blocks are consolidated. It is small because
 /// the allocator holds a lock meanwhile.
@@ -242,7 +239,7 @@ impl Window {
         expires.saturating_add(DELAY).max(self.earliest_sweep.load(Ordering::Relaxed))
     }
 
-    /// Drops the expired responses, and returns the next expiry.
+    /// Drops the responses that have expired, and returns a lower bound on the next expiry.
     ///
     /// The sweep takes one short step per shard in rotation, so a caller waits for at most one
     /// step. Each step removes at most one response, so while a destructor is slow, the others
@@ -251,13 +248,17 @@ impl Window {
         self.soonest.store(NEVER, Ordering::Relaxed);
         let (began, mut dropping) = (clock::now(), 0);
         let (mut next, mut unmerged) = (NEVER, 0);
-        let mut ahead: Vec<_> = (0..SHARDS).map(|number| (number, usize::MAX)).collect();
-        while !ahead.is_empty() {
-            let now = clock::now();
-            ahead.retain_mut(|(number, remaining)| {
+        let mut pending: Vec<_> = (0..SHARDS).collect();
+        while !pending.is_empty() {
+            pending.retain(|number| {
                 let mut shard = shards.lock_number(*number);
-                let due = self.step(&mut shard.cached, remaining, now, &mut next);
-                let unused = (*remaining == 0).then(|| shard.cached.trim_fully());
+                let slab = &mut shard.cached;
+                let due = slab.find_expired(began).map(|position| self.remove(slab, position));
+                let is_done = slab.earliest_expiry() > began;
+                let unused = is_done.then(|| slab.trim_fully());
+                if is_done {
+                    next = next.min(slab.earliest_expiry());
+                }
                 drop((shard, unused));
                 if let Some(cached) = due {
                     let left = clock::now();
@@ -271,7 +272,7 @@ impl Window {
                     }
                     dropping += clock::now() - left;
                 }
-                *remaining > 0
+                !is_done
             });
         }
         // The pause limits the CPU time spent sweeping.
@@ -280,30 +281,6 @@ impl Window {
         let pause = (10 * busy).min(1000 * MILLISECOND);
         self.earliest_sweep.store(now + pause, Ordering::Relaxed);
         next
-    }
-
-    /// Examines up to `STEP` responses below position `remaining`, and removes the first expired
-    /// one. Lowers `next` to the earliest expiry of the others.
-    ///
-    /// The scan runs from the end of the slab to its start. Between steps, responses move only
-    /// towards the start, so none is missed.
-    fn step<K: StoredKey, R: StoredResponse>(
-        &self,
-        slab: &mut Slab<K, R>,
-        remaining: &mut usize,
-        now: Timestamp,
-        next: &mut Timestamp,
-    ) -> Option<CachedEntry<K, R>> {
-        *remaining = slab.all().len().min(*remaining);
-        let end = remaining.saturating_sub(STEP);
-        while *remaining > end {
-            *remaining -= 1;
-            match slab.all()[*remaining].expires {
-                expires if expires <= now => return Some(self.remove(slab, *remaining)),
-                expires => *next = expires.min(*next),
-            }
-        }
-        None
     }
 }
 

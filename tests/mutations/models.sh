@@ -80,13 +80,13 @@ broken room-held-while-destructors-run window::destructor_of_evicted_value_needs
 broken replayed-at-its-end window::replay_or_expiry src/platform/clock.rs \
     's/(fn before\b.*?)now\(\) < deadline/$1now() <= deadline/s'
 broken found-by-the-walk-forgotten window::slow_sweep_schedules_the_next src/table/window.rs \
-    's/expires => \*next = expires\.min\(\*next\),/_ => *next = NEVER.min(*next),/'
+    's/next = next\.min\(slab\.earliest_expiry\(\)\);/next = next.min(NEVER);/'
 broken walk-begun-too-late shard::cached_during_a_sweep src/table/window.rs \
     's/(self\.soonest\.store\(NEVER, Ordering::Relaxed\);)(.*?)(self\.earliest_sweep\.store)/$2$1\n$3/s'
 broken walk-ends-after-a-step shard::moved_during_a_sweep src/table/window.rs \
-    's/\*remaining > 0\n/false\n/'
-broken walk-looks-past-the-end shard::moved_during_a_sweep src/table/window.rs \
-    's/\*remaining = slab\.all\(\)\.len\(\)\.min\(\*remaining\);/if *remaining == usize::MAX {\n *remaining = slab.all().len();\n }/'
+    's/!is_done\n/false\n/'
+broken moved-expiry-not-recorded shard::moved_into_a_block_that_expires_later src/table/slab.rs \
+    's/self\.expiries\.insert\(position, moved\.expires\);//'
 broken shard-with-a-response-unmarked window::concurrent_completions_respect_capacity src/table/window.rs \
     's/marks\.fetch_or\(bit, Ordering::Relaxed\);//'
 

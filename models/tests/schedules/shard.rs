@@ -1,7 +1,7 @@
 //! Keys that share a shard, whose cached responses move when one is removed.
 //!
-//! Models have two shards, for even and odd keys, and a sweep unlocks its shard after each
-//! response.
+//! Models have two shards, for even and odd keys, and the expiry tree has blocks of two
+//! responses.
 
 use std::time::Duration;
 
@@ -53,6 +53,27 @@ fn moved_during_a_sweep() {
         });
         w.pass(SECOND * 100);
         world.settled(&[]);
+        world.empty();
+    });
+}
+
+/// A response that moves into a block of long-lived responses is still removed when it expires.
+#[test]
+fn moved_into_a_block_that_expires_later() {
+    check(|| {
+        let world = World::new(|table| table.completed_ttl(KEPT));
+        let w = &world;
+        for key in [2, 4] {
+            assert_eq!(w.call(key, 0), Got::Led);
+        }
+        w.lead(6).complete_for(w.value(0), SECOND).unwrap();
+        threads(|s| {
+            s.spawn(|| w.pass(SECOND * 2));
+            s.spawn(|| w.table.forget(&2).unwrap());
+        });
+        w.pass(SECOND * 100);
+        assert_eq!(world.settled(&[]).completed, 1);
+        assert!(w.table.forget(&4).unwrap());
         world.empty();
     });
 }
