@@ -215,6 +215,22 @@ fn evicted_responses_give_their_room_back() {
     assert!(left < peak / 4, "{left} of {peak} bytes");
 }
 
+/// Merging all blocks at once would stall the next thread that makes a large allocation.
+#[test]
+fn blocks_of_evicted_responses_are_merged_in_batches() {
+    const CAPACITY: usize = 30_000;
+    let _alone = alone();
+    let builder = DedupTable::<u64, Arc<usize>>::builder().completed_ttl(Duration::MAX);
+    let table = builder.max_bytes(CAPACITY).weigher(|_, weight| **weight).build();
+    (1..=CAPACITY as u64).for_each(|key| table.insert(&key, Arc::new(1)).unwrap());
+    let before = unmerged_blocks();
+    // A different thread evicts, so that its own large allocations merge nothing in this arena.
+    let large = || table.insert(&0, Arc::new(CAPACITY / 2)).unwrap();
+    thread::scope(|scope| scope.spawn(large).join().unwrap());
+    let unmerged = unmerged_blocks() - before;
+    assert!(unmerged < 1_000, "the next large allocation has to merge {unmerged} blocks");
+}
+
 /// Small blocks that are free, and that glibc hasn't merged with their neighbours yet.
 fn unmerged_blocks() -> i32 {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]

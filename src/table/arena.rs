@@ -1,8 +1,8 @@
-//! Makes glibc consolidate the freed blocks of expired responses in small batches.
+//! Makes glibc consolidate the freed blocks of expired and evicted responses in small batches.
 //!
 //! glibc defers consolidation until a large block is allocated or freed in the same arena. After a
 //! million responses have expired, that stalls the unlucky thread for half a second. The thread
-//! that drops responses uses a different arena, so it needs an allocation in theirs.
+//! that drops responses may use a different arena, so it needs an allocation in theirs.
 
 use std::hint::black_box;
 

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::cached::CachedEntry;
 use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::{FlightEvent, LeadId};
-use super::shards::SHARDS;
+use super::shards::{SHARDS, Shards, shard_of};
 use super::table::{Deferred, MemoryTable, ScanCursor};
-use super::window::Window;
+use super::window::{CONSOLIDATION_BATCH, Window, consolidate_arena};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
 use crate::platform::timer::{TimerEvent, TimerHandler};
@@ -147,9 +147,13 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     #[cold]
     pub(super) fn evict_for(&self, weight: usize) -> Reservation<'_, K, R> {
         let mut evicted = Vec::new();
-        let early = self.window.free_capacity(&self.shards, weight, &mut evicted);
-        self.threads.local().counters.evictions.add(early);
-        Reservation { window: &self.window, counted: Some(weight), _evicted: evicted }
+        let mut unexpired = 0;
+        self.window.free_capacity(&self.shards, weight, |victim| {
+            unexpired += u64::from(victim.is_valid());
+            evicted.push(victim);
+        });
+        self.threads.local().counters.evictions.add(unexpired);
+        Reservation { window: &self.window, shards: &self.shards, counted: Some(weight), evicted }
     }
 
     /// Schedules a sweep shortly after `expires`. Sweeps only free memory; lookups check expiry
@@ -205,9 +209,10 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 /// destructor may panic, or complete another key that needs capacity too.
 pub(super) struct Reservation<'a, K, R> {
     window: &'a Window,
+    shards: &'a Shards<K, R>,
     /// The reserved weight, until it is used or released.
     counted: Option<usize>,
-    _evicted: Vec<CachedEntry<K, R>>,
+    evicted: Vec<CachedEntry<K, R>>,
 }
 
 impl<K, R> Reservation<'_, K, R> {
@@ -222,5 +227,12 @@ impl<K, R> Reservation<'_, K, R> {
 impl<K, R> Drop for Reservation<'_, K, R> {
     fn drop(&mut self) {
         self.settle(false);
+        for (count, victim) in (1..).zip(self.evicted.drain(..)) {
+            let shard = shard_of(victim.hash());
+            drop(victim);
+            if count % CONSOLIDATION_BATCH == 0 {
+                consolidate_arena(self.shards, shard);
+            }
+        }
     }
 }

@@ -7,6 +7,10 @@
 //! No response is missed: a sweep resets `soonest` before it locks each shard, and an inserting
 //! thread reads `soonest` after its insertion. Either the sweep sees the response, or the thread
 //! sees that it must schedule a sweep.
+//!
+//! Threads evict concurrently, and each keeps the capacity of its own victims reserved. A large
+//! response may need thousands of evictions, but it neither delays small ones nor loses its
+//! capacity to them.
 
 use std::mem::take;
 use std::sync::atomic::Ordering;
@@ -21,9 +25,9 @@ use crate::platform::sync::{AtomicU64, AtomicUsize, Mutex, yield_now};
 
 const MILLISECOND: u64 = 1_000_000;
 
-/// The number of expired responses after which freed blocks are consolidated. It is small because
+/// The number of dropped responses after which freed blocks are consolidated. It is small because
 /// the allocator holds a lock meanwhile.
-const MERGED: usize = 32;
+pub(super) const CONSOLIDATION_BATCH: usize = 32;
 
 /// The number of entries whose overhead is treated as part of the table's fixed size. It lets a
 /// small byte limit hold as many small responses as their sizes suggest.
@@ -34,9 +38,9 @@ pub(super) struct Window {
     max_bytes: usize,
     entry_overhead: usize,
     usage: Mutex<Usage>,
-    /// Serializes evictions.
+    /// Held by the one thread that may keep a partial reservation while there is nothing to evict.
     eviction_lock: Mutex<()>,
-    /// The eviction cursor: the total number of shards that eviction has passed.
+    /// Selects the shard at which the next sample for an eviction starts.
     cursor: AtomicUsize,
     /// One bit for each shard that may have a response, so that eviction can skip empty shards. A
     /// bit changes only under its shard's lock.
@@ -51,9 +55,6 @@ pub(super) struct Window {
 struct Usage {
     entries: usize,
     bytes: usize,
-    /// The weight for which an eviction is in progress. Other insertions wait, so that they cannot
-    /// take the freed capacity.
-    claimed: Option<usize>,
 }
 
 impl Window {
@@ -78,8 +79,7 @@ impl Window {
 
     /// Reserves capacity for a response. Returns `false` if that needs an eviction.
     pub fn reserve(&self, weight: usize) -> bool {
-        let mut usage = self.usage.lock();
-        usage.claimed.is_none() && self.add(&mut usage, weight)
+        self.add(&mut self.usage.lock(), weight)
     }
 
     fn add(&self, usage: &mut Usage, weight: usize) -> bool {
@@ -111,8 +111,8 @@ impl Window {
     /// Counts a response of weight `new` in place of one of weight `old`, if it fits.
     pub fn exchange(&self, old: usize, new: usize) -> bool {
         let mut usage = self.usage.lock();
-        let mut next = Usage { entries: usage.entries - 1, bytes: usage.bytes - old, ..*usage };
-        let fits = (new <= old || usage.claimed.is_none()) && self.add(&mut next, new);
+        let mut next = Usage { entries: usage.entries - 1, bytes: usage.bytes - old };
+        let fits = self.add(&mut next, new);
         if fits {
             *usage = next;
         }
@@ -150,45 +150,63 @@ impl Window {
         (usage.entries as u64, usage.bytes as u64)
     }
 
-    /// Evicts responses into `removed` until one of this weight fits, and reserves its capacity.
-    /// The caller must drop `removed` with no lock held. Returns how many of them had not expired.
+    /// Evicts responses until one of this weight fits, and reserves its capacity. `on_evict`
+    /// receives each victim, and must keep it until the reservation is used or released.
     pub fn free_capacity<K: StoredKey, R: StoredResponse>(
         &self,
         shards: &Shards<K, R>,
         weight: usize,
-        removed: &mut Vec<CachedEntry<K, R>>,
-    ) -> u64 {
-        let _guard = self.eviction_lock.lock();
-        self.usage.lock().claimed = Some(weight);
-        let mut evicted = 0;
-        loop {
-            {
-                let mut usage = self.usage.lock();
-                if self.add(&mut usage, weight) {
-                    usage.claimed = None;
-                    return evicted;
+        mut on_evict: impl FnMut(CachedEntry<K, R>),
+    ) {
+        // The partial reservation counts as one entry with the total weight of the victims.
+        let mut partial = None;
+        let mut guard = None;
+        while !partial.map_or_else(|| self.reserve(weight), |old| self.exchange(old, weight)) {
+            if let Some(victim) = self.evict(shards) {
+                if partial.is_some() {
+                    self.release(0);
                 }
-            }
-            if let Some(cached) = self.evict(shards) {
-                evicted += u64::from(cached.is_valid());
-                removed.push(cached);
+                *partial.get_or_insert(0) += victim.weight();
+                on_evict(victim);
+            } else if guard.is_none() {
+                // Other threads have reserved the remaining capacity. If several kept their partial
+                // reservations now, they could wait for each other forever.
+                if let Some(partial) = partial.take() {
+                    self.release(partial);
+                }
+                guard = Some(self.eviction_lock.lock());
             } else {
-                // Another thread has reserved capacity but has not inserted its response yet.
                 yield_now();
             }
         }
     }
 
-    /// Samples up to 16 responses and evicts the one that expires first. Each call continues where
-    /// the previous one stopped.
-    fn evict<K: StoredKey, R: StoredResponse>(
-        &self,
-        shards: &Shards<K, R>,
-    ) -> Option<CachedEntry<K, R>> {
+    /// Removes a response that expires soon, without releasing its capacity. Returns `None` if the
+    /// shards have no response.
+    fn evict<K, R>(&self, shards: &Shards<K, R>) -> Option<CachedEntry<K, R>> {
+        loop {
+            let (expires, number, position) = self.sample(shards)?;
+            let mut shard = shards.lock_number(number);
+            // Another thread may have removed the candidate since it was sampled.
+            if shard.cached.all().get(position).is_some_and(|cached| cached.expires <= expires) {
+                let victim = shard.cached.remove(position);
+                let unused = shard.cached.trim_fully();
+                drop((shard, unused));
+                return Some(victim);
+            }
+        }
+    }
+
+    /// Samples up to 16 responses, and returns the expiry, shard and position of the one that
+    /// expires first.
+    fn sample<K, R>(&self, shards: &Shards<K, R>) -> Option<(Timestamp, usize, usize)> {
+        /// An odd number near `SHARDS` divided by the golden ratio. Successive samples therefore
+        /// start far apart, so that concurrent evictions seldom choose the same victim.
+        const STRIDE: usize = 159;
         const SAMPLE: usize = 16;
         // The sample spans several shards, because all responses in a small shard may be recent.
         let each = if self.usage.lock().entries > SAMPLE { 2 } else { SAMPLE };
-        let start = self.cursor.load(Ordering::Relaxed);
+        let start = self.cursor.fetch_add(STRIDE, Ordering::Relaxed);
         let (mut cursor, mut seen) = (start, 0);
         let mut first: Option<(Timestamp, usize, usize)> = None;
         while seen < SAMPLE && cursor.wrapping_sub(start) < SHARDS {
@@ -215,15 +233,7 @@ impl Window {
                 seen += 1;
             }
         }
-        self.cursor.store(cursor, Ordering::Relaxed);
-        let (expires, number, position) = first?;
-        let mut shard = shards.lock_number(number);
-        let is_there =
-            shard.cached.all().get(position).is_some_and(|cached| cached.expires <= expires);
-        let evicted = is_there.then(|| self.remove(&mut shard.cached, position));
-        let unused = shard.cached.trim_fully();
-        drop((shard, unused));
-        evicted
+        first
     }
 
     /// Returns whether a response with this expiry needs an earlier sweep than the scheduled one.
@@ -266,7 +276,7 @@ impl Window {
                     // A panicking destructor must not prevent the other responses from being
                     // dropped.
                     _ = catch_panic(|| drop(cached));
-                    if unmerged >= MERGED {
+                    if unmerged >= CONSOLIDATION_BATCH {
                         consolidate_arena(shards, *number);
                         unmerged = 0;
                     }
@@ -285,11 +295,47 @@ impl Window {
 }
 
 /// Makes the allocator consolidate free blocks in the arena that this shard's responses come from.
-fn consolidate_arena<K, R>(shards: &Shards<K, R>, number: usize) {
+pub(super) fn consolidate_arena<K, R>(shards: &Shards<K, R>, number: usize) {
     let mut anchor = take(&mut shards.lock_number(number).cached.anchor);
     anchor.merge();
     let mut shard = shards.lock_number(number);
     if shard.cached.anchor.is_none() {
         shard.cached.anchor = anchor;
+    }
+}
+
+#[cfg(all(test, not(onceflight_shuttle)))]
+mod tests {
+    use std::sync::{Arc, mpsc};
+    use std::thread;
+    use std::time::Duration;
+
+    use crate::DedupTable;
+
+    /// The large eviction is suspended after each victim while another thread completes a key.
+    #[test]
+    fn large_eviction_neither_delays_nor_loses_capacity_to_other_keys() {
+        const CAPACITY: usize = 300;
+        const LARGE: usize = 100;
+        let builder = DedupTable::<usize, ()>::builder().completed_ttl(Duration::MAX);
+        let table = Arc::new(builder.max_bytes(CAPACITY).weigher(|_, ()| 1).build());
+        (0..CAPACITY).for_each(|key| table.insert(&key, ()).unwrap());
+
+        let mut victims = 0;
+        table.table.window.free_capacity(&table.table.shards, LARGE, |_| {
+            victims += 1;
+            let (table, key) = (Arc::clone(&table), CAPACITY + victims);
+            let (sender, completed) = mpsc::channel();
+            thread::spawn(move || {
+                sender.send(table.run(&key, || ()).and_then(|_| table.get(&key)))
+            });
+            let cached = completed.recv_timeout(Duration::from_secs(60));
+            assert_eq!(Ok(Ok(Some(()))), cached, "an unrelated key waits for the eviction");
+            assert!(victims <= LARGE, "an unrelated key took the freed capacity");
+        });
+
+        assert_eq!((LARGE, LARGE as u64), (victims, table.stats().evictions));
+        let entries = CAPACITY - LARGE + 1;
+        assert_eq!((entries as u64, CAPACITY as u64), table.table.window.usage());
     }
 }

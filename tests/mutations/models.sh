@@ -70,11 +70,14 @@ broken limit-looked-at-then-taken bounds::in_flight_limit_is_never_exceeded src/
 broken place-never-given-back bounds::in_flight_limit_is_never_exceeded src/table/per_thread.rs \
     's/self\.taken\.fetch_sub\(local\.batch, Ordering::Relaxed\);//'
 broken bound-checked-then-taken window::concurrent_completions_respect_capacity src/table/window.rs \
-    's/usage\.claimed\.is_none\(\) && self\.add\(&mut usage, weight\)/{\n let now = *usage;\n drop(usage);\n let mut copy = now;\n let fits = self.add(\&mut copy, weight);\n *self.usage.lock() = copy;\n fits\n }/'
+    's/self\.add\(&mut self\.usage\.lock\(\), weight\)/{\n let mut copy = *self.usage.lock();\n let fits = self.add(\&mut copy, weight);\n *self.usage.lock() = copy;\n fits\n }/'
+
+broken partial-reservations-deadlock window::large_responses_compete_for_capacity src/table/window.rs \
+    's/if let Some\(partial\) = partial\.take\(\)/if let Some(partial) = partial.filter(|_| false)/'
 
 broken room-held-while-destructors-run window::destructor_of_evicted_value_needs_capacity src/table/settle.rs \
     's/reservation\.settle\(keeps\);/if keeps {\n reservation.settle(true);\n }/' src/table/maintenance.rs \
-    's/self\.settle\(false\);/self._evicted.clear();\n self.settle(false);/'
+    's/self\.settle\(false\);/self.evicted.clear();\n self.settle(false);/'
 
 # The window. `before` decides about every replay.
 broken replayed-at-its-end window::replay_or_expiry src/platform/clock.rs \

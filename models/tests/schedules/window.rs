@@ -60,6 +60,37 @@ fn concurrent_completions_respect_capacity() {
     });
 }
 
+/// Two responses each need more than half of the capacity, and a small one arrives meanwhile. Their
+/// partial reservations never deadlock or leak, and the limit holds throughout.
+#[test]
+fn large_responses_compete_for_capacity() {
+    const CAPACITY: u64 = 4;
+    check(|| {
+        let world = World::new(|table| {
+            let table = table.completed_ttl(KEPT).max_bytes(usize::try_from(CAPACITY).unwrap());
+            table.weigher(|_, value| usize::try_from(value.made_by).unwrap())
+        });
+        let w = &world;
+        for key in 10..10 + CAPACITY {
+            assert_eq!(w.call(key, 1), Got::Led);
+        }
+        threads(|s| {
+            for (key, weight) in [(A, 3), (B, CAPACITY), (A2, 1)] {
+                s.spawn(move || {
+                    assert_eq!(w.call(key, weight), Got::Led);
+                    assert!(w.table.stats().completed_bytes <= CAPACITY);
+                });
+            }
+        });
+        let stats = world.settled(&[]);
+        assert_eq!(stats.completed + stats.evictions, stats.leads, "{stats:?}");
+        for key in 10..10 + CAPACITY {
+            w.table.forget(&key).unwrap();
+        }
+        world.nothing_left();
+    });
+}
+
 /// A response whose destructor completes another key.
 struct Storing(Weak<Chain>, Option<u64>);
 
