@@ -68,19 +68,19 @@ impl<K, R> Slab<K, R> {
     /// Examines at most one block, and returns the position of an entry that has expired by `now`.
     /// Other blocks may still contain such entries as long as `earliest_expiry() <= now`.
     ///
-    /// The search runs from the end of the array, where a removal moves no other entry.
-    pub fn find_expired(&mut self, now: Timestamp) -> Option<usize> {
+    /// The search runs from the end of the array, where a removal moves no other entry. It resumes
+    /// at `previous`, the result of the previous call, so that each match does not rescan the block.
+    pub fn find_expired(&mut self, now: Timestamp, previous: Option<usize>) -> Option<usize> {
         let block = self.expiries.last_due(now)?;
         let entries = self.all.chunks(BLOCK_LEN).nth(block).unwrap_or_default();
-        let mut earliest = NEVER;
-        for (offset, cached) in entries.iter().enumerate().rev() {
-            if cached.expires <= now {
-                return Some(block * BLOCK_LEN + offset);
-            }
-            earliest = earliest.min(cached.expires);
+        let start = block * BLOCK_LEN;
+        let resume = previous.and_then(|position| entries.get(..=position.checked_sub(start)?));
+        let found = resume.unwrap_or(entries).iter().rposition(|cached| cached.expires <= now);
+        if found.is_none() {
+            let earliest = entries.iter().map(|cached| cached.expires).min();
+            self.expiries.reset(block, earliest.unwrap_or(NEVER));
         }
-        self.expiries.reset(block, earliest);
-        None
+        found.map(|offset| start + offset)
     }
 
     pub fn insert(&mut self, cached: CachedEntry<K, R>) {
@@ -186,9 +186,10 @@ mod tests {
             if now % 5 == 0 && !slab.all.is_empty() {
                 slab.remove(now as usize * 31 % slab.all.len());
             }
-            let (now, mut steps) = (now.into(), 0);
+            let (now, mut found, mut steps) = (now.into(), None, 0);
             while slab.earliest_expiry() <= now {
-                if let Some(position) = slab.find_expired(now) {
+                found = slab.find_expired(now, found);
+                if let Some(position) = found {
                     assert_eq!(now, slab.remove(position).expires);
                 }
                 steps += 1;

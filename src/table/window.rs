@@ -258,12 +258,13 @@ impl Window {
         self.soonest.store(NEVER, Ordering::Relaxed);
         let (began, mut dropping) = (clock::now(), 0);
         let (mut next, mut unmerged) = (NEVER, 0);
-        let mut pending: Vec<_> = (0..SHARDS).collect();
+        let mut pending: Vec<_> = (0..SHARDS).map(|number| (number, None)).collect();
         while !pending.is_empty() {
-            pending.retain(|number| {
+            pending.retain_mut(|(number, found)| {
                 let mut shard = shards.lock_number(*number);
                 let slab = &mut shard.cached;
-                let due = slab.find_expired(began).map(|position| self.remove(slab, position));
+                *found = slab.find_expired(began, *found);
+                let due = found.map(|position| self.remove(slab, position));
                 let is_done = slab.earliest_expiry() > began;
                 let unused = is_done.then(|| slab.trim_fully());
                 if is_done {
