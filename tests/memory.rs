@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use onceflight::session::{MAX_NAME, Node, SessionRequest};
 use onceflight::{Begin, DedupTable, ErrorKind, SessionTable, TryBegin};
 
-#[path = "support/waiting.rs"]
+#[path = "support/polling.rs"]
 #[allow(dead_code, reason = "shared")]
-mod waiting;
-use waiting::wait_until;
+mod polling;
+use polling::wait_until;
 
 /// The system's, counting for all threads: bytes that are held, and pieces ever asked for.
 struct Counting;

@@ -12,15 +12,15 @@ use onceflight::{Error, IdempotencyTable};
 
 use crate::worker::{self, Address};
 
+#[path = "../support/polling.rs"]
+#[allow(dead_code, reason = "shared")]
+mod polling;
 #[path = "../support/random.rs"]
 #[allow(dead_code, reason = "shared")]
 mod random;
-#[path = "../support/waiting.rs"]
-#[allow(dead_code, reason = "shared")]
-mod waiting;
+use polling::within;
+pub use polling::{MAX_WAIT, eventually};
 pub use random::Random;
-use waiting::within;
-pub use waiting::{MAX_WAIT, eventually};
 
 /// One `#[test]` of each case for each store: `on_every_store!(case, …)`.
 macro_rules! on_every_store {

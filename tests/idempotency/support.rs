@@ -11,10 +11,10 @@ use onceflight::{Error, ErrorKind, IdempotencyTable};
 
 pub use crate::flaky::{Fault, Flaky, Line, Verb};
 
-#[path = "../support/waiting.rs"]
+#[path = "../support/polling.rs"]
 #[allow(dead_code, reason = "shared")]
-mod waiting;
-pub use waiting::{MAX_WAIT, eventually, pass, wait_until, within};
+mod polling;
+pub use polling::{MAX_WAIT, eventually, pass, wait_until, within};
 
 /// A lease or a ttl that never passes during a test.
 pub const LONG: Duration = Duration::from_secs(3600);

@@ -13,14 +13,14 @@
 
 mod faults;
 mod history;
+#[path = "../support/polling.rs"]
+#[allow(dead_code, reason = "shared")]
+mod polling;
 #[path = "../support/random.rs"]
 #[allow(dead_code, reason = "shared")]
 mod random;
 mod rules;
 mod tables;
-#[path = "../support/waiting.rs"]
-#[allow(dead_code, reason = "shared")]
-mod waiting;
 mod workload;
 
 use tables::Subject;

@@ -10,9 +10,9 @@ use onceflight::Response;
 use parking_lot::Mutex;
 
 use crate::history::{Call, History, Id, LONG, LeadDetails, Operation, Request, SHORT, Work};
+use crate::polling::{MAX_WAIT, wait_until, within};
 use crate::random::Random;
 use crate::tables::{Subject, Worker};
-use crate::waiting::{MAX_WAIT, wait_until, within};
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const THREADS: Id = 4;

@@ -4,9 +4,9 @@ use std::time::Duration;
 use std::{env, thread};
 
 use crate::harness::{GATED, Site, Started};
+use crate::polling::pass;
 use crate::random::Random;
 use crate::servers::Servers;
-use crate::waiting::pass;
 
 #[test]
 fn follower_takes_over_after_a_lost_machine() {

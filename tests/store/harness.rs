@@ -12,10 +12,10 @@ use onceflight::store::{
     Settled, Store, Token,
 };
 
-#[path = "../support/waiting.rs"]
+#[path = "../support/polling.rs"]
 #[allow(dead_code, reason = "shared")]
-mod waiting;
-pub use waiting::{MAX_WAIT, eventually, within};
+mod polling;
+pub use polling::{MAX_WAIT, eventually, within};
 
 /// A lease or TTL that never expires during a test.
 pub const LONG: Duration = Duration::from_secs(3600);

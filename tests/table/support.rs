@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use onceflight::{Begin, DedupTable, Error, ErrorKind, Follower, Lead, TryBegin};
 
-#[path = "../support/waiting.rs"]
+#[path = "../support/polling.rs"]
 #[allow(dead_code, reason = "shared")]
-mod waiting;
-pub use waiting::{MAX_WAIT, pass, wait_until, within};
+mod polling;
+pub use polling::{MAX_WAIT, pass, wait_until, within};
 
 /// A lease or TTL that never expires during a test.
 pub const LONG: Duration = Duration::from_secs(3600);
