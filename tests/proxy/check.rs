@@ -39,7 +39,7 @@ fn a_server_that_creates_and_then_says_ok_follows_the_rules() {
     says(
         &said,
         &[
-            "once                        201 Created: order 1",
+            "first request               201 Created: order 1",
             "repeated request            200 OK: order 1 (different status, same body)",
             "If the server executes each operation once, it has now executed 3.",
             "created-then-ok: followed",

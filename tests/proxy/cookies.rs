@@ -229,7 +229,9 @@ fn a_caller_cookie_that_never_comes_is_named() {
     let backend = shop();
     let proxy = Proxy::before(&backend, &["--caller-cookie", "sessionid"]);
     order(&proxy, "1", ["session=ada; _ga=1", ""]);
-    proxy.wait_for(|line| line.contains("the cookies session, and without sessionid"));
+    proxy.wait_for(|line| {
+        line.contains("the cookies session, but not the --caller-cookie sessionid")
+    });
 }
 
 #[test]

@@ -283,7 +283,9 @@ fn unstored_response_names_its_limit() {
     for (key, target, limit) in [("1", "/?1000001", "--max-body"), ("2", "/?900000", "--max-kept")]
     {
         assert_eq!(pay(&proxy.url(target), key, "tea").status, 200);
-        proxy.wait_for(|line| line.contains("was not stored") && line.contains(limit));
+        proxy.wait_for(|line| {
+            line.starts_with("WARN") && line.contains("response") && line.contains(limit)
+        });
         let refused = pay(&proxy.url(target), key, "tea");
         assert_eq!(problem(&refused), "response-not-kept");
         assert!(String::from_utf8_lossy(&refused.body).contains(limit));

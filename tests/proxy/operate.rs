@@ -340,7 +340,7 @@ fn a_list_says_when_there_is_more() {
     }
     let (code, said) = operate("inspect", &store, &["--path", "/", "--max", "2"]);
     assert_eq!((code, said.matches("completed").count()), (Some(0), 2), "{said}");
-    assert!(said.contains("more than these 2"), "{said}");
+    assert!(said.contains("only the first 2 are shown"), "{said}");
     assert!(!operate("inspect", &store, &["--path", "/", "--max", "3"]).1.contains("raise --max"));
 }
 

@@ -152,8 +152,14 @@ fn a_wrong_command_line_is_explained() {
         (&["proxy", "--backend", "127.0.0.1:80"], "--backend: "),
         (&["proxy", "--window-ms", "soon"], "'soon' for '--window-ms <MS>': expected a time"),
         (&["proxy", "--ignore-header", "not a name"], "'--ignore-header <NAME>'"),
-        (&["proxy", "--ignore-header", "Cookie"], "cookie says who asks"),
-        (&["proxy", "--ignore-header", "if-match"], "if-match says who asks"),
+        (
+            &["proxy", "--ignore-header", "Cookie"],
+            "cookie identifies the caller or selects a variant",
+        ),
+        (
+            &["proxy", "--ignore-header", "if-match"],
+            "if-match identifies the caller or selects a variant",
+        ),
         (&["proxy", "--coalesce", "get,pots"], "\"pots\" is not a method"),
         (&["proxy", "--coalesce", " , "], "--coalesce get,head,post"),
         (&["proxy", "--coalesce"], "--coalesce"),
