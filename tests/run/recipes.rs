@@ -152,7 +152,7 @@ fn every_documented_command_line_runs_its_job_as_often_as_promised() {
         let first = start("a");
         first.prints("begin");
         let second = start(other);
-        second.says(if flags.contains("--skip") { "skips" } else { "onceflight run: " });
+        second.says(if flags.contains("--skip") { "skipping" } else { "onceflight run: " });
         site.open_gate();
         assert!([first, second].map(Started::end).iter().all(|it| it.status.success()), "{line}");
         assert_eq!(site.runs(), 1, "overlapping starts: {line}");
