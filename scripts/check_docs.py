@@ -1,16 +1,14 @@
 #!/usr/bin/env python3
 """Checks the manual: its examples print what it says, and its links and the paths in source comments exist.
 
-    scripts/check_docs.py [--lib-dir DIR] [--installed] [PAGE...]
+    scripts/check_docs.py [--lib-dir DIR] [PAGE...]
 
 An example's expected output is the code block after it, if that block has the language `output`. Otherwise it is in
 the example's own comments, one "prints: ..." for each line. Rust and shell blocks run here only if an `output` block
-follows them; src/lib.rs runs the other Rust blocks as documentation tests. Timestamps in the output are
-not compared.
+follows them; src/lib.rs runs the other Rust blocks as documentation tests.
 
-A block whose first line is a comment with only a file name, such as `# shop.py`, is not an example. The later examples
-on its page find it in their directory, so that a shell block can run it. In shell blocks, CLONE stands for this
-repository. Those that use the installed library in `$HOME/.local` are slow, so they run only with --installed.
+scripts/check_transcripts.py runs the `console` blocks, and the files that they use: blocks whose first line is a
+comment with only a file name, such as `# shop.py`.
 
 DIR (target/release) must contain libonceflight.a, libonceflight.so, libonceflight.rlib and the program onceflight.
 """
@@ -38,7 +36,6 @@ PAGES = [
 PYTHON = ROOT / "target" / "tools" / "bin" / "python"  # has the libraries that examples import
 # Its examples without "prints:" are parts of programs.
 MAY_HAVE_FRAGMENTS = {
-    ROOT / "python" / "README.md",
     *(ROOT / "docs" / f"{name}.md" for name in ("pay-once", "django", "flask", "fastapi")),
 }
 
@@ -48,7 +45,6 @@ CODE = re.compile(f"{BLOCK.pattern}|`[^`\n]*`", BLOCK.flags)
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 PATH = re.compile(r"\b(?:src|tests|ffi-tests|docs|examples|python/onceflight)/[\w./-]+\.(?:rs|py|md|sh|sql|lua|txt)\b")
 FILE_NAME = re.compile(r"(?://|#|/\*) ([\w-]+\.\w+)(?: \*/)?\n")
-TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ")
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 
 WARNINGS = ["-Wall", "-Wextra", "-Wpedantic", "-Werror"]
@@ -62,11 +58,6 @@ class Example(NamedTuple):
     language: str
     text: str
     expected: list[str]
-    files: dict[str, str]
-
-    @property
-    def needs_installation(self) -> bool:
-        return self.language == "sh" and "$HOME/.local/lib" in self.text
 
 
 def place(page: Path, text: str, offset: int) -> str:
@@ -77,16 +68,15 @@ def place(page: Path, text: str, offset: int) -> str:
 def examples(page: Path) -> Iterator[Example]:
     text = page.read_text(encoding="utf-8")
     blocks = list(BLOCK.finditer(text))
-    files: dict[str, str] = {}
     for block, following in zip_longest(blocks, blocks[1:]):
         language, code = block.groups()
         where = place(page, text, block.start())
-        if name := FILE_NAME.match(code):
-            files = files | {name[1]: code}
-        elif following and following[1] == "output":
-            yield Example(where, language, code, following[2].splitlines(), files)
+        if FILE_NAME.match(code):
+            continue
+        if following and following[1] == "output":
+            yield Example(where, language, code, following[2].splitlines())
         elif language in ALWAYS_RUN and (page not in MAY_HAVE_FRAGMENTS or PRINTS.search(code)):
-            yield Example(where, language, code, PRINTS.findall(code), files)
+            yield Example(where, language, code, PRINTS.findall(code))
 
 
 def dependencies(code: str, lib_dir: Path) -> Iterator[str]:
@@ -120,26 +110,18 @@ def commands(language: str, source: Path, lib_dir: Path) -> list[list[str]]:
     return []
 
 
-def without_timestamps(lines: list[str]) -> list[str]:
-    return [TIMESTAMP.sub("TIMESTAMP", line) for line in lines]
-
-
-def fault_of(example: Example, lib_dir: Path, prefix: Path) -> str | None:
+def fault_of(example: Example, lib_dir: Path) -> str | None:
     """Builds and runs the example in an empty directory. Returns what is wrong with it."""
     if not example.expected:
         return 'neither an `output` block nor a comment ("prints: ...") says what it prints'
     environment = os.environ | {
-        "PATH": os.pathsep.join([str(lib_dir), str(PYTHON.parent), os.environ["PATH"]]),
+        "PATH": os.pathsep.join([str(lib_dir), os.environ["PATH"]]),
         "PYTHONPATH": f"{ROOT}/python",
         "ONCEFLIGHT_LIBRARY": f"{lib_dir}/libonceflight.so",
     }
     with tempfile.TemporaryDirectory() as work:
         source = Path(work, f"example.{example.language}")
-        source.write_text(example.text.replace("CLONE", str(ROOT)), encoding="utf-8")
-        for name, text in example.files.items():
-            Path(work, name).write_text(text, encoding="utf-8")
-        if example.needs_installation:
-            Path(work, ".local").symlink_to(prefix)
+        source.write_text(example.text, encoding="utf-8")
         Path(work, "target").mkdir()
         Path(work, "target", "release").symlink_to(lib_dir)  # where programs on the pages find the library
         if example.language == "sh":
@@ -155,8 +137,7 @@ def fault_of(example: Example, lib_dir: Path, prefix: Path) -> str | None:
             if ran.returncode != 0:
                 return f"exit code {ran.returncode}; it printed\n{ran.stdout}{ran.stderr}"
             printed = ran.stdout
-    is_equal = without_timestamps(printed.splitlines()) == without_timestamps(example.expected)
-    return None if is_equal else f"it printed\n{printed}"
+    return None if printed.splitlines() == example.expected else f"it printed\n{printed}"
 
 
 def anchors(page: Path) -> set[str]:
@@ -210,7 +191,6 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
     parser.add_argument("--lib-dir", type=Path, default=target / "release", help="where the built libraries are")
-    parser.add_argument("--installed", action="store_true", help="also run the examples that need an installation")
     parser.add_argument("pages", nargs="*", type=Path, metavar="PAGE", help="all of them, if none is named")
     options = parser.parse_args()
     pages = [page.resolve() for page in options.pages] or PAGES
@@ -219,12 +199,9 @@ def main() -> int:
     faults = [link for page in pages for link in broken_links(page)]
     faults += [*unpublished(PAGES[0]), *unlisted_pages(), *missing_files()]
     found = [example for page in pages for example in examples(page)]
-    found = [example for example in found if options.installed or not example.needs_installation]
     passed = 0
-    with tempfile.TemporaryDirectory() as prefix, ThreadPoolExecutor(os.cpu_count()) as threads:
-        if options.installed:
-            subprocess.run([str(ROOT / "packaging" / "install.sh"), prefix, str(lib_dir)], check=True)
-        for example, fault in zip(found, threads.map(lambda example: fault_of(example, lib_dir, Path(prefix)), found)):
+    with ThreadPoolExecutor(os.cpu_count()) as threads:
+        for example, fault in zip(found, threads.map(lambda example: fault_of(example, lib_dir), found)):
             if fault is None:
                 passed += 1
             else:

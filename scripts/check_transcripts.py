@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Replays the manual's terminal transcripts, and compares their output.
 
-    scripts/check_transcripts.py [--lib-dir DIR] [PAGE...]
+    scripts/check_transcripts.py [--lib-dir DIR] [--installed] [PAGE...]
 
 The `console` blocks of a page run in one shell, on a terminal, in an empty directory.
 
@@ -12,6 +12,7 @@ The `console` blocks of a page run in one shell, on a terminal, in an empty dire
 - Ports, `CLONE`, `cargo run --example` and the URL postgres://USER:PASSWORD@HOST/DATABASE are replaced by real ones.
 - Times, process IDs, spacing and routine HTTP headers are ignored. Random IDs may differ, but must repeat where the
   page repeats them.
+- Pages that use the library in `$HOME/.local` are slow to prepare, so they run only with --installed.
 
 DIR (target/debug) must contain libonceflight.so, the program onceflight, and the Rust examples.
 """
@@ -32,7 +33,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -129,7 +130,7 @@ def shell_code(step: File | Command) -> str:
 
 def environment_in(work: Path, lib_dir: Path) -> dict[str, str]:
     """Prepares the directory. The caller's variables are not passed on, because they may name a store or a proxy."""
-    for example in ("django_shop", "flask_site", "fastapi_orders"):
+    for example in ("django_shop", "flask_site", "fastapi_orders", "node"):
         unwanted = shutil.ignore_patterns("*.db", "*.sqlite3", "charges.txt")
         shutil.copytree(ROOT / "examples" / example, work / "clone" / "examples" / example, ignore=unwanted)
     (work / "bin").mkdir()
@@ -142,6 +143,8 @@ def environment_in(work: Path, lib_dir: Path) -> dict[str, str]:
         "PATH": os.pathsep.join(map(str, [work / "bin", lib_dir, TARGET / "tools" / "bin", os.environ["PATH"]])),
         "PYTHONPATH": str(ROOT / "python"),
         "ONCEFLIGHT_LIBRARY": str(lib_dir / "libonceflight.so"),
+        "NPM_CONFIG_USERCONFIG": str(Path.home() / ".npmrc"),
+        **{name: value for name, value in os.environ.items() if name.upper().startswith("NPM_CONFIG_")},
     }
 
 
@@ -184,6 +187,10 @@ def comparable(commands: list[Command], outputs: list[str]) -> list[str]:
     return lines
 
 
+def needs_installation(steps: Iterable[File | Command]) -> bool:
+    return any(isinstance(step, Command) and "$HOME/.local/lib" in step.text for step in steps)
+
+
 def transcript_fault(steps: list[File | Command], lib_dir: Path) -> str | None:
     commands = [step for step in steps if isinstance(step, Command)]
     if not commands:
@@ -196,6 +203,8 @@ def transcript_fault(steps: list[File | Command], lib_dir: Path) -> str | None:
         script = CARGO_RUN.sub(rf"{lib_dir}/examples/\1", script)
         if any(POSTGRES in command.text for command in commands):
             script = script.replace(POSTGRES, stack.enter_context(private_postgres()))
+        if needs_installation(steps):
+            subprocess.run([ROOT / "packaging" / "install.sh", work / ".local", lib_dir], check=True)
         printed = run_on_terminal(PRELUDE + script, work, environment_in(work, lib_dir))
         log = "".join(path.read_text(errors="replace") for path in work.glob("servers.log"))
 
@@ -227,9 +236,11 @@ def faults_of(page: Path, lib_dir: Path) -> list[str]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--lib-dir", type=Path, default=TARGET / "debug", help="where the built programs are")
+    parser.add_argument("--installed", action="store_true", help="also run the pages that need an installation")
     parser.add_argument("pages", nargs="*", type=Path, metavar="PAGE", help="all of docs/, if none is named")
     options = parser.parse_args()
     pages = [page for page in options.pages or sorted((ROOT / "docs").rglob("*.md")) if any(steps_of(page))]
+    pages = [page for page in pages if options.installed or not needs_installation(steps_of(page))]
     with ThreadPoolExecutor(os.cpu_count()) as threads:
         results = list(threads.map(lambda page: faults_of(page, options.lib_dir.resolve()), pages))
     for faults in results:

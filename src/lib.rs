@@ -98,14 +98,6 @@ mod pages {
     struct Readme;
     #[doc = include_str!("../docs/tutorials/rust.md")]
     struct Tutorial;
-    #[doc = include_str!("../docs/sessions.md")]
-    struct Sessions;
-    #[cfg(feature = "sqlite")]
-    #[doc = include_str!("../docs/stores.md")]
-    struct Stores;
-    #[cfg(feature = "sqlite")]
-    #[doc = include_str!("../docs/rust.md")]
-    struct Rust;
     #[cfg(feature = "ureq")]
     #[doc = include_str!("../docs/http-clients.md")]
     struct HttpClients;

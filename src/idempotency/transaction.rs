@@ -121,7 +121,7 @@ impl<'t> Request<'t, '_> {
     /// process, and then for the commit or rollback of the other transaction.
     ///
     /// Claim the key before the transaction writes anything else, because its locks stay while it
-    /// waits here. `docs/stores.md` has an example.
+    /// waits here. `docs/guides/transactions.md` has an example.
     ///
     /// # Errors
     /// Those of [`begin`](Self::begin), and [`Invalid`](ErrorKind::Invalid): the transaction
