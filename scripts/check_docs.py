@@ -34,17 +34,13 @@ PAGES = [
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
 PYTHON = ROOT / "target" / "tools" / "bin" / "python"  # has the libraries that examples import
-# Its examples without "prints:" are parts of programs.
-MAY_HAVE_FRAGMENTS = {
-    *(ROOT / "docs" / f"{name}.md" for name in ("pay-once", "django", "flask", "fastapi")),
-}
 
 PRINTS = re.compile(r"^(?://|#|/\*) prints: (.*?)(?: \*/)?$", re.MULTILINE)
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(f"{BLOCK.pattern}|`[^`\n]*`", BLOCK.flags)
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 PATH = re.compile(r"\b(?:src|tests|ffi-tests|docs|examples|python/onceflight)/[\w./-]+\.(?:rs|py|md|sh|sql|lua|txt)\b")
-FILE_NAME = re.compile(r"(?://|#|/\*) ([\w-]+\.\w+)(?: \*/)?\n")
+FILE_NAME = re.compile(r"(?://|#|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 
 WARNINGS = ["-Wall", "-Wextra", "-Wpedantic", "-Werror"]
@@ -75,7 +71,7 @@ def examples(page: Path) -> Iterator[Example]:
             continue
         if following and following[1] == "output":
             yield Example(where, language, code, following[2].splitlines())
-        elif language in ALWAYS_RUN and (page not in MAY_HAVE_FRAGMENTS or PRINTS.search(code)):
+        elif language in ALWAYS_RUN:
             yield Example(where, language, code, PRINTS.findall(code))
 
 

@@ -94,6 +94,7 @@ TEST: Sequence[Stage] = [
         [
             *c_tests("$TARGET/debug"),
             Step("documents", "scripts/check_docs.py --lib-dir $TARGET/debug"),
+            Step("transcripts", "scripts/check_transcripts.py --lib-dir $TARGET/debug"),
             Step("docs", "RUSTDOC=$PWD/scripts/rustdoc.sh cargo test --locked --all-features --doc", LINTED),
         ],
     ],

@@ -99,6 +99,6 @@ mod pages {
     #[doc = include_str!("../docs/tutorials/rust.md")]
     struct Tutorial;
     #[cfg(feature = "ureq")]
-    #[doc = include_str!("../docs/http-clients.md")]
+    #[doc = include_str!("../docs/reference/http-clients.md")]
     struct HttpClients;
 }

@@ -17,19 +17,19 @@ model = AsyncOpenAI()
 table = Table(completed_ttl=60)  # A response runs to completion, and is then cached for a minute.
 
 
-@dedupe(table, key=lambda asked: asked)
-async def answer(asked: Dict[str, Any]) -> AsyncIterator[str]:
-    async with await model.chat.completions.create(**asked) as chunks:
+@dedupe(table, key=lambda params: params)
+async def completion_events(params: Dict[str, Any]) -> AsyncIterator[str]:
+    async with await model.chat.completions.create(**params) as chunks:
         async for chunk in chunks:
             yield f"data: {chunk.model_dump_json(exclude_unset=True)}\n\n"
     yield "data: [DONE]\n\n"
 
 
 @app.post("/v1/chat/completions")
-async def chat(asked: Dict[str, Any]) -> StreamingResponse:
-    if not asked.get("stream"):
+async def chat(params: Dict[str, Any]) -> StreamingResponse:
+    if not params.get("stream"):
         raise HTTPException(400, 'this gateway only streams: send "stream": true')
-    events = answer(asked)
+    events = completion_events(params)
     try:
         first = await events.__anext__()  # An error must surface before the status is sent.
     except APIError as error:

@@ -1,4 +1,4 @@
-"""An API that takes orders: `fastapi dev` or `uvicorn main:app`. README.md says what to try."""
+"""An API that creates and charges each order once. Start it with `uvicorn main:app`; README.md has sample requests."""
 
 import os
 from typing import Annotated, Iterator, Optional
@@ -32,7 +32,7 @@ class Order(Base):
 Base.metadata.create_all(engine)
 
 
-class Wanted(BaseModel):
+class NewOrder(BaseModel):
     article: str
 
 
@@ -57,8 +57,8 @@ SessionDep = Annotated[Session, Depends(get_session)]
 
 @app.post("/orders", status_code=201)
 @once(repeatable=True)
-def create(wanted: Wanted, user: CurrentUser, session: SessionDep) -> dict[str, int]:
-    order = Order(customer=user, article=wanted.article)
+def create(new_order: NewOrder, user: CurrentUser, session: SessionDep) -> dict[str, int]:
+    order = Order(customer=user, article=new_order.article)
     session.add(order)
     session.commit()
     return {"order": order.id}

@@ -1,4 +1,4 @@
-"""A site that sells tickets: `flask run`. README.md says what to try."""
+"""A ticket shop that creates and charges each order once. Start it with `flask run`; README.md has instructions."""
 
 import bank
 from flask import Flask, flash, redirect, render_template, request, url_for
@@ -14,7 +14,7 @@ class Base(DeclarativeBase):
 
 
 app = Flask(__name__)
-app.config.from_mapping(SECRET_KEY="of an example", SQLALCHEMY_DATABASE_URI="sqlite:///tickets.db")
+app.config.from_mapping(SECRET_KEY="only for this example", SQLALCHEMY_DATABASE_URI="sqlite:///tickets.db")
 app.config.from_prefixed_env()
 db = SQLAlchemy(app, model_class=Base)
 Idempotency(app)

@@ -33,7 +33,9 @@ class Gateway(unittest.TestCase):
         import model
 
         thoughts = threading.Semaphore(0)
-        thinking = mock.patch.object(model, "think", lambda: asyncio.to_thread(thoughts.acquire, timeout=PATIENCE))
+        thinking = mock.patch.object(
+            model, "wait_for_next_word", lambda: asyncio.to_thread(thoughts.acquire, timeout=PATIENCE)
+        )
         thinking.start()
         self.addCleanup(thinking.stop)
         return self.serve(model.app), thoughts.release

@@ -1,4 +1,4 @@
-"""The recipes of docs/run-once.md: a nightly job, also when the clocks change; a webhook; a message."""
+"""The recipes in docs/guides: a nightly job, also when the clocks change; a webhook; a message."""
 
 import contextlib
 import io
@@ -16,6 +16,10 @@ from support import PATIENCE, ROOT, Thread, onceflight
 REPORT = "making the report\n"
 
 
+def program_of(page):
+    return re.search(r"```python\n(.*?)```", (ROOT / "docs" / "guides" / page).read_text(), re.DOTALL)[1]
+
+
 class Clock(datetime):
     """Says what time it is where the test is."""
 
@@ -27,18 +31,18 @@ class Clock(datetime):
 
 
 class Events(unittest.TestCase):
-    def recipe(self, heading):
+    def recipe(self, page):
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
-        text = (ROOT / "docs" / "run-once.md").read_text()
-        program = re.search(rf"^## {heading}.*?```python\n(.*?)```", text, re.MULTILINE | re.DOTALL)[1]
-        names = {"print": lambda *words: None}
-        exec(program.replace("sqlite:", f"sqlite:{folder.name}/"), names)
+        names = {"__name__": "recipe", "print": lambda *words: None}
+        with mock.patch.dict("sys.modules", flask=mock.Mock()):  # The tests call the handlers directly.
+            exec(program_of(page).replace("sqlite:", f"sqlite:{folder.name}/"), names)
         self.addCleanup(names["table"].close)
         return names
 
     def test_slow_webhooks_hold_two_threads_at_most(self):
-        recipe, began, ends = self.recipe("A webhook"), threading.Semaphore(0), threading.Event()
+        recipe, began, ends = self.recipe("webhooks.md"), threading.Semaphore(0), threading.Event()
+        self.assertEqual(recipe["receive"]({"id": "evt_42", "type": "quick"}), 200)
         recipe["print"] = lambda *words: began.release() or ends.wait(PATIENCE)
 
         def deliver(number):
@@ -52,7 +56,7 @@ class Events(unittest.TestCase):
         self.assertEqual([thread.result() for thread in slow] + [deliver(1), deliver(3)], [200] * 4)
 
     def test_a_message_is_acknowledged_only_when_it_is_handled(self):
-        recipe = self.recipe("A message")
+        recipe = self.recipe("messages.md")
         recipe["time"] = recipe["logging"] = mock.Mock()
         work, acknowledge = mock.Mock(side_effect=[OSError] * 5 + [None]), mock.Mock()
         recipe["print"], message = work, {"id": 1, "type": "order"}
@@ -81,10 +85,8 @@ class NightlyJob(unittest.TestCase):
         self.addCleanup(folder.cleanup)
         self.addCleanup(os.chdir, os.getcwd())
         os.chdir(folder.name)
-        text = (ROOT / "docs" / "run-once.md").read_text()
-        program = re.search(r"^## A nightly job.*?```python\n(.*?)```", text, re.MULTILINE | re.DOTALL)[1]
         self.recipe = {}
-        self.assertEqual(self.said(lambda: exec(program, self.recipe)), REPORT)
+        self.assertEqual(self.said(lambda: exec(program_of("nightly-job.md"), self.recipe)), REPORT)
         self.recipe["datetime"] = Clock
         self.zone = self.recipe["ZoneInfo"]("Europe/Berlin")
 

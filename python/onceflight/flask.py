@@ -10,7 +10,7 @@ Idempotency(app)
 def pay(order):
     ...  # Unless the order is paid, call bank.charge(card, idempotency_key=provider_key()).
 
-See docs/flask.md for the guide. Views without ``@once`` also honour a key if their request has one.
+See docs/pay-once.md for the guide. Views without ``@once`` also honour a key if their request has one.
 
 Internally, a request takes the steps of ``_once`` in this order:
 

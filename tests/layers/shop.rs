@@ -1,4 +1,4 @@
-//! `examples/axum.rs`, which `docs/axum.md` links to: a whole service, run as a program.
+//! `examples/axum.rs`, which `docs/guides/axum.md` links to: a whole service, run as a program.
 //!
 //! `ONCEFLIGHT_STOPS` says how often it is stopped under load (default: 3).
 
@@ -212,7 +212,7 @@ fn a_server_that_is_updated_under_load_takes_each_order_once() {
 #[test]
 fn the_guide_has_the_dependencies_of_the_example() {
     let read = |path: &str| fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR")));
-    let (guide, manifest) = (read("docs/axum.md").unwrap(), read("Cargo.toml").unwrap());
+    let (guide, manifest) = (read("docs/guides/axum.md").unwrap(), read("Cargo.toml").unwrap());
     let (_, crates) = guide.split_once("```toml\n[dependencies]\n").unwrap();
     for line in crates.lines().take_while(|line| !line.starts_with("```")) {
         let (name, said) = line.split_once(" = ").unwrap();

@@ -1,4 +1,4 @@
-//! Kills machines and stores, to test the "Failures" table of `docs/run-once.md`.
+//! Kills machines and stores, to test the "Failures" table of `docs/reference/run.md`.
 
 use std::time::Duration;
 use std::{env, thread};

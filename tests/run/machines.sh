@@ -36,8 +36,8 @@ printf '#!/bin/sh\nhostname >>%s/runs\nsleep 2\necho report of $(hostname)\n' "$
 chmod +x "$work/report.sh"
 mkdir "$work/bin"
 cp "$program" "$work/bin/onceflight"
-keep_url=$(grep '^(umask' $page | sed "s|postgres://[^']*|$url|")
-trial=$(grep -e '--key trial' $page)
+keep_url=$(sed -n 's/^anna\$ \((umask\)/\1/p' $page | sed "s|postgres://[^']*|$url|")
+trial=$(sed -n 's/^anna\$ \(.*--key trial\)/\1/p' $page)
 line=$(sed -n "s|^0 3 \* \* \* /usr/bin/\(.*\) /opt/\(.*\)|* * * * * $work/bin/\1 $work/\2 >~/new 2>\&1; mv ~/new ~/said|p" $page)
 
 declare -A first
@@ -79,8 +79,8 @@ ip link set anna up
 await test -s "$work/anna/code"
 check "the first machine stops its job" prints 123 cat "$work/anna/code"
 
-# systemd reads the page's units.
-sed -n '/^```ini/,/^```$/p' $page | sed "s|/usr/bin/|$work/bin/|" |
+# systemd reads the manual's units.
+sed -n '/^```ini/,/^```$/p' docs/guides/schedulers.md | sed "s|/usr/bin/|$work/bin/|" |
     awk -v to="$work" '/^# \/etc/ { sub(/.*\//, ""); file = to "/" $0; next } file && !/^```/ { print >file }'
 check "the timer" prints '' sh -c "systemd-analyze verify $work/report.service $work/report.timer 2>&1"
 report

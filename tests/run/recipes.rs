@@ -1,5 +1,5 @@
-//! Runs each recipe of `docs/run-once.md` as printed, in the environment that its scheduler
-//! provides.
+//! Runs each recipe of `docs/run-once.md` and `docs/guides/schedulers.md` as printed, in the
+//! environment that its scheduler provides.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,10 @@ use std::time::SystemTime;
 
 use crate::harness::{FAKETIME, PROGRAM, Site, Started};
 
-const PAGE: &str = include_str!("../../docs/run-once.md");
+const PAGE: &str = concat!(
+    include_str!("../../docs/run-once.md"),
+    include_str!("../../docs/guides/schedulers.md")
+);
 
 /// Returns the rest of the line after `beginning`, with the test's paths substituted.
 fn recipe(site: &Site, beginning: &str) -> String {
@@ -111,7 +114,9 @@ fn deploy_hook() {
 /// line that contains it. Code blocks, tables and inline code all count.
 fn documented_commands() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let guides = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
+    let folders = ["docs", "docs/guides", "docs/reference"].map(|folder| root.join(folder));
+    let entries = folders.iter().flat_map(|folder| fs::read_dir(folder).unwrap());
+    let guides = entries.map(|entry| entry.unwrap().path());
     let guides = guides.filter(|path| path.extension().is_some_and(|it| it == "md"));
     let mut commands = Vec::new();
     for page in guides.chain([root.join("README.md")]) {
