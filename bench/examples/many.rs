@@ -18,7 +18,7 @@ const TENANT_KEYS: usize = 100;
 fn main() {
     let mut arguments = std::env::args().skip(1);
     let others = arguments.next().and_then(|count| count.parse::<usize>().ok());
-    let others = others.expect("usage: many KEYS_OF_OTHERS URL...");
+    let others = others.expect("usage: many OTHER_TENANT_KEYS URL...");
     for url in arguments {
         let builder = IdempotencyTable::builder().ttl(Duration::from_secs(3600));
         let table = builder.store_timeout(Duration::from_secs(60)).open(&url).expect("a store");
@@ -30,7 +30,7 @@ fn main() {
         for _ in 0..others / EVENTS {
             bench.fill("others", EVENTS);
         }
-        println!("  after {others} more keys of others");
+        println!("  after {others} more keys of another tenant");
         bench.tenant();
     }
 }
@@ -51,69 +51,73 @@ impl Bench {
         let keys: Vec<_> = (0..count).map(|_| self.key()).collect();
         let requests = keys.iter().map(|key| self.table.request(key).scope(scope));
         let work = |missing: &[usize]| Ok::<_, ()>(missing.iter().map(|_| result()).collect());
-        let (outcomes, took) = timed(|| self.table.try_run_many(requests, work).expect("results"));
+        let (outcomes, elapsed) =
+            timed(|| self.table.try_run_many(requests, work).expect("results"));
         assert!(outcomes.into_iter().all(|it| it.expect("a result").role == Role::Led));
-        took
+        elapsed
     }
 
     /// Interleaves single and bulk calls, so that both see the same machine load.
     fn events(&mut self, url: &str) {
-        let (mut ones, mut batches, mut floors) = (Vec::new(), Vec::new(), Vec::new());
-        let mut floor = url.starts_with("postgres").then(|| Floor::new(url));
+        let (mut singles, mut batches, mut baselines) = (Vec::new(), Vec::new(), Vec::new());
+        let mut baseline = url.starts_with("postgres").then(|| Baseline::new(url));
         for _ in 0..ROUNDS {
             for _ in 0..50 {
                 let key = self.key();
                 let request = self.table.request(&key).scope("others");
-                ones.push(timed(|| request.run(result).expect("a result")).1);
+                singles.push(timed(|| request.run(result).expect("a result")).1);
             }
             batches.push(self.fill("others", EVENTS));
-            floors.extend(floor.as_mut().map(Floor::fill));
+            baselines.extend(baseline.as_mut().map(Baseline::fill));
         }
-        let (one, batch) = (median(ones), median(batches));
+        let (one, batch) = (median(singles), median(batches));
         println!(
             "  one event {one:.3} ms, {EVENTS} events {batch:.1} ms: {:.1} times",
             batch / one
         );
-        if floor.is_some() {
-            let floor = median(floors);
-            println!("  their bare INSERT and UPDATE {floor:.1} ms: {:.1} times", floor / one);
+        if baseline.is_some() {
+            let baseline = median(baselines);
+            println!(
+                "  their bare INSERT and UPDATE {baseline:.1} ms: {:.1} times",
+                baseline / one
+            );
         }
     }
 
     fn tenant(&mut self) {
-        let (mut lists, mut drops) = (Vec::new(), Vec::new());
+        let (mut lists, mut evictions) = (Vec::new(), Vec::new());
         for _ in 0..3 {
             let scope = self.key();
             self.fill(&scope, TENANT_KEYS);
-            let (listed, took) = timed(|| self.table.list_scope(&scope, usize::MAX));
+            let (listed, elapsed) = timed(|| self.table.list_scope(&scope, usize::MAX));
             if listed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unsupported) {
                 return;
             }
             assert_eq!(listed.expect("a list").len(), TENANT_KEYS);
-            lists.push(took);
-            let (dropped, took) = timed(|| self.table.evict_scope(&scope));
-            assert_eq!(dropped, Ok(TENANT_KEYS));
-            drops.push(took);
+            lists.push(elapsed);
+            let (evicted, elapsed) = timed(|| self.table.evict_scope(&scope));
+            assert_eq!(evicted, Ok(TENANT_KEYS));
+            evictions.push(elapsed);
         }
         println!(
-            "  {TENANT_KEYS} keys: listed in {:.1} ms, dropped in {:.1} ms",
+            "  {TENANT_KEYS} keys: listed in {:.1} ms, evicted in {:.1} ms",
             median(lists),
-            median(drops)
+            median(evictions)
         );
     }
 }
 
 /// The lower bound for Postgres: inserting and updating the rows in a table with the store's
 /// columns and indexes. As in the store, the rows are split across two connections.
-struct Floor([postgres::Client; 2]);
+struct Baseline([postgres::Client; 2]);
 
-impl Floor {
-    const TABLE: &str = "DROP TABLE IF EXISTS onceflight_floor_many;
-        CREATE TABLE onceflight_floor_many (LIKE onceflight_records INCLUDING ALL)";
-    const INSERT: &str = "INSERT INTO onceflight_floor_many
+impl Baseline {
+    const TABLE: &str = "DROP TABLE IF EXISTS onceflight_baseline_many;
+        CREATE TABLE onceflight_baseline_many (LIKE onceflight_records INCLUDING ALL)";
+    const INSERT: &str = "INSERT INTO onceflight_baseline_many
             (id, scope, key, state, token, epoch, attempt, taken_over, lease_until, expires_at, watched, created_at)
         SELECT id, 'others', id, 1, id, 1, 1, false, now(), now() + '1 h', false, now() FROM unnest($1::bytea[]) AS id";
-    const UPDATE: &str = "UPDATE onceflight_floor_many
+    const UPDATE: &str = "UPDATE onceflight_baseline_many
         SET state = 2, status = 200, body = repeat('7', 64)::bytea, expires_at = now() + '2 h' WHERE id = ANY($1::bytea[])";
 
     fn new(url: &str) -> Self {
@@ -151,8 +155,8 @@ fn result() -> Response {
 }
 
 fn timed<T>(call: impl FnOnce() -> T) -> (T, f64) {
-    let begun = Instant::now();
-    (call(), begun.elapsed().as_secs_f64() * 1000.0)
+    let start = Instant::now();
+    (call(), start.elapsed().as_secs_f64() * 1000.0)
 }
 
 fn median(mut times: Vec<f64>) -> f64 {

@@ -25,24 +25,28 @@ pub enum Retention {
 }
 
 pub trait Contestant<K>: Sync {
-    type Got: AsRef<[u8]>;
+    type Response: AsRef<[u8]>;
 
     /// Returns another caller's result, or runs `work` as the leader and returns `None`.
-    fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Self::Got>;
+    fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Self::Response>;
 
     /// Like `run`, but never caches the result.
-    fn pass<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Self::Got> {
+    fn run_uncached<'w>(
+        &self,
+        key: &K,
+        work: impl FnOnce() -> &'w Value,
+    ) -> Option<Self::Response> {
         self.run(key, work)
     }
 
     /// Leads all `keys` at once, calls `inspect`, then settles them. Returns `false` if the
     /// contestant does not support this.
-    fn hold(&self, _keys: &[K], _look: &mut dyn FnMut()) -> bool {
+    fn lead_all(&self, _keys: &[K], _inspect: &mut dyn FnMut()) -> bool {
         false
     }
 
     /// Returns the number of cached responses, if the contestant can report it.
-    fn held(&self) -> Option<usize> {
+    fn cached(&self) -> Option<usize> {
         None
     }
 }
@@ -50,14 +54,14 @@ pub trait Contestant<K>: Sync {
 /// An object-safe contestant. Dynamic dispatch happens once per loop rather than per request.
 pub trait Bench<K>: Sync {
     fn cycles(&self, first: u64, count: u64, value: &Value);
-    fn passes(&self, first: u64, count: u64, value: &Value);
+    fn uncached_cycles(&self, first: u64, count: u64, value: &Value);
     fn replays(&self, keys: &[K]);
     /// Completes the keys `first..first + count`, each with its own copy of `bytes`.
     fn fill(&self, first: u64, count: u64, bytes: &[u8]);
     /// Makes one request and returns whether it led.
     fn request(&self, key: &K, work: &mut dyn FnMut(), value: &Value) -> bool;
-    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool;
-    fn held(&self) -> Option<usize>;
+    fn lead_all(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool;
+    fn cached(&self) -> Option<usize>;
 }
 
 impl<K: Key, C: Contestant<K>> Bench<K> for C {
@@ -67,16 +71,16 @@ impl<K: Key, C: Contestant<K>> Bench<K> for C {
         }
     }
 
-    fn passes(&self, first: u64, count: u64, value: &Value) {
+    fn uncached_cycles(&self, first: u64, count: u64, value: &Value) {
         for n in first..first + count {
-            black_box(self.pass(&K::nth(n), || value));
+            black_box(self.run_uncached(&K::nth(n), || value));
         }
     }
 
     fn replays(&self, keys: &[K]) {
         for key in keys {
-            let got = self.run(key, || panic!("a key that is to be replayed isn't held"));
-            black_box(got.map(|got| got.as_ref()[0]));
+            let response = self.run(key, || panic!("the key to replay is not cached"));
+            black_box(response.map(|response| response.as_ref()[0]));
         }
     }
 
@@ -88,19 +92,19 @@ impl<K: Key, C: Contestant<K>> Bench<K> for C {
     }
 
     fn request(&self, key: &K, work: &mut dyn FnMut(), value: &Value) -> bool {
-        let got = self.run(key, || {
+        let response = self.run(key, || {
             work();
             value
         });
-        got.map(|got| assert_eq!(got.as_ref()[0], value[0])).is_none()
+        response.map(|response| assert_eq!(response.as_ref()[0], value[0])).is_none()
     }
 
-    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
-        Contestant::hold(self, keys, inspect)
+    fn lead_all(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
+        Contestant::lead_all(self, keys, inspect)
     }
 
-    fn held(&self) -> Option<usize> {
-        Contestant::held(self)
+    fn cached(&self) -> Option<usize> {
+        Contestant::cached(self)
     }
 }
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::contestant::{Bench, Entry, Retention, response};
-use crate::indirect::Called;
+use crate::indirect::Indirect;
 use crate::keys::{Key, Long, Short};
-use crate::ours::OfBytes;
-use crate::peers::{DashCell, Moka, QuickCache, SingleFlight};
+use crate::library::BytesTable;
+use crate::peers::{DashMapOfCells, Moka, QuickCache, SingleFlight};
 use crate::plan::Plan;
 use crate::report::{Report, Table};
 use crate::rounds;
@@ -20,11 +20,11 @@ const BATCH: u64 = 256;
 pub fn entries<K: Key>() -> Vec<Entry<K>> {
     const CAPACITY: usize = 100_000;
     let mut entries = vec![
-        Entry::new("qc", || QuickCache::new(Retention::Nothing, CAPACITY)),
+        Entry::new("quick_cache", || QuickCache::new(Retention::Nothing, CAPACITY)),
         Entry::new("moka", || Moka::new(Retention::Nothing, CAPACITY)),
-        Entry::new("dashmap", || DashCell::new(Retention::Nothing)),
+        Entry::new("dashmap", || DashMapOfCells::new(Retention::Nothing)),
     ];
-    entries.extend(crate::ours::entries(Retention::Nothing));
+    entries.extend(crate::library::entries(Retention::Nothing));
     entries
 }
 
@@ -45,36 +45,36 @@ pub fn measure<K: Key>(
 pub fn run(plan: &Plan, report: &mut Report) {
     let mut short = entries::<Short>();
     short.insert(3, Entry::new("singleflight", SingleFlight::new));
-    short.push(Entry::new("onceflight called", Called::new));
-    short.push(Entry::new("onceflight bytes", OfBytes::new));
-    one_size("cycle16", "cycle, 16-byte keys, 1 thread", plan, report, short);
+    short.push(Entry::new("onceflight indirect", Indirect::new));
+    short.push(Entry::new("onceflight bytes", BytesTable::new));
+    measure_key_size("cycle16", "cycle, 16-byte keys, 1 thread", plan, report, short);
     let mut long = entries::<Long>();
     long.insert(3, Entry::new("singleflight", SingleFlight::new));
-    long.push(Entry::new("onceflight called", Called::new));
-    long.push(Entry::new("onceflight bytes", OfBytes::new));
-    one_size("cycle64", "cycle, 64-byte keys, 1 thread", plan, report, long);
+    long.push(Entry::new("onceflight indirect", Indirect::new));
+    long.push(Entry::new("onceflight bytes", BytesTable::new));
+    measure_key_size("cycle64", "cycle, 64-byte keys, 1 thread", plan, report, long);
 }
 
-fn one_size<K: Key>(
-    work: &str,
+fn measure_key_size<K: Key>(
+    benchmark: &str,
     title: &str,
     plan: &Plan,
     report: &mut Report,
     entries: Vec<Entry<K>>,
 ) {
-    let made: Vec<_> = entries.iter().map(|entry| (entry.make)()).collect();
+    let instances: Vec<_> = entries.iter().map(|entry| (entry.make)()).collect();
     let names = entries.iter().map(|entry| entry.name).collect();
     let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
-        measure(&*made[contestant], 1, plan.time(30))
+        measure(&*instances[contestant], 1, plan.time(30))
     });
     let table = Table {
-        work,
+        benchmark,
         title,
         unit: "ns",
         threads: 1,
         n: size_of::<K>() as u64,
         figure: 0,
-        against: &["qc", "onceflight", "onceflight called", "onceflight bytes"],
+        against: &["quick_cache", "onceflight", "onceflight indirect", "onceflight bytes"],
     };
     report.table(&rounds, &table);
 }

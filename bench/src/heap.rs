@@ -18,34 +18,34 @@ unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         let block = unsafe { System.alloc(layout) };
-        note(block, 1);
+        record(block, 1);
         block
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         let block = unsafe { System.alloc_zeroed(layout) };
-        note(block, 1);
+        record(block, 1);
         block
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        note(block, -1);
+        record(block, -1);
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { System.dealloc(block, layout) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        note(block, -1);
+        record(block, -1);
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         let moved = unsafe { System.realloc(block, layout, size) };
-        note(if moved.is_null() { block } else { moved }, 1);
+        record(if moved.is_null() { block } else { moved }, 1);
         moved
     }
 }
 
 #[inline]
-fn note(block: *mut u8, sign: i64) {
+fn record(block: *mut u8, sign: i64) {
     if COUNTING.load(Ordering::Relaxed) && !block.is_null() {
         // SAFETY: `block` is a live allocation from malloc.
         let size = unsafe { libc::malloc_usable_size(block.cast()) } as i64 + HEADER;
@@ -71,7 +71,7 @@ pub fn stop() {
 }
 
 /// Excludes an allocation made by the benchmark itself.
-pub fn not_counted(bytes: usize) {
+pub fn exclude(bytes: usize) {
     if COUNTING.load(Ordering::Relaxed) {
         BYTES.fetch_sub(bytes as i64, Ordering::Relaxed);
     }

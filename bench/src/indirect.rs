@@ -11,7 +11,7 @@ use crate::keys::Key;
 
 type Table<K> = DedupTable<K, Value>;
 
-pub struct Called<K: Key> {
+pub struct Indirect<K: Key> {
     table: &'static Table<K>,
     begin: BeginCall<K>,
     complete: CompleteCall<K>,
@@ -27,7 +27,7 @@ type BeginCall<K> = fn(
 ) -> i32;
 type CompleteCall<K> = fn(&'static Table<K>, Lead<'static, K, Value>, i32, &Value) -> i32;
 
-impl<K: Key> Called<K> {
+impl<K: Key> Indirect<K> {
     /// Leaks the table, so that leads can borrow it for `'static`.
     pub fn new() -> Self {
         Self {
@@ -67,8 +67,8 @@ fn complete<K: Key>(
     if lead.complete(Value::clone(value)).is_ok() { 0 } else { -1 }
 }
 
-impl<K: Key> Contestant<K> for Called<K> {
-    type Got = Value;
+impl<K: Key> Contestant<K> for Indirect<K> {
+    type Response = Value;
 
     #[inline]
     fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {

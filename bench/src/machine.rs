@@ -25,16 +25,6 @@ fn allowed() -> Vec<usize> {
     (0..libc::CPU_SETSIZE as usize).filter(|core| unsafe { libc::CPU_ISSET(*core, &set) }).collect()
 }
 
-/// Describes the processor, the number of cores and the kernel version.
-pub fn name() -> String {
-    let text = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model = text.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
-    let model = model.map_or("an unknown processor", |(_, model)| model);
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let version: Vec<&str> = release.trim().split('.').take(2).collect();
-    format!("{model}, {} cores, Linux {}", cores().len(), version.join("."))
-}
-
 /// Returns the resident memory of this process, in bytes.
 pub fn resident() -> u64 {
     let text = fs::read_to_string("/proc/self/statm").expect("/proc/self/statm");
@@ -44,7 +34,7 @@ pub fn resident() -> u64 {
 }
 
 /// Returns the machine's available memory, in bytes.
-pub fn available() -> u64 {
+pub fn available_memory() -> u64 {
     let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
     let kib = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
@@ -62,7 +52,7 @@ pub fn pin(core: usize) {
 }
 
 /// Minimizes this thread's timer slack, which otherwise extends each sleep by up to 50 µs.
-pub fn exact_sleeps() {
+pub fn minimize_timer_slack() {
     // SAFETY: this only changes the calling thread's timer slack.
     unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1, 0, 0, 0) };
 }
@@ -91,7 +81,7 @@ pub fn thread_id() -> i32 {
 }
 
 /// Returns `true` if a thread of this process is blocked.
-pub fn sleeps(thread: i32) -> bool {
+pub fn is_blocked(thread: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/self/task/{thread}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('S'))
 }
@@ -105,7 +95,7 @@ pub fn runnable() -> u64 {
 
 /// Measures the time to move a cache line between two cores, in ns. A hypervisor can migrate
 /// virtual cores within minutes, so this is measured around every round.
-pub fn line_latency(a: usize, b: usize) -> f64 {
+pub fn core_to_core_latency(a: usize, b: usize) -> f64 {
     rounds::median((0..5).map(|_| ping_pong(a, b)).collect())
 }
 
@@ -126,8 +116,8 @@ fn ping_pong(a: usize, b: usize) -> f64 {
     thread::scope(|scope| {
         let other = scope.spawn(|| play(b, 1));
         let mine = scope.spawn(|| play(a, 0)).join().expect("ping");
-        let theirs = other.join().expect("pong");
-        mine.min(theirs).as_secs_f64() * 1e9 / PASSES as f64
+        let peer = other.join().expect("pong");
+        mine.min(peer).as_secs_f64() * 1e9 / PASSES as f64
     })
 }
 

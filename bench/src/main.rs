@@ -1,26 +1,30 @@
 //! Benchmarks onceflight against its peers. See `--help` for usage and README.md for the method.
 
+mod baselines;
+mod cache_misses;
 mod contestant;
-mod count;
 mod cycle;
+mod eviction;
 mod expiry;
-mod floors;
 mod growth;
 mod guard;
 mod heap;
+mod hit_ratio;
+mod idle;
 mod indirect;
+mod instructions;
 mod keys;
+mod library;
 mod load;
 mod machine;
 mod memory;
-mod misses;
-mod ours;
 mod peers;
 mod plan;
 mod replay;
 mod report;
 mod rounds;
 mod session;
+mod stampede;
 #[cfg(feature = "store")]
 mod store;
 mod threads;
@@ -39,50 +43,70 @@ use report::Report;
 static HEAP: heap::Counting = heap::Counting;
 
 const HELP: &str = "\
-onceflight-bench [--rounds N] [--quick] [--huge] [--record] [--json FILE] WORK...
+bench [--rounds N] [--quick] [--huge] [--record] [--json FILE] BENCHMARK...
 
-Measures onceflight and its peers in interleaved rounds. WORK is any of
-  cycle    begin and complete without caching: one thread, 16- and 64-byte keys
-  threads  the same on 1, 2 and 4 threads
-  replay   cached results: 1,000 hot keys; zipf over 10^6; by size through C
-  wake     from complete to the last of 64, 512 and 4096 followers
-  load     64 threads, zipf over 10,000 keys, 50 us of work
-  memory   bytes per completed entry and per key in flight
-  growth   10^3 to 10^6 keys held
-  misses   cache misses per request with 10^5 cached keys (with valgrind)
-  expiry   the longest begin while 10^6 expire
-  count    allocations and instructions per cycle (with valgrind)
-  session  a write with and without sessions; their memory; snapshots
-  store    flights, replays and followers over stores (built with --features stores)
-  leader   a flight over each store against the bare statements, in under a minute (--features stores)
-  all      all of them
-  guard    a few ratios against ratios.txt; fails if one is 15 % worse on three tries
+Measures onceflight and its peers in interleaved rounds. The benchmarks are:
+  stampede      backend calls and latency when up to 512 threads request one key
+  cycle         begin and complete without caching, on one thread, with 16- and 64-byte keys
+  threads       begin and complete on 1, 2 and 4 threads
+  replay        replays of 1,000 cached results
+  zipf          replays of a million cached results, with Zipf-distributed keys
+  size          replays through the C ABI, by the size of the response
+  hit-ratio     the hit ratio of a full table, with Zipf-distributed keys
+  wake          the time from complete until the last of 64 or 512 followers wakes
+  load          throughput of 64 threads with Zipf-distributed keys and 50 us of work
+  memory        heap bytes per cached result and per key in flight
+  rss           resident bytes per cached result
+  growth        new keys and replays with a thousand to a million cached results
+  misses        CPU cache misses per request with 100,000 cached results (needs valgrind)
+  expiry        the slowest begin while a million results expire
+  idle          CPU time of an idle table with 10 million keys and one expiry per second
+  eviction      the slowest insertion while a 16 MiB result enters a full table
+  count         allocations and instructions per cycle (needs valgrind)
+  session       the time and memory that sessions add to a write, and their snapshots
+  all           all of the above, and the store benchmarks if they are built
+  guard         fails if a ratio is 15% worse than in ratios.txt on three attempts
 
-  --rounds N   number of undisturbed rounds per benchmark (9)
-  --quick      short measurements of fewer keys
-  --huge       growth to 10^7 keys: some 10 GB of memory
-  --record     with guard, rewrites ratios.txt
-  --json FILE  appends one line per measurement, for plot.py
+With --features stores:
+  leader        latency of new keys and replays in each store, against bare statements
+  follower      latency until a follower in another process receives the result
+  store         throughput, tail latency and round trips, on 1 and 8 threads
+
+Options:
+  --rounds N    the number of quiet rounds per benchmark (default: 9)
+  --quick       shorter measurements with fewer keys; noisy rounds are reported too
+  --huge        adds 10 million keys to growth, as memory allows, and 4,096 followers to wake
+  --record      makes guard rewrite ratios.txt
+  --json FILE   appends one JSON line per measurement
 ";
 
-type Work = fn(&Plan, &mut Report);
+type Benchmark = fn(&Plan, &mut Report);
 
-const WORKS: &[(&str, Work)] = &[
+const BENCHMARKS: &[(&str, Benchmark)] = &[
+    ("stampede", stampede::run),
     ("cycle", cycle::run),
     ("threads", threads::run),
-    ("replay", replay::run),
+    ("replay", replay::hot),
+    ("zipf", replay::zipf),
+    ("size", replay::size),
+    ("hit-ratio", hit_ratio::run),
     ("wake", wake::run),
     ("load", load::run),
     ("memory", memory::run),
+    ("rss", memory::rss),
     ("growth", growth::run),
-    ("misses", misses::run),
+    ("misses", cache_misses::run),
     ("expiry", expiry::run),
-    ("count", count::run),
+    ("idle", idle::run),
+    ("eviction", eviction::run),
+    ("count", instructions::run),
     ("session", session::run),
     #[cfg(feature = "store")]
     ("store", store::run),
     #[cfg(feature = "store")]
     ("leader", store::leader),
+    #[cfg(feature = "store")]
+    ("follower", store::follower),
 ];
 
 fn main() -> ExitCode {
@@ -98,7 +122,7 @@ fn main() -> ExitCode {
 struct Options {
     plan: Plan,
     json: Option<String>,
-    works: Vec<Work>,
+    benchmarks: Vec<Benchmark>,
     guard: bool,
     record: bool,
 }
@@ -107,7 +131,7 @@ fn parse() -> Result<Options, lexopt::Error> {
     let mut options = Options {
         plan: Plan { rounds: 0, quick: false, huge: false },
         json: None,
-        works: Vec::new(),
+        benchmarks: Vec::new(),
         guard: false,
         record: false,
     };
@@ -127,12 +151,12 @@ fn parse() -> Result<Options, lexopt::Error> {
             // Internal: the child process that `count` runs under callgrind.
             Arg::Value(name) if name == "spin" => {
                 let (name, size) = (parser.value()?.string()?, parser.value()?.string()?);
-                count::spin(&name, &size, parser.value()?.parse()?)?;
+                instructions::run_cycles(&name, &size, parser.value()?.parse()?)?;
                 std::process::exit(0);
             }
             // Internal: the child process that `misses` runs under callgrind.
             Arg::Value(name) if name == "touch" => {
-                misses::touch(&parser.value()?.string()?)?;
+                cache_misses::run_requests(&parser.value()?.string()?)?;
                 std::process::exit(0);
             }
             // Internal: the child process of `memory`.
@@ -148,17 +172,17 @@ fn parse() -> Result<Options, lexopt::Error> {
                 std::process::exit(0);
             }
             Arg::Value(name) if name == "all" => {
-                options.works.extend(WORKS.iter().map(|(_, work)| work))
+                options.benchmarks.extend(BENCHMARKS.iter().map(|(_, benchmark)| benchmark))
             }
             Arg::Value(name) => {
-                let known = WORKS.iter().find(|(known, _)| name == *known);
-                let (_, work) = known.ok_or_else(|| format!("no such work: {name:?}"))?;
-                options.works.push(*work);
+                let known = BENCHMARKS.iter().find(|(known, _)| name == *known);
+                let (_, benchmark) = known.ok_or_else(|| format!("unknown benchmark: {name:?}"))?;
+                options.benchmarks.push(*benchmark);
             }
             _ => return Err(arg.unexpected()),
         }
     }
-    if options.works.is_empty() && !options.guard {
+    if options.benchmarks.is_empty() && !options.guard {
         return Err("no benchmark was named; see --help".into());
     }
     if options.plan.rounds == 0 {
@@ -168,13 +192,12 @@ fn parse() -> Result<Options, lexopt::Error> {
 }
 
 fn run(options: Options) -> Result<(), lexopt::Error> {
-    let mut report = Report::new(options.json.as_deref())
+    let mut report = Report::new(options.json.as_deref(), options.plan.quick)
         .map_err(|error| format!("{}: {error}", options.json.unwrap_or_default()))?;
     machine::cores();
     start_timers();
-    report.fact("machine", &machine::name());
-    for work in options.works {
-        work(&options.plan, &mut report);
+    for benchmark in options.benchmarks {
+        benchmark(&options.plan, &mut report);
     }
     if options.guard {
         guard::run(&options.plan, options.record)?;

@@ -18,8 +18,8 @@ pub struct QuickCache<K> {
 }
 
 impl<K: Key> QuickCache<K> {
-    pub fn new(keep: Retention, capacity: usize) -> Self {
-        Self { cache: Cache::new(capacity), caches: keep != Retention::Nothing }
+    pub fn new(retention: Retention, capacity: usize) -> Self {
+        Self { cache: Cache::new(capacity), caches: retention != Retention::Nothing }
     }
 
     #[inline(always)]
@@ -39,7 +39,7 @@ impl<K: Key> QuickCache<K> {
 }
 
 impl<K: Key> Contestant<K> for QuickCache<K> {
-    type Got = Value;
+    type Response = Value;
 
     #[inline]
     fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
@@ -47,28 +47,28 @@ impl<K: Key> Contestant<K> for QuickCache<K> {
     }
 
     #[inline]
-    fn pass<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
+    fn run_uncached<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
         self.lead(key, false, work)
     }
 
-    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
+    fn lead_all(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
         let mut guards = Vec::with_capacity(keys.len());
         for key in keys {
             match self.cache.get_value_or_guard(key, None) {
                 GuardResult::Guard(guard) => {
                     if guards.is_empty() {
-                        crate::heap::not_counted(guards.capacity() * size_of_val(&guard));
+                        crate::heap::exclude(guards.capacity() * size_of_val(&guard));
                     }
                     guards.push(guard);
                 }
-                _ => panic!("the key is in flight already"),
+                _ => panic!("the key is already in flight"),
             }
         }
         inspect();
         true
     }
 
-    fn held(&self) -> Option<usize> {
+    fn cached(&self) -> Option<usize> {
         Some(self.cache.len())
     }
 }
@@ -83,7 +83,7 @@ impl QuickCacheBytes {
 }
 
 impl<K: Key + AsRef<[u8]>> Contestant<K> for QuickCacheBytes {
-    type Got = Value;
+    type Response = Value;
 
     fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
         match self.0.get_value_or_guard(key.as_ref(), None) {
@@ -96,24 +96,24 @@ impl<K: Key + AsRef<[u8]>> Contestant<K> for QuickCacheBytes {
         }
     }
 
-    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
+    fn lead_all(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
         let mut guards = Vec::with_capacity(keys.len());
         for key in keys {
             match self.0.get_value_or_guard(key.as_ref(), None) {
                 GuardResult::Guard(guard) => {
                     if guards.is_empty() {
-                        crate::heap::not_counted(guards.capacity() * size_of_val(&guard));
+                        crate::heap::exclude(guards.capacity() * size_of_val(&guard));
                     }
                     guards.push(guard);
                 }
-                _ => panic!("the key is in flight already"),
+                _ => panic!("the key is already in flight"),
             }
         }
         inspect();
         true
     }
 
-    fn held(&self) -> Option<usize> {
+    fn cached(&self) -> Option<usize> {
         Some(self.0.len())
     }
 }
@@ -131,7 +131,7 @@ impl<K: Key> QuickCacheTtl<K> {
 }
 
 impl<K: Key> Contestant<K> for QuickCacheTtl<K> {
-    type Got = Value;
+    type Response = Value;
 
     #[inline]
     fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
@@ -141,7 +141,7 @@ impl<K: Key> Contestant<K> for QuickCacheTtl<K> {
                     if Instant::now() < expiry {
                         return Some(value);
                     }
-                    self.cache.remove_if(key, |(_, held)| *held == expiry);
+                    self.cache.remove_if(key, |(_, cached)| *cached == expiry);
                 }
                 GuardResult::Guard(guard) => {
                     let value = Value::clone(work());
@@ -153,7 +153,7 @@ impl<K: Key> Contestant<K> for QuickCacheTtl<K> {
         }
     }
 
-    fn held(&self) -> Option<usize> {
+    fn cached(&self) -> Option<usize> {
         Some(self.cache.len())
     }
 }
@@ -164,18 +164,18 @@ pub struct Moka<K> {
 }
 
 impl<K: Key> Moka<K> {
-    pub fn new(keep: Retention, capacity: usize) -> Self {
+    pub fn new(retention: Retention, capacity: usize) -> Self {
         let builder = moka::sync::Cache::builder().max_capacity(capacity as u64);
-        let cache = match keep {
+        let cache = match retention {
             Retention::For(ttl) => builder.time_to_live(ttl).build(),
             Retention::Nothing | Retention::Always => builder.build(),
         };
-        Self { cache, caches: keep != Retention::Nothing }
+        Self { cache, caches: retention != Retention::Nothing }
     }
 }
 
 impl<K: Key> Contestant<K> for Moka<K> {
-    type Got = Value;
+    type Response = Value;
 
     #[inline]
     fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
@@ -189,40 +189,34 @@ impl<K: Key> Contestant<K> for Moka<K> {
         None
     }
 
-    fn held(&self) -> Option<usize> {
+    fn cached(&self) -> Option<usize> {
         self.cache.run_pending_tasks();
         Some(self.cache.entry_count() as usize)
     }
 }
 
 /// The common recipe of a concurrent map of `OnceLock` cells.
-pub struct DashCell<K: Key> {
+pub struct DashMapOfCells<K: Key> {
     cells: DashMap<K, Arc<OnceLock<Value>>>,
     caches: bool,
 }
 
-impl<K: Key> DashCell<K> {
-    pub fn new(keep: Retention) -> Self {
-        Self { cells: DashMap::new(), caches: keep != Retention::Nothing }
+impl<K: Key> DashMapOfCells<K> {
+    pub fn new(retention: Retention) -> Self {
+        Self { cells: DashMap::new(), caches: retention != Retention::Nothing }
     }
 
-    fn cell(&self, key: &K) -> Arc<OnceLock<Value>> {
+    fn cell(&self, key: &K, caches: bool) -> Arc<OnceLock<Value>> {
         // When caching, most requests are hits, so try the read lock first.
-        if self.caches
-            && let Some(cell) = self.cells.get(key)
-        {
+        if caches && let Some(cell) = self.cells.get(key) {
             return Arc::clone(&cell);
         }
         Arc::clone(&self.cells.entry(*key).or_default())
     }
-}
 
-impl<K: Key> Contestant<K> for DashCell<K> {
-    type Got = Value;
-
-    #[inline]
-    fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
-        let cell = self.cell(key);
+    #[inline(always)]
+    fn lead<'w>(&self, key: &K, caches: bool, work: impl FnOnce() -> &'w Value) -> Option<Value> {
+        let cell = self.cell(key, caches);
         let mut led = false;
         let value = cell.get_or_init(|| {
             led = true;
@@ -231,22 +225,36 @@ impl<K: Key> Contestant<K> for DashCell<K> {
         if !led {
             return Some(Value::clone(value));
         }
-        if !self.caches {
-            self.cells.remove_if(key, |_, held| Arc::ptr_eq(held, &cell));
+        if !caches {
+            self.cells.remove_if(key, |_, cached| Arc::ptr_eq(cached, &cell));
         }
         None
     }
+}
+
+impl<K: Key> Contestant<K> for DashMapOfCells<K> {
+    type Response = Value;
+
+    #[inline]
+    fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
+        self.lead(key, self.caches, work)
+    }
+
+    #[inline]
+    fn run_uncached<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
+        self.lead(key, false, work)
+    }
 
     /// For a key in flight, the map holds an empty cell.
-    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
+    fn lead_all(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
         for key in keys {
-            self.cell(key);
+            self.cell(key, false);
         }
         inspect();
         true
     }
 
-    fn held(&self) -> Option<usize> {
+    fn cached(&self) -> Option<usize> {
         Some(self.cells.len())
     }
 }
@@ -263,7 +271,7 @@ impl<K: Key> Once<K> {
 }
 
 impl<K: Key> Contestant<K> for Once<K> {
-    type Got = Value;
+    type Response = Value;
 
     #[inline]
     fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
@@ -293,7 +301,7 @@ impl<const N: usize> Contestant<[u8; N]> for SingleFlight
 where
     [u8; N]: Key,
 {
-    type Got = Value;
+    type Response = Value;
 
     #[inline]
     fn run<'w>(&self, key: &[u8; N], work: impl FnOnce() -> &'w Value) -> Option<Value> {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 pub struct Plan {
     pub rounds: usize,
-    /// Shorter measurements with fewer keys, as a smoke test.
+    /// Makes measurements shorter and reports noisy rounds too, as a smoke test.
     pub quick: bool,
-    /// Also measure 10^7 keys, which takes about 10 GB.
+    /// Adds the largest sizes, which need much more memory and time.
     pub huge: bool,
 }
 

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use crate::contestant::{Bench, Entry, RESPONSE, Retention};
 use crate::keys::{Key, Short, Zipf, uniform};
-use crate::ours::FromC;
-use crate::peers::{DashCell, Moka, Once, QuickCache, QuickCacheTtl};
+use crate::library::CTable;
+use crate::peers::{DashMapOfCells, Moka, Once, QuickCache, QuickCacheTtl};
 use crate::plan::{self, Plan};
 use crate::report::{Report, Table};
 use crate::rounds::{self, Sample};
 use crate::workers;
 
-/// Longer than any run.
+/// This TTL is longer than any run, so that nothing expires.
 pub const TTL: Duration = Duration::from_secs(6 * 3600);
 
 /// Number of hot keys.
@@ -20,21 +20,15 @@ pub const HOT: u64 = 1000;
 /// Number of lookups between clock reads.
 const BATCH: usize = 256;
 
-pub fn run(plan: &Plan, report: &mut Report) {
-    hot(plan, report);
-    zipf(plan, report);
-    size(plan, report);
-}
-
-fn hot(plan: &Plan, report: &mut Report) {
+pub fn hot(plan: &Plan, report: &mut Report) {
     let sequences = hot_sequences();
-    let made = filled(entries(HOT), HOT);
+    let instances = filled(entries(HOT), HOT);
     for threads in [1, 2] {
         let title = format!("replay, 1,000 hot keys, {}", plan::threads(threads));
         measure_and_report(
             plan,
             report,
-            &made,
+            &instances,
             &sequences,
             ("replay-hot", &title, threads, HOT, 20),
         );
@@ -46,17 +40,17 @@ pub fn hot_sequences() -> [Vec<Short>; 2] {
     [1, 2].map(|seed| uniform(HOT, 1 << 14, seed))
 }
 
-fn zipf(plan: &Plan, report: &mut Report) {
+pub fn zipf(plan: &Plan, report: &mut Report) {
     let keys: u64 = if plan.quick { 100_000 } else { 1_000_000 };
     let distribution = Zipf::new(keys as usize, 0.99);
     let sequences = [distribution.keys::<Short>(1 << 21, 3), distribution.keys(1 << 21, 4)];
-    let made = filled(entries(keys), keys);
+    let instances = filled(entries(keys), keys);
     for threads in [1, 2] {
         let title = format!("replay, zipf 0.99 over {keys} keys, {}", plan::threads(threads));
         measure_and_report(
             plan,
             report,
-            &made,
+            &instances,
             &sequences,
             ("replay-zipf", &title, threads, keys, 150),
         );
@@ -64,23 +58,23 @@ fn zipf(plan: &Plan, report: &mut Report) {
 }
 
 /// A replay through the C ABI returns a reference, so its cost should not depend on the size.
-fn size(plan: &Plan, report: &mut Report) {
+pub fn size(plan: &Plan, report: &mut Report) {
     const KEYS: u64 = 16;
     let keys = uniform::<Short>(KEYS, 1 << 12, 5);
     let sizes = [("64 B", 64), ("4 KiB", 4 << 10), ("64 KiB", 64 << 10)];
-    let made: Vec<(&str, Box<dyn Bench<Short>>)> = sizes
+    let instances: Vec<(&str, Box<dyn Bench<Short>>)> = sizes
         .map(|(name, size)| {
-            let table: Box<dyn Bench<Short>> = Box::new(FromC::new(Retention::For(TTL)));
+            let table: Box<dyn Bench<Short>> = Box::new(CTable::new(Retention::For(TTL)));
             table.fill(0, KEYS, &vec![7; size]);
             (name, table)
         })
         .into();
-    let names = made.iter().map(|(name, _)| *name).collect();
+    let names = instances.iter().map(|(name, _)| *name).collect();
     let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
-        replays(&*made[contestant].1, &[&keys], plan.time(20))
+        replays(&*instances[contestant].1, &[&keys], plan.time(20))
     });
     let table = Table {
-        work: "replay-size",
+        benchmark: "replay-size",
         title: "replay through the C ABI by the response's size, 1 thread",
         unit: "ns",
         threads: 1,
@@ -96,29 +90,30 @@ pub fn entries(keys: u64) -> Vec<Entry<Short>> {
     // The caches split their capacity across shards, which fill unevenly.
     let capacity = keys as usize * 2 + 4096;
     let mut entries = vec![
-        Entry::new("qc", move || QuickCache::new(Retention::Always, capacity)),
-        Entry::new("qc ttl", move || QuickCacheTtl::new(TTL, capacity)),
+        Entry::new("quick_cache", move || QuickCache::new(Retention::Always, capacity)),
+        Entry::new("quick_cache ttl", move || QuickCacheTtl::new(TTL, capacity)),
         Entry::new("moka", move || Moka::new(Retention::Always, capacity)),
         Entry::new("moka ttl", move || Moka::new(Retention::For(TTL), capacity)),
-        Entry::new("dashmap", || DashCell::new(Retention::Always)),
+        Entry::new("dashmap", || DashMapOfCells::new(Retention::Always)),
         Entry::new("once_map", Once::new),
     ];
-    entries.extend(crate::ours::entries(Retention::For(TTL)));
+    entries.extend(crate::library::entries(Retention::For(TTL)));
     entries
 }
 
-pub type Made = Vec<(&'static str, Box<dyn Bench<Short>>)>;
+pub type Instances = Vec<(&'static str, Box<dyn Bench<Short>>)>;
 
 /// Creates the contestants and caches all of the keys `0..keys` in each.
-pub fn filled(entries: Vec<Entry<Short>>, keys: u64) -> Made {
-    let made: Made = entries.into_iter().map(|entry| (entry.name, (entry.make)())).collect();
-    for (name, contestant) in &made {
+pub fn filled(entries: Vec<Entry<Short>>, keys: u64) -> Instances {
+    let instances: Instances =
+        entries.into_iter().map(|entry| (entry.name, (entry.make)())).collect();
+    for (name, contestant) in &instances {
         contestant.fill(0, keys, &[7; RESPONSE]);
-        if let Some(held) = contestant.held() {
-            assert_eq!(held as u64, keys, "{name} evicted some");
+        if let Some(cached) = contestant.cached() {
+            assert_eq!(cached as u64, keys, "{name} evicted entries");
         }
     }
-    made
+    instances
 }
 
 /// Measures nanoseconds per replay per thread. Each thread cycles through one sequence.
@@ -134,15 +129,15 @@ pub fn replays<K: Key>(contestant: &dyn Bench<K>, sequences: &[&Vec<K>], time: D
 fn measure_and_report(
     plan: &Plan,
     report: &mut Report,
-    made: &Made,
+    instances: &Instances,
     sequences: &[Vec<Short>; 2],
-    (work, title, threads, n, time): (&str, &str, usize, u64, u64),
+    (benchmark, title, threads, n, time): (&str, &str, usize, u64, u64),
 ) {
-    let names = made.iter().map(|(name, _)| *name).collect();
+    let names = instances.iter().map(|(name, _)| *name).collect();
     let sequences: Vec<&Vec<Short>> = sequences.iter().take(threads).collect();
     let rounds = rounds::take(plan.rounds, threads, names, |contestant| {
-        replays(&*made[contestant].1, &sequences, plan.time(time))
+        replays(&*instances[contestant].1, &sequences, plan.time(time))
     });
-    let against = &["qc", "qc ttl", "once_map"];
-    report.table(&rounds, &Table { work, title, unit: "ns", threads, n, figure: 0, against });
+    let against = &["quick_cache", "quick_cache ttl", "once_map"];
+    report.table(&rounds, &Table { benchmark, title, unit: "ns", threads, n, figure: 0, against });
 }

@@ -30,33 +30,37 @@ pub struct Round {
     pub core_latency: Option<(f64, f64)>,
 }
 
+impl Round {
+    pub fn is_quiet(&self) -> bool {
+        self.noise <= NOISE_THRESHOLD
+    }
+}
+
 pub struct Rounds {
     pub names: Vec<&'static str>,
-    pub kept: Vec<Round>,
-    /// Number of retained rounds that were noisy.
-    pub noisy: usize,
+    /// The requested number of rounds, which are the quietest of those taken.
+    pub quietest: Vec<Round>,
+    /// Number of rounds that were run, including the repeated ones.
     pub taken: usize,
 }
 
-/// Runs rounds until `count` are quiet. After `count * MAX_ROUNDS_FACTOR` rounds, it returns the
-/// quietest ones instead.
+/// Measures `count` rounds with [`repeat`]. `measure` receives the index of a contestant.
 pub fn take(
     count: usize,
     threads: usize,
     names: Vec<&'static str>,
     mut measure: impl FnMut(usize) -> Sample,
 ) -> Rounds {
-    let cores = machine::cores();
-    let mut rounds: Vec<Round> = Vec::new();
-    let mut quiet = 0;
-    while quiet < count && rounds.len() < count * MAX_ROUNDS_FACTOR {
-        let core_latency =
-            || (threads > 1 && cores.len() > 1).then(|| machine::line_latency(cores[0], cores[1]));
+    let (cores, contestants) = (machine::cores(), names.len());
+    let core_latency = || {
+        (threads > 1 && cores.len() > 1).then(|| machine::core_to_core_latency(cores[0], cores[1]))
+    };
+    repeat(count, names, |number| {
         let before = core_latency();
-        let mut figures = vec![Vec::new(); names.len()];
+        let mut figures = vec![Vec::new(); contestants];
         let mut noise: f64 = 0.0;
-        for step in 0..names.len() {
-            let contestant = (step + rounds.len()) % names.len();
+        for step in 0..contestants {
+            let contestant = (step + number) % contestants;
             let sample = measure(contestant);
             noise = noise.max(sample.noise);
             figures[contestant] = sample.figures;
@@ -67,14 +71,24 @@ pub fn take(
         }) {
             noise = 1.0;
         }
-        quiet += usize::from(noise <= NOISE_THRESHOLD);
-        rounds.push(Round { figures, noise, core_latency });
+        Round { figures, noise, core_latency }
+    })
+}
+
+/// Runs rounds until `count` are quiet. After `count * MAX_ROUNDS_FACTOR` rounds, it returns the
+/// quietest ones instead. `round` receives the number of the round.
+pub fn repeat(count: usize, names: Vec<&'static str>, round: impl FnMut(usize) -> Round) -> Rounds {
+    let mut rounds: Vec<Round> = Vec::new();
+    for round in (0..count * MAX_ROUNDS_FACTOR).map(round) {
+        rounds.push(round);
+        if rounds.iter().filter(|round| round.is_quiet()).count() == count {
+            break;
+        }
     }
     let taken = rounds.len();
     rounds.sort_by(|a, b| a.noise.total_cmp(&b.noise));
     rounds.truncate(count);
-    let noisy = rounds.iter().filter(|round| round.noise > NOISE_THRESHOLD).count();
-    Rounds { names, kept: rounds, noisy, taken }
+    Rounds { names, quietest: rounds, taken }
 }
 
 impl Rounds {
@@ -82,15 +96,10 @@ impl Rounds {
         self.names.iter().position(|other| *other == name)
     }
 
-    /// Returns the median of a figure over the rounds.
-    pub fn figure(&self, contestant: usize, figure: usize) -> f64 {
-        median(self.kept.iter().map(|round| round.figures[contestant][figure]).collect())
-    }
-
     /// Returns the median of the per-round ratios between two contestants.
     pub fn ratio(&self, contestant: usize, to: usize, figure: usize) -> f64 {
         median(
-            self.kept
+            self.quietest
                 .iter()
                 .map(|round| round.figures[contestant][figure] / round.figures[to][figure])
                 .collect(),
@@ -100,7 +109,7 @@ impl Rounds {
     /// Returns the minimum and maximum core-to-core latency.
     pub fn core_latency(&self) -> Option<(f64, f64)> {
         let latencies = || {
-            let both = self.kept.iter().filter_map(|round| round.core_latency);
+            let both = self.quietest.iter().filter_map(|round| round.core_latency);
             both.flat_map(|(before, after)| [before, after])
         };
         Some((latencies().min_by(f64::total_cmp)?, latencies().max_by(f64::total_cmp)?))
@@ -115,4 +124,10 @@ pub fn median(mut values: Vec<f64>) -> f64 {
         odd if odd % 2 == 1 => values[middle],
         _ => f64::midpoint(values[middle - 1], values[middle]),
     }
+}
+
+/// Returns the smallest value that at least `fraction` of the sorted values do not exceed.
+pub fn percentile<T: Copy>(sorted: &[T], fraction: f64) -> T {
+    let rank = (sorted.len() as f64 * fraction).ceil() as usize;
+    sorted[rank.clamp(1, sorted.len()) - 1]
 }

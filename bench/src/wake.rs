@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::baselines::Futex;
 use crate::contestant::{Entry, Retention, response};
-use crate::floors::Futex;
 use crate::keys::{Key, Short};
 use crate::machine::{self, NoiseMonitor};
-use crate::peers::{DashCell, Moka, Once, QuickCache};
+use crate::peers::{DashMapOfCells, Moka, Once, QuickCache};
 use crate::plan::Plan;
 use crate::report::{Report, Table};
 use crate::rounds::{self, Sample};
@@ -21,7 +21,7 @@ const STACK: usize = 128 << 10;
 pub fn run(plan: &Plan, report: &mut Report) {
     let entries = entries();
     for followers in [64, 512, 4096] {
-        if plan.quick && followers > 512 {
+        if !plan.huge && followers > 512 {
             continue;
         }
         let names = entries.iter().map(|entry| entry.name).collect();
@@ -30,44 +30,45 @@ pub fn run(plan: &Plan, report: &mut Report) {
             let flights = (512 / followers).clamp(1, 5);
             wake(&entries[contestant], followers, flights)
         });
-        let title = format!("from complete to the last of {followers} followers, a follower");
+        let title = format!("from complete to the last of {followers} followers, per follower");
         let table = Table {
-            work: "wake",
+            benchmark: "wake",
             title: &title,
             unit: "us",
             threads: followers,
             n: followers as u64,
             figure: 0,
-            against: &["qc", "futex"],
+            against: &["quick_cache", "futex"],
         };
         report.table(&rounds, &table);
-        let title = format!("voluntary switches a follower, {followers} followers");
+        let title = format!("voluntary context switches per follower, {followers} followers");
         let against = &["futex"];
-        let (work, unit) = ("wake-switches", "switches");
-        report.table(&rounds, &Table { work, title: &title, unit, figure: 1, against, ..table });
+        let (benchmark, unit) = ("wake-switches", "switches");
+        report
+            .table(&rounds, &Table { benchmark, title: &title, unit, figure: 1, against, ..table });
     }
 }
 
 fn entries() -> Vec<Entry<Short>> {
     let mut entries = vec![
         Entry::new("futex", Futex::new),
-        Entry::new("qc", || QuickCache::new(Retention::Nothing, 10_000)),
+        Entry::new("quick_cache", || QuickCache::new(Retention::Nothing, 10_000)),
         Entry::new("moka", || Moka::new(Retention::Nothing, 10_000)),
-        Entry::new("dashmap", || DashCell::new(Retention::Nothing)),
+        Entry::new("dashmap", || DashMapOfCells::new(Retention::Nothing)),
         Entry::new("once_map", Once::new),
     ];
-    entries.extend(crate::ours::entries(Retention::Nothing));
-    entries.retain(|entry| entry.name != "onceflight fold");
+    entries.extend(crate::library::entries(Retention::Nothing));
+    entries.retain(|entry| entry.name != "onceflight foldhash");
     entries
 }
 
 /// Returns the median µs and voluntary context switches per follower over several flights.
 fn wake(entry: &Entry<Short>, followers: usize, flights: usize) -> Sample {
     let all: Vec<Sample> = (0..flights).map(|_| flight(entry, followers)).collect();
-    let figure = |at: usize| rounds::median(all.iter().map(|taken| taken.figures[at]).collect());
+    let figure = |at: usize| rounds::median(all.iter().map(|sample| sample.figures[at]).collect());
     Sample {
         figures: vec![figure(0), figure(1)],
-        noise: all.iter().map(|taken| taken.noise).fold(0.0, f64::max),
+        noise: all.iter().map(|sample| sample.noise).fold(0.0, f64::max),
     }
 }
 
@@ -106,7 +107,7 @@ fn flight(entry: &Entry<Short>, followers: usize) -> Sample {
                     let thread = thread::Builder::new().stack_size(STACK);
                     thread.spawn_scoped(scope, move || follow(number)).expect("a thread");
                 }
-                all_asleep(ids);
+                wait_until_blocked(ids);
                 // Any other runnable thread at this point is noise.
                 runnable = machine::runnable().saturating_sub(1);
                 completed = since();
@@ -124,11 +125,11 @@ fn flight(entry: &Entry<Short>, followers: usize) -> Sample {
 }
 
 /// Polls until all followers are seen blocked twice in a row, since no event signals this.
-fn all_asleep(ids: &[AtomicUsize]) {
+fn wait_until_blocked(ids: &[AtomicUsize]) {
     let mut seen = 0;
     while seen < 2 {
-        let asleep = |id: &AtomicUsize| machine::sleeps(id.load(Ordering::Relaxed) as i32);
-        seen = if ids.iter().all(asleep) { seen + 1 } else { 0 };
+        let is_blocked = |id: &AtomicUsize| machine::is_blocked(id.load(Ordering::Relaxed) as i32);
+        seen = if ids.iter().all(is_blocked) { seen + 1 } else { 0 };
         thread::sleep(Duration::from_millis(1));
     }
 }

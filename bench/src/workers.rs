@@ -9,7 +9,7 @@ use crate::machine::{self, NoiseMonitor};
 use crate::rounds::Sample;
 
 /// The approximate time lost per preemption, in seconds: one scheduler time slice.
-const SLICE: f64 = 0.003;
+const TIME_SLICE: f64 = 0.003;
 
 struct ThreadRun {
     start: Instant,
@@ -26,7 +26,7 @@ impl ThreadRun {
     fn noise(&self, alone: bool) -> f64 {
         let span = (self.end - self.start).as_secs_f64();
         let off = 1.0 - self.cpu_time.as_secs_f64() / span;
-        if alone { off } else { off.min(self.preemptions as f64 * SLICE / span) }
+        if alone { off } else { off.min(self.preemptions as f64 * TIME_SLICE / span) }
     }
 }
 
@@ -35,7 +35,7 @@ impl ThreadRun {
 /// nanoseconds per request per thread.
 pub fn measure(threads: usize, time: Duration, batch: impl Fn(usize, u64) -> u64 + Sync) -> Sample {
     let cores = machine::cores();
-    let gate = Barrier::new(threads);
+    let barrier = Barrier::new(threads);
     let stop = AtomicBool::new(false);
     let monitor = NoiseMonitor::start();
     let work = |thread: usize| {
@@ -49,7 +49,7 @@ pub fn measure(threads: usize, time: Duration, batch: impl Fn(usize, u64) -> u64
         while warm.elapsed() < time / 10 {
             next();
         }
-        gate.wait();
+        barrier.wait();
         let (_, preemptions) = machine::switches();
         let cpu_time = machine::time(libc::CLOCK_THREAD_CPUTIME_ID);
         let start = Instant::now();

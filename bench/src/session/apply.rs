@@ -12,51 +12,53 @@ use crate::rounds;
 use crate::workers;
 
 const BATCH: usize = 256;
-const PLAIN: &str = "no sessions";
+const NO_SESSIONS: &str = "no sessions";
 
 pub fn run(plan: &Plan, report: &mut Report) {
     let many = if plan.quick { 10_000 } else { 100_000 };
     for keys in [1000, many] {
         let contestants = [
-            (PLAIN, None),
+            (NO_SESSIONS, None),
             ("1 session", Some((1, 1))),
-            ("1 session, W 16", Some((1, 16))),
+            ("1 session, window 16", Some((1, 16))),
             ("1,000 sessions", Some((1000, 1))),
-            ("1,000 sessions, W 16", Some((1000, 16))),
+            ("1,000 sessions, window 16", Some((1000, 16))),
             ("100,000 sessions", Some((many, 1))),
-            ("100,000 sessions, W 16", Some((many, 16))),
+            ("100,000 sessions, window 16", Some((many, 16))),
         ];
         let names = contestants.iter().map(|(name, _)| *name).collect();
-        let made: Vec<_> =
-            contestants.iter().map(|(_, how)| Mutex::new(Machine::new(keys, *how))).collect();
+        let instances: Vec<_> = contestants
+            .iter()
+            .map(|(_, sessions)| Mutex::new(StateMachine::new(keys, *sessions)))
+            .collect();
         let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
-            let machine = &made[contestant];
+            let machine = &instances[contestant];
             workers::measure(1, plan.time(40), |_, _| machine.lock().expect("one thread").writes())
         });
         let table = Table {
-            work: "session-write",
+            benchmark: "session-write",
             title: &format!("a write to a map of {keys} keys"),
             unit: "ns",
             threads: 1,
             n: keys,
             figure: 0,
-            against: &[PLAIN],
+            against: &[NO_SESSIONS],
         };
         report.table(&rounds, &table);
     }
 }
 
 /// A state machine with a byte map and, optionally, client sessions.
-struct Machine {
+struct StateMachine {
     map: HashMap<Vec<u8>, Vec<u8>>,
     order: Vec<Short>,
     next: usize,
     clients: Option<Clients>,
 }
 
-impl Machine {
-    fn new(keys: u64, how: Option<(u64, u32)>) -> Self {
-        let clients = how.map(|(count, window)| {
+impl StateMachine {
+    fn new(keys: u64, sessions: Option<(u64, u32)>) -> Self {
+        let clients = sessions.map(|(count, window)| {
             let mut clients = Clients::new(count, window);
             clients.fill(b"ok");
             clients

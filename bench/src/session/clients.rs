@@ -39,7 +39,7 @@ impl Clients {
         let ack = (self.seq + 1).saturating_sub(self.window.into());
         let request = SessionRequest::new(client, *incarnation, self.seq).ack(ack);
         let applied = self.table.apply(&request, self.seq, || (0, execute()));
-        applied.expect("it is in its window")
+        applied.expect("the request is within the window")
     }
 
     /// Fills every client's window.

@@ -10,9 +10,9 @@ pub fn run(plan: &Plan, report: &mut Report) {
     let count = if plan.quick { 1 << 14 } else { 1 << 17 };
     let contestants: [(&str, u32, Option<&[u8]>); 4] = [
         ("no reply", 1, None),
-        ("W 1, 32 bytes", 1, Some(&[7; 32])),
-        ("W 16, full of 32 bytes", 16, Some(&[7; 32])),
-        ("W 64, full of 32 bytes", 64, Some(&[7; 32])),
+        ("window 1, 32 bytes", 1, Some(&[7; 32])),
+        ("window 16, 32 bytes each", 16, Some(&[7; 32])),
+        ("window 64, 32 bytes each", 64, Some(&[7; 32])),
     ];
     let names = contestants.iter().map(|(name, ..)| *name).collect();
     let rounds = rounds::take(1, 1, names, |contestant| {
@@ -21,7 +21,7 @@ pub fn run(plan: &Plan, report: &mut Report) {
         Sample { figures: vec![all, all - replies], noise: 0.0 }
     });
     let table = Table {
-        work: "session-memory",
+        benchmark: "session-memory",
         title: "a session, 16-byte client and nonce",
         unit: "bytes",
         threads: 1,
@@ -30,8 +30,9 @@ pub fn run(plan: &Plan, report: &mut Report) {
         against: &[],
     };
     report.table(&rounds, &table);
-    let (work, title) = ("session-bare", "the same without the blocks of its replies");
-    report.table(&rounds, &Table { work, title, figure: 1, ..table });
+    let (benchmark, title) =
+        ("session-bare", "a session, excluding the allocations of its replies");
+    report.table(&rounds, &Table { benchmark, title, figure: 1, ..table });
 }
 
 /// Returns the total bytes per session and the bytes of its replies.
@@ -43,7 +44,7 @@ fn session(count: u64, window: u32, reply: Option<&[u8]>) -> (f64, f64) {
         if let Some(reply) = reply {
             clients.fill(reply);
         }
-        heap::not_counted(list as usize);
+        heap::exclude(list as usize);
         clients
     });
     (bytes as f64 / count as f64, (block * i64::from(window)) as f64)
@@ -51,9 +52,9 @@ fn session(count: u64, window: u32, reply: Option<&[u8]>) -> (f64, f64) {
 
 fn counted<T>(make: impl FnOnce() -> T) -> i64 {
     heap::count();
-    let made = make();
+    let instances = make();
     let (bytes, _) = heap::counted();
     heap::stop();
-    drop(made);
+    drop(instances);
     bytes
 }

@@ -12,17 +12,13 @@ use crate::report::{Report, Table};
 use crate::rounds::{self, Sample};
 
 /// The name, title and unit of each figure, in order.
-const WORKS: [(&str, &str, &str); 7] = [
-    ("session-freeze", "freeze: what applies stop for", "us"),
-    ("session-in-place", "the same snapshot written in place", "us"),
-    ("session-before", "an apply before a snapshot, mean", "ns"),
-    (
-        "session-during",
-        "an apply while a snapshot is alive, mean of the first to each session",
-        "ns",
-    ),
-    ("session-worst", "the slowest one before", "us"),
-    ("session-slowest", "the slowest one while a snapshot is alive", "us"),
+const FIGURES: [(&str, &str, &str); 7] = [
+    ("session-freeze", "pause of applies for freeze", "us"),
+    ("session-in-place", "pause to serialize a snapshot synchronously", "us"),
+    ("session-before", "mean apply before a snapshot", "ns"),
+    ("session-during", "mean first apply to a session while a snapshot is alive", "ns"),
+    ("session-worst", "slowest apply before a snapshot", "us"),
+    ("session-slowest", "slowest apply while a snapshot is alive", "us"),
     ("session-restore", "restore", "ms"),
 ];
 
@@ -37,8 +33,8 @@ pub fn run(plan: &Plan, report: &mut Report) {
         clients.fill(&[7; 32]);
         let rounds =
             rounds::take(plan.rounds.min(5), 1, vec![*name], |_| one(&mut clients, *count));
-        for (figure, (work, title, unit)) in WORKS.into_iter().enumerate() {
-            let table = Table { work, title, unit, threads: 1, n: 0, figure, against: &[] };
+        for (figure, (benchmark, title, unit)) in FIGURES.into_iter().enumerate() {
+            let table = Table { benchmark, title, unit, threads: 1, n: 0, figure, against: &[] };
             report.table(&rounds, &table);
         }
     }
@@ -77,19 +73,19 @@ fn mean(clients: &mut Clients, count: u64) -> f64 {
 
 /// Returns the time of the slowest apply in µs, ignoring those that were preempted.
 fn longest(clients: &mut Clients, count: u64) -> f64 {
-    const SUSPECT: f64 = 15.0;
+    const PREEMPTION_SUSPECT: f64 = 15.0;
     let (_, mut preemptions) = machine::switches();
     let mut longest = 0.0;
     for _ in 0..count {
         let start = Instant::now();
         black_box(clients.apply(|| &[7; 32]));
-        let took = micros(start);
+        let elapsed = micros(start);
         let before = preemptions;
-        if took > SUSPECT {
+        if elapsed > PREEMPTION_SUSPECT {
             (_, preemptions) = machine::switches();
         }
         if preemptions == before {
-            longest = f64::max(longest, took);
+            longest = f64::max(longest, elapsed);
         }
     }
     longest

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::Client;
 use crate::machine::NoiseMonitor;
-use crate::rounds::{Sample, median};
+use crate::rounds::{Round, Sample, median, percentile};
 
 struct ThreadRun {
     start: Instant,
@@ -23,20 +23,20 @@ pub fn measure(
     operation: impl Fn(&mut dyn Client) + Sync,
 ) -> Sample {
     let noise = background_load();
-    let gate = Barrier::new(clients.len());
+    let barrier = Barrier::new(clients.len());
     let work = |client: &mut dyn Client| {
         let warm = Instant::now();
         while warm.elapsed() < time / 10 {
             operation(client);
         }
-        gate.wait();
+        barrier.wait();
         let start = Instant::now();
         let (mut end, mut latencies) = (start, Vec::new());
         while end - start < time {
-            let begun = end;
+            let started = end;
             operation(client);
             end = Instant::now();
-            latencies.push((end - begun).as_nanos() as u64);
+            latencies.push((end - started).as_nanos() as u64);
         }
         ThreadRun { start, end, latencies }
     };
@@ -55,34 +55,30 @@ pub fn measure(
     Sample { figures: vec![rate, us(0.5), us(0.99)], noise }
 }
 
-/// Runs the clients in round-robin order on this thread, and returns each one's median latency in
-/// µs.
+/// Runs the clients in round-robin order on this thread, and measures each one's median latency in
+/// µs. The operation receives the client's index.
 pub fn round_robin(
     clients: &mut [Box<dyn Client>],
     time: Duration,
-    operation: impl Fn(&mut dyn Client),
-) -> Vec<Vec<f64>> {
+    operation: impl Fn(usize, &mut dyn Client),
+) -> Round {
+    let noise = background_load();
     let (start, mut latencies) = (Instant::now(), vec![Vec::new(); clients.len()]);
     while start.elapsed() < time {
-        for (client, latencies) in clients.iter_mut().zip(&mut latencies) {
-            let begun = Instant::now();
-            operation(&mut **client);
-            latencies.push(begun.elapsed().as_secs_f64() * 1e6);
+        for (index, client) in clients.iter_mut().enumerate() {
+            let started = Instant::now();
+            operation(index, &mut **client);
+            latencies[index].push(started.elapsed().as_secs_f64() * 1e6);
         }
     }
-    latencies.into_iter().map(|latencies| vec![median(latencies)]).collect()
+    let figures = latencies.into_iter().map(|latencies| vec![median(latencies)]).collect();
+    Round { figures, noise, core_latency: None }
 }
 
 /// Samples the load from other processes while the benchmark is idle. During a measurement, it
 /// cannot be distinguished from the server's load.
-fn background_load() -> f64 {
+pub fn background_load() -> f64 {
     let monitor = NoiseMonitor::start();
     thread::sleep(Duration::from_millis(100));
     monitor.noise()
-}
-
-/// Returns the smallest value that at least `share` of the sorted values do not exceed.
-pub fn percentile<T: Copy>(sorted: &[T], share: f64) -> T {
-    let place = (sorted.len() as f64 * share).ceil() as usize;
-    sorted[place.clamp(1, sorted.len()) - 1]
 }

@@ -8,21 +8,21 @@ use std::net::TcpStream;
 use super::{Client, Clients, FINGERPRINT, RESPONSE, TTL_SECONDS};
 use crate::keys::Short;
 
-struct Floor {
+struct Baseline {
     stream: BufReader<TcpStream>,
 }
 
-pub fn floor(url: &str, clients: usize) -> Clients {
+pub fn baseline(url: &str, clients: usize) -> Clients {
     let address = url.trim_start_matches("memcached://");
     let connected = |_| -> Box<dyn Client> {
         let stream = TcpStream::connect(address).expect("memcached");
         stream.set_nodelay(true).expect("a socket");
-        Box::new(Floor { stream: BufReader::new(stream) })
+        Box::new(Baseline { stream: BufReader::new(stream) })
     };
     (0..clients).map(connected).collect()
 }
 
-impl Client for Floor {
+impl Client for Baseline {
     fn flight(&mut self, key: &Short) {
         // Store the key, fingerprint and token, then replace the token with the response.
         let claimed = self.set(key, "ME c", &[&key[..], &FINGERPRINT, &[1; 16]].concat());
@@ -43,7 +43,7 @@ impl Client for Floor {
     }
 }
 
-impl Floor {
+impl Baseline {
     fn set(&mut self, key: &Short, flags: &str, value: &[u8]) -> String {
         let head = format!("ms {} {} T{TTL_SECONDS} {flags}\r\n", name(key), value.len());
         self.send(&[head.as_bytes(), value, b"\r\n"].concat());
@@ -62,5 +62,5 @@ impl Floor {
 }
 
 fn name(key: &Short) -> String {
-    format!("floor:{:032x}", u128::from_be_bytes(*key))
+    format!("baseline:{:032x}", u128::from_be_bytes(*key))
 }

@@ -1,22 +1,22 @@
-//! Flights over each store, compared with the minimum work that the store must do (its floor).
+//! Flights over each store, compared with the minimum work that the store must do (the baseline).
 //!
 //! | Contestant | Flight | Replay |
 //! |-|-|-|
-//! | `floor` | two bare statements or scripts | one read by key |
+//! | `baseline` | two bare statements or scripts | one read by key |
 //! | `store` | `claim` and `complete` on the store, without a table | `claim` |
 //! | `onceflight` | `begin` and `complete` on a table over the store | `begin` |
 //!
-//! The floor uses the same client library and durability as the store.
+//! The baseline uses the same client library and durability as the store.
 //!
 //! A store is measured if its feature is enabled and its URL is in the environment, as set by
 //! `scripts/servers.sh`.
 
-#[cfg(feature = "sqlite")]
-mod disk;
-mod fresh;
 mod latency;
-mod ours;
-mod trips;
+mod library;
+mod round_trips;
+#[cfg(feature = "sqlite")]
+mod temp_dir;
+mod unique_keys;
 mod wake;
 
 #[cfg(feature = "memcached")]
@@ -35,7 +35,7 @@ use crate::plan::{self, Plan};
 use crate::report::{Report, Table};
 use crate::rounds;
 
-use fresh::Fresh;
+use unique_keys::UniqueKeys;
 pub use wake::follow;
 
 /// Maximum number of threads, each with its own client.
@@ -45,8 +45,8 @@ const STATUS: i32 = 200;
 const RESPONSE: [u8; crate::contestant::RESPONSE] = [7; crate::contestant::RESPONSE];
 const FINGERPRINT: [u8; 16] = [9; 16];
 /// Number of replayed keys, which is enough that two threads rarely coalesce on one.
-const HELD: usize = 512;
-/// Longer than any run.
+const CACHED_KEYS: usize = 512;
+/// This TTL is longer than any run, so that nothing expires.
 const TTL_SECONDS: u64 = 3600;
 
 /// One thread's connection to a store.
@@ -59,138 +59,159 @@ trait Client: Send {
 
 type Clients = Vec<Box<dyn Client>>;
 
-/// Creates the given number of floor clients for the store at a URL.
-type Floor = fn(&str, usize) -> Clients;
+/// Creates the given number of baseline clients for the store at a URL.
+type Baseline = fn(&str, usize) -> Clients;
 
 /// The name and clients of each contestant.
 type Contestants = Vec<(&'static str, Clients)>;
 
 /// An available store.
-struct Kind {
+struct Backend {
     /// The prefix of its benchmark names.
     name: &'static str,
     url: String,
-    floor: Floor,
+    baseline: Baseline,
     /// Whether the store has a server, so that round trips can be counted.
-    served: bool,
+    has_server: bool,
 }
 
-impl Kind {
+impl Backend {
     fn contestants(&self, clients: usize) -> Contestants {
-        let mut all = vec![("floor", (self.floor)(&self.url, clients))];
-        all.extend(ours::contestants(&self.url, clients));
+        let mut all = vec![("baseline", (self.baseline)(&self.url, clients))];
+        all.extend(library::contestants(&self.url, clients));
         all
     }
 }
 
-/// The name, URL variable and floor of each store with a server.
-const SERVERS: &[(&str, &str, Floor)] = &[
+/// The name, URL variable and baseline of each store with a server.
+const SERVERS: &[(&str, &str, Baseline)] = &[
     #[cfg(feature = "postgres")]
-    ("postgres", "ONCEFLIGHT_TEST_POSTGRES", postgres::floor),
+    ("postgres", "ONCEFLIGHT_TEST_POSTGRES", postgres::baseline),
     #[cfg(feature = "mysql")]
-    ("mysql", "ONCEFLIGHT_TEST_MYSQL", mysql::floor),
+    ("mysql", "ONCEFLIGHT_TEST_MYSQL", mysql::baseline),
     #[cfg(feature = "redis")]
-    ("redis", "ONCEFLIGHT_TEST_REDIS", redis::floor),
+    ("redis", "ONCEFLIGHT_TEST_REDIS", redis::baseline),
     #[cfg(feature = "memcached")]
-    ("memcached", "ONCEFLIGHT_TEST_MEMCACHED", memcached::floor),
+    ("memcached", "ONCEFLIGHT_TEST_MEMCACHED", memcached::baseline),
 ];
 
 pub fn run(plan: &Plan, report: &mut Report) {
-    each_kind(report, |report, kind| measure(plan, report, kind));
+    for_each_backend(report, |report, backend| measure(plan, report, backend));
 }
 
-/// A quick, single-threaded comparison of flights. The contestants alternate after every flight, so
-/// machine load affects them equally and no round has to be repeated.
+/// Compares the median latency of flights and of replays on one thread. The contestants alternate
+/// after every request, so that changes in the disk's speed affect them equally.
 pub fn leader(plan: &Plan, report: &mut Report) {
-    each_kind(report, |report, kind| {
-        let (fresh, mut contestants) = (Fresh::new(), kind.contestants(1));
-        let names = contestants.iter().map(|(name, _)| *name).collect();
+    for_each_backend(report, |report, backend| {
+        let (unique_keys, mut contestants) = (UniqueKeys::new(), backend.contestants(1));
+        let cached = complete_keys(&mut contestants, &unique_keys, 64);
+        let names: Vec<_> = contestants.iter().map(|(name, _)| *name).collect();
         let mut clients: Clients = contestants.iter_mut().flat_map(|(_, all)| all.pop()).collect();
-        let round = |_| {
-            let flight = |client: &mut dyn Client| client.flight(&fresh.key());
-            let figures = latency::round_robin(&mut clients, plan.time(800), flight);
-            rounds::Round { figures, noise: 0.0, core_latency: None }
+        let mut compare = |name: &str, ms, operation: &dyn Fn(usize, &mut dyn Client)| {
+            let rounds = rounds::repeat(plan.rounds.min(5), names.clone(), |_| {
+                latency::round_robin(&mut clients, plan.time(ms), operation)
+            });
+            let table = Table {
+                benchmark: &format!("{}-{name}", backend.name),
+                title: &format!("{}: {name}, p50, 1 thread", backend.name),
+                unit: "us",
+                threads: 1,
+                n: 0,
+                figure: 0,
+                against: &["baseline"],
+            };
+            report.table(&rounds, &table);
         };
-        let kept = (0..plan.rounds).map(round).collect();
-        let rounds = rounds::Rounds { names, kept, noisy: 0, taken: plan.rounds };
-        let (work, title) =
-            (format!("{}-leader", kind.name), format!("{}: a leader, p50", kind.name));
-        let (work, title, against) = (&*work, &*title, &["floor"][..]);
-        report.table(
-            &rounds,
-            &Table { work, title, unit: "us", threads: 1, n: 0, figure: 0, against },
-        );
+        compare("flight", 500, &|_, client| client.flight(&unique_keys.key()));
+        compare("replay", 200, &|index, client| client.replay(unique_keys.one_of(&cached[index])));
     });
 }
 
-fn each_kind(report: &mut Report, mut measure: impl FnMut(&mut Report, &Kind)) {
+/// Measures how soon a follower in another process receives a result.
+pub fn follower(plan: &Plan, report: &mut Report) {
+    for_each_backend(report, |report, backend| {
+        wake::run(plan, report, backend, &UniqueKeys::new())
+    });
+}
+
+/// Completes `count` new keys with each contestant, and returns the keys by contestant.
+fn complete_keys(
+    contestants: &mut Contestants,
+    unique_keys: &UniqueKeys,
+    count: usize,
+) -> Vec<Vec<Short>> {
+    let complete = |(_, clients): &mut (&str, Clients)| {
+        let keys = unique_keys.keys(count);
+        keys.iter().for_each(|key| clients[0].flight(key));
+        keys
+    };
+    contestants.iter_mut().map(complete).collect()
+}
+
+fn for_each_backend(report: &mut Report, mut measure: impl FnMut(&mut Report, &Backend)) {
     #[cfg(feature = "sqlite")]
     {
-        let disk = disk::Disk::new();
-        report.fact("disk", &disk.file_system());
-        let (url, floor) = (disk.url("records"), sqlite::floor as Floor);
-        measure(report, &Kind { name: "sqlite", url, floor, served: false });
+        let disk = temp_dir::TempDir::new();
+        let (url, baseline) = (disk.url("records"), sqlite::baseline as Baseline);
+        measure(report, &Backend { name: "sqlite", url, baseline, has_server: false });
     }
-    for &(name, variable, floor) in SERVERS {
+    for &(name, variable, baseline) in SERVERS {
         let Ok(urls) = std::env::var(variable) else {
-            eprintln!(
-                "{name} isn't measured: {variable} isn't set, as `scripts/servers.sh run` would"
-            );
+            eprintln!("skipping {name}: {variable} is not set; use `scripts/servers.sh run`");
             continue;
         };
-        // Use only the first server, because the floors do not shard keys.
+        // Use only the first server, because the baselines do not shard keys.
         let url = urls.split(',').next().unwrap_or_default().to_owned();
-        measure(report, &Kind { name, url, floor, served: true });
+        measure(report, &Backend { name, url, baseline, has_server: true });
     }
 }
 
-fn measure(plan: &Plan, report: &mut Report, kind: &Kind) {
-    let fresh = Fresh::new();
-    let mut contestants = kind.contestants(CLIENTS);
-    flights(plan, report, kind, &mut contestants, &fresh);
-    replays(plan, report, kind, &mut contestants, &fresh);
+fn measure(plan: &Plan, report: &mut Report, backend: &Backend) {
+    let unique_keys = UniqueKeys::new();
+    let mut contestants = backend.contestants(CLIENTS);
+    flights(plan, report, backend, &mut contestants, &unique_keys);
+    replays(plan, report, backend, &mut contestants, &unique_keys);
     drop(contestants);
-    if kind.served {
-        trips::run(report, kind, &fresh);
+    if backend.has_server {
+        round_trips::run(report, backend, &unique_keys);
     }
-    wake::run(plan, report, kind, &fresh);
 }
 
 fn flights(
     plan: &Plan,
     report: &mut Report,
-    kind: &Kind,
+    backend: &Backend,
     contestants: &mut Contestants,
-    fresh: &Fresh,
+    unique_keys: &UniqueKeys,
 ) {
     for threads in [1, CLIENTS] {
         let names = contestants.iter().map(|(name, _)| *name).collect();
         let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
             let clients = &mut contestants[contestant].1[..threads];
-            latency::measure(clients, plan.time(800), |client| client.flight(&fresh.key()))
+            latency::measure(clients, plan.time(800), |client| client.flight(&unique_keys.key()))
         });
-        report_latencies(report, &rounds, kind, "flight", threads);
+        report_latencies(report, &rounds, backend, "flight", threads);
     }
 }
 
 fn replays(
     plan: &Plan,
     report: &mut Report,
-    kind: &Kind,
+    backend: &Backend,
     contestants: &mut Contestants,
-    fresh: &Fresh,
+    unique_keys: &UniqueKeys,
 ) {
-    let held: Vec<Vec<Short>> = contestants.iter().map(|_| fresh.keys(HELD)).collect();
-    for ((_, clients), held) in contestants.iter_mut().zip(&held) {
-        held.iter().for_each(|key| clients[0].flight(key));
-    }
+    let cached = complete_keys(contestants, unique_keys, CACHED_KEYS);
     for threads in [1, CLIENTS] {
         let names = contestants.iter().map(|(name, _)| *name).collect();
         let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
-            let (clients, held) = (&mut contestants[contestant].1[..threads], &held[contestant]);
-            latency::measure(clients, plan.time(200), |client| client.replay(fresh.one_of(held)))
+            let (clients, cached) =
+                (&mut contestants[contestant].1[..threads], &cached[contestant]);
+            latency::measure(clients, plan.time(200), |client| {
+                client.replay(unique_keys.one_of(cached))
+            })
         });
-        report_latencies(report, &rounds, kind, "replay", threads);
+        report_latencies(report, &rounds, backend, "replay", threads);
     }
 }
 
@@ -198,16 +219,17 @@ fn replays(
 fn report_latencies(
     report: &mut Report,
     rounds: &rounds::Rounds,
-    kind: &Kind,
+    backend: &Backend,
     operation: &str,
     threads: usize,
 ) {
     for (figure, (name, unit)) in [("rate", "1/s"), ("p50", "us"), ("p99", "us")].iter().enumerate()
     {
-        let work = format!("{}-{operation}-{name}", kind.name);
-        let title = format!("{}: {operation}s, {name}, {}", kind.name, plan::threads(threads));
-        let against = &["floor", "onceflight"];
-        let table = Table { work: &work, title: &title, unit, threads, n: 0, figure, against };
+        let benchmark = format!("{}-{operation}-{name}", backend.name);
+        let title = format!("{}: {operation}s, {name}, {}", backend.name, plan::threads(threads));
+        let against = &["baseline", "onceflight"];
+        let table =
+            Table { benchmark: &benchmark, title: &title, unit, threads, n: 0, figure, against };
         report.table(rounds, &table);
     }
 }

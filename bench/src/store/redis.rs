@@ -17,22 +17,26 @@ const COMPLETE: &str = "
     redis.call('PEXPIRE', KEYS[1], ARGV[4])
     return 1";
 
-struct Floor {
+struct Baseline {
     connection: Connection,
     claim: Script,
     complete: Script,
 }
 
-pub fn floor(url: &str, clients: usize) -> Clients {
+pub fn baseline(url: &str, clients: usize) -> Clients {
     let client = redis::Client::open(url).expect("a URL of Redis");
     let connected = |_| -> Box<dyn Client> {
         let connection = client.get_connection().expect("Redis");
-        Box::new(Floor { connection, claim: Script::new(CLAIM), complete: Script::new(COMPLETE) })
+        Box::new(Baseline {
+            connection,
+            claim: Script::new(CLAIM),
+            complete: Script::new(COMPLETE),
+        })
     };
     (0..clients).map(connected).collect()
 }
 
-impl Client for Floor {
+impl Client for Baseline {
     fn flight(&mut self, key: &Short) {
         let (name, token) = (name(key), [1u8; 16]);
         let mut claim = self.claim.key(&name);
@@ -53,5 +57,5 @@ impl Client for Floor {
 }
 
 fn name(key: &Short) -> String {
-    format!("floor:{:032x}", u128::from_be_bytes(*key))
+    format!("baseline:{:032x}", u128::from_be_bytes(*key))
 }

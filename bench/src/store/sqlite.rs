@@ -19,30 +19,30 @@ const COMPLETE: &str = "UPDATE onceflight_records
 const READ: &str = "SELECT status, body FROM onceflight_records
     WHERE id = ?1 AND key = ?1 AND fingerprint = ?2 AND state = 2 AND expires > ?3";
 
-struct Floor {
+struct Baseline {
     writer: Arc<Mutex<Connection>>,
     reader: Connection,
 }
 
-pub fn floor(url: &str, clients: usize) -> Clients {
-    let url = format!("{url}-floor");
+pub fn baseline(url: &str, clients: usize) -> Clients {
+    let url = format!("{url}-baseline");
     drop(onceflight::store::open(&url).expect("the store's tables"));
     let path = url.trim_start_matches("sqlite:");
     let writer = Arc::new(Mutex::new(open(path)));
     let client = |_| -> Box<dyn Client> {
-        Box::new(Floor { writer: Arc::clone(&writer), reader: open(path) })
+        Box::new(Baseline { writer: Arc::clone(&writer), reader: open(path) })
     };
     (0..clients).map(client).collect()
 }
 
 /// Opens the file, which is already in WAL mode.
 fn open(path: &str) -> Connection {
-    let connection = Connection::open(path).expect("the floor's file");
+    let connection = Connection::open(path).expect("the baseline's file");
     connection.pragma_update(None, "synchronous", "FULL").expect("synchronous");
     connection
 }
 
-impl Client for Floor {
+impl Client for Baseline {
     fn flight(&mut self, key: &Short) {
         let token = [1u8; 16];
         let epoch: i64 = {

@@ -12,8 +12,8 @@ use onceflight::IdempotencyTable;
 use onceflight::idempotency::Begin;
 use onceflight::store::Response;
 
-use super::fresh::Fresh;
-use super::{Kind, RESPONSE, STATUS, latency, ours};
+use super::unique_keys::UniqueKeys;
+use super::{Backend, RESPONSE, STATUS, latency, library};
 use crate::keys::Short;
 use crate::machine;
 use crate::plan::Plan;
@@ -25,37 +25,34 @@ const BATCH: usize = 20;
 /// Minimum wait per follower, which lets a polling follower reach its longest interval.
 const MIN_WAIT: Duration = Duration::from_secs(1);
 
-pub fn run(plan: &Plan, report: &mut Report, kind: &Kind, fresh: &Fresh) {
+pub fn run(plan: &Plan, report: &mut Report, backend: &Backend, unique_keys: &UniqueKeys) {
     let program = std::env::current_exe().expect("the path of this program");
     let mut other = Command::new(program)
-        .args(["follow", &kind.url])
+        .args(["follow", &backend.url])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .expect("this program again");
+        .expect("failed to start the follower process");
     let mut pipes = Pipes {
         requests: other.stdin.take().expect("a pipe"),
         responses: BufReader::new(other.stdout.take().expect("a pipe")).lines(),
     };
-    let table = ours::table(&kind.url);
-    let mut took = Vec::new();
-    for number in 0..=if plan.quick { 1 } else { 11 } {
-        let batch = pipes.batch(&table, fresh);
-        // Discard the first batch, which opens connections and subscribes to notifications.
-        took.extend(batch.into_iter().filter(|_| number > 0));
-    }
+    let table = library::table(&backend.url);
+    // The first batch opens connections and subscribes to notifications, so it is not reported.
+    pipes.batch(&table, unique_keys);
+    let rounds = rounds::take(plan.rounds.min(3), 1, vec!["onceflight"], |_| {
+        let noise = latency::background_load();
+        let mut latencies = pipes.batch(&table, unique_keys);
+        latencies.sort_by(f64::total_cmp);
+        Sample { figures: [0.5, 1.0].map(|it| rounds::percentile(&latencies, it)).into(), noise }
+    });
     drop(pipes);
-    assert!(other.wait().expect("the other process").success());
-    took.sort_by(f64::total_cmp);
-    let figures = vec![latency::percentile(&took, 0.5), latency::percentile(&took, 0.99)];
-    let rounds =
-        rounds::take(1, 1, vec!["onceflight"], |_| Sample { figures: figures.clone(), noise: 0.0 });
-    for (figure, name) in ["p50", "p99"].into_iter().enumerate() {
-        let work = format!("{}-wake-{name}", kind.name);
-        let title = format!("{}: to a follower in another process, {name}", kind.name);
-        let (n, against) = (took.len() as u64, &[][..]);
-        let table =
-            Table { work: &work, title: &title, unit: "ms", threads: 1, n, figure, against };
+    assert!(other.wait().expect("the follower process failed").success());
+    for (figure, name) in ["p50", "max"].into_iter().enumerate() {
+        let benchmark = &format!("{}-wake-{name}", backend.name);
+        let title = &format!("{}: latency to a follower in another process, {name}", backend.name);
+        let n = BATCH as u64;
+        let table = Table { benchmark, title, unit: "ms", threads: 1, n, figure, against: &[] };
         report.table(&rounds, &table);
     }
 }
@@ -67,18 +64,18 @@ struct Pipes {
 
 impl Pipes {
     /// Runs one batch and returns each follower's latency in ms.
-    fn batch(&mut self, table: &IdempotencyTable, fresh: &Fresh) -> Vec<f64> {
-        let keys = fresh.keys(BATCH);
+    fn batch(&mut self, table: &IdempotencyTable, unique_keys: &UniqueKeys) -> Vec<f64> {
+        let keys = unique_keys.keys(BATCH);
         let leads: Vec<_> = keys
             .iter()
             .map(|key| match table.begin(key) {
                 Ok(Begin::Lead(lead)) => lead,
-                other => panic!("a new key: {other:?}"),
+                other => panic!("expected to lead a new key, got {other:?}"),
             })
             .collect();
         for (number, key) in keys.iter().enumerate() {
             writeln!(self.requests, "{number} {}", u128::from_be_bytes(*key))
-                .expect("the other process");
+                .expect("the follower process failed");
         }
         // Sleep, because no event signals that a follower in another process is waiting.
         thread::sleep(MIN_WAIT);
@@ -87,7 +84,7 @@ impl Pipes {
             .map(|lead| {
                 // Complete one at a time, with jitter to avoid synchronizing with a polling
                 // interval.
-                thread::sleep(Duration::from_millis(40).mul_f64(1.0 + fresh.unit()));
+                thread::sleep(Duration::from_millis(40).mul_f64(1.0 + unique_keys.unit()));
                 lead.complete(Response::new(STATUS, &RESPONSE)).expect("complete");
                 machine::time(libc::CLOCK_MONOTONIC)
             })
@@ -95,7 +92,7 @@ impl Pipes {
         let responses = self.responses.by_ref().take(BATCH);
         responses
             .map(|line| {
-                let line = line.expect("the other process");
+                let line = line.expect("the follower process failed");
                 let (number, nanos) = line.split_once(' ').expect("two numbers");
                 let number: usize = number.parse().expect("a number");
                 // The result is negative if the follower woke before `complete` returned.
@@ -108,7 +105,7 @@ impl Pipes {
 
 /// The entry point of the follower process.
 pub fn follow(url: &str) {
-    let table = &ours::table(url);
+    let table = &library::table(url);
     thread::scope(|scope| {
         for line in std::io::stdin().lines() {
             let line = line.expect("a line");
@@ -119,7 +116,7 @@ pub fn follow(url: &str) {
                 Ok(Begin::Shared(_)) => {
                     println!("{number} {}", machine::time(libc::CLOCK_MONOTONIC).as_nanos());
                 }
-                other => panic!("a key that is led elsewhere: {other:?}"),
+                other => panic!("expected a shared result, got {other:?}"),
             });
         }
     });

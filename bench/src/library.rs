@@ -19,58 +19,63 @@ use onceflight::{Begin, Builder, DedupTable};
 use crate::contestant::{Contestant, Entry, Retention, Value};
 use crate::keys::Key;
 
-/// Larger than any workload, so that nothing is evicted or rejected.
+/// This capacity exceeds every workload, so that nothing is evicted or rejected.
 const CAPACITY: usize = 1 << 24;
 
-pub struct Typed<K: Key, S> {
+pub struct RustTable<K: Key, S> {
     table: DedupTable<K, Value, S>,
 }
 
-impl<K: Key> Typed<K, onceflight::RandomState> {
-    pub fn new(keep: Retention) -> Self {
-        Self { table: builder(keep).build() }
+impl<K: Key> RustTable<K, onceflight::RandomState> {
+    pub fn new(retention: Retention) -> Self {
+        Self { table: builder(retention).build() }
+    }
+
+    /// Creates a table that evicts results beyond `capacity`.
+    pub fn bounded(ttl: Duration, capacity: usize) -> Self {
+        Self { table: builder(Retention::For(ttl)).max_completed(capacity).build() }
     }
 }
 
-impl<K: Key> Typed<K, foldhash::fast::RandomState> {
-    pub fn fold(keep: Retention) -> Self {
-        Self { table: builder(keep).hasher(foldhash::fast::RandomState::default()).build() }
+impl<K: Key> RustTable<K, foldhash::fast::RandomState> {
+    pub fn with_foldhash(retention: Retention) -> Self {
+        Self { table: builder(retention).hasher(foldhash::fast::RandomState::default()).build() }
     }
 }
 
-fn builder<K: Key>(keep: Retention) -> Builder<K, Value> {
+fn builder<K: Key>(retention: Retention) -> Builder<K, Value> {
     DedupTable::builder()
-        .completed_ttl(ttl(keep))
+        .completed_ttl(ttl(retention))
         .max_in_flight(CAPACITY)
         .max_completed(CAPACITY)
         .max_bytes(usize::MAX)
 }
 
-fn ttl(keep: Retention) -> Duration {
-    match keep {
+fn ttl(retention: Retention) -> Duration {
+    match retention {
         Retention::Nothing => Duration::ZERO,
         Retention::For(ttl) => ttl,
-        Retention::Always => panic!("every response of onceflight has a ttl"),
+        Retention::Always => panic!("onceflight requires a TTL"),
     }
 }
 
-impl<K: Key, S: BuildHasher + Sync> Typed<K, S> {
+impl<K: Key, S: BuildHasher + Sync> RustTable<K, S> {
     #[inline(always)]
     fn begin(&self, key: &K) -> Begin<'_, K, Value> {
         self.table.begin(key).expect("begin")
     }
 
     /// Caches a response with its own TTL.
-    pub fn keep_for(&self, key: &K, value: Value, ttl: Duration) {
+    pub fn insert_with_ttl(&self, key: &K, value: Value, ttl: Duration) {
         match self.begin(key) {
             Begin::Lead(lead) => lead.complete_for(value, ttl).expect("complete_for"),
-            _ => panic!("the key is held already"),
+            _ => panic!("the key is already cached"),
         }
     }
 }
 
-impl<K: Key, S: BuildHasher + Sync> Contestant<K> for Typed<K, S> {
-    type Got = Value;
+impl<K: Key, S: BuildHasher + Sync> Contestant<K> for RustTable<K, S> {
+    type Response = Value;
 
     #[inline]
     fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
@@ -85,7 +90,7 @@ impl<K: Key, S: BuildHasher + Sync> Contestant<K> for Typed<K, S> {
     }
 
     #[inline]
-    fn pass<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
+    fn run_uncached<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
         match self.begin(key) {
             Begin::Lead(lead) => {
                 lead.complete_for(Value::clone(work()), Duration::ZERO).expect("complete_for");
@@ -96,13 +101,13 @@ impl<K: Key, S: BuildHasher + Sync> Contestant<K> for Typed<K, S> {
         }
     }
 
-    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
+    fn lead_all(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
         let mut leads = Vec::with_capacity(keys.len());
-        crate::heap::not_counted(leads.capacity() * size_of::<onceflight::Lead<'_, K, Value>>());
+        crate::heap::exclude(leads.capacity() * size_of::<onceflight::Lead<'_, K, Value>>());
         for key in keys {
             match self.begin(key) {
                 Begin::Lead(lead) => leads.push(lead),
-                _ => panic!("the key is in flight already"),
+                _ => panic!("the key is already in flight"),
             }
         }
         inspect();
@@ -112,22 +117,22 @@ impl<K: Key, S: BuildHasher + Sync> Contestant<K> for Typed<K, S> {
         true
     }
 
-    fn held(&self) -> Option<usize> {
+    fn cached(&self) -> Option<usize> {
         Some(self.table.stats().completed as usize)
     }
 }
 
 /// A table with variable-length byte keys, like those of the C ABI.
-pub struct OfBytes(DedupTable<Box<[u8]>, Value>);
+pub struct BytesTable(DedupTable<Box<[u8]>, Value>);
 
-impl OfBytes {
+impl BytesTable {
     pub fn new() -> Self {
         Self(DedupTable::new())
     }
 }
 
-impl<K: Key> Contestant<K> for OfBytes {
-    type Got = Value;
+impl<K: Key> Contestant<K> for BytesTable {
+    type Response = Value;
 
     #[inline]
     fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
@@ -172,13 +177,13 @@ struct Calls {
     free: unsafe extern "C" fn(*mut onceflight_response),
 }
 
-pub struct FromC {
+pub struct CTable {
     table: *mut onceflight_table,
     calls: Calls,
 }
 
 // SAFETY: the C API allows a table to be used from any thread.
-unsafe impl Sync for FromC {}
+unsafe impl Sync for CTable {}
 
 /// An owned reference to a response, freed as a C program would free it.
 pub struct Handle {
@@ -204,14 +209,14 @@ impl Drop for Handle {
     }
 }
 
-impl FromC {
-    pub fn new(keep: Retention) -> Self {
+impl CTable {
+    pub fn new(retention: Retention) -> Self {
         let mut table = ptr::null_mut();
         // SAFETY: the options are created, used and freed within this block, and `table` is valid
         // for writes.
         unsafe {
             let options = onceflight_options_new();
-            let ttl = u64::try_from(ttl(keep).as_millis()).expect("a ttl in ms");
+            let ttl = u64::try_from(ttl(retention).as_millis()).expect("a ttl in ms");
             let capacity = CAPACITY as u64;
             for code in [
                 onceflight_options_set_completed_ttl_ms(options, ttl),
@@ -260,8 +265,8 @@ impl FromC {
     }
 
     /// Caches a response with its own TTL.
-    pub fn keep_for<K: Key>(&self, key: &K, value: &[u8], ttl: Duration) {
-        let Ok(lead) = self.begin(key) else { panic!("the key is held already") };
+    pub fn insert_with_ttl<K: Key>(&self, key: &K, value: &[u8], ttl: Duration) {
+        let Ok(lead) = self.begin(key) else { panic!("the key is already cached") };
         let ttl = ttl.as_millis() as u64;
         // SAFETY: the table lives as long as `self`, and `value` is borrowed for the call.
         let code = unsafe {
@@ -271,15 +276,15 @@ impl FromC {
     }
 }
 
-impl Drop for FromC {
+impl Drop for CTable {
     fn drop(&mut self) {
         // SAFETY: the table was created in `new` and is no longer in use.
         unsafe { onceflight_table_free(self.table) }
     }
 }
 
-impl<K: Key> Contestant<K> for FromC {
-    type Got = Handle;
+impl<K: Key> Contestant<K> for CTable {
+    type Response = Handle;
 
     #[inline]
     fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Handle> {
@@ -298,7 +303,7 @@ impl<K: Key> Contestant<K> for FromC {
     }
 
     #[inline]
-    fn pass<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Handle> {
+    fn run_uncached<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Handle> {
         match self.begin(key) {
             Ok(lead) => {
                 let value = work();
@@ -313,12 +318,12 @@ impl<K: Key> Contestant<K> for FromC {
         }
     }
 
-    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
+    fn lead_all(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
         let mut leads = Vec::with_capacity(keys.len());
-        crate::heap::not_counted(leads.capacity() * size_of::<onceflight_lead>());
+        crate::heap::exclude(leads.capacity() * size_of::<onceflight_lead>());
         leads.extend(keys.iter().map(|key| match self.begin(key) {
             Ok(lead) => lead,
-            Err(_) => panic!("the key is in flight already"),
+            Err(_) => panic!("the key is already in flight"),
         }));
         inspect();
         for lead in leads {
@@ -329,7 +334,7 @@ impl<K: Key> Contestant<K> for FromC {
         true
     }
 
-    fn held(&self) -> Option<usize> {
+    fn cached(&self) -> Option<usize> {
         // SAFETY: a zeroed struct is valid, and `struct_size` limits what the call writes.
         let stats = unsafe {
             let mut stats: onceflight_stats = std::mem::zeroed();
@@ -342,10 +347,10 @@ impl<K: Key> Contestant<K> for FromC {
 }
 
 /// Returns the onceflight contestants under the names used in all reports.
-pub fn entries<K: Key>(keep: Retention) -> Vec<Entry<K>> {
+pub fn entries<K: Key>(retention: Retention) -> Vec<Entry<K>> {
     vec![
-        Entry::new("onceflight", move || Typed::new(keep)),
-        Entry::new("onceflight fold", move || Typed::fold(keep)),
-        Entry::new("onceflight C", move || FromC::new(keep)),
+        Entry::new("onceflight", move || RustTable::new(retention)),
+        Entry::new("onceflight foldhash", move || RustTable::with_foldhash(retention)),
+        Entry::new("onceflight C", move || CTable::new(retention)),
     ]
 }

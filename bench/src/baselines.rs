@@ -27,7 +27,7 @@ impl Futex {
 }
 
 impl<K: Key> Contestant<K> for Futex {
-    type Got = Value;
+    type Response = Value;
 
     fn run<'w>(&self, _: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
         use Ordering::{Acquire, Relaxed, Release};
@@ -54,7 +54,7 @@ impl<K: Key> Contestant<K> for Futex {
 /// | `AWAITED` | in flight, with a sleeping follower |
 ///
 /// The remaining bits count the key's flights.
-pub struct Words {
+pub struct FutexPerKey {
     words: Vec<AtomicU32>,
     /// Number of times that a follower yields before it sleeps.
     yields: usize,
@@ -64,7 +64,7 @@ pub struct Words {
 const AWAITED: u32 = 2;
 const NEXT: u32 = 4;
 
-impl Words {
+impl FutexPerKey {
     pub fn new(keys: usize, yields: usize) -> Self {
         let words = iter::repeat_with(|| AtomicU32::new(VACANT)).take(keys).collect();
         Self { words, yields, value: response() }
@@ -89,8 +89,8 @@ impl Words {
     }
 }
 
-impl Contestant<Short> for Words {
-    type Got = Value;
+impl Contestant<Short> for FutexPerKey {
+    type Response = Value;
 
     fn run<'w>(&self, key: &Short, work: impl FnOnce() -> &'w Value) -> Option<Value> {
         let word = &self.words[number(key) as usize];
@@ -121,7 +121,7 @@ impl Contestant<Short> for Words {
 pub struct NoDedup;
 
 impl<K: Key> Contestant<K> for NoDedup {
-    type Got = Value;
+    type Response = Value;
 
     fn run<'w>(&self, _: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
         black_box(work());

@@ -7,31 +7,40 @@
 use std::process::Command;
 
 use crate::contestant::response;
-use crate::growth::{self, NEW};
+use crate::growth::{self, FIRST_UNCACHED_KEY};
 use crate::keys::{Short, uniform};
 use crate::plan::Plan;
 use crate::replay;
 use crate::report::{Report, Table};
 use crate::rounds::{self, Sample};
 
-const HELD: u64 = 100_000;
+const CACHED_KEYS: u64 = 100_000;
 const REQUESTS: u64 = 1 << 14;
 
 pub fn run(_: &Plan, report: &mut Report) {
-    let names: Vec<_> = growth::entries(HELD).iter().map(|entry| entry.name).collect();
+    let mut names: Vec<_> = growth::entries(CACHED_KEYS).iter().map(|entry| entry.name).collect();
+    names.retain(|name| *name == "quick_cache" || name.starts_with("onceflight"));
     let rounds = rounds::take(1, 1, names.clone(), |contestant| Sample {
         figures: simulate(names[contestant]).unwrap_or(vec![f64::NAN; 4]),
         noise: 0.0,
     });
     let rows = [
-        ("misses-cycle", "cycle of a new key", "cold lines"),
-        ("misses-cycle-instructions", "the same", "instructions"),
-        ("misses-any", "replay of any key", "cold lines"),
-        ("misses-any-instructions", "the same", "instructions"),
+        ("misses-cycle", "cycle of a new key", "cache misses"),
+        ("misses-cycle-instructions", "cycle of a new key", "instructions"),
+        ("misses-any", "replay of any key", "cache misses"),
+        ("misses-any-instructions", "replay of any key", "instructions"),
     ];
-    for (figure, (work, title, unit)) in rows.into_iter().enumerate() {
-        let title = &format!("{title}, {HELD} keys held");
-        let table = Table { work, title, unit, threads: 1, n: HELD, figure, against: &["qc"] };
+    for (figure, (benchmark, title, unit)) in rows.into_iter().enumerate() {
+        let title = &format!("{title}, {CACHED_KEYS} cached keys");
+        let table = Table {
+            benchmark,
+            title,
+            unit,
+            threads: 1,
+            n: CACHED_KEYS,
+            figure,
+            against: &["quick_cache"],
+        };
         report.table(&rounds, &table);
     }
 }
@@ -66,14 +75,16 @@ fn simulate(name: &str) -> Option<Vec<f64>> {
 }
 
 /// The entry point under callgrind.
-pub fn touch(name: &str) -> Result<(), String> {
-    let mut entries = growth::entries(HELD);
+pub fn run_requests(name: &str) -> Result<(), String> {
+    let mut entries = growth::entries(CACHED_KEYS);
     entries.retain(|entry| entry.name == name);
-    let (_, contestant) = replay::filled(entries, HELD).pop().ok_or("no such contestant")?;
-    let (value, any) = (response(), uniform::<Short>(HELD, REQUESTS as usize, 6));
+    let (_, contestant) = replay::filled(entries, CACHED_KEYS).pop().ok_or("unknown contestant")?;
+    let (value, any) = (response(), uniform::<Short>(CACHED_KEYS, REQUESTS as usize, 6));
     // Warm up, so that work the table deferred while growing is not counted.
-    contestant.passes(NEW, HELD, &value);
-    onceflight_counted(&|| contestant.passes(NEW + HELD, REQUESTS, &value));
+    contestant.uncached_cycles(FIRST_UNCACHED_KEY, CACHED_KEYS, &value);
+    onceflight_counted(&|| {
+        contestant.uncached_cycles(FIRST_UNCACHED_KEY + CACHED_KEYS, REQUESTS, &value)
+    });
     onceflight_counted(&|| contestant.replays(&any));
     Ok(())
 }

@@ -13,8 +13,8 @@ use crate::keys::Short;
 
 pub fn contestants(url: &str, clients: usize) -> [(&'static str, Clients); 2] {
     let (store, table) = (open(url), Arc::new(table(url)));
-    let bare = |_| -> Box<dyn Client> { Box::new(Bare(Arc::clone(&store))) };
-    let whole = |_| -> Box<dyn Client> { Box::new(Whole(Arc::clone(&table))) };
+    let bare = |_| -> Box<dyn Client> { Box::new(StoreClient(Arc::clone(&store))) };
+    let whole = |_| -> Box<dyn Client> { Box::new(TableClient(Arc::clone(&table))) };
     [("store", (0..clients).map(bare).collect()), ("onceflight", (0..clients).map(whole).collect())]
 }
 
@@ -27,29 +27,29 @@ pub fn table(url: &str) -> IdempotencyTable {
     builder.over(open(url)).expect("a table")
 }
 
-struct Whole(Arc<IdempotencyTable>);
+struct TableClient(Arc<IdempotencyTable>);
 
-impl Client for Whole {
+impl Client for TableClient {
     fn flight(&mut self, key: &Short) {
         match self.0.request(key).fingerprint(&FINGERPRINT).begin().expect("begin") {
             Begin::Lead(lead) => {
                 lead.complete(Response::new(STATUS, &RESPONSE)).expect("complete");
             }
-            other => panic!("a new key: {other:?}"),
+            other => panic!("expected to lead a new key, got {other:?}"),
         }
     }
 
     fn replay(&mut self, key: &Short) {
         match self.0.request(key).fingerprint(&FINGERPRINT).begin().expect("begin") {
             Begin::Replayed(response) => assert_eq!(black_box(response.data())[0], RESPONSE[0]),
-            other => panic!("a completed key: {other:?}"),
+            other => panic!("expected a replay, got {other:?}"),
         }
     }
 }
 
-struct Bare(Arc<dyn Store>);
+struct StoreClient(Arc<dyn Store>);
 
-impl Bare {
+impl StoreClient {
     fn claim(&self, key: &RecordKey, token: Token, deadline: Instant) -> Claimed {
         let claim = Claim {
             token,
@@ -64,17 +64,17 @@ impl Bare {
     }
 }
 
-impl Client for Bare {
+impl Client for StoreClient {
     fn flight(&mut self, key: &Short) {
         let (key, token) = (record(key), Token::draw().expect("a token"));
         let deadline = Instant::now() + Duration::from_secs(60);
         let Claimed::Lead(grant) = self.claim(&key, token, deadline) else {
-            panic!("a new key is led by another")
+            panic!("another caller leads the new key")
         };
-        let (held, response) =
+        let (cached, response) =
             (Held { token, epoch: grant.epoch }, Response::new(STATUS, &RESPONSE));
         let ttl = Duration::from_secs(TTL_SECONDS);
-        let settled = self.0.complete(&key, held, &response, ttl, deadline);
+        let settled = self.0.complete(&key, cached, &response, ttl, deadline);
         assert_eq!(settled, Ok(Settled::Done));
     }
 
@@ -82,7 +82,7 @@ impl Client for Bare {
         let token = Token::draw().expect("a token");
         let deadline = Instant::now() + Duration::from_secs(60);
         let Claimed::Completed(response) = self.claim(&record(key), token, deadline) else {
-            panic!("a completed key isn't replayed")
+            panic!("the completed key was not replayed")
         };
         assert_eq!(black_box(response.data())[0], RESPONSE[0]);
     }

@@ -5,12 +5,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::keys::{Short, SplitMix};
 
-pub struct Fresh {
+pub struct UniqueKeys {
     run: u64,
     next: AtomicU64,
 }
 
-impl Fresh {
+impl UniqueKeys {
     pub fn new() -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self { run: SplitMix::new(now.as_nanos() as u64).word(), next: AtomicU64::new(0) }

@@ -14,8 +14,8 @@ use crate::report::{Report, Table};
 use crate::rounds::{self, Sample};
 
 pub fn run(_: &Plan, report: &mut Report) {
-    one_size::<Short>(report, "16", short());
-    one_size::<Long>(report, "64", long());
+    measure_key_size::<Short>(report, "16", short());
+    measure_key_size::<Long>(report, "64", long());
 }
 
 fn short() -> Vec<Entry<Short>> {
@@ -30,7 +30,7 @@ fn long() -> Vec<Entry<Long>> {
     entries
 }
 
-fn one_size<K: Key>(report: &mut Report, size: &str, entries: Vec<Entry<K>>) {
+fn measure_key_size<K: Key>(report: &mut Report, size: &str, entries: Vec<Entry<K>>) {
     let names = entries.iter().map(|entry| entry.name).collect();
     let rounds = rounds::take(1, 1, names, |contestant| {
         let entry = &entries[contestant];
@@ -38,7 +38,7 @@ fn one_size<K: Key>(report: &mut Report, size: &str, entries: Vec<Entry<K>>) {
         Sample { figures, noise: 0.0 }
     });
     let table = Table {
-        work: &format!("count-allocations{size}"),
+        benchmark: &format!("count-allocations{size}"),
         title: &format!("a cycle, {size}-byte keys"),
         unit: "allocations",
         threads: 1,
@@ -47,9 +47,9 @@ fn one_size<K: Key>(report: &mut Report, size: &str, entries: Vec<Entry<K>>) {
         against: &[],
     };
     report.table(&rounds, &table);
-    let work = &format!("count-instructions{size}");
-    let (unit, against) = ("instructions", &["qc"]);
-    report.table(&rounds, &Table { work, unit, figure: 1, against, ..table });
+    let benchmark = &format!("count-instructions{size}");
+    let (unit, against) = ("instructions", &["quick_cache"]);
+    report.table(&rounds, &Table { benchmark, unit, figure: 1, against, ..table });
 }
 
 fn allocations<K: Key>(entry: &Entry<K>) -> f64 {
@@ -85,16 +85,16 @@ fn total(name: &str, size: &str, cycles: u64) -> Option<f64> {
 }
 
 /// The entry point under callgrind, which runs only the given number of cycles.
-pub fn spin(name: &str, size: &str, cycles: u64) -> Result<(), String> {
+pub fn run_cycles(name: &str, size: &str, cycles: u64) -> Result<(), String> {
     fn go<K: Key>(entries: Vec<Entry<K>>, name: &str, cycles: u64) -> Result<(), String> {
         let entry = entries.into_iter().find(|entry| entry.name == name);
-        let contestant = (entry.ok_or("no such contestant")?.make)();
+        let contestant = (entry.ok_or("unknown contestant")?.make)();
         contestant.cycles(0, cycles, &response());
         Ok(())
     }
     match size {
         "16" => go(short(), name, cycles),
         "64" => go(long(), name, cycles),
-        _ => Err("a size is 16 or 64".to_owned()),
+        _ => Err("the key size must be 16 or 64".to_owned()),
     }
 }

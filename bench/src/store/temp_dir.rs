@@ -3,15 +3,16 @@
 use std::fs;
 use std::path::PathBuf;
 
-pub struct Disk {
+pub struct TempDir {
     directory: PathBuf,
 }
 
-impl Disk {
+impl TempDir {
     pub fn new() -> Self {
         let program = std::env::current_exe().expect("the path of this program");
         let directory = program.with_file_name(format!("stores-{}", std::process::id()));
-        fs::create_dir_all(&directory).expect("a directory beside this program");
+        fs::create_dir_all(&directory)
+            .expect("failed to create a directory next to the executable");
         let disk = Self { directory };
         // On tmpfs, syncs are free and the results would be meaningless.
         assert_ne!(disk.file_system(), "tmpfs", "the target directory isn't on a disk");
@@ -24,7 +25,7 @@ impl Disk {
     }
 
     /// Returns the type of the directory's file system.
-    pub fn file_system(&self) -> String {
+    fn file_system(&self) -> String {
         let text = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
         let mounts = text.lines().filter_map(|line| {
             let mut fields = line.split(' ').skip(1);
@@ -34,12 +35,12 @@ impl Disk {
         let under = mounts.filter(|(mount_point, _)| self.directory.starts_with(mount_point));
         under
             .max_by_key(|(mount_point, _)| mount_point.len())
-            .map_or("unknown", |(_, kind)| kind)
+            .map_or("unknown", |(_, file_system)| file_system)
             .to_owned()
     }
 }
 
-impl Drop for Disk {
+impl Drop for TempDir {
     fn drop(&mut self) {
         // Any leftovers are in the target directory, where `cargo clean` removes them.
         let _ = fs::remove_dir_all(&self.directory);
