@@ -4,6 +4,7 @@
 # make notices   the licence notices of the crates in the C libraries, in target/release; takes FEATURES
 # make header    regenerates the C headers in include/ from src/ffi
 # make docs      the manual and the API references as a searchable site, in target/book/site; scripts/build_site.py names the tools
+# make bench     measures onceflight and its peers, and regenerates docs/benchmarks.md; needs a quiet machine (bench/README.md)
 # make wheel     the Python wheel, in python/dist
 # make package   a Debian package of the program, the libraries and the headers, in target/release
 # make dist      what a release has, in target/dist: archives, Debian packages, wheels, checksums; TARGETS names Rust's targets
@@ -47,6 +48,9 @@ docs:
 	$(CARGO) doc --locked --package onceflight --all-features --lib --no-deps
 	scripts/build_site.py '$(TARGET)'
 
+bench:
+	python3 -m bench
+
 # Python and the Debian package need the whole library.
 wheel package: override FEATURES = full
 
@@ -68,4 +72,4 @@ clean:
 	$(CARGO) clean
 	rm -rf python/dist
 
-.PHONY: help lib install notices header docs wheel package dist test sanitize verify nightly soak clean
+.PHONY: help lib install notices header docs bench wheel package dist test sanitize verify nightly soak clean

@@ -1,6 +1,6 @@
 """Prints the nanoseconds of a cache hit through a decorator: decorators.py NAME COUNT, or decorators.py list.
 
-Each function takes an integer and an optional text, and the calls cycle through 1,000 cached keys.
+Each function takes an integer and an optional string, and the calls cycle through 1,000 cached keys.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sys
+import threading
 import time
 from importlib import import_module
 from typing import Any, Callable
@@ -29,6 +30,12 @@ def onceflight(fn: Callable[..., Any], **options: Any) -> Any:
     return package.dedupe(package.Table(completed_ttl=TTL), **options)(fn)
 
 
+def cachetools() -> Any:
+    """The condition makes concurrent calls with equal arguments wait for the first one."""
+    package = import_module("cachetools")
+    return package.cached(package.TTLCache(2 * KEYS, TTL), condition=threading.Condition())(load)
+
+
 def cashews() -> Any:
     cache = import_module("cashews").Cache()
     cache.setup("mem://", size=2 * KEYS)
@@ -39,6 +46,7 @@ CONTESTANTS: dict[str, Callable[[], Any]] = {
     "onceflight async": lambda: onceflight(load_async),
     "onceflight": lambda: onceflight(load),
     "onceflight key=": lambda: onceflight(load, key=lambda user, language="en": user),
+    "cachetools": cachetools,
     "async-lru": lambda: import_module("async_lru").alru_cache(2 * KEYS, ttl=TTL)(load_async),
     "cashews": cashews,
 }
@@ -70,7 +78,7 @@ def print_installed() -> None:
         try:
             make()
         except ImportError as error:
-            print(f"{name} is left out: {error}", file=sys.stderr)
+            print(f"{name} is skipped: {error}", file=sys.stderr)
         else:
             print(name)
 

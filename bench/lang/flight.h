@@ -1,4 +1,4 @@
-/* Shared by the C and C++ programs: keys made before the clock starts, threads that start together. */
+/* The harness of the C and C++ programs. It generates the keys in advance and starts all threads together. */
 #ifndef FLIGHT_H
 #define FLIGHT_H
 
@@ -17,9 +17,10 @@ struct worker {
     long n;
     unsigned char (*keys)[KEY];
     void (*work)(struct worker *);
+    double start, end; /* Each worker reads the clock itself, because the main thread may not be running. */
 };
 
-static pthread_barrier_t together;
+static pthread_barrier_t start_barrier;
 
 static double now(void) {
     struct timespec t;
@@ -29,22 +30,24 @@ static double now(void) {
 
 static void *worker_main(void *argument) {
     struct worker *worker = (struct worker *)argument;
-    pthread_barrier_wait(&together);
+    pthread_barrier_wait(&start_barrier);
+    worker->start = now();
     worker->work(worker);
+    worker->end = now();
     return NULL;
 }
 
-/* Nanoseconds an operation of n on each thread. */
+/* Runs `work` on each thread, which performs n operations. Returns the elapsed nanoseconds per operation. */
 static double timed(unsigned threads, long n, void (*work)(struct worker *)) {
     struct worker workers[MAX_THREADS];
-    double start;
+    double start, end;
     unsigned i;
     long k;
     if (threads < 1 || threads > MAX_THREADS || n < 1) {
-        fprintf(stderr, "1 to %d threads, and at least one operation\n", MAX_THREADS);
+        fprintf(stderr, "expected 1 to %d threads and at least one operation\n", MAX_THREADS);
         exit(2);
     }
-    pthread_barrier_init(&together, NULL, threads + 1);
+    pthread_barrier_init(&start_barrier, NULL, threads);
     for (i = 0; i < threads; i++) {
         workers[i].number = i;
         workers[i].n = n;
@@ -60,16 +63,19 @@ static double timed(unsigned threads, long n, void (*work)(struct worker *)) {
             workers[i].keys[k][8] = (unsigned char)i;
         }
         if (pthread_create(&workers[i].thread, NULL, worker_main, &workers[i])) {
-            fprintf(stderr, "no thread\n");
+            fprintf(stderr, "failed to create a thread\n");
             exit(1);
         }
     }
-    pthread_barrier_wait(&together);
-    start = now();
     for (i = 0; i < threads; i++) pthread_join(workers[i].thread, NULL);
-    start = now() - start;
-    for (i = 0; i < threads; i++) free(workers[i].keys);
-    return start / (double)n / threads;
+    start = workers[0].start;
+    end = workers[0].end;
+    for (i = 0; i < threads; i++) {
+        if (workers[i].start < start) start = workers[i].start;
+        if (workers[i].end > end) end = workers[i].end;
+        free(workers[i].keys);
+    }
+    return (end - start) / (double)n / threads;
 }
 
 #endif

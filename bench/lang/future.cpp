@@ -1,5 +1,5 @@
-// What one writes in C++ without a library, a mutex, an unordered_map and a shared_future a key:
-// "cycle THREADS N"; prints nanoseconds a call.
+// A singleflight written with the standard library alone: a mutex, an unordered_map and a shared_future per key.
+// "future cycle THREADS N" prints the nanoseconds per call.
 #include <future>
 #include <memory>
 #include <mutex>

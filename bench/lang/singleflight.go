@@ -1,4 +1,4 @@
-// Go's singleflight: uncontended calls, "cycle THREADS N KEYLEN"; prints nanoseconds a call.
+// Measures uncontended calls of Go's singleflight. "singleflight cycle THREADS N" prints the nanoseconds per call.
 package main
 
 import (
@@ -27,7 +27,7 @@ func main() {
 	runtime.GOMAXPROCS(threads)
 	var group singleflight.Group
 	var all sync.WaitGroup
-	keys := make([][]string, threads) // made before the clock starts, as in every contestant
+	keys := make([][]string, threads) // The keys are generated in advance, as in flight.h.
 	for thread := range keys {
 		for i := 0; i < n; i++ {
 			key := make([]byte, length)

@@ -1,0 +1,186 @@
+"""The generated text and tables. Each function returns the Markdown of one block."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections.abc import Callable, Iterable, Sequence
+
+from bench.page import comparisons
+from bench.page.comparisons import Comparison
+from bench.page.data import NOT_MEASURED, Data, amount, cost, full_name, named_amount, ratio
+from bench.suite.results import Measurement
+
+# A smaller difference than this factor counts as a tie.
+LOSS_THRESHOLD = 1.05
+STORES = {"sqlite": "SQLite", "postgres": "Postgres", "mysql": "MariaDB", "redis": "Redis", "memcached": "Memcached"}
+
+
+def paragraph(text: str) -> str:
+    return textwrap.fill(text, 120, break_long_words=False, break_on_hyphens=False)
+
+
+def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    lines = [f"| {' | '.join(row)} |" for row in [head, *rows]]
+    return "\n".join([lines[0], "|-" * len(head) + "|", *lines[1:]])
+
+
+def with_command(data: Data, *texts: str) -> str:
+    """Appends the command that measures the figures which the block has used."""
+    parts = " ".join(dict.fromkeys(found.part for found in data.used))
+    return "\n\n".join([*texts, *([f"Command: `python3 -m bench measure {parts}`"] if parts else [])])
+
+
+def comparison_table(data: Data, subject: str, rows: Iterable[Comparison]) -> str:
+    measured = [(row.label(data), *row.measurements(data)) for row in rows]
+    cells = [[label, amount(ours), named_amount(peer), ratio(ours, peer)] for label, ours, peer in measured]
+    return table([subject, "onceflight", "Best peer", "Ratio"], cells)
+
+
+def machine(data: Data) -> str:
+    return paragraph(
+        "All figures come from one build of commit {commit}, measured on {date} on {machine}, with Linux {linux}, "
+        "Rust {rust}, GCC {gcc} and Python {python}. [The raw data](benchmarks/figures.jsonl) has the result of every "
+        "round that was used.".format_map(data.run)
+    )
+
+
+def stampede(data: Data) -> str:
+    def latency(contestant: str, callers: int | None) -> str:
+        return " / ".join(amount(data.one(f"stampede-{it}", contestant, n=callers)) for it in ("p50", "p99"))
+
+    rows = []
+    for row in comparisons.STAMPEDE:
+        callers = row.n
+        calls = [amount(data.one("stampede-calls", it, n=callers)) for it in ("no deduplication", "onceflight")]
+        _, peer = row.measurements(data)
+        latencies = [latency("no deduplication", callers), latency("onceflight", callers)]
+        rows.append([str(callers), *calls, *latencies, named_amount(peer)])
+    head = ["Backend calls without", "With onceflight", "Latency p50 / p99 without", "With onceflight"]
+    return with_command(data, table(["Callers", *head, "p99 of the best peer"], rows))
+
+
+def losses(data: Data) -> str:
+    items = []
+    for heading, rows in comparisons.SECTIONS.items():
+        anchor = re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
+        for row in rows:
+            ours, peer = row.measurements(data)
+            if ours and peer and cost(ours) > LOSS_THRESHOLD * cost(peer):
+                factor = f"{ratio(ours, peer)} times the {cost_name(ours)}"
+                items.append([f"[{heading}](#{anchor})", row.label(data), full_name(peer.contestant), factor])
+    return table(["Section", "Case", "Better peer", "onceflight's cost"], items)
+
+
+def cost_name(found: Measurement) -> str:
+    return {"bytes": "memory", "%": "misses"}.get(found.unit, "time")
+
+
+def rust(data: Data) -> str:
+    rows = []
+    for row in comparisons.RUST:
+        ours, peer = row.measurements(data)
+        # The hasher has no effect on waking, so that benchmark omits the variant.
+        fast = "" if row.benchmark == "wake" else amount(row._replace(ours="onceflight foldhash").measurements(data)[0])
+        rows.append([row.label(data), amount(ours), named_amount(peer), ratio(ours, peer), fast])
+    return with_command(
+        data, table(["Operation", "onceflight", "Best peer", "Ratio", "onceflight with foldhash"], rows)
+    )
+
+
+def hit_ratio(data: Data) -> str:
+    names = ["onceflight", "quick_cache", "moka"]
+    rows = [
+        [row.label(data), *(amount(data.one("hit-ratio", it, n=row.n)) for it in names)]
+        for row in comparisons.HIT_RATIO
+    ]
+    return with_command(data, table(["Hit ratio with", *names], rows))
+
+
+def expiry(data: Data) -> str:
+    undisturbed = amount(data.one("eviction-longest", "no large result"))
+    idle, baseline = (amount(data.one("idle-cpu", name)) for name in ("onceflight", "nothing expires"))
+    return with_command(
+        data,
+        comparison_table(data, "Operation", comparisons.EVICTION),
+        f"Without the large result, onceflight's slowest insertion takes {undisturbed}.",
+        paragraph(
+            f"An idle table of {data.largest_n('idle-cpu'):,} results uses {idle} if one result expires each second, "
+            f"and {baseline} if none does."
+        ),
+    )
+
+
+def native(data: Data) -> str:
+    rows = []
+    for label, benchmark, contestant, baseline_label, baseline in comparisons.NATIVE_BASELINES:
+        ours, other = data.one(benchmark, contestant), data.one(benchmark, baseline)
+        rows.append([label, amount(ours), f"{amount(other)} ({baseline_label})", ratio(ours, other)])
+    peers = comparison_table(data, "New key", comparisons.NATIVE)
+    return with_command(data, peers, table(["Operation", "Time", "Baseline", "Ratio"], rows))
+
+
+def python(data: Data) -> str:
+    foreground, default = (data.one("python-stream", mode) for mode in ("foreground", "background"))
+    streams = paragraph(
+        f"An item of a shared generator costs {amount(default)} by default, and {amount(foreground)} with "
+        "`background=False`, which runs the generator on its reader's thread."
+    )
+    return with_command(data, comparison_table(data, "Operation", comparisons.PYTHON), streams)
+
+
+def stores(data: Data) -> str:
+    rows = []
+    for store, name in STORES.items():
+        latencies = [
+            data.one(f"{store}-{it}", who) for it in ("flight", "replay") for who in ("onceflight", "baseline")
+        ]
+        rows.append([name, *map(amount, latencies), amount(data.one(f"{store}-wake-p50", "onceflight"))])
+    head = ["Store", "New key", "Bare statements", "Cached result", "Bare read", "Follower in another process"]
+    return with_command(data, table(head, rows))
+
+
+def proxy(data: Data) -> str:
+    idle = data.one("proxy-idle", "onceflight")
+    memory = f"With {idle.n:,} idle clients connected, the proxy's resident memory is {amount(idle)}." if idle else ""
+    return with_command(data, *filter(None, [comparison_table(data, "Request", comparisons.PROXY), memory]))
+
+
+def job(data: Data) -> str:
+    commands = {"bare": "`true`", "flock": "`flock FILE true`"}
+    for store in ("sqlite", "redis", "postgres", "mysql"):
+        commands[store] = f"`onceflight run --key KEY -- true`, with {STORES[store]}"
+    rows = [[label, amount(data.one("job", name))] for name, label in commands.items()]
+    return with_command(data, table(["Command", "Time"], rows))
+
+
+def headline(data: Data) -> str:
+    def stampede_result(contestant: str) -> str:
+        calls, p99 = (data.one(f"stampede-{it}", contestant, n=512) for it in ("calls", "p99"))
+        if calls is None:
+            return NOT_MEASURED
+        return f"{amount(calls)} {'query' if amount(calls) == '1' else 'queries'}, p99 latency {amount(p99)}"
+
+    new_key, new_key_peer = comparisons.NEW_KEY.measurements(data)
+    replay, expiring_peer = comparisons.REPLAY_EXPIRING.measurements(data)
+    replay_peers = dict.fromkeys(map(named_amount, [expiring_peer, comparisons.REPLAY.measurements(data)[1]]))
+    rows = [
+        [
+            "512 threads request one key from a simulated database (8 connections, 20 ms per query)",
+            stampede_result("onceflight"),
+            f"{stampede_result('no deduplication')} (no deduplication)",
+        ],
+        ["Overhead of a call with a new key, in Rust", amount(new_key), named_amount(new_key_peer)],
+        ["A call that finds a cached result, in Rust", amount(replay), ", ".join(replay_peers)],
+    ]
+    introduction = paragraph(
+        f"`make bench` measured these figures on {data.run['machine']}. [The benchmarks](docs/benchmarks.md) also "
+        "cover C, C++, Python, the stores and the proxy, and list the cases in which onceflight loses."
+    )
+    return f"{introduction}\n\n{table(['Case', 'onceflight', 'Baseline or fastest peer'], rows)}"
+
+
+BLOCKS: dict[str, Callable[[Data], str]] = {
+    block.__name__.replace("_", "-"): block
+    for block in (headline, machine, stampede, losses, rust, hit_ratio, expiry, native, python, stores, proxy, job)
+}

@@ -1,0 +1,112 @@
+"""The rows that compare onceflight with its best peer. The list of losses is derived from these."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from bench.page.data import Data, cost
+from bench.suite.results import Measurement
+
+EXPIRING = ("quick_cache ttl", "moka ttl")
+# These contestants only give a lower bound, and are not an alternative to onceflight.
+BASELINES = {"futex", "no deduplication"}
+
+
+class Comparison(NamedTuple):
+    template: str  # the row's label, in which {n} stands for the parameter
+    benchmark: str
+    ours: str = "onceflight"
+    peers: tuple[str, ...] = ()  # empty for all peers of the benchmark
+    threads: int | None = None
+    n: int | None = None  # None for the largest that was measured
+
+    def label(self, data: Data) -> str:
+        return self.template.format(n=f"{self.n or data.largest_n(self.benchmark, self.threads):,}")
+
+    def measurements(self, data: Data) -> tuple[Measurement | None, Measurement | None]:
+        """Returns the result of onceflight, and that of the best peer in the same rounds."""
+        ours = data.one(self.benchmark, self.ours, self.threads, self.n)
+        if ours is None:
+            return None, None
+        peers = [it for it in data.select(self.benchmark, None, ours.threads, ours.n) if self._is_peer(it.contestant)]
+        return ours, min(peers, key=cost, default=None)
+
+    def _is_peer(self, name: str) -> bool:
+        return name in self.peers if self.peers else not name.startswith("onceflight") and name not in BASELINES
+
+
+STAMPEDE = [Comparison("p99 latency with {n} callers", "stampede-p99", n=n) for n in (8, 32, 128, 512)]
+
+NEW_KEY = Comparison("New key", "cycle16")
+REPLAY_EXPIRING = Comparison("Cached result, against peers with expiry", "replay-hot", peers=EXPIRING, threads=1)
+REPLAY = Comparison("Cached result, against all peers", "replay-hot", threads=1)
+
+RUST = [
+    NEW_KEY,
+    Comparison("New keys on two threads", "threads", threads=2),
+    Comparison("New key in a table of {n} results", "grow-cycle"),
+    REPLAY_EXPIRING,
+    REPLAY,
+    Comparison("Cached result on two threads, against all peers", "replay-hot", threads=2),
+    Comparison("Cached result among {n}, against peers with expiry", "grow-any", peers=EXPIRING),
+    Comparison("Cached result among {n}, against all peers", "grow-any"),
+    Comparison("Waking 512 followers, per follower", "wake", threads=512),
+    Comparison("Memory per cached result, among {n}", "memory-completed"),
+    Comparison("Memory per key in flight", "memory-flight"),
+]
+
+HIT_RATIO = [Comparison("A capacity of {n} results", "hit-ratio", n=n) for n in (1_000, 10_000)]
+
+EVICTION = [
+    Comparison("Slowest insertion of another key during the eviction", "eviction-longest", peers=("moka",)),
+    Comparison("Insertion of the large result itself", "eviction-large", peers=("moka",)),
+]
+
+NATIVE = [
+    Comparison("C: `onceflight_begin` and `onceflight_complete`", "native-cycle", "onceflight C"),
+    Comparison("C++: `Table::run`", "native-cycle", "onceflight C++"),
+]
+
+# Each row has a label, a benchmark and a contestant, and then the label and the contestant of its baseline.
+NATIVE_BASELINES = [
+    ("C++ `run`, allocating its result", "native-cycle", "onceflight C++", "C, allocating", "onceflight C allocating"),
+    ("C++ `run`, allocating its result", "native-cycle", "onceflight C++", "C, not allocating", "onceflight C"),
+    ("C++ `run`, with an 8-byte result", "native-cycle", "onceflight C++ short", "C, not allocating", "onceflight C"),
+    ("A cached result of 64 KiB in C", "native-replay", "65536 bytes", "64 bytes", "64 bytes"),
+    ("`onceflight_batch_outcome` with 100,000 keys", "batch-outcome", "100000 keys", "1,000 keys", "1000 keys"),
+]
+
+ASYNC_DECORATORS = ("async-lru", "cashews")
+PYTHON = [
+    Comparison("New key with `Table.run`", "python-run"),
+    Comparison("New key with `@dedupe(key=…)`", "python-run", "onceflight @dedupe"),
+    Comparison("Cached result with `@dedupe(key=…)`", "python-hit", "onceflight key=", ("cachetools",)),
+    Comparison("Cached result with `@dedupe`", "python-hit", "onceflight", ("cachetools",)),
+    Comparison("Cached result with `@dedupe` on an `async def`", "python-hit", "onceflight async", ASYNC_DECORATORS),
+    Comparison("Waking 512 threads, per thread", "python-wake"),
+    Comparison("New key with Redis", "python-redis-flight"),
+    Comparison("Cached result with Redis", "python-redis-replay"),
+]
+
+PROXY = [
+    Comparison("GET, throughput", "proxy-get-rate"),
+    Comparison("GET, throughput against a coalescing nginx", "proxy-get-rate", peers=("nginx cache lock",)),
+    Comparison("GET, CPU time per request", "proxy-get-cpu"),
+    Comparison("POST with a key, throughput", "proxy-post-rate"),
+    Comparison("POST with a key, CPU time per request", "proxy-post-cpu"),
+    Comparison("POST with a key in SQLite, throughput", "proxy-post-rate", "onceflight sqlite"),
+]
+
+JOB = Comparison("A job with the default store", "job", "sqlite", ("flock",))
+
+# Maps the headings of docs/benchmarks.md to their comparisons.
+SECTIONS = {
+    "A stampede": STAMPEDE,
+    "Rust": RUST,
+    "Hit ratio of a full table": HIT_RATIO,
+    "Expiry and eviction": EVICTION,
+    "C and C++": NATIVE,
+    "Python": PYTHON,
+    "The proxy": PROXY,
+    "`onceflight run`": [JOB],
+}

@@ -1,0 +1,116 @@
+"""Looks up measurements, and formats their values and the names of their contestants."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from bench.suite.results import Measurement
+
+NOT_MEASURED = "not measured"
+
+# The full names of the contestants whose name in the raw data is not sufficient.
+NAMES = {
+    "onceflight foldhash": "onceflight with foldhash",
+    "quick_cache ttl": "quick_cache with expiry",
+    "moka ttl": "moka with expiry",
+    "dashmap": "DashMap of OnceLocks",
+    "shared_future": "map of shared_futures",
+    "Go": "Go's singleflight",
+    "pure": "dict of Events",
+    "powertools": "AWS Powertools",
+    "nginx": "plain nginx",
+    "nginx cache lock": "nginx with proxy_cache_lock",
+}
+
+# Each unit's scales in descending order, as pairs of a factor and a label.
+SCALES: dict[str, list[tuple[float, str]]] = {
+    "ns": [(1e6, " ms"), (1e3, " µs"), (1, " ns")],
+    "us": [(1e6, " s"), (1e3, " ms"), (1, " µs")],
+    "us/s": [(1e4, "% of a core")],
+    "ms": [(1, " ms")],
+    "M/s": [(1, " million/s")],
+    "1/s": [(1, "/s")],
+    "%": [(1, "%")],
+    "bytes": [(1e6, " MB"), (1, " bytes")],
+    "calls": [(1, "")],
+}
+# Counts are exact, whereas a third digit of a time would be noise.
+EXACT = {" bytes", ""}
+
+
+class Data:
+    """A view of one run that records which measurements were used and which were missing."""
+
+    def __init__(self, run: dict[str, str], measurements: Sequence[Measurement]) -> None:
+        self.run = run
+        self.used: list[Measurement] = []
+        self.missing: set[str] = set()
+        self._measurements = measurements
+
+    def select(
+        self, benchmark: str, contestant: str | None = None, threads: int | None = None, n: int | None = None
+    ) -> list[Measurement]:
+        """Returns the matching measurements that have a result."""
+        matching = self._matching(benchmark, contestant, threads, n)
+        self.used += matching
+        if not matching:
+            self.missing.add(f"{benchmark} (not run)")
+        self.missing.update(f"{benchmark} (too noisy, in part {it.part})" for it in matching if not it.samples)
+        return [found for found in matching if found.samples]
+
+    def one(
+        self, benchmark: str, contestant: str, threads: int | None = None, n: int | None = None
+    ) -> Measurement | None:
+        """Returns the matching result. Without `n`, it uses the largest parameter that was run."""
+        if n is None:
+            n = self.largest_n(benchmark, threads)
+        return next(iter(self.select(benchmark, contestant, threads, n)), None)
+
+    def largest_n(self, benchmark: str, threads: int | None = None) -> int:
+        return max((found.n for found in self._matching(benchmark, None, threads, None)), default=0)
+
+    def _matching(
+        self, benchmark: str, contestant: str | None, threads: int | None, n: int | None
+    ) -> list[Measurement]:
+        return [
+            found
+            for found in self._measurements
+            if found.benchmark == benchmark
+            and contestant in (None, found.contestant)
+            and threads in (None, found.threads)
+            and n in (None, found.n)
+        ]
+
+
+def full_name(contestant: str) -> str:
+    return NAMES.get(contestant, contestant)
+
+
+def two_digits(value: float) -> str:
+    rounded = float(f"{value:.1e}")
+    return f"{rounded:,.0f}" if abs(rounded) >= 10 or rounded == 0 else f"{rounded:#.2g}"
+
+
+def amount(found: Measurement | None) -> str:
+    """Formats a measurement's median in its most readable unit."""
+    if found is None:
+        return NOT_MEASURED
+    scales = SCALES[found.unit]
+    factor, label = next((scale for scale in scales if abs(found.median) >= 0.995 * scale[0]), scales[-1])
+    value = found.median / factor
+    return (f"{value:,.0f}" if label in EXACT else two_digits(value)) + label
+
+
+def named_amount(found: Measurement | None) -> str:
+    return f"{amount(found)} ({full_name(found.contestant)})" if found else NOT_MEASURED
+
+
+def cost(found: Measurement) -> float:
+    """Converts a median to a figure for which lower is better: a rate to a time, and a hit ratio to a miss ratio."""
+    if found.unit.endswith("/s"):
+        return 1 / found.median
+    return 100 - found.median if found.benchmark == "hit-ratio" else found.median
+
+
+def ratio(ours: Measurement | None, other: Measurement | None) -> str:
+    return two_digits(cost(ours) / cost(other)) if ours and other and cost(other) else ""

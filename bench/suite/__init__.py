@@ -1,0 +1,1 @@
+"""Builds the benchmarks and measures the figures of docs/benchmarks.md. Start at parts.py."""

@@ -1,0 +1,25 @@
+"""The process that measures a part in Python: python -m bench.suite.driver PART FILE [--quick]."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from pathlib import Path
+
+from bench.suite import job, languages, proxy
+from bench.suite.rounds import Recorder
+from bench.suite.workspace import Workspace
+
+PARTS = {
+    "native": languages.native,
+    "python": languages.python,
+    "redis": languages.python_with_redis,
+    "job": job.measure,
+    "proxy": proxy.measure,
+}
+
+if __name__ == "__main__":
+    # Exiting through an exception stops the part's servers and removes its temporary files.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    name, file, *flags = sys.argv[1:]
+    PARTS[name](Recorder(Workspace(quick="--quick" in flags), Path(file)))

@@ -1,0 +1,76 @@
+"""Compares the C, C++ and Python bindings with their peers, using the programs in bench/lang."""
+
+from __future__ import annotations
+
+import os
+import statistics
+import subprocess
+import sys
+from functools import partial
+from pathlib import Path
+
+from bench.lang import powertools
+from bench.suite.rounds import Contestant, Recorder, program
+from bench.suite.workspace import LANG
+
+FOLLOWERS = 512
+
+
+def native(recorder: Recorder) -> None:
+    built, calls = recorder.workspace.built, recorder.scaled(500_000)
+    commands = {
+        "onceflight C": ("capi", "cycle"),
+        "onceflight C allocating": ("table", "c-alloc"),
+        "onceflight C++": ("table", "cycle"),
+        "onceflight C++ short": ("table", "short"),
+        "shared_future": ("future", "cycle"),
+    }
+    if (built / "singleflight").exists():
+        commands["Go"] = ("singleflight", "cycle")
+    cycles = {name: program(built / file, workload, 1, calls) for name, (file, workload) in commands.items()}
+    recorder.compare({"native-cycle": "ns"}, cycles)
+    replays = {f"{size} bytes": program(built / "capi", "replay", 1, 4 * calls, size) for size in (64, 65536)}
+    recorder.compare({"native-replay": "ns"}, replays)
+    batches = {f"{keys} keys": program(built / "batch", keys, 10 * calls) for keys in (1000, 100_000)}
+    recorder.compare({"batch-outcome": "ns"}, batches)
+
+
+def python(recorder: Recorder) -> None:
+    recorder.compare({"python-run": "ns"}, python_cycles(recorder.scaled(50_000)))
+
+    script, hits = LANG / "decorators.py", recorder.scaled(20_000)
+    decorators = {name: program(sys.executable, script, name, hits) for name in installed(script)}
+    recorder.compare({"python-hit": "ns"}, decorators)
+
+    items = {"foreground": recorder.scaled(100_000), "background": recorder.scaled(10_000)}
+    streams = {mode: program(sys.executable, LANG / "streams.py", mode, count) for mode, count in items.items()}
+    recorder.compare({"python-stream": "ns"}, streams)
+
+    script = LANG / "peers.py"
+    names = [name for name in installed(script) if not name.startswith("onceflight ")]
+    wakes = {name: program(sys.executable, script, "wake", name, FOLLOWERS) for name in names}
+    recorder.compare({"python-wake": "us"}, wakes, threads=FOLLOWERS)
+
+
+def python_cycles(calls: int) -> dict[str, Contestant]:
+    script = LANG / "peers.py"
+    return {name: program(sys.executable, script, "cycle", name, calls) for name in installed(script)}
+
+
+def installed(script: Path) -> list[str]:
+    """Returns the contestants of a script whose packages are installed."""
+    return subprocess.check_output([sys.executable, str(script), "list"], text=True).splitlines()
+
+
+def python_with_redis(recorder: Recorder) -> None:
+    def latencies(call: powertools.Call, count: int) -> list[float]:
+        """Returns the median latency of new keys, and then of the same keys again."""
+        keys = [os.urandom(16).hex() for _ in range(count)]
+        return [statistics.median(powertools.laps(call, keys)) for _ in range(2)]
+
+    url = os.environ["ONCEFLIGHT_TEST_REDIS"]
+    calls = {"onceflight": powertools.onceflight(url), "powertools": powertools.powertools(url)}
+    for call in calls.values():
+        latencies(call, 100)  # This opens the connections and loads the scripts.
+    contestants = {name: partial(latencies, call, recorder.scaled(600)) for name, call in calls.items()}
+    recorder.compare({"python-redis-flight": "us", "python-redis-replay": "us"}, contestants)

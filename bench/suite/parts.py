@@ -1,0 +1,128 @@
+"""Divides the measurements into parts, and runs them within a time limit.
+
+Each part runs in a process group of its own and writes its own results, so a part that fails does not affect the others
+and can be rerun alone.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import shutil
+import signal
+import subprocess
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from bench.suite import machine, results
+from bench.suite.workspace import ROOT, Workspace
+
+
+class Part(NamedTuple):
+    budget: int  # in seconds
+    rust: str = ""  # the benchmarks of the Rust program; without any, driver.py measures the part
+    needs_servers: bool = False
+
+
+# A part may also use the time that earlier parts have left. The budgets add up to less than 12 minutes.
+PARTS = {
+    "stampede": Part(50, "stampede"),
+    "capacity": Part(50, "hit-ratio memory"),
+    "rust": Part(50, "cycle threads replay wake"),
+    "native": Part(35),
+    "growth": Part(65, "growth"),
+    "python": Part(95),
+    "redis": Part(35, needs_servers=True),
+    "stores": Part(100, "leader follower", needs_servers=True),
+    "job": Part(35, needs_servers=True),
+    "proxy": Part(105),
+    "expiry": Part(80, "eviction idle"),
+}
+# The time limit of a part that is rerun or is part of a quick run, in seconds.
+GENEROUS_TIMEOUT = 600
+# The time that a part gets to stop its servers after a timeout, in seconds.
+SHUTDOWN_TIMEOUT = 10
+
+
+def measure(workspace: Workspace, names: list[str]) -> bool:
+    """Measures the named parts, or all parts from scratch, and writes the raw data. Returns `False` on any failure."""
+    build = json.loads(workspace.manifest.read_text(encoding="utf-8"))
+    directory = workspace.directory / "results" / build["digest"]
+    if not names:
+        shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir(parents=True, exist_ok=True)
+    kernel = ".".join(platform.release().split(".")[:2])
+    run = build | {"machine": machine.describe(), "linux": kernel, "date": time.strftime("%Y-%m-%d")}
+
+    failed = []
+    start = deadline = time.monotonic()
+    for name in names or PARTS:
+        begun, path = time.monotonic(), directory / f"{name}.jsonl"
+        deadline = begun + GENEROUS_TIMEOUT if names or workspace.quick else deadline + PARTS[name].budget
+        problem = run_part(workspace, name, path, deadline - begun)
+        print(
+            f"{name:12}{time.monotonic() - begun:4.0f} s  {problem or describe_noise(results.read_part(path))}",
+            flush=True,
+        )
+        if problem:
+            failed.append(name)
+        everything = [found for part in PARTS for found in results.read_part(directory / f"{part}.jsonl")]
+        results.write(workspace.data, run, everything)
+    print(f"{'total':12}{time.monotonic() - start:4.0f} s  The logs are in {directory}")
+    if failed:
+        print(f"To measure the failed parts again: {workspace.command('measure', *failed)}")
+    return not failed
+
+
+def describe_noise(measurements: list[results.Measurement]) -> str:
+    """Noise does not fail a part, because the page may not need the affected figures."""
+    noisy = sorted({found.benchmark for found in measurements if not found.samples})
+    return f"too noisy: {', '.join(noisy)}" if noisy else "ok"
+
+
+def command_of(workspace: Workspace, name: str, path: Path) -> list[str]:
+    part = PARTS[name]
+    if part.rust:
+        rounds = ["--rounds", "1"] if workspace.quick else []
+        command = [str(workspace.built / "bench"), *rounds, "--json", str(path), *part.rust.split()]
+    else:
+        command = [str(workspace.python), "-m", "bench.suite.driver", name, str(path)]
+    servers = ["scripts/servers.sh", "run"] if part.needs_servers else []
+    return [*servers, *command, *workspace.flags]
+
+
+def run_part(workspace: Workspace, name: str, path: Path, timeout: float) -> str | None:
+    """Returns a description of the failure, if any. The results up to a failure remain valid."""
+    environment = os.environ | {
+        "ONCEFLIGHT_LIBRARY": str(workspace.built / "libonceflight.so"),
+        "PYTHONPATH": str(workspace.built / "python"),
+    }
+    log = path.with_suffix(".log")
+    with log.open("w", encoding="utf-8") as output:
+        process = subprocess.Popen(
+            command_of(workspace, name, path),
+            cwd=ROOT,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
+    try:
+        code = process.wait(timeout)
+        return f"failed with exit code {code}; see {log}" if code else None
+    except subprocess.TimeoutExpired:
+        return "exceeded its time limit"
+    finally:
+        stop(process)
+
+
+def stop(process: subprocess.Popen[bytes]) -> None:
+    """Ends whatever is left of a part's process group, so that it cannot disturb the next part."""
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        with suppress(ProcessLookupError, subprocess.TimeoutExpired):
+            os.killpg(process.pid, number)
+            process.wait(SHUTDOWN_TIMEOUT)
