@@ -132,7 +132,8 @@ fn documented_commands() -> Vec<(String, String)> {
 }
 
 /// A line that names a store is about several machines, and one with `--once-a` about repeated
-/// starts: both must run the job once in total. All others must prevent overlap and nothing more.
+/// starts: both must run the job once in total. So must a transcript's command with a `--key`,
+/// which demonstrates a cached result. All others must prevent overlap and nothing more.
 #[test]
 fn every_documented_command_line_runs_its_job_as_often_as_promised() {
     let commands = documented_commands();
@@ -162,7 +163,8 @@ fn every_documented_command_line_runs_its_job_as_often_as_promised() {
         assert!([first, second].map(Started::end).iter().all(|it| it.status.success()), "{line}");
         assert_eq!(site.runs(), 1, "overlapping starts: {line}");
         assert!(start(other).end().status.success(), "{line}");
-        let runs_again = !has_store && !flags.contains("--once-a");
+        let shows_cache = line.contains("$ onceflight") && flags.contains("--key");
+        let runs_again = !has_store && !flags.contains("--once-a") && !shows_cache;
         assert_eq!(site.runs(), 1 + usize::from(runs_again), "a later start: {line}");
     }
 }
