@@ -500,6 +500,10 @@ int32_t onceflight_clear(const onceflight_table *table);
 /// cached.
 #define ONCEFLIGHT_NO_REFRESH 16
 
+/// Begins the key's guard instead of the key itself. The guard is a separate key, whose lead ends
+/// when the key is forgotten or evicted in any process. It needs a store. See onceflight_replace.
+#define ONCEFLIGHT_GUARD 32
+
 struct onceflight_http_name;
 
 /// A key, with options that apply to one call. Initialize it with ONCEFLIGHT_REQUEST_INIT.
@@ -539,6 +543,20 @@ typedef struct onceflight_request {
 /// Like onceflight_begin, with a fingerprint, a lease, a TTL or flags.
 int32_t onceflight_begin_request(const onceflight_table *table, const onceflight_request *request,
                                  onceflight_lead *lead, onceflight_response **response);
+
+/// Caches a response with the request's TTL, staleness and fingerprint, in place of any other.
+///
+/// The key is never vacant in between, so no other caller starts the work. In memory, running work
+/// is treated as in onceflight_insert. With a store, this call waits for it, up to `timeout_ms`.
+///
+/// `guard` is 0, or a lead that was begun with ONCEFLIGHT_GUARD before the response was computed.
+/// It keeps a response that may be outdated from being stored after onceflight_forget. The caller
+/// still settles it.
+///
+/// @retval ONCEFLIGHT_E_STALE The guard has ended, and the response was not stored.
+/// @retval ONCEFLIGHT_E_TOO_LARGE The response exceeds a limit of the table or of the store.
+int32_t onceflight_replace(const onceflight_table *table, const onceflight_request *request,
+                           onceflight_lead guard, int32_t status, const uint8_t *data, size_t len);
 
 /// Borrowed bytes.
 typedef struct onceflight_slice {

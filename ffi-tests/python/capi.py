@@ -158,6 +158,7 @@ SIGNATURES = {
     "get": (c_int32, [c_void_p, *DATA, POINTER(c_void_p)]),
     "insert": (c_int32, [c_void_p, *DATA, c_int32, *DATA]),
     "insert_object": (c_int32, [c_void_p, *DATA, c_void_p, c_void_p, c_size_t]),
+    "replace": (c_int32, [c_void_p, POINTER(Request), c_uint64, c_int32, *DATA]),
     "clear": (c_int32, [c_void_p]),
     "complete_object_for": (c_int32, [*TABLE_LEAD, c_void_p, c_void_p, c_uint64, c_size_t, POINTER(c_uint64)]),
     "complete_oversized": (c_int32, [*TABLE_LEAD, c_int32]),

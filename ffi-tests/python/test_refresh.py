@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import sys
 import threading
 import unittest
 import warnings
@@ -141,28 +142,37 @@ class Cases:
             load.forget()
             self.assertEqual([load(), load.renew(), load()], ["old", "outdated", "new"])
 
-    def test_renew_publishes_after_a_failing_reader_leads_in_the_gap(self):
-        table, query, readers = self.table(), Query("old", "new"), []
-        load = dedupe(table, scope=self.key(), ttl=LONG)(lambda: query())
-        invalidate = table._invalidate
+    def test_no_reader_runs_the_function_during_renew(self):
+        table, scope, renewer = self.table(), self.key(), threading.get_ident()
+        versions, intruders, done = itertools.count(), [], threading.Event()
 
-        def fail_reader():
-            if table._durable:
-                until_waiting(table, 1)
-                query.answers.put(OSError("no database"))
+        def query():
+            if threading.get_ident() != renewer:
+                intruders.append(True)
+            return next(versions)
 
-        def invalidate_and_admit_reader(name):
-            invalidate(name)
-            if not readers:
-                readers.append(Thread(load))
-                until(lambda: query.calls == 3, "the reader's lead")
-                Thread(fail_reader)
+        def read():
+            seen = [read_load()]
+            while not done.is_set():
+                seen.append(read_load())
+            return seen
 
+        options = {"key": lambda: "k", "scope": scope, "ttl": LONG, "fingerprint": lambda: "payload"}
+        load, read_load = (dedupe(each, **options)(query) for each in (table, self.table()))
         load()
-        with mock.patch.object(table, "_invalidate", invalidate_and_admit_reader):
-            self.assertEqual([load.renew(), load()], ["new", "new"])
-        query.answers.put(OSError("no database"))
-        self.assertRaises(OSError, readers[0].result)
+        readers = [Thread(read) for _ in range(2)]
+        interval = sys.getswitchinterval()
+        sys.setswitchinterval(1e-5)
+        try:
+            for version in range(1, 31):
+                self.assertEqual([load.renew(), read_load()], [version] * 2)
+        finally:
+            sys.setswitchinterval(interval)
+            done.set()
+        for reader in readers:
+            seen = reader.result()
+            self.assertEqual(seen, sorted(seen))
+        self.assertEqual(intruders, [])
 
     def test_failure_of_a_fresh_only_caller_leaves_the_stale_result(self):
         table, key = self.table(), self.key()
@@ -229,10 +239,11 @@ class Memory(InMemory, Cases, unittest.TestCase):
             self.assertRaises(OSError, finish, 1, OSError())
             self.assertEqual([finish(0, "a"), load()], ["a", "a"])
 
-    def test_renew_with_the_tables_options_never_removes_the_result(self):
-        table = Table(completed_ttl=LONG)
-        load = dedupe(table, key=lambda: "k")(Query("old", "new"))
-        self.assertEqual([load(), load.renew(), load(), table.stats().leads], ["old", "new", "new", 1])
+    def test_renew_never_removes_the_result(self):
+        for options in ({}, {"ttl": 2 * LONG}, {"stale_for": LONG}, {"fingerprint": lambda: "payload"}):
+            table = Table(completed_ttl=LONG)
+            load = dedupe(table, key=lambda: "k", **options)(Query("old", "new"))
+            self.assertEqual([load(), load.renew(), load(), table.stats().leads], ["old", "new", "new", 1])
 
     def test_failing_refreshes_back_off(self):
         query = Query("old", *[OSError("rate limit")] * 100)
@@ -266,6 +277,16 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         renewal = Thread(load.renew)
         until(lambda: query.calls == 2, "the renewal")
         other.forget()
+        query.answers.put("outdated"), query.answers.put("new")
+        self.assertEqual([renewal.result(), load()], ["outdated", "new"])
+
+    def test_forget_through_the_c_interface_discards_a_running_renew(self):
+        table, query = self.table(scope=self.key()), Query("old")
+        load = dedupe(table, key=lambda: "k", scope="")(query)
+        load()
+        renewal = Thread(load.renew)
+        until(lambda: query.calls == 2, "the renewal")
+        self.assertEqual([table._call("forget", b"k", 1), table.look_up("k")], [0, None])
         query.answers.put("outdated"), query.answers.put("new")
         self.assertEqual([renewal.result(), load()], ["outdated", "new"])
 

@@ -35,7 +35,7 @@ from .errors import OnceflightError, error_for
 
 LEAD, SHARED, REPLAYED, PENDING, BYPASS, REFUSED = 1, 2, 3, 4, 5, 6
 E_TIMEOUT, E_STALE, E_FORKED, E_BUFFER = -4, -5, -12, -15
-RECOVER, BACK_OFF, NO_REFRESH = 2, 8, 16
+RECOVER, BACK_OFF, NO_REFRESH, GUARD = 2, 8, 16, 32
 FOREVER = 2**64 - 1
 DEFAULT = 2**64 - 2
 
@@ -275,6 +275,7 @@ _PROTOTYPES: Dict[str, Tuple[Any, List[Any]]] = {
     "forget_response": (c_int32, [c_void_p, *_BYTES, c_void_p]),
     "get": (c_int32, [c_void_p, *_BYTES, c_void_p]),
     "insert": (c_int32, [c_void_p, *_BYTES, c_int32, *_BYTES]),
+    "replace": (c_int32, [c_void_p, POINTER(Request), c_uint64, c_int32, *_BYTES]),
     "clear": (c_int32, [c_void_p]),
     "stored": (c_int32, [c_void_p, *_BYTES]),
     "evict": (c_int32, [c_void_p, *_BYTES, *_BYTES]),

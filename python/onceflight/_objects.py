@@ -216,8 +216,8 @@ class Objects:
         if evicted:
             self._warn_if_full(evicted)
 
-    def insert(self, key: bytes, outcome: Outcome, ttl: float, renewal: object = None) -> None:
-        if not self._measure(key, outcome, 0):
+    def insert(self, key: bytes, outcome: Outcome, ttl: float, renewal: object = None, request: Any = None) -> None:
+        if not self._measure(key, outcome, request.fingerprint_len if request else 0):
             raise TooLarge(
                 f"this {type(outcome.value).__name__} is larger than the table's max_completed_bytes, "
                 f"{self._max_bytes}: insert a smaller value, or raise that limit"
@@ -227,7 +227,7 @@ class Objects:
             with self._lock:
                 if renewal is not None and not self.supersede_renewals(key, renewal):
                     return
-                self.native.insert(key, outcome.lead)
+                self.native.insert(key, outcome.lead, request)
                 if renewal is None:
                     self.revoke_renewals(key)
                 replaced = self._drop(key)

@@ -49,8 +49,6 @@ class Operators(Base):
         """Deletes a record, and returns whether it existed. If it was in progress, its leader gets ``Stale`` and the
         next caller leads."""
         scope, name = (key.scope, key.key) if isinstance(key, Record) else (self._scope, self._name(key))
-        if self._durable:
-            self._revoke_renewals(scope, name)
         return self._call("evict", scope, len(scope), name, len(name)) == 1
 
     def list_scope(self, scope: Union[str, bytes], max: Optional[int] = None) -> List[Record]:

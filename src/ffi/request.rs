@@ -21,6 +21,9 @@ pub const ONCEFLIGHT_BACK_OFF: u32 = 8;
 /// This caller receives a stale response, and never leads its refresh. It still leads if nothing is
 /// cached.
 pub const ONCEFLIGHT_NO_REFRESH: u32 = 16;
+/// Begins the key's guard instead of the key itself. The guard is a separate key, whose lead ends
+/// when the key is forgotten or evicted in any process. It needs a store. See onceflight_replace.
+pub const ONCEFLIGHT_GUARD: u32 = 32;
 
 /// A key, with options that apply to one call. Initialize it with ONCEFLIGHT_REQUEST_INIT.
 #[repr(C)]
@@ -195,6 +198,7 @@ pub(super) struct Parsed<'a> {
     pub renew_before_ms: u64,
     pub same_thread: bool,
     pub recover: bool,
+    pub is_guard: bool,
     pub refresh: Refresh,
     pub http: Option<HttpName<'a>>,
 }
@@ -212,6 +216,7 @@ impl<'a> Parsed<'a> {
             renew_before_ms: ONCEFLIGHT_DEFAULT,
             same_thread: false,
             recover: false,
+            is_guard: false,
             refresh: Refresh::Always,
             http: None,
         }
@@ -299,7 +304,8 @@ pub(super) unsafe fn parse<'a>(
         | ONCEFLIGHT_RECOVER
         | ONCEFLIGHT_IN_TURN
         | ONCEFLIGHT_BACK_OFF
-        | ONCEFLIGHT_NO_REFRESH;
+        | ONCEFLIGHT_NO_REFRESH
+        | ONCEFLIGHT_GUARD;
     let init = plain(std::ptr::null(), 0, ONCEFLIGHT_FOREVER);
     // SAFETY: the caller upholds this function's safety contract.
     let request = unsafe { read(request, init, "request") }?;
@@ -331,6 +337,7 @@ pub(super) unsafe fn parse<'a>(
         renew_before_ms: request.renew_before_ms,
         same_thread: request.flags & ONCEFLIGHT_SAME_THREAD != 0,
         recover: request.flags & ONCEFLIGHT_RECOVER != 0,
+        is_guard: request.flags & ONCEFLIGHT_GUARD != 0,
         refresh: match request.flags & (ONCEFLIGHT_BACK_OFF | ONCEFLIGHT_NO_REFRESH) {
             0 => Refresh::Always,
             ONCEFLIGHT_BACK_OFF => Refresh::BackOff,

@@ -1,10 +1,13 @@
 //! Stale-while-revalidate: callers receive an expired response while one of them refreshes it.
 
-use super::code::{ONCEFLIGHT_OK, entry};
+use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use super::options::{onceflight_options, set};
 use super::out::Out;
+use super::request::{onceflight_request, parse};
 use super::response::{into_handle, onceflight_response};
+use super::settle::limited_bytes;
 use super::table::{onceflight_lead, onceflight_table, table_ref};
+use crate::response::Response;
 
 /// Sets how long after its TTL a response is still served while it is being refreshed.
 ///
@@ -50,6 +53,44 @@ pub unsafe extern "C" fn onceflight_stale(
         if let Some(stale) = table.backend().stale(lead) {
             out.put(into_handle(stale));
         }
+        Ok(ONCEFLIGHT_OK)
+    })
+}
+
+/// Caches a response with the request's TTL, staleness and fingerprint, in place of any other.
+///
+/// The key is never vacant in between, so no other caller starts the work. In memory, running work
+/// is treated as in onceflight_insert. With a store, this call waits for it, up to `timeout_ms`.
+///
+/// `guard` is 0, or a lead that was begun with ONCEFLIGHT_GUARD before the response was computed.
+/// It keeps a response that may be outdated from being stored after onceflight_forget. The caller
+/// still settles it.
+///
+/// @retval ONCEFLIGHT_E_STALE The guard has ended, and the response was not stored.
+/// @retval ONCEFLIGHT_E_TOO_LARGE The response exceeds a limit of the table or of the store.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_replace(
+    table: *const onceflight_table,
+    request: *const onceflight_request,
+    guard: onceflight_lead,
+    status: i32,
+    data: *const u8,
+    len: usize,
+) -> i32 {
+    entry(|| {
+        // SAFETY: the caller's pointers are valid during this call.
+        let table = unsafe { table_ref(table) }?;
+        // SAFETY: as above.
+        let (request, data) =
+            unsafe { (parse(request, table.lengths())?, limited_bytes(table, data, len, "data")?) };
+        if request.is_guard || request.http.is_some() {
+            return Err(CallFailure::invalid(
+                "a guard or an HTTP request cannot be replaced; clear ONCEFLIGHT_GUARD and http_name",
+            ));
+        }
+        table.check_fork()?;
+        let guard = (guard != 0).then_some(guard);
+        table.backend().replace(&request, guard, Response::new(status, data))?;
         Ok(ONCEFLIGHT_OK)
     })
 }

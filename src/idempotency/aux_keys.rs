@@ -16,6 +16,8 @@ pub(super) enum AuxRecord {
     Note,
     /// A copy of a response that outlasts its TTL: see `stale.rs`.
     StaleCopy,
+    /// The lead of a caller that computes a replacement for the response: see `replace.rs`.
+    Guard,
 }
 
 impl AuxRecord {
@@ -23,13 +25,14 @@ impl AuxRecord {
         RecordKey::new(self.scope_of(record.scope()), record.id().0).expect("the scope is short")
     }
 
-    /// Notes and copies have one auxiliary scope per scope, so that they can be evicted with it.
+    /// All kinds but failures have one auxiliary scope per scope, so that they can be evicted with it.
     pub fn scope_of(self, scope: &[u8]) -> Vec<u8> {
         let scoped = |kind: &[u8]| [kind, Fingerprint::of([scope]).as_bytes()].concat();
         match self {
             Self::Failure => b"\0onceflight: failures".to_vec(),
             Self::Note => scoped(b"\0onceflight: notes"),
             Self::StaleCopy => scoped(b"\0onceflight: stale"),
+            Self::Guard => scoped(b"\0onceflight: guards"),
         }
     }
 }

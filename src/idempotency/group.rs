@@ -8,7 +8,13 @@
 //! Each store request gets a [`Sequence`] number. Its result is valid only for callers that began
 //! before it was sent, because a later caller may have begun after a `forget`, in any process. Such
 //! a caller queries the store again.
+//!
+//! A store gives a forgotten response to any claim that follows its lead. A caller that begins after
+//! a `forget` on this table therefore ignores every [`SeenLead`] from before that `forget`. A
+//! `forget` in another process is noticed only by the group's next claim, because followers don't
+//! query the store.
 
+use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,26 +23,56 @@ use super::leases::GrantedLead;
 use super::listener::Subscription;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::Timestamp;
-use crate::store::{RecordKey, Response, Token};
+use crate::platform::sync::Mutex;
+use crate::store::{RecordId, RecordKey, Response, Token};
 use crate::table::internal::{
     BeginOutcome, BytesKey, Completion, Granted, MemoryTable, Settle, SharedValue, TableConfig,
     lead_id,
 };
 
+const SHARDS: usize = 64;
+
+/// The number of calls of `forget` that a shard remembers by key.
+const FORGET_LOG_LEN: usize = 128;
+
 pub(crate) struct LocalGroups {
     /// One flight per group. A group's ID is the ID of that flight's current lead.
     pub flights: Arc<MemoryTable<BytesKey, SharedValue<SequencedOutcome>>>,
-    /// The last sequence numbers, sharded by record ID.
-    sequences: [AtomicU64; 64],
+    shards: [Shard; SHARDS],
+}
+
+/// The state of the keys whose record IDs select this shard.
+#[derive(Default)]
+struct Shard {
+    last_sequence: AtomicU64,
+    /// This lock is a leaf.
+    forgets: Mutex<ForgetLog>,
+}
+
+#[derive(Default)]
+struct ForgetLog {
+    /// The latest calls, oldest first.
+    recent: VecDeque<(RecordId, Sequence)>,
+    /// The last call that was dropped from `recent`. It counts for every key, which can only cause
+    /// an unnecessary store request.
+    dropped: Sequence,
 }
 
 /// The position of a store request among this table's requests for the same key.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Sequence(u64);
 
 impl Sequence {
     /// Marks an outcome that doesn't come from a record, so that no `forget` can invalidate it.
     pub const FOR_ALL: Self = Self(u64::MAX);
+}
+
+/// A lead that a group waits for.
+#[derive(Clone, Copy)]
+pub(crate) struct SeenLead {
+    pub epoch: u64,
+    /// The last store request that granted the lead, or found it in progress and not forgotten.
+    pub seen_at: Sequence,
 }
 
 /// The outcome that a group's followers share.
@@ -53,8 +89,8 @@ pub(crate) enum GroupOutcome {
 pub(crate) struct SequencedOutcome {
     pub outcome: GroupOutcome,
     pub sequence: Sequence,
-    /// The epoch that callers follow if they began too late for this outcome.
-    pub epoch: Option<u64>,
+    /// The lead that the group waited for. Callers that began too late for this outcome follow it.
+    pub lead: Option<SeenLead>,
 }
 
 /// The right to query the store for a group. Dropping it passes it to the next follower.
@@ -90,21 +126,41 @@ impl LocalGroups {
             log_wait_after: config.log_wait_after,
             ..TableConfig::default()
         };
-        Self { flights: MemoryTable::new(config), sequences: [const { AtomicU64::new(0) }; 64] }
+        Self {
+            flights: MemoryTable::new(config),
+            shards: std::array::from_fn(|_| Shard::default()),
+        }
     }
 
     /// Returns the sequence number for a request that is about to be sent.
     pub fn next_sequence(&self, key: &RecordKey) -> Sequence {
-        Sequence(self.counter(key).fetch_add(1, Ordering::SeqCst) + 1)
+        Sequence(self.shard(key).last_sequence.fetch_add(1, Ordering::SeqCst) + 1)
     }
 
     /// Returns the number of the last request that may already have been sent.
     pub fn last_sequence(&self, key: &RecordKey) -> Sequence {
-        Sequence(self.counter(key).load(Ordering::SeqCst))
+        Sequence(self.shard(key).last_sequence.load(Ordering::SeqCst))
     }
 
-    fn counter(&self, key: &RecordKey) -> &AtomicU64 {
-        &self.sequences[usize::from(key.id().0[0] % 64)]
+    /// Records that the store has forgotten a key.
+    pub fn record_forget(&self, key: &RecordKey) {
+        let mut log = self.shard(key).forgets.lock();
+        if log.recent.len() == FORGET_LOG_LEN
+            && let Some((_, oldest)) = log.recent.pop_front()
+        {
+            log.dropped = oldest;
+        }
+        log.recent.push_back((key.id(), self.next_sequence(key)));
+    }
+
+    /// Returns a number that is no lower than that of the key's last `forget` on this table.
+    pub fn forgotten_at(&self, key: &RecordKey) -> Sequence {
+        let (id, log) = (key.id(), self.shard(key).forgets.lock());
+        log.recent.iter().rfind(|(record, _)| *record == id).map_or(log.dropped, |(_, at)| *at)
+    }
+
+    fn shard(&self, key: &RecordKey) -> &Shard {
+        &self.shards[usize::from(key.id().0[0]) % SHARDS]
     }
 
     /// Ends a group with an outcome for its followers.
@@ -116,10 +172,10 @@ impl LocalGroups {
         let _ = self.flights.complete(lead_id(group), completion);
     }
 
-    /// Gives the permit to the next follower, which queries the store for the outcome of `epoch` or
-    /// a later one.
-    pub fn pass_on(&self, group: u64, epoch: u64) {
-        let _ = self.flights.set_note(lead_id(group), [epoch, Sequence::FOR_ALL.0]);
+    /// Gives the permit to the next follower, which queries the store for the outcome of `lead` or a
+    /// later one.
+    pub fn pass_on(&self, group: u64, lead: SeenLead) {
+        let _ = self.flights.set_note(lead_id(group), [lead.epoch, lead.seen_at.0]);
         let _ = self.flights.settle(lead_id(group), Settle::Cancel);
     }
 
@@ -156,29 +212,18 @@ pub(crate) fn require_body(response: &Response) -> Result<Response, Error> {
 impl SequencedOutcome {
     /// Returns an outcome that is valid for all followers.
     pub fn for_all(outcome: GroupOutcome) -> Self {
-        Self { outcome, sequence: Sequence::FOR_ALL, epoch: None }
-    }
-
-    /// Restricts this outcome to callers that began before `forget` was called. Later callers wait
-    /// for the next leader.
-    pub fn invalidated_at(self, at: Option<Sequence>) -> Self {
-        match at {
-            Some(at) => {
-                let epoch = self.epoch.map(|epoch| epoch + 1);
-                Self { sequence: self.sequence.min(at), epoch, ..self }
-            }
-            None => self,
-        }
+        Self { outcome, sequence: Sequence::FOR_ALL, lead: None }
     }
 }
 
 impl ClaimPermit {
     /// Wraps the lead of a group's flight. `has_rejoined` says that the caller comes from an
-    /// earlier group, as its followers may.
+    /// earlier group, as its followers may. `forgotten_at` is the last `forget` before it began.
     pub fn new(
         groups: &Arc<LocalGroups>,
         granted: Granted,
         has_rejoined: bool,
+        forgotten_at: Sequence,
     ) -> Result<Self, Error> {
         // The permit exists before anything can fail, so that an error passes the group on.
         let mut permit = Self {
@@ -197,6 +242,7 @@ impl ClaimPermit {
         if granted.attempt > 1
             && let Ok(details) = groups.flights.details(granted.id)
             && let Some([epoch, sequence]) = details.note
+            && Sequence(sequence) > forgotten_at
         {
             (permit.awaited, permit.last_in_progress) = (Some(epoch), Sequence(sequence));
         }
@@ -204,11 +250,11 @@ impl ClaimPermit {
         Ok(permit)
     }
 
-    /// Makes the group wait for the outcome of `epoch`, unless it already waits for one.
-    pub fn follow(&mut self, epoch: u64) {
+    /// Makes the group wait for the outcome of `lead`, unless it already waits for one.
+    pub fn follow(&mut self, lead: SeenLead) {
         if self.awaited.is_none() {
-            self.awaited = Some(epoch);
-            self.save_for_next_holder(epoch);
+            (self.awaited, self.last_in_progress) = (Some(lead.epoch), lead.seen_at);
+            self.save_for_next_holder(lead.epoch);
         }
     }
 
@@ -262,17 +308,15 @@ impl ClaimPermit {
 
     /// Ends the group with an outcome for the followers that began before `sequence`.
     pub fn resolve(mut self, sequence: Sequence, outcome: GroupOutcome) {
-        let locally = self.subscription.as_ref().and_then(Subscription::invalidated_at);
-        // Another process may have forgotten the key at any time since the awaited lead was last
-        // seen.
-        let remotely = self.has_successor.then_some(self.last_in_progress);
-        let invalidated_at = [locally, remotely].into_iter().flatten().min();
-        // The forgotten lead may be any successor of the awaited one. Later callers therefore follow
-        // no epoch, or the store would give them its response.
-        let epoch = self.awaited.filter(|_| locally.is_none());
-        let outcome = SequencedOutcome { outcome, sequence, epoch };
+        // If the lead has a successor, another process may have forgotten the key at any time since
+        // the lead was last seen. Callers that began after that follow the successor.
+        let seen_at = self.last_in_progress;
+        let sequence = if self.has_successor { sequence.min(seen_at) } else { sequence };
+        let epoch = self.awaited.map(|epoch| epoch + u64::from(self.has_successor));
+        let lead = epoch.map(|epoch| SeenLead { epoch, seen_at });
         self.subscription = None;
-        self.groups.resolve(mem::take(&mut self.group), outcome.invalidated_at(invalidated_at));
+        self.groups
+            .resolve(mem::take(&mut self.group), SequencedOutcome { outcome, sequence, lead });
     }
 
     /// Consumes the permit without passing it on, because a registered lead now ends the group.

@@ -23,7 +23,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::group::Sequence;
 use super::notify::Notify;
 use super::pool::WorkerPool;
 use crate::error::{Error, ErrorKind};
@@ -85,10 +84,8 @@ enum ListenerPhase {
 
 /// The part of a subscription that the listener thread wakes.
 struct Subscriber {
-    /// Whether the subscriber's table is closed. The pointer also identifies that table.
+    /// Whether the subscriber's table is closed.
     closed: Arc<AtomicBool>,
-    /// When `forget` was called for the key on the subscriber's table.
-    invalidated_at: Mutex<Option<Sequence>>,
     notify: Notify,
     waker: Option<Arc<dyn Waker>>,
 }
@@ -158,9 +155,8 @@ impl Listener {
             })?;
             state.phase = ListenerPhase::Starting;
         }
-        let (invalidated_at, notify) = Default::default();
-        let subscriber =
-            Arc::new(Subscriber { closed: Arc::clone(&self.1), invalidated_at, notify, waker });
+        let notify = Notify::default();
+        let subscriber = Arc::new(Subscriber { closed: Arc::clone(&self.1), notify, waker });
         if state.phase != ListenerPhase::Starting {
             subscriber.notify.wake();
         }
@@ -168,20 +164,6 @@ impl Listener {
         drop(state);
         shared.changed.notify_one();
         Ok(Subscription { shared: Arc::clone(shared), id, subscriber, poll_interval: MIN_BACKOFF })
-    }
-
-    /// Records that the key was forgotten, so that later callers don't get the awaited response.
-    pub fn invalidate(&self, id: RecordId, at: Sequence) {
-        // Sequence numbers are only comparable within one table.
-        for subscriber in self
-            .0
-            .subscribers_of(id)
-            .iter()
-            .filter(|subscriber| Arc::ptr_eq(&subscriber.closed, &self.1))
-        {
-            let mut first = subscriber.invalidated_at.lock();
-            *first = Some(first.map_or(at, |first| first.min(at)));
-        }
     }
 
     /// Wakes all subscribers. The last table to close also stops the listener.
@@ -221,11 +203,6 @@ impl WeakListener {
 }
 
 impl Subscription {
-    /// Returns when the key was first forgotten on this table, if that happened during the subscription.
-    pub fn invalidated_at(&self) -> Option<Sequence> {
-        *self.subscriber.invalidated_at.lock()
-    }
-
     /// Consumes a pending notification, and returns whether there was one.
     pub fn take_notification(&self) -> bool {
         self.subscriber.notify.take()

@@ -27,6 +27,8 @@ mod leases;
 mod listener;
 mod notify;
 mod pool;
+#[cfg(feature = "capi-core")]
+mod replace;
 mod request;
 mod scopes;
 mod shared_work;

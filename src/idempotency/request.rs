@@ -273,6 +273,7 @@ impl<'t, 'r> Request<'t, 'r> {
             ttl: self.ttl.unwrap_or(ClaimRequest::default_ttl(config, self.at_most_once)),
             renewal,
             refresh: self.refresh,
+            replaces: false,
             recover: self.recover,
             at_most_once: self.at_most_once,
             hook: self.hook.and_then(|factory| factory.create(self.shared, self.at_most_once)),
@@ -336,6 +337,8 @@ pub(crate) struct ClaimRequest {
     /// Present if the caller accepts outdated responses.
     pub renewal: Option<Arc<Renewal>>,
     pub refresh: Refresh,
+    /// Whether it leads even if the key has a response. See `replace.rs`.
+    pub replaces: bool,
     pub recover: bool,
     pub at_most_once: bool,
     pub hook: Option<Box<dyn Hook>>,
@@ -359,6 +362,10 @@ impl ClaimRequest {
     ) -> Result<Option<Arc<Renewal>>, Error> {
         staleness.check(at_most_once)?;
         Ok(staleness.is_set().then(|| Arc::new(Renewal::new(staleness, key.id(), &table.backoffs))))
+    }
+
+    pub(super) fn accepts_outdated(&self) -> bool {
+        self.renewal.is_some() && !self.replaces
     }
 
     /// Returns whether this caller may lead after a lost leader.
@@ -390,17 +397,17 @@ impl ClaimRequest {
             keep: (!self.at_most_once).then(|| retention(self.ttl)),
             take_over: self.may_take_over(),
             watch,
-            following: permit.awaited,
+            following: if self.replaces { Some(Claim::REPLACING) } else { permit.awaited },
         }
     }
 
-    /// Returns the lead for a granted claim that was sent at `sent`.
+    /// Returns the lead for a granted claim that has the number `claimed_at` and was sent at `sent`.
     pub(super) fn to_lead(
         &self,
         config: &TableConfig,
         permit: &ClaimPermit,
         grant: Grant,
-        sent: Timestamp,
+        (claimed_at, sent): (Sequence, Timestamp),
         hook: Option<Arc<dyn LeadHook>>,
     ) -> ActiveLead {
         ActiveLead {
@@ -408,6 +415,7 @@ impl ClaimRequest {
             key: Arc::clone(&self.key),
             fingerprint: self.fingerprint.clone(),
             held: Held { token: permit.token, epoch: grant.epoch },
+            claimed_at,
             attempt: grant.attempt,
             ttl: self.ttl,
             retention: retention(self.ttl),
@@ -420,7 +428,6 @@ impl ClaimRequest {
             hook,
             checkpoint: grant.checkpoint.map(Arc::from),
             failure: None,
-            invalidated_at: None,
             state: LeadState::granted(
                 self.lease,
                 sent,

@@ -55,6 +55,10 @@ impl StoreTable {
     }
 
     pub fn evict_scope(&self, scope: &[u8]) -> Result<usize, Error> {
+        // A guard may outlast its key's record, and must be revoked before that record is evicted.
+        self.for_each_record(&AuxRecord::Guard.scope_of(scope), usize::MAX, |guard| {
+            self.evict(&guard.key).map(drop)
+        })?;
         let mut count = 0;
         self.for_each_record(scope, usize::MAX, |record| {
             count += usize::from(self.evict(&record.key)?);

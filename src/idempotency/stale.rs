@@ -20,7 +20,7 @@ pub(super) use backoffs::Backoffs;
 use copies::{CopyWrite, Outdated, RefreshClaim};
 
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, ENDLESS, FOREVER, Nanos};
+use crate::platform::clock::{self, ENDLESS, FOREVER, NEVER, Nanos};
 use crate::platform::sync::Mutex;
 use crate::store::{RecordId, Response, Settled, Store};
 use crate::table::internal::{Refresh, Staleness, log_failed_renewal};
@@ -91,18 +91,17 @@ impl Renewal {
         }
     }
 
-    /// Returns the write that must precede the completion of `lead`, if there is one.
+    /// Returns the write that must precede the completion of `lead`, if there is one. A copy that
+    /// has already expired is written too, because that removes the earlier one.
     pub(super) fn copy_write<'a>(
         &self,
         lead: RefreshClaim<'a>,
         response: &'a Response,
-        ttl: Duration,
     ) -> Option<CopyWrite<'a>> {
-        let (_, lifetime) = self.staleness.lifetime(clock::span(ttl));
-        let is_due = lifetime != 0 && response.is_kept() && !self.is_done.load(Ordering::Relaxed);
-        is_due.then(|| {
-            CopyWrite::new(lead, response, duration(lifetime), self.outdated.lock().clone())
-        })
+        let expires_at = lead.cached_until?.saturating_add(self.staleness.stale_for);
+        let ttl = if expires_at == NEVER { FOREVER } else { clock::left_until(expires_at) };
+        let is_due = response.is_kept() && !self.is_done.load(Ordering::Relaxed);
+        is_due.then(|| CopyWrite::new(lead, response, ttl, self.outdated.lock().clone()))
     }
 
     /// Replaces the copy of a single lead, and returns the TTL for the key's own record.
@@ -118,7 +117,7 @@ impl Renewal {
         ttl: Duration,
         deadline: Instant,
     ) -> Result<Duration, Error> {
-        if let Some(write) = self.copy_write(lead, response, ttl) {
+        if let Some(write) = self.copy_write(lead, response) {
             let replaced = match store.renew(lead.key, lead.held, lead.lease, deadline)? {
                 Settled::Done => copies::replace(store, &[write], &|| deadline),
                 Settled::Stale => Ok(()),

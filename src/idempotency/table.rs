@@ -226,9 +226,7 @@ impl StoreTable {
 
     /// Invalidates a key's response for all callers that begin after this returns, in any process.
     pub fn forget(&self, key: &RecordKey) -> Result<bool, Error> {
-        let existed = self.driver.forget(key)?;
-        self.listener.invalidate(key.id(), self.groups.next_sequence(key));
-        Ok(existed)
+        self.driver.forget(key)
     }
 
     /// Deletes a record in any state.

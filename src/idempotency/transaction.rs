@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::claim::{Acquired, ClaimAttempt, OUTSIDE_TIMEOUT, claim_in_transaction};
-use super::group::{ClaimPermit, GroupOutcome, Sequence, require_body};
+use super::group::{ClaimPermit, GroupOutcome, SeenLead, Sequence, require_body};
 use super::hook::{LeadHook, RecordWriter, TransactionWriter};
 use super::request::{Begun, Request, retention};
 use super::table::StoreTable;
@@ -301,8 +301,8 @@ impl Uncommitted<'_> {
     pub fn commit<T: Transaction>(self, tx: T) -> Result<(), Error> {
         let Self { claimed, response, is_released } = self;
         let TransactionLead { shared, mut permit, key, held, ttl, hook, .. } = *claimed;
-        permit.follow(held.epoch);
         let sequence = shared.groups.next_sequence(&key);
+        permit.follow(SeenLead { epoch: held.epoch, seen_at: sequence });
         if let Err(error) = tx.commit() {
             if is_released {
                 return Err(error); // There is no record that could reveal whether it committed.

@@ -447,6 +447,12 @@ pub struct Claim<'a> {
     pub following: Option<u64>,
 }
 
+impl Claim<'_> {
+    /// A value of `following` that no epoch reaches. The built-in stores let such a claim lead in
+    /// place of a completed record, whatever its fingerprint.
+    pub(crate) const REPLACING: u64 = u64::MAX;
+}
+
 #[cfg(test)]
 impl Claim<'_> {
     /// Returns a claim that may take over, with a lease that outlasts any test.

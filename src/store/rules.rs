@@ -36,6 +36,8 @@ pub(super) fn judge_claim(claim: &Claim<'_>, found: &Standing<'_>) -> ClaimVerdi
     if state == RecordState::InProgress && held.token == claim.token {
         return ClaimVerdict::LeadsAlready;
     }
+    let replaces = state == RecordState::Completed && claim.following == Some(Claim::REPLACING);
+    let is_expired = is_expired || replaces;
     let same = found.fingerprint == claim.fingerprint;
     let follows = claim.following.is_some_and(|epoch| held.epoch >= epoch);
     if state == RecordState::Completed && same && (follows || !is_expired) {

@@ -9,7 +9,7 @@ use std::mem::take;
 
 use super::begin::Query;
 use super::cached::{self, CachedEntry, Details, Freshness, expiry};
-use super::entry::{Entry, StoredKey, StoredResponse};
+use super::entry::{Entry, LeadOptions, StoredKey, StoredResponse};
 use super::flight::{Age, FlightEvent};
 use super::shards::{SHARDS, Shard, folded};
 use super::shared::SharedValue;
@@ -77,7 +77,9 @@ where
         let key: TypedKey<K> = query.to_key();
         let weigher = self.hooks.weigher.as_ref();
         let weight = weigher.zip(key.get()).map_or(0, |(weigh, key)| weigh(key, &value));
-        self.table.insert(query, key, SharedValue::new(value), weight).map_err(|(error, _)| error)
+        self.table
+            .insert(query, key, SharedValue::new(value), weight, &self.table.defaults, None)
+            .map_err(|(error, _)| error)
     }
 
     /// [Forgets](Self::forget) every key, including those that `at_most_once` has blocked.
@@ -111,7 +113,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Ok(Some(response))
     }
 
-    /// Caches a response for the table's TTL and hides the key's flight. `key` is
+    /// Caches a response with the TTL and staleness of `options`, and hides the key's flight. `key` is
     /// `query.to_key()`, and `by_weigher` is added to the size of the key and the response. On an
     /// error, the response is handed back.
     pub fn insert<Q: Query<K>>(
@@ -120,9 +122,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         key: K,
         response: R,
         user_weight: usize,
+        options: &LeadOptions,
+        fingerprint: Option<&[u8]>,
     ) -> Result<(), (Error, R)> {
+        let user_weight = user_weight.saturating_add(fingerprint.map_or(0, <[u8]>::len));
         let weight = cached::weight(&key, Some(&response), user_weight);
-        if let Err(error) = self.check_insert(weight) {
+        if let Err(error) = self.check_insert(weight, options) {
             return Err((error, response));
         }
         let hash = folded(query.hash());
@@ -165,11 +170,11 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 );
             }
             let id = shard.entries.next_id(hash);
-            let (ttl, freshness) = Freshness::new(self.defaults.staleness, self.defaults.ttl, id);
+            let (ttl, freshness) = Freshness::new(options.staleness, options.ttl, id);
             let details = Details {
                 response: Some(response),
                 weight: user_weight,
-                fingerprint: None,
+                fingerprint: fingerprint.map(Box::from),
                 freshness,
             };
             let expires = expiry(ttl);
@@ -184,9 +189,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
     }
 
-    fn check_insert(&self, weight: usize) -> Result<(), Error> {
+    fn check_insert(&self, weight: usize, options: &LeadOptions) -> Result<(), Error> {
         self.check_fork()?;
-        if self.defaults.ttl == 0 || self.config.max_completed == 0 {
+        if options.staleness.is_set() {
+            self.expect_stale(options.staleness)?;
+        }
+        if options.ttl == 0 || self.config.max_completed == 0 {
             let detail = "this table caches nothing, so an inserted value would be lost; \
                 set completed_ttl and max_completed above zero";
             return Err(Error::new(ErrorKind::Invalid, detail));

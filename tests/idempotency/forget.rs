@@ -217,3 +217,36 @@ fn second_forget_does_not_undo_the_first() {
         });
     }
 }
+
+#[test]
+fn later_caller_does_not_share_a_response_forgotten_before_the_subscription() {
+    let [one, two] = processes(|table| table.store_timeout(MAX_WAIT));
+    let lead = two.begin("k").lead();
+    thread::scope(|scope| {
+        let first_claim = one.wire.hold_next_answer(Verb::Claim);
+        let earlier = scope.spawn(|| one.begin_patiently("k"));
+        first_claim.wait_arrived(1);
+        one.forget("k").unwrap();
+        let later = follow(scope, &one, "k");
+        lead.complete(response(1)).unwrap();
+        first_claim.open();
+        assert_eq!(earlier.join().unwrap().shared(), 1);
+        later.join().unwrap().lead().cancel().unwrap();
+    });
+}
+
+/// A table remembers only a limited number of keys that it has forgotten.
+#[test]
+fn forget_stays_in_effect_after_many_others() {
+    let [one] = processes(usual);
+    let lead = one.begin("k").lead();
+    one.forget("k").unwrap();
+    for number in 0..16_384_u32 {
+        one.forget(number.to_le_bytes()).unwrap();
+    }
+    thread::scope(|scope| {
+        let later = follow(scope, &one, "k");
+        lead.complete(response(1)).unwrap();
+        later.join().unwrap().lead().cancel().unwrap();
+    });
+}

@@ -186,6 +186,43 @@ fn completion_that_is_retried_in_the_background_replaces_the_stale_copy() {
 }
 
 #[test]
+fn completion_that_is_retried_after_its_ttl_supersedes_the_stale_copy() {
+    for (stale_for, expected) in [(LONG, Some(response(2))), (SHORT, None)] {
+        let [one] = processes(|table| always_stale(table).store_timeout(SHORT));
+        one.run("k", || response(1)).unwrap();
+        let refresh = one.request("k").ttl(SHORT).stale_for(stale_for).begin().lead();
+        one.wire.every(Verb::Renew, Fault::Fail);
+        let rejected = refresh.complete(response(2)).unwrap_err();
+        pass(2 * SHORT);
+        one.wire.mend();
+        drop(rejected);
+        wait_until("the retry", || one.stats().in_flight == 0);
+        assert_eq!(one.begin("k").lead().stale(), expected);
+    }
+}
+
+#[test]
+fn oversized_refresh_does_not_restore_a_forgotten_copy() {
+    let store = MemoryStore::bounded(8192);
+    let [one, two] =
+        [(); 2].map(|()| Process::new(&store, |it| always_stale(it).store_timeout(MAX_WAIT)));
+    one.run("k", || response(1)).unwrap();
+    thread::scope(|scope| {
+        // The refresh begins after `forget` has deleted the record, and before it deletes the copy.
+        let gate = two.wire.hold_next_answer(Verb::Forget);
+        let forget = scope.spawn(|| two.forget("k"));
+        gate.wait_arrived(1);
+        let outcome = one.run("k", || {
+            gate.open();
+            assert!(forget.join().unwrap().unwrap());
+            Response::new(200, &[0; 16_384])
+        });
+        assert_eq!(outcome.unwrap().role, Role::NotKept);
+    });
+    assert_eq!(one.begin("k").lead().stale(), None);
+}
+
+#[test]
 fn free_key_does_not_wait_for_busy_batches() {
     let [one] = processes(usual);
     let failing = one.begin("k").lead();

@@ -228,12 +228,8 @@ impl Case<'_> {
     fn invalidation_is_final(&self) -> bool {
         let Some((source, role)) = self.source() else { return true };
         !self.others().any(|it| {
-            // Over a store, a caller that joins local followers shares their response, unless
-            // its own process has both the `forget` and a leader whose lease lasts.
-            let is_local = [it.table, source.table] == [self.call.table; 2];
-            let is_visible = !self.is_over_store
-                || role != Role::Shared
-                || is_local && source.request.lease == LONG;
+            // Followers don't query the store, so they can't notice a `forget` in another process.
+            let is_visible = role != Role::Shared || it.table == self.call.table;
             it.invalidates()
                 && is_visible
                 && source.led_by() < it.span.start

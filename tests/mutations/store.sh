@@ -240,8 +240,8 @@ at redis lua/complete.lua 's/if status < 0/if false/'
 at memcached mod.rs 's/let ttl = if item\.is_forgotten\(\)/let ttl = if false/'
 
 broken forgotten-here-while-loaded idempotency \
-    forget::a_response_that_is_forgotten_while_its_leader_works_is_for_who_came_before src/idempotency/leases/driver.rs \
-    's/outcome\.invalidated_at\(lead\.invalidated_at\)/outcome/'
+    forget::a_response_that_is_forgotten_while_its_leader_works_is_for_who_came_before src/idempotency/group.rs \
+    's/log\.recent\.push_back\(/drop(/'
 broken forgets-anothers-lead idempotency forget::a_forget_leaves_another_process_its_lead src/idempotency/leases/driver/invalidate.rs \
     's/self\.store\.release\(key, lead\.held, release, self\.deadline\(\)\)\?/{ let _ = release; self.evict(key)?; Settled::Done }/'
 broken hung-server-takes-others-along idempotency leases::a_server_that_hangs_costs_those_on_others_no_lease \

@@ -1,48 +1,41 @@
 """``renew`` of decorated functions, for both threads and tasks (see ``_common.loops``).
 
-The cached result stays in place while ``renew`` computes the new one outside any flight. The new result must not be
-cached if the key was forgotten in the meantime, because it may then be based on outdated data. A *ticket* detects that:
+The cached result stays in place while ``renew`` computes the new one outside any flight, and ``onceflight_replace``
+then swaps them atomically. The new result must not be cached if the key was forgotten in the meantime, because it may
+then be based on outdated data. A *guard* detects that:
 
-* In memory, a ticket is an entry in ``Objects.renewals``. Renewals run concurrently, and one that publishes its result
-  revokes the tickets of those that started earlier.
-* Over a store, a ticket is the lead of an auxiliary key, which ``forget`` evicts. Renewals of one key therefore run one
-  at a time, and those that are queued together share the next one.
-
-Only ``insert`` replaces a result atomically, but it works only in memory and with the table's own options. In all other
-cases a renewal forgets the key and leads it again, and a caller that arrives between the two steps runs the function.
+* In memory, a guard is an entry in ``Objects.renewals``. Renewals run concurrently, and one that publishes its result
+  revokes the guards of those that started earlier.
+* Over a store, a guard is a lead that was begun with ``ONCEFLIGHT_GUARD``, and that a ``forget`` in any language ends.
+  Renewals of one key therefore run one at a time, and those that are queued together share the next one.
 """
 
 from __future__ import annotations
 
 import hashlib
 from contextlib import suppress
+from ctypes import byref
 from typing import TYPE_CHECKING, Any, Callable
 
 from .._common.warn import warn
-from .._native import LEAD
+from .._native import GUARD, Request, to_ms
 from .._objects import Outcome
-from .._records import write
+from .._records import FAILED, LOST, VALUE, described, write
 from .._table.native_cache import next_insert_id
-from .._table.run import TOO_LARGE, Reply, steps
+from .._table.run import TOO_LARGE
+from .._table.stale import FRESH
 from .._table.to_thread import to_thread
 from .._values.callee import finished
 from .._values.names import to_name
-from ..errors import Cancelled, Mismatch, NotKept, OnceflightError, Stale, Timeout
+from ..errors import Cancelled, Mismatch, NotKept, OnceflightError, Stale, TooLarge
 from ..outcome import Lead, Response
 
 if TYPE_CHECKING:
     from ..table import Table
 
-DEFAULT_MAX_RESPONSE_LEN = 16 << 20  # This is the library's default over a store.
-
 # A store does not detach a forgotten flight, whose work may have read the old data. A renewal that only followed such a
 # flight tries once more, because any flight that is running then has started later.
 STORE_ATTEMPTS = 2
-
-# Each lost attempt means that another caller ran the function after the renewal did, so giving up caches nothing older.
-MAX_PUBLISH_ATTEMPTS = 8
-
-_ENTRY_OPTIONS = ("ttl", "stale_for", "renew_before", "fingerprint")
 
 
 class Renewal:
@@ -54,21 +47,29 @@ class Renewal:
         self._table, self._name, self._fn, self._options = table, table._name(name), fn, options
         self._is_async = is_async
         self._staleness = table._staleness.changed(options.get("stale_for"), options.get("renew_before"), table._holds)
-        self._ticket: Lead | None = None
+        self._guard: Lead | None = None
+        self._has_run = False
         self._is_published = False
 
     async def run(self) -> Any:
-        if self._table._holds:
+        table = self._table
+        if table._holds:
             return await self._forget_and_run()
         try:
-            if not await self._acquire_ticket():
-                return await self._run(self._fn)
+            if not await self._acquire_guard():
+                return await self._run()
+            # If there is no result to preserve, the function runs under the key's lead, so that other callers share it.
             if not await self.has_old_result():
-                return await self._forget_and_run()
+                if not table._durable:
+                    return await self._forget_and_run()
+                result = await self._run()
+                if self._has_run:  # Otherwise the result is from work that may have started before this call.
+                    self._is_published = True
+                    return result
             value = await finished(self._fn) if self._is_async else self._fn()
-            return await self._call(self._publish, value)
+            return await self._call(self._store if table._durable else self._insert, value)
         finally:
-            await self._call(self._release_ticket)
+            await self._call(self._release_guard)
 
     async def has_old_result(self) -> bool:
         """Returns whether there is a result to preserve, or an earlier renewal that may still cache one.
@@ -83,21 +84,24 @@ class Renewal:
             return self._name in table._objects.kept or any(each is not self for each in running)
         return any(self._staleness) or await self._call(self._state) == "completed"  # A stale result has no record.
 
-    async def _acquire_ticket(self) -> bool:
+    async def _acquire_guard(self) -> bool:
         """Returns False if, instead, a renewal that started after this call has cached its result."""
         table = self._table
         if not table._durable:
             table._objects.begin_renewal(self._name, self)
             return True
-        key, has_waited = table._ticket_key(self._name), False
-        options = {"timeout": self._options["timeout"], "ttl": 0, "stale_for": 0, "renew_before": 0}
+        request = FRESH.put(table._make_request(self._name, self._options["timeout"], 0, None, None, GUARD))
+        label, has_waited = b"renew of " + self._name, False  # The label keeps it apart from the key's own lead.
         while True:
             with suppress(Cancelled):
-                begun = await table.aio.begin(key, **options) if self._is_async else table.begin(key, **options)
-                if not isinstance(begun, Response):  # With BYPASS there is no ticket, and nothing is published.
-                    self._ticket = begun if isinstance(begun, Lead) else None
+                if self._is_async:
+                    begun = await table.aio.begin(label, _request=request)
+                else:
+                    begun = table.begin(label, _request=request)
+                if isinstance(begun, Lead):
+                    self._guard = begun
                     return True
-                if has_waited and begun.data == self._receipt():
+                if has_waited and isinstance(begun, Response) and begun.data == self._receipt():
                     return False
             has_waited = True
 
@@ -105,75 +109,56 @@ class Renewal:
         """The response that tells queued renewals which request has a new result."""
         return hashlib.sha256(to_name([self._name, self._options.get("fingerprint")])).digest()[:16]
 
-    def _has_ticket(self) -> bool:
-        if not self._table._durable:
-            return self in self._table._objects.renewals.get(self._name, ())
-        if self._ticket is not None:
-            with suppress(Stale):
-                self._ticket.renew()
-                return True
-        return False
-
-    def _release_ticket(self) -> None:
+    def _release_guard(self) -> None:
         self._table._objects.end_renewal(self._name, self)
-        if self._ticket is not None:
-            with suppress(OnceflightError):  # The ticket's lease expires if this fails.
-                self._ticket.complete_for(0, self._receipt() if self._is_published else b"")
+        if self._guard is not None:
+            with suppress(OnceflightError):  # The guard's lease expires if this fails.
+                self._guard.complete_for(0, self._receipt() if self._is_published else b"")
 
-    def _publish(self, value: Any) -> Any:
-        """Caches the value unless the ticket was revoked. Returns the value as other callers get it."""
-        table, name, options = self._table, self._name, self._options
-        if not self._is_cacheable(value):
-            return value
-        if not table._durable and table._ttl_ms and all(options.get(each) is None for each in _ENTRY_OPTIONS):
-            outcome = Outcome.of(next_insert_id(), value, options["copy"])
+    def _request(self) -> Request:
+        timeout, ttl, lease, fingerprint = map(self._options.get, ("timeout", "ttl", "lease", "fingerprint"))
+        return self._staleness.put(self._table._make_request(self._name, timeout, ttl, lease, fingerprint))
+
+    def _insert(self, value: Any) -> Any:
+        """Caches the value in memory, unless the guard was revoked or later callers could not use the value."""
+        table = self._table
+        ttl_ms = to_ms(self._options["ttl"], table._ttl_ms)
+        if not ttl_ms or table._settings["max_completed"] == 0:
+            table._invalidate(self._name)
+        elif table._objects.can_keep(self._name, value):
+            outcome = Outcome.of(next_insert_id(), value, self._options["copy"])
             if outcome.error is None:
-                table._objects.insert(name, outcome, (table._ttl_ms + self._staleness.stale_for) / 1000, self)
-            return value
-        self._wait_for_running_work()
-        for _ in range(MAX_PUBLISH_ATTEMPTS):
-            if not self._has_ticket():
-                break
-            table._invalidate(name)
-            timeout = options["timeout"] if table._durable else 0  # In memory, the next attempt detaches a leader.
-            request = table._make_request(name, timeout, options["ttl"], options["lease"], options.get("fingerprint"))
-            try:
-                lead = table.begin(name, _request=self._staleness.put(request))
-            except (Cancelled, Mismatch, NotKept, Timeout) as error:
-                if table._durable and isinstance(error, Timeout):
-                    raise
-                continue
-            if not isinstance(lead, Lead) or lead._grant is None:
-                continue
-            # The key is in flight now, so a `forget` after this check prevents the result from being cached.
-            if not (self._has_ticket() if table._durable else table._objects.supersede_renewals(name, self)):
-                lead.cancel()
-                break
-            lead._grant.event.outcome = LEAD
-            reply: Reply = [lead._grant]
-            lead._grant = None
-            todo = steps(table, name, self._fn, request, options["serializer"], options["copy"], reply)
-            result = table._follow(todo, lambda: value, reply)
-            self._is_published = True
-            return result
+                lifetime = (ttl_ms + self._staleness.stale_for) / 1000
+                with suppress(TooLarge):
+                    table._objects.insert(self._name, outcome, lifetime, self, self._request())
         return value
 
-    def _is_cacheable(self, value: Any) -> bool:
-        table = self._table
-        if not table._durable:
-            return table._objects.can_keep(self._name, value)
-        result = write(value, self._options["serializer"] or table._serializer)
-        max_len = table._settings["max_response_len"]
-        if result.data is not None and len(result.data) > (DEFAULT_MAX_RESPONSE_LEN if max_len is None else max_len):
-            result.lost = TOO_LARGE
-        if result.lost and result.spare is None:
+    def _store(self, value: Any) -> Any:
+        """Stores the value unless the guard was revoked. Returns the value as other callers get it."""
+        result = write(value, self._options["serializer"] or self._table._serializer)
+        if result.data is not None:
+            status, data = VALUE, result.data
+        elif result.spare is not None:
+            status, data = FAILED, described(0, NotKept(f"{LOST}: {result.lost}"), result.spare)
+        else:
             warn(f"renew has left the old result in place: {result.lost}")
-            return False
-        return True
+            return value
+        self._wait_for_running_work()
+        assert self._guard is not None and self._guard._grant is not None
+        try:
+            self._table._call("replace", byref(self._request()), self._guard._grant.event.lead, status, data, len(data))
+        except Stale:
+            return result.value
+        except TooLarge:
+            warn(f"renew has not stored its result: {TOO_LARGE}")
+            return value
+        self._is_published = True
+        result.warn()
+        return result.value
 
     def _wait_for_running_work(self) -> None:
-        """A store cannot detach a flight, so forgetting the key now would leave callers without the old result."""
-        if self._table._durable and self._state() == "in progress":
+        """The library would wait for it too, but Ctrl-C cannot interrupt that call."""
+        if self._state() == "in progress":
             timeout, fingerprint = self._options["timeout"], self._options.get("fingerprint")
             with suppress(Cancelled, Mismatch, NotKept):
                 begun = self._table.begin(
@@ -187,25 +172,23 @@ class Renewal:
         return None if record is None else record.state
 
     async def _forget_and_run(self) -> Any:
-        """Runs the function as an ordinary leader, so that other callers share its result."""
-        calls = []
-
-        def work() -> Any:
-            calls.append(True)
-            return self._fn()
-
         for _ in range(STORE_ATTEMPTS if self._table._durable else 1):
             await self._call(self._table._invalidate, self._name)
-            result = await self._run(work)
-            if calls:
+            result = await self._run()
+            if self._has_run:
                 break
-        self._is_published = True
         return result
 
-    async def _run(self, fn: Callable[[], Any]) -> Any:
+    async def _run(self) -> Any:
+        """Makes an ordinary call, and records whether it ran the function."""
+
+        def work() -> Any:
+            self._has_run = True
+            return self._fn()
+
         if self._is_async:
-            return await self._table.aio.run(self._name, fn, **self._options)
-        return self._table.run(self._name, fn, **self._options)
+            return await self._table.aio.run(self._name, work, **self._options)
+        return self._table.run(self._name, work, **self._options)
 
     async def _call(self, fn: Callable[..., Any], *arguments: Any) -> Any:
         """Calls ``fn``. A task uses a thread for it if it would wait for the store."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import threading
 import weakref
 from collections import deque
@@ -104,8 +103,7 @@ class Base:
 
     def forget(self, key: object) -> None:
         """Removes a cached result. If the key is in flight, its followers still get the result, but it is not cached.
-        Over a store, a new caller may get that result too: in the leader's process until the work ends, and in other
-        processes for a second.
+        Over a store, a new caller in another process may get that result too, if callers there already wait for it.
 
         A function decorated with ``@dedupe`` has its own keys and its own ``forget``.
         """
@@ -145,24 +143,13 @@ class Base:
         return make_request(name, timeout, ttl, lease, None if fingerprint is None else self._name(fingerprint), flags)
 
     def _forget(self, name: bytes) -> None:
-        self._revoke_renewals(self._scope, name)
+        self._objects.revoke_renewals(name)
         self._invalidate(name)
 
     def _invalidate(self, name: bytes) -> None:
-        """Removes the cached result, but lets running calls of ``renew`` cache theirs."""
+        """Removes the cached result, but lets running calls of ``renew`` on an in-memory table cache theirs."""
         self._objects.forget(name)
         self._call("forget", name, len(name))
-
-    def _revoke_renewals(self, scope: bytes, name: bytes) -> None:
-        """Prevents running calls of ``renew`` from caching their results; see ``_dedupe.renew``."""
-        if not self._durable:
-            self._objects.revoke_renewals(name)
-        elif not self._holds:
-            key = self._ticket_key(name)
-            self._call("evict", scope, len(scope), key, len(key))
-
-    def _ticket_key(self, name: bytes) -> bytes:
-        return (b"\xffrenew:" + hashlib.sha256(name).hexdigest()[:32].encode())[: self._settings["max_key_len"]]
 
     def _call(self, function: str, *arguments: object) -> int:
         """Calls a native function whose first argument is this table, and raises its error."""

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import itertools
 import sys
+from ctypes import byref
 
-from .._native import REPLAYED, Core, ResponseHandle, check, quick
+from .._native import REPLAYED, Core, Request, ResponseHandle, check, quick
 
 RUN = -(2**31)
 NUMBER = 8
@@ -38,9 +39,13 @@ class NativeCache:
         self.hits = 0
         """The lookups that the library has counted as replays, although no caller got a result from them."""
 
-    def insert(self, key: bytes, number: int) -> None:
+    def insert(self, key: bytes, number: int, request: Request | None) -> None:
+        """Inserts an entry with the options of ``request``, or with the table's."""
         data = number.to_bytes(NUMBER + 1, sys.byteorder, signed=True)
-        check(quick.insert(self._core.pointer, key, len(key), RUN, data, len(data)))
+        if request is None:
+            check(quick.insert(self._core.pointer, key, len(key), RUN, data, len(data)))
+        else:
+            check(quick.replace(self._core.pointer, byref(request), 0, RUN, data, len(data)))
 
     def has(self, key: bytes, number: int) -> bool:
         """Returns whether the key's entry stands for this object."""

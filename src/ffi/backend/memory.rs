@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Backend, Batch, EventFollower, LeadDetails, Next, Outcomes};
 use crate::Stats;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::ffi::request::Parsed;
 use crate::hash::RandomState;
 use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
@@ -52,10 +52,12 @@ impl MemoryBackend {
     /// Caches a response. After an error the caller still owns its object, if it has one.
     pub fn insert(&self, key: &[u8], response: Response, weight: usize) -> Result<(), Error> {
         let query = self.query(key);
-        self.table.insert(query, query.to_key(), response, weight).map_err(|(error, response)| {
-            response.disown();
-            error
-        })
+        self.table
+            .insert(query, query.to_key(), response, weight, &self.table.defaults, None)
+            .map_err(|(error, response)| {
+                response.disown();
+                error
+            })
     }
 
     /// Abandons a lead with a response that has an object. After an error the caller still owns
@@ -86,6 +88,9 @@ impl MemoryBackend {
         request: &Parsed<'_>,
         waker: Option<Arc<dyn Waker>>,
     ) -> Result<Next, Error> {
+        if request.is_guard {
+            return Err(no_guards());
+        }
         #[cfg(feature = "capi")]
         if let Some(name) = request.http {
             return self.begin_http(name, request, waker);
@@ -105,16 +110,7 @@ impl MemoryBackend {
             None => Follow::Blocking,
             Some(_) => Follow::Later,
         };
-        let config = &self.table.config;
-        let defaults = &self.table.defaults;
-        let terms = LeadOptions {
-            lease: request.lease.map_or(defaults.lease, |lease| config.lease_of(lease)),
-            ttl: request.ttl.map_or(defaults.ttl, clock::span),
-            staleness: request.staleness(config).unwrap_or(defaults.staleness),
-            thread: if request.same_thread { thread::serial() } else { 0 },
-            recovers: request.recover,
-            refresh: request.refresh,
-        };
+        let terms = self.lead_options(request);
         let deadline = match follow {
             Follow::Later => clock::after(clock::span(request.timeout)),
             Follow::No | Follow::Blocking => NEVER,
@@ -126,6 +122,25 @@ impl MemoryBackend {
             MemoryBegun::Follow(joined) => Next::Wait(Waiter::new(joined, query.hash, &ask, waker)),
         })
     }
+
+    #[inline(always)]
+    fn lead_options(&self, request: &Parsed<'_>) -> LeadOptions {
+        let config = &self.table.config;
+        let defaults = &self.table.defaults;
+        LeadOptions {
+            lease: request.lease.map_or(defaults.lease, |lease| config.lease_of(lease)),
+            ttl: request.ttl.map_or(defaults.ttl, clock::span),
+            staleness: request.staleness(config).unwrap_or(defaults.staleness),
+            thread: if request.same_thread { thread::serial() } else { 0 },
+            recovers: request.recover,
+            refresh: request.refresh,
+        }
+    }
+}
+
+#[cold]
+fn no_guards() -> Error {
+    Error::new(ErrorKind::Unsupported, "only a table with a store has guards; replace without one")
 }
 
 impl Backend for MemoryBackend {
@@ -246,6 +261,21 @@ impl Backend for MemoryBackend {
 
     fn stale(&self, lead: u64) -> Option<Response> {
         self.table.stale(lead_id(lead))
+    }
+
+    fn replace(
+        &self,
+        request: &Parsed<'_>,
+        guard: Option<u64>,
+        response: Response,
+    ) -> Result<(), Error> {
+        if guard.is_some() {
+            return Err(no_guards());
+        }
+        let (query, options) = (self.query(request.key), self.lead_options(request));
+        let inserted =
+            self.table.insert(query, query.to_key(), response, 0, &options, request.fingerprint);
+        inserted.map_err(|(error, _)| error)
     }
 
     fn has_record(&self, _: &[u8]) -> Result<bool, Error> {

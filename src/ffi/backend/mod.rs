@@ -104,6 +104,14 @@ pub(super) trait Backend: Any + Send + Sync {
     /// Returns the outdated response that a lead is refreshing.
     fn stale(&self, lead: u64) -> Option<Response>;
 
+    /// Caches a response in place of the key's current one, unless the lead `guard` has ended.
+    fn replace(
+        &self,
+        request: &Parsed<'_>,
+        guard: Option<u64>,
+        response: Response,
+    ) -> Result<(), Error>;
+
     /// Returns whether the store has a record of the key.
     fn has_record(&self, key: &[u8]) -> Result<bool, Error>;
 

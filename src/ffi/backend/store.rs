@@ -66,11 +66,15 @@ impl StoreBackend {
             ttl: request.ttl.unwrap_or(ClaimRequest::default_ttl(config, at_most_once)),
             renewal,
             refresh: request.refresh,
+            replaces: false,
             recover: request.recover,
             at_most_once,
             hook: None,
             thread: if request.same_thread { thread::serial() } else { 0 },
         };
+        if request.is_guard {
+            return Ok(converted.into_guard());
+        }
         #[cfg(feature = "capi")]
         if let Some(name) = request.http {
             return self.with_http_rules(name, converted);
@@ -217,6 +221,15 @@ impl Backend for StoreBackend {
 
     fn stale(&self, lead: u64) -> Option<Response> {
         self.table.driver.outdated_response(lead)
+    }
+
+    fn replace(
+        &self,
+        request: &Parsed<'_>,
+        guard: Option<u64>,
+        response: Response,
+    ) -> Result<(), Error> {
+        self.table.replace(self.request(request)?, guard, &response)
     }
 
     fn has_record(&self, key: &[u8]) -> Result<bool, Error> {

@@ -163,6 +163,7 @@ extern "C" {
 /// @{
 
 %items ONCEFLIGHT_SAME_THREAD ONCEFLIGHT_RECOVER ONCEFLIGHT_BACK_OFF ONCEFLIGHT_NO_REFRESH
+%items ONCEFLIGHT_GUARD
 struct onceflight_http_name;
 
 %items onceflight_request
@@ -171,7 +172,8 @@ struct onceflight_http_name;
     { sizeof(onceflight_request), NULL, 0, NULL, 0, ONCEFLIGHT_FOREVER, ONCEFLIGHT_DEFAULT, \
       ONCEFLIGHT_DEFAULT, 0, NULL, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT }
 
-%items onceflight_begin_request onceflight_slice onceflight_fingerprint onceflight_request_key
+%items onceflight_begin_request onceflight_replace onceflight_slice onceflight_fingerprint
+%items onceflight_request_key
 /// @}
 
 // =================================================================================================

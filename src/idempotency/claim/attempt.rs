@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use super::suspension::wait_for_heartbeat;
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::group::{
-    ClaimPermit, GroupOutcome, Sequence, SequencedOutcome, require_body,
+    ClaimPermit, GroupOutcome, SeenLead, Sequence, SequencedOutcome, require_body,
 };
 use crate::idempotency::hook::{LeadHook, Review, StoreWriter};
 use crate::idempotency::leases::{Lease, Reservation};
@@ -71,8 +71,10 @@ pub(crate) struct ClaimAttempt {
     /// The last store request that was sent before this caller began. Only later results are valid
     /// for it.
     began_after: Sequence,
-    /// The epoch that it waited for in an earlier group.
-    awaited: Option<u64>,
+    /// The last `forget` of its key on this table before it began.
+    forgotten_at: Sequence,
+    /// The lead that it waited for in an earlier group.
+    awaited: Option<SeenLead>,
     /// Whether it comes from an earlier group, whose outcome was too old for it.
     has_rejoined: bool,
     /// For a non-blocking caller, called when the attempt can advance.
@@ -115,7 +117,7 @@ impl ClaimAttempt {
         mut request: ClaimRequest,
         waker: Option<Arc<dyn Waker>>,
     ) -> Self {
-        let defers_wait = request.renewal.is_some() && !request.timeout.is_zero();
+        let defers_wait = request.accepts_outdated() && !request.timeout.is_zero();
         let timeout = defers_wait.then(|| mem::take(&mut request.timeout));
         let group_key = request.group_key();
         Self {
@@ -125,6 +127,7 @@ impl ClaimAttempt {
             may_skip_refresh: true,
             log_wait_at: from_now(shared.config.log_wait_after),
             began_after: shared.groups.last_sequence(&request.key),
+            forgotten_at: shared.groups.forgotten_at(&request.key),
             awaited: None,
             has_rejoined: false,
             shared: Arc::clone(shared),
@@ -252,7 +255,7 @@ impl ClaimAttempt {
         self.request.renewal.is_some()
             && match outcome {
                 Ok(begun) => matches!(begun, Begun::Lead(_)),
-                Err(error) => error.kind() == ErrorKind::Timeout,
+                Err(error) => error.kind() == ErrorKind::Timeout && self.request.accepts_outdated(),
             }
     }
 
@@ -341,12 +344,13 @@ impl ClaimAttempt {
         };
         match arrived {
             Ok(BeginOutcome::Lead(granted)) => self.on_permit(granted),
+            Ok(_) if self.request.replaces => (ClaimState::Joining, ClaimStep::Continue),
             Ok(BeginOutcome::Bypass) => done(Ok(Begun::Bypass)),
             Ok(BeginOutcome::Shared(found) | BeginOutcome::Replayed(found)) => {
                 if self.accepts(&found) {
                     return done(found.outcome.to_begun());
                 }
-                self.awaited = found.epoch;
+                self.awaited = found.lead.filter(|lead| lead.seen_at > self.forgotten_at);
                 self.has_rejoined = true;
                 (ClaimState::Joining, ClaimStep::Continue)
             }
@@ -357,15 +361,18 @@ impl ClaimAttempt {
     /// Returns whether the group's outcome is valid for this caller. `Unknown` isn't, if this
     /// caller may recover.
     fn accepts(&self, found: &SequencedOutcome) -> bool {
-        found.sequence > self.began_after && !(self.request.recover && found.outcome.is_unknown())
+        found.sequence > self.began_after
+            && found.lead.is_none_or(|lead| lead.seen_at > self.forgotten_at)
+            && !(self.request.recover && found.outcome.is_unknown())
     }
 
     fn on_permit(&self, granted: Granted) -> Transition {
-        let permit = ClaimPermit::new(&self.shared.groups, granted, self.has_rejoined);
+        let permit =
+            ClaimPermit::new(&self.shared.groups, granted, self.has_rejoined, self.forgotten_at);
         match permit.and_then(|permit| self.shared.driver.ensure_started().map(|()| permit)) {
             Ok(mut permit) => {
-                if let Some(epoch) = self.awaited {
-                    permit.follow(epoch);
+                if let Some(lead) = self.awaited {
+                    permit.follow(lead);
                 }
                 (ClaimState::Claiming(permit), ClaimStep::Continue)
             }
@@ -454,7 +461,9 @@ impl ClaimAttempt {
             permit.failing_since = None;
         }
         match claimed {
-            Ok(Claimed::Lead(grant)) => self.on_grant(permit, reservation, sent, grant, hook),
+            Ok(Claimed::Lead(grant)) => {
+                self.on_grant(permit, reservation, (sequence, sent), grant, hook)
+            }
             Ok(Claimed::Completed(response)) => {
                 let outcome = if permit.awaited.is_some() {
                     GroupOutcome::Shared(response)
@@ -490,13 +499,13 @@ impl ClaimAttempt {
         &self,
         permit: ClaimPermit,
         reservation: Reservation<'_>,
-        sent: Timestamp,
+        (sequence, sent): (Sequence, Timestamp),
         grant: Grant,
         hook: Option<Arc<dyn LeadHook>>,
     ) -> Transition {
         let Self { shared, request, .. } = self;
         let has_hook = hook.is_some();
-        let lead = request.to_lead(&shared.config, &permit, grant, sent, hook);
+        let lead = request.to_lead(&shared.config, &permit, grant, (sequence, sent), hook);
         let Some(granted) = shared.driver.register(reservation, lead) else {
             // The table has closed, and the program may exit soon, so this thread tries the
             // release.
@@ -608,6 +617,9 @@ impl ClaimAttempt {
     /// Reads the record without claiming it, for a caller that can neither wait for its group nor
     /// lead.
     fn peek(&self) -> Result<Begun, Error> {
+        if self.request.replaces {
+            return Err(ErrorKind::Timeout.into());
+        }
         self.on_record(self.shared.store.read(&self.request.key, self.store_deadline(false))?)
     }
 

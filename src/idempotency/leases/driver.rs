@@ -219,7 +219,7 @@ impl LeadDriver {
                 Settle::Cancel if !promotes => {
                     share(GroupOutcome::Failed(ErrorKind::Cancelled.into()));
                 }
-                Settle::Cancel | Settle::Abandon => self.groups.pass_on(id, lead.held.epoch),
+                Settle::Cancel | Settle::Abandon => self.groups.pass_on(id, lead.as_seen()),
                 Settle::CancelWith(response)
                 | Settle::Refuse(response)
                 | Settle::AbandonWith(response) => share(GroupOutcome::Shared(response)),
@@ -350,11 +350,11 @@ impl LeadDriver {
         let Some((lead, effects)) = transition else { return };
         match effects.followers {
             Followers::Unchanged => {}
-            Followers::QueryStore => self.groups.pass_on(lead.id, lead.held.epoch),
+            Followers::QueryStore => self.groups.pass_on(lead.id, lead.as_seen()),
             Followers::Share => {
                 let outcome = GroupOutcome::Shared(response.clone());
-                let outcome = SequencedOutcome { outcome, sequence, epoch: Some(lead.held.epoch) };
-                self.groups.resolve(lead.id, outcome.invalidated_at(lead.invalidated_at));
+                let outcome = SequencedOutcome { outcome, sequence, lead: Some(lead.as_seen()) };
+                self.groups.resolve(lead.id, outcome);
             }
         }
     }
@@ -524,7 +524,7 @@ impl LeadDriver {
     fn apply(&self, id: u64, event: Event) -> Option<(ActiveLead, Effects)> {
         let (lead, effects) = self.registry.apply(id, event)?;
         if effects.followers == Followers::QueryStore {
-            self.groups.pass_on(id, lead.held.epoch);
+            self.groups.pass_on(id, lead.as_seen());
         }
         Some((lead, effects))
     }

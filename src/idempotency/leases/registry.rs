@@ -10,8 +10,8 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::state::{Effects, Env, Event, LeadState, Phase};
-use crate::idempotency::group::Sequence;
+use super::state::{Effects, Env, Event, LeadState, Phase, StagedResult};
+use crate::idempotency::group::{SeenLead, Sequence};
 use crate::idempotency::hook::LeadHook;
 use crate::idempotency::pool::Timer;
 use crate::idempotency::stale::Renewal;
@@ -30,6 +30,8 @@ pub(crate) struct ActiveLead {
     pub key: Arc<RecordKey>,
     pub fingerprint: Option<Arc<[u8]>>,
     pub held: Held,
+    /// The number of the claim that granted it.
+    pub claimed_at: Sequence,
     pub attempt: u32,
     pub ttl: Duration,
     /// How long the store remembers the lead after it is lost or cancelled.
@@ -45,19 +47,22 @@ pub(crate) struct ActiveLead {
     pub checkpoint: Option<Arc<[u8]>>,
     /// The leader's failure message, which is stored when the lead is settled.
     pub failure: Option<Arc<str>>,
-    /// When `forget` was called for the key. Callers that began later don't get the response.
-    pub invalidated_at: Option<Sequence>,
 
     pub state: LeadState,
 }
 
 impl ActiveLead {
+    pub fn as_seen(&self) -> SeenLead {
+        SeenLead { epoch: self.held.epoch, seen_at: self.claimed_at }
+    }
+
     pub fn refresh_claim(&self) -> RefreshClaim<'_> {
         RefreshClaim {
             key: &self.key,
             fingerprint: self.fingerprint.as_deref(),
             held: self.held,
             lease: self.state.lease.duration,
+            cached_until: self.state.phase.result().and_then(StagedResult::cached_until),
         }
     }
 }
@@ -167,13 +172,6 @@ impl LeaseRegistry {
             && (overwrite || lead.failure.is_none())
         {
             lead.failure = Some(message);
-        }
-    }
-
-    /// Records on all leads of a key that it was forgotten. The earliest `forget` counts.
-    pub(super) fn invalidate(&self, key: &RecordKey, at: Sequence) {
-        for lead in self.lock().leads.values_mut().filter(|lead| *lead.key == *key) {
-            lead.invalidated_at = Some(lead.invalidated_at.map_or(at, |first| first.min(at)));
         }
     }
 

@@ -80,6 +80,8 @@ pub(crate) struct StagedResult {
     pub response: Response,
     /// The end of its TTL, which is counted from the end of the work.
     pub expires_at: Timestamp,
+    /// Whether the requested TTL was above zero. An elapsed TTL still leaves a stale copy.
+    pub is_cached: bool,
 }
 
 /// The progress of the store call that settles a lead.
@@ -273,9 +275,9 @@ impl LeadState {
         let Self { write, lease, has_group, .. } = self;
         let is_writing = write.is_in_flight();
         let is_expired = now >= lease.expires_at;
-        let staged = |response, ttl: Option<Duration>| StagedResult {
-            response,
-            expires_at: after(now, ttl.unwrap_or(env.ttl)),
+        let staged = |response, ttl: Option<Duration>| {
+            let ttl = ttl.unwrap_or(env.ttl);
+            StagedResult { response, expires_at: after(now, ttl), is_cached: !ttl.is_zero() }
         };
         match (event, self.phase.clone()) {
             // A lead that its caller hasn't received can't have had any effect.
@@ -308,14 +310,8 @@ impl LeadState {
 
             // The leader completes. An expired lease is no obstacle: only the store knows whether
             // another leader has taken over.
-            (E::Complete(..), _) if is_writing => self.then(Action::Reject),
-            (E::Complete(response, ttl), phase) => {
-                let result = staged(response, ttl);
-                let phase = match phase {
-                    Phase::Queued { is_orphaned, .. } => Phase::Queued { result, is_orphaned },
-                    _ => Phase::Staged { result, settle_at: NEVER },
-                };
-                self.in_phase(phase).writing(Action::Complete { ttl: ttl.unwrap_or(env.ttl) })
+            (E::Complete(response, ttl), _) => {
+                self.completing(staged(response, ttl), ttl.unwrap_or(env.ttl))
             }
 
             // Work that is done is never abandoned or declined, because other callers would repeat
@@ -331,7 +327,7 @@ impl LeadState {
                 Phase::Staged { result, .. } | Phase::Queued { result, .. },
             ) => {
                 let ttl = result.ttl_left(now);
-                self.next(E::Complete(result.response, Some(ttl)), env)
+                self.completing(result, ttl)
             }
 
             // The phase records the leader's intent, in case the write has to be repeated later.
@@ -495,6 +491,16 @@ impl LeadState {
             .with_timer(timer_at, Action::None)
     }
 
+    /// Starts the write of `result`, or rejects the call if a write is in flight.
+    fn completing(self, result: StagedResult, ttl: Duration) -> (Self, Effects) {
+        let phase = match self.phase {
+            _ if self.write.is_in_flight() => return self.then(Action::Reject),
+            Phase::Queued { is_orphaned, .. } => Phase::Queued { result, is_orphaned },
+            _ => Phase::Staged { result, settle_at: NEVER },
+        };
+        self.in_phase(phase).writing(Action::Complete { ttl })
+    }
+
     fn renewed(self, duration: Option<Duration>, sent: Timestamp) -> (Self, Effects) {
         let lease = Lease { expires_at: Lease::expiry(sent, duration), ..self.lease };
         Self { lease, ..self }.with_timer(lease.next_timer(sent), Action::None)
@@ -536,6 +542,10 @@ impl Phase {
 }
 
 impl StagedResult {
+    pub fn cached_until(&self) -> Option<Timestamp> {
+        self.is_cached.then_some(self.expires_at)
+    }
+
     pub fn ttl_left(&self, now: Timestamp) -> Duration {
         match self.expires_at {
             NEVER => FOREVER,

@@ -42,11 +42,7 @@ impl BatchedWrite<'_> {
 
     /// Returns the write of the stale copy, if that must still precede the completion.
     fn copy_write(&self) -> Option<CopyWrite<'_>> {
-        self.lead.renewal.as_ref()?.copy_write(
-            self.lead.refresh_claim(),
-            self.response,
-            self.lead.ttl,
-        )
+        self.lead.renewal.as_ref()?.copy_write(self.lead.refresh_claim(), self.response)
     }
 
     fn record_ttl(&self) -> Duration {

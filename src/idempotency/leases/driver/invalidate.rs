@@ -13,6 +13,7 @@ impl LeadDriver {
     /// Invalidates a key's response for all callers that begin after this returns, in any process.
     pub(in crate::idempotency) fn forget(&self, key: &RecordKey) -> Result<bool, Error> {
         self.check_fork()?;
+        self.revoke_guard(key)?;
         let was_unrecorded = match self.registry.unrecorded(key) {
             // The store still has this completed lead in progress. It is released by its token,
             // because another process may have taken over.
@@ -36,8 +37,8 @@ impl LeadDriver {
                 self.apply(id, Event::Remove);
             }
         }
-        self.registry.invalidate(key, self.groups.next_sequence(key));
-        let had_copy = self.store.evict(&AuxRecord::StaleCopy.key_of(key), self.deadline())?;
+        self.groups.record_forget(key);
+        let had_copy = self.evict_copy(key)?;
         Ok(was_stored || was_unrecorded || had_copy)
     }
 
@@ -46,12 +47,41 @@ impl LeadDriver {
         self.check_fork()?;
         // The note goes first, because the next leader may write its own once the record is gone.
         self.notes.evict(key, Timing::Now);
+        self.revoke_guard(key)?;
+        let existed = self.evict_record(key)?;
+        self.store.evict(&AuxRecord::Failure.key_of(key), self.deadline())?;
+        self.evict_copy(key)?;
+        Ok(existed)
+    }
+
+    /// Stops a replacement that is being computed. This must precede the change of the key's own
+    /// record; see `replace.rs`.
+    fn revoke_guard(&self, key: &RecordKey) -> Result<(), Error> {
+        self.evict_record(&AuxRecord::Guard.key_of(key)).map(drop)
+    }
+
+    fn evict_record(&self, key: &RecordKey) -> Result<bool, Error> {
         let existed = self.store.evict(key, self.deadline())?;
         for id in self.registry.ids(|lead| *lead.key == *key) {
             self.apply(id, Event::Remove);
         }
-        self.store.evict(&AuxRecord::Failure.key_of(key), self.deadline())?;
-        self.store.evict(&AuxRecord::StaleCopy.key_of(key), self.deadline())?;
         Ok(existed)
+    }
+
+    /// Deletes the stale copy of a key whose record was just forgotten or evicted, and returns
+    /// whether there was one.
+    ///
+    /// A leader that has claimed the key in between may have read the copy, and would restore it if
+    /// the store can't hold its own response. That lead is therefore forgotten too, and the copy is
+    /// deleted again in case it has already been restored.
+    fn evict_copy(&self, key: &RecordKey) -> Result<bool, Error> {
+        let copy = AuxRecord::StaleCopy.key_of(key);
+        let had_copy = self.store.evict(&copy, self.deadline())?;
+        if had_copy {
+            self.store.forget(key, self.deadline())?;
+            self.groups.record_forget(key);
+            self.store.evict(&copy, self.deadline())?;
+        }
+        Ok(had_copy)
     }
 }

@@ -80,7 +80,7 @@ impl LeadDriver {
     /// Carries out [`Action::ReleaseFollowers`].
     fn release_followers(&self, lead: &ActiveLead) {
         if lead.state.has_group {
-            self.groups.pass_on(lead.id, lead.held.epoch);
+            self.groups.pass_on(lead.id, lead.as_seen());
             self.apply(lead.id, Event::FollowersReleased);
         }
     }

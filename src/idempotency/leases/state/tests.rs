@@ -42,7 +42,7 @@ fn response(status: i32) -> Response {
 }
 
 fn result(status: i32) -> StagedResult {
-    StagedResult { response: response(status), expires_at: after(NOW, TTL) }
+    StagedResult { response: response(status), expires_at: after(NOW, TTL), is_cached: true }
 }
 
 fn staged(status: i32, settle_at: Timestamp) -> Phase {

@@ -19,6 +19,8 @@ end
 local left = redis.call('PTTL', KEYS[1])
 local expired = left >= 0 and left <= GRACE
 local following = tonumber(sub(asks, 3, -17))
+-- Claim::REPLACING, which exceeds every epoch, treats a completed record as expired.
+expired = expired or (state == 'C' and following and following > 2 ^ 63)
 local follows = following and epoch >= following
 if state == 'C' and same and (follows or not expired) then
   replicate()
