@@ -180,8 +180,12 @@ fn a_lead_that_could_not_settle_is_given_up_later() {
             drop(lead);
         }
         assert_eq!(ErrorKind::Timeout, kind(two.look(key)));
-        one.wire.mend();
-        assert_eq!(2, two.begin_patiently(key).lead().attempt(), "{key}");
+        thread::scope(|scope| {
+            // A cancelled record is deleted, with its attempt number, unless a caller waits for it.
+            let next = watch(scope, &two, key);
+            one.wire.mend();
+            assert_eq!(2, next.join().unwrap().lead().attempt(), "{key}");
+        });
     }
 }
 
