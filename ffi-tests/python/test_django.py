@@ -36,8 +36,12 @@ def django(*arguments, **settings):
     )
 
 
+def hidden_fields(page):
+    return dict(re.findall(r'<input type="hidden" name="(.*?)" value="(.*?)"', page))
+
+
 class Browser:
-    """Has cookies, and sends what a page's form has. After a broken connection it sends the same again."""
+    """A client that stores cookies, submits forms, and repeats a request after a broken connection."""
 
     def __init__(self, address):
         jar = urllib.request.HTTPCookieProcessor(http.cookiejar.CookieJar())
@@ -63,14 +67,18 @@ class Browser:
                 time.sleep(0.01)
 
     def send(self, page, **fields):
-        """Fills in the form of a page, and clicks until its answer isn't that one has to wait."""
+        """Submits the page's form, and retries for as long as the response asks the customer to wait."""
         action = re.search(r'<form method="post"(?: action="(.*?)")?', page)[1] or ""
-        hidden = dict(re.findall(r'<input type="hidden" name="(.*?)" value="(.*?)"', page))
-        status, answer = self.open(action, {**hidden, **fields})
-        while status == 409 and "still working on it" in answer:
+        fields = {**hidden_fields(page), **fields}
+        deadline = time.monotonic() + PATIENCE
+        while True:
+            status, body = self.open(action, fields)
+            must_wait = status == 503 or status == 409 and "still working on it" in body
+            if not must_wait or time.monotonic() > deadline:
+                return status, body
+            # A page without a polling form asks the customer to submit the same form again.
+            fields = hidden_fields(body) or fields
             time.sleep(0.05)
-            status, answer = self.open("", dict(re.findall(r'<input type="hidden" name="(.*?)" value="(.*?)"', answer)))
-        return status, answer
 
 
 class Cases(unittest.TestCase):
@@ -88,6 +96,32 @@ class Cases(unittest.TestCase):
     @unittest.skipUnless("Mysql" in SERVERS, "no MariaDB")
     def test_on_mysql(self):
         self.check(*ON_SERVERS, DJANGO_SITE_MYSQL=SERVERS["Mysql"])
+
+
+# Another connection commits between the first read and the first write of a short transaction.
+READ_THEN_WRITE = """
+import os, sqlite3
+from onceflight.django.database import DjangoDatabase
+
+other = sqlite3.connect(os.environ["SHOP_DATABASE"], isolation_level=None)
+other.executescript("PRAGMA journal_mode = WAL; CREATE TABLE writers (name)")
+
+def use(records):
+    records.execute("SELECT * FROM writers", {})
+    other.execute("INSERT INTO writers VALUES ('other')")
+    records.execute("INSERT INTO writers VALUES ('claim')", {})
+
+DjangoDatabase().transact(use)
+print("writers:", *(name for name, in other.execute("SELECT * FROM writers")))
+"""
+
+
+class SqliteFile(Sqlite, unittest.TestCase):
+    def test_concurrent_write_does_not_fail_a_claim(self):
+        done = django(
+            "shell", "--settings=django_site", "-c", f"exec({READ_THEN_WRITE!r}, {{}})", SHOP_DATABASE=self.path
+        )
+        self.assertIn("writers: other claim", done.stdout)
 
 
 class Shops(Sqlite):
@@ -155,7 +189,7 @@ class KilledWorkers(Shops, unittest.TestCase):
         self.check(DJANGO_SITE_MYSQL=url._replace(path=f"/{name}").geturl())
 
 
-class Controls(Shops, unittest.TestCase):
+class Mutations(Shops, unittest.TestCase):
     """The shop's test fails where a guarantee is taken away."""
 
     def test_without_onceflight_orders_are_charged_twice(self):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Callable, List, Optional, Protocol, TypeVar
 
-from .records import Records
+from .records import Records, Reply, Values
 
 T = TypeVar("T")
 
@@ -32,6 +32,24 @@ class Database(Protocol):
 
     def in_background(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
         """Like ``transact``, but for a thread that isn't serving a request."""
+
+
+def restarting_before_write(records: Records, restart: Callable[[], object]) -> Records:
+    """Wraps the records of a SQLite transaction so that ``restart`` begins a new transaction before the first write.
+
+    A transaction that has read fails immediately if another connection is writing, whereas a new one waits for the
+    write lock. Every write repeats its own conditions, so it doesn't depend on the earlier reads.
+    """
+    has_written = False
+
+    def execute(sql: str, values: Values) -> Reply:
+        nonlocal has_written
+        if not has_written and not sql.startswith("SELECT"):
+            has_written = True
+            restart()
+        return records.execute(sql, values)
+
+    return Records(records.dialect, execute)
 
 
 def is_contention(error: Optional[BaseException]) -> bool:

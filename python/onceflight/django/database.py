@@ -11,7 +11,7 @@ from django.core.signals import request_finished
 from django.db import DatabaseError, InterfaceError, OperationalError, connections, transaction
 from django.db.backends.signals import connection_created
 
-from .._once.database import Contention, T, Unavailable, is_contention
+from .._once.database import Contention, T, Unavailable, is_contention, restarting_before_write
 from .._once.records import Records, Reply, Values
 from .._once.sqlite_wal import Checkpointer
 from .conf import database
@@ -86,7 +86,7 @@ def _in_short_transaction(use: Callable[[Records], T]) -> T:
     try:
         for statement in BEGIN[connection.vendor]:
             execute(statement, {})
-        result = use(records())
+        result = use(restarting_before_write(records(), _restart) if connection.vendor == "sqlite" else records())
         execute("COMMIT", {})
     except BaseException:
         try:
@@ -98,6 +98,11 @@ def _in_short_transaction(use: Callable[[Records], T]) -> T:
                     connection.connect()
         raise
     return result
+
+
+def _restart() -> None:
+    execute("COMMIT", {})
+    execute("BEGIN", {})
 
 
 def is_unavailable(error: BaseException) -> bool:

@@ -20,7 +20,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 from sqlalchemy.util import greenlet_spawn
 
-from ..database import Contention, T, Unavailable, is_contention
+from ..database import Contention, T, Unavailable, is_contention, restarting_before_write
 from ..records import MYSQL, Records, Reply, Values, checked
 from .drivers import execute_raw, file_of, in_sqlite_transaction, is_autocommit
 from .extra import Extra, extra_of, extras
@@ -116,7 +116,7 @@ class SqlalchemyDatabase:
             with _short_transaction(connection) as records:
                 if self.dialect == "postgresql":
                     records.execute(SET_TIMEOUTS, {})
-                return use(_restarting_before_write(connection, records) if extra.file else records)
+                return use(restarting_before_write(records, lambda: _restart(connection)) if extra.file else records)
 
 
 def _on_locked_connection(extra: Extra, connection: Connection, use: Callable[[Records], T]) -> T:
@@ -130,19 +130,9 @@ def _on_locked_connection(extra: Extra, connection: Connection, use: Callable[[R
     return result
 
 
-def _restarting_before_write(connection: Connection, records: Records) -> Records:
-    """Restarts the transaction before its first write, because one that has read can't wait for SQLite's write lock."""
-    has_written = False
-
-    def execute(sql: str, values: Values) -> Reply:
-        nonlocal has_written
-        if not has_written and not sql.startswith("SELECT"):
-            has_written = True
-            if in_sqlite_transaction(connection):
-                execute_raw(connection, "COMMIT", "BEGIN")
-        return records.execute(sql, values)
-
-    return Records("sqlite", execute)
+def _restart(connection: Connection) -> None:
+    if in_sqlite_transaction(connection):
+        execute_raw(connection, "COMMIT", "BEGIN")
 
 
 def records_on(connection: Connection) -> Records:
