@@ -26,10 +26,12 @@ LINES_SHOWN = 400  # of a failed step's output
 FAILURES_SHOWN = 10  # of a failed step
 
 # A program's count of its tests, by cargo test, by cargo nextest, or in our own words.
-COUNT = re.compile(r"^(?:\S.*[:.] | +Summary .* run: )?(\d+) passed\b(.*)$", re.MULTILINE)
+COUNT = re.compile(r"^(?:\S.*[:.] | +Summary .* run: |(\d+ failed), )?(\d+) passed\b(.*)$", re.MULTILINE)
+FAILED_COUNT = re.compile(r"(\d+) (?:failed|timed out)")
 # How any of them names what failed.
-FAILURE = re.compile(r"^.*\b(?:FAIL|FAILED|ERROR|TIMEOUT|SIG[A-Z]+|SUMMARY)\b.*$", re.MULTILINE)
-TEST_TIME = re.compile(r"^(?:\w+: )? +[A-Z]+ \[ *([\d.]+)s\] +(?:\([ \d/]+\) +)?(\S.*)$", re.MULTILINE)
+FAILURE = re.compile(r"^.*\b(?:FAIL|FAILED|SUBFAILED|ERROR|TIMEOUT|SIG[A-Z]+|SUMMARY)\b.*$", re.MULTILINE)
+# A test's duration and name, as cargo-nextest or pytest prints them.
+TEST_TIME = re.compile(r"^(?:(?:\w+: )? +[A-Z]+ \[ *)?([\d.]+)s(?:\]| call) +(?:\([ \d/]+\) +)?(\S.*)$", re.MULTILINE)
 
 
 @dataclass
@@ -66,9 +68,9 @@ def run(step: Step, log: Path) -> Result:
         process.returncode = code
         running.discard(process)
     output = log.read_text(errors="replace")
-    counts = COUNT.findall(output) or [(int(code == 0), "")]  # a step without tests is one
-    failed = sum(int(number) for _, rest in counts for number in re.findall(r"(\d+) (?:failed|timed out)", rest))
-    passed = sum(int(number) for number, _ in counts)
+    counts = COUNT.findall(output) or [("", int(code == 0), "")]  # a step without tests is one
+    failed = sum(int(number) for before, _, after in counts for number in FAILED_COUNT.findall(before + after))
+    passed = sum(int(number) for _, number, _ in counts)
     seconds, processor = time.monotonic() - began, used.ru_utime + used.ru_stime
     return Result(step.name, output, seconds, processor, passed, failed or int(code != 0))
 

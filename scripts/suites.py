@@ -68,9 +68,25 @@ def c_tests(libraries: str, how: str = "") -> Lane:
     ]
 
 
+# These files start first, so that the run doesn't end with one of them running alone.
+SLOWEST_PYTHON_TESTS = (
+    "sqlalchemy django http_clients framework_conformance store wsgi_conformance sizes asgi_conformance stale".split()
+)
+
+
 def python_tests(libraries: str, how: str = "") -> Step:
-    command = f"ONCEFLIGHT_LIBRARY={libraries}/libonceflight.so {SERVERS} python3 ffi-tests/python/run.py {how}"
-    return Step("python", command)
+    """Runs pytest on four files at a time. Each has its own process, because many tests fork or change global state."""
+    files = {path.stem.removeprefix("test_") for path in (ROOT / "ffi-tests/python").glob("test_*.py")}
+    names = [*SLOWEST_PYTHON_TESTS, *sorted(files.difference(SLOWEST_PYTHON_TESTS))]
+    # pytest exits with 5 if all tests of a file are deselected.
+    command = f"""
+        export ONCEFLIGHT_LIBRARY={libraries}/libonceflight.so ONCEFLIGHT_TEST_WSGI_PYTHON=$TARGET/tools/bin/python
+        {SERVERS} xargs -P4 -n1 bash -c '
+            $TARGET/tools/bin/pytest -q --tb=short --durations=3 {how} ffi-tests/python/test_$0.py >$PLACE/$0 2>&1
+            status=$?
+            flock $PLACE cat $PLACE/$0
+            ((status == 0 || status == 5))' <<<'{" ".join(names)}'"""
+    return Step("python", command, {"COLUMNS": "400"})
 
 
 TEST: Sequence[Stage] = [

@@ -38,7 +38,7 @@ from onceflight.client import Coalesce, alone, caller, known, wish
 VECTORS = Path(__file__).resolve().parents[2] / "tests" / "vectors" / "clients.txt"
 NAMED = {"Idempotency-Key": "order-7/payment"}
 LONG = 3600
-ALL = "ONCEFLIGHT_TEST_ALL" in os.environ  # run.py --all sets it
+ALL = "ONCEFLIGHT_TEST_ALL" in os.environ  # pytest --all sets it
 
 
 def wait_for_one(clicks, seconds):

@@ -11,7 +11,7 @@ from stores import ALL
 
 needs_postgres = unittest.skipUnless("ONCEFLIGHT_TEST_POSTGRES" in os.environ, "no Postgres")
 needs_mysql = unittest.skipUnless("ONCEFLIGHT_TEST_MYSQL" in os.environ, "no MariaDB")
-repetition = unittest.skipUnless(ALL, "another class has these rules; run.py --all repeats them here")
+repetition = unittest.skipUnless(ALL, "another class has these rules; pytest --all repeats them here")
 
 
 @functools.cache

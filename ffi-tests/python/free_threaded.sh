@@ -16,10 +16,15 @@ if [[ ! $python ]]; then
 fi
 PYTHONPATH=python "$python" -c 'import onceflight, sys; sys.exit("the GIL is enabled" if sys._is_gil_enabled() else 0)'
 
+venv=$(mktemp -d)
+trap 'rm -rf "$venv"' EXIT
+"$python" -m venv "$venv"
+"$venv/bin/pip" install -q --disable-pip-version-check pytest
+
 (($#)) || set -- aio cache copies dedupe default_key durations events foreground generators locks many nothing_happened process \
     quick_path refresh results run sessions settling stale store store_aio table typed_json waits
 status=0
 for name in "$@"; do
-    "$python" ffi-tests/python/run.py "test_$name." || status=1
+    "$venv/bin/pytest" -q "ffi-tests/python/test_$name.py" || status=1
 done
 exit $status

@@ -11,7 +11,7 @@ from pathlib import Path
 from support import PATIENCE, Thread, python
 from onceflight import Table
 
-ALL = "ONCEFLIGHT_TEST_ALL" in os.environ  # run.py --all sets it
+ALL = "ONCEFLIGHT_TEST_ALL" in os.environ  # pytest --all sets it
 SERVERS = {
     name: os.environ[variable]
     for name, variable in (

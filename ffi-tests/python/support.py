@@ -18,9 +18,10 @@ def until_waiting(table, count):
     until(lambda: table.stats().waiting == count, f"{count} waiting")
 
 
-def python(*arguments, program=sys.executable, **options):
+def python(*arguments, program=None, **options):
     """A Python process that finds the package and the library."""
-    if program == sys.executable:
+    if program is None:
+        program = sys.executable
         arguments = "-S", *arguments  # it needs nothing that is installed, and starts in less time
     environment = dict(os.environ, PYTHONPATH=str(ROOT / "python"), PYTHONUNBUFFERED="1")
     return subprocess.Popen(

@@ -1,6 +1,6 @@
 """200 retrying customers pay in each example application, while workers are killed and the bank loses responses.
 
-`run.py --all` runs this file. `killed.Unreliable` is the bank.
+`pytest --all` runs this file. `killed.Unreliable` is the bank.
 """
 
 import base64
@@ -63,7 +63,7 @@ class Client:
         return urllib.parse.urlencode({**hidden, **fields}).encode(), {}
 
 
-@unittest.skipUnless(ALL, "it takes minutes; run.py --all has it")
+@unittest.skipUnless(ALL, "it takes minutes; pytest --all has it")
 class Shop(Place):
     def run_customers(self, count, bank):
         """Returns the number of charges for each order."""

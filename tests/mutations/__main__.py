@@ -19,7 +19,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from broken import COPY, ROOT, Changes, UselessError, build_alone, build_together, patch
+from broken import COPY, ROOT, TARGET, Changes, UselessError, build_alone, build_together, patch
 from selection import SUITES, Mutation, select
 
 
@@ -32,7 +32,7 @@ def judge(mutation: Mutation, program: str) -> None:
     if mutation.suite == "http":
         command = ["python3", "tests/http/conformance", mutation.test, "--", program]
     if mutation.suite == "python":
-        command = ["python3", "ffi-tests/python/run.py", mutation.test]
+        command = [str(TARGET / "tools/bin/pytest"), "-q", f"ffi-tests/python/{mutation.test}"]
         environment["ONCEFLIGHT_LIBRARY"] = program
     if mutation.suite == "store":
         # In a new schema: the first store there makes the function that claims, and each mutation has another.

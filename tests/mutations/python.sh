@@ -2,11 +2,11 @@
 # Breaks the shared library in one place at a time and demands that a Python test fails for it.
 
 # mutation NAME PACKAGE TEST FILE PERL: with FILE changed by PERL, TEST must fail on that PACKAGE's library.
-locks=src/ffi/file_locks.rs
+locks=src/ffi/file_locks.rs tests=test_two_sqlites.py::TwoCopies
 
-mutation two-sqlites-are-one-owner onceflight-c test_nothing_is_done_twice_while_sqlite3_opens_and_closes_the_file $locks \
+mutation two-sqlites-are-one-owner onceflight-c $tests::test_nothing_is_done_twice_while_sqlite3_opens_and_closes_the_file $locks \
     's/\n        replace_calls\(\);/\n        let _ = replace_calls;/'
-mutation two-sqlites-closing-unlocks onceflight-c test_closing_a_table_keeps_the_locks_of_sqlite3 $locks \
+mutation two-sqlites-closing-unlocks onceflight-c $tests::test_closing_a_table_keeps_the_locks_of_sqlite3 $locks \
     's/let unlocked = self\.lock\(F_WRLCK\)/let unlocked = true/'
-mutation two-sqlites-child-keeps-locks onceflight-c test_a_child_keeps_no_lock_of_a_killed_parent $locks \
+mutation two-sqlites-child-keeps-locks onceflight-c $tests::test_a_child_keeps_no_lock_of_a_killed_parent $locks \
     's/libc::close\(descriptor\.fd\)/descriptor.fd/'

@@ -26,7 +26,7 @@ SUITES = {
     "session": Suite(),
     "layers": Suite(),
     "http": Suite("build --all-features --example", r"^FAILED \("),
-    "python": Suite("build --all-features --package", r"^FAILED \("),
+    "python": Suite("build --all-features --package", r"^\d+ failed"),
     # A broken statement may no longer run at all, and then a call that should succeed returns a Store error.
     "store": Suite(errs=r"^[^{]*: Error \{ kind: Store,"),
 }
