@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Checks that no two folders of the source import each other, directly or by way of a third: check_folders.py [ROOT].
+"""Checks that the source folders have no import cycles: check_folders.py [ROOT].
 
-Folders are compared with those beside them. What a file in src/store/redis takes from src/table counts as an import of
-src/table by src/store. A name that a module only passes on counts where it is defined. Unit tests don't count.
+Only sibling folders are compared, so an import of src/table by a file in src/store/redis counts as an import by
+src/store. A re-exported name is attributed to the module that defines it. Unit tests are ignored.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
-Name = tuple[str, ...]  # of a module or of something in it, from the root of its crate or package
-Import = tuple[Path, Path]  # this file takes something from that one
+Name = tuple[str, ...]  # The path of a module or an item, from the root of its crate or package.
+Import = tuple[Path, Path]  # The importing file and the imported one.
 
 NOT_CODE = re.compile(r'//.*|"(?:[^"\\]|\\[\s\S])*"|\'"\'')
 UNIT_TESTS = re.compile(r"^#\[cfg\((?:all\()?test\b.*\n(?:#\[.*\n)*mod \w+ \{[\s\S]*", re.MULTILINE)
@@ -25,7 +25,7 @@ PATH = re.compile(r"\b(?:crate|super)(?:::\w+)+")
 
 
 def leaves(tree: str) -> Iterator[tuple[str, Name]]:
-    """Each name that a `use` declares, with its path."""
+    """Yields each name that a `use` declaration imports, with its path."""
     path: list[str] = []
     groups = [0]
     alias = ""
@@ -55,25 +55,25 @@ def rust_imports(crate: Path) -> Iterator[Import]:
     texts = {module: NOT_CODE.sub("", UNIT_TESTS.sub("", file.read_text())) for module, file in files.items()}
     uses = {module: [leaf for tree in USE.findall(text) for leaf in leaves(tree)] for module, text in texts.items()}
 
-    def home(module: Name, path: Name, asked: tuple[Name, ...] = ()) -> Name | None:
-        """The module that defines what this one calls `path`; none if another crate does."""
+    def resolve(module: Name, path: Name, visited: tuple[Name, ...] = ()) -> Name | None:
+        """Returns the module that defines `path` as seen from `module`, or None if it is in another crate."""
         if path[0] not in ("crate", "super", "self") and (*module, path[0]) not in files:
             return None
-        for place, step in enumerate(path):
+        for index, step in enumerate(path):
             if step in ("crate", "super", "self"):
                 module = {"crate": (), "super": module[:-1], "self": module}[step]
             elif (*module, step) in files:
                 module = (*module, step)
-            elif step != "*" and (*module, step) not in asked and (passed_on := dict(uses[module]).get(step)):
-                return home(module, passed_on + path[place + 1 :], (*asked, (*module, step)))
+            elif step != "*" and (*module, step) not in visited and (imported := dict(uses[module]).get(step)):
+                return resolve(module, imported + path[index + 1 :], (*visited, (*module, step)))
             else:
                 break
         return module
 
     for module, text in texts.items():
-        written_out = [tuple(path.split("::")) for path in PATH.findall(USE.sub("", text))]
-        for path in [path for _, path in uses[module]] + written_out:
-            if (found := home(module, path)) is not None:
+        qualified = [tuple(path.split("::")) for path in PATH.findall(USE.sub("", text))]
+        for path in [path for _, path in uses[module]] + qualified:
+            if (found := resolve(module, path)) is not None:
                 yield files[module], files[found]
 
 
@@ -92,12 +92,12 @@ def python_imports(package: Path) -> Iterator[Import]:
 
 
 def folders(file: Path) -> list[Path]:
-    """Those that the file is in, the outermost first. `pool.rs` belongs to the folder `pool` beside it."""
+    """Returns the folders that contain a file, outermost first. `pool.rs` counts as part of a sibling folder `pool`."""
     own = file.with_suffix("")
     return [*reversed(file.parents), *([own] if own.is_dir() else [])]
 
 
-def circles(root: Path) -> Iterator[str]:
+def cycles(root: Path) -> Iterator[str]:
     source = root / "src"
     imports = [
         *rust_imports(source),
@@ -115,15 +115,15 @@ def circles(root: Path) -> Iterator[str]:
             TopologicalSorter(needs).prepare()
             return
         except CycleError as error:
-            circle = error.args[1]
-            steps = [needs[user].pop(used) for used, user in zip(circle, circle[1:])]
+            cycle = error.args[1]
+            steps = [needs[user].pop(used) for used, user in zip(cycle, cycle[1:])]
             yield ", and ".join(f"{user} imports {used.relative_to(root)}" for user, used in steps)
 
 
 def main() -> None:
-    found = list(circles(Path(sys.argv[1] if sys.argv[1:] else Path(__file__).parent.parent).resolve()))
-    for circle in found:
-        print(f"ERROR: folders import each other: {circle}")
+    found = list(cycles(Path(sys.argv[1] if sys.argv[1:] else Path(__file__).parent.parent).resolve()))
+    for cycle in found:
+        print(f"ERROR: folders import each other: {cycle}")
     sys.exit(bool(found))
 
 

@@ -1,4 +1,4 @@
-"""The check of folders finds a circle however it is written: `python3 scripts/check_folders_test.py`."""
+"""Tests that check_folders.py finds a cycle in each form of import: `python3 scripts/check_folders_test.py`."""
 
 from __future__ import annotations
 
@@ -6,22 +6,22 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from check_folders import circles
+from check_folders import cycles
 
 RUST = {"src/lib.rs": "pub use a::{inner::Thing as Passed};", "src/a/inner.rs": "", "src/a/mod.rs": "use crate::b;"}
 PYTHON = {"python/onceflight/a/one.py": "from ..b import two", "python/onceflight/b/two.py": ""}
 
 
-def found(files: dict[str, str]) -> int:
+def count_cycles(files: dict[str, str]) -> int:
     with tempfile.TemporaryDirectory() as root:
         for name, text in files.items():
             Path(root, name).parent.mkdir(parents=True, exist_ok=True)
             Path(root, name).write_text(text)
-        return len(list(circles(Path(root))))
+        return len(list(cycles(Path(root))))
 
 
-class Circles(unittest.TestCase):
-    def test_rust(self) -> None:
+class Cycles(unittest.TestCase):
+    def test_finds_rust_cycles(self) -> None:
         for text, count in {
             "use crate::{c, a::{self, inner}};": 1,
             "use crate::Passed;": 1,
@@ -29,19 +29,19 @@ class Circles(unittest.TestCase):
             "/// As [`crate::a`].\nuse std::a;": 0,
             "#[cfg(test)]\nmod tests {\n    use crate::a;\n}": 0,
         }.items():
-            self.assertEqual(found(RUST | {"src/b/mod.rs": text}), count, text)
+            self.assertEqual(count_cycles(RUST | {"src/b/mod.rs": text}), count, text)
 
-    def test_by_way_of_a_third(self) -> None:
-        self.assertEqual(found(RUST | {"src/b/mod.rs": "use crate::c;", "src/c/mod.rs": "use crate::a;"}), 1)
+    def test_finds_an_indirect_cycle(self) -> None:
+        self.assertEqual(count_cycles(RUST | {"src/b/mod.rs": "use crate::c;", "src/c/mod.rs": "use crate::a;"}), 1)
 
-    def test_python(self) -> None:
+    def test_finds_python_cycles(self) -> None:
         for text, count in {
             "from ..a.one import x": 1,
             "def f():\n    from .. import a": 1,
             "import onceflight.a.one": 1,
             "from . import two": 0,
         }.items():
-            self.assertEqual(found(PYTHON | {"python/onceflight/b/other.py": text}), count, text)
+            self.assertEqual(count_cycles(PYTHON | {"python/onceflight/b/other.py": text}), count, text)
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
 # shellcheck shell=bash
-# For scripts that test something: `check` for each test, and in the end `report`. They set `work`, a directory of their
-# own. suite.py counts what passed.
+# Helpers for test scripts. A script sets `work` to a temporary directory, calls `check` for each test, and ends with
+# `report`. suite.py adds up the counts that `check` prints.
 failed=
 
-# check NAME COMMAND...: one test, unless the command says itself "N passed, N failed". It runs in this very shell, so
-# that it can wait for what the script has started.
+# check NAME COMMAND... counts as one test, unless the command prints its own "N passed, N failed". The command runs in
+# the current shell, so that it can wait for the script's background jobs.
 check() {
     local code=0
     "${@:2}" >"$work/output" 2>&1 || code=$?
@@ -13,10 +13,10 @@ check() {
     grep -q '[0-9] passed, ' "$work/output" || echo "$1: $((code == 0)) passed, $((code != 0)) failed"
 }
 
-# prints TEXT COMMAND...
+# prints TEXT COMMAND... succeeds if the command prints exactly TEXT.
 prints() {
     local printed
-    printed=$("${@:2}") && [[ $printed == "$1" ]] || { echo "it printed \"$printed\", not \"$1\"" && return 1; }
+    printed=$("${@:2}") && [[ $printed == "$1" ]] || { echo "expected \"$1\", got \"$printed\"" && return 1; }
 }
 
 report() { [[ -z $failed ]]; }

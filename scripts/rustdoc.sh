@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Stands in for rustdoc under `cargo test --doc`: runs the documentation's tests, and then checks its links and markup.
+# A rustdoc wrapper for `cargo test --doc`. It runs the doctests, and then checks the links and the markup.
 #
-# `cargo doc` would first check every dependency anew, for a minute. For the tests, cargo names the ones that are built.
+# It reuses the dependencies that the tests were built with, whereas `cargo doc` would spend a minute checking them again.
 set -euo pipefail
 rustdoc "$@"
 [[ " $* " == *" --test "* ]] || exit 0
@@ -14,4 +14,4 @@ while (($#)); do
     esac
     shift
 done
-rustdoc "${arguments[@]}" -D warnings -o "$PLACE"
+rustdoc "${arguments[@]}" -D warnings -o "$SCRATCH"

@@ -1,25 +1,25 @@
 #!/usr/bin/env bash
-# Postgres, MariaDB, Redis (one, and a cluster of three) and memcached for the store tests, private and on loopback.
+# Runs private servers on loopback for the store tests: Postgres, MariaDB, Redis, a Redis cluster and memcached.
 #
-# servers.sh run COMMAND...   starts them, runs the command, stops them however it ends; its exit code is the command's.
-#                             Within such a run, it only runs the command.
-# servers.sh start [KIND...]  starts them and prints what `run` gives the command: eval "$(scripts/servers.sh start)"
-#                             Of kinds that are named (postgres, mysql, redis, redis-cluster, memcached), only those
-# servers.sh stop DIRECTORY   stops those of that directory, and removes it
+# servers.sh run COMMAND...   Starts the servers, runs the command, stops them, and exits with the command's status.
+#                             A nested call reuses the servers of the outer one.
+# servers.sh start [KIND...]  Starts the servers and prints the variables below: eval "$(scripts/servers.sh start)"
+#                             The kinds are postgres, mysql, redis, redis-cluster and memcached; the default is all.
+# servers.sh stop DIRECTORY   Stops the servers of that directory, and removes it.
 #
 # ONCEFLIGHT_TEST_POSTGRES         postgres://…
 # ONCEFLIGHT_TEST_MYSQL            mysql://…
 # ONCEFLIGHT_TEST_REDIS            redis://…
 # ONCEFLIGHT_TEST_REDIS_CLUSTER    redis-cluster://HOST:PORT,HOST:PORT,HOST:PORT
 # ONCEFLIGHT_TEST_MEMCACHED        memcached://HOST:PORT,HOST:PORT
-# ONCEFLIGHT_TEST_SERVERS          the directory: NAME.start, .stop, .kill, .freeze and .thaw there (see server.sh) do so
-#                                  to postgres, mysql, redis, redis-cluster-1 to -3, memcached-1 and -2
+# ONCEFLIGHT_TEST_SERVERS          The directory with NAME.start, .stop, .kill, .freeze and .thaw (see server.sh). NAME
+#                                  is postgres, mysql, redis, redis-cluster-1 to -3, memcached-1 or memcached-2.
 set -euo pipefail
 scripts=$(cd "$(dirname "$0")" && pwd)
 kinds=(postgres mysql redis redis-cluster memcached)
-dir='' command='' # what is to be ended
+dir='' command='' # The directory and the process group that `finish` cleans up.
 
-# members KIND: its servers.
+# members KIND prints the names of that kind's servers.
 members() {
     case $1 in
     redis-cluster) echo redis-cluster-{1,2,3} ;;
@@ -28,27 +28,27 @@ members() {
     esac
 }
 
-# free_ports: some, below those that the kernel gives to clients (from 32768): else one that calls a stopped server may be
-# given that server's own port, and have it when the server comes back. A Redis of a cluster needs the port that is 10000
-# higher, too. Whether nobody is faster shows when the server starts.
+# free_ports prints unused ports below the ephemeral range. Within that range, a client of a stopped server could be
+# assigned the server's port and prevent its restart. A Redis cluster node also needs the port that is 10000 higher.
+# `start` retries if another process binds a port first.
 free_ports() {
     local port listeners hex
-    listeners=$(awk 'FNR == 1 { next } $4 != "0A" { nextfile } { print $2 }' /proc/net/tcp*) # who listens comes first there
+    listeners=$(awk 'FNR == 1 { next } $4 != "0A" { nextfile } { print $2 }' /proc/net/tcp*) # Listeners come first.
     for port in $(shuf -n 20 -i 10000-19999); do
         printf -v hex ':%04X|:%04X' "$port" $((port + 10000))
         [[ $listeners =~ $hex ]] || echo "$port"
     done
 }
 
-# prepare: sets `dir`, a directory with all that server.sh needs.
+# prepare creates the directory that server.sh works in, and sets `dir`.
 prepare() {
-    local initdb program postgres ports kind server verb user=''
-    local -a as=() # Postgres, MariaDB and memcached don't run as root
+    local initdb program postgres ports kind server action user=''
+    local -a as=() # Postgres, MariaDB and memcached refuse to run as root.
     initdb=$(command -v initdb || printf '%s\n' /usr/lib/postgresql/*/bin/initdb | sort -V | tail -n1)
     for program in "$initdb" mariadbd mariadb-install-db mariadb redis-server redis-cli memcached pgrep; do
-        command -v "$program" >/dev/null || { echo "servers: no $program: scripts/setup.sh installs it" >&2 && exit 1; }
+        command -v "$program" >/dev/null || { echo "servers: $program was not found; run scripts/setup.sh" >&2 && exit 1; }
     done
-    postgres=$(dirname "$(readlink -f "$initdb")") # with others that aren't on everybody's PATH
+    postgres=$(dirname "$(readlink -f "$initdb")") # Debian keeps these programs off the PATH.
     if ((EUID == 0)); then
         user=nobody
         ! id postgres >/dev/null 2>&1 || user=postgres
@@ -62,12 +62,12 @@ prepare() {
         echo "${ports[-1]}" >"$dir/$server.port"
         unset 'ports[-1]'
         mkdir -m 700 "$dir/$server.data"
-        for verb in start stop kill freeze thaw; do ln -s control "$dir/$server.$verb"; done
+        for action in start stop kill freeze thaw; do ln -s control "$dir/$server.$action"; done
     done
     [[ -z $user ]] || chown "$user" "$dir" "$dir"/*.data
 }
 
-# addresses KIND: HOST:PORT,HOST:PORT,...
+# addresses KIND prints HOST:PORT,HOST:PORT,...
 addresses() {
     local server all=
     for server in $(members "$1"); do all+=,127.0.0.1:$(<"$dir/$server.port"); done
@@ -84,10 +84,10 @@ environment() {
         echo "export ONCEFLIGHT_TEST_${name^^}=$url"
     done
     echo "export ONCEFLIGHT_TEST_SERVERS=${dir@Q}"
-    echo "export PGPASSFILE=${dir@Q}/passwords" # there is none: yours stay out of the tests
+    echo "export PGPASSFILE=${dir@Q}/passwords" # The file doesn't exist, so the tests can't read the user's passwords.
 }
 
-# kill_all: what they kept isn't wanted any more.
+# kill_all skips a clean shutdown, because the data is deleted anyway.
 kill_all() {
     local server
     [[ -n $dir ]] || return 0
@@ -101,9 +101,9 @@ start_kind() {
     local server
     for server in $(members "$1"); do "$dir/$server.start" || return; done
     if [[ $1 == redis-cluster && ! -e $dir/cluster.log ]]; then
-        # shellcheck disable=SC2046 # addresses are words
+        # shellcheck disable=SC2046 # The addresses are split into words.
         redis-cli --cluster create $(addresses "$1" | tr , ' ') --cluster-yes >"$dir/cluster.log" || return
-        start_kind "$1" # until each knows the others
+        start_kind "$1" # This waits until every node has joined the cluster.
     fi
 }
 
@@ -118,11 +118,11 @@ start() {
         grep -qis 'address already in use' "$dir"/*.log || break
         kill_all
     done
-    echo "servers: they don't start, after $attempt of 3 attempts" >&2
+    echo "servers: failed to start, after $attempt of 3 attempts" >&2
     exit 1
 }
 
-# finish: whatever happened, nothing of ours is left. A command that we outlive has five seconds to end.
+# finish is the exit handler. A command that is still running has five seconds to exit before it is killed.
 finish() {
     trap '' HUP INT TERM
     if [[ -n $command ]]; then
@@ -131,7 +131,7 @@ finish() {
         while kill -0 -- "-$command" 2>/dev/null && ((SECONDS < deadline)); do sleep 0.05; done
         kill -KILL -- "-$command" 2>/dev/null || true
     fi
-    wait # for servers on their way up
+    wait # Some servers may still be starting.
     kill_all
 }
 
@@ -139,7 +139,7 @@ run() {
     local code=0
     start
     eval "$(environment)"
-    set -m # it has a process group of its own, to be ended as a whole
+    set -m # The command gets its own process group, so that `finish` can signal its children too.
     "$@" <&0 &
     command=$!
     set +m
@@ -161,7 +161,7 @@ case ${1:-}:$# in
 run:1) usage ;;
 run:*)
     shift
-    # shellcheck disable=SC2046 # processes are words. One is enough: a test may have stopped the others
+    # shellcheck disable=SC2046 # One live server is enough, because a test may have stopped the others.
     if kill -0 $(cat "${ONCEFLIGHT_TEST_SERVERS:-/nowhere}"/*.pid 2>/dev/null) 2>/dev/null; then exec "$@"; fi
     run "$@"
     ;;
@@ -174,7 +174,7 @@ start:*)
     dir=
     ;;
 stop:2)
-    [[ -e $2/control ]] || { echo "servers: $2 isn't a directory of ours" >&2 && exit 2; }
+    [[ -e $2/control ]] || { echo "servers: $2 was not created by this script" >&2 && exit 2; }
     dir=$2
     ;;
 *) usage ;;

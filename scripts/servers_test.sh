@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Whether servers.sh leaves nothing behind, however it ends, and its servers take orders in any order. What they answer and
-# keep then, tests/crash/outages.rs demands of each of them.
+# Tests that servers.sh cleans up however it exits, and that the actions of server.sh work in any order.
+# tests/crash/outages.rs tests how the stores behave during those actions.
 set -euo pipefail
 servers=$(realpath "$(dirname "$0")")/servers.sh
 unset "${!ONCEFLIGHT_TEST_@}"
 
-# All directories and working directories of theirs are in here, so that what is left of them can be found.
+# Every server's directory is below this one, so that leaked files and processes can be found.
 work=$(mktemp -d)
 chmod 711 "$work"
 trap '[[ -z ${ONCEFLIGHT_TEST_SERVERS:-} ]] || "$servers" stop "$ONCEFLIGHT_TEST_SERVERS"; rm -rf "$work"' EXIT
@@ -16,11 +16,11 @@ mkfifo "$work/up"
 . "$(dirname "$servers")/checks.sh"
 nothing_left() {
     local directories
-    directories=$(readlink /proc/[0-9]*/cwd || true) # some processes are gone meanwhile
+    directories=$(readlink /proc/[0-9]*/cwd || true) # A process may exit during the scan.
     ! compgen -G "$work/onceflight.*" && ! grep "^$work" <<<"$directories"
 }
 
-# exits CODE COMMAND...
+# exits CODE COMMAND... succeeds if the command exits with CODE.
 exits() {
     local code=0
     "${@:2}" || code=$?
@@ -28,13 +28,13 @@ exits() {
 }
 
 eval "$("$servers" start)"
-check "Postgres syncs, and takes 200 connections" prints "on|UTF8|t" psql -qAtX "$ONCEFLIGHT_TEST_POSTGRES" -c "
+check "Postgres syncs, and accepts 200 connections" prints "on|UTF8|t" psql -qAtX "$ONCEFLIGHT_TEST_POSTGRES" -c "
     select current_setting('fsync'), current_setting('server_encoding'), current_setting('max_connections')::int >= 200"
-check "a run within only runs the command" prints "$ONCEFLIGHT_TEST_SERVERS" \
+check "a nested run reuses the servers" prints "$ONCEFLIGHT_TEST_SERVERS" \
     "$servers" run printenv ONCEFLIGHT_TEST_SERVERS
 for server in postgres mysql redis redis-cluster-2 memcached-1; do
-    for verb in start freeze freeze stop stop thaw start freeze kill kill freeze start thaw; do
-        check "$server: $verb" "$ONCEFLIGHT_TEST_SERVERS/$server.$verb"
+    for action in start freeze freeze stop stop thaw start freeze kill kill freeze start thaw; do
+        check "$server: $action" "$ONCEFLIGHT_TEST_SERVERS/$server.$action"
     done
 done
 check "stop" "$servers" stop "$ONCEFLIGHT_TEST_SERVERS"
@@ -43,18 +43,18 @@ unset "${!ONCEFLIGHT_TEST_@}"
 
 check "the exit code is the command's" exits 7 "$servers" run bash -c 'exit 7'
 check "nothing is left after a run" nothing_left
-check "no command there" exits 127 "$servers" run /nowhere/command
+check "a missing command exits with 127" exits 127 "$servers" run /nowhere/command
 check "the input is the command's" prints word "$servers" run cat <<<word
 "$servers" run true &
-check "two at once" "$servers" run true
-check "two at once" wait $!
+check "two runs can overlap" "$servers" run true
+check "two runs can overlap" wait $!
 
-# signalled SIGNAL CODE: a run whose command is at work.
+# signalled SIGNAL CODE signals a run while its command is running, and expects that exit code.
 signalled() {
-    set -m # without it, the shell would have it ignore interrupts
+    set -m # Without job control, a background job ignores SIGINT.
     (
         cd "$work"
-        # What started this may have it ignore some: nohup, or a shell's background.
+        # This script may have inherited ignored signals, for example from nohup.
         exec env --default-signal=HUP,INT,TERM "$servers" run bash -c "echo up >up; sleep 1000 & wait"
     ) &
     set +m
@@ -63,14 +63,14 @@ signalled() {
     exits "$2" wait $!
 }
 for signal in HUP:129 INT:130 TERM:143; do
-    check "ended by $signal" signalled "${signal%:*}" "${signal#*:}"
+    check "exits on $signal" signalled "${signal%:*}" "${signal#*:}"
     check "nothing is left after $signal" nothing_left
 done
 
 "$servers" run true &
 until compgen -G "$work/onceflight.*/*.pid" >/dev/null; do sleep 0.01; done
 kill -TERM $!
-check "ended while it starts" exits 143 wait $!
-check "nothing is left of a start" nothing_left
+check "exits on TERM during startup" exits 143 wait $!
+check "nothing is left after an interrupted startup" nothing_left
 
 report

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Runs a suite of suites.py, or some of its steps: suite.py SUITE [STEP...].
 
-The lanes of a stage run beside each other, the steps of a lane one after the other. A failed step doesn't stop the
-steps after it. The output of a step goes to target/logs/SUITE, and is shown if the step fails. At the end stand the
-time of each step, the slowest tests, and "N passed, N failed" over all steps.
+The lanes of a stage run concurrently, and the steps of a lane run in order. A failed step doesn't stop later steps.
+Each step's output is written to target/logs/SUITE, and is printed if the step fails. The final report has the duration
+of each step, the slowest tests, and the total as "N passed, N failed".
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from pathlib import Path
 from suites import ROOT, SUITES, TARGET, Lane, Step
 
 SLOWEST = 10
-LINES_SHOWN = 400  # of a failed step's output
-FAILURES_SHOWN = 10  # of a failed step
+LINES_SHOWN = 400  # The maximum number of output lines that are printed for a failed step.
+FAILURES_SHOWN = 10  # The maximum number of failures that the report lists per step.
 
-# A program's count of its tests, by cargo test, by cargo nextest, or in our own words.
+# The summary line of cargo test, cargo-nextest, pytest or one of our scripts.
 COUNT = re.compile(r"^(?:\S.*[:.] | +Summary .* run: |(\d+ failed), )?(\d+) passed\b(.*)$", re.MULTILINE)
 FAILED_COUNT = re.compile(r"(\d+) (?:failed|timed out)")
-# How any of them names what failed.
+# A line that names a failure.
 FAILURE = re.compile(r"^.*\b(?:FAIL|FAILED|SUBFAILED|ERROR|TIMEOUT|SIG[A-Z]+|SUMMARY)\b.*$", re.MULTILINE)
 # A test's duration and name, as cargo-nextest or pytest prints them.
 TEST_TIME = re.compile(r"^(?:(?:\w+: )? +[A-Z]+ \[ *)?([\d.]+)s(?:\]| call) +(?:\([ \d/]+\) +)?(\S.*)$", re.MULTILINE)
@@ -39,7 +39,7 @@ class Result:
     step: str
     output: str
     seconds: float = 0
-    processor: float = 0  # seconds of the step's own processes
+    cpu_seconds: float = 0
     passed: int = 0
     failed: int = 0
     skipped: str = ""
@@ -50,51 +50,53 @@ running: set[subprocess.Popen[bytes]] = set()
 
 def run(step: Step, log: Path) -> Result:
     if subprocess.run(["bash", "-c", step.need], capture_output=True).returncode:
-        return Result(step.name, "", skipped=f"skipped for want of `{step.need}`")
-    began = time.monotonic()
-    callers = {name: value for name, value in os.environ.items() if name.startswith("ONCEFLIGHT_")}
-    with tempfile.TemporaryDirectory() as place, log.open("wb") as file:
+        return Result(step.name, "", skipped=f"skipped because `{step.need}` failed")
+    started = time.monotonic()
+    overrides = {name: value for name, value in os.environ.items() if name.startswith("ONCEFLIGHT_")}
+    with tempfile.TemporaryDirectory() as scratch, log.open("wb") as file:
         process = subprocess.Popen(
             ["bash", "-euo", "pipefail", "-c", step.command],
             cwd=ROOT,
-            env={**os.environ, "TARGET": str(TARGET), "PLACE": place, **step.environment, **callers},
+            env={**os.environ, "TARGET": str(TARGET), "SCRATCH": scratch, **step.environment, **overrides},
             stdin=subprocess.DEVNULL,
             stdout=file,
             stderr=subprocess.STDOUT,
-            start_new_session=True,  # to be ended as a whole
+            start_new_session=True,  # An interrupted run can then signal the step's children too.
         )
         running.add(process)
         _, code, used = os.wait4(process.pid, 0)
         process.returncode = code
         running.discard(process)
     output = log.read_text(errors="replace")
-    counts = COUNT.findall(output) or [("", int(code == 0), "")]  # a step without tests is one
+    counts = COUNT.findall(output) or [("", int(code == 0), "")]  # A step without a summary is one test.
     failed = sum(int(number) for before, _, after in counts for number in FAILED_COUNT.findall(before + after))
     passed = sum(int(number) for _, number, _ in counts)
-    seconds, processor = time.monotonic() - began, used.ru_utime + used.ru_stime
-    return Result(step.name, output, seconds, processor, passed, failed or int(code != 0))
+    seconds, cpu_seconds = time.monotonic() - started, used.ru_utime + used.ru_stime
+    return Result(step.name, output, seconds, cpu_seconds, passed, failed or int(code != 0))
 
 
 def run_lane(lane: Lane, logs: Path, results: list[Result]) -> None:
     for step in lane:
-        say(f"{step.name} ...")
+        log_line(f"{step.name} ...")
         result = run(step, logs / f"{step.name}.log")
         results.append(result)
         if result.failed:
-            say("\n".join([f"output of {step.name}:", *result.output.splitlines()[-LINES_SHOWN:]]))
-        say(f"{step.name} {result.skipped or ('FAILED' if result.failed else 'passed')} after {result.seconds:.0f} s")
+            log_line("\n".join([f"output of {step.name}:", *result.output.splitlines()[-LINES_SHOWN:]]))
+        log_line(
+            f"{step.name} {result.skipped or ('FAILED' if result.failed else 'passed')} after {result.seconds:.0f} s"
+        )
 
 
-def say(text: str) -> None:
-    sys.stdout.write(f"== {text}\n")  # in one call, so that lines of two threads don't mix
+def log_line(text: str) -> None:
+    sys.stdout.write(f"== {text}\n")  # A single write keeps the lines of different threads apart.
     sys.stdout.flush()
 
 
 def report(results: list[Result]) -> bool:
-    """Prints what ran. Returns whether tests ran and nothing failed."""
+    """Prints the report. Returns True if at least one test ran and none failed."""
     print(f"\n{'step':24} {'seconds':>8} {'of CPU':>8} {'passed':>8} {'failed':>8}")
     for result in results:
-        times = f"{result.seconds:8.0f} {result.processor:8.0f}"
+        times = f"{result.seconds:8.0f} {result.cpu_seconds:8.0f}"
         print(f"{result.step:24} {times} {result.passed:8} {result.failed:8} {result.skipped}")
     tests = {(float(seconds), name) for result in results for seconds, name in TEST_TIME.findall(result.output)}
     print("\nslowest tests")
@@ -103,10 +105,10 @@ def report(results: list[Result]) -> bool:
     for result in results:
         if result.failed:
             print(f"\n{result.step} failed")
-            lines = dict.fromkeys(line.strip() for line in FAILURE.findall(result.output))  # each once
+            lines = dict.fromkeys(line.strip() for line in FAILURE.findall(result.output))  # This removes duplicates.
             print("\n".join(list(lines)[:FAILURES_SHOWN]))
     passed, failed = sum(result.passed for result in results), sum(result.failed for result in results)
-    print(f"\nin {time.monotonic() - BEGAN:.0f} s:\n{passed} passed, {failed} failed")
+    print(f"\nin {time.monotonic() - STARTED:.0f} s:\n{passed} passed, {failed} failed")
     return passed > 0 and failed == 0
 
 
@@ -133,6 +135,6 @@ def main() -> None:
     sys.exit(0 if report(results) else 1)
 
 
-BEGAN = time.monotonic()
+STARTED = time.monotonic()
 if __name__ == "__main__":
     main()

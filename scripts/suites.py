@@ -1,5 +1,5 @@
-"""What each suite runs. A suite is a list of stages, a stage a list of lanes, a lane a list of steps (see suite.py).
-`make help` says what each is for.
+"""Defines the test suites that suite.py runs. `make help` describes their purposes.
+A suite is a list of stages, a stage is a list of lanes, and a lane is a list of steps.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ TARGET = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target")).resolve()
 @dataclass(frozen=True)
 class Step:
     name: str
-    command: str  # for bash; TARGET is cargo's target directory, and PLACE an empty one, removed afterwards
-    environment: Mapping[str, str] = field(default_factory=dict)  # the caller's own ONCEFLIGHT_* variables win
-    need: str = "true"  # where this command fails, the step is skipped
+    command: str  # A bash script. $TARGET is cargo's target directory, and $SCRATCH is a temporary directory.
+    environment: Mapping[str, str] = field(default_factory=dict)  # The caller's ONCEFLIGHT_* variables override it.
+    need: str = "true"  # The step is skipped if this command fails.
 
 
 Lane = Sequence[Step]
@@ -38,31 +38,31 @@ PYTHON_LINT = """
     ruff format --config ruff.toml --check
     ruff check --config ruff.toml --show-files | sed "s|^$PWD/||" | grep '\\.py$' | grep -v tests/ | xargs mypy"""
 MODELS = "cargo test --locked --manifest-path models/Cargo.toml"
-# Packages of their own, which only a night builds: each has a lock that a new dependency of the library outdates.
+# Only the nightly suite builds these packages, but a new dependency of the library makes their lock files stale.
 LOCKS = """
     for package in bench fuzz; do
         cargo metadata --locked --format-version 1 --manifest-path $package/Cargo.toml >/dev/null
     done"""
 
-# Clippy is the compiler of our own packages. A run of its own would check them and all dependencies once more.
-# Steps that share this build need the same variables, or they would build it anew.
+# Clippy compiles the workspace's packages, because a separate run would check them and all dependencies again.
+# Every step that uses this build needs the same variables, or cargo would rebuild it.
 LINTED = {"RUSTC_WORKSPACE_WRAPPER": "clippy-driver", "CARGO_INCREMENTAL": "0", "CARGO_PROFILE_DEV_DEBUG": "false"}
-# All that the tests need: the programs, and the C libraries, unoptimised. `make lib` builds what users get.
+# The tests use unoptimised programs and C libraries. `make lib` builds the libraries that users get.
 PACKAGES = "--package onceflight --package onceflight-c"
 BUILD = Step("build", f"cargo build --locked {PACKAGES} --all-features --lib --bins --examples --tests", LINTED)
-# Cargo repeats the warnings of what it has built.
+# Cargo replays the warnings of an up-to-date build.
 WARNINGS = f"""
-    {BUILD.command} --color never 2>&1 | tee $PLACE/said
-    ! grep -q ^warning $PLACE/said"""
+    {BUILD.command} --color never 2>&1 | tee $SCRATCH/output
+    ! grep -q ^warning $SCRATCH/output"""
 
-# With servers of their own: they use some of the keys that the Rust tests use beside them.
+# These steps start their own servers, because their keys overlap with those of the concurrent Rust tests.
 SERVERS = "env -u ONCEFLIGHT_TEST_SERVERS scripts/servers.sh run"
 
 
-def c_tests(libraries: str, how: str = "") -> Lane:
-    """What uses the C libraries in this directory."""
+def c_tests(libraries: str, options: str = "") -> Lane:
+    """Returns the steps that test the C libraries in a directory."""
     return [
-        Step("c", f"{SERVERS} ffi-tests/run.sh {libraries} {how}"),
+        Step("c", f"{SERVERS} ffi-tests/run.sh {libraries} {options}"),
         Step("install", f"ffi-tests/install/run.sh {libraries}"),
         Step("released", f"tests/released/run.sh {libraries}"),
     ]
@@ -74,7 +74,7 @@ SLOWEST_PYTHON_TESTS = (
 )
 
 
-def python_tests(libraries: str, how: str = "") -> Step:
+def python_tests(libraries: str, options: str = "") -> Step:
     """Runs pytest on four files at a time. Each has its own process, because many tests fork or change global state."""
     files = {path.stem.removeprefix("test_") for path in (ROOT / "ffi-tests/python").glob("test_*.py")}
     names = [*SLOWEST_PYTHON_TESTS, *sorted(files.difference(SLOWEST_PYTHON_TESTS))]
@@ -82,9 +82,9 @@ def python_tests(libraries: str, how: str = "") -> Step:
     command = f"""
         export ONCEFLIGHT_LIBRARY={libraries}/libonceflight.so ONCEFLIGHT_TEST_WSGI_PYTHON=$TARGET/tools/bin/python
         {SERVERS} xargs -P4 -n1 bash -c '
-            $TARGET/tools/bin/pytest -q --tb=short --durations=3 {how} ffi-tests/python/test_$0.py >$PLACE/$0 2>&1
+            $TARGET/tools/bin/pytest -q --tb=short --durations=3 {options} ffi-tests/python/test_$0.py >$SCRATCH/$0 2>&1
             status=$?
-            flock $PLACE cat $PLACE/$0
+            flock $SCRATCH cat $SCRATCH/$0
             ((status == 0 || status == 5))' <<<'{" ".join(names)}'"""
     return Step("python", command, {"COLUMNS": "400"})
 
@@ -120,20 +120,20 @@ ASAN = "-Zsanitizer=address"
 TSAN = "-Zsanitizer=thread -Cunsafe-allow-abi-mismatch=sanitizer --cfg onceflight_tsan"
 
 
-def proof(fault: str, message: str, sanitizer: str) -> Step:
-    """A sanitizer that finds nothing proves nothing until it has found a planted fault."""
+def planted_fault(fault: str, message: str, sanitizer: str) -> Step:
+    """Returns a step that checks that a sanitizer is active, by requiring it to report a deliberate fault."""
     command = f"""
-        rustc +nightly --edition 2024 -g {sanitizer} --target {HOST} -o $PLACE/proof scripts/proof.rs
-        ! $PLACE/proof {fault} >$PLACE/output 2>&1
-        grep '{message}' $PLACE/output"""
-    return Step(f"proof-{fault}", command)
+        rustc +nightly --edition 2024 -g {sanitizer} --target {HOST} -o $SCRATCH/faults scripts/planted_faults.rs
+        ! $SCRATCH/faults {fault} >$SCRATCH/output 2>&1
+        grep '{message}' $SCRATCH/output"""
+    return Step(f"planted-{fault}", command)
 
 
 def sanitized(name: str, sanitizer: str, command: str) -> Step:
-    """A command of cargo with every crate instrumented.
+    """Returns a step that runs a cargo command with every crate instrumented.
 
-    The target is set by the environment, so that build scripts stay plain, and tests that build an example get it
-    instrumented too. What is instrumented is slow, so random runs are short.
+    The environment sets the target, so that build scripts aren't instrumented but examples that a test builds are.
+    Randomized tests are shortened, because instrumented code is slow.
     """
     environment = {
         "RUSTFLAGS": sanitizer,
@@ -154,11 +154,11 @@ def asan(tests: str) -> Step:
 
 
 def tsan(tests: str) -> Step:
-    """Not every Rust test.
+    """Returns a step that runs the Rust tests that ThreadSanitizer supports.
 
-    std comes without instrumentation, so TSan can't see what orders the end of a scope before what follows it. It
-    reports the tests that don't join their threads: some in tests/table read a counter then. The storms
-    join, and so do the C tests. And it doesn't support threads in the child of a fork.
+    std isn't instrumented, so TSan misses the synchronization at the end of a thread scope, and would report the tests
+    in tests/table that read a counter after one. The stress tests and the C tests join their threads explicitly. TSan
+    also doesn't support threads in a forked child.
     """
     return sanitized("tsan", TSAN, f"test --no-fail-fast {INSTRUMENTED} {tests} -- --skip fork::")
 
@@ -172,7 +172,7 @@ TSAN_C = sanitized(
 # The bounds were recorded for x86-64.
 COST = Step("cost", "scripts/cost.sh", need='test "$(uname -m)" = x86_64')
 
-# Times depend on the machine. What ours take beside a peer's hardly does.
+# This step checks ratios to peers, which depend far less on the machine than absolute times do.
 RATIOS = Step(
     "ratios",
     """
@@ -184,14 +184,14 @@ RATIOS = Step(
 SANITIZE: Sequence[Stage] = [
     [
         [
-            proof("overflow", "AddressSanitizer: heap-buffer-overflow", ASAN),
-            proof("leak", "LeakSanitizer: detected memory leaks", ASAN),
+            planted_fault("overflow", "AddressSanitizer: heap-buffer-overflow", ASAN),
+            planted_fault("leak", "LeakSanitizer: detected memory leaks", ASAN),
             asan(f"{INSTRUMENTED} --lib --test table --test idempotency"),
             BUILD,
             Step("asan-c", "ffi-tests/run.sh $TARGET/debug address"),
         ],
         [
-            proof("race", "ThreadSanitizer: data race", TSAN),
+            planted_fault("race", "ThreadSanitizer: data race", TSAN),
             tsan("--lib --test stress --test idempotency"),
             TSAN_C,
             COST,
@@ -202,24 +202,24 @@ SANITIZE: Sequence[Stage] = [
 MUTATIONS = "python3 tests/mutations"
 VERIFY: Sequence[Stage] = [*SANITIZE, [[Step("mutations", MUTATIONS)]]]
 
-# How much of each a soak runs. Each time from another seed, which it prints.
+# The length of each randomized test in a soak. Every soak uses a new seed, and prints it.
 SOAK = {
-    "ONCEFLIGHT_SCHEDULES": 100_000,  # schedules a model
-    "ONCEFLIGHT_STRESS": 1800,  # seconds of stress on a table, and as many on one over a store
+    "ONCEFLIGHT_SCHEDULES": 100_000,  # schedules per model
+    "ONCEFLIGHT_STRESS": 1800,  # seconds, for both the in-memory and the store-backed table
     "ONCEFLIGHT_KILLS": 10_000,  # workers killed on each store
     "ONCEFLIGHT_FAULTS": 1000,  # faults in each store's history
     "ONCEFLIGHT_JOBS": 1000,  # jobs whose leaders, followers and store are killed
     "ONCEFLIGHT_STOPS": 200,  # servers stopped under load, and replaced
     "ONCEFLIGHT_RECORDS": 1_000_000,  # records in each store, one store at a time
     "ONCEFLIGHT_SEEDS": 10_000,  # simulated clusters
-    "ONCEFLIGHT_CHAOS": 300,  # rounds of faults for the processes of examples/replicated_kv, some 6 seconds each
-    "ONCEFLIGHT_SEQUENCES": 200_000,  # sequences of random calls on a table of sessions
-    "ONCEFLIGHT_FUZZ": 1800,  # seconds under each fuzzer's target
-    "ONCEFLIGHT_REPEAT": 20,  # how often all tests are repeated
+    "ONCEFLIGHT_CHAOS": 300,  # rounds of faults in examples/replicated_kv, about 6 seconds each
+    "ONCEFLIGHT_SEQUENCES": 200_000,  # sequences of random calls on a session table
+    "ONCEFLIGHT_FUZZ": 1800,  # seconds per fuzz target
+    "ONCEFLIGHT_REPEAT": 20,  # repetitions of all Rust tests
 }
 
 
-# Optimised test programs in a fraction of the time: a release is linked as a whole, for minutes each.
+# These settings disable LTO, which would take minutes for each optimised test program.
 QUICK = {"CARGO_PROFILE_RELEASE_LTO": "off", "CARGO_PROFILE_RELEASE_CODEGEN_UNITS": "16"}
 
 
@@ -239,11 +239,11 @@ def soak() -> Lane:
         environment = {**QUICK, "ONCEFLIGHT_SEED": str(seed), variable: str(amounts[variable]), **more}
         return Step(f"soak-{name}", command, environment)
 
-    def again(turn: int) -> Step:
-        # More threads than cores, and another seed each time: what only luck kept apart meets. A simulated cluster
-        # takes a thousand seeds from there on.
-        other = {**QUICK, "ONCEFLIGHT_SEED": str(seed + 1_000_000 * turn)}
-        return Step(f"soak-rust-{turn}", f"{TESTS} --release --all-features --test-threads 16", other)
+    def repetition(number: int) -> Step:
+        # Running more threads than cores exposes races. The seeds are far apart, because the cluster simulation uses
+        # a thousand consecutive ones.
+        other = {**QUICK, "ONCEFLIGHT_SEED": str(seed + 1_000_000 * number)}
+        return Step(f"soak-rust-{number}", f"{TESTS} --release --all-features --test-threads 16", other)
 
     release = "cargo test --locked --release --no-fail-fast"
     crash = f"{release} --features stores --test crash -- --nocapture"
@@ -254,7 +254,7 @@ def soak() -> Lane:
             "stress-store",
             f"{release} --features store --test idempotency -- storm::",
             "ONCEFLIGHT_STRESS",
-            CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS="true",  # the book of leads checks itself
+            CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS="true",  # This enables the lease registry's assertions.
         ),
         step("sessions", f"{release} --test session -- --nocapture random::", "ONCEFLIGHT_SEQUENCES"),
         step("crash", f"{crash} --skip many:: --skip histories::", "ONCEFLIGHT_KILLS"),
@@ -265,7 +265,7 @@ def soak() -> Lane:
         step("cluster", f"{release} --test examples -- --nocapture cluster::", "ONCEFLIGHT_SEEDS"),
         step("nodes", f"{release} --test examples -- --nocapture nodes::", "ONCEFLIGHT_CHAOS"),
         *(fuzz(target, amounts["ONCEFLIGHT_FUZZ"]) for target in ("restore", "calls", *PARSERS)),
-        *(again(turn + 1) for turn in range(amounts["ONCEFLIGHT_REPEAT"])),
+        *(repetition(number + 1) for number in range(amounts["ONCEFLIGHT_REPEAT"])),
     ]
 
 
@@ -284,26 +284,26 @@ TOKIO_LTS = Step("tokio-lts", "CARGO_TARGET_DIR=$TARGET/tokio-lts tests/released
 
 HAS_FREE_THREADED = "command -v python3.14t || command -v micromamba"
 
-# A new system and a network namespace need root.
+# Bootstrapping a system and creating a network namespace require root.
 ROOT_ONLY = 'test "$(id -u)" = 0'
 
-# As somebody without a clone installs the Python package.
+# This installs the Python package from its source distribution, as a user without a clone would.
 PIP = """
-    python3 -m venv $PLACE/venv
-    . $PLACE/venv/bin/activate
+    python3 -m venv $SCRATCH/venv
+    . $SCRATCH/venv/bin/activate
     pip install -q build
-    python -m build --sdist python -o $PLACE
-    CARGO_TARGET_DIR=$TARGET/pip pip install $PLACE/*.tar.gz
+    python -m build --sdist python -o $SCRATCH
+    CARGO_TARGET_DIR=$TARGET/pip pip install $SCRATCH/*.tar.gz
     cd / && python -c 'import onceflight; print("works", onceflight.library_version)' """
 
-# The program, as somebody without a clone installs it. No other package of the repository may have programs.
+# This installs the program as a user without a clone would. It fails if another package in the repository has a binary.
 GIT = """
-    CARGO_TARGET_DIR=$TARGET/git cargo install --debug --git "file://$PWD" --features cli --root $PLACE
-    $PLACE/bin/onceflight --version"""
+    CARGO_TARGET_DIR=$TARGET/git cargo install --debug --git "file://$PWD" --features cli --root $SCRATCH
+    $SCRATCH/bin/onceflight --version"""
 
 
 def platform(name: str, triple: str, command: str) -> Step:
-    """A step for a machine that has the Rust of that platform: `rustup target add` installs it."""
+    """Returns a step that is skipped unless `rustup target add` has installed the target."""
     need = f"rustup target list --installed | grep -x {triple}"
     return Step(name, f"export CARGO_BUILD_TARGET={triple}\n{command}", need=need)
 
@@ -316,11 +316,11 @@ C_ARM64 = f"""
     ffi-tests/run.sh $TARGET/{ARM64}/debug arm64"""
 MUSL = f"CC_x86_64_unknown_linux_musl=musl-gcc {CHECK} --bins --all-features"
 PLATFORMS = (
-    # Without what compiles C, which takes Apple's SDK.
+    # Features that compile C are omitted, because they need Apple's SDK.
     platform(
         "check-macos", "aarch64-apple-darwin", f"{CHECK} --features capi,postgres,mysql,redis,memcached,http,ureq"
     ),
-    # The Rust library: the C ABI has file descriptors.
+    # The C ABI is omitted, because it uses file descriptors.
     platform("check-windows", "x86_64-pc-windows-gnu", f"{CHECK} --features postgres,mysql,redis,memcached,tower,ureq"),
     platform("check-musl", "x86_64-unknown-linux-musl", MUSL),
     platform("check-arm64", ARM64, f"{CHECK} --bins --all-features"),
@@ -329,7 +329,7 @@ PLATFORMS = (
 
 FEATURES = "capi capi-core header store sqlite postgres mysql redis memcached tls http ureq rayon".split()
 
-# Random runs at night. `make test` has the tests' own, shorter ones.
+# The nightly suite runs the randomized tests for longer than their defaults.
 LONGER = {
     "ONCEFLIGHT_FAULTS": "150",
     "ONCEFLIGHT_HISTORIES": "500",
@@ -339,9 +339,9 @@ LONGER = {
     "ONCEFLIGHT_STRESS": "5",
 }
 
-# Within 150 minutes on two cores: two lanes each, of which one builds while the other one waits for its tests.
+# This suite must finish within 150 minutes on two cores. With two lanes, one can build while the other's tests wait.
 NIGHTLY: Sequence[Stage] = [
-    [[Step("release", "make lib"), RATIOS]],  # alone on the machine
+    [[Step("release", "make lib"), RATIOS]],  # The benchmark needs an idle machine.
     [
         [
             *c_tests("$TARGET/release", "all"),
@@ -388,6 +388,6 @@ SUITES: Mapping[str, Sequence[Stage]] = {
     "sanitize": SANITIZE,
     "verify": VERIFY,
     "nightly": NIGHTLY,
-    # With servers of their own: the random runs use some of the same keys.
+    # The mutation tests start their own servers, because their keys overlap with those of the randomized tests.
     "soak": [[[Step("mutations", f"BASE= env -u ONCEFLIGHT_TEST_SERVERS {MUTATIONS}")], soak()]],
 }

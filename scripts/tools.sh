@@ -9,6 +9,6 @@ wanted=$(tr " " "\n" <<<"$pinned" && cat ffi-tests/python/packages.txt "$@")
 [[ -x $tools/bin/python ]] || python3 -m venv "$tools"
 touch "$tools/installed.txt"
 grep -qvxFf "$tools/installed.txt" <<<"$wanted" || exit 0
-# The tests import a small part of these packages. Compiling all of them would double the time.
+# The tests import a small part of these packages. Compiling all of them would double the installation time.
 "$tools/bin/python" -m pip install -q --disable-pip-version-check --no-compile -r <(echo "$wanted")
 echo "$wanted" >>"$tools/installed.txt"

@@ -1,12 +1,12 @@
-"""Breaks the library in one place at a time, and demands that a test fails for it.
+"""Runs the mutation tests. Each removes one guarantee from the library, and requires a named test to fail.
 
     python3 tests/mutations                         all mutations
     python3 tests/mutations store                   one suite: models, units, session, layers, http, python or store
     python3 tests/mutations lease-ignored-sqlite    one mutation
     BASE=HEAD~1 python3 tests/mutations             those whose patched file, test file or own text differs from HEAD~1
 
-A mutation fails if a part of its patch changes nothing, if the broken library doesn't compile, or if the test passes,
-doesn't end, or fails for another reason.
+A mutation test fails if part of its patch changes nothing, if the mutated library doesn't compile, or if the named test
+passes, hangs, or fails for an unrelated reason.
 """
 
 from __future__ import annotations
@@ -16,14 +16,19 @@ import os
 import re
 import subprocess
 import sys
+import uuid
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from broken import COPY, ROOT, TARGET, Changes, UselessError, build_alone, build_together, patch
+from mutants import COPY, ROOT, TARGET, Changes, MutationError, build_alone, build_together, patch
 from selection import SUITES, Mutation, select
 
+# Many mutations make a test wait until its timeout, so more tests run at once than there are cores.
+CONCURRENCY = 8
 
-def judge(mutation: Mutation, program: str) -> None:
+
+def check(mutation: Mutation, program: str) -> None:
     """Runs the test, which must fail."""
     suite = SUITES[mutation.suite]
     environment = os.environ | {"ONCEFLIGHT_MUTATION": mutation.name, "RUST_BACKTRACE": "0"}
@@ -35,19 +40,19 @@ def judge(mutation: Mutation, program: str) -> None:
         command = [str(TARGET / "tools/bin/pytest"), "-q", f"ffi-tests/python/{mutation.test}"]
         environment["ONCEFLIGHT_LIBRARY"] = program
     if mutation.suite == "store":
-        # In a new schema: the first store there makes the function that claims, and each mutation has another.
+        # Each mutation gets a new schema, because the first store to open creates the claim function there.
         url = os.environ["ONCEFLIGHT_TEST_POSTGRES"]
-        schema = "DROP SCHEMA IF EXISTS mutation CASCADE; CREATE SCHEMA mutation"
-        subprocess.run(["psql", "-q", url, "-c", schema], stderr=subprocess.DEVNULL, check=True)
-        environment["ONCEFLIGHT_TEST_POSTGRES"] = f"{url}?options=-csearch_path%3Dcontrol"
+        schema = f"mutation_{uuid.uuid4().hex}"
+        subprocess.run(["psql", "-q", url, "-c", f"CREATE SCHEMA {schema}"], stderr=subprocess.DEVNULL, check=True)
+        environment["ONCEFLIGHT_TEST_POSTGRES"] = f"{url}?options=-csearch_path%3D{schema}"
     done = subprocess.run(["timeout", "1800", *command], cwd=COPY, env=environment, capture_output=True, check=False)
     output = f"{(done.stdout + done.stderr).decode(errors='replace')}\nexit code {done.returncode}"
     if done.returncode == 0:
-        raise UselessError(f"{mutation.test} passes", output)
+        raise MutationError(f"{mutation.test} passes", output)
     if not re.search(suite.fails, output, re.MULTILINE):
-        raise UselessError(f"{mutation.test} doesn't come to an end", output)
+        raise MutationError(f"{mutation.test} doesn't finish", output)
     if re.search(suite.errs, output, re.MULTILINE):
-        raise UselessError(f"{mutation.test} fails for another reason", output)
+        raise MutationError(f"{mutation.test} fails for another reason", output)
     print(f"ok: {mutation.name}: {mutation.test} fails", flush=True)
 
 
@@ -63,14 +68,14 @@ def main(arguments: set[str]) -> int:
 
     if selected:
         COPY.mkdir(parents=True, exist_ok=True)
-        fcntl.flock(os.open(COPY.parent, os.O_RDONLY), fcntl.LOCK_EX)  # there is one copy, so another run waits
+        fcntl.flock(os.open(COPY.parent, os.O_RDONLY), fcntl.LOCK_EX)  # Concurrent runs would share the copy.
     failed: list[Mutation] = []
 
     @contextmanager
     def reported(mutation: Mutation) -> Iterator[None]:
         try:
             yield
-        except UselessError as error:
+        except MutationError as error:
             failed.append(mutation)
             print(f"FAILED: {mutation.name}: {error.args[0]}", *error.args[1].splitlines()[-15:], sep="\n")
 
@@ -79,9 +84,17 @@ def main(arguments: set[str]) -> int:
         with reported(mutation):
             changes[mutation] = patch(mutation)
     programs = build_together(changes) if changes else {}
-    for mutation in sorted(changes, key=lambda it: it not in programs):
+
+    def run(mutation: Mutation) -> None:
         with reported(mutation):
-            judge(mutation, programs.get(mutation) or build_alone(mutation, changes[mutation]))
+            check(mutation, programs.get(mutation) or build_alone(mutation, changes[mutation]))
+
+    with ThreadPoolExecutor(CONCURRENCY) as pool:
+        list(pool.map(run, programs))
+    # A separate build overwrites the shared one, so these run last and one at a time.
+    for mutation in changes:
+        if mutation not in programs:
+            run(mutation)
     print(f"{len(selected) - len(failed)} passed, {len(failed)} failed")
     return 1 if failed else 0
 

@@ -1,4 +1,4 @@
-"""The suites' mutations, and which of them a change concerns.
+"""Lists the mutations of each suite, and selects those that a change affects.
 
 The shell script of a suite lists its mutations by calls of `mutation NAME TARGET TEST FILE PERL [FILE PERL]...`.
 """
@@ -14,9 +14,9 @@ from pathlib import Path
 
 @dataclass(frozen=True)
 class Suite:
-    build: str = "test --no-run --all-features --test"  # what cargo does with a target
-    fails: str = "^test result: FAILED"  # the output of a test that fails for the broken place ...
-    errs: str = "(?!)"  # ... and of one that fails for another reason
+    build: str = "test --no-run --all-features --test"  # The cargo command that builds a target.
+    fails: str = "^test result: FAILED"  # This matches the output of a failed test.
+    errs: str = "(?!)"  # This matches a failure that is unrelated to the mutation's guarantee.
     package: str = "onceflight"
 
 
@@ -27,7 +27,7 @@ SUITES = {
     "layers": Suite(),
     "http": Suite("build --all-features --example", r"^FAILED \("),
     "python": Suite("build --all-features --package", r"^\d+ failed"),
-    # A broken statement may no longer run at all, and then a call that should succeed returns a Store error.
+    # A mutated statement may no longer run at all, and then a call that should succeed returns a Store error.
     "store": Suite(errs=r"^[^{]*: Error \{ kind: Store,"),
 }
 
@@ -38,7 +38,7 @@ class Mutation:
     name: str
     target: str
     test: str
-    patches: tuple[tuple[str, str], ...]  # a file, and Perl's substitutions
+    patches: tuple[tuple[str, str], ...]  # Each pair is a file and its Perl substitutions.
 
 
 def listed(script: str, text: str) -> list[Mutation]:
@@ -52,13 +52,13 @@ def listed(script: str, text: str) -> list[Mutation]:
 
 
 def git(root: Path, *arguments: str) -> list[str]:
-    """The lines that git prints."""
+    """Runs git, and returns the lines of its output."""
     done = subprocess.run(["git", *arguments], cwd=root, capture_output=True, text=True, check=False)
     return done.stdout.splitlines() if done.returncode == 0 else sys.exit(done.stderr)
 
 
 def select(root: Path, base: str) -> list[Mutation]:
-    """All mutations, or those that are new since the revision `base`, or whose patched file or test file changed."""
+    """Returns the mutations whose text, patched file or test file has changed since `base`, or all if it is empty."""
     scripts = [f"tests/mutations/{suite}.sh" for suite in SUITES]
     mutations = [it for script in scripts for it in listed(script, (root / script).read_text())]
     if not base:

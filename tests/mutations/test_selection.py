@@ -1,4 +1,4 @@
-"""Which mutations a change selects: `python3 tests/mutations/test_selection.py`."""
+"""Tests which mutations a change selects: `python3 tests/mutations/test_selection.py`."""
 
 import subprocess
 import tempfile
@@ -45,10 +45,10 @@ class Selection(unittest.TestCase):
     def selected(self, base="HEAD"):
         return {mutation.name for mutation in select(self.root, base)}
 
-    def test_all_without_a_base(self):
+    def test_selects_all_without_a_base(self):
         self.assertEqual(self.selected(""), {"time", "rows", "key", "renew", "release"})
 
-    def test_those_of_a_changed_file(self):
+    def test_selects_mutations_of_a_changed_file(self):
         for file, names in {
             "README.md": set(),
             "src/session/save.rs": {"rows"},
@@ -66,7 +66,7 @@ class Selection(unittest.TestCase):
                 self.assertEqual(self.selected(), set())
                 self.assertEqual(self.selected("HEAD~1"), names)
 
-    def test_those_whose_own_text_changed(self):
+    def test_selects_changed_and_new_mutations(self):
         script = self.root / "tests/mutations/session.sh"
         script.write_text(script.read_text().replace("gone", "missing") + "\nmutation new a b::c src/d 's/e/f/'")
         self.assertEqual(self.selected(), {"rows", "new"})

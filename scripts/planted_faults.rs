@@ -1,4 +1,5 @@
-//! Faults planted on purpose: each sanitizer has to find its own before its silence means anything.
+//! Deliberate faults that show that each sanitizer is active. A clean run of the tests proves
+//! nothing otherwise.
 
 use std::hint::black_box;
 use std::thread;
@@ -10,25 +11,25 @@ fn main() {
         Some("race") => race(),
         Some("overflow") => overflow(),
         Some("leak") => leak(),
-        _ => panic!("race, overflow or leak"),
+        _ => panic!("expected `race`, `overflow` or `leak`"),
     }
 }
 
 fn race() {
     let count = || {
         for _ in 0..10_000 {
-            // SAFETY: none; that is the point.
+            // SAFETY: This is a deliberate data race, which ThreadSanitizer must report.
             unsafe { SHARED = black_box(SHARED) + 1 };
         }
     };
     let other = thread::spawn(count);
     count();
-    other.join().expect("it only counts");
+    other.join().expect("the thread doesn't panic");
 }
 
 fn overflow() {
     let bytes = black_box(vec![0_u8; 16]);
-    // SAFETY: none; that is the point.
+    // SAFETY: This read is deliberately out of bounds, which AddressSanitizer must report.
     black_box(unsafe { *bytes.as_ptr().add(black_box(16)) });
 }
 

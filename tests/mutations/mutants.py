@@ -1,7 +1,7 @@
-"""A copy of the source in target/mutations, broken by mutations, and built.
+"""Applies mutations to a copy of the source in target/mutations, and builds it.
 
-Most mutations are built together: a function that they change gets a body for each of them, and the variable
-ONCEFLIGHT_MUTATION chooses the body when the test runs. A mutation that changes more than bodies is built alone.
+Most mutations share one build. Each function that they change gets one body per mutation, and ONCEFLIGHT_MUTATION
+selects the body at run time. A mutation that changes anything outside function bodies needs its own build.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from selection import SUITES, Mutation, git
 ROOT = Path(__file__).resolve().parent.parent.parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 COPY = TARGET / "mutations/source"
-Changes = dict[Mutation, dict[str, str]]  # the files that a mutation changes, as it leaves them
+Changes = dict[Mutation, dict[str, str]]  # The new contents of the files that each mutation changes.
 
 
-class UselessError(Exception):
-    """Why a mutation proves nothing, and the output that shows it."""
+class MutationError(Exception):
+    """A mutation test has failed. The arguments are the reason and the relevant output."""
 
 
-class CompileError(UselessError):
-    """Also has the names of the mutations where the errors are."""
+class CompileError(MutationError):
+    """The mutated source doesn't compile. A third argument names the mutations that contain the errors."""
 
 
-# Fails unless each of the substitutions changes something.
+# This Perl program fails unless every substitution changes the text.
 PERL = r"""
     $_ = do { local $/; <STDIN> };
     for my $one (split m{/[a-z]*\K; (?=s/)}, shift) {
@@ -51,27 +51,27 @@ def patch(mutation: Mutation) -> dict[str, str]:
         text = (ROOT / file).read_text()
         done = subprocess.run(["perl", "-e", PERL, perl], input=text, capture_output=True, text=True, check=False)
         if done.returncode:
-            raise UselessError(f"a part of this patch no longer applies to {file}", perl)
+            raise MutationError(f"a part of this patch no longer applies to {file}", perl)
         files[file] = done.stdout
-    # Of a file that isn't Rust, the broken text gets a name of its own, and the function that includes it changes.
+    # A mutated SQL or Lua file is saved under a new name, and the Rust function that includes it is mutated instead.
     for file in [file for file in files if not file.endswith(".rs")]:
         files[f"{file}.{mutation.name}"] = files.pop(file)
         included = False
         for source in (ROOT / "src").rglob("*.rs"):
             name, path = os.path.relpath(ROOT / file, source.parent), str(source.relative_to(ROOT))
             text = files.get(path) or source.read_text()
-            broken = f'include_str!("{name}.{mutation.name}")'
-            changed = text.replace(f'include_str!("{name}")', broken)
-            # The macro includes the statements that lie beside its caller. Other files there are parts of statements.
+            mutated = f'include_str!("{name}.{mutation.name}")'
+            changed = text.replace(f'include_str!("{name}")', mutated)
+            # The macro includes the statements in its caller's sql folder. The other files there are fragments.
             if name == f"sql/{Path(file).name}" and f'"{name}"' in (ROOT / "src/store/sql/mod.rs").read_text():
                 statement = f"crate::store::sql::SqlStatement::{Path(file).stem.capitalize()}"
-                chosen = f"if statement == {statement} {{ {broken} }} else {{ {MACRO} }}"
+                chosen = f"if statement == {statement} {{ {mutated} }} else {{ {MACRO} }}"
                 changed = changed.replace(MACRO, chosen)
             if changed != text:
                 files[path] = changed
                 included = True
         if not included:
-            raise UselessError(f"no source includes {file}", "")
+            raise MutationError(f"no source includes {file}", "")
     return files
 
 
@@ -83,7 +83,7 @@ CHOSEN = """{ static ACTIVE: std::sync::LazyLock<bool> = std::sync::LazyLock::ne
 
 
 def split(text: str) -> list[str]:
-    """A file in parts: every other one is a function's body."""
+    """Splits a file so that the parts at odd indexes are function bodies."""
     parts, end = [], 0
     for function in FUNCTION.finditer(text):
         parts += [text[end : function.start(2)], function[2]]
@@ -92,29 +92,29 @@ def split(text: str) -> list[str]:
 
 
 def join(changes: Changes) -> tuple[dict[str, str], Changes]:
-    """Files with the bodies of all mutations, and the mutations that change nothing else."""
+    """Merges the mutations that change only function bodies. Returns the merged files and those mutations."""
     files: dict[str, str] = {}
     joined: Changes = {}
     together: dict[str, list[str]] = {}
     for mutation, changed in changes.items():
-        sound = {file: split((ROOT / file).read_text()) for file in changed if (ROOT / file).exists()}
-        broken = {file: split(changed[file]) for file in sound}
-        if any(broken[file][::2] != parts[::2] for file, parts in sound.items()):
+        original = {file: split((ROOT / file).read_text()) for file in changed if (ROOT / file).exists()}
+        mutated = {file: split(changed[file]) for file in original}
+        if any(mutated[file][::2] != parts[::2] for file, parts in original.items()):
             continue
         joined[mutation] = changed
         files |= changed
-        for file, parts in sound.items():
+        for file, parts in original.items():
             choice = together.setdefault(file, list(parts))
-            for place, body in enumerate(broken[file]):
+            for place, body in enumerate(mutated[file]):
                 if body != parts[place]:
                     choice[place] = f"if {CHOSEN % mutation.name} {{\n{body}}} else {{\n{choice[place]}}}\n"
-                    # A constant function can't choose.
+                    # A const fn can't read the environment.
                     choice[place - 1] = re.sub(rf"const ({HEAD})$", r"\1", choice[place - 1])
     return files | {file: "".join(parts) for file, parts in together.items()}, joined
 
 
 def write(files: dict[str, str]) -> None:
-    """Makes the copy the source with these files. A file that stays as it was isn't compiled again."""
+    """Updates the copy to the source plus these files. Unchanged files aren't rewritten, which avoids a rebuild."""
     sources = git(ROOT, "ls-files", "--cached", "--others", "--exclude-standard")
     wanted = {COPY / file: (ROOT / file).read_bytes() for file in sources if (ROOT / file).is_file()}
     wanted |= {COPY / file: text.encode() for file, text in files.items()}
@@ -128,10 +128,10 @@ def write(files: dict[str, str]) -> None:
 
 
 def build(mutation: Mutation) -> str:
-    """The program that has the mutation's test, or the library that it is put to."""
+    """Builds the copy, and returns the path of the test program or of the library under test."""
     suite = SUITES[mutation.suite]
     command = ["cargo", *suite.build.split(), mutation.target, "--locked", "--message-format=json"]
-    # The ordinary build has the dependencies. In its directory, options of its own give ours other names.
+    # The normal build directory supplies the dependencies. Distinct profile settings keep the mutated artifacts apart.
     command += [f"--config=profile.dev.package.{suite.package}.{it}" for it in ("debug=false", "codegen-units=255")]
     place, shared = (COPY / "models", ROOT / "models/target") if mutation.suite == "models" else (COPY, TARGET)
     environment = os.environ | {"CARGO_BUILD_BUILD_DIR": str(shared), "CARGO_TARGET_DIR": str(TARGET / "mutations")}
@@ -147,7 +147,7 @@ def build(mutation: Mutation) -> str:
         lines = (place / span["file_name"]).read_text().splitlines()[: span["line_start"]]
         names |= set(re.findall(r'\|name\| name == "(.*?)"', "\n".join(lines))[-1:])
     output = "".join(error["rendered"] for error in errors) or done.stderr
-    raise CompileError("the broken library doesn't compile", output, names)
+    raise CompileError("the mutated library doesn't compile", output, names)
 
 
 def build_alone(mutation: Mutation, files: dict[str, str]) -> str:
@@ -156,7 +156,7 @@ def build_alone(mutation: Mutation, files: dict[str, str]) -> str:
 
 
 def build_together(changes: Changes) -> dict[Mutation, str]:
-    """The programs for those mutations that can be built at once."""
+    """Builds all mutations that can share a build, and returns the program for each."""
     while True:
         files, changes = join(changes)
         write(files)
