@@ -255,12 +255,15 @@ private:
 
     template <typename Key>
     std::int32_t begin_run(Key &&request, onceflight_lead &lead, onceflight_response *&response) const;
-    template <typename Key, typename Make>
-    Fallible<Answer> run_bytes(Key &&request, const char *caller, const Make &make) const;
+    template <typename Key, typename Work>
+    Fallible<Answer> run_bytes(Key &&request, Work &&work, const char *caller) const;
+    template <typename Work>
+    Fallible<Answer> produce_bytes(onceflight_lead id, Work &&work, const char *caller) const;
+    static Fallible<Answer> receive_bytes(std::int32_t outcome, onceflight_response *owned);
     template <typename Object, typename Key, typename Make>
     Fallible<Result<Object>> run_object(Key &&request, const char *caller, const Make &make) const;
     template <typename Make>
-    auto attempt(Lead &lead, const char *caller, const Make &make) const -> decltype(make(lead));
+    static auto attempt(Lead &lead, bool stored, const char *caller, const Make &make) -> decltype(make(lead));
     static void fail(Lead &lead, std::string_view text, std::unique_ptr<detail::Shared> failure,
                      const char *caller) noexcept;
     static Fallible<Ran> finish(Lead &lead, std::int32_t code, std::int32_t status, std::uint64_t followers);
@@ -325,6 +328,25 @@ Body to_body(Bytes &&produced)
     else
         return {0, std::string(std::string_view(std::forward<Bytes>(produced)))};
 }
+
+/// Converts to the Body that `produce` returns, so that a string is constructed in its final place.
+template <typename Produce>
+struct LazyBody {
+    operator Body() const
+    {
+        using Value = decltype(produce());
+        if constexpr (std::is_void_v<Value>)
+            return produce(), Body();
+        else if constexpr (std::is_same_v<Value, Body>)
+            return produce();
+        else if constexpr (std::is_same_v<Value, std::string>)
+            return {0, produce()};
+        else
+            return to_body(produce());
+    }
+
+    Produce &produce;
+};
 
 template <auto Free>
 struct Deleter {
@@ -401,6 +423,10 @@ private:
     friend class Sessions;
     Answer(Ran ran, Body &&body) noexcept : Ran(ran), value_(std::move(body)) {}
     Answer(Ran ran, Response &&response) noexcept : Ran(ran), value_(std::move(response)) {}
+    template <typename Produce>
+    Answer(Ran ran, detail::LazyBody<Produce> body) : Ran(ran), value_(std::in_place_index<0>, body)
+    {
+    }
 
     std::variant<Body, Response> value_;
 };
@@ -1712,9 +1738,7 @@ Fallible<typename detail::RunValue<Work, Key>::type> Table::run(Key &&request, W
 {
     using WorkValue = detail::WorkValue<Work>;
     if constexpr (detail::is_bytes<WorkValue>) {
-        return run_bytes(std::forward<Key>(request), caller, [&](Lead &lead) {
-            return detail::evaluate<Body>(std::forward<Work>(work), lead, [](auto value) { return detail::to_body(value()); });
-        });
+        return run_bytes(std::forward<Key>(request), std::forward<Work>(work), caller);
     } else {
         using Object = detail::ObjectOf<Work>;
         static_assert(std::is_constructible_v<detail::RemoveCvref<WorkValue>, WorkValue> || !std::is_reference_v<WorkValue>,
@@ -1733,9 +1757,7 @@ Fallible<typename detail::RunValue<Work, Key>::type> Table::run(Key &&request, W
 template <typename Work, typename Key>
 Fallible<typename detail::RunVoid<Work, Key>::type> Table::run(Key &&request, Work &&work, const char *caller) const
 {
-    return run_bytes(std::forward<Key>(request), caller, [&](Lead &lead) {
-        return detail::evaluate<Body>(std::forward<Work>(work), lead, [](auto value) { return value(), Body(); });
-    });
+    return run_bytes(std::forward<Key>(request), std::forward<Work>(work), caller);
 }
 
 /// Begins the request of a `run`. A plain key is not copied into a Request, which would allocate.
@@ -1758,27 +1780,51 @@ std::int32_t Table::begin_run(Key &&request, onceflight_lead &lead, onceflight_r
     }
 }
 
-template <typename Key, typename Make>
-Fallible<Answer> Table::run_bytes(Key &&request, const char *caller, const Make &make) const
+template <typename Key, typename Work>
+Fallible<Answer> Table::run_bytes(Key &&request, Work &&work, const char *caller) const
 {
     onceflight_lead id = 0;
     onceflight_response *owned = nullptr;
     const auto outcome = begin_run(std::forward<Key>(request), id, owned);
-    ONCEFLIGHT_TRY(detail::check(outcome));
-    if (owned != nullptr) {
-        Response response(owned);
-        ONCEFLIGHT_TRY(detail::check_bytes(response));
-        return Answer(outcome == ONCEFLIGHT_SHARED ? Role::shared : Role::replayed, std::move(response));
-    }
+    if (outcome == ONCEFLIGHT_LEAD || outcome == ONCEFLIGHT_BYPASS)
+        return produce_bytes(id, std::forward<Work>(work), caller);
+    return receive_bytes(outcome, owned);
+}
+
+/// Runs the work and completes its lead. `id` is 0 if the leader has declined to share its result.
+///
+/// Every path returns `answer`, so that the compiler constructs it in the caller's storage.
+template <typename Work>
+Fallible<Answer> Table::produce_bytes(onceflight_lead id, Work &&work, const char *caller) const
+{
     Lead lead(handle_, id);
-    ONCEFLIGHT_LET(body, attempt(lead, caller, make));
-    if (outcome == ONCEFLIGHT_BYPASS)
-        return Answer(Role::bypassed, std::move(body));
-    std::uint64_t followers = 0;
+    const auto make = [&](Lead &own) {
+        return detail::evaluate<Answer>(std::forward<Work>(work), own, [](auto value) {
+            return Answer(Role::led, detail::LazyBody<decltype(value)>{value});
+        });
+    };
+    ONCEFLIGHT_LET(answer, attempt(lead, stored_, caller, make));
+    if (id == 0) {
+        answer.role_ = Role::bypassed;
+        return answer;
+    }
+    const Body &body = *std::get_if<Body>(&answer.value_);
     const auto code = onceflight_complete_counted(lead.table_.get(), lead.id_, body.status, detail::bytes(body.data),
-                                                  body.data.size(), &followers);
-    ONCEFLIGHT_LET(ran, finish(lead, code, body.status, followers));
-    return Answer(ran, std::move(body));
+                                                  body.data.size(), &answer.followers_);
+    if (lead.update(code) != ONCEFLIGHT_OK) {
+        ONCEFLIGHT_LET(ran, finish(lead, code, body.status, answer.followers_));
+        static_cast<Ran &>(answer) = ran;
+    }
+    return answer;
+}
+
+/// Returns another caller's result, or fails with its failure or with the error of `begin_run`.
+inline Fallible<Answer> Table::receive_bytes(std::int32_t outcome, onceflight_response *owned)
+{
+    ONCEFLIGHT_TRY(detail::check(outcome));
+    Response response(owned);
+    ONCEFLIGHT_TRY(detail::check_bytes(response));
+    return Answer(outcome == ONCEFLIGHT_SHARED ? Role::shared : Role::replayed, std::move(response));
 }
 
 template <typename Object, typename Key, typename Make>
@@ -1799,7 +1845,7 @@ Fallible<Result<Object>> Table::run_object(Key &&request, const char *caller, co
         return Result<Object>(outcome == ONCEFLIGHT_SHARED ? Role::shared : Role::replayed, std::move(received));
     }
     Lead lead(handle_, id);
-    ONCEFLIGHT_LET(produced, attempt(lead, caller, make));
+    ONCEFLIGHT_LET(produced, attempt(lead, stored_, caller, make));
     if (outcome == ONCEFLIGHT_BYPASS)
         return Result<Object>(Role::bypassed, std::move(produced.object_));
     auto shared = detail::Shared::of(produced.object_);
@@ -1811,24 +1857,27 @@ Fallible<Result<Object>> Table::run_object(Key &&request, const char *caller, co
 }
 
 /// Runs the work. If it fails, the followers receive the failure and the next attempt its message.
+///
+/// The Table may be destroyed during the work, for example at exit. From here on, `run` therefore
+/// uses only the lead's own reference to the handle.
 template <typename Make>
-auto Table::attempt(Lead &lead, const char *caller, const Make &make) const -> decltype(make(lead))
+auto Table::attempt(Lead &lead, bool stored, const char *caller, const Make &make) -> decltype(make(lead))
 {
 #if ONCEFLIGHT_EXCEPTIONS
     try {
         return make(lead);
     } catch (const std::exception &error) {
-        fail(lead, error.what(), stored_ ? nullptr : detail::share(std::current_exception()), caller);
+        fail(lead, error.what(), stored ? nullptr : detail::share(std::current_exception()), caller);
         throw;
     } catch (...) {
         const char *text = "the work threw something that is not a std::exception";
-        fail(lead, text, stored_ ? nullptr : detail::share(std::current_exception()), caller);
+        fail(lead, text, stored ? nullptr : detail::share(std::current_exception()), caller);
         throw;
     }
 #else
     auto produced = make(lead);
     if (!produced)
-        fail(lead, produced.error().what(), stored_ ? nullptr : detail::share(produced.error()), caller);
+        fail(lead, produced.error().what(), stored ? nullptr : detail::share(produced.error()), caller);
     return produced;
 #endif
 }

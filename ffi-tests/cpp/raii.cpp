@@ -165,6 +165,35 @@ void leads_and_queues_may_outlive_their_table()
     lead.complete(0, "nobody waits any more");
 }
 
+void table_may_be_destroyed_during_the_work()
+{
+    auto table = std::make_unique<Table>();
+    const auto answer = table->run("key", [&] {
+        table.reset();
+        return std::string("done");
+    });
+    CHECK(answer.role() == Role::led && answer.body() == "done");
+
+    table = std::make_unique<Table>();
+    const auto object = table->run("key", [&] {
+        table.reset();
+        return 42;
+    });
+    CHECK(object.role() == Role::led && *object == 42);
+
+    table = std::make_unique<Table>();
+    bool rethrown = false;
+    try {
+        table->run("key", [&] {
+            table.reset();
+            throw std::logic_error("failed");
+        });
+    } catch (const std::logic_error &) {
+        rethrown = true;
+    }
+    CHECK(rethrown);
+}
+
 void destroyed_table_wakes_followers()
 {
     auto table = std::make_unique<Table>();
@@ -690,6 +719,7 @@ int main()
     RUN(lead_renews_lease_and_saves_checkpoint);
     RUN(response_counts_its_references);
     RUN(leads_and_queues_may_outlive_their_table);
+    RUN(table_may_be_destroyed_during_the_work);
     RUN(destroyed_table_wakes_followers);
     RUN(request_options_apply_to_the_call);
     RUN(run_does_the_work_once);
