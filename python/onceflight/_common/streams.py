@@ -19,7 +19,7 @@ from functools import partial
 from threading import Condition, RLock
 from time import monotonic
 from types import TracebackType
-from typing import Any, Callable, Dict, Hashable, Optional, Set, Tuple
+from typing import Any, Callable, Dict, Hashable, List, Optional, Set, Tuple
 
 from ..errors import TooLarge
 from . import fork, loops
@@ -133,25 +133,30 @@ class Stream:
             self._wait(lambda: self.has_ended or not self._finishes, timeout)
 
     def add(self, item: Any, size: int) -> None:
-        evicted = []  # User objects are freed outside the lock.
         with _lock:
             self._items[self._count] = item, size
             self._count += 1
             self._size += size
-            self._demand.clear()
-            if self._size > self._max_bytes:
-                self.is_too_long, self._finishes = True, False
-                self.close()
-            if self.is_too_long:
-                cursors = list(self._cursors.copy().values()) or [self._count]
-                while self._first < max(cursors):
-                    oldest = self._items[self._first][1]
-                    if self._first >= min(cursors) and self._size - oldest <= self._max_bytes:
-                        break
-                    evicted.append(self._items.pop(self._first))
-                    self._first += 1
-                    self._size -= oldest
-            self._notify()
+            evicted = self._evict() if self.is_too_long or self._size > self._max_bytes else None
+            if self._demand or self._waiting or self._wakers:
+                self._demand.clear()
+                self._notify()
+        del evicted  # User objects are freed outside the lock.
+
+    def _evict(self) -> List[object]:
+        """Marks the stream as too long. Removes the items that all readers have, or that exceed ``max_bytes``."""
+        self.is_too_long, self._finishes = True, False
+        self.close()
+        evicted: List[object] = []
+        cursors = list(self._cursors.copy().values()) or [self._count]
+        while self._first < max(cursors):
+            oldest = self._items[self._first][1]
+            if self._first >= min(cursors) and self._size - oldest <= self._max_bytes:
+                break
+            evicted.append(self._items.pop(self._first))
+            self._first += 1
+            self._size -= oldest
+        return evicted
 
     def end(self, error: Optional[BaseException] = None) -> None:
         with _lock:
@@ -256,6 +261,19 @@ class Reader:
                 stream._demand.add(self._id)
                 stream._notify()
         return is_ready
+
+    def take_produced(self) -> Any:
+        """Like ``take``, for a reader that has just advanced the producer itself.
+
+        It needs no lock: items are never modified, and only the caller moves or closes this reader.
+        """
+        stream = self.stream
+        cursor = stream._cursors[self._id]
+        entry = stream._items.get(cursor)
+        if entry is None:
+            return self.take()
+        stream._cursors[self._id] = cursor + 1
+        return entry[0]
 
     def take(self) -> Any:
         stream = self.stream

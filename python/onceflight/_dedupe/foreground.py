@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import closing
+from copy import deepcopy
 from threading import Lock, get_ident
 from typing import TYPE_CHECKING, Any, AsyncGenerator, Callable, Generator
 
@@ -19,7 +20,7 @@ from .._table.run import CALL, Raised, Renew, Reply, Steps, steps
 from .._table.to_thread import to_thread
 from .._values.callee import is_time_limit
 from ..errors import CalleeFailed, WouldDeadlock
-from .generators import RECURSION, RESTART, Interrupted, Producer, Unfinished, _copy_if_requested, follow, join
+from .generators import RECURSION, RESTART, Interrupted, Producer, Unfinished, follow, join
 
 if TYPE_CHECKING:
     from ..table import Table
@@ -32,18 +33,20 @@ RETRY_PAUSE = 0.001
 
 
 def read(table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, Any]) -> Generator[Any, None, None]:
-    item = RESTART
+    item, copies = RESTART, options["copy"]
     while item is RESTART:
         reader, producer = _join(table, name, fn, options, get_ident(), ForegroundProducer.produce)
         try:
             while True:
                 if not reader.has_turn():
                     item = run_blocking(follow(reader, options["timeout"], False))
-                elif not producer.acquire(get_ident()):
+                elif not producer.running.acquire(False):
+                    producer.reject_recursion(get_ident())
                     time.sleep(RETRY_PAUSE)
                     continue
                 else:
                     try:
+                        producer.runner = get_ident()
                         step = next(producer.steps, END)
                         if step is not None and producer.reached(step):
                             next(producer.steps, END)
@@ -51,15 +54,16 @@ def read(table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, An
                         producer.fail(error)
                         raise
                     finally:
-                        producer.release()
+                        producer.runner = None
+                        producer.running.release()
                     if step is REFRESH:
                         yield from producer.cached
                         return
-                    item = reader.take()
+                    item = reader.take_produced()
                 if item is END or item is RESTART:
                     break
                 if item is not TURN:
-                    yield _copy_if_requested(item, options)
+                    yield deepcopy(item) if copies else item
         finally:
             if producer.is_left_by(reader):
                 producer.steps.close()
@@ -68,18 +72,20 @@ def read(table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, An
 async def read_async(
     table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, Any]
 ) -> AsyncGenerator[Any, None]:
-    item = RESTART
+    item, copies = RESTART, options["copy"]
     while item is RESTART:
         reader, producer = _join(table, name, fn, options, asyncio.current_task(), ForegroundProducer.produce_async)
         try:
             while True:
                 if not reader.has_turn():
                     item = await follow(reader, options["timeout"], True)
-                elif not producer.acquire(asyncio.current_task()):
+                elif not producer.running.acquire(False):
+                    producer.reject_recursion(asyncio.current_task())
                     await asyncio.sleep(RETRY_PAUSE)
                     continue
                 else:
                     try:
+                        producer.runner = asyncio.current_task()
                         step = await _advance(producer.steps)
                         if step is not None and producer.reached(step):
                             await _advance(producer.steps)
@@ -87,16 +93,17 @@ async def read_async(
                         producer.fail(error)
                         raise
                     finally:
-                        producer.release()
+                        producer.runner = None
+                        producer.running.release()
                     if step is REFRESH:
                         for item in producer.cached:
                             yield item
                         return
-                    item = reader.take()
+                    item = reader.take_produced()
                 if item is END or item is RESTART:
                     break
                 if item is not TURN:
-                    yield _copy_if_requested(item, options)
+                    yield deepcopy(item) if copies else item
         finally:
             if producer.is_left_by(reader):
                 await producer.steps.aclose()
@@ -130,20 +137,13 @@ class ForegroundProducer(Producer):
         """The generator of ``produce`` or ``produce_async``."""
         self.cached: Any = None
         """The result of ``run``, once the producer has finished."""
-        self._running = Lock()
+        self.running = Lock()
+        """Held by the reader that is advancing the producer. Readers use it directly, to save two calls per item."""
 
-    def acquire(self, runner: object) -> bool:
-        """Tries to get the exclusive right to advance the producer."""
-        if self._running.acquire(False):
-            self._runner = runner
-            return True
-        if self._runner == runner:
+    def reject_recursion(self, runner: object) -> None:
+        """Raises if the thread or task that has failed to acquire ``running`` is the one that holds it."""
+        if self.runner == runner:
             raise WouldDeadlock(RECURSION)
-        return False
-
-    def release(self) -> None:
-        self._runner = None
-        self._running.release()
 
     def reached(self, step: object) -> bool:
         """Ends the stream after ``END`` or ``REFRESH``. Returns whether the producer has a refresh left to do."""
@@ -162,7 +162,7 @@ class ForegroundProducer(Producer):
     def is_left_by(self, reader: Reader) -> bool:
         """Closes the reader, and returns whether it was the last one, which has to close the producer."""
         reader.close()
-        if not self._stream.is_abandoned or not self._running.acquire(blocking=False):
+        if not self._stream.is_abandoned or not self.running.acquire(blocking=False):
             return False
         self._stream.producer = END  # Without this reference cycle, the items are freed immediately.
         return True

@@ -21,7 +21,7 @@ from .._common.checks import Duration
 from .._common.streams import END, TIMED_OUT, Reader, Stream
 from .._native import FOREVER, to_ms
 from .._table.to_thread import to_thread
-from .._values.sizes import size_of
+from .._values.sizes import ATOMS, size_of
 from ..errors import CalleeFailed, Cancelled, Stale, Timeout, WouldDeadlock
 
 if TYPE_CHECKING:
@@ -165,7 +165,7 @@ class Producer:
         self, table: Table, name: bytes, fn: Callable[[], Any], options: Dict[str, Any], stream: Stream
     ) -> None:
         self._table, self._name, self._fn, self._options, self._stream = table, name, fn, options, stream
-        self._runner: object = None
+        self.runner: object = None
         """The producer's thread or task. Work that runs anywhere else is a refresh, whose readers get the old list."""
         self._has_run = False
         self._items: Optional[List[Any]] = []
@@ -207,7 +207,7 @@ class Producer:
             self._stream.end(task.exception())
 
     def _begin(self, runner: object) -> None:
-        self._runner = runner
+        self.runner = runner
         _producing.set((*_producing.get(), self._stream))
 
     def _check(self, error: Exception) -> None:
@@ -227,7 +227,7 @@ class Producer:
         return self._fn()
 
     def _work(self) -> List[Any]:
-        if get_ident() != self._runner:
+        if get_ident() != self.runner:
             return list(self._fn())
         source = self._open_source()
         try:
@@ -242,7 +242,7 @@ class Producer:
 
     async def _work_async(self) -> List[Any]:
         task, loop = asyncio.current_task(), asyncio.get_running_loop()
-        if task is None or task is not self._runner:
+        if task is None or task is not self.runner:
             return [item async for item in self._fn()]
         source, is_reading = self._open_source(), True
 
@@ -269,8 +269,11 @@ class Producer:
         """Adds an item, and returns whether it has made the stream too long to cache."""
         if self._options["copy"]:  # The generator may mutate the item later.
             item = copy.deepcopy(item)
-        size, blocks = size_of(item, DEFAULT_MAX_BYTES)
-        self._stream.add(item, size + sum(blocks.values()) if blocks else size)
+        if type(item) in ATOMS:  # Most items are strings, and this takes a quarter of the time of ``size_of``.
+            self._stream.add(item, item.__sizeof__())
+        else:
+            size, blocks = size_of(item, DEFAULT_MAX_BYTES)
+            self._stream.add(item, size + sum(blocks.values()) if blocks else size)
         if self._items is None:
             return False
         self._items.append(item)
