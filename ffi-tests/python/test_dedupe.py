@@ -10,7 +10,7 @@ import warnings
 from unittest import mock
 
 from onceflight import Mismatch, Table, dedupe
-from onceflight._dedupe import moves, owners
+from onceflight._dedupe import module_check, owners
 
 from stores import Sqlite
 from support import PATIENCE, Thread, until_waiting
@@ -392,7 +392,7 @@ class OverAStore(Sqlite, unittest.TestCase):
             go.wait(PATIENCE)
             raise MemoryError
 
-        with mock.patch.object(moves, "_Notes", open_notes), mock.patch("threading.excepthook") as hook:
+        with mock.patch.object(module_check, "_ModuleRegistry", open_notes), mock.patch("threading.excepthook") as hook:
             with self.table() as table:
                 copies = [once(table)(plain) for _ in range(2)]  # as tasks bring them to a worker
                 self.assertEqual([copy(7) for copy in copies], ["plain 7"] * 2)

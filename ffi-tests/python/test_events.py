@@ -57,12 +57,12 @@ else:
 EXIT_WHILE_CHECKING = """
 import atexit, sys, threading
 from onceflight import Table, dedupe
-from onceflight._dedupe import moves
+from onceflight._dedupe import module_check
 
 exiting = threading.Event()
 atexit.register(exiting.set)
-moves.EXIT_TIMEOUT = 600
-moves._check = lambda *_: exiting.wait() and Table(sys.argv[1]).run("check", lambda: print("checked"))
+module_check.EXIT_TIMEOUT = 600
+module_check._check = lambda *_: exiting.wait() and Table(sys.argv[1]).run("check", lambda: print("checked"))
 
 @dedupe(Table(sys.argv[1]), key=str)
 def load(day):

@@ -57,10 +57,10 @@ class Reasons(unittest.TestCase):
 
         rules = Idempotency(lambda environ, start: [], "memory:")._rules
         for reason, status, payment in ((NO_RESPONSE, 500, "may have been"), (NOT_EXECUTED, 503, "haven’t been")):
-            answer = rules.refuse(reason, to_request("", {"accept": BROWSER}.get))
+            answer = rules.reject(reason, to_request("", {"accept": BROWSER}.get))
             self.assertEqual(answer.code, status)
             self.assertIn(f"You {payment} charged", answer.body.decode())
-            self.assertIn(b'"detail"', rules.refuse(reason, to_request("")).body)
+            self.assertIn(b'"detail"', rules.reject(reason, to_request("")).body)
 
 
 if __name__ == "__main__":

@@ -342,7 +342,7 @@ class UsedUp(unittest.TestCase):
     def test_closed_file_is_not_shared(self):
         with open(__file__) as file:
             pass
-        self.assertIsNotNone(callee.used_up(file))
+        self.assertIsNotNone(callee.single_use_advice(file))
 
 
 if __name__ == "__main__":

@@ -40,7 +40,7 @@ class Collector:
         recording = self._recording
         if recording is None:
             begun = head(message)
-            self._recording, self._awaited = Recording(begun, self._keeper.most), BODY
+            self._recording, self._awaited = Recording(begun, self._keeper.max_len), BODY
             if has_no_length(self._method, begun) and _opens_events(begun):
                 await self._start(await self._aside(lambda: self._keeper.begin(begun)), b"")
             return False

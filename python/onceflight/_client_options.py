@@ -117,7 +117,7 @@ def explicit_key_option() -> Optional[Key]:
     return key
 
 
-def chosen(defaults: Options, profiles: Mapping[str, Options]) -> Options:
+def resolve_options(defaults: Options, profiles: Mapping[str, Options]) -> Options:
     """Returns the options for a new request. ``wish`` takes precedence over the profile, and the profile over the
     defaults.
     """

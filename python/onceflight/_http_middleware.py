@@ -389,11 +389,11 @@ class Middleware(Generic[App, Asked]):
     def _passed(self, asked: Asked, method: str, has_execution: bool, head: Answer) -> Answer:
         """The answer to a request without a key. A onceflight proxy in front may know one."""
         head = self._first(method, head) if has_execution else head
-        return head if self._field(asked, rules.ATTEMPT) is not None else head.telling()
+        return head if self._field(asked, rules.ATTEMPT) is not None else head.with_keep_header()
 
     def _refused(self, asked: Asked, why: Union[int, OnceflightError]) -> Refused:
         reason = why if isinstance(why, int) else why.code
-        answer = self._rules.refuse(reason, to_request("", partial(self._field, asked)))
+        answer = self._rules.reject(reason, to_request("", partial(self._field, asked)))
         if answer.code == 503 and not isinstance(why, (Overloaded, int)):
             self._log.error("a request is refused: %s", why)
         return Refused(answer)
@@ -405,12 +405,12 @@ class LeadKeeper:
 
     def __init__(self, middleware: Middleware[Any, Any], method: str, keyed: Keyed, lead: Lead) -> None:
         self._middleware, self._method, self._request, self.lead = middleware, method, keyed.request, lead
-        self.most, self.finish_within = middleware._max_response, middleware._finish_within
+        self.max_len, self.finish_within = middleware._max_response, middleware._finish_within
 
     def begin(self, head: Answer) -> Answer:
         it = self._middleware
-        verdict = it._rules.judge(self._request, head, False, self._chosen(head), it._signs | HAS_BEGUN)
-        return it._first(self._method, head.telling(verdict.told))
+        verdict = it._rules.classify(self._request, head, False, self._chosen(head), it._signs | HAS_BEGUN)
+        return it._first(self._method, head.with_keep_header(verdict.keep_header))
 
     def settle(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Answer:
         it = self._middleware
@@ -420,7 +420,7 @@ class LeadKeeper:
             it._log.warning("%s", verdict.fault)
         elif verdict.fault is not None:
             it._log.error("the response to a request isn't kept: %s", verdict.fault)
-        return it._first(self._method, answer.telling(verdict.told))
+        return it._first(self._method, answer.with_keep_header(verdict.keep_header))
 
     def fail(self, error: BaseException) -> None:
         self.lead.__exit__(type(error), error, error.__traceback__)

@@ -25,9 +25,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Callable, ClassVar, Dict, List, Optional, Set, Tuple, Type, TypeVar
 
-from ._common import green as _green
+from ._common import green_threads as _green
 from ._common.checks import Duration
-from ._common.green import are_threads_green as are_threads_green
+from ._common.green_threads import are_threads_green as are_threads_green
 from ._common.keys import Bytes as Bytes
 from ._common.keys import Key as Key
 from ._common.keys import to_key as to_key

@@ -36,7 +36,7 @@ from typing import Any, Dict, List, Optional, Tuple
 
 from ._common import fork as _fork
 from ._table.native_cache import ENTRY_SIZE, NativeCache
-from ._values.callee import check_shareable, used_up
+from ._values.callee import check_shareable, single_use_advice
 from ._values.copies import Copier, copier_of
 from ._values.sizes import ATOMS, BLOCK, NO_BLOCKS, Blocks, size_of
 from .errors import NotKept, TooLarge
@@ -239,7 +239,7 @@ class Objects:
 
     def can_keep(self, key: bytes, value: Any) -> bool:
         """Whether later callers could use this result. One that they cannot use must not replace an old result."""
-        return used_up(value) is None and self._measure(key, Outcome(0, value, None), 0)
+        return single_use_advice(value) is None and self._measure(key, Outcome(0, value, None), 0)
 
     def _measure(self, key: bytes, outcome: Outcome, fingerprint_len: int) -> bool:
         """Sets the outcome's sizes, and returns whether it fits into the table."""

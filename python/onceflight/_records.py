@@ -19,7 +19,7 @@ import os
 from typing import TYPE_CHECKING, Any, Optional, Union
 
 from . import typed_json
-from ._values.callee import used_up
+from ._values.callee import single_use_advice
 from ._values.changes import change_of
 from ._objects import Link, Objects, Outcome
 from ._common.warn import warn
@@ -87,7 +87,7 @@ def write(value: Any, serializer: Serializer) -> Result:
         data = text.encode() if isinstance(text, str) else bytes(text)
         read = serializer.loads(data)
     except Exception as error:
-        advice = used_up(value) or (
+        advice = single_use_advice(value) or (
             f"{_name(serializer)} can't keep a {type(value).__name__} in a store ({error}). Return what it "
             "can write, or give run, dedupe or the Table another serializer: anything with dumps and loads, "
             "such as pickle if nobody else can write to the store"

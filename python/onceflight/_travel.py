@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 _unpickled: Dict[bytes, Table] = {}  # The references are strong, because a worker drops its arguments after each task.
 
 
-def anchored(url: str) -> str:
+def absolute_url(url: str) -> str:
     """Makes an SQLite path absolute, because a worker may have another working directory."""
     path = url[len("sqlite:") :]
     if not url.startswith("sqlite:") or path.startswith(("/", ":", "file:")):

@@ -113,7 +113,7 @@ class Collector:
                 exc_info = None  # else this frame holds itself
         elif self._recording is not None:
             raise AssertionError("start_response was called before, and without exc_info")
-        self._recording = Recording(head_of(status, headers), self._keeper.most)
+        self._recording = Recording(head_of(status, headers), self._keeper.max_len)
         return self.write
 
     def write(self, piece: bytes) -> None:

@@ -18,7 +18,7 @@ from ._table.many import AsyncMany
 from ._native import LEAD, check
 from ._objects import Outcome
 from ._table.one_at_a_time import AsyncLock
-from ._table.pump import Pump
+from ._table.event_pump import Pump
 from ._table.run import CALL, Begin, Drop, Raised, Renew, Reply, Settle, Steps, steps
 from ._table.stale import FRESH, takes_stale
 from ._table.waits import started_by

@@ -53,7 +53,7 @@ __all__ = [
 
 T = TypeVar("T")
 
-HEADERS_ASKED = _cors.HEADERS_ASKED.encode()
+HEADERS_ASKED = _cors.REQUEST_HEADERS.encode()
 STORE_TIMEOUT = 5.0  # the table's default
 THREADS = 8  # that wait for the store at once
 
@@ -127,7 +127,7 @@ class Idempotency(Middleware[App, Scope]):
         if scope["type"] != "http":
             return await self._app(scope, receive, send)
         method = scope["method"]
-        if method == "OPTIONS" and (asked := self._field(scope, _cors.HEADERS_ASKED)) is not None:
+        if method == "OPTIONS" and (asked := self._field(scope, _cors.REQUEST_HEADERS)) is not None:
             return await self._allow(asked, scope, receive, send)
         header = key_of(partial(self._field, scope))
         try:
@@ -163,10 +163,10 @@ class Idempotency(Middleware[App, Scope]):
 
     async def _said(self, scope: Scope, question: _cors.Preflight) -> Answer:
         """What the application answers a preflight request."""
-        headers = [pair for pair in scope["headers"] if pair[0].decode("latin-1") not in _cors.NOT_ASKED_WITH]
+        headers = [pair for pair in scope["headers"] if pair[0].decode("latin-1") not in _cors.OMITTED_HEADERS]
         headers += [(name.encode(), value.encode("latin-1")) for name, value in question.headers]
         asked = {**scope, "method": "OPTIONS", "headers": headers}
-        if question.is_of_server:
+        if question.is_server_wide:
             asked.update(path="*", raw_path=b"*", query_string=b"")
         heads = []
 
@@ -181,7 +181,7 @@ class Idempotency(Middleware[App, Scope]):
             await self._app(asked, _replaying(b"", nobody), send)
             return heads[0]
         except Exception:  # then it allows nothing
-            return _cors.NOTHING
+            return _cors.FAILED_PREFLIGHT
 
     def _field(self, scope: Scope, name: str) -> Optional[str]:
         return header_of(scope, name)

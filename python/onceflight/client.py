@@ -63,7 +63,7 @@ from ._client.responses import Received
 from ._client.shared import SharedRequest
 from ._client.visitors import Visitors, watch_django
 from ._client_call import Call, Known, known
-from ._client_options import DOUBLE_CLICK, WAIT, Event, OnEvent, Options, alone, caller, chosen, wish
+from ._client_options import DOUBLE_CLICK, WAIT, Event, OnEvent, Options, alone, caller, resolve_options, wish
 from .fingerprint import fingerprint
 from .table import Table
 
@@ -164,7 +164,7 @@ class Coalesce:
 
     def options(self) -> Options:
         """Returns the options of a request that begins now."""
-        return chosen(self._defaults, self._profiles)
+        return resolve_options(self._defaults, self._profiles)
 
     def exchange(self, call: Call) -> Coroutine[Any, Any, Received]:
         """Gets the response to an adapter's request."""

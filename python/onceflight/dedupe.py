@@ -18,8 +18,8 @@ from ._dedupe.generators import stream_key
 from ._dedupe.renew import Renewal
 from ._values.names import KEY_LEN, is_empty, to_name
 from ._native import to_ms
-from ._dedupe.moves import check_module
-from ._dedupe.owners import Owners, check_receiver, is_for_owners
+from ._dedupe.module_check import check_module
+from ._dedupe.owners import Owners, check_receiver, key_ignores_instance
 from ._table.run import call
 from ._dedupe.scope import scope_of, version_of
 from .table import Table
@@ -121,7 +121,7 @@ def dedupe(
             decorated = _for_generators(table, fn, names, terms, background)
         else:
             decorated = _for_threads(table, fn, names, terms, to_ms(ttl, table._ttl_ms) if is_quick else None)
-        if scope is None and key is not None and is_for_owners(fn, key):
+        if scope is None and key is not None and key_ignores_instance(fn, key):
             names.owners = Owners(fn, decorated, table._durable)
         return decorated
 

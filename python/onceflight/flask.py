@@ -348,7 +348,7 @@ def _key(policy: Policy) -> Optional[str]:
 
 def _body() -> Body:
     if BODY not in request.environ:
-        request.environ[BODY] = _copy() if "stream" not in request.__dict__ else _rest()
+        request.environ[BODY] = _copy() if "stream" not in request.__dict__ else _read_after_csrf()
     body: Body = request.environ[BODY]
     return body
 
@@ -376,7 +376,7 @@ def _copy() -> Body:
         file.seek(0)
 
 
-def _rest() -> Body:
+def _read_after_csrf() -> Body:
     """Reads a body that a CSRF check may have parsed already."""
     if request.mimetype == UPLOAD:
         return _of_form(request.form, request.files)
@@ -398,11 +398,11 @@ def _session() -> CallerSession:
     if interface.is_null_session(current):
         return NO_SESSION
 
-    def arrived() -> Mapping[str, Any]:
+    def incoming() -> Mapping[str, Any]:
         # A hook may have written a value that differs in each request, such as the time of the last visit.
         return (interface.open_session(current_app, request) or {}) if current.modified else current
 
-    return CallerSession(arrived, lambda: current, [interface.get_cookie_name(current_app)])
+    return CallerSession(incoming, lambda: current, [interface.get_cookie_name(current_app)])
 
 
 def _csrf_field() -> str:

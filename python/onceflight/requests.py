@@ -197,17 +197,17 @@ def _is_as_sent(response: requests.Response) -> bool:
 def _limited(timeout: Any, until: float) -> Any:
     if until == math.inf:
         return timeout
-    total, connect, read = _times(timeout)
+    total, connect, read = _split_timeout(timeout)
     left = max(until - time.monotonic(), 0.001)
     return urllib3.Timeout(total=left if total is None else min(left, total), connect=connect, read=read)
 
 
 def _read_timeout(timeout: Any) -> Optional[float]:
-    read = _times(timeout)[2]
+    read = _split_timeout(timeout)[2]
     return float(read) if isinstance(read, (int, float)) else None  # urllib3's default is no timeout.
 
 
-def _times(timeout: Any) -> Tuple[Any, Any, Any]:
+def _split_timeout(timeout: Any) -> Tuple[Any, Any, Any]:
     """Returns the total, connect and read timeouts."""
     if isinstance(timeout, urllib3.Timeout):
         begun = timeout.clone()

@@ -134,7 +134,7 @@ class Table(Cache, Many, Operators):
         if not isinstance(url, str):
             _checks.url("url", url)
         on_lease_expired = _checks.at_most_once(at_most_once, on_lease_expired)
-        self._recipe = _travel.anchored(url), given
+        self._recipe = _travel.absolute_url(url), given
         self._staleness = FRESH.changed(stale_for, renew_before, on_lease_expired == "hold")
         settings = {
             "completed_ttl_ms": _ms("completed_ttl", completed_ttl, 60, positive=False),

@@ -51,7 +51,7 @@ class Outdated(TypeError):
 def dumps(value: Any) -> str:
     if _is_plain(value):
         return json.dumps(value)
-    return MARK + json.dumps(_pack_plain(value) if _is_plain(value, nearly=True) else _pack(value))
+    return MARK + json.dumps(_pack_plain(value) if _is_plain(value, allow_tagged=True) else _pack(value))
 
 
 def loads(data: Union[str, bytes]) -> Any:
@@ -85,15 +85,17 @@ def plain_number(value: Any) -> Any:
     return value.item() if is_number else value
 
 
-def _is_plain(value: Any, nearly: bool = False) -> bool:
-    """Returns whether JSON can write the value unchanged. ``nearly`` also allows what ``_pack_plain`` tags."""
+def _is_plain(value: Any, allow_tagged: bool = False) -> bool:
+    """Returns whether JSON can write the value unchanged. ``allow_tagged`` also allows what ``_pack_plain`` tags."""
     if value is None or isinstance(value, (str, int, float)):
-        return nearly or not _is_html(value)
-    if isinstance(value, (list, tuple) if nearly else list):
-        return all(_is_plain(item, nearly) for item in value)
+        return allow_tagged or not _is_html(value)
+    if isinstance(value, (list, tuple) if allow_tagged else list):
+        return all(_is_plain(item, allow_tagged) for item in value)
     if not isinstance(value, dict) or not all(map(_is_plain, value)):
         return False
-    return all(_is_plain(item, nearly) for item in value.values()) and (nearly or not _has_conflated_keys(value))
+    return all(_is_plain(item, allow_tagged) for item in value.values()) and (
+        allow_tagged or not _has_conflated_keys(value)
+    )
 
 
 def _has_conflated_keys(value: Dict[Any, Any]) -> bool:

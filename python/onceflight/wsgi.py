@@ -147,11 +147,11 @@ class Idempotency(Middleware[App, Environ]):
     async def _said(self, environ: Environ, question: _cors.Preflight) -> Answer:
         """What the application answers a preflight request."""
         asked = dict(environ)
-        for name in _cors.NOT_ASKED_WITH:
+        for name in _cors.OMITTED_HEADERS:
             asked.pop(_name(name), None)
         asked.update({_name(name): value for name, value in question.headers})
         asked.update({"REQUEST_METHOD": "OPTIONS", "wsgi.input": io.BytesIO()})
-        if question.is_of_server:
+        if question.is_server_wide:
             asked.update(SCRIPT_NAME="", PATH_INFO="*", QUERY_STRING="")
         heads = []
         try:
@@ -162,7 +162,7 @@ class Idempotency(Middleware[App, Environ]):
                 getattr(pieces, "close", lambda: None)()
             return heads[-1]
         except Exception:  # then it allows nothing
-            return _cors.NOTHING
+            return _cors.FAILED_PREFLIGHT
 
     def _read(self, environ: Environ, header: str, length: str) -> bytes:
         """The body, which is left for the application to read again."""

@@ -111,9 +111,9 @@ class Attempt:
         self.scope = _host(call), fingerprint(self.principal, *credentials)
 
     async def run(self) -> Received:
-        return await self.alone()
+        return await self.send_uncoalesced()
 
-    async def alone(self) -> Live:
+    async def send_uncoalesced(self) -> Live:
         return await self.checked(await self.send(b"%d" % next(_unshared)))
 
     async def checked(self, live: Live) -> Live:
@@ -150,7 +150,7 @@ class SharedAttempt(Attempt):
         if writes and is_default_window and not self.principal:
             self.call = call._replace(options=replace(options, mutation_ttl=0))
         was_sent_by_this_view = self.visit is not None and self.visit.written == self.key
-        self.is_second_try = is_default_window and not options.ttl and was_sent_by_this_view
+        self.is_retry = is_default_window and not options.ttl and was_sent_by_this_view
         self.report = partial(coalesce._report, self.key, time.monotonic())
 
     async def run(self) -> Received:
@@ -171,7 +171,7 @@ class SharedAttempt(Attempt):
         while reader.stream.producer is None:
             shared = self.coalesce._shared.get(self.key)
             if shared is not None and shared.owner == _current_owner() and not shared.is_over:  # It would deadlock.
-                return await self.alone()
+                return await self.send_uncoalesced()
             if shared is not None:
                 shared.read_for_followers()
             try:
@@ -184,7 +184,7 @@ class SharedAttempt(Attempt):
                     return await self._lead(begun, reader)
                 begun.complete_for(0, status=STREAMED)  # The stream has just started.
             elif not isinstance(begun, Response):
-                return await self.alone()
+                return await self.send_uncoalesced()
             elif begun.status == FAILED:
                 self.report("shared")
                 name, text, state = json.loads(begun.data)
@@ -193,7 +193,7 @@ class SharedAttempt(Attempt):
                 raise failure
             elif begun.status != STREAMED:
                 plain = Plain.unpack(begun.status, begun.view)
-                is_current = plain.generation >= self.generation and not self.is_second_try
+                is_current = plain.generation >= self.generation and not self.is_retry
                 if not begun.replayed or self.names_operation or is_current:
                     self.report("replayed" if begun.replayed else "shared")
                     return plain
@@ -206,17 +206,17 @@ class SharedAttempt(Attempt):
         """Begins the key. Returns None if the leader takes so long that this caller should send its own request."""
         start, call = time.monotonic(), self.call
         time_out_at = self.until if call.read_timeout is None else min(self.until, start + call.read_timeout)
-        send_own_at = start + call.options.wait
+        bypass_at = start + call.options.wait
         # It must not be resent, and the default `wait` is not a limit that the user has set.
         if not call.anyone_may_resend():
             if call.options.wait != WAIT:
-                time_out_at = min(time_out_at, send_own_at)
-            send_own_at = math.inf
+                time_out_at = min(time_out_at, bypass_at)
+            bypass_at = math.inf
         while True:
             try:
-                return await self._begin(max(min(time_out_at, send_own_at) - time.monotonic(), 0))
+                return await self._begin(max(min(time_out_at, bypass_at) - time.monotonic(), 0))
             except Timeout:
-                if send_own_at <= time_out_at:
+                if bypass_at <= time_out_at:
                     self.report("timed out")
                     return None
                 shared = self.coalesce._shared.get(self.key)
@@ -303,9 +303,9 @@ class SharedAttempt(Attempt):
 
     def _keep(self, head: Plain, body: List[bytes]) -> None:
         """Caches a completed stream like any other response."""
-        kept = head.cache_ttl(self.call)
-        if kept and isinstance(begun := self.coalesce.table.begin(self.key, _request=self._request(0)), Lead):
-            begun.complete_for(kept, head.pack(self.generation, body), status=head.status)
+        ttl = head.cache_ttl(self.call)
+        if ttl and isinstance(begun := self.coalesce.table.begin(self.key, _request=self._request(0)), Lead):
+            begun.complete_for(ttl, head.pack(self.generation, body), status=head.status)
 
 
 def _current_owner() -> object:

@@ -76,7 +76,7 @@ def _is_in_progress(retry_after: bytes, body: bytes) -> bool:
     """Returns whether a 409 reports an earlier attempt that is still running, rather than a real conflict."""
     if any(end in body for end in FINAL):
         return False
-    is_reported = b'in-progress"' in body or b"idempotency" in body and any(words in body for words in IN_PROGRESS)
+    is_reported = b'in-progress"' in body or b"idempotency" in body and any(phrase in body for phrase in IN_PROGRESS)
     return is_reported or bool(retry_after)
 
 
@@ -84,10 +84,10 @@ def cache_ttl(status: int, cache_control: bytes, ttl: float, mutation_ttl: float
     """Returns how long a response is replayed to later requests."""
     if status >= 500 or status in (*TRANSIENT, *REJECTIONS):
         return 0
-    return mutation_ttl if says(cache_control, b"no-store") else max(ttl, mutation_ttl)
+    return mutation_ttl if has_directive(cache_control, b"no-store") else max(ttl, mutation_ttl)
 
 
-def says(cache_control: bytes, directive: bytes) -> bool:
+def has_directive(cache_control: bytes, directive: bytes) -> bool:
     return directive in (part.strip().lower() for part in cache_control.split(b","))
 
 

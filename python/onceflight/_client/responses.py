@@ -146,7 +146,7 @@ class Live:
         """Returns whether this is a stream that several callers read as it arrives."""
         head = self.head
         # The stream of a GET may be a session or a personal feed, which each caller needs separately.
-        if call.method == "GET" and not policy.says(head.header(b"cache-control"), b"public"):
+        if call.method == "GET" and not policy.has_directive(head.header(b"cache-control"), b"public"):
             return False
         return head.kind in policy.FANNED_OUT and 200 <= head.status < 300 and not self.should_buffer(call)
 

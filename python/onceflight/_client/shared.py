@@ -136,8 +136,8 @@ class SharedRequest:
             return
         # A reader that knows the length may close the response without reading to its end.
         if head is not None and (is_whole or (error is None and head.length == self._length)):
-            kept, data = head.cache_ttl(call), head.pack(self._generation, self._body)
-            self._settle("led", lambda: lead.complete_for(kept, data, status=head.status))
+            ttl, data = head.cache_ttl(call), head.pack(self._generation, self._body)
+            self._settle("led", lambda: lead.complete_for(ttl, data, status=head.status))
         elif self._follower_may_resend(error):
             self._settle("failed", lead.cancel)  # A follower may have a longer timeout.
         else:

@@ -108,10 +108,10 @@ def check_receiver(fn: Callable[..., Any], action: str, args: Tuple[Any, ...]) -
         return
     receiver = receiver_name(fn)
     if not receiver:  # The parameter has an unconventional name, or this is a static method.
-        home: Any = functools.reduce(
+        parent: Any = functools.reduce(
             lambda at, name: getattr(at, name, None), outer.split("."), sys.modules.get(fn.__module__)
         )
-        members = _members(home, fn) if isinstance(home, type) else []
+        members = _members(parent, fn) if isinstance(parent, type) else []
         if not members or any(isinstance(each, staticmethod) for each in members):
             return
     if args:
@@ -145,7 +145,7 @@ def _wrapped(fn: Any) -> List[Any]:
     return found
 
 
-def is_for_owners(fn: Callable[..., Any], key: Callable[..., Any]) -> bool:
+def key_ignores_instance(fn: Callable[..., Any], key: Callable[..., Any]) -> bool:
     """Returns whether a function may be a method whose ``key`` does not use the instance."""
     return bool(_class_name(fn)) and inspect.isfunction(fn) and not _uses_first(key)
 
@@ -171,7 +171,7 @@ def number_of(owner: Any, method: str) -> int:
     if known is not None and known[0]() is owner:
         return known[1]
     try:
-        reference = weakref.ref(owner, lambda gone: _forget(address, gone))
+        reference = weakref.ref(owner, lambda dead: _forget(address, dead))
     except TypeError:
         raise TypeError(
             f"{method} is called for a {type(owner).__name__}, and key does not use the instance (self): "
@@ -184,12 +184,12 @@ def number_of(owner: Any, method: str) -> int:
         return known[1]
 
 
-def _forget(address: int, gone: weakref.ref[Any]) -> None:
+def _forget(address: int, dead: weakref.ref[Any]) -> None:
     if fork.is_reset_pending():
         return
     with _lock:
         known = _known.get(address)
-        if known is not None and known[0] is gone:
+        if known is not None and known[0] is dead:
             del _known[address]
 
 

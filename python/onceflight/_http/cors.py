@@ -16,11 +16,11 @@ from .rules import KEYS, Answer, Field, Headers
 ORIGIN = "access-control-allow-origin"
 ALLOWED = "access-control-allow-headers"
 GRANTS = (ORIGIN, "access-control-allow-credentials", "access-control-expose-headers")
-METHOD_ASKED = "access-control-request-method"
-HEADERS_ASKED = "access-control-request-headers"
+REQUEST_METHOD = "access-control-request-method"
+REQUEST_HEADERS = "access-control-request-headers"
 PORTS = {"http": ":80", "https": ":443"}
 
-NOT_ASKED_WITH = frozenset(
+OMITTED_HEADERS = frozenset(
     [
         "authorization",
         "cookie",
@@ -39,19 +39,19 @@ class Preflight(NamedTuple):
     """A preflight request to the application."""
 
     headers: Headers
-    """The headers to add to those of the original request, from which ``NOT_ASKED_WITH`` is removed."""
-    is_of_server: bool = False
+    """The headers to add to those of the original request, from which ``OMITTED_HEADERS`` is removed."""
+    is_server_wide: bool = False
     """Whether the request is ``OPTIONS *``, which reaches no view."""
 
 
-Ask = Callable[[Preflight], Awaitable[Answer]]
-NOTHING = Answer(500, [], b"")
+SendPreflight = Callable[[Preflight], Awaitable[Answer]]
+FAILED_PREFLIGHT = Answer(500, [], b"")
 """The result of a preflight request that raised an exception."""
 
 
-def split(asked: str) -> Tuple[str, List[str]]:
+def split(requested: str) -> Tuple[str, List[str]]:
     """Splits ``Access-Control-Request-Headers`` into the application's headers and the idempotency key headers."""
-    names = [name.strip() for name in asked.split(",")]
+    names = [name.strip() for name in requested.split(",")]
     keys = [name for name in names if name.lower() in KEYS]
     return ",".join(name for name in names if name not in keys), keys
 
@@ -73,26 +73,24 @@ class Cors:
         headers = [pair for pair in answer.headers if pair[0].lower() != ALLOWED]
         return answer._replace(headers=[*headers, ("Access-Control-Allow-Headers", ", ".join([*allowed, *keys]))])
 
-    async def readable(self, method: str, field: Field, answer: Answer, ask: Ask) -> Answer:
+    async def readable(self, method: str, field: Field, answer: Answer, send: SendPreflight) -> Answer:
         """Adds the CORS headers that let the requesting origin read a response, if the application allows that."""
         origin = field("origin")
         if origin is None or method == "OPTIONS" or _is_same_origin(origin, field):
             return answer
         self.learn(answer.headers)
-        if _has_cors_headers(
-            answer.headers
-        ):  # The C library has already removed headers that were meant for another origin.
+        # The C library has already removed headers that were meant for another origin.
+        if _has_cors_headers(answer.headers):
             return answer
-        asked = [("origin", origin), (METHOD_ASKED, method)]
+        preflight = [("origin", origin), (REQUEST_METHOD, method)]
         if self._supports_cors is None:
-            reply = await ask(Preflight(asked, is_of_server=True))
-            self._supports_cors = _has_cors_headers(
-                reply.headers
-            )  # Even a 404 shows whether the application supports CORS.
+            reply = await send(Preflight(preflight, is_server_wide=True))
+            # Even a 404 shows whether the application supports CORS.
+            self._supports_cors = _has_cors_headers(reply.headers)
         if not self._supports_cors:
             return answer
         sent = [name for name in ("authorization", "content-type") if field(name) is not None]
-        reply = await ask(Preflight([*asked, (HEADERS_ASKED, ",".join(sent))] if sent else asked))
+        reply = await send(Preflight([*preflight, (REQUEST_HEADERS, ",".join(sent))] if sent else preflight))
         return granted(answer, reply.headers) if _grants(reply) else answer
 
 
@@ -118,5 +116,5 @@ def _is_same_origin(origin: str, field: Field) -> bool:
     if field("sec-fetch-site") == "same-origin":  # A server behind a proxy may not know its own host name.
         return True
     scheme, _, host = origin.lower().partition("://")
-    port, asked = PORTS.get(scheme, ""), (field("x-forwarded-host") or field("host") or "").lower()
-    return host == (asked[: -len(port)] if port and asked.endswith(port) else asked)
+    port, own_host = PORTS.get(scheme, ""), (field("x-forwarded-host") or field("host") or "").lower()
+    return host == (own_host[: -len(port)] if port and own_host.endswith(port) else own_host)

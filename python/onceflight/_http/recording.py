@@ -18,7 +18,7 @@ from .rules import BROKE_OFF, Answer
 class StreamKeeper(Protocol):
     """Settles the key of a request. Its methods may block on the store."""
 
-    most: int
+    max_len: int
     """The maximum size in bytes of a stored response."""
     finish_within: float
     """The number of seconds that a stream may continue after its client has disconnected."""
@@ -43,8 +43,8 @@ def has_no_length(method: str, head: Answer) -> bool:
 class Recording:
     """Buffers a response body up to the size limit."""
 
-    def __init__(self, head: Answer, most: int) -> None:
-        self.head, self._max_len, self._body = head, most, io.BytesIO()
+    def __init__(self, head: Answer, max_len: int) -> None:
+        self.head, self._max_len, self._body = head, max_len, io.BytesIO()
 
     def add(self, chunk: bytes) -> bool:
         """Appends a chunk, or returns False if it would exceed the limit."""
@@ -89,9 +89,9 @@ class Stream:
         return chunk
 
     def close(self) -> None:
-        until = time.monotonic() + self._keeper.finish_within
+        deadline = time.monotonic() + self._keeper.finish_within
         try:
-            while self.is_recorded and time.monotonic() < until:
+            while self.is_recorded and time.monotonic() < deadline:
                 next(self, None)
             self.end(is_whole=False, signs=BROKE_OFF)
         finally:

@@ -31,7 +31,7 @@ PAGE = ("Content-Type", "text/html; charset=utf-8")
 DOCUMENT = ("Content-Type", "application/problem+json")
 
 KEYS = ("idempotency-key", "x-idempotency-key")
-SAYS = "onceflight-keep"
+KEEP_HEADER = "onceflight-keep"
 """The header with which an application overrides the verdict. Only a onceflight proxy receives it."""
 ATTEMPT = "onceflight-attempt"
 """A onceflight proxy sends this header with each request that has a key."""
@@ -87,10 +87,10 @@ class Answer(NamedTuple):
             return self
         return self._replace(headers=[*self.headers, ("Content-Length", str(len(self.body)))])
 
-    def telling(self, told: str = "") -> Answer:
-        """Replaces the application's ``Onceflight-Keep`` header with ``told``, or removes it if ``told`` is empty."""
-        headers = [pair for pair in self.headers if pair[0].lower() != SAYS]
-        return self._replace(headers=[*headers, ("Onceflight-Keep", told)] if told else headers)
+    def with_keep_header(self, value: str = "") -> Answer:
+        """Replaces the application's ``Onceflight-Keep`` header with ``value``, or removes it if that is empty."""
+        headers = [pair for pair in self.headers if pair[0].lower() != KEEP_HEADER]
+        return self._replace(headers=[*headers, ("Onceflight-Keep", value)] if value else headers)
 
 
 class Refused(Exception):
@@ -115,8 +115,8 @@ class Verdict(NamedTuple):
     """The reason why the response can't be stored completely, or why its ``Onceflight-Keep`` was ignored."""
     undoes: bool = False
     """Whether the view's writes must be rolled back."""
-    told: str = ""
-    """The ``Onceflight-Keep`` value to pass to ``Answer.telling``."""
+    keep_header: str = ""
+    """The ``Onceflight-Keep`` value to pass to ``Answer.with_keep_header``."""
 
 
 class Keyed(NamedTuple):
@@ -271,18 +271,18 @@ class Rules(_native.Handle):
     ) -> Verdict:
         """Settles the lead according to the response. A failure is returned as the verdict's ``fault``."""
         verdict, fault = _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict)), None
-        given = _native_response(answer, is_whole, keep, signs)
+        native = _native_response(answer, is_whole, keep, signs)
         try:
-            lead._settle("http_settle_answer", self._pointer, byref(request), byref(given), byref(verdict))
+            lead._settle("http_settle_answer", self._pointer, byref(request), byref(native), byref(verdict))
         except OnceflightError as error:
             fault = error.with_traceback(None)
         return _verdict(verdict, answer.code, b"", fault)
 
-    def judge(self, request: _native.HttpRequest, answer: Answer, is_whole: bool, keep: int, signs: int) -> Verdict:
+    def classify(self, request: _native.HttpRequest, answer: Answer, is_whole: bool, keep: int, signs: int) -> Verdict:
         """Classifies a response without settling anything."""
         verdict = _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict))
-        given = _native_response(answer, is_whole, keep, signs)
-        result = quick.http_judge_answer(self._pointer, byref(request), byref(given), byref(verdict))
+        native = _native_response(answer, is_whole, keep, signs)
+        result = quick.http_judge_answer(self._pointer, byref(request), byref(native), byref(verdict))
         record = ResponseHandle()
         record._cell = ctypes.c_void_p(verdict.record)
         if not verdict.record:
@@ -290,7 +290,7 @@ class Rules(_native.Handle):
         return _verdict(verdict, *record.read(), _native.failure(result) if result else None)
 
     def replay_stored(self, request: _native.HttpRequest, code: int, data: bytes) -> Answer:
-        """Builds a replay from the data that ``judge`` returned for storage."""
+        """Builds a replay from the data that ``classify`` returned for storage."""
         response = ResponseHandle()
         check(quick.http_replay_stored(self._pointer, byref(request), code, data, len(data), response._adopt()))
         return self._replayed(response)
@@ -301,24 +301,24 @@ class Rules(_native.Handle):
             return code
         return check(quick.http_first_status(self._pointer, method.encode(), code))
 
-    def replay(self, request: _native.HttpRequest, kept: Response) -> Answer:
+    def replay(self, request: _native.HttpRequest, stored: Response) -> Answer:
         """Builds a replay from a stored response."""
         response = ResponseHandle()
-        pointer = kept._grant.event.response
+        pointer = stored._grant.event.response
         check(quick.http_replay_for(self._pointer, byref(request), pointer, response._adopt()))
         return self._replayed(response)
 
-    def refuse(
-        self, reason: int, request: _native.HttpRequest, form: str = "", words: Optional[Mapping[str, str]] = None
+    def reject(
+        self, reason: int, request: _native.HttpRequest, form: str = "", overrides: Optional[Mapping[str, str]] = None
     ) -> Answer:
         """Builds a rejection. ``reason`` is the error code of a failed begin, or one of ``INCOMPLETE``,
         ``CARRIED_OUT``, ``LENGTH_REQUIRED``, ``NOT_EXECUTED`` and ``NO_RESPONSE``. Browsers get a page, which includes
-        the HTML in ``form``. ``words`` override fields of the problem document."""
+        the HTML in ``form``. ``overrides`` override fields of the problem document."""
         response = ResponseHandle()
         check(quick.http_refuse_for(self._pointer, byref(request), reason, response._adopt()))
         answer = _answer(response)
-        if words is not None and DOCUMENT in answer.headers:
-            answer = answer._replace(body=json.dumps({**json.loads(answer.body), **words}).encode())
+        if overrides is not None and DOCUMENT in answer.headers:
+            answer = answer._replace(body=json.dumps({**json.loads(answer.body), **overrides}).encode())
         return self._customised(answer, form)
 
     def _replayed(self, response: ResponseHandle) -> Answer:
@@ -330,9 +330,9 @@ class Rules(_native.Handle):
         if PAGE not in rejection.headers:
             if self._document is None or DOCUMENT not in rejection.headers:
                 return rejection
-            kept = [pair for pair in rejection.headers if pair[0].lower() not in ("content-type", "content-length")]
+            headers = [pair for pair in rejection.headers if pair[0].lower() not in ("content-type", "content-length")]
             body = json.dumps(self._document(json.loads(rejection.body))).encode()
-            return rejection._replace(headers=[*kept, ("Content-Type", "application/json")], body=body)
+            return rejection._replace(headers=[*headers, ("Content-Type", "application/json")], body=body)
         if self._page is None or isinstance(self._page, str):
             return rejection._replace(body=rejection.body.replace(pages.FORM, form.encode()))
         return rejection._replace(body=self._page(pages.read(rejection.body, form)).encode())

@@ -60,7 +60,7 @@ def outgoing(head: Answer, has_key: bool, is_for_proxy: bool) -> Answer:
         directives = ",".join(value for name, value in head.headers if name.lower() == "cache-control")
         others = [pair for pair in head.headers if pair[0].lower() not in ("cache-control", *CDN_CACHE_HEADERS)]
         head = head._replace(headers=[*others, ("Cache-Control", private(directives))])
-    return head if is_for_proxy else head.telling()
+    return head if is_for_proxy else head.with_keep_header()
 
 
 def waiting_form(token: str, key: str, fingerprint: bytes) -> str:

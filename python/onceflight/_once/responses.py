@@ -45,7 +45,7 @@ def rejection(
     if blocked is not None:
         words["reference"] = code = reference(blocked)
         html = f"<p>If you contact us, please quote the reference <strong>{code}</strong>.</p>"
-    return request.options.rules.refuse(reason, request.native, html, words or None)
+    return request.options.rules.reject(reason, request.native, html, words or None)
 
 
 def ownership(request: NamedRequest, answer: Answer) -> Headers:
@@ -70,7 +70,7 @@ def replay(request: NamedRequest, stored: StoredResponse) -> Answer:
         is_form = request.head.method == "POST" and media_type(body.content_type or "") == FORM
         has_button = is_form and not body.has_files and not request.only_waits
         form = resubmit_form(request.token or "", body.payload) if has_button else ""
-        return rules.refuse(CARRIED_OUT, request.native, form)
+        return rules.reject(CARRIED_OUT, request.native, form)
     internal = (OWNER.lower(), READERS.lower())
     return answer._replace(headers=[pair for pair in answer.headers if pair[0].lower() not in internal])
 

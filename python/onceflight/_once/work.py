@@ -45,11 +45,11 @@ from typing import Callable, Iterator, Optional, Protocol
 from .._http import cors, rules
 from .._http.rules import (
     KEEP,
+    KEEP_HEADER,
     MAY_HAVE_HAPPENED,
     NO_RESPONSE,
     NOT_EXECUTED,
     NOTHING_HAPPENED,
-    SAYS,
     VIEW,
     Answer,
     Verdict,
@@ -122,7 +122,7 @@ class Work:
 
     def __init__(self, request: NamedRequest, policy: Policy, database: Database) -> None:
         self.request, self.policy, self.database = request, policy, database
-        self.most = MAX_MYSQL_RESPONSE_LEN if database.dialect in MYSQL else MAX_RESPONSE_LEN
+        self.max_len = MAX_MYSQL_RESPONSE_LEN if database.dialect in MYSQL else MAX_RESPONSE_LEN
         self._ttl = None if request.has_route_key else request.options.keep_for
         self.attempts: Optional[Attempts] = None
         if (policy.repeatable or policy.lock is not None) and request.operation is not None:
@@ -320,7 +320,7 @@ class Work:
         self.answer = None  # No commit may store a partial response.
         self._end_transaction(undoes=False, is_streaming=True)
         self.note_binding_rows()
-        return head.telling(verdict.told)
+        return head.with_keep_header(verdict.keep_header)
 
     # Settling
 
@@ -333,7 +333,7 @@ class Work:
             if not is_whole or self._has_binding_rows:
                 raise
             return cors.granted(self.refuse(BUSY), answer.headers)
-        return answer.telling(verdict.told)
+        return answer.with_keep_header(verdict.keep_header)
 
     def fail(self, error: BaseException) -> None:
         self.error = self.error or error
@@ -350,14 +350,14 @@ class Work:
         signs |= rules.HAS_WRITTEN * (view is None or not view_is_undone and view.has_written)
         nothing_happened = isinstance(self.error, (NothingHappened, LeaseLost)) and not self._has_binding_rows
         if nothing_happened:
-            answer = answer._replace(headers=[(SAYS, "no")])
+            answer = answer._replace(headers=[(KEEP_HEADER, "no")])
         elif isinstance(self.error, NothingHappened):
             log.warning(HAS_COMMITTED, request.note)
-            answer = answer._replace(headers=[(SAYS, "unknown")])
+            answer = answer._replace(headers=[(KEEP_HEADER, "unknown")])
         elif self.answer is not None:
             answer = answer._replace(headers=[*answer.headers, *responses.ownership(request, answer)])
-        is_whole = self._is_whole and len(answer.body) <= self.most
-        verdict = request.options.rules.judge(request.native, answer, is_whole, rules.USUAL, signs)
+        is_whole = self._is_whole and len(answer.body) <= self.max_len
+        verdict = request.options.rules.classify(request.native, answer, is_whole, rules.USUAL, signs)
         if not nothing_happened and not verdict.undoes:
             return verdict
         # A rollback releases the key only if nothing has committed, which the next request learns from the mark.

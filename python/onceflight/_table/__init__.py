@@ -1,9 +1,9 @@
 """The implementation of ``Table`` and ``AsyncTable`` on top of the native table.
 
 A call takes a ``Grant``, which owns the lead or response that the library returns, and begins its key. If another
-caller leads, a thread waits in ``Table._wait``, and a task in ``pump`` or ``trio``. ``begin`` then returns the lead or
-the response. In ``run``, a leader also calls the function and settles with its result. In memory, the library stores
-only the lead's ID, and ``_objects`` holds the result under that ID. A store receives the bytes that ``_records``
+caller leads, a thread waits in ``Table._wait``, and a task in ``event_pump`` or ``trio``. ``begin`` then returns the
+lead or the response. In ``run``, a leader also calls the function and settles with its result. In memory, the library
+stores only the lead's ID, and ``_objects`` holds the result under that ID. A store receives the bytes that ``_records``
 writes. The ``run`` module lists the outcome for each caller.
 
 | a grant's ``state`` | it owns | dropping it |

@@ -43,7 +43,7 @@ class Base:
     _objects: Objects
     _checks_store = True
     """Whether the constructor connects once to validate the URL and the store."""
-    _starts_by = 0.0
+    _open_deadline = 0.0
     """The deadline until which the first call waits for a store that is still starting."""
     _scope = b""
     _staleness: Staleness
@@ -68,7 +68,7 @@ class Base:
             # call to report, unless ``open_timeout`` is set.
             is_late = settings["open_timeout_ms"] is None
             if is_late:
-                self._starts_by = monotonic() + (settings["store_timeout_ms"] or 5000) / 1000
+                self._open_deadline = monotonic() + (settings["store_timeout_ms"] or 5000) / 1000
             if self._checks_store:
                 self._connect(open_late=int(is_late)).close()
         elif self._holds:
@@ -173,7 +173,7 @@ class Base:
             if self._durable:
                 events.listen()  # Connecting can already log a warning.
             try:
-                core = self._connect(open_timeout_ms=int(min(max(self._starts_by - monotonic(), 0), 1e9) * 1000))
+                core = self._connect(open_timeout_ms=int(min(max(self._open_deadline - monotonic(), 0), 1e9) * 1000))
             except OnceflightError as error:
                 self._failed = monotonic(), error.code, str(error)
                 raise

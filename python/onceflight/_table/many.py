@@ -170,7 +170,7 @@ class AsyncMany:
             return runs.results(return_exceptions)
 
 
-def _one_each(keys: list[Any], returned: Any) -> list[Any]:
+def _result_per_key(keys: list[Any], returned: Any) -> list[Any]:
     if isinstance(returned, Mapping):
         for key in keys:
             if key not in returned:
@@ -390,21 +390,23 @@ class _Runs:
         keys = [run.key for run in runs]
         try:
             returned = self._fn(list(keys))
-            returned = _one_each(keys, await returned if self._is_async and inspect.isawaitable(returned) else returned)
+            if self._is_async and inspect.isawaitable(returned):
+                returned = await returned
+            returned = _result_per_key(keys, returned)
         except Exception as error:
             if is_time_limit(error):  # A time limit concerns only this caller, so the next one leads.
                 raise
-            self._failed = Raised(error, is_of_batch=len(runs) > 1)
+            self._failed = Raised(error, is_from_batch=len(runs) > 1)
             returned = [self._failed] * len(runs)
         for run, value in zip(runs, returned):
             run.advance(value)
-        together = [run for run in runs if run.index is not None and _is_plain(run.step)]
+        batched = [run for run in runs if run.index is not None and _is_plain(run.step)]
         rejections = []
-        if batch is not None and together:
-            batch.stage(together)
+        if batch is not None and batched:
+            batch.stage(batched)
             rejections = await self._blocking(batch.save)
         outage = next((rejection for rejection in rejections if isinstance(rejection, StoreFailed)), None)
-        for run, rejection in zip(together, rejections):
+        for run, rejection in zip(batched, rejections):
             if isinstance(rejection, StoreFailed):
                 run.step.grant.let_go_later()
             run.advance(rejection)

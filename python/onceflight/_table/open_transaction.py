@@ -49,10 +49,10 @@ class Watch:
         """Returns why the result cannot be stored, if the transaction holds the lock of the table's own file. If the
         table uses another database, this only logs a warning.
         """
-        open_ones = [connection for connection in self._written if connection.in_atomic_block]
-        if any(_is_of(connection, url) for connection in open_ones):
+        uncommitted = [connection for connection in self._written if connection.in_atomic_block]
+        if any(_uses_file(connection, url) for connection in uncommitted):
             return f"the work was done, and its result isn't kept, because it {ADVICE}"
-        if open_ones and not self._has_warned:
+        if uncommitted and not self._has_warned:
             self._has_warned = True
             log.warning("the work of a run %s", ADVICE)
         return None
@@ -60,12 +60,12 @@ class Watch:
     def after_rollback(self, forget: Callable[[], None]) -> None:
         for connection in self._written:
             if connection.in_atomic_block:
-                connection.on_commit(_UnlessCommitted(forget))
+                connection.on_commit(_RollbackHook(forget))
                 # The hook goes first, because Django discards the hooks after one that raises.
                 connection.run_on_commit.insert(0, connection.run_on_commit.pop())
 
 
-class _UnlessCommitted:
+class _RollbackHook:
     """Detects a rollback. Django has no rollback hook, but it discards the commit hooks without calling them."""
 
     def __init__(self, forget: Callable[[], None]) -> None:
@@ -107,7 +107,7 @@ def _is_open(connection: Any) -> bool:
     return any(not getattr(block, "_from_testcase", False) for block in blocks)
 
 
-def _is_of(connection: Any, url: str) -> bool:
+def _uses_file(connection: Any, url: str) -> bool:
     try:
         return url.startswith("sqlite:") and os.path.samefile(url[len("sqlite:") :], connection.settings_dict["NAME"])
     except (OSError, TypeError):

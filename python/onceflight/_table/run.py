@@ -90,13 +90,13 @@ class Raised(NamedTuple):
     """The function raised an exception, which its callers share."""
 
     error: Exception
-    is_of_batch: bool = False
+    is_from_batch: bool = False
     """The call had several keys, so even NothingHappened proves nothing about this one."""
 
     @property
     def has_effect(self) -> bool:
         """Whether the work may have had an effect."""
-        return self.is_of_batch or not isinstance(self.error, NothingHappened)
+        return self.is_from_batch or not isinstance(self.error, NothingHappened)
 
 
 class Begin(NamedTuple):
@@ -181,14 +181,14 @@ def call(
             return returned
         # While no lead is settling, the cached outcome belongs to this response or to a later one.
         if code == REPLAYED and not objects.settling:
-            kept = objects.kept.get(name)
-            if kept is not None and raw_status(grant.response) == RUN:
+            cached = objects.kept.get(name)
+            if cached is not None and raw_status(grant.response) == RUN:
                 try:
                     raw_free(grant.response)
                 finally:  # Ctrl-C may arrive as the call returns.
                     grant.response.value, grant.state = None, NOTHING
-                is_plain = kept.copier is None and kept.error is None and type(kept.value) in PLAIN
-                return kept.value if is_plain else kept.take()
+                is_plain = cached.copier is None and cached.error is None and type(cached.value) in PLAIN
+                return cached.value if is_plain else cached.take()
         grant.event.outcome = code
         reply: Reply = [grant]
         grant = None

@@ -105,11 +105,11 @@ class Wait:
             # A waiting thread blocks all of its tasks, whereas a waiting task blocks only itself.
             if task is self.task if task is not None and self.task is not None else thread == self.thread:
                 return True
-            onward = _waits.get(task) or _waits.get(thread)
-            if onward is None or not (self.is_endless and onward.is_endless):
+            next_wait = _waits.get(task) or _waits.get(thread)
+            if next_wait is None or not (self.is_endless and next_wait.is_endless):
                 return False
-            following: Optional[Leader] = onward.core.leading.get(onward.name)
-            if following is None or onward.leader is not following:
+            following: Optional[Leader] = next_wait.core.leading.get(next_wait.name)
+            if following is None or next_wait.leader is not following:
                 return False
             leader = following
         return False
@@ -145,18 +145,18 @@ def _describe_key(name: bytes) -> str:
 def _describe_leader(leader: Leader) -> str:
     """Describes the leader: its thread or task, its start time and its source line."""
     thread, task, since, source, offset = leader[:5]
-    words = []
+    parts = []
     if task is not None:
-        words.append(f"by the task {task.get_name()!r}")
+        parts.append(f"by the task {task.get_name()!r}")
     elif thread:
         names = [each.name for each in threading.enumerate() if each.ident == thread]
-        words.append(f"by the thread {names[0] if names else thread!r}")
-    words.append(time.strftime("since %H:%M:%S", time.localtime(time.time() - time.monotonic() + since)))
+        parts.append(f"by the thread {names[0] if names else thread!r}")
+    parts.append(time.strftime("since %H:%M:%S", time.localtime(time.time() - time.monotonic() + since)))
     code = getattr(source.func if isinstance(source, partial) else source, "__code__", source)
     if isinstance(code, CodeType):
         lines = [line for start, line in dis.findlinestarts(code) if start <= offset and line is not None]
-        words.append(f"from {code.co_filename}:{lines[-1] if lines else code.co_firstlineno}")
-    return ", ".join(words)
+        parts.append(f"from {code.co_filename}:{lines[-1] if lines else code.co_firstlineno}")
+    return ", ".join(parts)
 
 
 def _after_fork() -> None:

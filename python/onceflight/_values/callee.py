@@ -79,13 +79,13 @@ def is_time_limit(error: BaseException) -> bool:
 
 def check_shareable(value: Any) -> None:
     """Rejects a result that another caller has consumed."""
-    advice = used_up(value) if _may_be_used_up(cast(Hashable, type(value))) else None
+    advice = single_use_advice(value) if _may_be_single_use(cast(Hashable, type(value))) else None
     if advice is not None:
         raise NotKept(f"the work was done, and only the caller that did it can use its result: {advice}")
 
 
 @functools.lru_cache(maxsize=256)
-def _may_be_used_up(kind: Any) -> bool:
+def _may_be_single_use(kind: Any) -> bool:
     return (
         kind.__module__ == "tempfile"
         or is_response(kind)
@@ -93,7 +93,7 @@ def _may_be_used_up(kind: Any) -> bool:
     )
 
 
-def used_up(value: Any) -> Optional[str]:
+def single_use_advice(value: Any) -> Optional[str]:
     """Returns advice for a value that can be consumed only once, and None for any other value."""
     kind = type(value)
     if isinstance(value, io.IOBase) or (kind.__module__ == "tempfile" and hasattr(value, "read")):

@@ -232,8 +232,8 @@ def _lists(value: Any) -> Optional[Dict[Any, Any]]:
         lists = dict(value.lists())
         return lists if any(len(each) != 1 for each in lists.values()) else None
     stored = dict(dict.items(value))
-    is_hiding = any(type(each) is list and len(each) > 1 and value[name] != each for name, each in stored.items())
-    return stored if is_hiding else None
+    hides_values = any(type(each) is list and len(each) > 1 and value[name] != each for name, each in stored.items())
+    return stored if hides_values else None
 
 
 def _compares_attributes(value: Any) -> bool:

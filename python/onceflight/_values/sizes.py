@@ -42,7 +42,7 @@ def size_of(value: Any, limit: float = float("inf"), objects: bool = True, views
     if type(value) in ATOMS:
         size = getsizeof(value)
         return (size, NO_BLOCKS) if size < BLOCK else (0, {id(value): size})
-    if size := _size_of_few(value):
+    if size := _size_of_small(value):
         return size, NO_BLOCKS
     walk = _Walk(objects, views)
     level = [value]
@@ -51,7 +51,7 @@ def size_of(value: Any, limit: float = float("inf"), objects: bool = True, views
     return walk.total - sum(walk.blocks.values()), walk.blocks
 
 
-def _size_of_few(value: Any) -> int:
+def _size_of_small(value: Any) -> int:
     """The fast path for a few strings and numbers, for which a traversal would cost more than the call. Returns 0 for
     any other value.
     """
@@ -74,7 +74,7 @@ class _Walk:
         self._has_objects, self._has_views = objects, views
         # Counts the references from the result to objects that are compared by identity.
         self._references: Dict[int, int] = defaultdict(int)
-        self._doubtful: Dict[int, Any] = {}  # Those of these objects that have further references so far.
+        self._candidates: Dict[int, Any] = {}  # Those of these objects that have further references so far.
         self._owned: Set[int] = set()  # Those whose further references come only from objects that they own.
         self._seen: Dict[int, Any] = {}  # The references prevent the reuse of addresses.
         self._objects: Set[int] = set()  # The objects that have attributes.
@@ -104,50 +104,50 @@ class _Walk:
         return self._inner
 
     def _own(self, parts: List[Any], times: Dict[int, int]) -> List[Any]:
-        self._doubtful.update(zip(map(id, parts), parts))
-        alone = object()
-        holders = {0: alone}, {0: alone}, [alone]  # This mirrors ``found``, ``_doubtful`` and ``parts``.
-        del alone
+        self._candidates.update(zip(map(id, parts), parts))
+        probe = object()
+        holders = {0: probe}, {0: probe}, [probe]  # This mirrors ``found``, ``_candidates`` and ``parts``.
+        del probe
         ours = next(map(getrefcount, holders[2]))
         own = []
         for part, count in zip(parts, list(map(getrefcount, parts))):
             address = id(part)
             self._references[address] += times[address]
             if count - ours <= self._references[address] or address in self._owned or self._refers_back(part):
-                own.append(self._doubtful.pop(address))
+                own.append(self._candidates.pop(address))
         return own
 
     def in_cycles(self) -> List[Any]:
-        """Returns the doubtful objects that the program doesn't hold, such as the root of an inner tree.
+        """Returns the candidates that the program doesn't hold, such as the root of an inner tree.
 
         As in Python's collector, an object is held if it has a reference that wasn't found, or a held one refers to it.
         """
-        if not self._doubtful:
+        if not self._candidates:
             return []
-        roots, near, self._doubtful = list(self._doubtful), self._doubtful, {}
-        edges = self._search(near)
+        roots, nearby, self._candidates = list(self._candidates), self._candidates, {}
+        edges = self._search(nearby)
         found = Counter(chain.from_iterable(edges.values()))
-        near[0] = object()
-        counts = dict(zip(near, map(getrefcount, near.values())))
-        held = [each for each in near if counts[each] - counts[0] > found[each] + self._references.get(each, 0)]
+        nearby[0] = object()
+        counts = dict(zip(nearby, map(getrefcount, nearby.values())))
+        held = [each for each in nearby if counts[each] - counts[0] > found[each] + self._references.get(each, 0)]
         for address in held:  # The loop appends to the list.
             held += edges.pop(address, ())
-        owned = near.keys() - held
+        owned = nearby.keys() - held
         self._owned |= owned
-        return [near[address] for address in roots if address in owned]
+        return [nearby[address] for address in roots if address in owned]
 
-    def _search(self, near: Dict[int, Any]) -> Dict[int, List[int]]:
-        """Adds the neighbours of these objects to ``near``. Returns the referents of each object."""
+    def _search(self, nearby: Dict[int, Any]) -> Dict[int, List[int]]:
+        """Adds the neighbours of these objects to ``nearby``. Returns the referents of each object."""
         edges: Dict[int, List[int]] = {}
-        parts, left = list(near.values()), MAX_NEIGHBOURS * len(near)
+        parts, left = list(nearby.values()), MAX_NEIGHBOURS * len(nearby)
         for part in parts:  # The loop appends to the list.
             if type(part) in CONTAINERS and len(part) > left:
                 continue
             inner = list(filter(gc.is_tracked, gc.get_referents(part)))
             edges[id(part)] = list(map(id, inner))
             for each in inner:
-                if id(each) not in near and id(each) not in self._seen and not issubclass(type(each), PROGRAM):
-                    near[id(each)] = each
+                if id(each) not in nearby and id(each) not in self._seen and not issubclass(type(each), PROGRAM):
+                    nearby[id(each)] = each
                     parts.append(each)
             if (left := left - 1) <= 0:
                 break

@@ -14,7 +14,7 @@ from django.db import connections
 from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
-from .._http.rules import ATTEMPT, NO_RESPONSE, NOT_EXECUTED, OFF, SAYS, Refused, requirement_of, to_request
+from .._http.rules import ATTEMPT, KEEP_HEADER, NO_RESPONSE, NOT_EXECUTED, OFF, Refused, requirement_of, to_request
 from .._once.forms import CDN_CACHE_HEADERS, HAS_KEY, private
 from .._once.policy import POLICY, EmptyKey
 from .._once.records import BUSY
@@ -140,7 +140,7 @@ class IdempotencyMiddleware:
         return response if isinstance(response, HttpResponseBase) else self._reject(request, NOT_EXECUTED)
 
     def _reject(self, request: HttpRequest, reason: int) -> HttpResponseBase:
-        return pages.answer(request, options().rules.refuse(reason, to_request("", request.headers.get)))
+        return pages.answer(request, options().rules.reject(reason, to_request("", request.headers.get)))
 
     def _finish(self, request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
         work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
@@ -179,5 +179,5 @@ def _outgoing(request: HttpRequest, response: HttpResponseBase) -> HttpResponseB
         for name in CDN_CACHE_HEADERS:
             response.headers.pop(name, None)
     if ATTEMPT not in request.headers:
-        response.headers.pop(SAYS, None)
+        response.headers.pop(KEEP_HEADER, None)
     return response

@@ -14,7 +14,7 @@ from .._http.rules import BROKE_OFF, Answer
 
 def record(response: StreamingHttpResponse, head: Answer, keeper: StreamKeeper) -> Optional[Relay]:
     """Starts recording the content. Returns the relay that reads it if the content is asynchronous."""
-    content, recording = response.streaming_content, Recording(head, keeper.most)
+    content, recording = response.streaming_content, Recording(head, keeper.max_len)
     if getattr(response, "is_async", False):
         relay = Relay(content, Stream(iter(()), lambda: None, keeper, recording), keeper.finish_within)
         response.streaming_content = relay.chunks()

@@ -7,7 +7,7 @@ from typing import Any, Dict, Optional, Tuple
 from django.db import DatabaseError, connections, transaction
 from django.http.response import HttpResponseBase
 
-from .._http.rules import HAS_BEGUN, KEEP, SAYS, Answer
+from .._http.rules import HAS_BEGUN, KEEP, KEEP_HEADER, Answer
 from .._once.work import LeaseLost, Work
 from . import streams
 from .conf import database
@@ -44,9 +44,9 @@ class DjangoWork(Work):
             self.relay = streams.record(response, answer, self)
         else:
             self.conclude(verdict)
-        response.headers.pop(SAYS, None)
-        if verdict.told:
-            response.headers["Onceflight-Keep"] = verdict.told
+        response.headers.pop(KEEP_HEADER, None)
+        if verdict.keep_header:
+            response.headers["Onceflight-Keep"] = verdict.keep_header
 
 
 class ViewTransaction:

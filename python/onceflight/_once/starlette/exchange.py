@@ -139,7 +139,7 @@ class Exchange:
         view.expects_answer()
         self._late = answer
         if not it.collector.has_sent and not view.has_deferred_commits and running_loop():
-            self._early = asyncio.ensure_future(self._send_early(it, answer.telling(verdict.told)))
+            self._early = asyncio.ensure_future(self._send_early(it, answer.with_keep_header(verdict.keep_header)))
 
     async def end(self) -> None:
         """Finishes the request after the application has returned."""

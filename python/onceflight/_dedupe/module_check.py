@@ -30,7 +30,7 @@ OTHER_MODULE = (
 log = logging.getLogger("onceflight")
 
 
-class _Notes(Table):
+class _ModuleRegistry(Table):
     _checks_store = False
 
 
@@ -41,7 +41,7 @@ _checks: Dict[Tuple[str, bytes, str], Thread] = {}
 def check_module(table: Table, name: str, scope: str) -> None:
     """Starts the check on a background thread. ``scope`` is the module and the ``name`` of a function."""
     url = table._recipe[0]
-    thread = Thread(target=_check, args=(table, name, scope), name="onceflight-moves", daemon=True)
+    thread = Thread(target=_check, args=(table, name, scope), name="onceflight-module-check", daemon=True)
     if not table._closed and _checks.setdefault((url, table._scope, scope), thread) is thread:
         with suppress(RuntimeError):  # The process is out of threads or is shutting down.
             thread.start()
@@ -59,8 +59,9 @@ def _wait_for_checks() -> None:
 
 
 def _check(table: Table, name: str, scope: str) -> None:
-    with suppress(Exception), _Notes(table._recipe[0], scope=SCOPE, store_timeout=1, open_timeout=0) as notes:
+    url = table._recipe[0]
+    with suppress(Exception), _ModuleRegistry(url, scope=SCOPE, store_timeout=1, open_timeout=0) as registry:
         key = fingerprint(table._scope, name.encode(errors="replace")).hex()
-        first = notes.run(key, lambda: scope, ttl=TTL, timeout=1)
+        first = registry.run(key, lambda: scope, ttl=TTL, timeout=1)
         if first != scope:
             log.warning(OTHER_MODULE, scope, first, first, scope)
