@@ -42,9 +42,9 @@ static inline settings parse_arguments(int count, char **arguments)
     return result;
 }
 
-static inline void die(const char *what)
+static inline void die(const char *call)
 {
-    perror(what);
+    perror(call);
     exit(1);
 }
 

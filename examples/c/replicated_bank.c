@@ -50,9 +50,9 @@ typedef struct {
     int executed, replayed, rejected;
 } replica;
 
-static void fail(const char *what, int32_t code)
+static void fail(const char *call, int32_t code)
 {
-    fprintf(stderr, "%s: %s: %s\n", what, onceflight_err_name(code), onceflight_strerror(code));
+    fprintf(stderr, "%s: %s: %s\n", call, onceflight_err_name(code), onceflight_strerror(code));
     exit(1);
 }
 

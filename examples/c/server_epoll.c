@@ -170,15 +170,15 @@ static void on_event(const onceflight_event *event)
 
 static void on_readable(connection *self)
 {
-    struct epoll_event quiet;
-    ssize_t got = recv(self->fd, self->request + self->len, MAX_REQUEST - self->len, 0);
-    if (got < 0 && (errno == EAGAIN || errno == EWOULDBLOCK || errno == EINTR))
+    struct epoll_event no_events;
+    ssize_t received = recv(self->fd, self->request + self->len, MAX_REQUEST - self->len, 0);
+    if (received < 0 && (errno == EAGAIN || errno == EWOULDBLOCK || errno == EINTR))
         return;
-    if (got <= 0) {
+    if (received <= 0) {
         drop_connection(self);
         return;
     }
-    self->len += (size_t)got;
+    self->len += (size_t)received;
     if (strstr(self->request, "\r\n\r\n") == NULL && self->len < MAX_REQUEST)
         return;
     self->key_len = request_key_len(self->request);
@@ -188,9 +188,9 @@ static void on_readable(connection *self)
         return;
     }
     /* Only a hang-up matters from here on, and epoll always reports that. */
-    memset(&quiet, 0, sizeof quiet);
-    quiet.data.ptr = self;
-    if (epoll_ctl(epoll, EPOLL_CTL_MOD, self->fd, &quiet) != 0)
+    memset(&no_events, 0, sizeof no_events);
+    no_events.data.ptr = self;
+    if (epoll_ctl(epoll, EPOLL_CTL_MOD, self->fd, &no_events) != 0)
         die("epoll_ctl");
     begin(self);
 }

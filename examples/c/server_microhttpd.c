@@ -77,9 +77,9 @@ static enum MHD_Result reply(struct MHD_Connection *connection, unsigned status,
     return queued;
 }
 
-static enum MHD_Result reject(struct MHD_Connection *connection, unsigned status, const char *why)
+static enum MHD_Result reject(struct MHD_Connection *connection, unsigned status, const char *reason)
 {
-    return reply(connection, status, why, strlen(why), status == 409 || status == 503 ? "Retry-After" : NULL, "1");
+    return reply(connection, status, reason, strlen(reason), status == 409 || status == 503 ? "Retry-After" : NULL, "1");
 }
 
 /* Executes the payment and stores its receipt, or replays the stored one. */
@@ -179,16 +179,17 @@ static enum MHD_Result on_request(void *context, struct MHD_Connection *connecti
     if (strcmp(url, "/payments") != 0 || strcmp(method, "POST") != 0)
         return reject(connection, 404, "POST /payments\n");
     if (body->too_long)
-        return reject(connection, 413, "That is too long.\n");
+        return reject(connection, 413, "The body is too large.\n");
     header = MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Idempotency-Key");
     if (header == NULL || !unquoted(header, key))
         return reject(connection, 400, "Idempotency-Key: \"...\", unique to this payment\n");
     return execute(connection, key, body);
 }
 
-static void on_completed(void *context, struct MHD_Connection *connection, void **state, enum MHD_RequestTerminationCode why)
+static void on_completed(void *context, struct MHD_Connection *connection, void **state,
+                         enum MHD_RequestTerminationCode reason)
 {
-    (void)context, (void)connection, (void)why;
+    (void)context, (void)connection, (void)reason;
     free(*state);
 }
 
@@ -199,7 +200,7 @@ int main(int count, char **arguments)
     struct sockaddr_in loopback;
     unsigned long port = 8080;
     struct MHD_Daemon *daemon;
-    sigset_t stops;
+    sigset_t stop_signals;
     int i, number;
     for (i = 1; i + 1 < count; i += 2) {
         if (strcmp(arguments[i], "--port") == 0)
@@ -218,10 +219,10 @@ int main(int count, char **arguments)
         return 1;
     onceflight_options_free(options);
     /* Block these signals in all threads, so that sigwait receives them. */
-    sigemptyset(&stops);
-    sigaddset(&stops, SIGTERM);
-    sigaddset(&stops, SIGINT);
-    pthread_sigmask(SIG_BLOCK, &stops, NULL);
+    sigemptyset(&stop_signals);
+    sigaddset(&stop_signals, SIGTERM);
+    sigaddset(&stop_signals, SIGINT);
+    pthread_sigmask(SIG_BLOCK, &stop_signals, NULL);
     memset(&loopback, 0, sizeof loopback);
     loopback.sin_family = AF_INET;
     loopback.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
@@ -235,7 +236,7 @@ int main(int count, char **arguments)
     }
     printf("listening on 127.0.0.1:%u\n", (unsigned)MHD_get_daemon_info(daemon, MHD_DAEMON_INFO_BIND_PORT)->port);
     fflush(stdout);
-    sigwait(&stops, &number);
+    sigwait(&stop_signals, &number);
     MHD_stop_daemon(daemon);
     onceflight_table_free(table);
     return 0;

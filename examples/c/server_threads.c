@@ -61,10 +61,10 @@ static void serve(int fd)
     size_t len = 0, key_len;
     setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
     while (strstr(request, "\r\n\r\n") == NULL && len < MAX_REQUEST) {
-        ssize_t got = recv(fd, request + len, MAX_REQUEST - len, 0);
-        if (got <= 0)
+        ssize_t received = recv(fd, request + len, MAX_REQUEST - len, 0);
+        if (received <= 0)
             return;
-        len += (size_t)got;
+        len += (size_t)received;
         request[len] = '\0';
     }
     key_len = request_key_len(request);

@@ -116,10 +116,10 @@ private:
         std::string request;
         char chunk[1024];
         while (request.find("\r\n\r\n") == std::string::npos && request.size() < MAX_REQUEST) {
-            const auto got = recv(fd, chunk, sizeof chunk, 0);
-            if (got <= 0)
+            const auto received = recv(fd, chunk, sizeof chunk, 0);
+            if (received <= 0)
                 return {};
-            request.append(chunk, static_cast<std::size_t>(got));
+            request.append(chunk, static_cast<std::size_t>(received));
         }
         return request;
     }

@@ -41,8 +41,9 @@ sealed class Once
     /// <summary>Runs the work, or returns the result of another caller with the same key.</summary>
     public byte[] Run(string key, Func<byte[]> work)
     {
-        var name = Encoding.UTF8.GetBytes(key);
-        var outcome = Native.onceflight_begin(table, name, (UIntPtr)name.Length, 30000, out var lead, out var response);
+        var keyBytes = Encoding.UTF8.GetBytes(key);
+        var outcome = Native.onceflight_begin(
+            table, keyBytes, (UIntPtr)keyBytes.Length, 30000, out var lead, out var response);
         if (outcome == Native.Shared || outcome == Native.Replayed)
         {
             var data = new byte[(int)Native.onceflight_response_len(response)];
@@ -54,10 +55,10 @@ sealed class Once
             Check(outcome);
         try
         {
-            var made = work();
-            if (Native.onceflight_complete(table, lead, 200, made, (UIntPtr)made.Length) == Native.TooLarge)
+            var result = work();
+            if (Native.onceflight_complete(table, lead, 200, result, (UIntPtr)result.Length) == Native.TooLarge)
                 Native.onceflight_complete_unkept(table, lead, 200); // Report completion without a result.
-            return made;
+            return result;
         }
         finally
         {

@@ -16,17 +16,17 @@ static class Server
         while (true)
         {
             var context = server.GetContext();
-            new Thread(() => Answer(context, exports)).Start(); // A waiting request blocks its thread.
+            new Thread(() => Handle(context, exports)).Start(); // A waiting request blocks its thread.
         }
     }
 
-    static void Answer(HttpListenerContext context, Once exports)
+    static void Handle(HttpListenerContext context, Once exports)
     {
-        var wanted = context.Request.QueryString["bytes"];
+        var size = context.Request.QueryString["bytes"];
         byte[] body;
         try
         {
-            body = exports.Run("export " + wanted, () => Export(int.Parse(wanted)));
+            body = exports.Run("export " + size, () => Export(int.Parse(size)));
         }
         catch (Exception error)
         {

@@ -20,7 +20,7 @@ import (
 type Table struct {
 	handle *C.onceflight_table
 	queue  *C.onceflight_queue
-	turns  chan bool // limits concurrent begin calls, since each cgo call may occupy a thread
+	slots  chan bool // This limits concurrent begin calls, because each cgo call may occupy a thread.
 }
 
 // An outcome holds either a lead to settle or the data produced by another caller.
@@ -31,7 +31,7 @@ type outcome struct {
 }
 
 func NewTable(ttl time.Duration) (Table, error) {
-	table := Table{turns: make(chan bool, 8)}
+	table := Table{slots: make(chan bool, 8)}
 	options := C.onceflight_options_new()
 	defer C.onceflight_options_free(options)
 	C.onceflight_options_set_completed_ttl_ms(options, C.uint64_t(ttl.Milliseconds()))
@@ -64,26 +64,26 @@ func received(code C.int32_t, lead C.onceflight_lead, response *C.onceflight_res
 
 // Once runs work, or returns the result of another caller with the same key.
 func (table Table) Once(key string, work func() ([]byte, error)) ([]byte, error) {
-	arrival := make(chan outcome, 1)
-	tag := cgo.NewHandle(arrival)
+	delivered := make(chan outcome, 1)
+	tag := cgo.NewHandle(delivered)
 	defer tag.Delete()
 	got := table.begin(key, tag)
 	if got.code == C.ONCEFLIGHT_PENDING {
-		got = <-arrival
+		got = <-delivered
 	}
 	switch got.code {
 	case C.ONCEFLIGHT_LEAD:
 		// This is a no-op after completion. If work fails or panics, the next waiting caller runs it.
 		defer C.onceflight_abandon(table.handle, got.lead)
-		made, err := work()
+		result, err := work()
 		if err != nil {
 			return nil, err
 		}
-		data, length := bytes(made)
+		data, length := bytes(result)
 		if C.onceflight_complete(table.handle, got.lead, 200, data, length) == C.ONCEFLIGHT_E_TOO_LARGE {
 			C.onceflight_complete_unkept(table.handle, got.lead, 200) // Report completion without a result.
 		}
-		return made, nil
+		return result, nil
 	case C.ONCEFLIGHT_SHARED, C.ONCEFLIGHT_REPLAYED:
 		return got.data, nil
 	default:
@@ -92,8 +92,8 @@ func (table Table) Once(key string, work func() ([]byte, error)) ([]byte, error)
 }
 
 func (table Table) begin(key string, tag cgo.Handle) outcome {
-	table.turns <- true
-	defer func() { <-table.turns }()
+	table.slots <- true
+	defer func() { <-table.slots }()
 	var lead C.onceflight_lead
 	var response *C.onceflight_response
 	name, length := bytes([]byte(key))

@@ -17,10 +17,10 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	http.HandleFunc("/export", func(answer http.ResponseWriter, request *http.Request) {
-		wanted := request.FormValue("bytes")
-		export, err := exports.Once("export "+wanted, func() ([]byte, error) {
-			length, err := strconv.ParseUint(wanted, 10, 30)
+	http.HandleFunc("/export", func(response http.ResponseWriter, request *http.Request) {
+		size := request.FormValue("bytes")
+		export, err := exports.Once("export "+size, func() ([]byte, error) {
+			length, err := strconv.ParseUint(size, 10, 30)
 			if err != nil {
 				return nil, err
 			}
@@ -30,10 +30,10 @@ func main() {
 			return export, err
 		})
 		if err != nil {
-			http.Error(answer, err.Error(), http.StatusInternalServerError)
+			http.Error(response, err.Error(), http.StatusInternalServerError)
 			return
 		}
-		answer.Write(export)
+		response.Write(export)
 	})
 	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Args[1], nil))
 }

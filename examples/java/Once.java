@@ -37,10 +37,10 @@ public final class Once {
     public Once(long ttlMs) {
         Pointer options = LIBRARY.onceflight_options_new();
         LIBRARY.onceflight_options_set(options, "completed_ttl_ms", ttlMs);
-        PointerByReference made = new PointerByReference();
-        check(LIBRARY.onceflight_table_new(options, made));
+        PointerByReference created = new PointerByReference();
+        check(LIBRARY.onceflight_table_new(options, created));
         LIBRARY.onceflight_options_free(options);
-        table = made.getValue();
+        table = created.getValue();
     }
 
     /** Runs the work, or returns the result of another caller with the same key. */
@@ -50,22 +50,22 @@ public final class Once {
         PointerByReference response = new PointerByReference();
         int outcome = LIBRARY.onceflight_begin(table, name, name.length, 30_000, lead, response);
         if (outcome == Onceflight.SHARED || outcome == Onceflight.REPLAYED) {
-            Pointer held = response.getValue();
-            int length = (int) LIBRARY.onceflight_response_len(held);
-            byte[] data = LIBRARY.onceflight_response_data(held).getByteArray(0, length);
-            LIBRARY.onceflight_response_free(held);
+            Pointer handle = response.getValue();
+            int length = (int) LIBRARY.onceflight_response_len(handle);
+            byte[] data = LIBRARY.onceflight_response_data(handle).getByteArray(0, length);
+            LIBRARY.onceflight_response_free(handle);
             return data;
         }
         if (outcome != Onceflight.LEAD) {
             check(outcome);
         }
         try {
-            byte[] made = work.get();
-            int code = LIBRARY.onceflight_complete(table, lead.getValue(), 200, made, made.length);
+            byte[] result = work.get();
+            int code = LIBRARY.onceflight_complete(table, lead.getValue(), 200, result, result.length);
             if (code == Onceflight.TOO_LARGE) {
                 LIBRARY.onceflight_complete_unkept(table, lead.getValue(), 200); // Report completion without a result.
             }
-            return made;
+            return result;
         } finally {
             // This is a no-op after completion. If the work threw, the next waiting caller runs it.
             LIBRARY.onceflight_abandon(table, lead.getValue());

@@ -13,11 +13,11 @@ public final class Server {
         HttpServer server = HttpServer.create(new InetSocketAddress("127.0.0.1", Integer.parseInt(arguments[0])), 0);
         server.setExecutor(Executors.newFixedThreadPool(32)); // A waiting request blocks its thread.
         server.createContext("/export", exchange -> {
-            String wanted = String.valueOf(exchange.getRequestURI().getQuery()).replace("bytes=", "");
+            String size = String.valueOf(exchange.getRequestURI().getQuery()).replace("bytes=", "");
             int status = 200;
             byte[] body;
             try {
-                body = exports.run("export " + wanted, () -> export(Integer.parseInt(wanted)));
+                body = exports.run("export " + size, () -> export(Integer.parseInt(size)));
             } catch (RuntimeException error) {
                 status = 500;
                 body = error.toString().getBytes();

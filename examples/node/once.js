@@ -32,33 +32,33 @@ const describe = library.func("const char *onceflight_strerror(int32_t code)");
 const [OK, LEAD, SHARED, REPLAYED, PENDING, TOO_LARGE] = [0, 1, 2, 3, 4, -10];
 
 /** Calls a C constructor and returns the pointer from its out-parameter. */
-function made(make, ...before) {
+function create(constructor, ...args) {
   const out = [null];
-  const code = make(...before, out);
+  const code = constructor(...args, out);
   if (code !== OK) throw new Error(describe(code));
   return out[0];
 }
 
 const options = optionsNew();
 optionsSet(options, "completed_ttl_ms", 60_000); // Cache results for later callers.
-const table = made(tableNew, options);
-const queue = made(queueNew);
+const table = create(tableNew, options);
+const queue = create(queueNew);
 
 // Outcomes for waiting callers arrive on the queue. Node gets its own descriptor for the queue,
 // because it closes the descriptors that it reads.
-const waits = new Map();
-let tags = 0;
-const bell = new net.Socket({ fd: fs.openSync(`/dev/fd/${queueFd(queue)}`, "r"), writable: false });
-bell.on("data", () => {
+const waiters = new Map();
+let lastTag = 0;
+const notifications = new net.Socket({ fd: fs.openSync(`/dev/fd/${queueFd(queue)}`, "r"), writable: false });
+notifications.on("data", () => {
   const [tag, outcome, lead, response] = [[0], [0], [0], [null]];
   while (queueTake(queue, 0, tag, outcome, lead, response) === OK) {
-    const wait = waits.get(Number(tag[0]));
-    waits.delete(Number(tag[0]));
-    wait(outcome[0], lead[0], response[0]);
+    const resume = waiters.get(Number(tag[0]));
+    waiters.delete(Number(tag[0]));
+    resume(outcome[0], lead[0], response[0]);
   }
-  if (waits.size === 0) bell.unref();
+  if (waiters.size === 0) notifications.unref();
 });
-bell.unref(); // Let the process exit while no caller is waiting.
+notifications.unref(); // Let the process exit while no caller is waiting.
 
 /**
  * Runs the work, or returns the result of another caller with the same key. The result can be a
@@ -66,11 +66,11 @@ bell.unref(); // Let the process exit while no caller is waiting.
  */
 async function once(key, work) {
   const [lead, response] = [[0], [null]];
-  const tag = ++tags;
+  const tag = ++lastTag;
   let outcome = begin(table, key, Buffer.byteLength(key), 30_000, queue, tag, lead, response);
   if (outcome === PENDING) {
-    bell.ref();
-    [outcome, lead[0], response[0]] = await new Promise((resolve) => waits.set(tag, (...event) => resolve(event)));
+    notifications.ref();
+    [outcome, lead[0], response[0]] = await new Promise((resolve) => waiters.set(tag, (...event) => resolve(event)));
   }
   if (outcome === SHARED || outcome === REPLAYED) {
     const data = Buffer.from(koffi.decode(responseData(response[0]), "uint8_t", Number(responseLen(response[0]))));

@@ -7,13 +7,13 @@ const { setTimeout: sleep } = require("timers/promises");
 const { once } = require("./once");
 
 const server = http.createServer(async (request, response) => {
-  const wanted = new URL(request.url, "http://localhost").searchParams.get("bytes");
+  const size = new URL(request.url, "http://localhost").searchParams.get("bytes");
   try {
-    const made = await once(`export ${wanted}`, async () => {
+    const body = await once(`export ${size}`, async () => {
       await sleep(300);
-      return randomBytes(Number(wanted));
+      return randomBytes(Number(size));
     });
-    response.end(made);
+    response.end(body);
   } catch (error) {
     response.writeHead(500).end(error.message);
   }

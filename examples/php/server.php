@@ -7,15 +7,15 @@ require __DIR__ . '/once.php';
 
 $table = $once->new('onceflight_table *');
 check($once, $once->onceflight_table_open('sqlite:' . sys_get_temp_dir() . '/exports.db', null, FFI::addr($table)));
-$wanted = $_GET['bytes'] ?? '';
+$size = $_GET['bytes'] ?? '';
 try {
-    echo once($once, $table, "export $wanted", function () use ($wanted): string {
-        if (!ctype_digit($wanted)) {
+    echo once($once, $table, "export $size", function () use ($size): string {
+        if (!ctype_digit($size)) {
             http_response_code(400);
-            exit('how many bytes?');
+            exit('the parameter "bytes" must be a number');
         }
         usleep(300000);
-        return random_bytes((int) $wanted);
+        return random_bytes((int) $size);
     });
 } catch (RuntimeException $error) {
     http_response_code(500);

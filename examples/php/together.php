@@ -29,10 +29,10 @@ function steps(FFI $once, PDO $db, string $verb, array $given = []): array
     [$steps, $value, $count] = [$once->new('onceflight_steps *'), $once->new('onceflight_value'), 0];
     check($once, $once->onceflight_steps_new($db->getAttribute(PDO::ATTR_DRIVER_NAME), $verb, FFI::addr($steps)));
     while (true) {
-        foreach ($given as $name => $it) {
-            $it = is_resource($it) ? stream_get_contents($it) : $it;
-            $kind = is_string($it) ? $once->ONCEFLIGHT_SQL_BYTES : (int) isset($it);
-            $once->onceflight_steps_put($steps, "$name", $kind, (int) $it, "$it", strlen("$it"));
+        foreach ($given as $name => $item) {
+            $item = is_resource($item) ? stream_get_contents($item) : $item;
+            $kind = is_string($item) ? $once->ONCEFLIGHT_SQL_BYTES : (int) isset($item);
+            $once->onceflight_steps_put($steps, "$name", $kind, (int) $item, "$item", strlen("$item"));
         }
         $code = $once->onceflight_steps_next($steps, $count);
         for ($values = []; $once->onceflight_steps_get($steps, count($values), FFI::addr($value)) > 0;) {
@@ -47,7 +47,9 @@ function steps(FFI $once, PDO $db, string $verb, array $given = []): array
         }
         try {
             $query = $db->prepare($once->onceflight_steps_sql($steps));
-            array_walk($values, fn ($it, $name) => $query->bindValue($name, $it, is_int($it) ? PDO::PARAM_INT : PDO::PARAM_LOB));
+            foreach ($values as $name => $item) {
+                $query->bindValue($name, $item, is_int($item) ? PDO::PARAM_INT : PDO::PARAM_LOB);
+            }
             $query->execute();
             $rows = $query->columnCount() ? $query->fetchAll(PDO::FETCH_NUM) : null;
             [$given, $count] = [array_merge(...$rows ?? []), isset($rows) ? count($rows) : $query->rowCount()];

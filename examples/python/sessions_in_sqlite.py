@@ -1,6 +1,7 @@
-"""Sessions whose state is in a database: they are saved there as rows, in the transaction that changes the state.
+"""Saves sessions as database rows, in the same transaction that changes the application's state.
 
-The table's own row stands in a SQL table of its own: in some databases a key that is NULL may be there more than once.
+The session table's own row has no client. It is stored in a separate SQL table, because some databases allow several
+rows whose key is NULL.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ SCHEMA = """
 
 def save(sessions: Sessions, db: sqlite3.Connection) -> None:
     rows = sessions.save()
-    if rows.replace_all:  # those that are there belong to an earlier table
+    if rows.replace_all:  # The existing rows belong to an earlier session table.
         db.execute("DELETE FROM sessions")
     for client, row in rows:
         if client is None:
@@ -31,8 +32,8 @@ def save(sessions: Sessions, db: sqlite3.Connection) -> None:
 
 
 def load(db: sqlite3.Connection) -> Sessions:
-    (own,) = db.execute("SELECT row FROM session_table").fetchone()
-    return Sessions.load(own, [row for (row,) in db.execute("SELECT row FROM sessions")])
+    (table_row,) = db.execute("SELECT row FROM session_table").fetchone()
+    return Sessions.load(table_row, [row for (row,) in db.execute("SELECT row FROM sessions")])
 
 
 def main() -> None:
@@ -45,12 +46,12 @@ def main() -> None:
 
     sessions = Sessions()
     incarnation = sessions.register("client 7", b"a nonce", now_ms=1_000)
-    for now_ms in (2_000, 3_000):  # the log has the request twice
-        with db:  # a transaction
-            answer = sessions.apply("client 7", incarnation, 1, deposit, now_ms=now_ms)
+    for now_ms in (2_000, 3_000):  # The log contains the request twice.
+        with db:  # The block is one transaction.
+            response = sessions.apply("client 7", incarnation, 1, deposit, now_ms=now_ms)
             save(sessions, db)
-        print(answer.data.decode(), "again" if answer.replayed else "now")
-        sessions = load(db)  # as after a restart. After a transaction that failed, this is needed, too
+        print(response.data.decode(), "again" if response.replayed else "now")
+        sessions = load(db)  # This simulates a restart. A failed transaction requires a reload too.
     print(*db.execute("SELECT cents FROM accounts").fetchone(), "cents")
 
 

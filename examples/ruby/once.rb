@@ -33,12 +33,12 @@ class Table
     when Native::LEAD
       lead = lead[0, 8].unpack1("Q")
       begin
-        made = yield
-        data = Marshal.dump(made)
+        result = yield
+        data = Marshal.dump(result)
         if Native.onceflight_complete(@table, lead, 200, data, data.bytesize) == Native::TOO_LARGE
           Native.onceflight_complete_unkept(@table, lead, 200) # Report completion without a result.
         end
-        made
+        result
       ensure
         # This is a no-op after completion. If the block raised, the next waiting caller runs it.
         Native.onceflight_abandon(@table, lead)

@@ -8,12 +8,12 @@ exports = Table.new(ttl_ms: 60_000)
 server = TCPServer.new("127.0.0.1", ARGV.first)
 loop do
   Thread.new(server.accept) do |client|
-    wanted = client.gets.to_s[/bytes=(\w*)/, 1]
-    nil until [nil, "\r\n"].include?(client.gets) # the headers
+    size = client.gets.to_s[/bytes=(\w*)/, 1]
+    nil until [nil, "\r\n"].include?(client.gets) # Skip the headers.
     begin
       status = "200 OK"
-      body = exports.once("export #{wanted}") do
-        length = Integer(wanted)
+      body = exports.once("export #{size}") do
+        length = Integer(size)
         sleep 0.3
         SecureRandom.bytes(length)
       end
