@@ -14,16 +14,16 @@ cd "$root/examples" || exit 1
 # shellcheck source=scripts/checks.sh
 . "$root/scripts/checks.sh"
 serves() { check "$1" timeout 300 python3 "$root/ffi-tests/languages/server_test.py" "${@:2}"; }
-same() { check "$1" prints "the same" timeout 300 "${@:2}"; }
+round_trips() { check "$1" prints "all values are equal" timeout 300 "${@:2}"; }
 
 npm install --silent --no-fund --no-audit --prefix "$work" koffi@3
 serves Node node node/server.js PORT
-same "Node's values" node ../ffi-tests/languages/values.js
+round_trips "Node's values" node ../ffi-tests/languages/values.js
 
 serves Ruby ruby ruby/server.rb PORT
-same "Ruby's values" ruby ../ffi-tests/languages/values.rb
+round_trips "Ruby's values" ruby ../ffi-tests/languages/values.rb
 
-mkdir "$work/go" && cp go/once.go ../ffi-tests/languages/waiting.go "$work/go"
+mkdir "$work/go" && cp go/once.go ../ffi-tests/languages/many_goroutines.go "$work/go"
 check "building Go" go build -o "$work/server" go/once.go go/server.go
 serves Go "$work/server" PORT
 check "building Go with many callers" env -C "$work/go" go build -o "$work/waiting" .

@@ -36,7 +36,7 @@ static void get_neither_waits_nor_leads(void)
     onceflight_table_free(table);
 }
 
-static void running_flight_answers_followers_but_does_not_overwrite_insert(void)
+static void running_flight_reaches_followers_but_keeps_insert(void)
 {
     onceflight_table *table = caching_table(ONCEFLIGHT_DEFAULT);
     const onceflight_lead lead = lead_of(table, "key");
@@ -171,7 +171,7 @@ static void no_refresh_takes_the_stale_response_but_leads_a_vacant_key(void)
 int main(void)
 {
     RUN(get_neither_waits_nor_leads);
-    RUN(running_flight_answers_followers_but_does_not_overwrite_insert);
+    RUN(running_flight_reaches_followers_but_keeps_insert);
     RUN(clear_removes_cached_and_running_results);
     RUN(inserted_object_is_destroyed_when_replaced_or_cleared);
     RUN(rejected_insert_changes_nothing);

@@ -1,4 +1,4 @@
-/* A library that was built without stores says which feature a URL needs. */
+/* Checks that a library without stores names the feature that a URL needs. */
 #define _POSIX_C_SOURCE 200809L
 #include "support.h"
 

@@ -2,13 +2,13 @@
 #define _POSIX_C_SOURCE 200809L
 #include "durable.h"
 
-#define LINE 3
+#define FOLLOWERS 3
 
-static void start_followers(caller *line, const onceflight_table *table, const char *key)
+static void start_followers(caller *waiters, const onceflight_table *table, const char *key)
 {
     uint64_t i;
-    for (i = 0; i < LINE; i++)
-        caller_start_waiting(&line[i], table, key, i);
+    for (i = 0; i < FOLLOWERS; i++)
+        caller_start_waiting(&waiters[i], table, key, i);
 }
 
 static void followers_share_and_later_callers_replay(void)
@@ -17,25 +17,25 @@ static void followers_share_and_later_callers_replay(void)
     const char *key = new_key();
     onceflight_lead lead = lead_of(table, key);
     onceflight_stats stats;
-    caller line[LINE];
+    caller waiters[FOLLOWERS];
     int i;
-    start_followers(line, table, key);
+    start_followers(waiters, table, key);
     stats = stats_of(table);
-    CHECK(stats.in_flight == 1 && stats.waiting == LINE && stats.leads == 1);
+    CHECK(stats.in_flight == 1 && stats.waiting == FOLLOWERS && stats.leads == 1);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, -7, BYTES("done")));
-    for (i = 0; i < LINE; i++) {
-        EXPECT(ONCEFLIGHT_SHARED, caller_outcome(&line[i]));
-        CHECK(line[i].lead == 0 && response_is(line[i].response, -7, "done"));
-        CHECK(onceflight_response_data(line[i].response) == onceflight_response_data(line[0].response));
+    for (i = 0; i < FOLLOWERS; i++) {
+        EXPECT(ONCEFLIGHT_SHARED, caller_outcome(&waiters[i]));
+        CHECK(waiters[i].lead == 0 && response_is(waiters[i].response, -7, "done"));
+        CHECK(onceflight_response_data(waiters[i].response) == onceflight_response_data(waiters[0].response));
     }
-    for (i = 0; i < LINE; i++)
-        onceflight_response_free(line[i].response);
+    for (i = 0; i < FOLLOWERS; i++)
+        onceflight_response_free(waiters[i].response);
     CHECK(replays(table, key, -7, "done") && replays(table, key, -7, "done"));
     EXPECT(ONCEFLIGHT_E_STALE, onceflight_complete(table, lead, 0, BYTES("again")));
     EXPECT(ONCEFLIGHT_E_STALE, onceflight_cancel(table, lead));
     CHECK(replays(table, key, -7, "done"));
     stats = stats_of(table);
-    CHECK(stats.leads == 1 && stats.shared == LINE && stats.replayed == 3 && stats.stale == 2);
+    CHECK(stats.leads == 1 && stats.shared == FOLLOWERS && stats.replayed == 3 && stats.stale == 2);
     CHECK(stats.in_flight == 0 && stats.waiting == 0 && stats.takeovers == 0 && stats.promotions == 0);
     onceflight_table_free(table);
 }
@@ -57,7 +57,7 @@ static void binary_keys_and_responses_round_trip(void)
         key[64 + i] = body[i] = (uint8_t)i;
     request.key = key;
     request.key_len = sizeof key;
-    lead = lead_by(table, request);
+    lead = lead_for_request(table, request);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, INT32_MIN, body, sizeof body));
     EXPECT(ONCEFLIGHT_REPLAYED, onceflight_begin_request(table, &request, &lead, &response));
     CHECK(onceflight_response_len(response) == sizeof body && onceflight_response_status(response) == INT32_MIN);
@@ -66,7 +66,7 @@ static void binary_keys_and_responses_round_trip(void)
 
     /* Another last byte, and a byte less: other keys. Nothing of length 0 is a response too. */
     request.key_len--;
-    lead = lead_by(table, request);
+    lead = lead_for_request(table, request);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 0, NULL, 0));
     EXPECT(ONCEFLIGHT_REPLAYED, onceflight_begin_request(table, &request, &lead, &response));
     CHECK(onceflight_response_len(response) == 0 && onceflight_response_data(response) != NULL);
@@ -87,7 +87,7 @@ static void fingerprint_mismatch_takes_precedence(void)
     const char *key = new_key();
     onceflight_request same = with_fingerprint(request_for(key), "one"), other = with_fingerprint(same, "two");
     onceflight_request empty = with_fingerprint(same, ""), absent = with_fingerprint(same, NULL);
-    onceflight_lead lead = lead_by(table, same), none = 77;
+    onceflight_lead lead = lead_for_request(table, same), none = 77;
     onceflight_response *response = GARBAGE;
     caller follower;
     caller_start_request(&follower, table, same);
@@ -107,7 +107,7 @@ static void fingerprint_mismatch_takes_precedence(void)
     /* An absent fingerprint equals only an absent one. */
     absent.key = other.key = (const uint8_t *)new_key();
     absent.key_len = other.key_len = strlen((const char *)absent.key);
-    lead = lead_by(table, absent);
+    lead = lead_for_request(table, absent);
     EXPECT(ONCEFLIGHT_E_MISMATCH, probe_request(table, other));
     EXPECT(ONCEFLIGHT_E_TIMEOUT, probe_request(table, absent));
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
@@ -145,21 +145,21 @@ static void promotes_in_order_of_arrival(uint64_t ttl_ms)
     const char *key = new_key();
     onceflight_lead lead = lead_of(table, key);
     uint64_t fence = 0;
-    caller line[LINE];
+    caller waiters[FOLLOWERS];
     uint32_t i;
     CHECK(attempt_above(table, lead, &fence) == 1);
-    start_followers(line, table, key);
-    for (i = 0; i < LINE; i++) {
+    start_followers(waiters, table, key);
+    for (i = 0; i < FOLLOWERS; i++) {
         EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
-        EXPECT(ONCEFLIGHT_LEAD, caller_outcome(&line[i]));
-        CHECK(line[i].response == NULL && line[i].lead != 0 && line[i].lead != lead);
+        EXPECT(ONCEFLIGHT_LEAD, caller_outcome(&waiters[i]));
+        CHECK(waiters[i].response == NULL && waiters[i].lead != 0 && waiters[i].lead != lead);
         EXPECT(ONCEFLIGHT_E_STALE, onceflight_complete(table, lead, 0, NULL, 0));
-        lead = line[i].lead;
+        lead = waiters[i].lead;
         CHECK(attempt_above(table, lead, &fence) == i + 2);
     }
-    CHECK(stats_of(table).promotions == LINE && stats_of(table).leads == LINE + 1);
+    CHECK(stats_of(table).promotions == FOLLOWERS && stats_of(table).leads == FOLLOWERS + 1);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
-    CHECK(stats_of(table).in_flight == 0 && stats_of(table).cancels == LINE + 1);
+    CHECK(stats_of(table).in_flight == 0 && stats_of(table).cancels == FOLLOWERS + 1);
 
     /* A new flight counts its attempts anew; the fence of the key never goes back. */
     lead = lead_of(table, key);
@@ -183,13 +183,13 @@ static void cancel_fails_followers_with_fail_all(void)
     onceflight_table *table = opened_with(onceflight_options_set_on_cancel, ONCEFLIGHT_FAIL_ALL, NULL, 0);
     const char *key = new_key();
     onceflight_lead lead = lead_of(table, key);
-    caller line[LINE];
+    caller waiters[FOLLOWERS];
     int i;
-    start_followers(line, table, key);
+    start_followers(waiters, table, key);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
-    for (i = 0; i < LINE; i++) {
-        EXPECT(ONCEFLIGHT_E_CANCELLED, caller_outcome(&line[i]));
-        CHECK(line[i].lead == 0 && line[i].response == NULL);
+    for (i = 0; i < FOLLOWERS; i++) {
+        EXPECT(ONCEFLIGHT_E_CANCELLED, caller_outcome(&waiters[i]));
+        CHECK(waiters[i].lead == 0 && waiters[i].response == NULL);
     }
     EXPECT(ONCEFLIGHT_LEAD, probe(table, key));
     onceflight_table_free(table);
@@ -229,15 +229,15 @@ static void cancel_with_shares_response_with_followers(void)
     const char *key = new_key();
     onceflight_lead lead = lead_of(table, key);
     uint64_t fence = 0;
-    caller line[LINE];
+    caller waiters[FOLLOWERS];
     int i;
     CHECK(attempt_above(table, lead, &fence) == 1);
-    start_followers(line, table, key);
+    start_followers(waiters, table, key);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel_with(table, lead, 503, BYTES("not now")));
-    for (i = 0; i < LINE; i++)
-        CHECK(caller_got(&line[i], ONCEFLIGHT_SHARED, 503, "not now"));
+    for (i = 0; i < FOLLOWERS; i++)
+        CHECK(caller_got(&waiters[i], ONCEFLIGHT_SHARED, 503, "not now"));
     EXPECT(ONCEFLIGHT_E_STALE, onceflight_cancel_with(table, lead, 503, BYTES("again")));
-    CHECK(stats_of(table).cancels == 1 && stats_of(table).shared == LINE && stats_of(table).promotions == 0);
+    CHECK(stats_of(table).cancels == 1 && stats_of(table).shared == FOLLOWERS && stats_of(table).promotions == 0);
     CHECK(stats_of(table).in_flight == 0 && stats_of(table).completed == 0);
     lead = lead_of(table, key);
     CHECK(attempt_above(table, lead, &fence) == 1);
@@ -252,28 +252,28 @@ static void abandon_with_shares_response_with_followers(void)
     onceflight_table *table = opened();
     const char *key = new_key();
     onceflight_request same = with_fingerprint(request_for(key), "one"), other = with_fingerprint(same, "two");
-    onceflight_lead lead = lead_by(table, same);
+    onceflight_lead lead = lead_for_request(table, same);
     onceflight_lead_info info;
     uint64_t fence = 0;
-    caller line[LINE];
+    caller waiters[FOLLOWERS];
     uint64_t i;
     CHECK(attempt_above(table, lead, &fence) == 1);
     EXPECT(ONCEFLIGHT_OK, onceflight_checkpoint(table, lead, BYTES("half done")));
-    for (i = 0; i < LINE; i++) {
-        caller_start_request(&line[i], table, same);
+    for (i = 0; i < FOLLOWERS; i++) {
+        caller_start_request(&waiters[i], table, same);
         await_waiting(table, i + 1);
     }
     EXPECT(ONCEFLIGHT_OK, onceflight_abandon_with(table, lead, 500, BYTES("broke")));
-    for (i = 0; i < LINE; i++)
-        CHECK(caller_got(&line[i], ONCEFLIGHT_SHARED, 500, "broke"));
+    for (i = 0; i < FOLLOWERS; i++)
+        CHECK(caller_got(&waiters[i], ONCEFLIGHT_SHARED, 500, "broke"));
     EXPECT(ONCEFLIGHT_E_STALE, onceflight_abandon_with(table, lead, 500, BYTES("again")));
     EXPECT(ONCEFLIGHT_E_MISMATCH, probe_request(table, other));
-    lead = lead_by(table, same);
+    lead = lead_for_request(table, same);
     CHECK(attempt_above(table, lead, &fence) == 2);
     info = details_of(table, lead);
     CHECK(response_is(info.checkpoint, 0, "half done"));
     onceflight_response_free(info.checkpoint);
-    CHECK(stats_of(table).takeovers == 1 && stats_of(table).promotions == 0 && stats_of(table).shared == LINE);
+    CHECK(stats_of(table).takeovers == 1 && stats_of(table).promotions == 0 && stats_of(table).shared == FOLLOWERS);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("done")));
     onceflight_table_free(table);
 }
@@ -291,14 +291,14 @@ static void abandon_with_blocks_key_under_hold(void)
     CHECK(caller_got(&follower, ONCEFLIGHT_SHARED, 500, "broke"));
     EXPECT(ONCEFLIGHT_E_UNKNOWN, probe(table, key));
     request.flags = ONCEFLIGHT_RECOVER;
-    lead = lead_by(table, request);
+    lead = lead_for_request(table, request);
     CHECK(details_of(table, lead).attempt == 2);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel_with(table, lead, 0, NULL, 0));
     onceflight_table_free(table);
 }
 
-/* A forgotten flight's followers have it too; who came since is not concerned. */
-static void a_forgotten_flight_settles_with_a_response(int32_t (*settle)(const onceflight_table *, onceflight_lead, int32_t,
+/* The followers of a forgotten flight receive its response, and later callers are not affected. */
+static void settle_forgotten_flight(int32_t (*settle)(const onceflight_table *, onceflight_lead, int32_t,
                                                                           const uint8_t *, size_t))
 {
     onceflight_table *table = opened();
@@ -315,10 +315,10 @@ static void a_forgotten_flight_settles_with_a_response(int32_t (*settle)(const o
     onceflight_table_free(table);
 }
 
-static void forgotten_flights_settle_with_a_response(void)
+static void forgotten_flight_shares_its_response(void)
 {
-    a_forgotten_flight_settles_with_a_response(onceflight_cancel_with);
-    a_forgotten_flight_settles_with_a_response(onceflight_abandon_with);
+    settle_forgotten_flight(onceflight_cancel_with);
+    settle_forgotten_flight(onceflight_abandon_with);
 }
 
 static void decline_bypasses_all_followers(void)
@@ -326,16 +326,16 @@ static void decline_bypasses_all_followers(void)
     onceflight_table *table = opened();
     const char *key = new_key();
     onceflight_lead lead = lead_of(table, key);
-    caller line[LINE];
+    caller waiters[FOLLOWERS];
     int i;
-    start_followers(line, table, key);
+    start_followers(waiters, table, key);
     EXPECT(ONCEFLIGHT_OK, onceflight_decline(table, lead));
-    for (i = 0; i < LINE; i++) {
-        EXPECT(ONCEFLIGHT_BYPASS, caller_outcome(&line[i]));
-        CHECK(line[i].lead == 0 && line[i].response == NULL);
+    for (i = 0; i < FOLLOWERS; i++) {
+        EXPECT(ONCEFLIGHT_BYPASS, caller_outcome(&waiters[i]));
+        CHECK(waiters[i].lead == 0 && waiters[i].response == NULL);
     }
     EXPECT(ONCEFLIGHT_E_STALE, onceflight_decline(table, lead));
-    CHECK(stats_of(table).bypassed == LINE && stats_of(table).in_flight == 0);
+    CHECK(stats_of(table).bypassed == FOLLOWERS && stats_of(table).in_flight == 0);
     EXPECT(ONCEFLIGHT_LEAD, probe(table, key));
     onceflight_table_free(table);
 }
@@ -371,7 +371,7 @@ static void response_is_replayed_for_its_ttl_and_no_longer(void)
     onceflight_request request = request_for(longer);
     double start;
     request.ttl_ms = HOUR_MS;
-    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_by(table, request), 0, BYTES("the request's")));
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_for_request(table, request), 0, BYTES("the request's")));
     EXPECT(ONCEFLIGHT_OK, onceflight_complete_for(table, lead_of(table, shorter), 0, BYTES("own"), 100));
     start = now_ms();
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_of(table, key), 0, BYTES("the table's")));
@@ -442,7 +442,7 @@ static void waiting_for_own_lead_is_rejected(void)
     onceflight_lead lead, none = 77;
     onceflight_response *response = GARBAGE;
     request.flags = ONCEFLIGHT_SAME_THREAD;
-    lead = lead_by(table, request);
+    lead = lead_for_request(table, request);
     EXPECT(ONCEFLIGHT_E_WOULD_DEADLOCK, onceflight_begin_request(table, &request, &none, &response));
     CHECK(none == 0 && response == NULL);
     request.timeout_ms = HOUR_MS;
@@ -454,24 +454,24 @@ static void waiting_for_own_lead_is_rejected(void)
     onceflight_table_free(table);
 }
 
-/* Leads one key, and when the other thread leads its own waits for that. */
-typedef struct ring_half {
+/* One of two threads that each lead a key and then wait for the key of the other. */
+typedef struct cycle_member {
     const onceflight_table *table;
     onceflight_request own, other;
     pthread_barrier_t *both_lead;
     int32_t outcome;
-} ring_half;
+} cycle_member;
 
 static void *lead_then_wait_for_other(void *argument)
 {
-    ring_half *half = (ring_half *)argument;
-    onceflight_lead lead = lead_by(half->table, half->own), other = 0;
+    cycle_member *member = (cycle_member *)argument;
+    onceflight_lead lead = lead_for_request(member->table, member->own), other = 0;
     onceflight_response *response = NULL;
-    pthread_barrier_wait(half->both_lead);
-    half->outcome = onceflight_begin_request(half->table, &half->other, &other, &response);
+    pthread_barrier_wait(member->both_lead);
+    member->outcome = onceflight_begin_request(member->table, &member->other, &other, &response);
     onceflight_response_free(response);
-    if (onceflight_complete(half->table, lead, 0, NULL, 0) != ONCEFLIGHT_OK)
-        half->outcome = ONCEFLIGHT_E_PANIC;
+    if (onceflight_complete(member->table, lead, 0, NULL, 0) != ONCEFLIGHT_OK)
+        member->outcome = ONCEFLIGHT_E_PANIC;
     return NULL;
 }
 
@@ -479,7 +479,7 @@ static void wait_cycle_fails_exactly_one_caller(void)
 {
     onceflight_table *table = opened();
     pthread_barrier_t both_lead;
-    ring_half one, two;
+    cycle_member one, two;
     pthread_t thread;
     memset(&one, 0, sizeof one);
     one.table = table;
@@ -520,13 +520,13 @@ static void close_wakes_followers_and_leads_still_settle(void)
     onceflight_table *table = opened();
     const char *key = new_key();
     onceflight_lead lead = lead_of(table, key);
-    caller line[LINE];
+    caller waiters[FOLLOWERS];
     int i;
-    start_followers(line, table, key);
+    start_followers(waiters, table, key);
     EXPECT(ONCEFLIGHT_OK, onceflight_table_close(table));
-    for (i = 0; i < LINE; i++) {
-        EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&line[i]));
-        CHECK(line[i].lead == 0 && line[i].response == NULL);
+    for (i = 0; i < FOLLOWERS; i++) {
+        EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&waiters[i]));
+        CHECK(waiters[i].lead == 0 && waiters[i].response == NULL);
     }
     EXPECT(ONCEFLIGHT_E_CLOSED, probe(table, new_key()));
     EXPECT(ONCEFLIGHT_E_CLOSED, probe(table, key));
@@ -549,13 +549,13 @@ static void free_wakes_followers_and_abandons_leads(void)
     const char *key = new_key();
     onceflight_lead lead = lead_of(table, key);
     uint64_t fence = 0;
-    caller line[LINE];
+    caller waiters[FOLLOWERS];
     int i;
     CHECK(attempt_above(table, lead, &fence) == 1);
-    start_followers(line, table, key);
+    start_followers(waiters, table, key);
     onceflight_table_free(table);
-    for (i = 0; i < LINE; i++)
-        EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&line[i]));
+    for (i = 0; i < FOLLOWERS; i++)
+        EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&waiters[i]));
     table = opened();
     lead = lead_of(table, key);
     if (!in_memory())
@@ -603,7 +603,7 @@ int main(int argc, char **argv)
     RUN(abandon_with_shares_response_with_followers);
     RUN(abandon_with_blocks_key_under_hold);
     if (in_memory())
-        RUN(forgotten_flights_settle_with_a_response);
+        RUN(forgotten_flight_shares_its_response);
     RUN(decline_bypasses_all_followers);
     RUN(oversized_response_leaves_lead_unsettled);
     RUN(response_is_replayed_for_its_ttl_and_no_longer);

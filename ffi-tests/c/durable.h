@@ -71,7 +71,7 @@ static inline onceflight_request with_fingerprint(onceflight_request request, co
 }
 
 /* Takes the lead for a request, or exits. */
-static inline onceflight_lead lead_by(const onceflight_table *table, onceflight_request request)
+static inline onceflight_lead lead_for_request(const onceflight_table *table, onceflight_request request)
 {
     onceflight_lead lead = 0;
     onceflight_response *response = NULL;

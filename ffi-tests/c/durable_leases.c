@@ -29,7 +29,7 @@ static void follower_takes_over_expired_lease(void)
     uint64_t fence;
     double start = now_ms();
     request.lease_ms = 200;
-    late = lead_by(table, request);
+    late = lead_for_request(table, request);
     fence = details_of(table, late).fence;
     EXPECT(ONCEFLIGHT_OK, onceflight_checkpoint(table, late, BYTES("a third")));
     EXPECT(ONCEFLIGHT_OK, onceflight_checkpoint(table, late, BYTES("half done")));
@@ -75,7 +75,7 @@ static void renew_sets_lease_duration(void)
     onceflight_response *response = NULL;
     caller follower;
     request.lease_ms = 1000; /* a busy machine takes a while to get to the renewal */
-    lead = lead_by(table, request);
+    lead = lead_for_request(table, request);
     EXPECT(ONCEFLIGHT_OK, onceflight_renew(table, lead, FOREVER));
     request.timeout_ms = 1200;
     EXPECT(ONCEFLIGHT_E_TIMEOUT, onceflight_begin_request(table, &request, &none, &response));
@@ -132,7 +132,7 @@ static void hold_returns_unknown_until_recovery(void)
     caller follower;
     request = with_fingerprint(request, "payload");
     request.lease_ms = 100;
-    late = lead_by(table, request);
+    late = lead_for_request(table, request);
     caller_start_request(&follower, table, request);
     EXPECT(ONCEFLIGHT_E_UNKNOWN, caller_outcome(&follower));
     EXPECT(ONCEFLIGHT_E_UNKNOWN, onceflight_begin_request(table, &request, &lead, &response));
@@ -143,7 +143,7 @@ static void hold_returns_unknown_until_recovery(void)
     EXPECT(ONCEFLIGHT_E_MISMATCH, probe_request(table, other));
     request.flags = ONCEFLIGHT_RECOVER;
     request.lease_ms = HOUR_MS;
-    lead = lead_by(table, request);
+    lead = lead_for_request(table, request);
     CHECK(details_of(table, lead).attempt == 2);
     EXPECT(ONCEFLIGHT_E_STALE, onceflight_complete(table, late, 0, NULL, 0));
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 7, BYTES("recovered")));
@@ -163,9 +163,9 @@ static void hold_blocks_abandoned_key(void)
     EXPECT(ONCEFLIGHT_E_UNKNOWN, caller_outcome(&follower));
     EXPECT(ONCEFLIGHT_E_UNKNOWN, probe(table, key));
     recover.flags = ONCEFLIGHT_RECOVER;
-    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead_by(table, recover))); /* says nothing of the first attempt */
+    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead_for_request(table, recover))); /* says nothing of the first attempt */
     EXPECT(ONCEFLIGHT_E_UNKNOWN, probe(table, key));
-    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_by(table, recover), 7, BYTES("found out")));
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_for_request(table, recover), 7, BYTES("found out")));
     CHECK(replays(table, key, 7, "found out"));
     onceflight_table_free(table);
 }
@@ -177,7 +177,7 @@ static void expired_lead_is_valid_until_takeover(void)
     onceflight_request request = request_for(key);
     onceflight_lead lead;
     request.lease_ms = 50;
-    lead = lead_by(table, request);
+    lead = lead_for_request(table, request);
     await_unknown(table, key);
     EXPECT(ONCEFLIGHT_OK, onceflight_renew(table, lead, HOUR_MS));
     EXPECT(ONCEFLIGHT_E_TIMEOUT, probe(table, key));

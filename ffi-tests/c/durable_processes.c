@@ -145,7 +145,7 @@ static int reply_is(peer_reply reply, const char *outcome, const char *text)
 {
     int holds = strcmp(reply.outcome, outcome) == 0 && strcmp(reply.text, text) == 0;
     if (!holds)
-        fprintf(stderr, "the peer was told %s \"%s\", not %s \"%s\"\n", reply.outcome, reply.text, outcome, text);
+        fprintf(stderr, "the peer received %s \"%s\", not %s \"%s\"\n", reply.outcome, reply.text, outcome, text);
     return holds;
 }
 
@@ -237,8 +237,8 @@ static void cancel_promotes_in_another_process(void)
     onceflight_table_free(table);
 }
 
-/* What follows a leader that is gone: the lease lasts while its process does, and a successor has its checkpoint. */
-static onceflight_lead succeeded(const onceflight_table *table, const char *key, const peer_reply *first)
+/* Takes over from a lost leader, and checks the attempt number, the fence and the checkpoint. */
+static onceflight_lead take_over(const onceflight_table *table, const char *key, const peer_reply *first)
 {
     onceflight_lead lead = lead_of(table, key);
     onceflight_lead_info info = details_of(table, lead);
@@ -248,7 +248,7 @@ static onceflight_lead succeeded(const onceflight_table *table, const char *key,
     return lead;
 }
 
-static void killed_leader_is_succeeded_after_its_lease(void)
+static void killed_leader_is_replaced_after_its_lease(void)
 {
     onceflight_table *table = opened();
     const char *key = new_key();
@@ -264,7 +264,7 @@ static void killed_leader_is_succeeded_after_its_lease(void)
     request.timeout_ms = 1500;
     EXPECT(ONCEFLIGHT_E_TIMEOUT, onceflight_begin_request(table, &request, &lead, &response));
     REQUIRE(kill(leader.pid, SIGKILL) == 0);
-    lead = succeeded(table, key, &first);
+    lead = take_over(table, key, &first);
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 2, BYTES("the whole")));
     CHECK(replays(table, key, 2, "the whole"));
     peer_end(&leader);
@@ -283,7 +283,7 @@ static void resumed_leader_is_stale(void)
     CHECK(reply_is(first, "ONCEFLIGHT_LEAD", "-"));
     CHECK(reply_is(peer_call(&leader, "checkpoint", "half"), "ONCEFLIGHT_OK", "-"));
     REQUIRE(kill(leader.pid, SIGSTOP) == 0);
-    lead = succeeded(table, key, &first);
+    lead = take_over(table, key, &first);
     EXPECT(ONCEFLIGHT_OK, onceflight_renew(table, lead, HOUR_MS));
     peer_send(&leader, "complete", "too-late");
     REQUIRE(kill(leader.pid, SIGCONT) == 0);
@@ -331,12 +331,12 @@ static void checkpoint_outlives_a_cancel(void)
     onceflight_table *table = opened();
     const char *key = new_key();
     onceflight_request request = with_fingerprint(request_for(key), "one");
-    onceflight_lead lead = lead_by(table, request);
+    onceflight_lead lead = lead_for_request(table, request);
     onceflight_lead_info info;
     EXPECT(ONCEFLIGHT_OK, onceflight_checkpoint(table, lead, BYTES("half")));
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
     EXPECT(ONCEFLIGHT_E_MISMATCH, probe_request(table, with_fingerprint(request, "two")));
-    lead = lead_by(table, request);
+    lead = lead_for_request(table, request);
     info = details_of(table, lead);
     CHECK(info.attempt == 2 && response_is(info.checkpoint, 0, "half"));
     onceflight_response_free(info.checkpoint);
@@ -359,7 +359,7 @@ static void tables_of_one_process_share_a_store(void)
     onceflight_table_free(other);
 }
 
-static void child_of_a_user(void *argument)
+static void child_of_table_owner(void *argument)
 {
     const inherited *from_parent = (const inherited *)argument;
     onceflight_event event = ONCEFLIGHT_EVENT_INIT;
@@ -402,7 +402,7 @@ static void inherited_table_fails_only_in_child(void)
     await_waiting(mine.table, 1);
     caller_start_waiting(&follower, mine.table, key, 1);
 
-    CHECK(failures_in_child(child_of_a_user, &mine) == 0);
+    CHECK(failures_in_child(child_of_table_owner, &mine) == 0);
 
     CHECK(stats_of(mine.table).in_flight == 1 && stats_of(mine.table).waiting == 2);
     EXPECT(ONCEFLIGHT_E_TIMEOUT, onceflight_queue_next(mine.queue, 0, &event));
@@ -426,7 +426,7 @@ int main(int argc, char **argv)
         RUN(response_outlives_its_process);
         RUN(follower_in_another_process_is_notified);
         RUN(cancel_promotes_in_another_process);
-        RUN(killed_leader_is_succeeded_after_its_lease);
+        RUN(killed_leader_is_replaced_after_its_lease);
         RUN(resumed_leader_is_stale);
         RUN(exactly_one_process_leads);
         RUN(checkpoint_outlives_a_cancel);

@@ -22,14 +22,14 @@ static void begin_pending(const onceflight_table *table, onceflight_request requ
 }
 
 /* Returns once the request is waiting behind `ahead` other followers. */
-static void pend_in_line(const onceflight_table *table, const char *key, const onceflight_queue *queue, uint64_t tag,
+static void enqueue_follower(const onceflight_table *table, const char *key, const onceflight_queue *queue, uint64_t tag,
                          uint64_t ahead)
 {
     begin_pending(table, request_for(key), queue, tag);
     await_waiting(table, ahead + 1);
 }
 
-/* The next event, waited for on the descriptor alone: nothing but the library makes it readable. */
+/* Returns the next event. It waits only on the file descriptor, so the library must make that readable. */
 static onceflight_event polled_event(const onceflight_queue *queue)
 {
     onceflight_event event = ONCEFLIGHT_EVENT_INIT;
@@ -93,8 +93,8 @@ static void queued_followers_share_response(void)
     onceflight_lead lead = lead_of(table, key);
     onceflight_event first, second;
     caller blocking;
-    pend_in_line(table, key, queue, 11, 0);
-    pend_in_line(table, key, queue, UINT64_MAX, 1);
+    enqueue_follower(table, key, queue, 11, 0);
+    enqueue_follower(table, key, queue, UINT64_MAX, 1);
     caller_start_waiting(&blocking, table, key, 2);
     CHECK(is_empty(queue));
     EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("body")));
@@ -121,26 +121,26 @@ static void every_settlement_delivers_an_event(void)
     onceflight_lead lead = lead_of(table, key);
     onceflight_event event;
 
-    pend_in_line(table, key, queue, 1, 0);
+    enqueue_follower(table, key, queue, 1, 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_decline(table, lead));
     event = polled_event(queue);
     CHECK(event.tag == 1 && event.outcome == ONCEFLIGHT_BYPASS && event.lead == 0 && event.response == NULL);
 
     lead = lead_of(table, key);
-    pend_in_line(table, key, queue, 2, 0);
+    enqueue_follower(table, key, queue, 2, 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
     event = polled_event(queue);
     CHECK(event.tag == 2 && event.outcome == ONCEFLIGHT_LEAD && event.lead != 0 && event.response == NULL);
     CHECK(details_of(table, event.lead).attempt == 2);
 
     lead = event.lead;
-    pend_in_line(table, key, queue, 3, 0);
+    enqueue_follower(table, key, queue, 3, 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_abandon(table, lead));
     event = polled_event(queue);
     CHECK(event.tag == 3 && event.outcome == ONCEFLIGHT_LEAD && details_of(table, event.lead).attempt == 3);
 
     lead = event.lead;
-    pend_in_line(table, key, queue, 4, 0);
+    enqueue_follower(table, key, queue, 4, 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_table_close(table));
     event = polled_event(queue);
     CHECK(event.tag == 4 && event.outcome == ONCEFLIGHT_E_CLOSED && event.lead == 0 && event.response == NULL);
@@ -148,7 +148,7 @@ static void every_settlement_delivers_an_event(void)
 
     key = new_key();
     lead = lead_of(failing, key);
-    pend_in_line(failing, key, queue, 5, 0);
+    enqueue_follower(failing, key, queue, 5, 0);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(failing, lead));
     event = polled_event(queue);
     CHECK(event.tag == 5 && event.outcome == ONCEFLIGHT_E_CANCELLED);
@@ -168,7 +168,7 @@ static void deadlines_and_leases_make_the_descriptor_readable(void)
     onceflight_event event;
     double start = now_ms();
     request.lease_ms = 300;
-    late = lead_by(table, request);
+    late = lead_for_request(table, request);
     request.timeout_ms = 50;
     begin_pending(table, request, queue, 1);
     event = polled_event(queue);
@@ -193,7 +193,7 @@ static void timeout_is_counted_once(void)
     onceflight_table *table = opened();
     onceflight_queue *queue = new_queue();
     onceflight_request request = request_for(new_key());
-    onceflight_lead lead = lead_by(table, request);
+    onceflight_lead lead = lead_for_request(table, request);
     int i;
     request.timeout_ms = 5;
     for (i = 0; i < ROUNDS; i++) {
@@ -214,7 +214,7 @@ static void expired_lease_delivers_unknown_under_hold(void)
     onceflight_queue *queue = new_queue();
     onceflight_request request = request_for(new_key());
     onceflight_event event;
-    onceflight_lead late = lead_by(table, request);
+    onceflight_lead late = lead_for_request(table, request);
     begin_pending(table, request, queue, 1);
     event = polled_event(queue);
     CHECK(event.tag == 1 && event.outcome == ONCEFLIGHT_E_UNKNOWN && event.lead == 0);
@@ -236,7 +236,7 @@ static void unread_lead_offer_expires(void)
     onceflight_lead lead = lead_of(table, key);
     onceflight_event event = ONCEFLIGHT_EVENT_INIT;
     caller next;
-    pend_in_line(table, key, queue, 1, 0);
+    enqueue_follower(table, key, queue, 1, 0);
     caller_start_waiting(&next, table, key, 1);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
     EXPECT(ONCEFLIGHT_LEAD, caller_outcome(&next));
@@ -258,8 +258,8 @@ static void leave_suppresses_event(void)
     const char *key = new_key();
     onceflight_lead lead = lead_of(table, key);
     onceflight_event event;
-    pend_in_line(table, key, queue, 1, 0);
-    pend_in_line(table, key, queue, 2, 1);
+    enqueue_follower(table, key, queue, 1, 0);
+    enqueue_follower(table, key, queue, 2, 1);
     EXPECT(ONCEFLIGHT_OK, onceflight_queue_leave(queue, 1));
     EXPECT(ONCEFLIGHT_E_INVALID, onceflight_queue_leave(queue, 1));
     await_waiting(table, 1);
@@ -280,9 +280,9 @@ static void freed_queue_promotes_next_follower(void)
     const char *key = new_key(), *other = new_key();
     onceflight_lead lead = lead_of(table, key), waited_for = lead_of(table, other);
     caller next;
-    pend_in_line(table, key, queue, 1, 0);
+    enqueue_follower(table, key, queue, 1, 0);
     caller_start_waiting(&next, table, key, 1);
-    pend_in_line(table, other, queue, 2, 2);
+    enqueue_follower(table, other, queue, 2, 2);
     EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
     REQUIRE(readable(onceflight_queue_fd(queue), HANG_MS));
     onceflight_queue_free(queue);
@@ -310,7 +310,7 @@ static void freed_table_ends_pending_waits(void)
     void *event = NULL;
     lead_of(table, key);
     REQUIRE(pthread_create(&reader, NULL, read_one, queue) == 0);
-    pend_in_line(table, key, queue, 1, 0);
+    enqueue_follower(table, key, queue, 1, 0);
     onceflight_table_free(table);
     REQUIRE(pthread_join(reader, &event) == 0);
     CHECK(((onceflight_event *)event)->tag == 1 && ((onceflight_event *)event)->outcome == ONCEFLIGHT_E_CLOSED);

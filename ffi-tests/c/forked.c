@@ -3,7 +3,7 @@
 #define _POSIX_C_SOURCE 200809L
 #include "child.h"
 
-static void use_a_table_of_its_own(void)
+static void use_own_table(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, 20, NULL, 0);
     onceflight_lead lead = lead_of(table, "key");
@@ -39,7 +39,7 @@ static void child_of_idle_parent(void *argument)
     EXPECT(ONCEFLIGHT_E_FORKED, onceflight_queue_leave(from_parent->queue, 1));
     /* A response is plain memory. */
     CHECK(response_is(from_parent->response, 1, "inherited"));
-    use_a_table_of_its_own();
+    use_own_table();
     expect_forked(from_parent);
     onceflight_response_free(from_parent->response);
     onceflight_queue_free(from_parent->queue);
@@ -80,7 +80,7 @@ static void inherited_handles_fail_only_in_child(void)
 
 static int traffic_over;
 
-static void *traffic(void *argument)
+static void *generate_load(void *argument)
 {
     const onceflight_table *table = (const onceflight_table *)argument;
     uint64_t turn = 0;
@@ -97,15 +97,15 @@ static void *traffic(void *argument)
 
 enum { BUSY = 8 };
 
-static void start_traffic(pthread_t threads[BUSY], onceflight_table *table)
+static void start_load(pthread_t threads[BUSY], onceflight_table *table)
 {
     int i;
     __atomic_store_n(&traffic_over, 0, __ATOMIC_RELEASE);
     for (i = 0; i < BUSY; i++)
-        REQUIRE(pthread_create(&threads[i], NULL, traffic, table) == 0);
+        REQUIRE(pthread_create(&threads[i], NULL, generate_load, table) == 0);
 }
 
-static void end_traffic(pthread_t threads[BUSY])
+static void stop_load(pthread_t threads[BUSY])
 {
     int i;
     __atomic_store_n(&traffic_over, 1, __ATOMIC_RELEASE);
@@ -118,10 +118,10 @@ static void use_a_table_from_many_threads(void)
 {
     onceflight_table *table = new_table(NULL);
     pthread_t threads[BUSY];
-    start_traffic(threads, table);
+    start_load(threads, table);
     while (stats_of(table).leads < 5000)
         sched_yield();
-    end_traffic(threads);
+    stop_load(threads);
     EXPECT(ONCEFLIGHT_LEAD, probe(table, "after"));
     onceflight_table_free(table);
 }
@@ -132,7 +132,7 @@ static void child_of_a_busy_parent(void *argument)
     onceflight_lead lead = 0;
     onceflight_response *response = NULL;
     EXPECT(ONCEFLIGHT_E_FORKED, onceflight_begin(table, BYTES("key"), FOREVER, &lead, &response));
-    use_a_table_of_its_own();
+    use_own_table();
     use_a_table_from_many_threads();
     onceflight_table_free(table);
 }
@@ -143,17 +143,17 @@ static void fork_under_load_does_not_hang(void)
     onceflight_table *table = new_table(NULL);
     pthread_t threads[BUSY];
     int i;
-    start_traffic(threads, table);
+    start_load(threads, table);
     while (stats_of(table).leads < 100)
         sched_yield();
     for (i = 0; i < 20 && CHECK(failures_in_child(child_of_a_busy_parent, table) == 0); i++) {
     }
-    end_traffic(threads);
+    stop_load(threads);
     EXPECT(ONCEFLIGHT_LEAD, probe(table, "after"));
     onceflight_table_free(table);
 }
 
-/* Whatever it asks of sessions of its parent's. */
+/* Checks that every call on inherited sessions fails. */
 static void child_with_sessions(void *argument)
 {
     onceflight_sessions *sessions = (onceflight_sessions *)argument, *own = NULL;
@@ -218,7 +218,7 @@ static void grandchild(void *argument)
 {
     inherited *from_parent = (inherited *)argument;
     expect_forked(from_parent);
-    use_a_table_of_its_own();
+    use_own_table();
 }
 
 static void child_that_forks(void *argument)

@@ -2,21 +2,21 @@
 #define _POSIX_C_SOURCE 200809L
 #include "support.h"
 
-#define LINE 4
+#define FOLLOWERS 4
 
 static void close_wakes_every_follower_and_leads_still_settle(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
     onceflight_lead lead = lead_of(table, "key"), none = 77;
     onceflight_response *response = GARBAGE;
-    caller line[LINE];
+    caller waiters[FOLLOWERS];
     int i;
-    for (i = 0; i < LINE; i++)
-        caller_start_waiting(&line[i], table, "key", (uint64_t)i);
+    for (i = 0; i < FOLLOWERS; i++)
+        caller_start_waiting(&waiters[i], table, "key", (uint64_t)i);
     EXPECT(ONCEFLIGHT_OK, onceflight_table_close(table));
-    for (i = 0; i < LINE; i++) {
-        EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&line[i]));
-        CHECK(line[i].lead == 0 && line[i].response == NULL);
+    for (i = 0; i < FOLLOWERS; i++) {
+        EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&waiters[i]));
+        CHECK(waiters[i].lead == 0 && waiters[i].response == NULL);
     }
     EXPECT(ONCEFLIGHT_E_CLOSED, onceflight_begin(table, BYTES("other"), FOREVER, &none, &response));
     CHECK(none == 0 && response == NULL);
@@ -31,14 +31,14 @@ static void close_wakes_every_follower_and_leads_still_settle(void)
 static void free_wakes_blocked_callers(void)
 {
     onceflight_table *table = new_table(NULL);
-    caller line[LINE];
+    caller waiters[FOLLOWERS];
     int i;
     lead_of(table, "key");
-    for (i = 0; i < LINE; i++)
-        caller_start_waiting(&line[i], table, "key", (uint64_t)i);
+    for (i = 0; i < FOLLOWERS; i++)
+        caller_start_waiting(&waiters[i], table, "key", (uint64_t)i);
     onceflight_table_free(table);
-    for (i = 0; i < LINE; i++)
-        EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&line[i]));
+    for (i = 0; i < FOLLOWERS; i++)
+        EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&waiters[i]));
 }
 
 static void response_outlives_its_table(void)
@@ -141,7 +141,7 @@ static void unread_response_on_a_queue_outlives_its_table(void)
     onceflight_queue_free(unread); /* the leak checker holds it to freeing what it kept */
 }
 
-/* Threads that begin and settle while others close: each call ends with an answer of its own. */
+/* Begins and settles keys until another thread closes the table. */
 static void *begin_until_closed(void *argument)
 {
     caller *self = (caller *)argument;
@@ -157,18 +157,18 @@ static void *begin_until_closed(void *argument)
 static void close_under_load_ends_every_call(void)
 {
     onceflight_table *table = new_table(NULL);
-    caller traffic[LINE];
+    caller callers[FOLLOWERS];
     int i;
-    for (i = 0; i < LINE; i++) {
-        memset(&traffic[i], 0, sizeof traffic[i]);
-        traffic[i].table = table;
-        REQUIRE(pthread_create(&traffic[i].thread, NULL, begin_until_closed, &traffic[i]) == 0);
+    for (i = 0; i < FOLLOWERS; i++) {
+        memset(&callers[i], 0, sizeof callers[i]);
+        callers[i].table = table;
+        REQUIRE(pthread_create(&callers[i].thread, NULL, begin_until_closed, &callers[i]) == 0);
     }
     while (stats_of(table).leads < 1000)
         sched_yield();
     EXPECT(ONCEFLIGHT_OK, onceflight_table_close(table));
-    for (i = 0; i < LINE; i++)
-        EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&traffic[i]));
+    for (i = 0; i < FOLLOWERS; i++)
+        EXPECT(ONCEFLIGHT_E_CLOSED, caller_outcome(&callers[i]));
     CHECK(stats_of(table).in_flight == 0 && stats_of(table).waiting == 0);
     onceflight_table_free(table);
 }

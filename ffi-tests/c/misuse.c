@@ -202,7 +202,7 @@ static void unknown_flags_are_rejected(void)
     onceflight_table_free(table);
 }
 
-/* A program built with the first header runs for ever; one built with a later header runs too. */
+/* Programs that were built with an older or a newer header both work. */
 static void older_and_newer_struct_sizes_work(void)
 {
     struct {
@@ -230,7 +230,7 @@ static void older_and_newer_struct_sizes_work(void)
     EXPECT(ONCEFLIGHT_E_INVALID, onceflight_begin_request(table, &request.request, &lead, &response));
     request.request.struct_size = sizeof request;
     EXPECT(ONCEFLIGHT_LEAD, onceflight_begin_request(table, &request.request, &lead, &response));
-    /* A wish this library can't fulfil isn't passed over in silence. */
+    /* A newer field that is set is rejected, because the library cannot honour it. */
     request.later[3] = 1;
     EXPECT(ONCEFLIGHT_E_UNSUPPORTED, onceflight_begin_request(table, &request.request, &none, &response));
     request.request.struct_size = SIZE_MAX;
@@ -281,44 +281,45 @@ static void failed_stats_call_zeroes_output(void)
     CHECK(stats.leads == 0 && stats.completed_bytes == 0 && stats.struct_size == sizeof stats);
 }
 
-/* At the end of a thread its destructors may still call, though what this library keeps for the thread is gone. */
+/* A thread-local destructor may call the library after the library's own thread-locals have been
+ * destroyed. */
 static struct {
     pthread_key_t key;
     onceflight_table *table;
-    int32_t before, at_the_end, detail;
+    int32_t before, in_destructor, detail;
     size_t size;
-} leaving;
+} exiting;
 
 static void fail_in_tls_destructor(void *unused)
 {
     (void)unused;
-    leaving.at_the_end = onceflight_cancel(leaving.table, 12345);
-    leaving.size = 0;
-    leaving.detail = onceflight_last_error(NULL, &leaving.size);
+    exiting.in_destructor = onceflight_cancel(exiting.table, 12345);
+    exiting.size = 0;
+    exiting.detail = onceflight_last_error(NULL, &exiting.size);
 }
 
 static void *fail_and_exit_thread(void *unused)
 {
     (void)unused;
-    leaving.before = onceflight_cancel(leaving.table, 12345);
-    pthread_setspecific(leaving.key, &leaving);
+    exiting.before = onceflight_cancel(exiting.table, 12345);
+    pthread_setspecific(exiting.key, &exiting);
     return NULL;
 }
 
 static void call_may_fail_during_thread_exit(void)
 {
     pthread_t thread;
-    leaving.table = new_table(NULL);
-    REQUIRE(pthread_key_create(&leaving.key, fail_in_tls_destructor) == 0);
+    exiting.table = new_table(NULL);
+    REQUIRE(pthread_key_create(&exiting.key, fail_in_tls_destructor) == 0);
     REQUIRE(pthread_create(&thread, NULL, fail_and_exit_thread, NULL) == 0);
     REQUIRE(pthread_join(thread, NULL) == 0);
-    EXPECT(ONCEFLIGHT_E_STALE, leaving.before);
-    EXPECT(ONCEFLIGHT_E_STALE, leaving.at_the_end);
+    EXPECT(ONCEFLIGHT_E_STALE, exiting.before);
+    EXPECT(ONCEFLIGHT_E_STALE, exiting.in_destructor);
     /* The detail may be lost by then, but asking for its size is no fault. */
-    EXPECT(ONCEFLIGHT_E_BUFFER, leaving.detail);
-    CHECK(leaving.size > 0);
-    pthread_key_delete(leaving.key);
-    onceflight_table_free(leaving.table);
+    EXPECT(ONCEFLIGHT_E_BUFFER, exiting.detail);
+    CHECK(exiting.size > 0);
+    pthread_key_delete(exiting.key);
+    onceflight_table_free(exiting.table);
 }
 
 int main(void)

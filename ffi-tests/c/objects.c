@@ -33,7 +33,7 @@ static uint64_t complete(const onceflight_table *table, onceflight_lead lead, ob
     return followers;
 }
 
-/* The response of a key that has one. */
+/* Returns the cached response of a key, which must have one. */
 static onceflight_response *cached_response(const onceflight_table *table, const char *key)
 {
     onceflight_lead lead = 0;

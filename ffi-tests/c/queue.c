@@ -14,7 +14,7 @@ static onceflight_queue *new_queue(void)
     return queue;
 }
 
-static void pend_request(const onceflight_table *table, onceflight_request request, const onceflight_queue *queue,
+static void begin_pending_request(const onceflight_table *table, onceflight_request request, const onceflight_queue *queue,
                          uint64_t tag)
 {
     onceflight_lead lead = 77;
@@ -25,10 +25,10 @@ static void pend_request(const onceflight_table *table, onceflight_request reque
 
 static void begin_pending(const onceflight_table *table, const char *key, const onceflight_queue *queue, uint64_t tag)
 {
-    pend_request(table, request_for(key), queue, tag);
+    begin_pending_request(table, request_for(key), queue, tag);
 }
 
-/* The next event, waited for on the file descriptor alone: nothing but the library makes it readable. */
+/* Returns the next event. It waits only on the file descriptor, so the library must make that readable. */
 static onceflight_event polled_event(const onceflight_queue *queue)
 {
     onceflight_event event = ONCEFLIGHT_EVENT_INIT;
@@ -216,7 +216,7 @@ static void begin_pending_with_timeout(const onceflight_table *table, const once
     onceflight_request request = request_for("key");
     request.timeout_ms = timeout_ms;
     request.flags = flags;
-    pend_request(table, request, queue, 7);
+    begin_pending_request(table, request, queue, 7);
 }
 
 static int timed_out_once(const onceflight_table *table, const onceflight_queue *queue)
@@ -385,7 +385,7 @@ static void *begin_and_settle(void *argument)
 
 static void every_wait_ends_in_exactly_one_event(void)
 {
-    static uint8_t told[TAGS];
+    static uint8_t delivered[TAGS];
     onceflight_table *table = new_table(NULL);
     onceflight_event event = ONCEFLIGHT_EVENT_INIT;
     pthread_t thread;
@@ -396,7 +396,7 @@ static void every_wait_ends_in_exactly_one_event(void)
     for (i = 0; i < TAGS; i++) {
         REQUIRE(onceflight_queue_next(busy_queue, FOREVER, &event) == ONCEFLIGHT_OK);
         REQUIRE(event.tag < TAGS);
-        once = once && told[event.tag]++ == 0;
+        once = once && delivered[event.tag]++ == 0;
         if (event.outcome == ONCEFLIGHT_SHARED)
             once = once && onceflight_response_status(event.response) == (int32_t)event.tag;
         else

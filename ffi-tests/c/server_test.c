@@ -61,7 +61,7 @@ typedef struct {
     pthread_t thread;
     pthread_barrier_t *start;
     const char *request;
-    char answer[1024];
+    char response[1024];
 } client;
 
 static void *client_main(void *argument)
@@ -70,14 +70,14 @@ static void *client_main(void *argument)
     size_t len = 0, size = strlen(self->request);
     ssize_t got;
     int fd = connected();
-    memset(self->answer, 0, sizeof self->answer);
+    memset(self->response, 0, sizeof self->response);
     if (self->start != NULL)
         pthread_barrier_wait(self->start);
     if (fd < 0)
         return NULL;
     if (send(fd, self->request, size, MSG_NOSIGNAL) == (ssize_t)size) {
-        while (len < sizeof self->answer - 1 &&
-               (got = recv(fd, self->answer + len, sizeof self->answer - 1 - len, 0)) > 0)
+        while (len < sizeof self->response - 1 &&
+               (got = recv(fd, self->response + len, sizeof self->response - 1 - len, 0)) > 0)
             len += (size_t)got;
     }
     close(fd);
@@ -89,12 +89,12 @@ static const char *send_request(client *self, const char *request)
     self->start = NULL;
     self->request = request;
     client_main(self);
-    return self->answer;
+    return self->response;
 }
 
-static const char *body_of(const char *answer)
+static const char *body_of(const char *response)
 {
-    const char *end = strstr(answer, "\r\n\r\n");
+    const char *end = strstr(response, "\r\n\r\n");
     return end == NULL ? "" : end + 4;
 }
 
@@ -111,11 +111,11 @@ static void identical_requests_run_the_work_once(void)
     }
     for (i = 0; i < CLIENTS; i++) {
         REQUIRE(pthread_join(clients[i].thread, NULL) == 0);
-        CHECK(strncmp(clients[i].answer, "HTTP/1.1 200 ", 13) == 0);
-        CHECK(strcmp(body_of(clients[i].answer), "run 1 of GET /same\n") == 0);
-        led += strstr(clients[i].answer, "\r\nOnceflight: led\r\n") != NULL;
-        shared += strstr(clients[i].answer, "\r\nOnceflight: shared\r\n") != NULL;
-        replayed += strstr(clients[i].answer, "\r\nOnceflight: replayed\r\n") != NULL;
+        CHECK(strncmp(clients[i].response, "HTTP/1.1 200 ", 13) == 0);
+        CHECK(strcmp(body_of(clients[i].response), "run 1 of GET /same\n") == 0);
+        led += strstr(clients[i].response, "\r\nOnceflight: led\r\n") != NULL;
+        shared += strstr(clients[i].response, "\r\nOnceflight: shared\r\n") != NULL;
+        replayed += strstr(clients[i].response, "\r\nOnceflight: replayed\r\n") != NULL;
     }
     CHECK(led == expected_led && shared > 0 && led + shared + replayed == CLIENTS);
     pthread_barrier_destroy(&start);
@@ -127,7 +127,7 @@ static void distinct_requests_run_independently(void)
     CHECK(strcmp(body_of(send_request(&one, "GET /one HTTP/1.0\r\n\r\n")), "run 2 of GET /one\n") == 0);
     CHECK(strcmp(body_of(send_request(&two, "GET /two HTTP/1.0\r\n\r\n")), "run 3 of GET /two\n") == 0);
     CHECK(strcmp(body_of(send_request(&two, "GET /one HTTP/1.0\r\n\r\n")), "run 2 of GET /one\n") == 0);
-    CHECK(strstr(two.answer, "\r\nOnceflight: replayed\r\n") != NULL);
+    CHECK(strstr(two.response, "\r\nOnceflight: replayed\r\n") != NULL);
 }
 
 static void bad_requests_are_rejected(void)

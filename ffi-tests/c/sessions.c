@@ -87,7 +87,7 @@ static void window_accepts_any_order_and_advances_with_ack(void)
     onceflight_sessions_free(sessions);
 }
 
-static void another_payload_under_the_same_number_is_a_conflict(void)
+static void reused_sequence_number_is_a_conflict(void)
 {
     onceflight_sessions *sessions = new_sessions();
     uint64_t a = registered(sessions, "a");
@@ -145,7 +145,7 @@ static void open_entry_rejects_other_changes(void)
     onceflight_sessions_free(sessions);
 }
 
-static onceflight_session_limits small(void)
+static onceflight_session_limits small_limits(void)
 {
     onceflight_session_limits limits = ONCEFLIGHT_SESSION_LIMITS_INIT;
     limits.max_response_len = 4;
@@ -156,7 +156,7 @@ static onceflight_session_limits small(void)
 
 static void oversized_response_is_not_executed_again(void)
 {
-    onceflight_sessions *sessions = with_limits(small());
+    onceflight_sessions *sessions = with_limits(small_limits());
     uint64_t a = registered(sessions, "a");
     EXPECT(ONCEFLIGHT_LEAD, outcome_of(sessions, "a", a, 1, 0, DIGEST, 0));
     EXPECT(ONCEFLIGHT_E_TOO_LARGE, record(sessions, "a", a, 1, 0, "12345"));
@@ -176,7 +176,7 @@ static void oversized_response_is_not_executed_again(void)
 
 static void byte_limit_evicts_whole_sessions(void)
 {
-    onceflight_sessions *sessions = with_limits(small());
+    onceflight_sessions *sessions = with_limits(small_limits());
     uint64_t a = registered(sessions, "a"), b = registered(sessions, "b"), c = registered(sessions, "c");
     execute(sessions, "a", a, 1, "1234");
     execute(sessions, "b", b, 1, "1234");
@@ -311,7 +311,7 @@ int main(void)
     RUN(later_incarnation_fences_the_earlier);
     RUN(request_without_session_is_not_executed);
     RUN(window_accepts_any_order_and_advances_with_ack);
-    RUN(another_payload_under_the_same_number_is_a_conflict);
+    RUN(reused_sequence_number_is_a_conflict);
     RUN(inconsistent_request_is_malformed);
     RUN(open_entry_rejects_other_changes);
     RUN(oversized_response_is_not_executed_again);

@@ -5,12 +5,12 @@
 
 static const uint8_t DIGEST[16] = {1, 2, 3};
 
-/* Part of a log, from `turn` on. */
-static void apply(onceflight_sessions *sessions, uint64_t turn, uint64_t end)
+/* Applies the steps of a fixed log from `step` up to `end`. */
+static void apply(onceflight_sessions *sessions, uint64_t step, uint64_t end)
 {
-    for (; turn < end; turn++) {
-        char client[] = {(char)('a' + turn % 7), '\0'};
-        uint64_t seq = turn / 7 + 1, now = turn * 10, incarnation = registered_as(sessions, client, "n", now);
+    for (; step < end; step++) {
+        char client[] = {(char)('a' + step % 7), '\0'};
+        uint64_t seq = step / 7 + 1, now = step * 10, incarnation = registered_as(sessions, client, "n", now);
         if (outcome_of(sessions, client, incarnation, seq, seq > 2 ? seq - 2 : 0, DIGEST, now) == ONCEFLIGHT_LEAD) {
             char body[32];
             snprintf(body, sizeof body, "%s%d", client, (int)seq);
@@ -80,19 +80,19 @@ static void invalid_snapshot_is_rejected(void)
     onceflight_sessions_free(sessions);
 }
 
-/* A database: a row of its own for the table, and one a client. */
-#define PLACES 8
+/* Simulates a database, with one row for the table and one for each client. */
+#define ROWS 8
 
 typedef struct {
     uint8_t *data;
     size_t len;
-} place;
+} stored_row;
 
 typedef struct {
-    place own, rows[PLACES];
+    stored_row own, rows[ROWS];
 } database;
 
-static void replace(place *at, onceflight_slice row)
+static void replace(stored_row *at, onceflight_slice row)
 {
     free(at->data);
     at->data = NULL;
@@ -118,7 +118,7 @@ static void save(onceflight_sessions *sessions, database *to, size_t expected)
             own++;
             replace(&to->own, row);
         } else {
-            place *at = &to->rows[client.data[0] % PLACES];
+            stored_row *at = &to->rows[client.data[0] % ROWS];
             CHECK(client.len == 1);
             replace(at, row);
         }
@@ -129,9 +129,9 @@ static void save(onceflight_sessions *sessions, database *to, size_t expected)
 
 static int32_t load(const database *from, onceflight_sessions **sessions)
 {
-    onceflight_slice rows[PLACES];
+    onceflight_slice rows[ROWS];
     size_t count = 0, i;
-    for (i = 0; i < PLACES; i++) {
+    for (i = 0; i < ROWS; i++) {
         if (from->rows[i].data != NULL) {
             rows[count].data = from->rows[i].data;
             rows[count++].len = from->rows[i].len;
@@ -170,7 +170,7 @@ static void save_returns_changed_rows(void)
     EXPECT(ONCEFLIGHT_OK, load(&rows, &sessions));
     onceflight_sessions_free(sessions);
     onceflight_sessions_free(loaded);
-    for (i = 0; i < PLACES; i++)
+    for (i = 0; i < ROWS; i++)
         free(rows.rows[i].data);
     free(rows.own.data);
 }
@@ -216,7 +216,7 @@ static void rows_are_independent_handles(void)
     onceflight_sessions_free(sessions);
 }
 
-static int32_t made_with(onceflight_session_limits limits)
+static int32_t create_with(onceflight_session_limits limits)
 {
     onceflight_sessions *sessions = (onceflight_sessions *)(void *)&check_failures;
     int32_t code = onceflight_sessions_with_limits(&limits, &sessions);
@@ -239,17 +239,17 @@ static void out_of_range_limits_are_rejected(void)
     EXPECT(ONCEFLIGHT_E_INVALID, onceflight_sessions_new(1, 65, 1, &sessions));
     EXPECT(ONCEFLIGHT_E_INVALID, onceflight_sessions_new(1, 1, 0, &sessions));
     CHECK(sessions == NULL);
-    EXPECT(ONCEFLIGHT_OK, made_with(init));
-#define REFUSED(field, value) (limits = init, limits.field = (value), EXPECT(ONCEFLIGHT_E_INVALID, made_with(limits)))
-    REFUSED(max_sessions, 0);
-    REFUSED(max_sessions, UINT64_C(1) << 32);
-    REFUSED(window, UINT64_C(1) << 32 | 1);
-    REFUSED(timeout_ms, 0);
-    REFUSED(max_response_len, (UINT64_C(1) << 31) + 1);
-    REFUSED(max_bytes, 1); /* less than one session may have */
-    REFUSED(struct_size, offsetof(onceflight_session_limits, refuse_when_full) - 1); /* shorter than the first release had */
-    REFUSED(struct_size, 0);
-#undef REFUSED
+    EXPECT(ONCEFLIGHT_OK, create_with(init));
+#define REJECTED(field, value) (limits = init, limits.field = (value), EXPECT(ONCEFLIGHT_E_INVALID, create_with(limits)))
+    REJECTED(max_sessions, 0);
+    REJECTED(max_sessions, UINT64_C(1) << 32);
+    REJECTED(window, UINT64_C(1) << 32 | 1);
+    REJECTED(timeout_ms, 0);
+    REJECTED(max_response_len, (UINT64_C(1) << 31) + 1);
+    REJECTED(max_bytes, 1); /* less than one session may have */
+    REJECTED(struct_size, offsetof(onceflight_session_limits, refuse_when_full) - 1); /* shorter than the first release had */
+    REJECTED(struct_size, 0);
+#undef REJECTED
     memset(&larger, 0, sizeof larger);
     larger.known = init;
     larger.known.struct_size = sizeof larger;
@@ -357,7 +357,7 @@ static void last_error_names_the_cause(void)
     CHECK(strstr(detail, "window of 65") != NULL);
 }
 
-/* One thread applies a log; others look and take snapshots meanwhile. */
+/* One thread applies a log while the others peek and take snapshots. */
 #define ENTRIES 2000
 #define READERS 3
 

@@ -18,7 +18,7 @@ using namespace std::chrono_literals;
 
 std::string url;
 
-// A key that no run has had.
+// Returns a key that is unique across runs.
 std::string new_key()
 {
     static int number = 0;

@@ -17,7 +17,7 @@ struct Config {
     int version;
 };
 
-/// How the plugins find the table.
+// Returns the program's table, whose address is in the environment.
 inline const onceflight::Table &shared_table()
 {
     return *reinterpret_cast<const onceflight::Table *>(std::strtoull(std::getenv("TABLE"), nullptr, 10));
@@ -83,7 +83,7 @@ Function *function(void *plugin, const char *name)
     return reinterpret_cast<Function *>(dlsym(plugin, name));
 }
 
-/// What the program does with an interface is in the program and in the plugin, and the loader may take either.
+// The program and the plugin both instantiate the same templates, and the loader may choose either copy.
 void plugin_that_shared_objects_stays_loaded()
 {
     std::atomic<int> alive{0};
@@ -103,7 +103,7 @@ void plugin_that_shared_objects_stays_loaded()
     CHECK(alive == 0);
 }
 
-/// The loader lets nobody else in until the constructors are done, and this one waits for an object.
+// The loader holds its lock while a plugin's constructors run, and this constructor waits for an object.
 void plugin_can_wait_in_its_constructors()
 {
     void *plugin = dlopen(prices, RTLD_NOW | RTLD_LOCAL);

@@ -23,7 +23,7 @@ static_assert(!std::is_copy_constructible_v<Table> && std::is_nothrow_move_const
 static_assert(!std::is_copy_constructible_v<Queue> && std::is_nothrow_move_constructible_v<Queue>);
 static_assert(std::is_copy_constructible_v<Response> && std::is_nothrow_move_constructible_v<Response>);
 
-// The code a call throws, or 0.
+// Returns the code of the Error that the call throws, or 0.
 std::int32_t thrown(const std::function<void()> &call)
 {
     try {
@@ -49,7 +49,7 @@ Request without_waiting(std::string_view key)
     return request;
 }
 
-void lead_that_is_dropped_abandons()
+void dropped_lead_is_abandoned()
 {
     Table table;
     {
@@ -110,10 +110,10 @@ void every_settlement_reaches_a_follower()
     CHECK(follow([](Lead &lead) { lead.decline(); }).bypassed());
     CHECK(follow([](Lead &lead) { lead.cancel(); }).leads());
     table.forget("key");
-    auto told = follow([](Lead &lead) { lead.cancel_with(503, "not now"); });
-    CHECK(told.shared() && told.response().status() == 503 && told.response().body() == "not now");
-    told = follow([](Lead &lead) { lead.abandon_with(500, "broke"); });
-    CHECK(told.shared() && told.response().status() == 500 && told.response().body() == "broke");
+    auto received = follow([](Lead &lead) { lead.cancel_with(503, "not now"); });
+    CHECK(received.shared() && received.response().status() == 503 && received.response().body() == "not now");
+    received = follow([](Lead &lead) { lead.abandon_with(500, "broke"); });
+    CHECK(received.shared() && received.response().status() == 500 && received.response().body() == "broke");
     CHECK(table.begin("key").lead().details().attempt == 2);
     table.forget("key");
     CHECK(follow([](Lead &lead) { lead.abandon(); }).lead().details().attempt == 2);
@@ -203,8 +203,8 @@ void destroyed_table_wakes_followers()
         onceflight_lead none = 0;
         onceflight_response *response = nullptr;
         const Request request("key");
-        const auto terms = request.raw();
-        code = onceflight_begin_request(raw, &terms, &none, &response);
+        const auto raw_request = request.raw();
+        code = onceflight_begin_request(raw, &raw_request, &none, &response);
     });
     await_waiting(*table, 1);
     table.reset();
@@ -267,7 +267,8 @@ void run_replays_within_ttl()
     CHECK(second.role() == Role::replayed && second.body() == "body");
 }
 
-// The one exception that both the leader and a follower catch; or none. `work` throws, and `other` is the follower's.
+// Returns the exception that `work` throws if the leader and a follower catch the same object, or else null.
+// The follower passes `other` as its work.
 template <typename Work, typename Other>
 std::exception_ptr caught_by_both(const Table &table, const Work &work, const Other &other)
 {
@@ -293,7 +294,7 @@ std::exception_ptr caught_by_both(const Table &table, const Work &work, const Ot
 }
 
 template <typename Exception>
-bool is_a(const std::exception_ptr &exception)
+bool has_type(const std::exception_ptr &exception)
 {
     try {
         if (exception)
@@ -317,19 +318,19 @@ const char *again()
 void exception_is_shared_but_not_cached()
 {
     Table table(Options().completed_ttl(1h));
-    CHECK(is_a<NoSuchLevel>(caught_by_both(table, []() -> std::string { throw NoSuchLevel("level 99"); }, again)));
+    CHECK(has_type<NoSuchLevel>(caught_by_both(table, []() -> std::string { throw NoSuchLevel("level 99"); }, again)));
     CHECK(table.run("key", again).body() == "again");
     CHECK(table.stats().in_flight == 0);
 }
 
-void error_that_the_work_returns_is_thrown()
+void returned_error_is_thrown()
 {
     Table table;
-    CHECK(is_a<Error>(caught_by_both(table, []() -> Expected<std::string> { return Error(404, "no level"); }, again)));
+    CHECK(has_type<Error>(caught_by_both(table, []() -> Expected<std::string> { return Error(404, "no level"); }, again)));
     CHECK(table.run("key", []() -> Expected<std::string> { return "found"; }).body() == "found");
 }
 
-void caller_of_begin_gets_the_text_of_an_exception()
+void begin_receives_exception_message()
 {
     Table table;
     const Queue queue(table);
@@ -368,7 +369,7 @@ void anything_can_be_thrown()
 {
     Table table(Options().max_response_len(10));
     const auto throws = [&](auto what) { return caught_by_both(table, [&]() -> std::string { throw what; }, again); };
-    CHECK(is_a<int>(throws(42)) && is_a<NoSuchLevel>(throws(NoSuchLevel("longer than any response"))));
+    CHECK(has_type<int>(throws(42)) && has_type<NoSuchLevel>(throws(NoSuchLevel("longer than any response"))));
 }
 
 // Neither copied nor moved.
@@ -513,7 +514,7 @@ void object_is_cached_for_its_ttl()
         std::this_thread::yield();
 }
 
-void object_that_expires_is_destroyed_without_another_call()
+void expired_object_is_destroyed_in_background()
 {
     Table table(Options().completed_ttl(1ms));
     (void)table.run("key", [] { return Page(1); });
@@ -521,7 +522,7 @@ void object_that_expires_is_destroyed_without_another_call()
         std::this_thread::yield();
 }
 
-void table_that_closes_can_wait_for_destructors()
+void close_wait_waits_for_destructors()
 {
     struct Slow {
         std::atomic<int> &stage;
@@ -552,11 +553,11 @@ void table_that_closes_can_wait_for_destructors()
 void object_work_shares_its_exception()
 {
     Table table;
-    CHECK(is_a<NoSuchLevel>(caught_by_both(table, []() -> Page { throw NoSuchLevel("no page"); }, [] { return Page(1); })));
+    CHECK(has_type<NoSuchLevel>(caught_by_both(table, []() -> Page { throw NoSuchLevel("no page"); }, [] { return Page(1); })));
     CHECK(table.run("key", [] { return Page(2); })->pages == 2);
 }
 
-void work_can_ask_which_attempt_it_is()
+void work_can_read_its_attempt_number()
 {
     Table table;
     { auto lost = table.begin("key"); }
@@ -564,8 +565,8 @@ void work_can_ask_which_attempt_it_is()
     CHECK(answer.body() == "2");
 }
 
-// As a function does that makes a key for each order.
-Request payment(const std::string &order, const std::string &payload)
+// Builds a request from temporaries, which the request must copy.
+Request payment_request(const std::string &order, const std::string &payload)
 {
     Request request(order + "/payment of a customer");
     request.fingerprint = payload + " with more than a few bytes";
@@ -575,10 +576,10 @@ Request payment(const std::string &order, const std::string &payload)
 void request_owns_its_data()
 {
     Table table(Options().completed_ttl(1h));
-    const auto pay = [&](const std::string &order) { return table.run(payment(order, "100"), [&] { return order; }); };
+    const auto pay = [&](const std::string &order) { return table.run(payment_request(order, "100"), [&] { return order; }); };
     const auto ada = pay("order-0001-ada"), bob = pay("order-0002-bob"), again = pay("order-0001-ada");
     CHECK(ada.body() == "order-0001-ada" && bob.body() == "order-0002-bob" && again.body() == ada.body());
-    EXPECT(ONCEFLIGHT_E_MISMATCH, thrown([&] { (void)table.begin(payment("order-0001-ada", "999")); }));
+    EXPECT(ONCEFLIGHT_E_MISMATCH, thrown([&] { (void)table.begin(payment_request("order-0001-ada", "999")); }));
 }
 
 // A program that keeps what a temporary had used to read freed memory, and one customer got another's receipt.
@@ -594,7 +595,7 @@ void values_taken_from_temporaries_do_not_dangle()
     CHECK(keeps.run("key", [] {}).role() == Role::replayed);
 }
 
-// Converts to whatever is asked for, as JSON libraries' values do, and an object isn't text.
+// Converts to any type, like the values of JSON libraries, but must be shared as an object.
 struct Json {
     template <typename T, typename = std::enable_if_t<std::is_same_v<T, std::string> || std::is_arithmetic_v<T>>>
     operator T() const
@@ -712,7 +713,7 @@ void table_can_be_moved()
 
 int main()
 {
-    RUN(lead_that_is_dropped_abandons);
+    RUN(dropped_lead_is_abandoned);
     RUN(lead_settles_once_and_then_is_empty);
     RUN(moved_from_lead_is_empty);
     RUN(every_settlement_reaches_a_follower);
@@ -725,8 +726,8 @@ int main()
     RUN(run_does_the_work_once);
     RUN(run_replays_within_ttl);
     RUN(exception_is_shared_but_not_cached);
-    RUN(error_that_the_work_returns_is_thrown);
-    RUN(caller_of_begin_gets_the_text_of_an_exception);
+    RUN(returned_error_is_thrown);
+    RUN(begin_receives_exception_message);
     RUN(long_wait_is_logged);
     RUN(hold_does_not_repeat_work_that_threw);
     RUN(anything_can_be_thrown);
@@ -737,10 +738,10 @@ int main()
     RUN(run_result_can_be_a_function_argument);
     RUN(run_result_can_be_iterated);
     RUN(object_is_cached_for_its_ttl);
-    RUN(object_that_expires_is_destroyed_without_another_call);
-    RUN(table_that_closes_can_wait_for_destructors);
+    RUN(expired_object_is_destroyed_in_background);
+    RUN(close_wait_waits_for_destructors);
     RUN(object_work_shares_its_exception);
-    RUN(work_can_ask_which_attempt_it_is);
+    RUN(work_can_read_its_attempt_number);
     RUN(request_owns_its_data);
     RUN(values_taken_from_temporaries_do_not_dangle);
     RUN(json_like_value_is_shared_as_object);

@@ -15,7 +15,7 @@ using namespace std::chrono_literals;
 static_assert(!std::is_copy_constructible_v<Sessions> && !std::is_copy_assignable_v<Sessions>);
 static_assert(std::is_nothrow_move_constructible_v<Sessions> && std::is_nothrow_move_assignable_v<Sessions>);
 
-// The code a call throws, or 0.
+// Returns the code of the Error that the call throws, or 0.
 std::int32_t thrown(const std::function<void()> &call)
 {
     try {

@@ -20,26 +20,26 @@ crates() {
     cargo tree --locked --package onceflight-c --no-default-features --features "$1" --edges normal,build --prefix none |
         cut -d ' ' -f 1,2 | sort -u
 }
-# omits FEATURES PATTERN
+# omits FEATURES PATTERN: the build compiles no crate that matches the pattern.
 omits() { crates "$1" >"$work/crates" && grep -q '^onceflight ' "$work/crates" && ! grep -E "$2" "$work/crates"; }
-at_most() { echo "$2" && ((0 < $2 && $2 <= $1)); }
+is_within_limit() { echo "$2" && ((0 < $2 && $2 <= $1)); }
 
-# opening PREFIX URL PATTERN: the result of opening the URL matches the pattern.
-opening() {
+# open_prints PREFIX URL PATTERN: the result of opening the URL matches the pattern.
+open_prints() {
     # shellcheck disable=SC2046 # Each flag is a separate word.
     gcc -Wall -Werror "$here/open.c" -o "$work/open" $(PKG_CONFIG_LIBDIR=$1/lib/pkgconfig pkg-config --cflags --libs onceflight) &&
         "$work/open" "$2" | tee "$work/message" && grep -q "$3" "$work/message"
 }
 
-check "core: at most 20 crates" at_most 20 "$(crates core | wc -l)"
+check "core: at most 20 crates" is_within_limit 20 "$(crates core | wc -l)"
 check "core: no C compiler" omits core '^(cc|cmake) '
 check "full: no cbindgen" omits full '^cbindgen '
 check "tls: no Postgres" omits "redis tls" postgres
 check "postgres: no TLS" omits postgres '^(rustls|ring) '
 
 check "core: make install" make install FEATURES=core PREFIX="$work/core"
-check "core: at most 1.5 MB" at_most 1500000 "$(stat -L -c %s "$work/core/lib/libonceflight.so")"
-check "core: a missing store names its feature" opening "$work/core" "sqlite:$work/core.db" 'feature.*sqlite'
+check "core: at most 1.5 MB" is_within_limit 1500000 "$(stat -L -c %s "$work/core/lib/libonceflight.so")"
+check "core: a missing store names its feature" open_prints "$work/core" "sqlite:$work/core.db" 'feature.*sqlite'
 check "core: table tests" ffi-tests/run.sh "$work/core/lib" core
 
 for features in sqlite postgres mysql redis memcached http tls "redis tls" "postgres tls"; do
@@ -51,8 +51,8 @@ install_debug() { # FEATURES PREFIX
         packaging/install.sh "$2" "$CARGO_TARGET_DIR/debug"
 }
 check "sqlite: installs" install_debug sqlite "$work/sqlite"
-check "sqlite: opens SQLite" opening "$work/sqlite" "sqlite:$work/sqlite.db" '^opened$'
-check "sqlite: a missing store names its feature" opening "$work/sqlite" redis://127.0.0.1:1 'feature.*redis'
+check "sqlite: opens SQLite" open_prints "$work/sqlite" "sqlite:$work/sqlite.db" '^opened$'
+check "sqlite: a missing store names its feature" open_prints "$work/sqlite" redis://127.0.0.1:1 'feature.*redis'
 
 # The repository has the files of the working tree, so that uncommitted changes are tested too.
 make_repository() {
@@ -77,5 +77,5 @@ done
 check "CMake: a second build does nothing" rebuilds_nothing
 check "CMake: installs" cmake --install "$work/build" --prefix "$work/cmake"
 check "CMake: installs the same files as make" same_files "$work/core" "$work/cmake"
-LD_LIBRARY_PATH=$work/cmake/lib check "CMake: installs the core build" opening "$work/cmake" "sqlite:$work/core.db" 'feature.*sqlite'
+LD_LIBRARY_PATH=$work/cmake/lib check "CMake: installs the core build" open_prints "$work/cmake" "sqlite:$work/core.db" 'feature.*sqlite'
 report

@@ -1,29 +1,29 @@
 <?php
-// One order for together_test.py: order.php DSN USER KEY HOW. Prints its answer.
+// Places one order for together_test.py and prints the response: order.php DSN USER KEY MODE.
 declare(strict_types=1);
 
 require __DIR__ . '/../../examples/php/together.php';
 
-[, $dsn, $user, $key, $how] = $argv;
+[, $dsn, $user, $key, $mode] = $argv;
 $db = new PDO($dsn, $user, null, getenv('PREPARED') ? [PDO::ATTR_EMULATE_PREPARES => false] : []);
-if ($how === 'migrates') {
+if ($mode === 'migrates') {
     steps($once, $db, 'tables');
     $db->exec('CREATE TABLE IF NOT EXISTS php_orders (name text)');
     steps($once, $db, 'purge');
     exit;
 }
-if ($how === 'counts') {
+if ($mode === 'counts') {
     exit((string) $db->query("SELECT count(*) FROM php_orders WHERE name = '$key'")->fetchColumn());
 }
 try {
-    echo together($once, $db, $key, function () use ($db, $key, $how): string {
+    echo together($once, $db, $key, function () use ($db, $key, $mode): string {
         $db->exec("INSERT INTO php_orders VALUES ('$key')");
-        if ($how === 'hangs') {
+        if ($mode === 'hangs') {
             echo "working\n";
             fgets(STDIN);
         }
-        return $how === 'fails' ? throw new RuntimeException('declined') : ($how === 'is silent' ? '' : "\xff\0'" . getmypid());
-    }, $how === 'differs' ? 'two teas' : 'one tea');
+        return $mode === 'fails' ? throw new RuntimeException('declined') : ($mode === 'returns nothing' ? '' : "\xff\0'" . getmypid());
+    }, $mode === 'differs' ? 'two teas' : 'one tea');
 } catch (RuntimeException $error) {
     echo $error->getMessage();
 }

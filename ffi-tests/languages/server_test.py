@@ -1,4 +1,4 @@
-"""Asks a server of examples/ as many people would: server_test.py COMMAND..., with PORT in place of its port."""
+"""Sends concurrent requests to an example server: server_test.py COMMAND..., where PORT stands for a free port."""
 
 import os
 import signal
@@ -11,55 +11,55 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-TOO_LARGE = 20_000_000  # more than a table keeps by default
+TOO_LARGE = 20_000_000  # This exceeds the default size limit of a response.
 
 
-def export(port, wanted):
-    """The status and the body."""
+def export(port, size):
+    """Requests an export, and returns the status and the body."""
     try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/export?bytes={wanted}", timeout=60) as answer:
-            return answer.status, answer.read()
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/export?bytes={size}", timeout=60) as response:
+            return response.status, response.read()
     except urllib.error.HTTPError as error:
         return error.code, error.read()
 
 
 def threads_of(group):
-    """How many threads the processes of a group have."""
+    """Returns the number of threads in a process group."""
     count = 0
     for process in Path("/proc").glob("[0-9]*"):
         try:
             if os.getpgid(int(process.name)) == group:
                 count += len(list((process / "task").iterdir()))
         except OSError:
-            pass  # it has ended
+            pass  # The process has exited.
     return count
 
 
-def callers_share_what_one_makes(port, callers):
-    answers = list(callers.map(lambda _: export(port, 1000), range(16)))
-    assert {status for status, _ in answers} == {200}, answers
-    assert len({body for _, body in answers}) == 1, "it was made more than once"
-    assert len(answers[0][1]) == 1000
-    assert export(port, 1000) == answers[0], "it wasn't kept"
+def concurrent_callers_share_one_result(port, callers):
+    responses = list(callers.map(lambda _: export(port, 1000), range(16)))
+    assert {status for status, _ in responses} == {200}, responses
+    assert len({body for _, body in responses}) == 1, "the work ran more than once"
+    assert len(responses[0][1]) == 1000
+    assert export(port, 1000) == responses[0], "the result was not cached"
 
 
-def who_makes_what_is_too_large_has_it(port, callers):
-    answers = list(callers.map(lambda _: export(port, TOO_LARGE), range(4)))
-    answers.append(export(port, TOO_LARGE))
-    made = [len(body) for status, body in answers if status == 200]
-    assert made == [TOO_LARGE], f"made {len(made)} times: {made}"
+def only_leader_receives_oversized_result(port, callers):
+    responses = list(callers.map(lambda _: export(port, TOO_LARGE), range(4)))
+    responses.append(export(port, TOO_LARGE))
+    lengths = [len(body) for status, body in responses if status == 200]
+    assert lengths == [TOO_LARGE], f"the work ran {len(lengths)} times: {lengths}"
 
 
-def work_that_fails_leaves_the_key_free(port, callers):
+def failed_work_releases_the_key(port, callers):
     first, second = export(port, "x"), export(port, "x")
     assert first[0] != 200, first
     assert first == second, f"{first}, and then {second}"
 
 
-def requests_leave_no_threads_behind(port, callers, group):
+def requests_do_not_leak_threads(port, callers, group):
     counts = []
     for batch in (range(100, 120), range(200, 500)):
-        assert all(status == 200 for status, _ in callers.map(lambda wanted: export(port, wanted), batch))
+        assert all(status == 200 for status, _ in callers.map(lambda size: export(port, size), batch))
         counts.append(threads_of(group))
     assert counts[1] <= counts[0] + 10, f"from {counts[0]} to {counts[1]} threads"
 
@@ -71,17 +71,17 @@ def main():
     server = subprocess.Popen(command, start_new_session=True)
     try:
         while True:
-            assert server.poll() is None, "the server has ended"
+            assert server.poll() is None, "the server has exited"
             try:
                 socket.create_connection(("127.0.0.1", port)).close()
                 break
             except ConnectionRefusedError:
                 time.sleep(0.05)
         with ThreadPoolExecutor(16) as callers:
-            callers_share_what_one_makes(port, callers)
-            who_makes_what_is_too_large_has_it(port, callers)
-            work_that_fails_leaves_the_key_free(port, callers)
-            requests_leave_no_threads_behind(port, callers, server.pid)
+            concurrent_callers_share_one_result(port, callers)
+            only_leader_receives_oversized_result(port, callers)
+            failed_work_releases_the_key(port, callers)
+            requests_do_not_leak_threads(port, callers, server.pid)
     finally:
         os.killpg(server.pid, signal.SIGKILL)
         server.wait()

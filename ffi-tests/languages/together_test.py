@@ -1,4 +1,4 @@
-"""examples/php/together.php, in SQLite and on each server whose URL is set. Further arguments are for PHP."""
+"""Tests examples/php/together.php on SQLite and on each server whose URL is set. Arguments are passed to PHP."""
 
 import os
 import subprocess
@@ -24,31 +24,31 @@ class Sqlite(unittest.TestCase):
         self.login, self.key = self.database(), uuid.uuid4().hex
         self.assertEqual([self.order("migrates"), self.order("migrates")], [b"", b""])
 
-    def start(self, how: str = "orders") -> "subprocess.Popen[bytes]":
-        command, environment = [*PHP, *self.login, self.key, how], {**os.environ, "PREPARED": self.prepared}
+    def start(self, mode: str = "orders") -> "subprocess.Popen[bytes]":
+        command, environment = [*PHP, *self.login, self.key, mode], {**os.environ, "PREPARED": self.prepared}
         process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment)
         self.addCleanup(process.kill)
         return process
 
-    def order(self, how: str = "orders") -> bytes:
-        process = self.start(how)
-        said = process.communicate()[0]
-        self.assertEqual(process.returncode, 0, said)
-        return said
+    def order(self, mode: str = "orders") -> bytes:
+        process = self.start(mode)
+        output = process.communicate()[0]
+        self.assertEqual(process.returncode, 0, output)
+        return output
 
-    def test_many_at_once_order_once(self) -> None:
+    def test_concurrent_duplicates_order_once(self) -> None:
         orders = [self.start() for _ in range(8)]
-        answers = {order.communicate()[0] for order in orders}
-        self.assertEqual(len(answers), 1, answers)
-        self.assertIn(answers.pop(), [b"\xff\0'%d" % order.pid for order in orders])
+        responses = {order.communicate()[0] for order in orders}
+        self.assertEqual(len(responses), 1, responses)
+        self.assertIn(responses.pop(), [b"\xff\0'%d" % order.pid for order in orders])
         self.assertEqual(self.order("counts"), b"1")
         self.assertEqual(self.order("differs"), f"{self.key}: mismatch".encode())
 
-    def test_an_exception_leaves_neither_rows_nor_key(self) -> None:
+    def test_exception_rolls_back_rows_and_key(self) -> None:
         self.assertEqual([self.order("fails"), self.order("counts")], [b"declined", b"0"])
-        self.assertEqual([self.order("is silent"), self.order(), self.order("counts")], [b"", b"", b"1"])
+        self.assertEqual([self.order("returns nothing"), self.order(), self.order("counts")], [b"", b"", b"1"])
 
-    def test_a_killed_process_leaves_neither_rows_nor_key(self) -> None:
+    def test_killed_process_rolls_back_rows_and_key(self) -> None:
         first = self.start("hangs")
         assert first.stdout is not None
         self.assertEqual(first.stdout.readline(), b"working\n")

@@ -1,4 +1,4 @@
-/* What a user's first program does: lead, complete, replay. */
+/* Leads, completes and replays a key through the installed library, and prints its version. */
 #include <onceflight.h>
 #include <stdio.h>
 #include <string.h>

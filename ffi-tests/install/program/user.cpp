@@ -1,4 +1,4 @@
-// The same through the C++ header.
+// Runs one call through the installed C++ header, and prints the library's version.
 #include <iostream>
 #include <onceflight.hpp>
 
