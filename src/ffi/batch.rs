@@ -238,10 +238,10 @@ impl onceflight_batch {
     }
 
     fn record(&mut self, outcomes: Outcomes) {
-        for (place, outcome) in outcomes {
+        for (index, outcome) in outcomes {
             let state = outcome.map_or_else(|it| KeyState::Failed(it.into()), KeyState::from);
-            self.undelivered.extend(matches!(state, KeyState::Missing(_)).then_some(place));
-            self.states[place] = state;
+            self.undelivered.extend(matches!(state, KeyState::Missing(_)).then_some(index));
+            self.states[index] = state;
         }
     }
 
@@ -253,48 +253,48 @@ impl onceflight_batch {
         while self.undelivered.is_empty() {
             match self.source.awaited() {
                 None => return Ok((ONCEFLIGHT_OK, Vec::new())),
-                Some(place) if timed_out => return Ok((ONCEFLIGHT_PENDING, vec![place])),
+                Some(index) if timed_out => return Ok((ONCEFLIGHT_PENDING, vec![index])),
                 Some(_) => {}
             }
             let outcomes = self.source.next(until);
             self.record(outcomes);
             timed_out = clock::passed(until);
         }
-        let mut places = mem::take(&mut self.undelivered);
-        places.sort_unstable();
-        self.delivered = places.iter().map(|place| (*place, self.lead(*place))).collect();
-        Ok((ONCEFLIGHT_LEAD, places))
+        let mut indexes = mem::take(&mut self.undelivered);
+        indexes.sort_unstable();
+        self.delivered = indexes.iter().map(|index| (*index, self.lead(*index))).collect();
+        Ok((ONCEFLIGHT_LEAD, indexes))
     }
 
-    fn lead(&self, place: usize) -> Option<u64> {
-        if let KeyState::Missing(lead) = self.states[place] { lead } else { None }
+    fn lead(&self, index: usize) -> Option<u64> {
+        if let KeyState::Missing(lead) = self.states[index] { lead } else { None }
     }
 
     fn complete(&mut self, all: &[(usize, Response)]) -> Result<(), CallFailure> {
-        let first_uses = firsts(all.iter().map(|(place, _)| place));
-        for (at, (place, _)) in all.iter().enumerate() {
-            let is_delivered = self.delivered.binary_search_by_key(place, |it| it.0).is_ok();
+        let first_uses = firsts(all.iter().map(|(index, _)| index));
+        for (at, (index, _)) in all.iter().enumerate() {
+            let is_delivered = self.delivered.binary_search_by_key(index, |it| it.0).is_ok();
             if first_uses[at] != at
                 || !is_delivered
-                || !matches!(self.states[*place], KeyState::Missing(_))
+                || !matches!(self.states[*index], KeyState::Missing(_))
             {
                 return Err(CallFailure::invalid(format!(
-                    "request {place} needs no result; pass each index that onceflight_batch_next returned exactly once"
+                    "request {index} needs no result; pass each index that onceflight_batch_next returned exactly once"
                 )));
             }
         }
         // Oversized responses are left out here, and handled by `too_large`.
-        let with_leads = all.iter().filter_map(|(place, it)| Some((self.lead(*place)?, it)));
+        let with_leads = all.iter().filter_map(|(index, it)| Some((self.lead(*index)?, it)));
         let within_limit: Vec<_> = with_leads.filter(|(_, it)| it.is_kept()).collect();
         let mut saved = self.source.complete(&within_limit).into_iter();
         let mut first = Ok(());
-        for (place, response) in all {
-            let result = match self.lead(*place) {
+        for (index, response) in all {
+            let result = match self.lead(*index) {
                 lead if !response.is_kept() => Err(self.too_large(lead, response)),
                 Some(_) => saved.next().unwrap_or(Ok(())).map_err(CallFailure::from),
                 None => Ok(()),
             };
-            self.states[*place] = match &result {
+            self.states[*index] = match &result {
                 Ok(()) => KeyState::Done(ONCEFLIGHT_OK, response.clone()),
                 Err(failure) => KeyState::Failed(failure.clone()),
             };
@@ -317,11 +317,11 @@ impl onceflight_batch {
     /// Abandons the leads that `next` returned and that the caller has not settled.
     fn abandon(&mut self) {
         let mut leads = Vec::new();
-        for (place, lead) in mem::take(&mut self.delivered) {
+        for (index, lead) in mem::take(&mut self.delivered) {
             leads.extend(lead);
-            if matches!(self.states[place], KeyState::Missing(_)) {
+            if matches!(self.states[index], KeyState::Missing(_)) {
                 let detail = "the caller gave no result for this request";
-                self.states[place] =
+                self.states[index] =
                     KeyState::Failed(CallFailure::new(ONCEFLIGHT_E_CANCELLED, detail));
             }
         }

@@ -39,7 +39,7 @@ pub unsafe extern "C" fn onceflight_begin(
         // SAFETY: the caller's key is readable during this call.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
         let hash = match table.begin_fast(key, 0) {
-            Ok(arrived) => return Ok(outs.put(arrived)),
+            Ok(begun) => return Ok(outs.put(begun)),
             Err(hash) => hash,
         };
         let timeout = timeout(timeout_ms);
@@ -83,10 +83,9 @@ pub unsafe extern "C" fn onceflight_begin_request(
             // SAFETY: as above.
             let key = unsafe { key_bytes(table.lengths(), plain.key, plain.key_len, "key") }?;
             let same_thread = plain.flags & ONCEFLIGHT_SAME_THREAD != 0;
-            if let Ok(arrived) =
-                table.begin_fast(key, if same_thread { thread::serial() } else { 0 })
+            if let Ok(begun) = table.begin_fast(key, if same_thread { thread::serial() } else { 0 })
             {
-                return Ok(outs.put(arrived));
+                return Ok(outs.put(begun));
             }
         }
         // SAFETY: the caller frees the table only once this call is blocked in `wait`, where
@@ -116,10 +115,10 @@ unsafe fn start(
 
 /// Returns the code of an outcome, and its lead or its response.
 pub(super) fn outcome(
-    arrived: BeginOutcome<Response>,
+    begun: BeginOutcome<Response>,
 ) -> (i32, onceflight_lead, *mut onceflight_response) {
     let none = std::ptr::null_mut();
-    match arrived {
+    match begun {
         BeginOutcome::Lead(Granted { id, .. }) => (ONCEFLIGHT_LEAD, id.get(), none),
         BeginOutcome::Shared(response) => (ONCEFLIGHT_SHARED, 0, into_handle(response)),
         BeginOutcome::Replayed(response) => (ONCEFLIGHT_REPLAYED, 0, into_handle(response)),
@@ -163,8 +162,8 @@ impl Outs {
     }
 
     #[inline(always)]
-    pub fn put(self, arrived: BeginOutcome<Response>) -> i32 {
-        let (code, lead, response) = outcome(arrived);
+    pub fn put(self, begun: BeginOutcome<Response>) -> i32 {
+        let (code, lead, response) = outcome(begun);
         // SAFETY: `reset` has checked both pointers, which stay writable until the call returns.
         unsafe {
             self.lead.write(lead);

@@ -24,7 +24,7 @@ static LISTENER: Listener = Listener { _has_an_address: 0 };
 #[derive(Default)]
 struct Queue {
     events: Mutex<VecDeque<String>>,
-    arrived: Condvar,
+    not_empty: Condvar,
 }
 
 struct Listener {
@@ -47,7 +47,7 @@ impl Log for Listener {
         }
         events.push_back(record.args().to_string());
         drop(events);
-        queue.arrived.notify_one();
+        queue.not_empty.notify_one();
     }
 
     fn flush(&self) {}
@@ -85,7 +85,7 @@ pub unsafe extern "C" fn onceflight_log_next(
             if clock::passed(until) {
                 return Err(CallFailure::new(ONCEFLIGHT_E_TIMEOUT, "no event arrived in time"));
             }
-            events = queue.arrived.wait(events, until);
+            events = queue.not_empty.wait(events, until);
         }
         // SAFETY: the caller's buffer has `*size` writable bytes.
         let code = unsafe { write_text(&events[0], buffer, size) };

@@ -7,18 +7,18 @@ pub(super) struct Out<T>(*mut T);
 
 impl<T> Out<T> {
     /// # Safety
-    /// `place` is NULL or writable until the call returns.
+    /// `target` is NULL or writable until the call returns.
     pub unsafe fn reset(
-        place: *mut T,
-        nothing: T,
+        target: *mut T,
+        initial: T,
         argument: &'static str,
     ) -> Result<Self, CallFailure> {
-        if place.is_null() {
+        if target.is_null() {
             return Err(CallFailure::null(argument));
         }
         // SAFETY: the pointer is not NULL, and the caller guarantees that it is valid.
-        unsafe { place.write(nothing) };
-        Ok(Self(place))
+        unsafe { target.write(initial) };
+        Ok(Self(target))
     }
 
     pub fn put(self, value: T) {

@@ -43,9 +43,9 @@ pub struct onceflight_queue(Arc<CompletionQueue>);
 
 pub(super) struct CompletionQueue {
     state: Mutex<State>,
-    arrived: Condvar,
+    not_empty: Condvar,
     /// Wakes callers of `onceflight_queue_leave` when a wait has been polled. If they shared
-    /// `arrived`, one of them could consume the notification that was meant for a reader.
+    /// `not_empty`, one of them could consume the notification that was meant for a reader.
     polled: Condvar,
     /// A queue for blocking threads has no pipe.
     pipe: Option<(PipeReader, PipeWriter)>,
@@ -113,7 +113,7 @@ impl CompletionQueue {
         state.ready.insert(number, wait);
         self.signal(&mut state);
         drop(state);
-        self.arrived.notify_one();
+        self.not_empty.notify_one();
     }
 
     fn signal(&self, state: &mut MutexGuard<'_, State>) {
@@ -169,7 +169,7 @@ impl CompletionQueue {
     ) -> Result<i32, CallFailure> {
         let (id, waker) = self.register(tag);
         match table.backend().begin_async(request, waker)? {
-            Err(arrived) => Ok(outs.put(arrived)),
+            Err(begun) => Ok(outs.put(begun)),
             Ok(follower) => {
                 self.park(id, follower);
                 Ok(ONCEFLIGHT_PENDING)
@@ -216,7 +216,7 @@ impl CompletionQueue {
             if clock::passed(deadline) {
                 return Err(CallFailure::new(ONCEFLIGHT_E_TIMEOUT, "no event arrived in time"));
             }
-            state = self.arrived.wait(state, until);
+            state = self.not_empty.wait(state, until);
         }
     }
 }
@@ -239,7 +239,7 @@ fn event(tag: u64, result: Result<Option<BeginOutcome<Response>>, Error>) -> onc
     let mut event = onceflight_event { tag, ..Versioned::zeroed() };
     match result {
         Ok(None) => event.outcome = ONCEFLIGHT_OK,
-        Ok(Some(arrived)) => (event.outcome, event.lead, event.response) = outcome(arrived),
+        Ok(Some(begun)) => (event.outcome, event.lead, event.response) = outcome(begun),
         Err(error) => event.outcome = CallFailure::from(error).report(),
     }
     event
@@ -303,7 +303,7 @@ unsafe fn make(
         prepare_process();
         let created = CompletionQueue {
             state: Mutex::new(State::default()),
-            arrived: Condvar::default(),
+            not_empty: Condvar::default(),
             polled: Condvar::default(),
             pipe: pipe()?,
             generation: fork::register(),
@@ -362,8 +362,8 @@ pub unsafe extern "C" fn onceflight_queue_leave(queue: *const onceflight_queue, 
                 state = queue.polled.wait(state, NEVER);
                 continue;
             };
-            if let Some(place) = wait.ready {
-                state.ready.remove(&place);
+            if let Some(position) = wait.ready {
+                state.ready.remove(&position);
                 queue.update_signal(&mut state);
             }
             state.waits.remove(&id);
@@ -408,7 +408,7 @@ pub unsafe extern "C" fn onceflight_queue_free(queue: *mut onceflight_queue) {
             state.ready.clear();
             std::mem::take(&mut state.waits)
         };
-        queue.arrived.notify_all();
+        queue.not_empty.notify_all();
         queue.polled.notify_all();
         drop(waits);
         Ok(ONCEFLIGHT_OK)
@@ -500,11 +500,11 @@ pub unsafe extern "C" fn onceflight_queue_take(
 }
 
 /// # Safety
-/// `place` is NULL, or may be written.
-unsafe fn put<T>(place: *mut T, value: T) {
-    if !place.is_null() {
+/// `target` is NULL, or may be written.
+unsafe fn put<T>(target: *mut T, value: T) {
+    if !target.is_null() {
         // SAFETY: the caller upholds this function's safety contract.
-        unsafe { place.write(value) };
+        unsafe { target.write(value) };
     }
 }
 

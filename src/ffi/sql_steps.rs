@@ -20,7 +20,7 @@ pub const ONCEFLIGHT_SQL_BYTES: i32 = 2;
 pub struct onceflight_steps {
     steps: Steps,
     /// The values that were put since the last step.
-    given: NamedValues,
+    arguments: NamedValues,
     sql: Option<CString>,
     /// The parameters of `sql`, or the results.
     values: Vec<(CString, SqlValue)>,
@@ -78,7 +78,8 @@ pub unsafe extern "C" fn onceflight_steps_new(
             (out, text(database, "database")?, text(verb, "verb")?)
         };
         let steps = Steps::new(&database.to_string_lossy(), &verb.to_string_lossy())?;
-        let created = onceflight_steps { steps, given: Vec::new(), sql: None, values: Vec::new() };
+        let created =
+            onceflight_steps { steps, arguments: Vec::new(), sql: None, values: Vec::new() };
         out.put(Box::into_raw(Box::new(created)));
         Ok(ONCEFLIGHT_OK)
     })
@@ -110,7 +111,7 @@ pub unsafe extern "C" fn onceflight_steps_put(
         };
         // SAFETY: the caller's string is valid during this call.
         let name = unsafe { text(name, "name") }.map(|name| name.to_string_lossy().into_owned());
-        steps.given.push((name.unwrap_or_default(), value));
+        steps.arguments.push((name.unwrap_or_default(), value));
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -134,13 +135,14 @@ pub unsafe extern "C" fn onceflight_steps_next(steps: *mut onceflight_steps, cou
         (steps.sql, steps.values) = (None, Vec::new());
         // No statement contains a NUL.
         let c_text = |text: String| CString::new(text).unwrap_or_default();
-        let values = match steps.steps.next(mem::take(&mut steps.given), count.try_into().ok())? {
-            Step::Query(sql, params) => {
-                steps.sql = Some(c_text(sql));
-                params
-            }
-            Step::Done(results) => results,
-        };
+        let values =
+            match steps.steps.next(mem::take(&mut steps.arguments), count.try_into().ok())? {
+                Step::Query(sql, params) => {
+                    steps.sql = Some(c_text(sql));
+                    params
+                }
+                Step::Done(results) => results,
+            };
         steps.values = values.into_iter().map(|(name, value)| (c_text(name), value)).collect();
         Ok(if steps.sql.is_some() { ONCEFLIGHT_PENDING } else { ONCEFLIGHT_OK })
     })

@@ -62,11 +62,11 @@ impl MemoryBackend {
             return self.begin_own(name, parsed, waker);
         }
         match self.begin_key(self.query(parsed.key), parsed, waker.clone()) {
-            Ok(Next::Have(BeginOutcome::Lead(granted))) if self.has_own_record(name) => {
+            Ok(Next::Ready(BeginOutcome::Lead(granted))) if self.has_own_record(name) => {
                 self.begin_again(name, &granted, parsed, waker)
             }
             Err(error) if name.is_unique() && error.kind() == ErrorKind::Mismatch => {
-                self.begin_as_another(name, parsed, waker)
+                self.begin_after_mismatch(name, parsed, waker)
             }
             next => next,
         }
@@ -105,39 +105,41 @@ impl MemoryBackend {
     }
 
     /// Continues after the table has reported that the key has another fingerprint.
-    fn begin_as_another(
+    fn begin_after_mismatch(
         &self,
         name: HttpName<'_>,
         parsed: &Parsed<'_>,
         waker: Option<Arc<dyn Waker>>,
     ) -> Result<Next, Error> {
-        let (query, mine) = (self.query(parsed.key), name.fingerprint());
+        let (query, own_fingerprint) = (self.query(parsed.key), name.fingerprint());
         let Some((stored, is_done)) = self.table.fingerprint_of(query) else {
             return self.begin_http(name, parsed, waker);
         };
-        let kind = match compare(mine, &stored) {
-            ReaderMatch::Same if stored == mine => return self.begin_http(name, parsed, waker),
+        let kind = match compare(own_fingerprint, &stored) {
+            ReaderMatch::Same if stored == own_fingerprint => {
+                return self.begin_http(name, parsed, waker);
+            }
             ReaderMatch::Same => ErrorKind::Mismatch,
             ReaderMatch::AnotherUser => {
-                let is_mine = || {
+                let is_own = || {
                     self.table
                         .fingerprint_of(query)
-                        .is_some_and(|it| compare(mine, &it.0) == ReaderMatch::Same)
+                        .is_some_and(|it| compare(own_fingerprint, &it.0) == ReaderMatch::Same)
                 };
                 return match self.begin_own(name, parsed, waker.clone())? {
                     // The other user has released the key since, and a retry of this request has
                     // claimed it.
-                    Next::Have(BeginOutcome::Lead(granted)) if is_mine() => {
+                    Next::Ready(BeginOutcome::Lead(granted)) if is_own() => {
                         self.begin_again(name, &granted, parsed, waker)
                     }
                     next => Ok(next),
                 };
             }
             ReaderMatch::Unsure { .. } if is_done => {
-                return Ok(Next::Have(BeginOutcome::Replayed(carried_out())));
+                return Ok(Next::Ready(BeginOutcome::Replayed(carried_out())));
             }
             ReaderMatch::Unsure { is_same_payload } => {
-                let to = if is_same_payload { mine } else { &stored };
+                let to = if is_same_payload { own_fingerprint } else { &stored };
                 match self.table.hand_over(query, &stored, to) {
                     Ok(()) if is_same_payload => return self.begin_http(name, parsed, waker),
                     Ok(()) => ErrorKind::Mismatch,

@@ -115,11 +115,13 @@ impl MemoryBackend {
             Follow::Later => clock::after(clock::span(request.timeout)),
             Follow::No | Follow::Blocking => NEVER,
         };
-        let ask = MemoryRequest { terms, fingerprint: request.fingerprint, follow, deadline };
-        Ok(match self.table.begin(query, &ask, waker.as_ref())? {
-            MemoryBegun::Lead(granted) => Next::Have(BeginOutcome::Lead(granted)),
-            MemoryBegun::Replayed(response) => Next::Have(BeginOutcome::Replayed(response)),
-            MemoryBegun::Follow(joined) => Next::Wait(Waiter::new(joined, query.hash, &ask, waker)),
+        let converted = MemoryRequest { terms, fingerprint: request.fingerprint, follow, deadline };
+        Ok(match self.table.begin(query, &converted, waker.as_ref())? {
+            MemoryBegun::Lead(granted) => Next::Ready(BeginOutcome::Lead(granted)),
+            MemoryBegun::Replayed(response) => Next::Ready(BeginOutcome::Replayed(response)),
+            MemoryBegun::Follow(joined) => {
+                Next::Wait(Waiter::new(joined, query.hash, &converted, waker))
+            }
         })
     }
 
@@ -159,7 +161,7 @@ impl Backend for MemoryBackend {
         waker: Arc<dyn Waker>,
     ) -> Result<Result<EventFollower, BeginOutcome<Response>>, Error> {
         Ok(match self.begin_request(self.query(request.key), request, Some(waker))? {
-            Next::Have(arrived) => Err(arrived),
+            Next::Ready(outcome) => Err(outcome),
             Next::Wait(waiter) => Ok(EventFollower::Memory(Box::new(waiter))),
             Next::Claim(_) => unreachable!("only a store is claimed"),
         })
@@ -168,15 +170,15 @@ impl Backend for MemoryBackend {
     fn begin_batch(&self, requests: Vec<(usize, Parsed<'_>)>) -> (Box<dyn Batch>, Outcomes) {
         let (mut following, mut outcomes) = (Vec::new(), Vec::new());
         let waker: Arc<dyn Waker> = Arc::new(NoWaker);
-        for (place, request) in requests {
+        for (index, request) in requests {
             let (query, deadline) = (self.query(request.key), clock::from_now(request.timeout));
             match self.begin_request(query, &request, Some(Arc::clone(&waker))) {
-                Ok(Next::Have(arrived)) => outcomes.push((place, Ok(arrived))),
+                Ok(Next::Ready(outcome)) => outcomes.push((index, Ok(outcome))),
                 Ok(Next::Wait(waiter)) => {
-                    following.push(Following { place, hash: query.hash, deadline, waiter });
+                    following.push(Following { place: index, hash: query.hash, deadline, waiter });
                 }
                 Ok(Next::Claim(_)) => unreachable!("only a store is claimed"),
-                Err(error) => outcomes.push((place, Err(error))),
+                Err(error) => outcomes.push((index, Err(error))),
             }
         }
         let (table, followers) = (Arc::clone(&self.table), Followers::new(following));

@@ -109,7 +109,7 @@ impl Backend for StoreBackend {
 
     fn begin(&self, request: &Parsed<'_>) -> Result<Next, Error> {
         let attempt = ClaimAttempt::new(&self.table, self.request(request)?, None);
-        Ok(Next::Claim(Box::new(move || attempt.run().map(arrived))))
+        Ok(Next::Claim(Box::new(move || attempt.run().map(into_outcome))))
     }
 
     fn begin_async(
@@ -278,7 +278,7 @@ impl Batch for StoreBatch {
 
     fn next(&mut self, deadline: Timestamp) -> Outcomes {
         let outcomes = self.claims.next(deadline).into_iter();
-        outcomes.map(|(index, begun)| (index, begun.map(arrived))).collect()
+        outcomes.map(|(index, begun)| (index, begun.map(into_outcome))).collect()
     }
 
     fn complete(&self, responses: &[(u64, &Response)]) -> Vec<Result<(), Error>> {
@@ -304,7 +304,7 @@ impl StoreCall for PendingBegin {
     }
 
     fn poll(&mut self) -> Option<EventResult> {
-        PendingBegin::poll(self).map(|begun| begun.map(|begun| Some(arrived(begun))))
+        PendingBegin::poll(self).map(|begun| begun.map(|begun| Some(into_outcome(begun))))
     }
 }
 
@@ -322,7 +322,7 @@ impl StoreCall for PendingSettle {
 }
 
 /// Converts a store's outcome into the form that the in-memory table uses.
-fn arrived(begun: Begun) -> BeginOutcome<Response> {
+fn into_outcome(begun: Begun) -> BeginOutcome<Response> {
     begun.map_lead(|lead| Granted { id: lead_id(lead.id), attempt: lead.attempt })
 }
 

@@ -10,7 +10,7 @@ use crate::table::internal::{BeginOutcome, BytesKey, Waiter};
 /// The state of a blocking `begin`. It does not borrow the table, whose handle may be freed while
 /// the caller waits.
 pub enum Next {
-    Have(BeginOutcome<Response>),
+    Ready(BeginOutcome<Response>),
     Wait(Waiter<BytesKey, Response>),
     /// Claims the key in a store.
     Claim(Box<dyn FnOnce() -> Result<BeginOutcome<Response>, Error>>),
@@ -20,7 +20,7 @@ impl Next {
     /// Blocks until there is an outcome.
     pub fn wait(self, timeout: Duration) -> Result<BeginOutcome<Response>, Error> {
         match self {
-            Self::Have(arrived) => Ok(arrived),
+            Self::Ready(outcome) => Ok(outcome),
             Self::Wait(mut waiter) => waiter.wait(clock::after(clock::span(timeout)), true),
             Self::Claim(claim) => claim(),
         }
@@ -56,7 +56,7 @@ impl EventFollower {
     /// Takes the result, if there is one.
     pub fn poll(&mut self) -> Option<EventResult> {
         match self {
-            Self::Memory(waiter) => waiter.poll().map(|arrived| arrived.map(Some)),
+            Self::Memory(waiter) => waiter.poll().map(|outcome| outcome.map(Some)),
             Self::Store(call) => call.poll(),
         }
     }
