@@ -1,4 +1,4 @@
-/* onceflight through its C ABI: "cycle THREADS N" or "replay THREADS N BYTES"; prints nanoseconds an operation. */
+/* Prints the nanoseconds per call through the C ABI: "capi cycle THREADS N" or "capi replay THREADS N BYTES". */
 #include "flight.h"
 #include "onceflight.h"
 
@@ -9,7 +9,7 @@ static size_t size;
 
 static void expect(int32_t got, int32_t wanted) {
     if (got != wanted) {
-        fprintf(stderr, "%s where %s was expected\n", onceflight_err_name(got), onceflight_err_name(wanted));
+        fprintf(stderr, "expected %s, got %s\n", onceflight_err_name(wanted), onceflight_err_name(got));
         exit(1);
     }
 }
@@ -39,7 +39,7 @@ int main(int count, char **arguments) {
     onceflight_options *options = onceflight_options_new();
     int replays = count > 4 && !strcmp(arguments[1], "replay");
     if (count < 4 || (!replays && strcmp(arguments[1], "cycle"))) {
-        fprintf(stderr, "capi cycle THREADS N | replay THREADS N BYTES\n");
+        fprintf(stderr, "usage: capi cycle THREADS N | replay THREADS N BYTES\n");
         return 2;
     }
     expect(onceflight_options_set_completed_ttl_ms(options, replays ? 3600000 : 0), ONCEFLIGHT_OK);

@@ -121,7 +121,7 @@ def run_part(workspace: Workspace, name: str, path: Path, timeout: float) -> str
 
 
 def stop(process: subprocess.Popen[bytes]) -> None:
-    """Ends whatever is left of a part's process group, so that it cannot disturb the next part."""
+    """Ends the remaining processes of a part, so that they cannot disturb the next part."""
     for number in (signal.SIGTERM, signal.SIGKILL):
         with suppress(ProcessLookupError, subprocess.TimeoutExpired):
             os.killpg(process.pid, number)
