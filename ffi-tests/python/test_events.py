@@ -95,9 +95,9 @@ class Logger(Sqlite, unittest.TestCase):
         with self.assertLogs("onceflight") as logs:
             lead = self.table(lease=0.4, store_timeout=0.2).begin(self.key())
             locker = self.locked()
-            until(lambda: "doesn't answer" in str(logs.output), "the outage")
+            until(lambda: "is not responding" in str(logs.output), "the outage")
             locker.communicate("")
-            until(lambda: "answers again" in str(logs.output), "its end")
+            until(lambda: "is available again" in str(logs.output), "its end")
         lead.cancel()
 
     def test_exit_waits_for_an_event_that_is_being_logged(self):

@@ -79,7 +79,7 @@ impl StoreTable {
             sharing::store(url)
         }) {
             Err(error) if error.is_unavailable() => {
-                Ok(Self::new(store::open_late(url, &error), config))
+                Ok(Self::new(store::open_lazy(url, &error), config))
             }
             opened => Ok(Self::build(Some(url), opened?, config)),
         }

@@ -31,7 +31,9 @@ use rusqlite::{Connection, OptionalExtension, Transaction, TransactionBehavior};
 use super::{Applied, Builder, Save, SessionBegin, SessionRequest, SessionTable};
 use crate::error::{Error, ErrorKind};
 use crate::platform::fork;
-use crate::store::sqlite::{self, FLAGS, InsideSqlite, Listing, Own, SqliteFault};
+use crate::store::sqlite::{
+    self, FLAGS, ForkSafeConnection, InsideSqlite, Registration, SqliteFault,
+};
 
 /// How long a call waits for another process to release the write lock.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -95,7 +97,7 @@ const CHANGE_LOG_LEN: i64 = 4096;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct DurableSessions {
-    connection: Own,
+    connection: ForkSafeConnection,
     file: DatabaseFile,
     table: SessionTable,
     /// The change counter that `table` corresponds to, or `None` if `table` must be reloaded.
@@ -105,7 +107,7 @@ pub struct DurableSessions {
 struct DatabaseFile {
     path: PathBuf,
     /// `None` if the application opened the connection.
-    listing: Option<Listing>,
+    registration: Option<Registration>,
 }
 
 /// The result of a call, classified by its effect on the in-memory table.
@@ -126,8 +128,8 @@ impl DurableSessions {
     /// - [`Format`](ErrorKind::Format): the session tables are corrupt.
     /// - [`Forked`](ErrorKind::Forked): the file was open when this process was forked.
     pub fn open(path: impl AsRef<Path>, limits: Builder) -> Result<Self, Error> {
-        let (path, listing) = sqlite::list(path.as_ref())?;
-        let file = DatabaseFile { path, listing: Some(listing) };
+        let (path, registration) = sqlite::list(path.as_ref())?;
+        let file = DatabaseFile { path, registration: Some(registration) };
         let _inside = InsideSqlite::enter();
         let connection = connect(&file.path).map_err(|fault| fault.at(&file.path))?;
         Self::set_up(connection, file, limits)
@@ -140,13 +142,13 @@ impl DurableSessions {
     /// Any error from [`open`](Self::open).
     pub fn with_connection(connection: Connection, limits: Builder) -> Result<Self, Error> {
         let path = PathBuf::from(connection.path().unwrap_or_default());
-        let file = DatabaseFile { path, listing: None };
+        let file = DatabaseFile { path, registration: None };
         let _inside = InsideSqlite::enter();
         Self::set_up(connection, file, limits)
     }
 
     fn set_up(connection: Connection, file: DatabaseFile, limits: Builder) -> Result<Self, Error> {
-        let connection = Own::new(connection, fork::register());
+        let connection = ForkSafeConnection::new(connection, fork::register());
         let mut sessions = Self { connection, file, table: limits.build()?, cached_change: None };
         let Self { connection, file, table, cached_change } = &mut sessions;
         prepare(connection, table, cached_change).map_err(|fault| fault.at(&file.path))?;
@@ -287,7 +289,10 @@ impl DurableSessions {
         if !self.connection.is_ours() {
             return Err(ErrorKind::Forked.into());
         }
-        self.file.listing.as_ref().map_or(Ok(()), |listing| listing.check(&self.file.path))
+        self.file
+            .registration
+            .as_ref()
+            .map_or(Ok(()), |registration| registration.check(&self.file.path))
     }
 
     fn change<T>(

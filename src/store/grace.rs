@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Returns the shorter grace period for SQLite records that no other process waited for. Followers
 /// in the same process read the result immediately.
-pub(super) fn brief() -> Duration {
+pub(super) fn short_grace() -> Duration {
     grace() / 5
 }
 

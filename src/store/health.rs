@@ -22,7 +22,7 @@ impl StoreHealth {
                 if self.failing_since.load(Ordering::Relaxed) != 0
                     && self.failing_since.swap(0, Ordering::Relaxed) != 0
                 {
-                    log::warn!(target: "onceflight", "the store answers again");
+                    log::warn!(target: "onceflight", "the store is available again");
                 }
             }
             Err(error) if error.kind() == ErrorKind::Store => {
@@ -34,7 +34,7 @@ impl StoreHealth {
                     Ordering::Relaxed,
                 );
                 if first.is_ok() {
-                    log::warn!(target: "onceflight", "the store failed or doesn't answer, so leases and responses may not be saved: {error}");
+                    log::warn!(target: "onceflight", "the store failed or is not responding, so leases and responses may not be saved: {error}");
                 }
             }
             Err(_) => {}

@@ -33,7 +33,10 @@ pub(super) fn split_port(host: &str) -> Option<(&str, &str)> {
 
 /// Pairs each item with a deadline that gives it an equal share of the remaining time, so that an
 /// unresponsive host leaves time for the next.
-pub(super) fn shares<T>(all: &[T], deadline: Instant) -> impl Iterator<Item = (&T, Instant)> {
+pub(super) fn with_deadlines<T>(
+    all: &[T],
+    deadline: Instant,
+) -> impl Iterator<Item = (&T, Instant)> {
     all.iter().zip((1..=all.len()).rev()).map(move |(one, left)| {
         let now = Instant::now();
         let time = deadline.saturating_duration_since(now);
@@ -48,7 +51,7 @@ pub(super) fn first_of<T, C>(
     mut open: impl FnMut(&T, Instant) -> Result<C, Error>,
 ) -> Result<C, Error> {
     let mut failed = None;
-    for (host, until) in shares(hosts, deadline) {
+    for (host, until) in with_deadlines(hosts, deadline) {
         match open(host, until) {
             Ok(connection) => return Ok(connection),
             Err(error) => failed = Some(combine_errors(failed, error)),
@@ -73,8 +76,8 @@ pub(super) fn any_of<T, A>(
     })
 }
 
-/// Combines the errors of several hosts. If any host is unavailable, so is the result, because that
-/// host may be the suitable one, such as a primary that is starting next to its standby.
+/// Combines the errors of several hosts. The result is "unavailable" if any host is, because that
+/// host may be the one to use, such as a primary that is still starting while its standby is up.
 pub(super) fn combine_errors(earlier: Option<Error>, last: Error) -> Error {
     match earlier {
         // Prefer the error of a full server, which may soon accept a connection.

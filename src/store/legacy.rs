@@ -2,10 +2,10 @@
 //!
 //! The releases are named as in `docs/upgrading.md`: A is 31359f1, B is 0fa65cf, and C is d6d4f8b.
 //!
-//! | part | needed by | because |
+//! | Item | Needed for | Reason |
 //! |-|-|-|
-//! | [`is_undecided`] | B, C | they store an unknown outcome as a completed 409 response, not as a record state |
-//! | [`ReusedKeyWarning`] | A, B, C | they kept `at_most_once` responses for one day, so their users may reuse a key daily |
+//! | [`is_undecided`] | B, C | They store an unknown outcome as a completed 409 response |
+//! | [`ReusedKeyWarning`] | A, B, C | Their `at_most_once` keys expired after a day, so users may reuse them |
 //!
 //! Legacy names of HTTP records are in `http/legacy`. They can't be here, because `http` depends on
 //! this folder and is optional.

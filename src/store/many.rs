@@ -22,37 +22,39 @@ pub struct Completion<'a> {
 }
 
 /// Maximum number of keys in one call.
-const KEYS: usize = 1000;
+const MAX_KEYS: usize = 1000;
 
 /// Maximum number of bytes in one call, unless a single key exceeds it.
-const BYTES: usize = 4 << 20;
+const MAX_BYTES: usize = 4 << 20;
 
 /// The keys of one call to a store.
-pub(crate) struct Part {
+pub(crate) struct SubBatch {
     pub server: u64,
     /// The positions of these keys in the whole batch.
-    pub places: Vec<usize>,
+    pub indexes: Vec<usize>,
 }
 
 /// Splits keys, each paired with its payload size, into calls. The keys of a call are on one
 /// server, so an unavailable server affects no others. They are sorted by ID, so that two calls
 /// cannot deadlock on each other's rows.
-pub(crate) fn parts<'a>(
+pub(crate) fn split_batch<'a>(
     store: &dyn Store,
     keys: impl Iterator<Item = (&'a RecordKey, usize)>,
-) -> Vec<Part> {
+) -> Vec<SubBatch> {
     let sorted = keys.enumerate().map(|(at, (key, len))| (store.server_of(key), key.id(), at, len));
     let mut sorted: Vec<_> = sorted.collect();
     sorted.sort_unstable();
-    let (mut parts, mut bytes) = (Vec::<Part>::new(), 0);
-    for (server, _, place, len) in sorted {
+    let (mut parts, mut bytes) = (Vec::<SubBatch>::new(), 0);
+    for (server, _, index, len) in sorted {
         bytes += len;
         match parts.last_mut() {
-            Some(part) if part.server == server && part.places.len() < KEYS && bytes <= BYTES => {
-                part.places.push(place);
+            Some(part)
+                if part.server == server && part.indexes.len() < MAX_KEYS && bytes <= MAX_BYTES =>
+            {
+                part.indexes.push(index);
             }
             _ => {
-                parts.push(Part { server, places: vec![place] });
+                parts.push(SubBatch { server, indexes: vec![index] });
                 bytes = len;
             }
         }
@@ -71,18 +73,18 @@ pub(crate) fn read_all(
 ) -> Vec<Result<Option<Record>, Error>> {
     let mut results: Vec<_> = keys.iter().map(|_| Ok(None)).collect();
     let mut outage: Option<(u64, Error)> = None;
-    for Part { server, places } in parts(store, keys.iter().map(|key| (*key, 0))) {
+    for SubBatch { server, indexes } in split_batch(store, keys.iter().map(|key| (*key, 0))) {
         outage = outage.filter(|(failed, _)| *failed == server);
         let mut records = Vec::new().into_iter();
-        if places.len() > 1 && outage.is_none() {
+        if indexes.len() > 1 && outage.is_none() {
             let (batch, deadline): (Vec<_>, _) =
-                (places.iter().map(|at| keys[*at]).collect(), deadline());
+                (indexes.iter().map(|at| keys[*at]).collect(), deadline());
             match store.read_many(&batch, deadline) {
                 Ok(read) => records = read.into_iter(),
                 Err(error) => outage = is_outage(&error, deadline).then_some((server, error)),
             }
         }
-        for at in places {
+        for at in indexes {
             results[at] = match (records.next(), &outage) {
                 (Some(record), _) => Ok(record),
                 (None, Some((_, error))) => Err(error.clone()),
@@ -105,7 +107,7 @@ pub(crate) fn is_outage(error: &Error, deadline: Instant) -> bool {
 
 /// Implements the batch methods of [`Store`] by delegating to the store's own `many.rs`.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite"))]
-macro_rules! takes_many {
+macro_rules! impl_batch_methods {
     () => {
         fn claim_many(
             &self,
@@ -146,4 +148,4 @@ macro_rules! takes_many {
     };
 }
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite"))]
-pub(super) use takes_many;
+pub(super) use impl_batch_methods;

@@ -28,10 +28,10 @@
 //! # Full servers
 //!
 //! A server at its connection limit is not an error, because callers share the existing
-//! connections. Other processes need connections too, so one that took one of the server's last
-//! slots gets a *time slice* and is closed afterwards. These slots thus rotate among all processes.
-//! While the queue for a full server advances, time spent in it does not count against a caller's
-//! deadline.
+//! connections. Other processes need connections too. A connection that took one of the server's
+//! last slots therefore gets a *time slice* and is closed when it ends, so that those slots rotate
+//! among all processes. While the queue for a full server advances, time spent in it does not count
+//! against a caller's deadline.
 //!
 //! # Background use
 //!
@@ -101,7 +101,7 @@ fn is_scarce(connection: &impl Poolable) -> bool {
 /// Accepts a connection for notifications only if the server can spare it. Without a listener,
 /// callers poll.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
-pub(crate) fn spare<C: Poolable>(connection: C) -> Result<C, Error> {
+pub(crate) fn require_spare_capacity<C: Poolable>(connection: C) -> Result<C, Error> {
     if is_scarce(&connection) {
         return Err(Error::full("the server has no connection to spare for notifications"));
     }
@@ -286,7 +286,7 @@ impl<C: Poolable> Pool<C> {
                 return Err(match &state.full_error {
                     Some((error, _)) if state.suspended > 0 => error.clone(),
                     _ => Error::store(
-                        "all connections to the store were in use until the deadline; allow more with ?max_connections= in its URL, or allow more time",
+                        "all connections to the store were in use until the deadline; raise ?max_connections= in its URL, or the timeout",
                     ),
                 });
             } else if clock::passed(retry_at) {

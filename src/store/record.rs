@@ -40,7 +40,7 @@ impl RecordKey {
         let (scope, key) = (scope.as_ref(), key.as_ref());
         if scope.len() > Self::MAX_SCOPE {
             let detail = format!(
-                "the scope has {} bytes, and may have {}; use a shorter one",
+                "the scope has {} bytes, but the maximum is {}; use a shorter one",
                 scope.len(),
                 Self::MAX_SCOPE
             );
@@ -75,7 +75,7 @@ impl RecordKey {
             return Ok(());
         }
         Err(Error::store(format!(
-            "record {} belongs to another scope or key; it is damaged, or two keys have the same hash; check what its request did, then evict the record",
+            "record {} belongs to another scope or key; it is corrupt, or two keys have the same hash; check what its request did, then evict the record",
             self.id
         )))
     }
@@ -130,7 +130,7 @@ impl std::str::FromStr for RecordId {
         id.map(|id| Self(id.to_be_bytes())).ok_or_else(|| {
             Error::new(
                 crate::ErrorKind::Invalid,
-                "this isn't the id of a record; write 32 hexadecimal digits",
+                "this is not a record ID; write 32 hexadecimal digits",
             )
         })
     }

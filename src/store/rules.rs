@@ -1,12 +1,12 @@
 //! The rules that decide claims and settlements in every store.
 //!
 //! Redis is the only store that does not call them: `redis/lua/claim.lua` decides on the server, in
-//! the same order as [`judge_claim`].
+//! the same order as [`decide_claim`].
 
 use super::{Claim, Held, Record, RecordState, Settled, Token};
 
 /// The fields of a record that decide a claim.
-pub(super) struct Standing<'a> {
+pub(super) struct RecordSummary<'a> {
     pub state: RecordState,
     pub held: Held,
     pub fingerprint: Option<&'a [u8]>,
@@ -17,9 +17,9 @@ pub(super) struct Standing<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ClaimVerdict {
+pub(super) enum ClaimDecision {
     /// This claim already leads, and is a retry after a lost reply.
-    LeadsAlready,
+    AlreadyLeads,
     Completed,
     InProgress,
     Mismatch,
@@ -31,38 +31,39 @@ pub(super) enum ClaimVerdict {
     },
 }
 
-pub(super) fn judge_claim(claim: &Claim<'_>, found: &Standing<'_>) -> ClaimVerdict {
-    let Standing { state, held, is_expired, .. } = *found;
+/// Decides the outcome of a claim for a key that has a record.
+pub(super) fn decide_claim(claim: &Claim<'_>, found: &RecordSummary<'_>) -> ClaimDecision {
+    let RecordSummary { state, held, is_expired, .. } = *found;
     if state == RecordState::InProgress && held.token == claim.token {
-        return ClaimVerdict::LeadsAlready;
+        return ClaimDecision::AlreadyLeads;
     }
     let replaces = state == RecordState::Completed && claim.following == Some(Claim::REPLACING);
     let is_expired = is_expired || replaces;
     let same = found.fingerprint == claim.fingerprint;
     let follows = claim.following.is_some_and(|epoch| held.epoch >= epoch);
     if state == RecordState::Completed && same && (follows || !is_expired) {
-        return ClaimVerdict::Completed;
+        return ClaimDecision::Completed;
     }
     if is_expired {
-        return ClaimVerdict::Leads { succeeds: false };
+        return ClaimDecision::Leads { succeeds: false };
     }
     // A released record binds the key to its fingerprint only if it has a checkpoint.
     if !same && (state != RecordState::Released || found.has_checkpoint) {
-        return ClaimVerdict::Mismatch;
+        return ClaimDecision::Mismatch;
     }
     if found.is_live {
-        return ClaimVerdict::InProgress;
+        return ClaimDecision::InProgress;
     }
     if state == RecordState::InProgress && !claim.take_over {
-        return ClaimVerdict::Unknown;
+        return ClaimDecision::Unknown;
     }
-    ClaimVerdict::Leads { succeeds: same }
+    ClaimDecision::Leads { succeeds: same }
 }
 
 /// Decides whether `lead` may move its record to the `goal` state. Returns `None` if the record is
 /// in progress and still belongs to the lead, so that the change should be applied. Returns `Done`
 /// if an earlier call has already reached the goal, and `Stale` otherwise.
-pub(super) fn judge_settle(
+pub(super) fn decide_settle(
     lead: Held,
     goal: RecordState,
     found: Option<(Held, RecordState)>,
@@ -78,8 +79,8 @@ pub(super) fn judge_settle(
 }
 
 impl Record {
-    /// Returns whether a claim with another fingerprint is a mismatch. The remains of a cancelled
-    /// attempt bind the key only if they have a checkpoint.
+    /// Returns whether a claim with another fingerprint is a mismatch. A released record binds the
+    /// key only if it has a checkpoint.
     pub(crate) fn binds_key(&self) -> bool {
         self.state != RecordState::Released || self.checkpoint.is_some()
     }

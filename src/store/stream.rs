@@ -84,12 +84,12 @@ impl Stream {
     }
 
     /// Sets the deadline for subsequent reads and writes.
-    pub fn end_by(&mut self, deadline: Instant) {
-        self.socket().progress.end_by(deadline);
+    pub fn set_deadline(&mut self, deadline: Instant) {
+        self.socket().progress.set_deadline(deadline);
     }
 
     /// Sets the deadline that identifies the call for which the connection was opened.
-    pub fn serves_until(&mut self, deadline: Instant) {
+    pub fn set_first_deadline(&mut self, deadline: Instant) {
         self.socket().first = deadline;
     }
 

@@ -75,7 +75,7 @@ pub(crate) fn config(options: &TlsOptions) -> Result<Arc<ClientConfig>, Error> {
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)
         .map_err(|error| invalid(&error))?
-        .dangerous() // the verifier is ours
+        .dangerous() // This is how rustls accepts a custom verifier.
         .with_custom_certificate_verifier(verifier);
     let Some((certificate, key)) = &options.client else {
         return Ok(Arc::new(builder.with_no_client_auth()));
@@ -115,11 +115,11 @@ fn explain_tls(error: &rustls::Error) -> String {
         rustls::Error::InvalidMessage(_) => "it doesn't speak TLS on this port".into(),
         rustls::Error::AlertReceived(alert) => match alert {
             AlertDescription::CertificateRequired | AlertDescription::NoCertificate => {
-                "it demands a client certificate; name its files with sslcert and sslkey".into()
+                "it requires a client certificate; name its files with sslcert and sslkey".into()
             }
             // Before TLS 1.3, a missing client certificate also causes this generic alert.
             AlertDescription::HandshakeFailure => {
-                "it refused the TLS handshake; it may demand a client certificate \
+                "it rejected the TLS handshake; it may require a client certificate \
                  (name its files with sslcert and sslkey), have an unsupported key such as P-521 \
                  (use P-256, P-384, Ed25519 or RSA), or support only other versions of TLS"
                     .into()
@@ -147,7 +147,7 @@ fn explain_certificate(error: &CertificateError) -> String {
             let expected = expected.to_str();
             if presented.is_empty() {
                 return format!(
-                    "its certificate has no names, since its common name doesn't count; \
+                    "its certificate has no subjectAltName, and its common name is ignored; \
                      reissue it with subjectAltName={kind}:{expected}"
                 );
             }
@@ -165,7 +165,7 @@ fn explain_certificate(error: &CertificateError) -> String {
             "its certificate isn't valid yet; correct this machine's clock, or the server's certificate".into()
         }
         // A bad signature means that a different CA with the same name issued the certificate.
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => "its certificate is signed by an authority that this system doesn't trust; \
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => "its certificate is signed by a CA that this system doesn't trust; \
              name the file with that authority's certificate with sslrootcert"
             .into(),
         // rustls has no variant for this error, only the message of its parser.
@@ -203,7 +203,7 @@ impl Verifier {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
             if roots.is_empty() {
                 return Err(invalid(
-                    &"this system has no certificates of authorities: install them (Debian: ca-certificates), \
+                    &"this system has no CA certificates: install them (Debian: ca-certificates), \
                       or name a file with sslrootcert",
                 ));
             }
@@ -305,9 +305,9 @@ fn unusable(parameter: &str, path: &Path, error: &(dyn StdError + 'static)) -> E
     let why = match error.downcast_ref::<pem::Error>() {
         Some(pem::Error::Io(error)) => error.to_string(),
         Some(pem::Error::NoItemsFound) if parameter == "sslkey" => {
-            "there is no private key in it in PEM format, without a passphrase".into()
+            "it contains no unencrypted private key in PEM format".into()
         }
-        Some(pem::Error::NoItemsFound) => "there is no certificate in it in PEM format".into(),
+        Some(pem::Error::NoItemsFound) => "it contains no certificate in PEM format".into(),
         _ => error.to_string(),
     };
     invalid(&format!("{parameter} {path}: {why}"))
@@ -339,13 +339,16 @@ mod tests {
         TlsOptions { verify, roots: Some(authority.certificate()), ..TlsOptions::default() }
     }
 
-    /// Creates a server with this certificate. It requires a client certificate if `demands` is
+    /// Creates a server with this certificate. It requires a client certificate if `requires_client_cert` is
     /// set.
-    fn server((certificate, key): &Files, demands: Option<&Authority>) -> ServerConnection {
+    fn server(
+        (certificate, key): &Files,
+        requires_client_cert: Option<&Authority>,
+    ) -> ServerConnection {
         let provider = provider();
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
         let builder = builder.with_safe_default_protocol_versions().unwrap();
-        let builder = match demands {
+        let builder = match requires_client_cert {
             None => builder.with_no_client_auth(),
             Some(authority) => {
                 let mut roots = RootCertStore::empty();
@@ -527,12 +530,12 @@ mod tests {
         };
         let roots = |path: &Path| TlsOptions { roots: Some(path.into()), ..TlsOptions::default() };
         fails(roots(Path::new("/nowhere.pem")), "sslrootcert /nowhere.pem: No such file");
-        fails(roots(&key), "no certificate in it");
+        fails(roots(&key), "contains no certificate");
         let client = |certificate: &Path, key: &Path| TlsOptions {
             client: Some((certificate.into(), key.into())),
             ..TlsOptions::default()
         };
-        fails(client(&certificate, &certificate), "no private key in it");
+        fails(client(&certificate, &certificate), "contains no unencrypted private key");
         fails(client(&key, &key), "sslcert");
         fails(client(&certificate, &authority.issue("DNS:other").1), "sslcert and sslkey");
         let torn = key.with_extension("torn");

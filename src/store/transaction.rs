@@ -72,7 +72,7 @@ pub trait Transaction: Sized {
 /// Implements [`Transaction::complete`] and [`Transaction::release`] through the store's
 /// `complete_in` and `release_in`.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
-macro_rules! settles_in {
+macro_rules! impl_settle_methods {
     () => {
         fn complete(
             &mut self,
@@ -97,4 +97,4 @@ macro_rules! settles_in {
     };
 }
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
-pub(super) use settles_in;
+pub(super) use impl_settle_methods;

@@ -99,7 +99,7 @@ fn the_disk_is_full(place: &Place) {
     assert_fails(&table, "new");
     let refused = lead.complete(response(vec![0; 64 << 10])).unwrap_err();
     assert_eq!(refused.error.kind(), ErrorKind::Store, "{}", refused.error);
-    assert!(refused.error.to_string().contains("make room"), "{}", refused.error);
+    assert!(refused.error.to_string().contains("free some disk space"), "{}", refused.error);
     let lead = refused.lead.expect("what the store doesn't take leaves the lead live");
     for key in &done {
         assert_replays(&table, key);

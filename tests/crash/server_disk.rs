@@ -122,5 +122,5 @@ fn assert_replays(table: &IdempotencyTable, keys: &[String]) {
 #[track_caller]
 fn assert_says_so(refused: &Error) {
     assert_eq!(refused.kind(), ErrorKind::Store, "{refused}");
-    assert!(refused.to_string().contains("make room there"), "{refused}");
+    assert!(refused.to_string().contains("free disk space"), "{refused}");
 }

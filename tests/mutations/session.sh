@@ -165,5 +165,5 @@ broken durable-limits-unread sqlite_file::different_limits_are_rejected sqlite.r
 broken durable-version-unread sqlite_file::unknown_schema_version_is_rejected sqlite.rs \
     's/Some\(\(VERSION, change\)\)/Some((1..=2, change))/g'
 broken durable-file-replaced sqlite_file::replaced_file_is_not_written sqlite.rs \
-    's/listing\.check\(&self\.file\.path\)/Ok(drop(listing.check(\&self.file.path)))/'
+    's/registration\.check\(&self\.file\.path\)/Ok(drop(registration.check(\&self.file.path)))/'
 broken durable-forked sqlite_file::forked_child_fails_without_releasing_locks sqlite.rs 's/if !self\.connection\.is_ours\(\)/if false/'

@@ -274,10 +274,10 @@ fn invalid_item_is_an_error() {
     let mut later = whole.clone();
     later[0] = 2;
     let flawed: [(&[u8], &str); 5] = [
-        (&whole[..whole.len() - 1], "damaged"),
-        (&changed, "damaged"),
-        (b"", "damaged"),
-        (b"\0 another program's", "damaged"),
+        (&whole[..whole.len() - 1], "corrupt"),
+        (&changed, "corrupt"),
+        (b"", "corrupt"),
+        (b"\0 another program's", "corrupt"),
         (&later, "format 2"),
     ];
     for (item, what) in flawed {

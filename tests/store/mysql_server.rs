@@ -212,7 +212,7 @@ fn a_server_without_stored_procedures_is_refused_with_that_reason() {
     });
     let error =
         MysqlStore::open(&format!("{url}?sslmode=disable")).expect_err("it makes no procedure");
-    assert!(error.to_string().contains("can't make a stored procedure"), "{error}");
+    assert!(error.to_string().contains("supports stored procedures"), "{error}");
 }
 
 #[test]

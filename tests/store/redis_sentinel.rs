@@ -109,5 +109,5 @@ fn sentinels_may_have_a_login_of_their_own() {
         store.lead(&RecordKey::new("s", key).expect("short"), &claim());
     }
     let error = open("&sentinel_password=tea").expect_err("a wrong password").to_string();
-    assert!(error.contains("refused the login") && !error.contains("tea"), "{error}");
+    assert!(error.contains("rejected the login") && !error.contains("tea"), "{error}");
 }

@@ -89,8 +89,8 @@ fn server_certificates_are_verified(start: Start) {
     let by_name = good.secure.replace("127.0.0.1", "localhost");
     fails(&trusting(&by_name, &ours), "is for 127.0.0.1, and not for localhost");
     assert_eq!(use_once(&(trusting(&by_name, &ours) + "&sslmode=verify-ca")), Ok(()));
-    fails(&trusting(&good.secure, &other), "authority that this system doesn't trust");
-    fails(&good.secure, "authority that this system doesn't trust"); // the default checks, too
+    fails(&trusting(&good.secure, &other), "CA that this system doesn't trust");
+    fails(&good.secure, "CA that this system doesn't trust"); // the default checks, too
     assert_eq!(use_once(&format!("{}?sslmode=require", good.secure)), Ok(()));
     fails(&good.plain, if good.plain.starts_with("redis") { "rediss://" } else { "memcacheds://" });
 }
@@ -99,7 +99,7 @@ fn clients_are_known_by_their_certificates(start: Start) {
     let ours = Authority::new();
     let server = start(&ours.issue("IP:127.0.0.1"), Some(&ours));
     let url = format!("{}?sslrootcert={}", server.secure, ours.certificate().display());
-    fails(&url, "demands a client certificate; name its files with sslcert and sslkey");
+    fails(&url, "requires a client certificate; name its files with sslcert and sslkey");
     let (certificate, key) = ours.issue("DNS:client");
     let known = format!("{url}&sslcert={}&sslkey={}", certificate.display(), key.display());
     assert_eq!(use_once(&known), Ok(()));

@@ -9,7 +9,7 @@ use super::driver::LeadDriver;
 use crate::idempotency::pool::{Lane, OnTimer, Timer, WorkerPool};
 use crate::platform::signals::catch_panic;
 use crate::store::Store;
-use crate::store::many::parts;
+use crate::store::many::split_batch;
 
 /// Minimum number of due leads for a batch. Fewer are renewed concurrently by single calls.
 const MIN_BATCH: usize = 8;
@@ -52,8 +52,8 @@ impl OnTimer for Heartbeat {
             }
             return;
         }
-        for part in parts(&*self.store, due.iter().map(|(_, key)| (&**key, 0))) {
-            let ids: Vec<_> = part.places.iter().map(|at| due[*at].0).collect();
+        for part in split_batch(&*self.store, due.iter().map(|(_, key)| (&**key, 0))) {
+            let ids: Vec<_> = part.indexes.iter().map(|at| due[*at].0).collect();
             let (me, lane) = (Arc::clone(&self), Lane::Renew(part.server));
             self.pool.run(lane, move || {
                 for id in catch_panic(|| me.driver.heartbeat_many(&ids)).unwrap_or(ids) {

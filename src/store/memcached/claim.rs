@@ -2,7 +2,7 @@
 
 use super::item::{Item, span};
 use super::{Decision, Observed, wall};
-use crate::store::rules::{ClaimVerdict, Standing, judge_claim};
+use crate::store::rules::{ClaimDecision, RecordSummary, decide_claim};
 use crate::store::{Claim, Claimed, Grant, Held, RecordKey, RecordState};
 
 pub(super) fn decide(
@@ -14,7 +14,7 @@ pub(super) fn decide(
     let is_expired = current.is_expired();
     let Observed { item, unchanged, .. } = current;
     let Some(state) = item.state else { return grant(key, claim, item.held.epoch, None) };
-    let standing = Standing {
+    let summary = RecordSummary {
         state,
         held: item.held,
         fingerprint: item.fingerprint,
@@ -22,14 +22,14 @@ pub(super) fn decide(
         is_expired,
         is_live: item.is_live(unchanged),
     };
-    match judge_claim(claim, &standing) {
-        ClaimVerdict::LeadsAlready => {
+    match decide_claim(claim, &summary) {
+        ClaimDecision::AlreadyLeads => {
             Decision::Return(Claimed::Lead(granted(&item, item.attempt > 1)))
         }
-        ClaimVerdict::Completed => {
-            Decision::Return(Claimed::Completed(item.response().expect("a completed item has one")))
-        }
-        ClaimVerdict::InProgress => {
+        ClaimDecision::Completed => Decision::Return(Claimed::Completed(
+            item.response().expect("a completed item has a response"),
+        )),
+        ClaimDecision::InProgress => {
             let (epoch, lease_left) = (item.followed_epoch(), item.lease_left(unchanged));
             let claimed = Claimed::InProgress { epoch, lease_left };
             if claim.watch && !item.watched {
@@ -38,9 +38,9 @@ pub(super) fn decide(
                 Decision::Return(claimed)
             }
         }
-        ClaimVerdict::Mismatch => Decision::Return(Claimed::Mismatch),
-        ClaimVerdict::Unknown => Decision::Return(Claimed::Unknown),
-        ClaimVerdict::Leads { succeeds } => {
+        ClaimDecision::Mismatch => Decision::Return(Claimed::Mismatch),
+        ClaimDecision::Unknown => Decision::Return(Claimed::Unknown),
+        ClaimDecision::Leads { succeeds } => {
             grant(key, claim, item.held.epoch, succeeds.then_some(&item))
         }
     }

@@ -141,8 +141,8 @@ impl<'a> Item<'a> {
     pub fn is_expired(&self, unchanged: Nanos, now: wall::Time) -> bool {
         match self.state {
             Some(RecordState::InProgress) => {
-                let lasts = self.lease.saturating_add(self.keep);
-                lasts != ENDLESS && unchanged >= lasts
+                let lifetime = self.lease.saturating_add(self.keep);
+                lifetime != ENDLESS && unchanged >= lifetime
             }
             _ => wall::until(now, self.expires) == 0,
         }
@@ -225,14 +225,14 @@ impl<'a> Item<'a> {
     }
 }
 
-/// Returns the memcached expiration time for an item that must live for `lasts`: seconds from now,
+/// Returns the memcached expiration time for an item that must live for `lifetime`: seconds from now,
 /// a Unix timestamp if that exceeds 30 days, or 0 for never.
-fn exptime(lasts: Nanos, now: wall::Time) -> i32 {
-    if lasts == ENDLESS {
+fn exptime(lifetime: Nanos, now: wall::Time) -> i32 {
+    if lifetime == ENDLESS {
         return 0;
     }
     // Add the grace period for followers, and a margin because the server counts whole seconds.
-    let seconds = Duration::from_nanos(lasts).as_secs() + grace().as_secs() + 2;
+    let seconds = Duration::from_nanos(lifetime).as_secs() + grace().as_secs() + 2;
     let at = if seconds < MAX_RELATIVE_EXPTIME.unsigned_abs().into() {
         seconds
     } else {
@@ -392,7 +392,7 @@ mod tests {
     fn exptime_exceeds_retention() {
         const SECOND: Nanos = 1_000_000_000;
         const DAY: Nanos = 24 * 3600 * SECOND;
-        let exptime = |lasts| exptime(lasts, wall::now());
+        let exptime = |lifetime| exptime(lifetime, wall::now());
         assert_eq!(exptime(ENDLESS), 0);
         assert_eq!(exptime(0), 12);
         assert_eq!(exptime(3 * SECOND / 2), 13);
@@ -405,6 +405,6 @@ mod tests {
             Item { state: Some(RecordState::InProgress), keep, ..some() }.exptime(wall::now())
         };
         assert_eq!(lead(3 * SECOND), 15);
-        assert_eq!(lead(31 * DAY), 0, "a lead's item goes by no wall clock");
+        assert_eq!(lead(31 * DAY), 0, "the item of a lead must not depend on the wall clock");
     }
 }

@@ -44,7 +44,7 @@ use self::servers::MemcachedServers;
 use self::wall::Time;
 use self::wire::FoundItem;
 use super::pool::ConnectionFailure;
-use super::rules::judge_settle;
+use super::rules::decide_settle;
 use super::{
     Capabilities, Claim, Claimed, Held, News, Record, RecordId, RecordKey, RecordState, Release,
     Response, Settled, Store, Token,
@@ -159,7 +159,7 @@ impl MemcachedStore {
     ) -> Result<T, Error> {
         let name = format!("onceflight:{}", key.id());
         self.servers.of_record(key.id()).with(deadline, |connection| {
-            connection.end_by(deadline);
+            connection.set_deadline(deadline);
             let (mut requested_at, mut found) = match mem::replace(&mut first, Assumption::Unknown) {
                 Assumption::Cached(lead) if connection.opened <= lead.since => (None, Some(lead.found)),
                 Assumption::Vacant => (Some(clock::now()), None),
@@ -193,17 +193,17 @@ impl MemcachedStore {
                         Err(ConnectionFailure::Rejected(error.clone()))
                     };
                 }
-                let (written, there) = put?;
+                let (written, current) = put?;
                 if written {
                     // The item differs if another client has already flagged or evicted it.
-                    if let Some(found) = there.filter(|there| there.value == value) {
+                    if let Some(found) = current.filter(|current| current.value == value) {
                         self.leads.keep(held, CachedLead { found, since });
                     }
                     return Ok(result);
                 }
-                (requested_at, found) = (Some(since), there);
+                (requested_at, found) = (Some(since), current);
             }
-            let why = "the record changed each time that it was sent to memcached; on a slow network, use a longer lease";
+            let why = "every write to memcached conflicted with another change to the record; on a slow network, use a longer lease";
             Err(ConnectionFailure::Rejected(Error::store(why)))
         })
     }
@@ -252,7 +252,7 @@ impl MemcachedStore {
         let settled = self.update(key, deadline, first, |current, now| {
             let item = current?.map(|current| current.item);
             let found = item.as_ref().and_then(|item| Some((item.held, item.state?)));
-            Ok(match (judge_settle(held, goal, found), item) {
+            Ok(match (decide_settle(held, goal, found), item) {
                 (None, Some(item)) => change(item, now),
                 (settled, _) => Decision::Return(settled.unwrap_or(Settled::Stale)),
             })
@@ -326,11 +326,11 @@ fn unreadable(id: RecordId, error: DecodeError) -> Error {
     Error::store(match error {
         DecodeError::Corrupt => {
             format!(
-                "record {id} is damaged, or belongs to another program; check what its request did, then evict the record"
+                "record {id} is corrupt, or belongs to another program; check what its request did, then evict the record"
             )
         }
         DecodeError::Version(version) => format!(
-            "record {id} has format {version}, which this version of onceflight doesn't know; upgrade it"
+            "record {id} has format {version}, which this version of onceflight does not support; upgrade it"
         ),
     })
 }

@@ -22,16 +22,22 @@ struct MemcachedServer {
 impl MemcachedServers {
     /// Creates a connection pool for each server in the URL.
     pub fn of(url: &str) -> Result<Self, Error> {
-        let Settings { names, several, tls, max_connections } = parse(url)?;
+        let Settings { names, allow_multiple_addresses, tls, max_connections } = parse(url)?;
         let servers = names.into_iter().map(|name| {
             let (address, tls, is_checked) = (name.clone(), tls.clone(), AtomicBool::new(false));
             let open = move |deadline| {
-                let connect =
-                    || MemcachedConnection::open(&address, several, tls.as_ref(), deadline);
+                let connect = || {
+                    MemcachedConnection::open(
+                        &address,
+                        allow_multiple_addresses,
+                        tls.as_ref(),
+                        deadline,
+                    )
+                };
                 if !is_checked.load(Ordering::Relaxed) {
                     let mut connection = connect()?;
-                    connection.end_by(deadline);
-                    match connection.check(several) {
+                    connection.set_deadline(deadline);
+                    match connection.check(allow_multiple_addresses) {
                         Ok(()) => is_checked.store(true, Ordering::Relaxed),
                         Err(ConnectionFailure::Rejected(error)) => return Err(error),
                         Err(ConnectionFailure::Broken(error)) if error.is_unavailable() => {
@@ -110,7 +116,7 @@ struct Settings {
     /// The servers as `HOST:PORT`.
     names: Vec<Box<str>>,
     /// Whether a host name may resolve to several addresses.
-    several: bool,
+    allow_multiple_addresses: bool,
     tls: Option<Tls>,
     /// The limit for each server.
     max_connections: usize,
@@ -128,7 +134,7 @@ fn parse(url: &str) -> Result<Settings, Error> {
     let (servers, secure) = match url.split_once("://") {
         Some(("memcached", servers)) => (servers, false),
         Some(("memcacheds", servers)) => (servers, true),
-        _ => return Err(invalid("it begins with another scheme")),
+        _ => return Err(invalid("its scheme is not supported")),
     };
     if servers.contains('@') {
         return Err(Error::new(
@@ -138,7 +144,7 @@ fn parse(url: &str) -> Result<Settings, Error> {
     }
     let (servers, parameters) = servers.split_once('?').unwrap_or((servers, ""));
     let mut tls = Parameters::default();
-    let (mut max_connections, mut several) = (MAX_CONNECTIONS, false);
+    let (mut max_connections, mut allow_multiple_addresses) = (MAX_CONNECTIONS, false);
     for parameter in parameters.split('&').filter(|parameter| !parameter.is_empty()) {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         let value = decoded(value).ok_or_else(|| invalid("a value after `?` can't be read"))?;
@@ -146,7 +152,7 @@ fn parse(url: &str) -> Result<Settings, Error> {
             max_connections =
                 value.parse().map_err(|_| invalid("`max_connections` must be a number"))?;
         } else if (name, &*value) == ("several-addresses", "allow") {
-            several = true;
+            allow_multiple_addresses = true;
         } else if !tls.take(name, &value) {
             return Err(invalid("there is an unknown parameter after `?`"));
         }
@@ -166,7 +172,7 @@ fn parse(url: &str) -> Result<Settings, Error> {
         }
     });
     let names = names.collect::<Result<_, _>>()?;
-    Ok(Settings { names, several, tls: tls.config(secure)?, max_connections })
+    Ok(Settings { names, allow_multiple_addresses, tls: tls.config(secure)?, max_connections })
 }
 
 /// Percent-decodes a value.

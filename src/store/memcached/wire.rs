@@ -59,11 +59,11 @@ impl MemcachedConnection {
     /// Connects to `server`, given as `HOST:PORT`.
     ///
     /// # Errors
-    /// Also fails if the name resolves to several addresses, unless `several` declares them to be
+    /// Also fails if the name resolves to several addresses, unless `allow_multiple_addresses` declares them to be
     /// one server. Otherwise clients could look for the same record on different servers.
     pub fn open(
         server: &str,
-        several: bool,
+        allow_multiple_addresses: bool,
         tls: Option<&Tls>,
         deadline: Instant,
     ) -> Result<Self, Error> {
@@ -71,10 +71,10 @@ impl MemcachedConnection {
         let (host, port) = (host.trim_matches(['[', ']']), port.parse().unwrap_or_default());
         let found = (host, port).to_socket_addrs().map_err(|error| failed(server, error))?;
         let found: Vec<SocketAddr> = found.collect();
-        if !several && may_be_several(&found) {
+        if !allow_multiple_addresses && may_be_distinct_servers(&found) {
             let all: Vec<_> = found.iter().map(ToString::to_string).collect();
             return Err(Error::store(format!(
-                "the name {host} has several addresses, and if each is another memcached, two callers could lead one key; name \
+                "the name {host} has several addresses, and if they are different servers, two callers could lead one key; name \
                  the servers in the URL, in all processes the same: memcached://{}. If all lead to one server, add \
                  ?several-addresses=allow",
                 all.join(",")
@@ -108,7 +108,7 @@ impl MemcachedConnection {
         }
         if self.response.ends_with(b"Too many open connections") {
             let text = format!(
-                "memcached at {} takes no more connections; raise its limit with -c",
+                "memcached at {} has reached its connection limit; raise its limit with -c",
                 self.server
             );
             return Err(ConnectionFailure::Broken(Error::full(text)));
@@ -131,13 +131,13 @@ impl MemcachedConnection {
     }
 
     /// Sets the deadline for subsequent commands.
-    pub fn end_by(&mut self, deadline: Instant) {
-        self.line.get_mut().end_by(deadline);
+    pub fn set_deadline(&mut self, deadline: Instant) {
+        self.line.get_mut().set_deadline(deadline);
     }
 
-    /// Rejects a server that is too old or has CAS disabled. Unless `several` is set, also rejects
+    /// Rejects a server that is too old or has CAS disabled. Unless `allow_multiple_addresses` is set, also rejects
     /// a name that may lead to any node of a cluster.
-    pub fn check(&mut self, several: bool) -> Result<(), ConnectionFailure> {
+    pub fn check(&mut self, allow_multiple_addresses: bool) -> Result<(), ConnectionFailure> {
         self.send(format_args!("version\r\n"), &[], format_args!(""))?;
         let version = self.read_line()?.trim_start_matches("VERSION ").to_owned();
         if is_older(&version, MIN_VERSION) {
@@ -158,7 +158,7 @@ impl MemcachedConnection {
         }
         match rejection {
             Some(rejection) => Err(rejection),
-            None if several => Ok(()),
+            None if allow_multiple_addresses => Ok(()),
             None => self.check_members(),
         }
     }
@@ -181,7 +181,7 @@ impl MemcachedConnection {
         }
         let all: Vec<_> = members.iter().map(|[by_host, _]| by_host.as_str()).collect();
         Err(ConnectionFailure::Rejected(Error::store(format!(
-            "{name} is none of the names of these {} servers. If it leads to any of them, two callers could lead one key: name the \
+            "{name} is not the name of any of these {} nodes. If it can resolve to more than one, two callers could lead one key: name the \
              servers in the URL, memcached://{}. If it always leads to the same one, as a tunnel does, add ?several-addresses=allow",
             members.len(),
             all.join(",")
@@ -373,7 +373,7 @@ impl MemcachedConnection {
         let ended = error.kind() != io::ErrorKind::TimedOut;
         if ended && self.line.get_ref().may_want_tls() {
             return ConnectionFailure::Broken(Error::unavailable(format!(
-                "memcached at {} closed the connection without an answer; check whether it is running. If it has TLS on that port, \
+                "memcached at {} closed the connection without responding; check whether it is running. If it has TLS on that port, \
                  begin the URL with memcacheds://",
                 self.server
             )).with_source(error));
@@ -399,7 +399,7 @@ fn member_names(text: &str) -> Option<[String; 2]> {
 
 /// Returns whether the addresses may belong to several servers. A single server may have one IPv4
 /// and one IPv6 address.
-fn may_be_several(found: &[SocketAddr]) -> bool {
+fn may_be_distinct_servers(found: &[SocketAddr]) -> bool {
     let differ = |ours: &dyn Fn(&&SocketAddr) -> bool| {
         let mut ours = found.iter().filter(ours);
         ours.next().is_some_and(|first| ours.any(|other| other != first))
@@ -417,7 +417,7 @@ fn is_older(version: &str, than: [u32; 3]) -> bool {
 fn failed(server: &str, error: io::Error) -> Error {
     let detail = match error.kind() {
         io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
-            format!("memcached at {server} didn't answer in time; check whether it is running")
+            format!("memcached at {server} did not respond in time; check whether it is running")
         }
         io::ErrorKind::UnexpectedEof => {
             format!("memcached at {server} closed the connection; try again")
@@ -449,7 +449,7 @@ mod tests {
         ] {
             let found: Vec<SocketAddr> =
                 found.iter().map(|address| address.parse().expect("an address")).collect();
-            assert_eq!(may_be_several(&found), expected, "{found:?}");
+            assert_eq!(may_be_distinct_servers(&found), expected, "{found:?}");
         }
     }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use self::listener::MemoryListener;
 use self::state::{MemoryRecords, MemoryRow, RowId, after, left};
-use super::rules::{ClaimVerdict, judge_claim, judge_settle};
+use super::rules::{ClaimDecision, decide_claim, decide_settle};
 use super::{
     Capabilities, Claim, Claimed, Grant, Held, News, Record, RecordId, RecordKey, RecordState,
     Release, Response, Settled, Store, Token, Undecided,
@@ -96,7 +96,7 @@ impl MemoryStore {
         let id = RowId::of(key);
         self.with(|state| {
             let found = state.rows.get(&id).map(|row| (row.held, row.state));
-            if let Some(settled) = judge_settle(held, goal, found) {
+            if let Some(settled) = decide_settle(held, goal, found) {
                 return Ok(settled);
             }
             state.reserve(len)?;
@@ -131,22 +131,22 @@ impl Store for MemoryStore {
                 return Ok(state.grant(key, claim, false));
             };
             key.check(row.key.scope(), row.key.key())?;
-            Ok(match judge_claim(claim, &row.standing()) {
-                ClaimVerdict::LeadsAlready => {
+            Ok(match decide_claim(claim, &row.summary()) {
+                ClaimDecision::AlreadyLeads => {
                     let (epoch, checkpoint) = (row.held.epoch, row.checkpoint.clone());
-                    Claimed::Lead(Grant::again(epoch, row.attempt, checkpoint))
+                    Claimed::Lead(Grant::retried(epoch, row.attempt, checkpoint))
                 }
-                ClaimVerdict::Completed => {
-                    Claimed::Completed(row.response.clone().expect("a completed row has one"))
-                }
-                ClaimVerdict::InProgress => {
+                ClaimDecision::Completed => Claimed::Completed(
+                    row.response.clone().expect("a completed row has a response"),
+                ),
+                ClaimDecision::InProgress => {
                     row.watched |= claim.watch;
                     let lease_left = left(row.lease_until);
                     Claimed::InProgress { epoch: row.followed_epoch(), lease_left }
                 }
-                ClaimVerdict::Mismatch => Claimed::Mismatch,
-                ClaimVerdict::Unknown => Claimed::Unknown,
-                ClaimVerdict::Leads { succeeds } => state.grant(key, claim, succeeds),
+                ClaimDecision::Mismatch => Claimed::Mismatch,
+                ClaimDecision::Unknown => Claimed::Unknown,
+                ClaimDecision::Leads { succeeds } => state.grant(key, claim, succeeds),
             })
         })?
     }
@@ -190,7 +190,7 @@ impl Store for MemoryStore {
         });
         settled.inspect_err(|error| {
             if error.kind() == ErrorKind::TooLarge {
-                log::warn!(target: "onceflight", "a response isn't kept: {error}");
+                log::warn!(target: "onceflight", "a response was not stored: {error}");
             }
         })
     }

@@ -8,7 +8,7 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, FOREVER, NEVER, Timestamp};
 use crate::store::grace::grace;
 use crate::store::legacy::is_undecided;
-use crate::store::rules::Standing;
+use crate::store::rules::RecordSummary;
 use crate::store::{
     Claim, Claimed, Grant, Held, Record, RecordId, RecordKey, RecordState, Response, Settled,
     Token, Undecided,
@@ -55,10 +55,10 @@ const ROW_OVERHEAD: usize = 512;
 
 /// A response up to this size is accepted even by a full store, so that it can always record that
 /// the work was done.
-const SMALL: usize = 1024;
+const ALWAYS_ACCEPTED_LEN: usize = 1024;
 
 /// Number of outdated entries allowed in `expiries`, in addition to one per record.
-pub(super) const SPARE: usize = 1024;
+pub(super) const MAX_OUTDATED_EXPIRIES: usize = 1024;
 
 /// Number of retained notifications. A listener that falls further behind gets `Heard::Any`.
 const MAX_NOTIFICATIONS: usize = 1024;
@@ -107,8 +107,8 @@ impl MemoryRow {
     }
 
     /// Returns the fields that decide a claim.
-    pub fn standing(&self) -> Standing<'_> {
-        Standing {
+    pub fn summary(&self) -> RecordSummary<'_> {
+        RecordSummary {
             state: self.state,
             held: self.held,
             fingerprint: self.fingerprint.as_deref(),
@@ -208,7 +208,7 @@ impl MemoryRecords {
             return;
         }
         self.expiries.push(Reverse((at, id)));
-        if self.expiries.len() > 2 * self.rows.len() + SPARE {
+        if self.expiries.len() > 2 * self.rows.len() + MAX_OUTDATED_EXPIRIES {
             let rows = &self.rows;
             self.expiries
                 .retain(|Reverse((at, id))| rows.get(id).is_some_and(|row| row.expires == *at));
@@ -241,14 +241,14 @@ impl MemoryRecords {
             self.spare = 0;
             return Ok(());
         }
-        Err(self.capacity_error(ErrorKind::Overloaded, "there is no room for a new key"))
+        Err(self.capacity_error(ErrorKind::Overloaded, "there is no capacity for a new key"))
     }
 
     /// Ensures capacity for a response of `len` bytes. On failure, new keys are rejected until that
     /// much is free. This reserve is capped at an eighth of the limit, so that one huge response
     /// cannot block all other keys.
     pub fn reserve(&mut self, len: usize) -> Result<(), Error> {
-        if len <= SMALL {
+        if len <= ALWAYS_ACCEPTED_LEN {
             return Ok(());
         }
         if self.exceeds_limit(len) {
@@ -258,7 +258,7 @@ impl MemoryRecords {
             return Ok(());
         }
         self.spare = len.min(self.max_bytes.unwrap_or(usize::MAX) / 8);
-        let what = format!("there is no room for a response of {len} bytes");
+        let what = format!("there is no capacity for a response of {len} bytes");
         Err(self.capacity_error(ErrorKind::TooLarge, &what))
     }
 
@@ -270,7 +270,7 @@ impl MemoryRecords {
     fn capacity_error(&self, kind: ErrorKind, what: &str) -> Error {
         let (bytes, limit) = (self.bytes, self.max_bytes.unwrap_or(usize::MAX));
         let detail = format!(
-            "{what}: the records in memory take {bytes} bytes, and may take {limit} (the proxy's --max-kept); allow more, or keep responses for a shorter time"
+            "{what}: the records in memory use {bytes} of {limit} bytes (the proxy's --max-kept); raise the limit, or shorten the TTL"
         );
         Error::new(kind, detail)
     }

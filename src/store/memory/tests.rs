@@ -1,12 +1,12 @@
 //! Tests of size accounting and of the cleanup of removed records.
 
-use super::state::SPARE;
+use super::state::MAX_OUTDATED_EXPIRIES;
 use super::*;
 
 const LONG: Duration = Duration::from_secs(3600);
 
 fn claim(store: &MemoryStore, name: u32) -> Result<Claimed, Error> {
-    store.claim(&key(name), &Claim::for_a_test(), Instant::now())
+    store.claim(&key(name), &Claim::for_test(), Instant::now())
 }
 
 fn lead(store: &MemoryStore, name: u32) -> Held {
@@ -52,11 +52,11 @@ fn responses_never_exceed_the_limit() {
 #[test]
 fn expiries_of_records_that_are_gone_are_dropped() {
     let store = MemoryStore::new();
-    for _ in 0..10 * SPARE {
+    for _ in 0..10 * MAX_OUTDATED_EXPIRIES {
         claim(&store, 1).unwrap();
         store.evict(&key(1), Instant::now()).unwrap();
     }
-    assert!(store.with(|state| state.expiries.len()).unwrap() <= SPARE + 2);
+    assert!(store.with(|state| state.expiries.len()).unwrap() <= MAX_OUTDATED_EXPIRIES + 2);
 }
 
 /// A response above the limit must not block new keys in an empty store, even if its leader was

@@ -41,10 +41,12 @@ const TOO_MANY_CONNECTIONS: [u16; 3] = [1040, 1203, 1226];
 /// Makes a Galera node wait until it has applied the commits of the other nodes.
 const GALERA_SYNC_WAIT: &str = "SET wsrep_sync_wait = 7";
 
-/// Aborts a batch, through a subquery that returns two rows, in three cases: the caller has given
-/// up; half of the grace period has passed, long before a record with a later epoch could have been
-/// created and purged; or the server is read-only, which does not by itself stop a user with
-/// `SUPER`.
+/// Aborts a batch by evaluating a subquery that returns two rows. It does so in three cases:
+///
+/// - The caller's deadline has passed.
+/// - Half of the grace period has passed. Within that time, no record with a later epoch can have
+///   been created and purged.
+/// - The server is read-only, which does not by itself stop a user with `SUPER`.
 const GUARD: &str = "SELECT (SELECT 1 UNION ALL SELECT 2 FROM DUAL
     WHERE {now} >= least({till}, @onceflight_began + {grace} / 2) OR concat(@@global.read_only) NOT IN ('0', 'OFF'));";
 
@@ -107,14 +109,14 @@ impl MysqlConnection {
         let mut connection = first_of(&server.settings.addresses, deadline, |address, until| {
             Self::connect(server, address, until)
         })?;
-        connection.serves_until(deadline);
+        connection.set_first_deadline(deadline);
         Ok(connection)
     }
 
     /// Treats the connection as new for the call with this deadline, so that the short timeout for
     /// reused connections does not apply.
-    pub fn serves_until(&mut self, deadline: Instant) {
-        self.wire.stream().serves_until(deadline);
+    pub fn set_first_deadline(&mut self, deadline: Instant) {
+        self.wire.stream().set_first_deadline(deadline);
     }
 
     fn connect(
@@ -157,31 +159,31 @@ impl MysqlConnection {
             return reject(" sent an invalid response");
         };
         let variable = |name: &str| {
-            let is_it =
+            let has_name =
                 |row: &&_| value(row, 0).is_some_and(|it: String| it.eq_ignore_ascii_case(name));
-            let row = variables.iter().chain(status).find(is_it);
+            let row = variables.iter().chain(status).find(has_name);
             row.and_then(|row| value::<String>(row, 1)).unwrap_or_default()
         };
         let is_on = |name| !matches!(&*variable(name), "" | "OFF" | "0");
         if is_on("read_only") || is_on("innodb_read_only") {
-            return reject(&format!(" takes no writes{READ_ONLY}"));
+            return reject(&format!(" is read-only{READ_ONLY}"));
         }
         // MariaDB reports its replication status to every user, MySQL only to privileged ones.
         let count = |name| variable(name).parse::<i64>().ok();
         if count("Slaves_running") > Some(0) && !self.server.settings.allow_replica {
             return reject(
-                " is a replica: it lags behind, and work would run twice. Name the primary, and set read_only=ON on all replicas. If all claims go to \
+                " is a replica, which may lag behind and let work run twice. Name the primary, and set read_only=ON on all replicas. If all claims go to \
                  this server, as one of two primaries, add ?replica=allow to the URL",
             );
         }
         if is_on("log_bin") && variable("binlog_format").eq_ignore_ascii_case("STATEMENT") {
             return reject(
-                " can't log what the store writes; set binlog_format to ROW or MIXED there",
+                " can't write the store's statements to its binary log; set binlog_format to ROW or MIXED there",
             );
         }
         if reply.value(2, 0) != Some(greeting.connection) && !server.settings.allow_proxy {
             return reject(
-                " is a proxy, such as ProxySQL or MaxScale. It may ask replicas, which lag behind: then work runs twice. Name the primary itself. \
+                " is a proxy, such as ProxySQL or MaxScale. It may read from lagging replicas, which lets work run twice. Name the primary itself. \
                  Or let the proxy send all statements of this user to the primary, and add ?proxy=allow to the URL",
             );
         }
@@ -248,7 +250,7 @@ impl MysqlConnection {
         if self.clock.0.elapsed() > CLOCK_MAX_AGE {
             self.read_clock(deadline)?;
         }
-        self.wire.end_by(deadline);
+        self.wire.set_deadline(deadline);
         let (read, clock) = self.clock;
         let left = self.wire.stream().timeout_at().saturating_duration_since(read);
         Ok(clock.saturating_add(i64::try_from(left.as_micros()).unwrap_or(i64::MAX)))
@@ -272,7 +274,7 @@ impl MysqlConnection {
         let lost = |wire_error| fault::explain(&server.name, wire_error);
         let params = texts.in_order(statement, params);
         Ok(policy.send(statement, || {
-            wire.end_by(policy.deadline);
+            wire.set_deadline(policy.deadline);
             let number = match &mut prepared[statement as usize] {
                 Some(number) => *number,
                 none => *none.insert(wire.prepare(texts.own(statement)).map_err(lost)?),
@@ -288,7 +290,7 @@ impl MysqlConnection {
         deadline: Instant,
     ) -> Result<MysqlReply, ConnectionFailure> {
         send_until(deadline, || {
-            self.wire.end_by(deadline);
+            self.wire.set_deadline(deadline);
             self.wire
                 .query(text)
                 .map_err(|wire_error| fault::explain(&self.server.name, wire_error))

@@ -12,7 +12,7 @@ use crate::store::sql::retry::SqlFault;
 /// Classifies a failed request to `server`.
 pub(super) fn explain(server: &str, wire_error: WireError) -> SqlFault {
     let error = match wire_error {
-        WireError::Rejected(error) => return refused(server, &error),
+        WireError::Rejected(error) => return classify_rejection(server, &error),
         WireError::Lost(error) => error,
     };
     let fault = match error.kind() {
@@ -24,12 +24,12 @@ pub(super) fn explain(server: &str, wire_error: WireError) -> SqlFault {
 }
 
 /// Classifies an error packet by its code, as listed in the MySQL and MariaDB manuals.
-pub(super) fn refused(server: &str, error: &ServerError<'_>) -> SqlFault {
+pub(super) fn classify_rejection(server: &str, error: &ServerError<'_>) -> SqlFault {
     let code = error.error_code();
     let text = if code == 1690 {
         // `sql/may_lead.sql` rejects a claim by causing this out-of-range error.
         format!(
-            "{server} had no time left for this claim, or takes no writes; try again, and check its read_only"
+            "{server} received this claim after its deadline, or is read-only; try again, and check its read_only"
         )
     } else {
         format!("{server}: {}{}", error.message_str(), advice(code))
@@ -52,7 +52,7 @@ pub(super) fn refused(server: &str, error: &ServerError<'_>) -> SqlFault {
 fn advice(code: u16) -> &'static str {
     match code {
         1040 | 1203 | 1226 => {
-            "; raise max_connections there, or allow each store fewer with ?max_connections=4 in its URL"
+            "; raise max_connections there, or lower each store's limit with ?max_connections=4 in its URL"
         }
         1044 | 1142 | 1227 | 1370 | 1410 => PRIVILEGES,
         1045 | 1698 => "; check user and password in the URL",
@@ -60,7 +60,7 @@ fn advice(code: u16) -> &'static str {
         1146 => {
             "; the tables were dropped; open the store again to recreate them or get a diagnosis"
         }
-        1021 | 1030 | 1114 => "; make room there, and try again",
+        1021 | 1030 | 1114 => "; free disk space on the server, and try again",
         1205 | 1317 | 1969 | 3024 | 3572 => "; another transaction holds this key; try again",
         1213 | 3101 => "; run the transaction again",
         1020 => "; run the transaction again, and claim before it reads anything",
@@ -72,7 +72,7 @@ fn advice(code: u16) -> &'static str {
     }
 }
 
-const PRIVILEGES: &str = "; this user needs SELECT, INSERT, UPDATE and DELETE on the database, and the first one to open the store CREATE, INDEX and CREATE ROUTINE, too";
+const PRIVILEGES: &str = "; this user needs SELECT, INSERT, UPDATE and DELETE on the database, and the first user to open the store also needs CREATE, INDEX and CREATE ROUTINE";
 
 /// Returns whether the server rejected a statement for lack of privileges.
 pub(super) fn is_access_denied(error: &Error) -> bool {

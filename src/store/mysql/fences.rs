@@ -21,7 +21,7 @@ const EPOCH_GAP: u64 = 1_000_000_000;
 /// A timestamp in 2001, in microseconds. Counters start at the current time and grow more slowly
 /// than it, so a lower epoch means that the counter was reset. The current time then exceeds all
 /// earlier epochs, including unknown ones.
-const LOWEST: u64 = 1_000_000_000_000_000;
+const MIN_EPOCH: u64 = 1_000_000_000_000_000;
 
 /// Inserts a tombstone with a random `{id}`. If `{epoch}` is NULL, the server generates it.
 const INSERT_TOMBSTONE: &str = "INSERT INTO onceflight_records
@@ -37,7 +37,7 @@ pub(super) fn highest(
     deadline: Instant,
 ) -> Result<HighestEpoch, Error> {
     let highest = HighestEpoch::default();
-    highest.note(query(connection, LAST, deadline)?.max(LOWEST));
+    highest.note(query(connection, LAST, deadline)?.max(MIN_EPOCH));
     Ok(highest)
 }
 
@@ -50,8 +50,8 @@ pub(super) fn higher(
     known: u64,
     deadline: Instant,
 ) -> Result<Option<u64>, ConnectionFailure> {
-    let was_reset = low < LOWEST;
-    let mut generated = draw(connection, "NULL", deadline)?;
+    let was_reset = low < MIN_EPOCH;
+    let mut generated = generate_epoch(connection, "NULL", deadline)?;
     if generated <= known {
         let last = query(connection, LAST, deadline)?.max(highest.get());
         let next = if was_reset {
@@ -59,15 +59,15 @@ pub(super) fn higher(
         } else {
             (last + EPOCH_GAP).to_string()
         };
-        draw(connection, &next, deadline)?;
-        generated = draw(connection, "NULL", deadline)?;
+        generate_epoch(connection, &next, deadline)?;
+        generated = generate_epoch(connection, "NULL", deadline)?;
     }
     highest.note(generated);
     // A large gap means that this or another process has advanced the counter.
     Ok((was_reset || generated > known + EPOCH_GAP / 2).then_some(generated))
 }
 
-fn draw(
+fn generate_epoch(
     connection: &mut MysqlConnection,
     epoch: &str,
     deadline: Instant,
@@ -86,6 +86,7 @@ fn query(
     text: &str,
     deadline: Instant,
 ) -> Result<u64, ConnectionFailure> {
-    let garbled = || ConnectionFailure::Rejected(Error::store("the server gave no epoch"));
-    connection.query(text, deadline)?.value(0, 0).ok_or_else(garbled)
+    let invalid_response =
+        || ConnectionFailure::Rejected(Error::store("the server returned no epoch"));
+    connection.query(text, deadline)?.value(0, 0).ok_or_else(invalid_response)
 }

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::platform::clock::{self, Nanos, Timestamp};
 use crate::platform::sync::{Condvar, Mutex};
 use crate::store::owned::Owned;
-use crate::store::pool::spare;
+use crate::store::pool::require_spare_capacity;
 use crate::store::{Heard, News, RecordId};
 
 /// Bounds of the polling interval, in nanoseconds.
@@ -25,7 +25,7 @@ const MAX_INTERVAL: Nanos = 50_000_000;
 const WAIT_TTL: Duration = Duration::from_secs(5);
 
 /// Number of ended waits that are retained for other listeners of the same store.
-const KEPT: usize = 4096;
+const MAX_ENDED_WAITS: usize = 4096;
 
 /// Maximum number of IDs per query.
 const MAX_IDS: usize = 1000;
@@ -53,7 +53,7 @@ impl State {
         self.open.remove(&id);
         self.ended.push_back(id);
         self.count += 1;
-        if self.ended.len() > KEPT {
+        if self.ended.len() > MAX_ENDED_WAITS {
             self.ended.pop_front();
         }
     }
@@ -93,7 +93,8 @@ impl MysqlListener {
         waits: &Arc<MysqlWaits>,
         deadline: Instant,
     ) -> Result<Self, Error> {
-        let connection = Owned::new(Some(spare(MysqlConnection::open(server, deadline)?)?));
+        let connection =
+            Owned::new(Some(require_spare_capacity(MysqlConnection::open(server, deadline)?)?));
         let reported = waits.state.lock().count;
         Ok(Self { connection, waits: Arc::clone(waits), reported, last_poll: (0, 0) })
     }
@@ -117,7 +118,7 @@ impl MysqlListener {
         until: Instant,
     ) -> Result<HashMap<RecordId, u64>, Error> {
         let Some(connection) = &mut *self.connection else {
-            return Err(Error::store("the connection for notifications has failed; listen again"));
+            return Err(Error::store("the notification connection has failed; listen again"));
         };
         let mut same = HashMap::new();
         for leads in leads.chunks(MAX_IDS) {

@@ -112,7 +112,7 @@ pub(super) fn authenticate(
                 ) {
                     let name = String::from_utf8_lossy(plugin.as_bytes()).into_owned();
                     return Err(unsupported(&format!(
-                        "this user logs in by {name}, which isn't supported; give it a password by caching_sha2_password, mysql_native_password or ed25519"
+                        "this user authenticates with {name}, which isn't supported; switch it to caching_sha2_password, mysql_native_password or ed25519"
                     )));
                 }
                 let proof = plugin.gen_data(password, &nonce).map(|proof| proof.to_vec());
@@ -124,7 +124,7 @@ pub(super) fn authenticate(
             }
             [AUTH_MORE_DATA, FULL_AUTH, ..] => {
                 return Err(unsupported(
-                    "it wants the password, which isn't sent without TLS; leave out sslmode=disable, or build with the feature `tls`",
+                    "it requires the plain password, which is only sent over TLS; remove sslmode=disable, or build with the feature `tls`",
                 ));
             }
             [0, ..] => return Ok((wire, greeting)),

@@ -52,10 +52,10 @@ pub(super) fn claim(
         let (mut insert, new_row) = (INSERT.to_owned(), fill(NEW_ROW));
         for (key, claim) in &new {
             let (id, lease, keep) = (key.id().0, claim.lease.into(), claim.keep.into());
-            let (scope, name, print) =
+            let (scope, name, fingerprint) =
                 (key.scope().into(), key.key().into(), claim.fingerprint.into());
             let token = (&claim.token.0).into();
-            let values = [(&id).into(), scope, name, print, token, lease, keep, lease, keep];
+            let values = [(&id).into(), scope, name, fingerprint, token, lease, keep, lease, keep];
             write_with(&mut insert, &new_row, &values);
             insert.push(',');
         }
@@ -132,7 +132,8 @@ pub(super) fn evict(
         changes.push(';');
     }
     if changes.pop().is_some() {
-        // The result of `change` can't tell evicted records from a text that was too long to send.
+        // The result of `change` cannot distinguish evicted records from a request that was too
+        // large to send.
         change(store, &changes, "SELECT 1", false, deadline)?;
         found = epochs()?;
     }

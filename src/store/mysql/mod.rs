@@ -222,7 +222,7 @@ impl fmt::Debug for MysqlStore {
 }
 
 impl Store for MysqlStore {
-    super::many::takes_many!();
+    super::many::impl_batch_methods!();
     ops::delegate_to_ops!();
 
     fn claim(

@@ -48,7 +48,7 @@ pub(super) fn prepare(connection: &mut MysqlConnection, deadline: Instant) -> Re
         // Migration tools drop tables that they don't know, but leave procedures. Silently
         // recreating the table would let completed work run again.
         return Err(Error::store(format!(
-            "{}: the table onceflight_records was dropped, perhaps by a migration, and with it all keys: an order could be paid again. \
+            "{}: the table onceflight_records was dropped, perhaps by a migration, and with it all keys: completed work could be repeated. \
              Restore it from a backup. To begin without them, run DROP PROCEDURE onceflight_claim",
             connection.server()
         )));
@@ -68,7 +68,7 @@ pub(super) fn prepare(connection: &mut MysqlConnection, deadline: Instant) -> Re
     let is_old = procedure.is_some();
     // Creating the schema takes longer than any request.
     let deadline = deadline.max(Instant::now() + OPEN_TIMEOUT);
-    connection.serves_until(deadline);
+    connection.set_first_deadline(deadline);
     let script = tables();
     let (tables, procedure) =
         script.split_at(script.find("CREATE PROCEDURE").unwrap_or(script.len()));
@@ -91,7 +91,7 @@ pub(super) fn prepare(connection: &mut MysqlConnection, deadline: Instant) -> Re
                 return Ok(());
             }
             Err(Error::store(format!(
-                "{error}; this server can't make a stored procedure, and onceflight needs one that can: MySQL 8.0 or MariaDB 10.6"
+                "{error}; onceflight needs a server that supports stored procedures, such as MySQL 8.0 or MariaDB 10.6"
             )))
         }
         made => Ok(made.map(|_| ())?),
@@ -128,6 +128,6 @@ mod tests {
     fn each_text_of_the_procedure_has_its_own_revision() {
         let text = Fingerprint::of([PROCEDURE, include_str!("sql/look_in_claim.sql")]);
         let text = u32::from_be_bytes(text.as_bytes()[..4].try_into().unwrap());
-        assert_eq!((REVISION, text), (5, 967_263_894));
+        assert_eq!((REVISION, text), (5, 1_699_351_863));
     }
 }

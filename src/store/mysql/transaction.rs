@@ -133,7 +133,9 @@ fn explain(server: &str, error: mysql::Error) -> Error {
         mysql::Error::MySqlError(error) => {
             let message = error.message.as_bytes();
             let packet = mysql_common::packets::ServerError::new(error.code, None, message);
-            fault::refused(server, &packet).with_source(mysql::Error::MySqlError(error)).into()
+            fault::classify_rejection(server, &packet)
+                .with_source(mysql::Error::MySqlError(error))
+                .into()
         }
         mysql::Error::IoError(error) => fault::explain(server, error.into()).into(),
         other => Error::new(ErrorKind::Store, format!("{server}: {other}")).with_source(other),
@@ -152,7 +154,7 @@ impl crate::store::Transaction for Transaction<'_> {
         store.claim_in(self, key, claim)
     }
 
-    crate::store::transaction::settles_in!();
+    crate::store::transaction::impl_settle_methods!();
 
     /// COMMIT succeeds even if the server has already rolled the transaction back. A savepoint
     /// detects that case, because it only persists inside a transaction.

@@ -149,7 +149,7 @@ impl MysqlWire {
             self.stream.read_exact(&mut head)?;
             let [a, b, c, number] = head;
             if number != self.number {
-                return Err(garbled().into());
+                return Err(invalid_response().into());
             }
             self.number = number.wrapping_add(1);
             let (size, begun) = (u32::from_le_bytes([a, b, c, 0]) as usize, self.packet.len());
@@ -183,7 +183,7 @@ impl MysqlWire {
     /// response is outstanding, because the connection may have been dropped.
     pub fn quit(&mut self) {
         if !self.awaits_response {
-            self.stream().end_by(Instant::now() + Duration::from_millis(100));
+            self.stream().set_deadline(Instant::now() + Duration::from_millis(100));
             let _ = self.command(&[QUIT]); // The server does not reply.
         }
     }
@@ -259,8 +259,8 @@ impl MysqlWire {
     }
 
     /// Sets the deadline for subsequent commands.
-    pub fn end_by(&mut self, deadline: Instant) {
-        self.stream().end_by(deadline);
+    pub fn set_deadline(&mut self, deadline: Instant) {
+        self.stream().set_deadline(deadline);
         self.stream().set_reused_timeout(REUSED_READ_TIMEOUT);
         // Release the buffer of a large response instead of keeping it for the next call.
         if self.packet.capacity() > 64 << 10 {
@@ -269,7 +269,7 @@ impl MysqlWire {
     }
 }
 
-fn garbled() -> io::Error {
+fn invalid_response() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "the server sent an invalid packet")
 }
 

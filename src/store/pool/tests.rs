@@ -105,7 +105,7 @@ fn closes_expired_idle_connections() {
     age(2);
     pool.state.fire(TimerEvent::Expiry);
     assert_eq!(idle(), [2]);
-    assert_ne!(pool.state.lock().timer_at, NEVER, "the last has its time, too");
+    assert_ne!(pool.state.lock().timer_at, NEVER, "the timer is set for the remaining connection");
     age(1);
     pool.state.fire(TimerEvent::Expiry);
     assert!(idle().is_empty() && pool.state.lock().timer_at == NEVER);
@@ -148,14 +148,14 @@ fn connect_errors_and_panics_release_slot() {
     assert!(catch_unwind(AssertUnwindSafe(|| pool.get(soon()).map(drop))).is_err());
     let panicked = catch_unwind(AssertUnwindSafe(|| {
         let _held = pool.get(soon()).unwrap();
-        panic!("in the middle");
+        panic!("during a request");
     }));
     assert!(panicked.is_err());
-    assert_eq!(*pool.get(Instant::now()).unwrap(), 3, "the one in use was thrown away");
+    assert_eq!(*pool.get(Instant::now()).unwrap(), 3, "the connection in use was discarded");
 }
 
 #[test]
-fn a_child_of_a_fork_neither_uses_nor_closes() {
+fn forked_child_neither_uses_nor_closes_connections() {
     let connection = Arc::new(());
     let watched = Arc::downgrade(&connection);
     let mut pool = Pool::new(2, move |_| Ok(Arc::clone(&connection)));
@@ -166,7 +166,7 @@ fn a_child_of_a_fork_neither_uses_nor_closes() {
     held.connection = watched.upgrade();
     drop(held);
     drop(pool);
-    assert_eq!(watched.strong_count(), 2, "one lay idle, one was on loan");
+    assert_eq!(watched.strong_count(), 2, "neither the idle nor the used connection was dropped");
 }
 
 /// A connection to a server with a connection limit: the shared count of free slots, and its value
@@ -211,7 +211,7 @@ fn full_server_makes_callers_share_connections() {
         }
     });
     let state = pool.state.lock();
-    assert_eq!(state.free + state.suspended, 16, "no place is lost");
+    assert_eq!(state.free + state.suspended, 16, "no slot is leaked");
 }
 
 /// A process must get a connection even if another process, idle or busy, has the last one.

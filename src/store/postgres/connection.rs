@@ -19,7 +19,7 @@ use super::statements::{Texts, types};
 use super::values::{Params, in_order, typed};
 use crate::error::Error;
 use crate::store::PostgresStatement;
-use crate::store::hosts::{first_of, shares};
+use crate::store::hosts::{first_of, with_deadlines};
 use crate::store::pool::{ConnectionFailure, Poolable};
 use crate::store::sql::SqlParams;
 use crate::store::sql::retry::{NO_WAIT_LOCK_TIMEOUT, RetryPolicy, SqlFault, send_until};
@@ -99,7 +99,7 @@ impl Connection {
         let addresses =
             addresses.map_err(|error| SqlFault::lost(&server.name, &error).with_source(error))?;
         let mut failed = None;
-        for (address, until) in shares(&addresses, deadline) {
+        for (address, until) in with_deadlines(&addresses, deadline) {
             match Self::connect_address(server, host, address, until).map_err(Error::from) {
                 Ok(connection) => return Ok(connection),
                 // Keep an earlier error from the server itself, which is more informative.
@@ -110,7 +110,7 @@ impl Connection {
                 Err(error) => failed = Some(error),
             }
         }
-        Err(failed.expect("a name has an address"))
+        Err(failed.expect("a resolved name has an address"))
     }
 
     fn connect_address(
@@ -162,7 +162,7 @@ impl Connection {
         if let Some(row) = rows.first() {
             self.clock = (Instant::now(), row.get(2));
         }
-        let is_mismatch = match self.server.wanted {
+        let is_mismatch = match self.server.required_attrs {
             TargetSessionAttrs::Any => false,
             TargetSessionAttrs::ReadWrite => read_only == Some(true),
             TargetSessionAttrs::ReadOnly => read_only == Some(false),
@@ -171,7 +171,7 @@ impl Connection {
         if is_mismatch {
             let name = &self.server.name;
             let text = format!(
-                "{name}: no server fits target_session_attrs in the URL; check which one is the primary"
+                "{name}: no server matches target_session_attrs in the URL; check which one is the primary"
             );
             return Err(ConnectionFailure::Broken(Error::store(text)));
         }

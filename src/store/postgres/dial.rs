@@ -133,7 +133,7 @@ fn resolve(name: &str, port: u16, until: Instant) -> io::Result<Vec<SocketAddr>>
         let _ = found.send((&*name, port).to_socket_addrs().map(Iterator::collect));
     })?;
     let left = until.saturating_duration_since(Instant::now());
-    let late = || io::Error::new(io::ErrorKind::TimedOut, "its name couldn't be looked up in time");
+    let late = || io::Error::new(io::ErrorKind::TimedOut, "its name could not be resolved in time");
     receiver.recv_timeout(left).unwrap_or_else(|_| Err(late()))
 }
 

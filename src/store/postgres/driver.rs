@@ -119,7 +119,7 @@ impl ConnectionDriver {
                 Poll::Pending => ended.map_or_else(|end| Poll::Ready(Err(end)), |()| Poll::Pending),
             }
         }));
-        activity.lock().progress.end_by(deadline);
+        activity.lock().progress.set_deadline(deadline);
         let begun = Instant::now();
         let timeout_at = || {
             let Activity { progress, last_read } = &*activity.lock();

@@ -78,15 +78,15 @@ fn advice(code: &SqlState) -> &'static str {
             "; while the table had no primary key, two callers have led this key; check the effects of both, and delete one of its rows"
         }
         SqlState::INSUFFICIENT_PRIVILEGE => {
-            "; this role needs USAGE on the schema, SELECT on onceflight_schema, SELECT, INSERT, UPDATE and DELETE on onceflight_records, USAGE on onceflight_epochs (and UPDATE if the sequence is behind the records, as after logical replication); and the one that opens the store first needs CREATE on the schema"
+            "; this role needs USAGE on the schema, SELECT on onceflight_schema, SELECT, INSERT, UPDATE and DELETE on onceflight_records, USAGE on onceflight_epochs (and UPDATE if the sequence is behind the records, as after logical replication); and the first role to open the store needs CREATE on the schema"
         }
         SqlState::TOO_MANY_CONNECTIONS => {
-            "; raise max_connections there, or allow each store fewer with ?max_connections=4 in its URL"
+            "; raise max_connections there, or lower each store's limit with ?max_connections=4 in its URL"
         }
         SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
-            "; check pg_hba.conf there: it may demand TLS (sslmode=require in the URL), or a client certificate (sslcert and sslkey)"
+            "; check pg_hba.conf there: it may require TLS (sslmode=require in the URL), or a client certificate (sslcert and sslkey)"
         }
-        SqlState::DISK_FULL => "; make room there, and try again",
+        SqlState::DISK_FULL => "; free disk space on the server, and try again",
         SqlState::LOCK_NOT_AVAILABLE | SqlState::QUERY_CANCELED => {
             "; another transaction holds this key; try again, or raise lock_timeout or statement_timeout"
         }

@@ -12,7 +12,7 @@ use super::connection::Connection;
 use super::server::PostgresServer;
 use crate::error::{Error, ErrorKind};
 use crate::store::owned::Owned;
-use crate::store::pool::spare;
+use crate::store::pool::require_spare_capacity;
 use crate::store::{Heard, News};
 
 pub(super) struct PostgresListener {
@@ -29,10 +29,12 @@ impl PostgresListener {
         let connection = if server.is_pooled() {
             None // The most recent connection went through a pooler.
         } else {
-            Some(spare(Connection::open(server, deadline)?)?).filter(|_| !server.is_pooled())
+            Some(require_spare_capacity(Connection::open(server, deadline)?)?)
+                .filter(|_| !server.is_pooled())
         };
         let Some(mut connection) = connection else {
-            let text = format!("{} is behind a pooler, which passes no notifications", server.name);
+            let text =
+                format!("{} is behind a pooler, which does not forward notifications", server.name);
             return Err(Error::new(ErrorKind::Unsupported, text));
         };
         connection.run(&format!("LISTEN {channel}"), deadline)?;
@@ -44,7 +46,7 @@ impl News for PostgresListener {
     fn wait(&mut self, until: Instant, notify: &mut dyn FnMut(Heard)) -> Result<(), Error> {
         self.connection.check_fork()?;
         let Some(connection) = &mut *self.connection else {
-            return Err(Error::store("the connection for notifications has failed; listen again"));
+            return Err(Error::store("the notification connection has failed; listen again"));
         };
         let payloads =
             connection.notifications(until).inspect_err(|_| drop(self.connection.take()))?;

@@ -43,7 +43,11 @@ impl BatchTexts {
         let all = include_str!("sql/many.sql").replace("{found}", &found);
         let named = |name: &str| {
             let mut texts = all.split("-- name: ");
-            schema.fill(texts.find_map(|text| text.strip_prefix(name)).expect("it is in the file"))
+            schema.fill(
+                texts
+                    .find_map(|text| text.strip_prefix(name))
+                    .expect("many.sql has this statement"),
+            )
         };
         Self {
             claim: named("claim"),
@@ -82,7 +86,7 @@ fn claim_half(
     ];
     let mut results = vec![None; claims.len()];
     for row in query(store, &store.many.claim, &arrays, None, deadline)? {
-        if let Some(at) = column(&row, "place").and_then(index).filter(|at| *at < claims.len()) {
+        if let Some(at) = column(&row, "ordinal").and_then(index).filter(|at| *at < claims.len()) {
             results[at] = ops::outcome(&row, claims[at].0.id(), &claims[at].1);
             continue;
         }
@@ -90,7 +94,7 @@ fn claim_half(
         let epochs: HashMap<_, _> = inserted.map(|inserted| inserted.split_at(16)).collect();
         for (outcome, id) in results.iter_mut().zip(&ids) {
             if let Some(epoch) = epochs.get(&id[..]).and_then(|epoch| epoch.first_chunk()) {
-                *outcome = Some(Claimed::Lead(Grant::again(u64::from_be_bytes(*epoch), 1, None)));
+                *outcome = Some(Claimed::Lead(Grant::retried(u64::from_be_bytes(*epoch), 1, None)));
             }
         }
     }
@@ -159,7 +163,8 @@ pub(super) fn evict(
     let id_array = || array(&ids, Type::BYTEA_ARRAY, Into::into);
     let mut epochs = vec![None; keys.len()];
     for row in query(store, &store.many.epochs, &[id_array()], None, deadline)? {
-        if let Some(epoch) = column(&row, "place").and_then(index).and_then(|at| epochs.get_mut(at))
+        if let Some(epoch) =
+            column(&row, "ordinal").and_then(index).and_then(|at| epochs.get_mut(at))
         {
             *epoch = column::<i64>(&row, "epoch");
         }
@@ -220,7 +225,7 @@ fn query(
 /// Returns, for each of `count` keys, whether the statement changed its row.
 fn changed(rows: &[Row], count: usize) -> Vec<bool> {
     let mut changed = vec![false; count];
-    let positions = rows.first().and_then(|row| column::<Vec<i64>>(row, "places"));
+    let positions = rows.first().and_then(|row| column::<Vec<i64>>(row, "ordinals"));
     for at in positions.into_iter().flatten().filter_map(index).filter(|at| *at < count) {
         changed[at] = true;
     }

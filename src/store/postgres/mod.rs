@@ -248,7 +248,7 @@ impl fmt::Debug for PostgresStore {
 }
 
 impl Store for PostgresStore {
-    super::many::takes_many!();
+    super::many::impl_batch_methods!();
     ops::delegate_to_ops!();
 
     fn claim(
@@ -274,13 +274,13 @@ impl Store for PostgresStore {
 
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error> {
         let (mut run, id) = (self.until(deadline), key.id());
-        let is_it = |found: &RecordOwner| found.held.token == token;
-        let mut found = ops::read_owner(&mut run, id)?.filter(is_it);
+        let has_token = |found: &RecordOwner| found.held.token == token;
+        let mut found = ops::read_owner(&mut run, id)?.filter(has_token);
         if found.is_none() {
             // This statement changes nothing, but waits for a claim that has not committed yet.
             let none = Held { token, epoch: 0 };
             run.count(PostgresStatement::Withdraw, &sql::lead(&id, &none))?;
-            found = ops::read_owner(&mut run, id)?.filter(is_it);
+            found = ops::read_owner(&mut run, id)?.filter(has_token);
         }
         let Some(found) = found else { return Ok(()) };
         let _ = if found.attempt <= 1 {

@@ -50,7 +50,7 @@ const PARAMETERS: &[(&str, &str, Handling)] = &[
     ("keepalives_idle", "", Driver),
     ("keepalives_interval", "", Driver),
     ("keepalives_count", "", Custom),
-    ("keepalives_retries", "", Driver), // the driver's name for it
+    ("keepalives_retries", "", Driver), // This is the driver's name for `keepalives_count`.
     ("target_session_attrs", "PGTARGETSESSIONATTRS", Custom),
     ("load_balance_hosts", "PGLOADBALANCEHOSTS", Driver),
     ("replication", "", Only(&["false", "off", "no", "0"])),
@@ -100,7 +100,7 @@ pub(super) enum TargetSessionAttrs {
 pub(super) struct PostgresSettings {
     pub config: Config,
     pub max_connections: usize,
-    pub wanted: TargetSessionAttrs,
+    pub required_attrs: TargetSessionAttrs,
     pub security: TlsParameters,
     /// The path of the password file.
     pub passfile: Option<PathBuf>,
@@ -148,7 +148,7 @@ impl PostgresSettings {
             max => max.map_or(MAX_CONNECTIONS, |max| usize::try_from(max).unwrap_or(usize::MAX)),
         };
         let (probes, user_timeout) = (number("keepalives_count")?, number("tcp_user_timeout")?);
-        let wanted = match params.remove("target_session_attrs").as_deref() {
+        let required_attrs = match params.remove("target_session_attrs").as_deref() {
             None | Some("any") => TargetSessionAttrs::Any,
             Some("read-write") => TargetSessionAttrs::ReadWrite,
             Some("read-only") => TargetSessionAttrs::ReadOnly,
@@ -185,7 +185,7 @@ impl PostgresSettings {
             let unit = if user_timeout < 1000 { 1000 } else { 1 };
             config.tcp_user_timeout(Duration::from_millis(u64::from(user_timeout) * unit));
         }
-        Ok(Self { config, max_connections, wanted, security, passfile })
+        Ok(Self { config, max_connections, required_attrs, security, passfile })
     }
 }
 
@@ -242,7 +242,7 @@ fn driver_config(mut params: Values) -> Result<Config, String> {
                 [] => "isn't supported".into(),
                 values => format!("can only be {}", values.join(" or ")),
             };
-            return Err(format!("{name}{or}{variable} {can}; leave it out"));
+            return Err(format!("{name}{or}{variable} {can}; remove it"));
         }
     }
     let word = |(name, value): (&String, &String)| format!("{name}={}", quoted(value));
@@ -314,7 +314,7 @@ mod tests {
         let all = parse_with_env(&format!("postgres://host?{}", all.replace([' ', '\n'], "")), &[])
             .unwrap();
         assert_eq!(
-            (all.wanted, all.security.mode.as_deref()),
+            (all.required_attrs, all.security.mode.as_deref()),
             (TargetSessionAttrs::Primary, Some("require"))
         );
         assert_eq!(all.config.get_application_name(), Some("shop"));

@@ -18,7 +18,7 @@ pub(super) fn default_path() -> Option<PathBuf> {
 pub(super) fn password(file: &Path, host: &str, port: u16, config: &Config) -> Option<String> {
     let found = fs::metadata(file).ok().filter(fs::Metadata::is_file)?; // Reading a FIFO would block.
     if is_accessible_to_others(&found) {
-        log::warn!(target: "onceflight", "{} isn't used: others may read it; run chmod 0600 for it", file.display());
+        log::warn!(target: "onceflight", "{} is ignored because other users may read it; run chmod 0600 on it", file.display());
         return None;
     }
     let user = config.get_user()?;
@@ -37,11 +37,14 @@ fn is_accessible_to_others(_: &fs::Metadata) -> bool {
     false
 }
 
-fn find(text: &str, wanted: [&str; 4]) -> Option<String> {
+fn find(text: &str, required_attrs: [&str; 4]) -> Option<String> {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.map(fields).find_map(|fields| {
         let (password, names) = fields.get(4).zip(fields.get(..4))?;
-        let matches = names.iter().zip(wanted).all(|(name, wanted)| name == "*" || name == wanted);
+        let matches = names
+            .iter()
+            .zip(required_attrs)
+            .all(|(name, required_attrs)| name == "*" || name == required_attrs);
         matches.then(|| password.clone())
     })
 }
@@ -55,7 +58,7 @@ fn fields(line: &str) -> Vec<String> {
             ':' => fields.push(String::new()),
             next => {
                 let next = if next == '\\' { rest.next().unwrap_or(next) } else { next };
-                fields.last_mut().expect("there is one").push(next);
+                fields.last_mut().expect("the list starts with one field").push(next);
             }
         }
     }

@@ -105,8 +105,8 @@ impl Schema {
             // Migration tools drop tables that they don't know, but leave types. Silently
             // recreating the table would let completed work run again.
             return Err(ConnectionFailure::Rejected(Error::store(format!(
-                "{}: the table onceflight_records was dropped from schema {schema}, perhaps by a migration, and with it all keys: an \
-                 order could be paid again. Restore it from a backup, as by pg_restore -t onceflight_records; missing objects are then recreated automatically. To begin without the keys, run DROP TYPE {schema}.onceflight_claimed CASCADE",
+                "{}: the table onceflight_records was dropped from schema {schema}, perhaps by a migration, and with it all keys: \
+                 completed work could be repeated. Restore it from a backup, as by pg_restore -t onceflight_records; missing objects are then recreated automatically. To begin without the keys, run DROP TYPE {schema}.onceflight_claimed CASCADE",
                 connection.server(),
                 schema = self.name
             ))));

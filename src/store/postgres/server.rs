@@ -18,7 +18,7 @@ pub(super) struct PostgresServer {
     pub(super) security: Security,
     /// The path of the password file.
     pub(super) passfile: Option<PathBuf>,
-    pub(super) wanted: TargetSessionAttrs,
+    pub(super) required_attrs: TargetSessionAttrs,
     pub(super) targets: Vec<PostgresHost>,
     /// Whether the most recent connection went through a pooler.
     pub(super) pooled: AtomicBool,
@@ -27,7 +27,7 @@ pub(super) struct PostgresServer {
 impl PostgresServer {
     /// Parses a URL into the server settings and the maximum number of connections.
     pub(super) fn of(url: &str) -> Result<(Self, usize), Error> {
-        let PostgresSettings { config, max_connections, wanted, security, passfile } =
+        let PostgresSettings { config, max_connections, required_attrs, security, passfile } =
             PostgresSettings::parse(url).map_err(|why| invalid(&why))?;
         let mut hosts: Vec<String> = config.get_hosts().iter().map(host).collect();
         if hosts.is_empty() {
@@ -48,7 +48,10 @@ impl PostgresServer {
         let name = format!("postgres at {}{port}", hosts.join(","));
         let security = Security::new(&security)?;
         let (targets, pooled) = (targets(&config), AtomicBool::new(false));
-        Ok((Self { config, name, security, passfile, wanted, targets, pooled }, max_connections))
+        Ok((
+            Self { config, name, security, passfile, required_attrs, targets, pooled },
+            max_connections,
+        ))
     }
 
     /// Returns whether the most recent connection went through a pooler.

@@ -63,7 +63,7 @@ impl Texts {
     pub(super) fn new(schema: &Schema) -> Self {
         let without_notify = |text: &str| {
             let text = select_variant("own", text);
-            text.contains("{tell}").then(|| schema.fill(&text.replace("{tell}", "NULL::text")))
+            text.contains("{notify}").then(|| schema.fill(&text.replace("{notify}", "NULL::text")))
         };
         let fill = |variant| {
             PostgresStatement::ALL

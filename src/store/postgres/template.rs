@@ -27,10 +27,10 @@ impl Schema {
         );
         with_parts(template)
             // These placeholders are used only on a caller's connection.
-            .replace("{place}", "")
-            .replace("{signpost}", "")
-            .replace("{is_posted}", "")
-            .replace("{tell}", &notify)
+            .replace("{schema_column}", "")
+            .replace("{insert_alias}", "")
+            .replace("{alias_column}", "")
+            .replace("{notify}", &notify)
             .replace("{epochs}", &self.epochs)
             .replace("{grace}", &format!("{} s", grace().as_secs()))
             .replace("{schema}", &self.name)
@@ -63,10 +63,10 @@ pub(super) fn fill_unqualified(template: &str) -> String {
     const SCHEMA_COLUMN: &str = ",
         (pg_identify_object_as_address(CAST('pg_class' AS regclass), CAST('onceflight_records' AS regclass), 0)).object_names[1] AS place";
     with_parts(template)
-        .replace("{place}", SCHEMA_COLUMN)
-        .replace("{signpost}", include_str!("sql/signpost.sql").trim_end())
-        .replace("{is_posted}", ", (SELECT count(*) FROM posted) AS is_posted")
-        .replace("{tell}", NOTIFY)
+        .replace("{schema_column}", SCHEMA_COLUMN)
+        .replace("{insert_alias}", include_str!("sql/insert_alias.sql").trim_end())
+        .replace("{alias_column}", ", (SELECT count(*) FROM inserted_alias) AS has_alias")
+        .replace("{notify}", NOTIFY)
         .replace("{epochs}", "'onceflight_epochs'")
         .replace("{grace}", &format!("{} s", grace().as_secs()))
         .replace("{schema}.", "")

@@ -130,7 +130,7 @@ impl crate::store::Transaction for Transaction<'_> {
         store.claim_in(self, key, claim)
     }
 
-    crate::store::transaction::settles_in!();
+    crate::store::transaction::impl_settle_methods!();
 
     /// Detects an aborted transaction, in which the server rejects every statement. Its COMMIT
     /// would roll back, and the driver would report that as success.

@@ -9,7 +9,7 @@ use crate::store::sql::rows::undecided;
 use crate::store::{PostgresStatement, Undecided};
 
 /// Pages per step of the scan, which is 64 MiB at the default page size.
-const STEP: i64 = 8192;
+const PAGES_PER_STEP: i64 = 8192;
 
 /// Selects the number of pages, and whether the server supports TID range scans. Before version 14,
 /// each range would read the whole table. Returns no row if the table is empty.
@@ -26,8 +26,8 @@ impl PostgresStore {
     ) -> Result<Vec<Undecided>, Error> {
         let size = self.pool.with(deadline, |connection| connection.query(&self.size, deadline))?;
         let Some(size) = size.first() else { return Ok(Vec::new()) };
-        let (pages, has_steps): (i64, bool) = (size.get(0), size.get(1));
-        let step = if has_steps { STEP } else { pages };
+        let (pages, has_range_scans): (i64, bool) = (size.get(0), size.get(1));
+        let step = if has_range_scans { PAGES_PER_STEP } else { pages };
         self.scan.run(max, deadline, |page, max| {
             let tid = |page: i64| format!("({page},0)");
             let (from, to) = (tid(page), tid(page + step));

@@ -13,7 +13,7 @@ pub(super) type Named = (String, String);
 pub(super) fn read(text: &str) -> Option<Vec<Named>> {
     match text.split_once("://") {
         Some((_, rest)) => read_url(rest),
-        None => read_words(text),
+        None => read_keywords(text),
     }
 }
 
@@ -61,7 +61,7 @@ fn decoded(text: &str) -> Option<String> {
     percent_decode_str(text).decode_utf8().ok().map(Into::into)
 }
 
-fn read_words(text: &str) -> Option<Vec<Named>> {
+fn read_keywords(text: &str) -> Option<Vec<Named>> {
     let mut named = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {

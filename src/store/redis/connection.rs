@@ -105,7 +105,7 @@ impl RedisConnection {
         reply.map(|_| ()).map_err(|server_error| {
             let code = server_error.code();
             Error::store(format!(
-                "Redis at {address} refused the login ({code}); check user and password in the URL"
+                "Redis at {address} rejected the login ({code}); check user and password in the URL"
             ))
         })
     }
@@ -124,7 +124,7 @@ impl RedisConnection {
             if error.is_connection_dropped() && self.stream.get_ref().may_want_tls() {
                 // A container's port may be open before the server has started.
                 return Error::unavailable(format!(
-                    "Redis at {address} closed the connection without an answer; check whether it is running. If it has TLS on that \
+                    "Redis at {address} closed the connection without responding; check whether it is running. If it has TLS on that \
                      port, begin the URL with rediss://, rediss-cluster:// or rediss+sentinel://"
                 )).with_source(error);
             }
@@ -138,7 +138,7 @@ impl RedisConnection {
                     .is_some_and(|it| it.starts_with("max number of clients")) =>
             {
                 Err(Error::full(format!(
-                    "Redis at {address} takes no more connections; raise maxclients there"
+                    "Redis at {address} has reached its connection limit; raise maxclients there"
                 )))
             }
             reply => Ok(reply),
@@ -159,7 +159,7 @@ impl RedisConnection {
             None => self.read_clock(deadline)?,
         };
         let stream = self.stream.get_mut();
-        stream.end_by(deadline);
+        stream.set_deadline(deadline);
         let ahead = stream.timeout_at().saturating_duration_since(read).as_micros();
         let till = u128::from(micros).saturating_add(ahead).min(9_999_999_999_999_999);
         let mut stamped = command.to_vec();
@@ -195,7 +195,7 @@ impl RedisConnection {
     /// Sends packed commands. Their replies arrive in the same order.
     pub(super) fn send(&mut self, packed: &[u8], deadline: Instant) -> RedisResult<()> {
         let stream = self.stream.get_mut();
-        stream.end_by(deadline);
+        stream.set_deadline(deadline);
         Ok(stream.write_all(packed)?)
     }
 
@@ -209,7 +209,7 @@ impl RedisConnection {
 
     /// Waits for the next reply.
     pub(super) fn receive(&mut self, deadline: Instant) -> RedisResult<RedisReply> {
-        self.stream.get_mut().end_by(deadline);
+        self.stream.get_mut().set_deadline(deadline);
         match self.parser.parse_value(&mut self.stream)? {
             Value::ServerError(server_error) => Ok(Err(server_error)),
             value => Ok(Ok(value)),
@@ -276,7 +276,7 @@ fn check(address: &Address, settings: &RedisSettings, info: &Value) -> Result<Op
 pub(super) fn lost(address: &Address, error: &redis::RedisError) -> Error {
     if error.is_timeout() {
         Error::unavailable(format!(
-            "Redis at {address} didn't answer in time; check whether it is running, and try again"
+            "Redis at {address} did not respond in time; check whether it is running, and try again"
         ))
         .with_source(error.clone())
     } else if error.is_io_error() {
@@ -287,7 +287,7 @@ pub(super) fn lost(address: &Address, error: &redis::RedisError) -> Error {
     } else {
         // The parser's error is omitted, even as the source, because it quotes the data it read.
         Error::store(format!(
-            "the server at {address} doesn't answer like Redis; check the address in the URL"
+            "the server at {address} does not speak the Redis protocol; check the address in the URL"
         ))
     }
 }
@@ -297,10 +297,10 @@ pub(super) fn rejected(address: &Address, server_error: &ServerError) -> Error {
     let advice = match server_error.code() {
         "OOM" => "; its memory is full, so raise maxmemory",
         "NOAUTH" => "; write user and password in the URL",
-        "NOPERM" => "; docs/stores.md lists the rights that its user needs",
+        "NOPERM" => "; docs/stores.md lists the permissions that its user needs",
         "READONLY" => "; it is a replica, so give the address of its primary",
         "MOVED" | "ASK" => "; it is part of a cluster, so begin the URL with redis-cluster://",
-        "CLUSTERDOWN" | "MASTERDOWN" | "LOADING" | "TRYAGAIN" => "; try again in a moment",
+        "CLUSTERDOWN" | "MASTERDOWN" | "LOADING" | "TRYAGAIN" => "; try again shortly",
         _ => "",
     };
     let (code, details) = (server_error.code(), server_error.details().unwrap_or_default());

@@ -15,12 +15,12 @@ pub(super) const HEAD: usize = 63;
 /// lease from a duration to an end time.
 pub(super) fn first(key: &RecordKey, claim: &Claim<'_>) -> Vec<u8> {
     let name = 4 + key.scope().len() + key.key().len();
-    let print = claim.fingerprint.map_or(0, |bytes| 1 + bytes.len());
-    let mut record = Vec::with_capacity(HEAD + name + print);
+    let fingerprint_len = claim.fingerprint.map_or(0, |bytes| 1 + bytes.len());
+    let mut record = Vec::with_capacity(HEAD + name + fingerprint_len);
     let mut put = |bytes: &[u8]| record.extend_from_slice(bytes);
     put(&begin(b'P', 0));
     put(&len(name));
-    put(&len(print));
+    put(&len(fingerprint_len));
     put(&(-1_i32).to_le_bytes());
     put(&0_u64.to_le_bytes());
     put(&claim.token.0);

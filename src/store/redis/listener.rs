@@ -36,7 +36,7 @@ impl RedisListener {
     ) -> Result<Self, Error> {
         servers.any(deadline, |server, deadline| {
             let address = server.address.clone();
-            let mut connection = server.connect(deadline).and_then(pool::spare)?;
+            let mut connection = server.connect(deadline).and_then(pool::require_spare_capacity)?;
             let _confirmation = connection
                 .call(&redis::cmd("SUBSCRIBE").arg(channel).get_packed_command(), deadline)
                 .map_err(|error| lost(&address, &error))?

@@ -39,7 +39,7 @@
 //! | forget | `forget.lua` | Not in progress | Absent |
 //! | evict | `evict.lua` | None | Absent |
 //!
-//! While a cluster migrates a partition, a claim uses `take.lua` and `apart.lua` instead.
+//! While a cluster migrates a partition, a claim uses `next_epoch.lua` and `claim_migrating.lua` instead.
 //!
 //! A record is a string instead of a hash because the server's cost depends on the number of
 //! commands, arguments and strings that a script creates. A leading claim takes four commands and
@@ -108,7 +108,7 @@ const MAX_MICROS: u128 = 1 << 51;
 /// Cap on TTLs in milliseconds, about 1,100 years, which keeps sums exact in Lua.
 const MAX_TTL_MILLIS: u128 = 1 << 45;
 /// An argument of more bytes than this is much larger than any script.
-const LARGE: usize = 64 << 10;
+const LARGE_ARG_LEN: usize = 64 << 10;
 /// The server's default limit for a value (`proto-max-bulk-len`).
 const MAX_BYTES: usize = 512 << 20;
 
@@ -222,7 +222,7 @@ impl RedisStore {
         } else if is_migrating {
             // Without the index, only claims use two keys.
             let counter = Keys::only(&names.epochs);
-            let taken = self.send(&self.scripts.take, id, &counter, &[], deadline)?;
+            let taken = self.send(&self.scripts.next_epoch, id, &counter, &[], deadline)?;
             let taken = taken.map_err(|server_error| reply::server_error(id, &server_error))?;
             let taken = reply::epoch(id, &taken)?.to_string();
             let args = [args, &[taken.as_bytes()]].concat();
@@ -261,7 +261,7 @@ impl RedisStore {
             )
         };
         // On a slow network, a NOSCRIPT reply would mean sending the large argument twice.
-        if args.iter().any(|arg| arg.len() > LARGE) {
+        if args.iter().any(|arg| arg.len() > LARGE_ARG_LEN) {
             return call(&script.by_text(keys, args));
         }
         let reply = call(&script.by_hash(keys, args))?;
@@ -303,7 +303,7 @@ impl RedisStore {
 }
 
 impl Store for RedisStore {
-    super::many::takes_many!();
+    super::many::impl_batch_methods!();
 
     fn claim(
         &self,
@@ -502,7 +502,7 @@ mod tests {
         let mut store = RedisStore::new(settings);
         store.servers.generation += 1; // Simulate a fork.
         let (key, at) = (RecordKey::new("s", "k").unwrap(), Instant::now());
-        let claim = Claim::for_a_test();
+        let claim = Claim::for_test();
         let held = Held { token: claim.token, epoch: 1 };
         let response = Response::new(0, b"");
         let replies = [

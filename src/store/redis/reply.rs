@@ -16,7 +16,7 @@ pub(super) const STALE: i64 = 0;
 /// Decodes the reply to a claim.
 pub(super) fn claimed(key: &RecordKey, reply: Value) -> Result<Claimed, Error> {
     if let Value::Int(below_zero @ ..=-1) = reply {
-        return Ok(Claimed::Lead(Grant::again(below_zero.unsigned_abs(), 1, None)));
+        return Ok(Claimed::Lead(Grant::retried(below_zero.unsigned_abs(), 1, None)));
     }
     let mut fields = Fields::of(key.id(), reply)?;
     Ok(match fields.next::<String>()?.as_str() {
@@ -88,7 +88,7 @@ pub(super) fn record(id: RecordId, reply: Value, whole: bool) -> Result<Option<R
     Ok(Some(record))
 }
 
-/// Decodes the reply of `take.lua`.
+/// Decodes the reply of `next_epoch.lua`.
 pub(super) fn epoch(id: RecordId, reply: &Value) -> Result<u64, Error> {
     let Value::Int(epoch) = reply else { return Err(unreadable(id)) };
     u64::try_from(*epoch).map_err(|_| unreadable(id))
@@ -99,7 +99,7 @@ pub(super) fn server_error(id: RecordId, server_error: &ServerError) -> Error {
     let details = server_error.details().unwrap_or_default();
     if server_error.code() == "FORMAT" {
         return Error::store(format!(
-            "record {id} has format {details}, which this version of onceflight doesn't know; upgrade it"
+            "record {id} has format {details}, which this version of onceflight does not support; upgrade it"
         ));
     }
     corrupt(id, details)
@@ -161,12 +161,12 @@ pub(super) fn parse<T: FromRedisValue>(id: RecordId, reply: Value) -> Result<T, 
 }
 
 fn unreadable(id: RecordId) -> Error {
-    corrupt(id, "it has an impossible value")
+    corrupt(id, "a field has an invalid value")
 }
 
 fn corrupt(id: RecordId, what: &str) -> Error {
     Error::store(format!(
-        "record {id} is damaged ({what}); check what its request did, then evict the record"
+        "record {id} is corrupt ({what}); check what its request did, then evict the record"
     ))
 }
 

@@ -25,7 +25,7 @@ use crate::store::legacy::{UNDECIDED_STATUS, is_undecided};
 use crate::store::{Record, RecordId, Undecided};
 
 /// The COUNT argument of each SCAN step.
-const STEP: usize = 1000;
+const SCAN_COUNT: usize = 1000;
 
 /// The records that a scan selects.
 #[derive(Clone, PartialEq, Eq)]
@@ -46,7 +46,7 @@ enum Source {
 
 /// The state of a scan.
 struct Scan {
-    wanted: Filter,
+    filter: Filter,
     ids: BTreeSet<RecordId>,
     /// For undecided records: when each was found, and how long its lease had been expired then.
     since: BTreeMap<RecordId, (Instant, Duration)>,
@@ -88,8 +88,8 @@ pub(super) fn some(
     max: usize,
     deadline: Instant,
 ) -> Result<Vec<Record>, Error> {
-    let wanted = Filter::Scopes(scopes.iter().map(|scope| scope.to_vec()).collect());
-    let mut scan = Scan::of(store, wanted, |scan| !scan.is_listed, deadline)?;
+    let filter = Filter::Scopes(scopes.iter().map(|scope| scope.to_vec()).collect());
+    let mut scan = Scan::of(store, filter, |scan| !scan.is_listed, deadline)?;
     let found = scan.find(store, max, deadline);
     let found = found.and_then(|()| scan.page(store, None, max, deadline));
     if found.is_err() {
@@ -137,16 +137,16 @@ const MAX_SCANS: usize = 8;
 const MAX_IDS: usize = 1_000_000;
 
 impl Scans {
-    fn take(&self, wanted: &Filter) -> Option<Scan> {
+    fn take(&self, filter: &Filter) -> Option<Scan> {
         let mut scans = self.0.lock();
         scans.retain(|scan| scan.advanced_at.elapsed() < RETENTION);
-        let known = scans.iter().position(|scan| scan.wanted == *wanted)?;
+        let known = scans.iter().position(|scan| scan.filter == *filter)?;
         Some(scans.remove(known))
     }
 
     fn keep(&self, scan: Scan) {
         let mut scans = self.0.lock();
-        scans.retain(|other| other.wanted != scan.wanted);
+        scans.retain(|other| other.filter != scan.filter);
         while scans.len() == MAX_SCANS
             || scans.iter().map(|scan| scan.ids.len()).sum::<usize>() > MAX_IDS
         {
@@ -160,15 +160,15 @@ impl Scan {
     /// Resumes a retained scan that satisfies `fits`, or starts a new one.
     fn of(
         store: &RedisStore,
-        wanted: Filter,
+        filter: Filter,
         fits: impl Fn(&Self) -> bool,
         deadline: Instant,
     ) -> Result<Self, Error> {
-        if let Some(scan) = store.scans.take(&wanted).filter(fits) {
+        if let Some(scan) = store.scans.take(&filter).filter(fits) {
             return Ok(scan);
         }
         let settings = store.servers.settings();
-        let sources: Vec<_> = match &wanted {
+        let sources: Vec<_> = match &filter {
             Filter::Scopes(scopes) if settings.has_index => {
                 let last = if settings.topology == Topology::Cluster { u8::MAX } else { 0 };
                 let sets = scopes.iter().flat_map(|scope| (0..=last).map(move |at| (at, scope)));
@@ -178,7 +178,7 @@ impl Scan {
             _ => store.servers.all(deadline)?.into_iter().map(Source::Server).collect(),
         };
         Ok(Self {
-            wanted,
+            filter,
             ids: BTreeSet::new(),
             since: BTreeMap::new(),
             left: sources.into_iter().map(|source| (source, 0)).collect(),
@@ -224,7 +224,7 @@ impl Scan {
     ) -> Result<u64, Error> {
         let mut scan = redis::cmd("SCAN");
         let pattern = format!("{}:{{??}}:*", store.servers.settings().prefix);
-        scan.arg(cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(STEP);
+        scan.arg(cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(SCAN_COUNT);
         let reply = server.call(Request::plain(&scan.get_packed_command()), deadline)?;
         let reply = reply.map_err(|server_error| rejected(&server.address, &server_error))?;
         let unreadable = |_| {
@@ -237,7 +237,7 @@ impl Scan {
         let id = |name: &String| name.rsplit(':').next()?.parse::<RecordId>().ok();
         let (names, ids): (Vec<_>, Vec<_>) =
             names.iter().filter_map(|name| Some((name, id(name)?))).unzip();
-        let scopes: Option<Vec<_>> = match &self.wanted {
+        let scopes: Option<Vec<_>> = match &self.filter {
             Filter::Scopes(scopes) => Some(scopes.iter().map(|it| layout::scope(it)).collect()),
             Filter::Undecided => None,
         };
@@ -287,8 +287,12 @@ impl Scan {
         cursor: u64,
         deadline: Instant,
     ) -> Result<u64, Error> {
-        let scan =
-            redis::cmd("ZSCAN").arg(set).arg(cursor).arg("COUNT").arg(STEP).get_packed_command();
+        let scan = redis::cmd("ZSCAN")
+            .arg(set)
+            .arg(cursor)
+            .arg("COUNT")
+            .arg(SCAN_COUNT)
+            .get_packed_command();
         let reply =
             store.servers.call(partition, Request::plain(&scan), Duration::ZERO, deadline)?;
         let reply = reply.ok().and_then(|reply| from_redis_value(reply).ok());
@@ -310,7 +314,7 @@ impl Scan {
         // Read each record again, because it may have moved, changed or expired since the scan.
         let records =
             ids.map(|id| store.read_id(*id, false, deadline)).filter_map(Result::transpose);
-        let ours = |record: &Result<Record, Error>| match (record, &self.wanted) {
+        let ours = |record: &Result<Record, Error>| match (record, &self.filter) {
             (Ok(record), Filter::Scopes(all)) => all.iter().any(|it| it == record.key.scope()),
             _ => true,
         };

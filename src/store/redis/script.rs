@@ -14,7 +14,7 @@ use crate::store::grace::grace;
 
 /// A server that is out of memory still accepts responses up to this many bytes, so that finished
 /// work does not run again.
-const SMALL: usize = 4096;
+const ALWAYS_ACCEPTED_LEN: usize = 4096;
 
 /// How long a claim waits for a migrating partition. Most migrations finish sooner.
 const MIGRATION_TIMEOUT: Duration = Duration::from_millis(250);
@@ -41,7 +41,7 @@ pub(super) struct Script {
 pub(super) struct Scripts {
     pub claim: Script,
     /// During a slot migration, a claim takes two steps: generate an epoch, then write the record.
-    pub take: Script,
+    pub next_epoch: Script,
     pub claim_migrating: Script,
     pub renew: Script,
     pub checkpoint: Script,
@@ -60,17 +60,17 @@ impl Scripts {
         let replicated = settings.replicas > 0;
         let (grace, nobody) = (grace().as_millis(), r"\0".repeat(Token::NOBODY.0.len()));
         let constants = format!(
-            "local FORMAT, HEAD, GRACE, DONE, STALE, SMALL = '{FORMAT}', {HEAD}, {grace}, {DONE}, {STALE}, {SMALL}\n\
+            "local FORMAT, HEAD, GRACE, DONE, STALE, ALWAYS_ACCEPTED_LEN = '{FORMAT}', {HEAD}, {grace}, {DONE}, {STALE}, {ALWAYS_ACCEPTED_LEN}\n\
              local CHANNEL, NOBODY, REPLICATED = '{channel}', '{nobody}', {replicated}\n"
         );
         let record = include_str!("lua/record.lua");
         let (fresh, claim) = (include_str!("lua/fresh.lua"), include_str!("lua/claim.lua"));
-        let migrating = include_str!("lua/apart.lua");
+        let migrating = include_str!("lua/claim_migrating.lua");
         let operation = |operation: &str| Script::new([&*constants, record, operation].concat(), 1);
-        let again = include_str!("lua/again.lua");
+        let touch = include_str!("lua/touch.lua");
         let needs_replicas = |record: &str, operation: &str| Script {
             needs_replicas: true,
-            ..Script::new([&*constants, record, again, operation].concat(), 1)
+            ..Script::new([&*constants, record, touch, operation].concat(), 1)
         };
         let mut all = Self {
             claim: Script {
@@ -85,7 +85,7 @@ impl Scripts {
                 },
                 ..Script::new([&*constants, record, fresh, claim].concat(), 2)
             },
-            take: Script::new(include_str!("lua/take.lua").to_owned(), 1),
+            next_epoch: Script::new(include_str!("lua/next_epoch.lua").to_owned(), 1),
             claim_migrating: Script {
                 needs_replicas: true,
                 ..Script::new([&*constants, record, migrating, fresh, claim].concat(), 1)
@@ -100,7 +100,7 @@ impl Scripts {
             forget: needs_replicas(record, include_str!("lua/forget.lua")),
             evict: needs_replicas("", include_str!("lua/evict.lua")),
             read: operation(include_str!("lua/read.lua")),
-            update_index: Script::new(include_str!("lua/index_apart.lua").to_owned(), 1),
+            update_index: Script::new(include_str!("lua/update_index.lua").to_owned(), 1),
         };
         if settings.has_index {
             let Self { claim, renew, complete, release, forget, evict, .. } = &mut all;
@@ -132,7 +132,7 @@ impl Script {
 
     /// Returns a variant of the script that also updates the index.
     fn indexed(&self) -> Self {
-        let text = include_str!("lua/index.lua").replace("{verb}", &self.text);
+        let text = include_str!("lua/index.lua").replace("{operation}", &self.text);
         let Self { text, hash, .. } = Self::new(text, 0);
         Self { text, hash, has_index: true, unindexed: None, ..*self }
     }

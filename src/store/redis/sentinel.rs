@@ -23,7 +23,7 @@ pub(super) fn primary(
         if Some(&primary) == failed {
             last = Some(primary);
             return Err(Error::store(format!(
-                "the sentinel at {sentinel} knows no new primary yet; try again in a moment"
+                "the sentinel at {sentinel} knows no new primary yet; try again shortly"
             )));
         }
         Ok(primary)

@@ -146,7 +146,8 @@ impl RedisServers {
         }
     }
 
-    /// Identifies the last known owner of a partition by the first partition that it owns.
+    /// Returns a number that identifies the last known owner of a partition: the lowest partition
+    /// that the same server owns.
     pub(super) fn number(&self, partition: u8) -> u64 {
         let map = self.map.lock();
         let Some(server) = map.owners.get(usize::from(partition)) else { return 0 };
@@ -294,8 +295,8 @@ mod tests {
     use super::slot;
 
     #[test]
-    fn slots_are_the_cluster_specifications() {
-        assert_eq!(slot(b"123456789"), 0x31C3); // as the specification says
-        assert_eq!(slot(b"user1000"), 3443); // as CLUSTER KEYSLOT says
+    fn slots_match_cluster_specification() {
+        assert_eq!(slot(b"123456789"), 0x31C3); // The example in the cluster specification.
+        assert_eq!(slot(b"user1000"), 3443); // The result of CLUSTER KEYSLOT.
     }
 }

@@ -64,7 +64,7 @@ impl RedisSettings {
             "redis" | "rediss" => Topology::One,
             "redis-cluster" | "rediss-cluster" => Topology::Cluster,
             "redis+sentinel" | "rediss+sentinel" => Topology::Sentinels(String::new()),
-            _ => return Err(invalid("it begins with another scheme")),
+            _ => return Err(invalid("its scheme is not supported")),
         };
         let default_port = if matches!(topology, Topology::Sentinels(_)) { 26379 } else { 6379 };
         let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
@@ -131,7 +131,7 @@ impl RedisSettings {
         }
         if settings.topology == Topology::Sentinels(String::new()) {
             return Err(invalid(
-                "`?service=NAME` is missing; NAME is that of `sentinel monitor`, often mymaster",
+                "`?service=NAME` is missing; use the name from `sentinel monitor`, often mymaster",
             ));
         }
         settings.sentinel_login = match (sentinel_user, sentinel_password) {
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn scheme_selects_tls() {
-        let wanted = |url| {
+        let parse_tls = |url| {
             RedisSettings::parse(url)
                 .map(|settings| settings.tls.is_some())
                 .map_err(|error| error.kind())
@@ -256,10 +256,10 @@ mod tests {
             ["rediss://a", "rediss-cluster://a:1,b:2", "rediss://a/3?sslmode=require&prefix=shop"]
         {
             let kind = if cfg!(feature = "tls") { Ok(true) } else { Err(ErrorKind::Unsupported) };
-            assert_eq!(wanted(url), kind, "{url}");
+            assert_eq!(parse_tls(url), kind, "{url}");
         }
-        assert_eq!(wanted("redis://a"), Ok(false));
+        assert_eq!(parse_tls("redis://a"), Ok(false));
         // A root certificate without a TLS scheme is a mistake.
-        assert_eq!(wanted("redis://a/?sslrootcert=ca.pem"), Err(ErrorKind::Invalid));
+        assert_eq!(parse_tls("redis://a/?sslrootcert=ca.pem"), Err(ErrorKind::Invalid));
     }
 }

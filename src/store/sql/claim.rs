@@ -1,5 +1,5 @@
 //! The claim algorithm for SQL databases. The database only stores and compares values, and
-//! [`judge_claim`] makes the decision.
+//! [`decide_claim`] makes the decision.
 //!
 //! | Statement | Effect | Next step |
 //! |-|-|-|
@@ -17,7 +17,7 @@ use super::SqlStatement::{self, Find, FindLocked, Insert, Queue, Replace, Unqueu
 use super::rows::{Cells, SqlRow};
 use super::steps::Database;
 use crate::error::{Error, ErrorKind};
-use crate::store::rules::{ClaimVerdict, Standing, judge_claim};
+use crate::store::rules::{ClaimDecision, RecordSummary, decide_claim};
 use crate::store::{
     Claim, Claimed, Grant, Held, RecordId, RecordKey, RecordState, Response, Token,
 };
@@ -124,16 +124,16 @@ async fn claim_by<D: Database>(
         }
         let Some(row) = reply.rows.pop() else {
             if let (Insert, 1, Some(epoch)) = (statement, reply.count, reply.generated) {
-                return Ok((Claimed::Lead(Grant::again(epoch, 1, None)), None));
+                return Ok((Claimed::Lead(Grant::retried(epoch, 1, None)), None));
             }
             statement = if finds { Insert } else { find };
             continue;
         };
         let found = Found::of(&row, id)?;
         statement = match found.decide(claim)? {
-            Next::Answer(claimed) => return Ok((claimed, Some(row))),
+            Next::Return(claimed) => return Ok((claimed, Some(row))),
             Next::Watch(claimed) => {
-                let lead = [("id", (&id.0).into()), ("epoch", found.standing.held.epoch.into())];
+                let lead = [("id", (&id.0).into()), ("epoch", found.summary.held.epoch.into())];
                 if db.execute(Watch, &lead).await?.count > 0 {
                     return Ok((claimed, Some(row)));
                 }
@@ -141,10 +141,10 @@ async fn claim_by<D: Database>(
             }
             Next::Replace { succeeds } => {
                 params.extend([
-                    ("epoch", found.standing.held.epoch.cast_signed().into()),
+                    ("epoch", found.summary.held.epoch.cast_signed().into()),
                     ("state", found.state.into()),
-                    ("is_live", found.standing.is_live.into()),
-                    ("is_expired", found.standing.is_expired.into()),
+                    ("is_live", found.summary.is_live.into()),
+                    ("is_expired", found.summary.is_expired.into()),
                     ("succeeds", succeeds.into()),
                 ]);
                 Replace
@@ -193,14 +193,14 @@ pub(in crate::store) struct Found<'a, R> {
     cells: Cells<'a, R>,
     /// The raw value of the state column.
     state: i64,
-    pub standing: Standing<'a>,
+    pub summary: RecordSummary<'a>,
     pub attempt: u32,
     lease_left: Option<Duration>,
 }
 
 /// The action that a claim takes for an existing record.
 pub(in crate::store) enum Next {
-    Answer(Claimed),
+    Return(Claimed),
     /// Flag the record as watched, then return this outcome.
     Watch(Claimed),
     /// The caller may lead. If `succeeds` is set, it continues with the next attempt number and
@@ -219,12 +219,12 @@ impl<'a, R: SqlRow> Found<'a, R> {
         }
         if !cells.flag(column::IS_SAME_KEY)? {
             return Err(Error::store(format!(
-                "record {id} belongs to another scope or key; it is damaged, or two keys have the same hash; check what its request did, \
+                "record {id} belongs to another scope or key; it is corrupt, or two keys have the same hash; check what its request did, \
                  then evict the record"
             )));
         }
         let lease_left = cells.span(column::LEASE_LEFT)?;
-        let standing = Standing {
+        let summary = RecordSummary {
             state: cells.state(column::STATE)?,
             held: Held { token: cells.token(column::TOKEN)?, epoch: cells.number(column::EPOCH)? },
             fingerprint: cells.optional_bytes(column::FINGERPRINT)?,
@@ -233,14 +233,14 @@ impl<'a, R: SqlRow> Found<'a, R> {
             is_live: state == 1 && lease_left != Some(Duration::ZERO),
         };
         let attempt = cells.number(column::ATTEMPT)?;
-        Ok(Self { cells, state, standing, attempt, lease_left })
+        Ok(Self { cells, state, summary, attempt, lease_left })
     }
 
     /// Decodes only the epoch of a tombstone. The other columns may be invalid, because evicting a
     /// corrupt record leaves a tombstone.
     fn gone(cells: Cells<'a, R>) -> Result<Self, Error> {
         let epoch = cells.number::<i64>(column::EPOCH)?.cast_unsigned();
-        let standing = Standing {
+        let summary = RecordSummary {
             state: RecordState::Released,
             held: Held { token: Token::NOBODY, epoch },
             fingerprint: None,
@@ -248,24 +248,24 @@ impl<'a, R: SqlRow> Found<'a, R> {
             is_expired: true,
             is_live: false,
         };
-        Ok(Self { cells, state: GONE, standing, attempt: 0, lease_left: None })
+        Ok(Self { cells, state: GONE, summary, attempt: 0, lease_left: None })
     }
 
     pub fn decide(&self, claim: &Claim<'_>) -> Result<Next, Error> {
-        let (cells, epoch) = (&self.cells, self.standing.held.epoch);
-        Ok(Next::Answer(match judge_claim(claim, &self.standing) {
-            ClaimVerdict::Leads { succeeds } => return Ok(Next::Replace { succeeds }),
-            ClaimVerdict::LeadsAlready => Claimed::Lead(Grant {
+        let (cells, epoch) = (&self.cells, self.summary.held.epoch);
+        Ok(Next::Return(match decide_claim(claim, &self.summary) {
+            ClaimDecision::Leads { succeeds } => return Ok(Next::Replace { succeeds }),
+            ClaimDecision::AlreadyLeads => Claimed::Lead(Grant {
                 epoch,
                 attempt: self.attempt,
                 checkpoint: self.checkpoint()?,
                 taken_over: cells.flag(column::TAKEN_OVER)?,
             }),
-            ClaimVerdict::Completed => {
+            ClaimDecision::Completed => {
                 let status = cells.number(column::STATUS)?;
                 Claimed::Completed(Response::new(status, cells.bytes(column::BODY)?))
             }
-            ClaimVerdict::InProgress => {
+            ClaimDecision::InProgress => {
                 // Callers that arrive after a `forget` follow the lead's successor.
                 let epoch = epoch + u64::from(cells.flag(column::IS_FORGOTTEN)?);
                 let claimed = Claimed::InProgress { epoch, lease_left: self.lease_left };
@@ -274,8 +274,8 @@ impl<'a, R: SqlRow> Found<'a, R> {
                 }
                 claimed
             }
-            ClaimVerdict::Mismatch => Claimed::Mismatch,
-            ClaimVerdict::Unknown => Claimed::Unknown,
+            ClaimDecision::Mismatch => Claimed::Mismatch,
+            ClaimDecision::Unknown => Claimed::Unknown,
         }))
     }
 

@@ -16,7 +16,7 @@ use super::{SqlParam, SqlParams, SqlRun, lead};
 use crate::error::{Error, ErrorKind};
 use crate::platform::sync::AtomicU64;
 use crate::store::checkpoints::next_checkpoint;
-use crate::store::rules::judge_settle;
+use crate::store::rules::decide_settle;
 use crate::store::{
     Claim, Claimed, Held, Record, RecordId, RecordKey, RecordState, Release, Response, Settled,
 };
@@ -97,8 +97,8 @@ pub(in crate::store) fn outcome(
     claim: &Claim<'_>,
 ) -> Option<Claimed> {
     match Found::of(row, id).and_then(|found| found.decide(claim)) {
-        Ok(Next::Answer(Claimed::InProgress { .. })) if claim.watch => None,
-        Ok(Next::Answer(claimed)) => Some(claimed),
+        Ok(Next::Return(Claimed::InProgress { .. })) if claim.watch => None,
+        Ok(Next::Return(claimed)) => Some(claimed),
         Ok(Next::Watch(_) | Next::Replace { .. }) | Err(_) => None,
     }
 }
@@ -194,7 +194,7 @@ pub(in crate::store) fn settle(
             return Ok(Settled::Done);
         }
         let found = read_owner(&mut run, id)?.map(|found| (found.held, found.state));
-        if let Some(settled) = judge_settle(held, goal, found) {
+        if let Some(settled) = decide_settle(held, goal, found) {
             return Ok(settled);
         }
         // A claim or checkpoint was committed between the update and the read, so retry.
@@ -270,7 +270,7 @@ fn check_size<T: SqlRun>(run: &T, what: &str, size: usize) -> Result<(), Error> 
         return Ok(());
     }
     let detail = format!(
-        "the {what} has {size} bytes, and this server takes at most {max_value_size}; make it smaller{}",
+        "the {what} has {size} bytes, but this server accepts at most {max_value_size}; make it smaller{}",
         T::SIZE_LIMIT_HINT
     );
     Err(Error::new(ErrorKind::TooLarge, detail))

@@ -61,7 +61,7 @@ impl SqlFault {
     /// Creates the fault for a server that did not respond before the deadline.
     pub fn late(server: &str) -> Self {
         Self::broken(Error::unavailable(format!(
-            "{server} didn't answer in time; check whether it is running, or overloaded"
+            "{server} did not respond in time; check whether it is running, or overloaded"
         )))
     }
 }

@@ -89,7 +89,7 @@ pub(in crate::store) fn id_at(row: &impl SqlRow, at: usize) -> Result<RecordId, 
             Ok(RecordId(id.try_into().expect("16 bytes")))
         }
         _ => Err(Error::store(
-            "a record's id doesn't have 16 bytes, so the record is damaged; delete it from onceflight_records",
+            "a record's id doesn't have 16 bytes, so the record is corrupt; delete it from onceflight_records",
         )),
     }
 }
@@ -159,6 +159,6 @@ impl<'a, R: SqlRow> Cells<'a, R> {
 
 pub(super) fn corrupt(id: RecordId) -> Error {
     Error::store(format!(
-        "record {id} is damaged, or was changed by another program; check what its request did, then evict the record"
+        "record {id} is corrupt, or was changed by another program; check what its request did, then evict the record"
     ))
 }

@@ -16,7 +16,7 @@ use rusqlite::{Connection, OpenFlags};
 use super::fault::{FLAGS, SqliteFault, is_busy};
 use super::path_checks::has_wal;
 use super::query::RecordOps;
-use super::registry::{self, CountedConnection, InsideSqlite, Known};
+use super::registry::{self, CountedConnection, InsideSqlite, RegisteredFile};
 use super::schema;
 use super::times::Times;
 use crate::error::Error;
@@ -36,13 +36,13 @@ pub(super) struct FileInfo {
     pub(super) path: PathBuf,
     /// Whether the file is opened read-only.
     pub(super) read_only: bool,
-    pub(super) known: Arc<Known>,
+    pub(super) known: Arc<RegisteredFile>,
     pub(super) boot: [u8; 16],
     pub(super) generation: u64,
 }
 
 pub(super) struct Db {
-    connection: Own,
+    connection: ForkSafeConnection,
     /// Whether the file was opened with `immutable=1`, which assumes that there are no writers.
     is_immutable: bool,
     /// The deadline of the busy handler.
@@ -54,7 +54,7 @@ pub(super) struct Db {
 
 /// A connection that is leaked in the child of a fork, where closing it would release the parent's
 /// locks.
-pub(crate) struct Own {
+pub(crate) struct ForkSafeConnection {
     /// `None` only during `drop`.
     connection: Option<Connection>,
     generation: u64,
@@ -73,7 +73,7 @@ impl Db {
         };
         let (connection, is_immutable) =
             connection.map_err(|error| SqliteFault::Sqlite(error).at(&info.path))?;
-        let connection = Own::new(connection, info.generation);
+        let connection = ForkSafeConnection::new(connection, info.generation);
         let busy_deadline = Arc::new(AtomicU64::new(moment(deadline)));
         let mut db = Self {
             connection,
@@ -202,7 +202,7 @@ impl Poolable for Db {
     }
 }
 
-impl Own {
+impl ForkSafeConnection {
     /// Wraps a connection that was opened in the fork generation `generation`.
     pub(crate) fn new(connection: Connection, generation: u64) -> Self {
         Self { connection: Some(connection), generation }
@@ -214,7 +214,7 @@ impl Own {
     }
 }
 
-impl Deref for Own {
+impl Deref for ForkSafeConnection {
     type Target = Connection;
 
     fn deref(&self) -> &Connection {
@@ -222,13 +222,13 @@ impl Deref for Own {
     }
 }
 
-impl DerefMut for Own {
+impl DerefMut for ForkSafeConnection {
     fn deref_mut(&mut self) -> &mut Connection {
         self.connection.as_mut().expect("the connection is only taken in drop")
     }
 }
 
-impl Drop for Own {
+impl Drop for ForkSafeConnection {
     fn drop(&mut self) {
         let connection = self.connection.take();
         if self.is_ours() {

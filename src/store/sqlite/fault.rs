@@ -90,7 +90,7 @@ impl SqliteFault {
             Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => {
                 "another connection held the write lock until the deadline; look for a long transaction"
             }
-            Some(ErrorCode::DiskFull) => "make room on the disk",
+            Some(ErrorCode::DiskFull) => "free some disk space",
             Some(ErrorCode::ReadOnly | ErrorCode::PermissionDenied) => {
                 "this user must be able to write to the file and to its directory"
             }

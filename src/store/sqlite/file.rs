@@ -18,7 +18,7 @@ pub(super) struct File {
     /// The number of tables that use the file.
     pub tables: AtomicUsize,
     /// Must be dropped after the connections.
-    pub _listing: registry::Listing,
+    pub _registration: registry::Registration,
 }
 
 /// A table's use of a file. Dropping the last one closes the connections, which are reopened if the

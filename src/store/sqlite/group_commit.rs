@@ -256,7 +256,7 @@ mod tests {
     fn writers_run_one_at_a_time_in_fifo_order() {
         let signal = with_queue(3, |queue, guard| {
             assert!(queue.try_acquire().is_none());
-            assert!(queue.try_acquire().is_none(), "asking in vain changes nothing");
+            assert!(queue.try_acquire().is_none(), "a failed attempt changes nothing");
             assert_eq!(queue.len(), 3);
             drop(guard);
         });
@@ -304,7 +304,7 @@ mod tests {
     #[test]
     fn batched_waiter_waits_past_its_deadline() {
         let queue = CommitQueue::new();
-        let _turn = queue.try_acquire().expect("there is no writer");
+        let _guard = queue.try_acquire().expect("there is no writer");
         let waiter = Arc::new(CommitWaiter {
             job: (),
             signal: Mutex::new(None),

@@ -93,9 +93,9 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Transaction, TransactionState};
 
-pub(crate) use connection::{Own, moment, use_wal, wait};
+pub(crate) use connection::{ForkSafeConnection, moment, use_wal, wait};
 pub(crate) use fault::{FLAGS, SqliteFault};
-pub(crate) use registry::{InsideSqlite, Listing, list};
+pub(crate) use registry::{InsideSqlite, Registration, list};
 #[cfg(feature = "capi-core")]
 pub(crate) use schema::TABLES;
 pub use statements::SqliteStatements;
@@ -141,7 +141,7 @@ pub struct SqliteStore {
 
 /// Returns whether a path looks like another library's URL syntax, such as `//keys.db`,
 /// `///keys.db` or `keys.db?mode=ro`.
-fn is_misread(path: &str) -> bool {
+fn looks_like_url(path: &str) -> bool {
     path.starts_with("//") || path.contains('?')
 }
 
@@ -204,11 +204,11 @@ impl SqliteStore {
             }
             Some(path) if path.contains(char::is_control) && !Path::new(path).exists() => {
                 return Err(invalid(
-                    "the path after sqlite: has a line end or another control character, as if it came from a file with \
+                    "the path after sqlite: has a line break or another control character, as if it came from a file with \
                      Windows line ends",
                 ));
             }
-            Some(path) if is_misread(path) && !Path::new(path).exists() => {
+            Some(path) if looks_like_url(path) && !Path::new(path).exists() => {
                 return Err(invalid(
                     "the slashes or question marks after sqlite: would be part of the file's name; write sqlite:keys.db \
                      for a file in the working directory, or sqlite:/var/lib/keys.db",
@@ -221,7 +221,7 @@ impl SqliteStore {
         }
         let boot = clock::boot_id().map_err(|error| {
             Error::store(format!(
-                "the id of this boot can't be read from /proc, and leases need it: {error}"
+                "the boot ID can't be read from /proc, and leases need it: {error}"
             ))
         })?;
         let fits = |file: &File| file.info.read_only == read_only;
@@ -238,7 +238,7 @@ impl SqliteStore {
                 info,
                 scan_cursor: Mutex::new(0),
                 tables: AtomicUsize::new(0),
-                _listing: listing,
+                _registration: listing,
             }
         })?;
         // Open one connection now, so that `open` reports problems with the file.
@@ -315,7 +315,7 @@ impl SqliteStore {
         let info = &self.file.info;
         if transaction.path().is_none_or(|path| Path::new(path) != info.path) {
             let detail = format!(
-                "the transaction is on another file than {}; begin it on a connection to that file",
+                "the transaction is on a file other than {}; begin it on a connection to that file",
                 info.path.display()
             );
             return Err(Error::new(ErrorKind::Invalid, detail));
@@ -344,7 +344,7 @@ impl SqliteStore {
 }
 
 impl Store for SqliteStore {
-    super::many::takes_many!();
+    super::many::impl_batch_methods!();
 
     fn attach_table(&self) -> Option<Box<dyn Send>> {
         self.file.tables.fetch_add(1, Ordering::Relaxed);
@@ -371,7 +371,7 @@ impl Store for SqliteStore {
         // Read first, so that a replay never waits for a writer.
         match self.read(deadline, evaluate)? {
             Decision::Return(claimed) => Ok(claimed),
-            Decision::Mark(_) | Decision::Vacant(_) => {
+            Decision::Watch(_) | Decision::Vacant(_) => {
                 let (key, claim) = (key.clone(), OwnedClaim::of(claim));
                 self.write(deadline, move |ops| ops.claim(&key, &claim.borrow()))
             }

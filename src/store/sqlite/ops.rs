@@ -15,7 +15,7 @@ use super::fault::SqliteFault;
 use super::query::{Params, RecordOps, integer};
 use super::{statements as sql, times};
 use crate::error::Error;
-use crate::store::rules::judge_settle;
+use crate::store::rules::decide_settle;
 use crate::store::sql::claim::{Found, Next};
 use crate::store::sql::rows::{self, Cells};
 use crate::store::{
@@ -27,7 +27,7 @@ use crate::store::{
 pub(super) enum Decision {
     Return(Claimed),
     /// Flag the record as watched, then return this outcome.
-    Mark(Claimed),
+    Watch(Claimed),
     /// The caller may lead.
     Vacant(Succession),
 }
@@ -54,20 +54,20 @@ impl Decision {
     ) -> Result<Self, Error> {
         let found = Found::of(row, key.id())?;
         // A delayed heartbeat arrives within a quarter of the lease.
-        let patient = |claimed| match claimed {
+        let with_late_heartbeat = |claimed| match claimed {
             Claimed::InProgress { epoch, .. } if has_waited => {
                 Claimed::InProgress { epoch, lease_left: claim.lease.map(|lease| lease / 4) }
             }
             claimed => claimed,
         };
         Ok(match found.decide(claim)? {
-            Next::Answer(claimed) => Self::Return(patient(claimed)),
-            Next::Watch(claimed) => Self::Mark(patient(claimed)),
+            Next::Return(claimed) => Self::Return(with_late_heartbeat(claimed)),
+            Next::Watch(claimed) => Self::Watch(with_late_heartbeat(claimed)),
             Next::Replace { succeeds: false } => Self::Vacant(Succession::NONE),
             Next::Replace { succeeds: true } => Self::Vacant(Succession {
                 attempt: found.attempt.saturating_add(1),
                 checkpoint: found.checkpoint()?,
-                lost: found.standing.state == RecordState::InProgress,
+                lost: found.summary.state == RecordState::InProgress,
             }),
         })
     }
@@ -88,8 +88,8 @@ impl RecordOps<'_> {
     ) -> Result<Claimed, SqliteFault> {
         match found {
             Decision::Return(claimed) => Ok(claimed),
-            Decision::Mark(claimed) => {
-                self.change(sql::MARK, named_params! {":id": key.id().0})?;
+            Decision::Watch(claimed) => {
+                self.change(sql::WATCH, named_params! {":id": key.id().0})?;
                 Ok(claimed)
             }
             Decision::Vacant(succession) => self.lead(key, claim, succession),
@@ -108,7 +108,7 @@ impl RecordOps<'_> {
         key: &RecordKey,
         claim: &Claim<'_>,
     ) -> Result<Decision, SqliteFault> {
-        let late = self.times.delay_of_heartbeats(claim.lease);
+        let late = self.times.heartbeat_delay(claim.lease);
         let params = named_params! {
             ":id": key.id().0,
             ":scope": key.scope(),
@@ -192,7 +192,7 @@ impl RecordOps<'_> {
         release: Release,
     ) -> Result<Settled, SqliteFault> {
         let Release::Cancel { successor, keep } = release else {
-            return self.settle(sql::GIVE_UP, key, held, &[], RecordState::Released);
+            return self.settle(sql::ABANDON_LEAD, key, held, &[], RecordState::Released);
         };
         let params = named_params! {
             ":successor": successor,
@@ -234,7 +234,7 @@ impl RecordOps<'_> {
         let id = key.id();
         let found =
             self.first(sql::HOLDER, named_params! {":id": id.0}, |row| rows::owner(row, id))?;
-        Ok(judge_settle(held, goal, found.map(|it| (it.held, it.state))).unwrap_or(Settled::Stale))
+        Ok(decide_settle(held, goal, found.map(|it| (it.held, it.state))).unwrap_or(Settled::Stale))
     }
 
     pub(super) fn withdraw(&self, key: &RecordKey, token: Token) -> Result<(), SqliteFault> {

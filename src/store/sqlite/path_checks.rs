@@ -22,7 +22,7 @@ pub(super) fn check(path: &Path, metadata: &Metadata, read_only: bool) -> Result
              delete the other name",
         );
     }
-    // Other systems than Linux have no such list, and cannot mount a single file.
+    // Systems other than Linux have no such list, and cannot mount a single file.
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     if is_mounted(path, &mounts) {
         return refused(
@@ -59,7 +59,7 @@ mod tests {
     use super::is_mounted;
 
     #[test]
-    fn a_mount_is_found_by_its_whole_name() {
+    fn mount_point_matches_whole_path_only() {
         let mounts = b"22 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
             36 22 8:1 /srv/keys.db /data/keys.db rw - ext4 /dev/sda1 rw\n\
             37 22 8:1 /srv/b /my\\040keys\\134.db rw - ext4 /dev/sda1 rw\n";

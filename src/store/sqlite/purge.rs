@@ -25,7 +25,7 @@ use super::query::{RecordOps, integer};
 use super::times;
 use super::{SqliteStore, statements as sql};
 use crate::error::Error;
-use crate::store::grace::{brief, grace};
+use crate::store::grace::{grace, short_grace};
 
 /// Records deleted per transaction, which holds the write lock for a few tens of milliseconds.
 /// Smaller batches are slower overall, since each transaction rewrites most index pages.
@@ -44,7 +44,7 @@ const SCAN_STEP: i64 = 4096;
 
 /// A sweep runs only if it deletes at least this many records and keeps fewer than `MAX_KEPT`.
 const MIN_SWEPT: usize = 50_000;
-const KEPT: usize = 20_000;
+const MAX_KEPT: usize = 20_000;
 
 /// Controls the batch size of a purge and the pauses between its transactions.
 struct Pace {
@@ -142,7 +142,7 @@ impl RecordOps<'_> {
     }
 
     fn drop_settled(&self, max: usize) -> Result<usize, SqliteFault> {
-        let soon = self.times.wall - times::millis(brief()).unwrap_or(0);
+        let soon = self.times.wall - times::millis(short_grace()).unwrap_or(0);
         let params = named_params! {":max": integer(max), ":before": self.before(), ":soon": soon};
         self.change(sql::DROP_SETTLED, params)
     }
@@ -195,9 +195,9 @@ impl Sweep {
             return Ok(None);
         }
         let last = db.query_row(sql::LAST_EPOCH, [], |row| row.get(0))?;
-        let kept = named_params! {":before": before, ":last": last, ":max": integer(KEPT)};
+        let kept = named_params! {":before": before, ":last": last, ":max": integer(MAX_KEPT)};
         let kept = ops.all(sql::KEPT, kept, |row| row.get(0))?;
-        Ok((kept.len() < KEPT).then_some(Self { kept, last }))
+        Ok((kept.len() < MAX_KEPT).then_some(Self { kept, last }))
     }
 
     /// Runs the sweep and returns the number of deleted records.

@@ -25,13 +25,13 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::fork;
 use crate::platform::sync::{AtomicUsize, MutexGuard, StaticMutex, static_mutex};
 
-static OPEN: StaticMutex<Vec<Listed>> = static_mutex!(Vec::new());
+static OPEN: StaticMutex<Vec<RegistryEntry>> = static_mutex!(Vec::new());
 
 /// The number of threads inside SQLite, for as many generations as [`StaticMutex`] distinguishes.
 static INSIDE: [AtomicUsize; 8] = [const { AtomicUsize::new(0) }; 8];
 
-struct Listed {
-    known: Arc<Known>,
+struct RegistryEntry {
+    known: Arc<RegisteredFile>,
     /// Dangling if there are no connections to share: while the file's last store is closing, and
     /// for entries created by [`list`].
     file: Weak<dyn Any + Send + Sync>,
@@ -40,23 +40,23 @@ struct Listed {
 }
 
 /// The identity and connection count of a registered file.
-pub(crate) struct Known {
+pub(crate) struct RegisteredFile {
     identity: FileIdentity,
     /// The number of connections that are open or being opened.
     connections: AtomicUsize,
 }
 
-impl Known {
+impl RegisteredFile {
     fn is_open(&self) -> bool {
         self.connections.load(Ordering::Relaxed) > 0
     }
 }
 
 /// Counts a connection, from before it is opened until after it is closed.
-pub(super) struct CountedConnection(Arc<Known>);
+pub(super) struct CountedConnection(Arc<RegisteredFile>);
 
 impl CountedConnection {
-    pub(super) fn new(known: &Arc<Known>) -> Self {
+    pub(super) fn new(known: &Arc<RegisteredFile>) -> Self {
         known.connections.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(known))
     }
@@ -89,7 +89,7 @@ pub(super) fn identify(path: &Path) -> std::io::Result<FileIdentity> {
 
 /// Fails if `path` no longer refers to the registered file. Writes to a deleted or replaced file
 /// would be invisible to processes that use the new one.
-pub(super) fn check(path: &Path, found: &Known) -> Result<(), Error> {
+pub(super) fn check(path: &Path, found: &RegisteredFile) -> Result<(), Error> {
     match identify(path) {
         Ok(identity) if identity == found.identity => Ok(()),
         _ => Err(Error::store(format!(
@@ -105,32 +105,33 @@ pub(super) fn share<F: Any + Send + Sync>(
     path: &Path,
     read_only: bool,
     fits: impl Fn(&F) -> bool,
-    list: impl FnOnce(PathBuf, Listing) -> F,
+    list: impl FnOnce(PathBuf, Registration) -> F,
 ) -> Result<Arc<F>, Error> {
     let (path, identity, mut files) = enter(path, read_only)?;
     let same = files.iter().filter(|listed| listed.known.identity == identity);
     // A closed file may have been deleted and its inode number reused.
-    let is_it = |listed: &&Listed| listed.known.is_open() || listed.path == path;
-    let shared = |listed: &Listed| listed.file.upgrade()?.downcast().ok().filter(|file| fits(file));
-    if let Some(file) = same.filter(is_it).find_map(shared) {
+    let is_same_file = |listed: &&RegistryEntry| listed.known.is_open() || listed.path == path;
+    let shared =
+        |listed: &RegistryEntry| listed.file.upgrade()?.downcast().ok().filter(|file| fits(file));
+    if let Some(file) = same.filter(is_same_file).find_map(shared) {
         return Ok(file);
     }
-    let known = Arc::new(Known { identity, connections: AtomicUsize::new(0) });
-    let file = Arc::new(list(path.clone(), Listing(Arc::clone(&known))));
+    let known = Arc::new(RegisteredFile { identity, connections: AtomicUsize::new(0) });
+    let file = Arc::new(list(path.clone(), Registration(Arc::clone(&known))));
     let listed = Arc::downgrade(&file) as Weak<dyn Any + Send + Sync>;
-    files.push(Listed { known, file: listed, path, generation: fork::generation() });
+    files.push(RegistryEntry { known, file: listed, path, generation: fork::generation() });
     Ok(file)
 }
 
 /// Registers a file for a caller with its own connection, so that the child of a fork knows that it
 /// is open.
-pub(crate) fn list(path: &Path) -> Result<(PathBuf, Listing), Error> {
+pub(crate) fn list(path: &Path) -> Result<(PathBuf, Registration), Error> {
     let (path, identity, mut files) = enter(path, false)?;
-    let known = Arc::new(Known { identity, connections: AtomicUsize::new(1) });
-    let listing = Listing(Arc::clone(&known));
+    let known = Arc::new(RegisteredFile { identity, connections: AtomicUsize::new(1) });
+    let listing = Registration(Arc::clone(&known));
     let nothing = Weak::<()>::new() as Weak<dyn Any + Send + Sync>;
     let (generation, listed) = (fork::generation(), path.clone());
-    files.push(Listed { known, file: nothing, path: listed, generation });
+    files.push(RegistryEntry { known, file: nothing, path: listed, generation });
     Ok((path, listing))
 }
 
@@ -139,7 +140,7 @@ pub(crate) fn list(path: &Path) -> Result<(PathBuf, Listing), Error> {
 fn enter(
     path: &Path,
     read_only: bool,
-) -> Result<(PathBuf, FileIdentity, MutexGuard<'static, Vec<Listed>>), Error> {
+) -> Result<(PathBuf, FileIdentity, MutexGuard<'static, Vec<RegistryEntry>>), Error> {
     fork::register();
     let _inside = InsideSqlite::enter();
     if others(&INSIDE).any(|inside| inside.load(Ordering::Relaxed) > 0) {
@@ -147,7 +148,7 @@ fn enter(
     }
     let files = OPEN.lock();
     let (path, identity) = find(path, read_only)?;
-    let inherited = |listed: &Listed| {
+    let inherited = |listed: &RegistryEntry| {
         listed.known.identity == identity
             && listed.known.is_open()
             && listed.generation != fork::generation()
@@ -198,10 +199,10 @@ fn find(path: &Path, read_only: bool) -> Result<(PathBuf, FileIdentity), Error> 
 }
 
 /// Keeps a file registered. Must be dropped after the file's connections.
-pub(crate) struct Listing(Arc<Known>);
+pub(crate) struct Registration(Arc<RegisteredFile>);
 
-impl Listing {
-    pub(super) fn known(&self) -> Arc<Known> {
+impl Registration {
+    pub(super) fn known(&self) -> Arc<RegisteredFile> {
         Arc::clone(&self.0)
     }
 
@@ -211,7 +212,7 @@ impl Listing {
     }
 }
 
-impl Drop for Listing {
+impl Drop for Registration {
     fn drop(&mut self) {
         // In the child of a fork this matches nothing, so the parent's files stay registered.
         OPEN.lock().retain(|listed| !Arc::ptr_eq(&listed.known, &self.0));

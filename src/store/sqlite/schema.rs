@@ -23,8 +23,8 @@ const FROM_1: &str = "
         WHERE state <> 1 AND expires IS NOT NULL;
     UPDATE onceflight_meta SET value = 2 WHERE name = 'schema';";
 
-const WERE_DROPPED: &str = "the tables of onceflight were dropped from this file, perhaps by a migration, and with them all keys: an order could be \
-     paid again. Restore them from a backup. To begin without them, run DROP VIEW onceflight_keys";
+const WERE_DROPPED: &str = "the tables of onceflight were dropped from this file, perhaps by a migration, and with them all keys: completed work \
+     could be repeated. Restore them from a backup. To begin without them, run DROP VIEW onceflight_keys";
 
 const INCOMPLETE: &str = "something is missing from the tables whose names begin with onceflight_, perhaps because they were copied; copy all of them, \
      with their indexes and triggers. To begin without keys, drop these tables and the view onceflight_keys";
@@ -61,7 +61,7 @@ pub(super) fn check(db: &Connection) -> Result<(), SqliteFault> {
     match version(db)? {
         Some(0..=VERSION) => Ok(()),
         Some(other) => Err(SqliteFault::Store(unknown(other))),
-        None => Err(SqliteFault::Store(Error::store("this file has no tables of onceflight"))),
+        None => Err(SqliteFault::Store(Error::store("this file has no onceflight tables"))),
     }
 }
 

@@ -1,11 +1,11 @@
--- The tables of a file, version 2. Names begin with onceflight_: the file may be an application's own.
+-- Schema version 2. All names start with onceflight_ because the application may share the file.
 
 CREATE TABLE onceflight_meta (
     name  TEXT PRIMARY KEY,
     value INTEGER NOT NULL
 ) STRICT, WITHOUT ROWID;
 
--- AUTOINCREMENT: a number that was ever given isn't given again, whatever is deleted. So it is the fence.
+-- AUTOINCREMENT never reuses a number, even after a deletion, so the epoch can serve as the fence.
 CREATE TABLE onceflight_records (
     epoch       INTEGER PRIMARY KEY AUTOINCREMENT,
     id          BLOB    NOT NULL UNIQUE CHECK (length(id) = 16),
@@ -25,20 +25,20 @@ CREATE TABLE onceflight_records (
     body        BLOB CHECK ((body IS NOT NULL) = (state = 2) AND (status IS NOT NULL) = (state = 2))
 ) STRICT;
 
--- For lists.
+-- Listings use this index.
 CREATE INDEX onceflight_records_scope ON onceflight_records (scope, id);
 
--- For the purge. Without what is in progress, which would be written into it at the claim and moved when it
--- completes: that is a page more to sync each time.
+-- Purges use this index. It omits in-progress records, whose entries would be written by the claim
+-- and moved by the completion, at the cost of one more page to sync each time.
 CREATE INDEX onceflight_records_expires ON onceflight_records (expires) WHERE state <> 1 AND expires IS NOT NULL;
 
--- What was settled while somebody waited for it: the last 1024.
+-- The IDs of the last 1024 records that were settled while another process waited for them.
 CREATE TABLE onceflight_news (
     number INTEGER PRIMARY KEY,
     id     BLOB NOT NULL
 ) STRICT;
 
--- Whoever takes a mark away tells, in the same transaction, with whatever statement.
+-- Any statement that clears the `watched` flag adds a notification in the same transaction.
 CREATE TRIGGER onceflight_settled AFTER UPDATE OF watched ON onceflight_records
 WHEN old.watched AND NOT new.watched BEGIN
     INSERT INTO onceflight_news (id) VALUES (old.id);

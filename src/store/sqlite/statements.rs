@@ -166,7 +166,7 @@ pub(super) const FIND: &str = concat!(
     FROM onceflight_records WHERE id = :id"
 );
 
-/// The public variant of `FIND`. Its cases follow the order of `rules::judge_claim`.
+/// The public variant of `FIND`. Its cases follow the order of `rules::decide_claim`.
 const LOOK: &str = concat!(
     "SELECT epoch, scope, key, fingerprint, state, token, attempt, boot, iif(live, lease_until, 0) AS lease_until, expires, watched, status,
         checkpoint, body, CASE
@@ -192,7 +192,7 @@ pub(super) const LEAD: &str = "INSERT OR REPLACE INTO onceflight_records
     RETURNING epoch";
 
 /// Flags an in-progress record as watched.
-pub(super) const MARK: &str =
+pub(super) const WATCH: &str =
     "UPDATE onceflight_records SET watched = watched | 1 WHERE id = :id AND state = 1";
 
 /// Flags a lead as forgotten, so that only existing followers get its response.
@@ -228,10 +228,10 @@ macro_rules! over {
     };
 }
 
-pub(super) const GIVE_UP: &str =
+pub(super) const ABANDON_LEAD: &str =
     concat!("UPDATE onceflight_records SET ", over!(), " WHERE ", held!());
 
-/// The public variant of `GIVE_UP`.
+/// The public variant of `ABANDON_LEAD`.
 const ABANDON: &str = concat!(
     "UPDATE onceflight_records SET token = zeroblob(16), lease_until = 0, watched = 0,
         expires = CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER) + keep WHERE ",
@@ -373,16 +373,16 @@ pub(super) const KEPT: &str = concat!(
 );
 
 /// Creates the temporary table for the records that a sweep keeps.
-pub(super) const CREATE_TEMP: &str = "DROP TABLE IF EXISTS temp.onceflight_aside;
-    CREATE TEMP TABLE onceflight_aside AS SELECT * FROM main.onceflight_records WHERE 0";
+pub(super) const CREATE_TEMP: &str = "DROP TABLE IF EXISTS temp.onceflight_retained;
+    CREATE TEMP TABLE onceflight_retained AS SELECT * FROM main.onceflight_records WHERE 0";
 pub(super) const SAVE_KEPT: &str =
-    "INSERT INTO temp.onceflight_aside SELECT * FROM main.onceflight_records WHERE epoch = ?1";
+    "INSERT INTO temp.onceflight_retained SELECT * FROM main.onceflight_records WHERE epoch = ?1";
 pub(super) const SAVE_NEWER: &str =
-    "INSERT INTO temp.onceflight_aside SELECT * FROM main.onceflight_records WHERE epoch > ?1";
+    "INSERT INTO temp.onceflight_retained SELECT * FROM main.onceflight_records WHERE epoch > ?1";
 pub(super) const EMPTY: &str = "DELETE FROM main.onceflight_records";
 pub(super) const RESTORE: &str =
-    "INSERT INTO main.onceflight_records SELECT * FROM temp.onceflight_aside";
-pub(super) const DROP_TEMP: &str = "DROP TABLE temp.onceflight_aside";
+    "INSERT INTO main.onceflight_records SELECT * FROM temp.onceflight_retained";
+pub(super) const DROP_TEMP: &str = "DROP TABLE temp.onceflight_retained";
 
 /// Selects the last epoch of the next `:max` records, or no row if there are fewer.
 pub(super) const RANGE_END: &str = "SELECT epoch FROM onceflight_records WHERE epoch > :after

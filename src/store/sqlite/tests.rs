@@ -39,14 +39,14 @@ fn store() -> (TestFile, SqliteStore) {
 }
 
 fn claim(store: &SqliteStore, number: usize, watch: bool) -> Claimed {
-    store.claim(&key(number), &Claim { watch, ..Claim::for_a_test() }, soon()).unwrap()
+    store.claim(&key(number), &Claim { watch, ..Claim::for_test() }, soon()).unwrap()
 }
 
 fn lead(store: &SqliteStore, number: usize) -> Held {
-    let claim = Claim::for_a_test();
+    let claim = Claim::for_test();
     match store.claim(&key(number), &claim, soon()) {
         Ok(Claimed::Lead(grant)) => Held { token: claim.token, epoch: grant.epoch },
-        other => panic!("a lead was due: {other:?}"),
+        other => panic!("expected a lead: {other:?}"),
     }
 }
 
@@ -173,7 +173,7 @@ fn sweep_keeps_unexpired_records() {
     });
     assert_eq!(purged, Ok(MANY));
     assert!((1..200).all(|number| is_replayed(&store, number)));
-    assert!(lead(&store, 200).epoch > watched.epoch + MANY as u64, "a fence went back");
+    assert!(lead(&store, 200).epoch > watched.epoch + MANY as u64, "an epoch decreased");
     // A watcher is still notified after the sweep.
     complete(&store, 0, watched);
     let mut received = Vec::new();
@@ -206,7 +206,7 @@ fn no_sweep_with_application_triggers_or_foreign_keys() {
 
 /// A lease in a caller's transaction starts when the transaction gets the write lock.
 #[test]
-fn a_lease_in_a_transaction_is_as_long_as_asked_for() {
+fn lease_in_transaction_starts_after_lock_wait() {
     const LEASE: Duration = Duration::from_millis(500);
     let (file, store) = store();
     let connect = || {
@@ -222,7 +222,7 @@ fn a_lease_in_a_transaction_is_as_long_as_asked_for() {
             other.execute_batch("COMMIT").unwrap();
         });
         let transaction = ours.transaction().unwrap();
-        let claim = Claim { lease: Some(LEASE), ..Claim::for_a_test() };
+        let claim = Claim { lease: Some(LEASE), ..Claim::for_test() };
         let claimed = store.claim_in(&transaction, &key(1), &claim);
         assert!(matches!(claimed, Ok(Claimed::Lead(_))), "{claimed:?}");
         transaction.commit().unwrap();
@@ -241,6 +241,9 @@ fn connection_settings_are_durable() {
     };
     assert_eq!(setting("fullfsync"), Ok(1));
     assert_eq!(setting("synchronous"), Ok(2));
-    assert!(setting("wal_autocheckpoint").unwrap() < 1000, "earlier than others");
+    assert!(
+        setting("wal_autocheckpoint").unwrap() < 1000,
+        "the store checkpoints earlier than SQLite's default"
+    );
     assert!(rusqlite::version_number() >= 3_051_003, "{}", rusqlite::version());
 }

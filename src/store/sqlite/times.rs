@@ -39,7 +39,7 @@ impl Times {
 
     /// Returns how late heartbeats may be, in nanoseconds. If this caller waited long for the write
     /// lock, the leader's heartbeat may have been blocked too.
-    pub(super) fn delay_of_heartbeats(&self, lease: Option<Duration>) -> i64 {
+    pub(super) fn heartbeat_delay(&self, lease: Option<Duration>) -> i64 {
         const LONG_WAIT: i64 = 100_000_000;
         let lease = lease.and_then(|lease| i64::try_from(lease.as_nanos()).ok()).unwrap_or(0);
         if self.waited > LONG_WAIT { self.waited.saturating_add(lease) } else { 0 }

@@ -128,7 +128,7 @@ impl Writer {
         act: impl Fn(&RecordOps<'_>) -> Result<T, SqliteFault>,
     ) -> Result<Option<T>, Error> {
         self.db.check_fork()?;
-        let Some(_turn) = self.queue.try_acquire() else { return Ok(None) };
+        let Some(_guard) = self.queue.try_acquire() else { return Ok(None) };
         self.db.with(deadline, |db| db.try_write_deferred(deadline, &act))
     }
 

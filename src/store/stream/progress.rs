@@ -57,7 +57,7 @@ impl Progress {
     }
 
     /// Attributes subsequent transfers to the call with this deadline.
-    pub fn end_by(&mut self, deadline: Instant) {
+    pub fn set_deadline(&mut self, deadline: Instant) {
         if deadline == self.deadline {
             self.until = self.until.max(extended(deadline));
         } else {
@@ -146,7 +146,7 @@ mod tests {
         progress.arrived(MIN_PROGRESS - 1);
         assert_eq!(progress.until(), deadline);
         let next = deadline + Duration::from_secs(1);
-        progress.end_by(next);
+        progress.set_deadline(next);
         progress.arrived(MIN_PROGRESS - 1);
         assert_eq!((progress.until(), progress.has_progressed()), (next, false));
         progress.arrived(1);

@@ -114,7 +114,7 @@ impl Tls {
         while session.is_handshaking() {
             session.complete_io(&mut socket).map_err(|error| {
                 if error.kind() == io::ErrorKind::TimedOut && !socket.has_received {
-                    let why = "it doesn't answer in TLS; it may not support TLS on this port";
+                    let why = "its response is not TLS; it may not support TLS on this port";
                     return io::Error::new(error.kind(), why);
                 }
                 explained(error)

@@ -120,14 +120,14 @@ impl Signer for Signing {
         let signed = match &*self.0 {
             Pair::Rsa(pair) => {
                 let padding = PADDINGS.iter().find(|(scheme, _)| *scheme == self.1);
-                let (_, padding) = padding.expect("`choose_scheme` took it from there");
+                let (_, padding) = padding.expect("`choose_scheme` only selects listed schemes");
                 let mut signature = vec![0; pair.public().modulus_len()];
                 pair.sign(*padding, &random, message, &mut signature).map(|()| signature)
             }
             Pair::Curve(pair, _) => pair.sign(&random, message).map(|it| it.as_ref().into()),
             Pair::Ed(pair) => Ok(pair.sign(message).as_ref().into()),
         };
-        signed.map_err(|_| Error::General("the key of sslkey can't sign".into()))
+        signed.map_err(|_| Error::General("signing with the key in sslkey failed".into()))
     }
 
     fn scheme(&self) -> Scheme {

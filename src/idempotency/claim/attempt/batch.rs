@@ -20,7 +20,7 @@ use crate::idempotency::stale::copies;
 use crate::idempotency::table::StoreTable;
 use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::platform::runtime;
-use crate::store::many::{is_outage, parts, read_all};
+use crate::store::many::{is_outage, read_all, split_batch};
 use crate::store::{Claim, Claimed};
 use crate::table::many::Round;
 
@@ -136,11 +136,11 @@ impl ClaimBatch {
             (&**key, key.scope().len() + key.key().len() + fingerprint_len)
         });
         let (mut outage, mut last_server) = (None, None);
-        for part in parts(&*shared.store, keys) {
+        for part in split_batch(&*shared.store, keys) {
             if last_server.replace(part.server) != Some(part.server) {
                 outage = None;
             }
-            self.claim_on_server(&shared, &part.places, &mut outage);
+            self.claim_on_server(&shared, &part.indexes, &mut outage);
         }
     }
 

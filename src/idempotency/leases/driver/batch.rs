@@ -11,7 +11,7 @@ use crate::idempotency::leases::registry::ActiveLead;
 use crate::idempotency::leases::state::{Action, Event, MIN_HEARTBEAT_INTERVAL};
 use crate::idempotency::stale::copies::{self, CopyWrite};
 use crate::platform::clock;
-use crate::store::many::parts;
+use crate::store::many::split_batch;
 use crate::store::{Completion, Response};
 
 /// A lead whose write is in flight as part of a batch. Dropping it reports the write as skipped.
@@ -70,11 +70,11 @@ impl LeadDriver {
         }
         let keys = writes.iter().flatten().map(|it| (&*it.lead.key, it.response.data().len()));
         let (mut outage, mut last_server) = (None, None);
-        for part in parts(&*self.store, keys) {
+        for part in split_batch(&*self.store, keys) {
             if last_server.replace(part.server) != Some(part.server) {
                 outage = None;
             }
-            let part = part.places.into_iter().filter_map(|at| writes[at].take());
+            let part = part.indexes.into_iter().filter_map(|at| writes[at].take());
             let (mut batch, mut others): (Vec<_>, Vec<_>) =
                 part.partition(BatchedWrite::is_batchable);
             if outage.is_none() {

@@ -1,8 +1,11 @@
--- Who leads? Decides in the order in which MemoryStore does; `claim.sql` says what the answer means. A procedure, since reading
--- first and writing only if it must makes a replay one read, and a lost race one more turn and no more round trips.
+-- Claims a key, checking the cases in the same order as `rules::decide_claim`. `claim.sql`
+-- describes the result. As a procedure, it can read first and write only if necessary, so a replay
+-- is one read and a lost race needs no further round trip.
 --
--- In its caller's transaction, it locks before it reads, unless that is at READ COMMITTED: elsewhere, the first plain read decides what all
--- later ones see, and what others commit while this claim waits must be among it.
+-- In a caller's transaction it locks before it reads, except at READ COMMITTED. At the other levels
+-- the first plain read fixes the snapshot, which must include commits made while this claim waits.
+--
+-- Databases store the text below, including its comments. Any change to it needs a new revision.
 CREATE PROCEDURE onceflight_claim(
     my_id binary(16), my_scope varbinary(1024), my_key longblob, my_fingerprint longblob, my_token binary(16),
     lease bigint, keep_for bigint, take_over boolean, watch boolean, following bigint, till bigint

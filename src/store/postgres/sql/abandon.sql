@@ -5,4 +5,4 @@
 UPDATE {schema}.onceflight_records 
 SET lease_until = clock_timestamp(), token = decode(repeat('00', 16), 'hex')
 WHERE id = $1::bytea AND token = $2::bytea AND epoch = $3::bigint AND state = 1
-RETURNING {tell} AS told
+RETURNING {notify} AS told

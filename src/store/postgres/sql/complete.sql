@@ -11,5 +11,5 @@ UPDATE {schema}.onceflight_records
 SET state = 2, status = $4::integer, body = $5::bytea, checkpoint = NULL,
     expires_at = coalesce(clock_timestamp()
         + CASE WHEN status < 0 THEN 0 ELSE $6::bigint END * interval '1 us', 'infinity'),
-    watched = {tell} IS NOT NULL
+    watched = {notify} IS NOT NULL
 WHERE id = $1::bytea AND token = $2::bytea AND epoch = $3::bigint AND state = 1

@@ -6,4 +6,4 @@ DELETE FROM {schema}.onceflight_records
 WHERE id = $1::bytea{own}
     -- $2 expected epoch: bigint. It stops a delayed copy from deleting a newer record.
     AND epoch = $2::bigint{/own}
-RETURNING {tell} AS told
+RETURNING {notify} AS told

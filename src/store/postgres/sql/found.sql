@@ -5,4 +5,4 @@ CAST(state AS integer) AS state, epoch, attempt, CAST(taken_over AS integer) AS 
     CAST(expires_at <= statement_timestamp() AS integer) AS is_expired,
     CAST(watched AS integer) AS is_watched, CAST(coalesce(status, 0) < 0 AS integer) AS is_forgotten,
     CAST(checkpoint IS NOT NULL AS integer) AS has_checkpoint, CASE WHEN token = $4::bytea THEN checkpoint END AS checkpoint,
-    status, CASE WHEN $5::boolean OR expires_at > statement_timestamp() THEN body END AS body{place}
+    status, CASE WHEN $5::boolean OR expires_at > statement_timestamp() THEN body END AS body{schema_column}

@@ -18,7 +18,7 @@ WITH found AS (
     -- Naming the column makes the statement fail if the unique index is missing.
     ON CONFLICT (id) DO NOTHING
     RETURNING epoch
-){signpost}
-SELECT *{is_posted} FROM (
-    TABLE found UNION ALL SELECT 1, epoch, 1, 0, $4::bytea, 1, NULL, NULL, 0, 0, 0, 0, $9::bytea, NULL, NULL{place} FROM inserted
+){insert_alias}
+SELECT *{alias_column} FROM (
+    TABLE found UNION ALL SELECT 1, epoch, 1, 0, $4::bytea, 1, NULL, NULL, 0, 0, 0, 0, $9::bytea, NULL, NULL{schema_column} FROM inserted
 ) AS record

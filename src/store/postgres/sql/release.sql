@@ -10,11 +10,11 @@ WITH kept AS (
     SET state = 3, expires_at = coalesce(clock_timestamp() + $5::bigint * interval '1 us', 'infinity')
     WHERE id = $1::bytea AND token = $2::bytea AND epoch = $3::bigint AND state = 1
         AND ($4::boolean OR watched OR checkpoint IS NOT NULL)
-    RETURNING {tell} AS told
+    RETURNING {notify} AS told
 ), dropped AS (
     DELETE FROM {schema}.onceflight_records
     WHERE id = $1::bytea AND token = $2::bytea AND epoch = $3::bigint AND state = 1
         AND NOT ($4::boolean OR watched OR checkpoint IS NOT NULL)
-    RETURNING {tell} AS told
+    RETURNING {notify} AS told
 )
 TABLE kept UNION ALL TABLE dropped

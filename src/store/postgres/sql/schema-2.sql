@@ -1,28 +1,31 @@
--- Version 2: another way to claim. Version 1 had a function of the same name, whose times are intervals. Where it
--- is, it stays, for programs that have the store open: both follow the same rules, under the same lock.
+-- Migrates to version 2, which adds a new claim function. Version 1 had a function of the same name
+-- that took intervals. That function is kept for programs that still have the store open. Both
+-- follow the same rules and take the same lock.
 
--- If somebody has dropped one of these, the rest is made anew, too.
+-- If either object is missing, both are recreated.
 DROP FUNCTION IF EXISTS {schema}.onceflight_claim(bytea, bytea, bytea, bytea, bytea, bigint, bigint, boolean, boolean, bigint);
 DROP TYPE IF EXISTS {schema}.onceflight_claimed;
 
--- What a claim says; `claim.sql` has what counts when.
+-- The result of a claim. `claim.sql` lists the columns that apply to each verdict.
 CREATE TYPE {schema}.onceflight_claimed AS (
     verdict text, epoch bigint, attempt integer, taken_over boolean, checkpoint bytea,
     lease_left double precision, status integer, body bytea, scope bytea, key bytea
 );
 
--- For programs that run the statement `claim`, and for earlier releases. The store itself claims by `insert.sql` and `replace.sql`.
+-- Claims a key, checking the cases in the same order as `rules::decide_claim`. Only older releases
+-- and programs that run the `Claim` statement call this function. The store itself uses
+-- `insert.sql` and `replace.sql`.
 --
--- Who leads? Decides in the order of `rules::judge_claim`. A function, since reading first and writing
--- only if it must makes a replay one read, and a lost race one more turn and no more round trips. Each column
--- and each expression of its own costs in every transaction anew, so there are few on the way of a key that
--- has no record, and the result is a type, which needn't be looked together as OUT parameters are.
+-- A function can read first and write only if necessary, so a replay is one read and a lost race
+-- needs no further round trip. Every column and expression is set up again in each transaction, so
+-- the path for a new key has few. The result is a named type because OUT parameters would need a
+-- catalog lookup.
 CREATE FUNCTION {schema}.onceflight_claim(
     my_id bytea, my_scope bytea, my_key bytea, my_fingerprint bytea, my_token bytea,
     lease bigint, keep_for bigint, take_over boolean, watch boolean, following bigint
 ) RETURNS {schema}.onceflight_claimed LANGUAGE plpgsql AS $onceflight$
 DECLARE
-    answer {schema}.onceflight_claimed; -- all NULL where there was no row
+    answer {schema}.onceflight_claimed; -- All fields are NULL if there is no record.
     found_state smallint;
     found_lease timestamptz;
     found_expiry timestamptz;
@@ -37,7 +40,7 @@ BEGIN
                     WHEN r.scope <> my_scope OR r.key <> my_key THEN 'foreign'
                     WHEN r.state NOT IN (1, 2, 3) OR r.state = 2 AND (r.status IS NULL OR r.body IS NULL)
                         THEN 'corrupt'
-                    -- sent again: the first answer was lost
+                    -- This claim already leads, and is a retry after a lost reply.
                     WHEN r.state = 1 AND r.token = my_token THEN 'granted'
                     WHEN r.state = 2 AND r.fingerprint IS NOT DISTINCT FROM my_fingerprint
                         AND (r.epoch >= following OR r.expires_at > clock_timestamp()) THEN 'completed'
@@ -63,7 +66,7 @@ BEGIN
                     IF watch AND NOT is_watched THEN
                         UPDATE {schema}.onceflight_records AS r SET watched = true
                         WHERE r.id = my_id AND r.epoch = answer.epoch AND r.state = 1;
-                        IF NOT FOUND THEN -- settled meanwhile
+                        IF NOT FOUND THEN -- The lead has ended since the read.
                             answer := NULL;
                             CONTINUE;
                         END IF;
@@ -77,8 +80,8 @@ BEGIN
             END IF;
         END IF;
 
-        -- The key is free. Only one at a time draws an epoch for it and writes it: else who draws first
-        -- could write last, when another's record has come and gone between, and epochs would go back.
+        -- The key is free. The lock covers generating the epoch and writing it. Without it, a claim
+        -- could write an old epoch after a newer record had been created and deleted.
         locked := pg_advisory_xact_lock(('x' || encode(substr(my_id, 1, 8), 'hex'))::bit(64)::bigint) IS NOT NULL;
         IF answer.verdict IS NULL THEN
             INSERT INTO {schema}.onceflight_records AS r VALUES (
@@ -86,11 +89,11 @@ BEGIN
                 coalesce(clock_timestamp() + lease * interval '1 us', 'infinity'), keep_for * interval '1 us',
                 coalesce(clock_timestamp() + (lease + keep_for) * interval '1 us', 'infinity'),
                 NULL, NULL, NULL, false, clock_timestamp())
-            ON CONFLICT (id) DO NOTHING -- an error where no index keeps a key from being there twice
+            ON CONFLICT (id) DO NOTHING -- This fails if the unique index is missing.
             RETURNING 'granted', r.epoch, r.attempt, r.taken_over
             INTO answer.verdict, answer.epoch, answer.attempt, answer.taken_over;
         ELSE
-            -- A successor goes on with what its flight has; anything else is forgotten.
+            -- A successor continues the previous attempt. Any other record is discarded.
             answer.body := NULL;
             UPDATE {schema}.onceflight_records AS r SET
                 fingerprint = my_fingerprint, state = 1, token = my_token, epoch = nextval({epochs}),
@@ -103,7 +106,7 @@ BEGIN
                 checkpoint = CASE WHEN answer.verdict = 'succeeds' THEN r.checkpoint END,
                 watched = false,
                 created_at = CASE WHEN answer.verdict = 'succeeds' THEN r.created_at ELSE clock_timestamp() END
-            -- still what was judged: nobody settled, renewed or took it over
+            -- The record must not have been settled, renewed or taken over since it was read.
             WHERE r.id = my_id AND r.epoch = answer.epoch AND r.state = found_state
                 AND r.lease_until = found_lease AND r.expires_at = found_expiry
             RETURNING 'granted', r.epoch, r.attempt, r.taken_over, r.checkpoint

@@ -6,4 +6,4 @@
 UPDATE {schema}.onceflight_records
 SET lease_until = clock_timestamp(), token = decode(repeat('00', 16), 'hex'), attempt = greatest(attempt - 1, 1)
 WHERE id = (SELECT $1::bytea WHERE {lock}) AND token = $2::bytea AND epoch = $3::bigint AND state = 1
-RETURNING {tell} AS told
+RETURNING {notify} AS told

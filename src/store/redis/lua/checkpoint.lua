@@ -1,5 +1,7 @@
--- number: grows with each checkpoint of a process. So one that was held up on its way, and was sent again meanwhile, doesn't
--- take the place of a later one. Below zero it stands for a key that was forgotten; see record.lua.
+-- Stores a checkpoint for the next leader.
+--
+-- `number` increases with each checkpoint of a process, so that a delayed duplicate cannot
+-- overwrite a later one. It is kept in the status field, as described in record.lua.
 
 local lead, checkpoint, number = unpack(ARGV)
 
@@ -12,6 +14,6 @@ if number < math.max(status, -1 - status) then
 end
 number = struct.pack('<i4', status < 0 and -1 - number or number)
 local record = sub(found, 1, 3) .. number .. sub(found, 8, 15) .. struct.pack('<i4', #checkpoint)
-  .. sub(found, 20, HEAD + names + prints) .. checkpoint
+  .. sub(found, 20, HEAD + name_len + fingerprint_len) .. checkpoint
 redis.call('SET', KEYS[1], record, 'KEEPTTL')
 return DONE

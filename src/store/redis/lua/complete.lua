@@ -1,31 +1,31 @@
--- begin   what a completed record begins with, up to the lengths
+-- Completes a lead. `prefix` is the start of the completed record, up to the length fields.
 
-local lead, begin, body, lasts = unpack(ARGV)
+local lead, prefix, body, ttl = unpack(ARGV)
 
-if state == 'C' and held == lead then -- sent again
+if state == 'C' and held == lead then -- This is a retry.
   replicate()
   return DONE
 end
 if state ~= 'P' or held ~= lead then
   return STALE
 end
-if status < 0 then -- forgotten meanwhile
-  lasts = GRACE
+if status < 0 then -- The key was forgotten, so only existing followers get the response.
+  ttl = GRACE
 end
 if watched == '1' then
-  -- Who may not publish completes all the same: who waits elsewhere also looks by itself.
+  -- The error for a user without channel permissions is ignored, because followers also poll.
   redis.pcall('PUBLISH', CHANNEL, sub(KEYS[1], -32))
 end
-local kept = sub(found, 20, HEAD + names + prints)
-local record = struct.pack('<c7I4I4i4', begin, names, prints, #body) .. kept .. body
-local set = redis.pcall('SET', KEYS[1], record, 'PX', lasts)
+local retained = sub(found, 20, HEAD + name_len + fingerprint_len)
+local record = struct.pack('<c7I4I4i4', prefix, name_len, fingerprint_len, #body) .. retained .. body
+local set = redis.pcall('SET', KEYS[1], record, 'PX', ttl)
 if set.err then
-  if not string.find(set.err, 'OOM', 1, true) or #body > SMALL then
+  if not string.find(set.err, 'OOM', 1, true) or #body > ALWAYS_ACCEPTED_LEN then
     return set
   end
-  -- The server is full, but the work is done. It takes what may need memory if a script has already written something that
-  -- doesn't.
+  -- The server is out of memory, but the work is done and must not run again. Redis lets a script
+  -- exceed the limit once it has made any write, and PERSIST needs no memory.
   redis.call('PERSIST', KEYS[1])
-  redis.call('SET', KEYS[1], record, 'PX', lasts)
+  redis.call('SET', KEYS[1], record, 'PX', ttl)
 end
 return DONE

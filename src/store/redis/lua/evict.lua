@@ -1,4 +1,5 @@
--- Without record.lua: this is how one gets rid of a record that can't be read. Called twice, as forget.lua.
+-- Deletes a record in any state. It runs without record.lua so that it also deletes corrupt
+-- records. Like forget.lua, it is called twice.
 
 local function part(first, last)
   local bytes = redis.pcall('GETRANGE', KEYS[1], first, last)
@@ -15,7 +16,7 @@ end
 if lead ~= ARGV[1] then
   return 0
 end
-if watched ~= '0' then -- what can't be asked may be watched
+if watched ~= '0' then -- An unreadable record may be watched too.
   redis.pcall('PUBLISH', CHANNEL, string.sub(KEYS[1], -32))
 end
 return redis.call('DEL', KEYS[1])

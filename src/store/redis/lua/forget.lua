@@ -1,4 +1,5 @@
--- Called twice: first it says whose lead the record is, and then it gets that. So a copy that comes late drops nothing newer.
+-- Deletes a record that is not in progress. The first call has no argument and returns the record's
+-- lead. The second call passes that lead, so that a delayed duplicate cannot delete a newer record.
 
 local lead = ARGV[1]
 
@@ -8,7 +9,7 @@ end
 if held ~= lead then
   return 0
 end
-if state == 'P' then -- its response will be for those alone who waited before
+if state == 'P' then -- Flag the lead, so that only existing followers get its response.
   if status >= 0 then
     redis.call('SETRANGE', KEYS[1], 3, struct.pack('<i4', -1 - status))
   end

@@ -1,12 +1,14 @@
--- Around a verb, with ?scopes=index: keeps the record's id in a sorted set of its scope, with the time at which the server drops the record.
--- The set is the last of KEYS, and goes with its last record. A server that is full refuses only what the verb hasn't changed, so the
--- errors of pcall don't count.
+-- Wraps an operation if the URL has ?scopes=index. It keeps the record's ID in a sorted set for its
+-- scope, scored by the time at which the server expires the record. The set is the last of KEYS,
+-- and expires with its last record.
+--
+-- Errors are ignored: a full server rejects these writes only if the operation has changed nothing.
 
-local function verb()
-{verb}
+local function operation()
+{operation}
 end
 
-local answer, set = verb(), KEYS[#KEYS]
+local reply, set = operation(), KEYS[#KEYS]
 local id, left, time = string.sub(KEYS[1], -32), redis.call('PTTL', KEYS[1]), redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 if left == -2 then
@@ -21,4 +23,4 @@ if last == 'inf' then
 elseif last then
   redis.pcall('PEXPIREAT', set, tonumber(last) + 1)
 end
-return answer
+return reply

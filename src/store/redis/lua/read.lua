@@ -1,4 +1,6 @@
-local whole = ARGV[1]
+-- Returns the fields of an unexpired record. The payload is included if `with_payload` is '1'.
+
+local with_payload = ARGV[1]
 
 local left = found and redis.call('PTTL', KEYS[1])
 if not found or left >= 0 and left <= GRACE then
@@ -7,8 +9,8 @@ end
 local time = redis.call('TIME')
 local attempt, ends = struct.unpack('<I4i8', found, 44)
 local lease_left = state == 'P' and ends >= 0 and math.max(ends - time[1] * 1000000 - time[2], 0)
-local print_at = HEAD + names + 1
+local fingerprint_at = HEAD + name_len + 1
 return {
-  sub(found, HEAD + 1, HEAD + names), sub(found, print_at, print_at + prints - 1), state, epoch, attempt, lease_left,
-  left >= 0 and left - GRACE, status, whole == '1' and rests >= 0 and sub(found, print_at + prints),
+  sub(found, HEAD + 1, HEAD + name_len), sub(found, fingerprint_at, fingerprint_at + fingerprint_len - 1), state, epoch, attempt, lease_left,
+  left >= 0 and left - GRACE, status, with_payload == '1' and payload_len >= 0 and sub(found, fingerprint_at + fingerprint_len),
 }

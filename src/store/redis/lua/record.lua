@@ -1,19 +1,25 @@
--- Before every verb but evict.lua: looks at the record, in the layout that mod.rs documents.
+-- Reads and validates the record, whose layout is documented in mod.rs. Runs before every operation
+-- except evict.lua, and defines these variables:
 --
---   found   all of it; false if there is none
---   state   'P' in progress, 'C' completed, 'R' released; nil if there is none
---   watched '1' if somebody waits elsewhere, else '0'
---   names, prints, rests    the lengths of its last three parts; rests is below 0 if there is no rest
---   status  of the response. While in progress: the number of the last checkpoint, n; or -1 - n if the key was forgotten meanwhile
---   epoch, held             the last lead's; held is epoch and token, as they stand in the record
+-- - found: the whole record, or false if there is none.
+-- - state: 'P' in progress, 'C' completed, 'R' released, or nil if there is no record.
+-- - watched: '1' if another process waits, otherwise '0'.
+-- - name_len, fingerprint_len, payload_len: the lengths of the last three fields. payload_len is
+--   negative if there is no payload.
+-- - status: the response status. While in progress, it is the number n of the last checkpoint, or
+--   -1 - n if the key was forgotten.
+-- - epoch: the epoch of the last lead.
+-- - held: the epoch and token of the last lead, in their encoded form.
 --
--- Every script looks first and writes last: what fails has changed nothing. Numbers go into commands
--- as they are, which write all digits of one below 2^53; a `..` would round them. A string that is
--- made, by sub or pack, costs half of a command: claims and completions make few, and no functions.
+-- Every script validates before it writes, so a failed script changes nothing. Numbers are passed
+-- to commands directly, which is exact below 2^53, whereas `..` would round them. Creating a string
+-- with sub or pack costs half a command, so claims and completions create few strings and no
+-- closures.
 
 local sub = string.sub
 
--- For what another connection may have written. A WAIT waits for what its own connection has: so this writes a byte as it is.
+-- Rewrites one byte unchanged. WAIT only covers the writes of its own connection, and the record
+-- may have been written by another one.
 local function replicate()
   if REPLICATED then
     redis.call('SETRANGE', KEYS[1], 0, FORMAT)
@@ -21,25 +27,25 @@ local function replicate()
 end
 
 local found = redis.pcall('GET', KEYS[1])
-local format, state, watched, status, names, prints, rests, epoch, held
+local format, state, watched, status, name_len, fingerprint_len, payload_len, epoch, held
 
 if found then
-  if found.err then -- a string has no such thing
-    return string.find(found.err, 'WRONGTYPE', 1, true) and redis.error_reply('CORRUPT no string; before format 2 it was a hash') or found
+  if found.err then -- Only an error reply has this field.
+    return string.find(found.err, 'WRONGTYPE', 1, true) and redis.error_reply('CORRUPT it is not a string; format 1 used a hash') or found
   end
   if #found >= HEAD then
-    format, state, watched, status, names, prints, rests, epoch = struct.unpack('<c1c1c1i4I4I4i4I8', found)
+    format, state, watched, status, name_len, fingerprint_len, payload_len, epoch = struct.unpack('<c1c1c1i4I4I4i4I8', found)
     held = sub(found, 20, 43)
   end
   if format ~= FORMAT then
     format = sub(found, 1, 1)
-    return redis.error_reply(format == FORMAT and 'CORRUPT cut off' or string.find(format, '%d') and 'FORMAT ' .. format or 'CORRUPT no format')
+    return redis.error_reply(format == FORMAT and 'CORRUPT it is truncated' or string.find(format, '%d') and 'FORMAT ' .. format or 'CORRUPT it has no format version')
   end
-  local whole = #found == HEAD + names + prints + (rests > 0 and rests or 0)
-    and (state == 'P' or state == 'R' or state == 'C' and rests >= 0)
+  local is_valid = #found == HEAD + name_len + fingerprint_len + (payload_len > 0 and payload_len or 0)
+    and (state == 'P' or state == 'R' or state == 'C' and payload_len >= 0)
     and (watched == '0' or watched == '1')
     and epoch < 2 ^ 53
-  if not whole then
-    return redis.error_reply('CORRUPT parts are missing or wrong')
+  if not is_valid then
+    return redis.error_reply('CORRUPT fields are missing or invalid')
   end
 end

@@ -283,7 +283,7 @@ impl Caller {
             return Ok(None);
         };
         Ok(match Found::of(&row, id)?.decide(claim)? {
-            Next::Answer(claimed) => Some((claimed, Some(row))),
+            Next::Return(claimed) => Some((claimed, Some(row))),
             Next::Watch(_) | Next::Replace { .. } => None,
         })
     }
@@ -484,11 +484,11 @@ impl Database for Claiming<'_> {
         };
         let id = name.id();
         let alias_row = [
-            ("post_id", (&id.0).into()),
-            ("post_scope", name.scope().into()),
-            ("post_key", name.key().into()),
-            ("post_user", alias.user.as_slice().into()),
-            ("post_ttl", alias.ttl.into()),
+            ("alias_id", (&id.0).into()),
+            ("alias_scope", name.scope().into()),
+            ("alias_key", name.key().into()),
+            ("alias_user", alias.user.as_slice().into()),
+            ("alias_ttl", alias.ttl.into()),
         ];
         self.db.statement(statement, &[params, &alias_row].concat()).await
     }

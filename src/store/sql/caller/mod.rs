@@ -123,7 +123,7 @@ fn reply(values: NamedValues, count: Option<u64>) -> Result<SqlReply<Row>, Error
     }
     let rows = usize::try_from(count).unwrap_or(usize::MAX);
     if values.len().checked_rem(rows) != Some(0) {
-        let detail = format!("{} values aren't the columns of {count} rows", values.len());
+        let detail = format!("{} values cannot be divided into {count} rows", values.len());
         return Err(Error::new(ErrorKind::Invalid, detail));
     }
     let columns = values.len() / rows;

@@ -125,10 +125,10 @@ fn recover(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
 
 /// Returns five values for each undecided lead.
 fn undecided(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
-    let (scope, quiet) = (args.bytes("scope")?, Duration::from_millis(args.number("quiet")?));
+    let (scope, min_age) = (args.bytes("scope")?, Duration::from_millis(args.number("quiet")?));
     steps(async move {
         let mut results = Vec::new();
-        for open in db.undecided(&scope, quiet).await? {
+        for open in db.undecided(&scope, min_age).await? {
             results.extend([
                 named("epoch", open.epoch),
                 named("key", &*open.key),

@@ -85,8 +85,12 @@ pub(super) fn table(schema: &[u8]) -> Result<String, Error> {
     if schema.is_empty() {
         return Ok("onceflight_records".into());
     }
-    let schema = str::from_utf8(schema)
-        .map_err(|_| Error::new(ErrorKind::Invalid, "place isn't what the claim has returned"))?;
+    let schema = str::from_utf8(schema).map_err(|_| {
+        Error::new(
+            ErrorKind::Invalid,
+            "the argument \"place\" must be the value that the claim returned",
+        )
+    })?;
     // Unicode escapes prevent drivers from finding a quote, comment or parameter in the name.
     let mut escaped = String::new();
     for char in schema.chars() {

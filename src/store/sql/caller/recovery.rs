@@ -58,19 +58,19 @@ impl Caller {
         Ok(Recovered::Changed)
     }
 
-    /// Lists the leads in `scope` that were abandoned, or whose lease expired at least `quiet` ago.
-    /// Does not write.
+    /// Lists the leads in `scope` that were abandoned, or whose lease expired at least `min_age`
+    /// ago. Does not write.
     pub(super) async fn undecided(
         &self,
         scope: &[u8],
-        quiet: Duration,
+        min_age: Duration,
     ) -> Result<Vec<UndecidedLead>, Error> {
         const EXPIRED: &str = "SELECT id, epoch, {key}, checkpoint, {since} FROM {records}
             WHERE scope = :scope AND state = 1 AND NOT {is_dispensable} AND (token = :nobody OR {is_quiet})";
         let params = [
             ("scope", scope.into()),
             ("nobody", (&Token::NOBODY.0).into()),
-            ("quiet", quiet.into()),
+            ("quiet", min_age.into()),
         ];
         let mut found = Vec::new();
         for row in self.query(EXPIRED, b"", &params).await?.rows {

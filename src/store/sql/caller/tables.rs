@@ -101,7 +101,7 @@ async fn flags<const N: usize>(db: &Caller, text: &str) -> Result<[bool; N], Err
 
 fn were_dropped(remedy: &str) -> Error {
     Error::store(format!(
-        "the tables of onceflight were dropped, perhaps by a migration, and with them all keys: an order could be paid again. Restore them \
+        "the tables of onceflight were dropped, perhaps by a migration, and with them all keys: completed work could be repeated. Restore them \
          from a backup. To begin without them, run {remedy}"
     ))
 }

@@ -90,7 +90,7 @@ fn receive(to: &mut Connection, mut bytes: &[u8]) -> Result<Vec<u8>, Error> {
 }
 
 #[test]
-fn every_suite_and_curve_carries_data_and_refuses_a_changed_record() {
+fn every_suite_and_curve_round_trips_and_rejects_tampering() {
     let (rsa, curve) = (identity("rsa:2048"), identity(P256));
     let data: Vec<u8> = (0..=250).cycle().take(40_000).collect();
     for suite in theirs().cipher_suites {
@@ -115,7 +115,7 @@ fn every_suite_and_curve_carries_data_and_refuses_a_changed_record() {
 
 /// TLS 1.2 records carry their nonce explicitly, so the peer would not notice a repeated one.
 #[test]
-fn no_two_records_have_the_same_nonce() {
+fn record_nonces_are_unique() {
     let gcm = crypto::ring::cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256;
     let only = CryptoProvider { cipher_suites: vec![gcm], ..theirs() };
     let [mut client, _] = connected(only, &identity(P256));
@@ -127,7 +127,7 @@ fn no_two_records_have_the_same_nonce() {
 }
 
 #[test]
-fn a_record_that_is_too_short_is_refused() {
+fn truncated_record_is_rejected() {
     let key = || [7; 32].into();
     let all = [
         Tls13AeadAlgorithm::decrypter(&AES_256, key(), Iv::from([0; 12])),
@@ -165,7 +165,7 @@ fn every_kind_of_key_signs_in_every_format() {
 }
 
 #[test]
-fn each_scheme_is_checked_by_the_algorithms_that_rustls_has_for_it() {
+fn signature_schemes_map_to_same_algorithms_as_rustls() {
     let names = |provider: CryptoProvider| {
         let mapping = provider.signature_verification_algorithms.mapping.iter();
         let each = mapping.flat_map(|(scheme, checks)| checks.iter().map(move |it| (scheme, it)));

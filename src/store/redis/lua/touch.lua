@@ -1,5 +1,6 @@
--- Before a verb that may find its work done, by an earlier try whose replicas didn't answer. A WAIT waits for what its own
--- connection has written. So this writes, and changes nothing. A full server refuses it, and must still drop records.
+-- Runs before an operation that an earlier attempt may have applied without reaching the replicas.
+-- WAIT only covers the writes of its own connection, so this makes a write that changes nothing.
+-- Errors are ignored because a server that is out of memory must still delete records.
 
 if REPLICATED then
   local first = redis.pcall('GETRANGE', KEYS[1], 0, 0)

@@ -1,8 +1,9 @@
--- In place of index.lua, while a cluster has a record and its scope's set on two servers. Another verb may have come since the record
--- was read, so this never shortens an entry. A list skips the ids whose records are gone.
+-- Replaces index.lua while a cluster has a record and its scope's set on different servers. Another
+-- operation may have run since the record was read, so this never shortens an entry. Listings skip
+-- IDs whose records no longer exist.
 --
--- KEYS  the set
--- left  what PTTL has said of the record
+-- - KEYS: the scope's set.
+-- - left: the PTTL of the record.
 
 local set, id, left, time = KEYS[1], ARGV[1], tonumber(ARGV[2]), redis.call('TIME')
 local known = redis.call('ZSCORE', set, id)

@@ -1,4 +1,5 @@
--- Without record.lua: takes an epoch from the counter alone. It is ahead of the clock, so that the claim that follows takes it, too.
+-- Generates an epoch from the counter alone, without record.lua. The epoch is a minute ahead of the
+-- clock, so that the claim that follows uses it instead of the current time.
 
 local time = redis.call('TIME')
 local last = tonumber(redis.call('GET', KEYS[1])) or 0

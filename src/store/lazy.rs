@@ -10,7 +10,7 @@ use super::{
 };
 use crate::error::Error;
 
-pub(crate) struct LateStore {
+pub(crate) struct LazyStore {
     url: String,
     opened: OnceLock<Arc<dyn Store>>,
 }
@@ -18,10 +18,10 @@ pub(crate) struct LateStore {
 /// Returns a lazily opened store for a URL whose server is unavailable, and logs the cause.
 pub(crate) fn open(url: &str, cause: &Error) -> Arc<dyn Store> {
     log::warn!(target: "onceflight", "the store is unavailable, and will be opened when it responds: {cause}");
-    Arc::new(LateStore { url: url.into(), opened: OnceLock::new() })
+    Arc::new(LazyStore { url: url.into(), opened: OnceLock::new() })
 }
 
-impl LateStore {
+impl LazyStore {
     fn get(&self, deadline: Instant) -> Result<&dyn Store, Error> {
         if self.opened.get().is_none() {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -29,7 +29,7 @@ impl LateStore {
             let opened = url::open_within(&self.url, Some(left), Duration::ZERO, || None)?;
             let _ = self.opened.set(opened);
         }
-        Ok(&**self.opened.get().expect("it was set"))
+        Ok(&**self.opened.get().expect("the store has been opened"))
     }
 }
 
@@ -42,7 +42,7 @@ macro_rules! forward {
     )*};
 }
 
-impl Store for LateStore {
+impl Store for LazyStore {
     forward! {
         fn claim(key: &RecordKey, claim: &Claim<'_>) -> Claimed;
         fn renew(key: &RecordKey, held: Held, lease: Option<Duration>) -> Settled;
@@ -70,9 +70,9 @@ impl Store for LateStore {
     }
 }
 
-impl fmt::Debug for LateStore {
+impl fmt::Debug for LazyStore {
     /// Omits the URL, which may contain a password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LateStore").field("opened", &self.opened.get()).finish_non_exhaustive()
+        f.debug_struct("LazyStore").field("opened", &self.opened.get()).finish_non_exhaustive()
     }
 }

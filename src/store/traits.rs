@@ -1,0 +1,241 @@
+//! The [`Store`] trait, which every storage backend implements.
+
+use std::any::Any;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use super::{
+    Capabilities, Claim, Claimed, Completion, Held, News, Record, RecordId, RecordKey, Release,
+    Response, Settled, Token, Undecided,
+};
+use crate::error::Error;
+
+/// Holds records and elects leaders. All methods may be called from any thread.
+/// [`MemoryStore`](super::MemoryStore) is the simplest implementation.
+///
+/// # Errors
+/// Every method returns [`Store`](crate::ErrorKind::Store) if the store failed, is unreachable or
+/// did not respond by `deadline`. The change may or may not have been applied, and the call can be
+/// retried. [`Timeout`](crate::ErrorKind::Timeout) means that another transaction holds a lock on
+/// the key. Nothing was changed, and the call should be retried.
+///
+/// ```
+/// use onceflight::Response;
+/// use onceflight::store::{Claim, Claimed, Held, MemoryStore, RecordKey, Settled, Store, Token};
+/// use std::time::{Duration, Instant};
+///
+/// let (store, key) = (MemoryStore::new(), RecordKey::new("shop", "order 7")?);
+/// let (minute, soon) = (Duration::from_secs(60), Instant::now() + Duration::from_secs(5));
+/// let claim = Claim {
+///     token: Token::draw()?,
+///     fingerprint: None,
+///     lease: Some(minute),
+///     keep: Some(minute),
+///     take_over: true,
+///     watch: false,
+///     following: None,
+/// };
+/// let Claimed::Lead(grant) = store.claim(&key, &claim, soon)? else { panic!("the key is new") };
+/// let held = Held { token: claim.token, epoch: grant.epoch };
+/// let settled = store.complete(&key, held, &Response::new(201, b"paid"), minute, soon)?;
+/// assert_eq!(settled, Settled::Done);
+/// # Ok::<(), onceflight::Error>(())
+/// ```
+pub trait Store: Any + Send + Sync + fmt::Debug {
+    /// Atomically claims `key`, or returns why the caller cannot lead.
+    fn claim(
+        &self,
+        key: &RecordKey,
+        claim: &Claim<'_>,
+        deadline: Instant,
+    ) -> Result<Claimed, Error>;
+
+    /// Sets the lease to end `lease` from now, or never if it is `None`.
+    fn renew(
+        &self,
+        key: &RecordKey,
+        held: Held,
+        lease: Option<Duration>,
+        deadline: Instant,
+    ) -> Result<Settled, Error>;
+
+    /// Stores data for the next leader, replacing any previous checkpoint.
+    fn checkpoint(
+        &self,
+        key: &RecordKey,
+        held: Held,
+        data: &[u8],
+        deadline: Instant,
+    ) -> Result<Settled, Error>;
+
+    /// Stores the response. It is replayed until `ttl` has passed. Callers that already wait get it
+    /// even if `ttl` is zero.
+    ///
+    /// # Errors
+    /// [`TooLarge`](crate::ErrorKind::TooLarge) if the store cannot hold the response. The record
+    /// is unchanged.
+    fn complete(
+        &self,
+        key: &RecordKey,
+        held: Held,
+        response: &Response,
+        ttl: Duration,
+        deadline: Instant,
+    ) -> Result<Settled, Error>;
+
+    /// Runs [`claim`](Self::claim) for many distinct keys in one round trip or transaction, and
+    /// returns the outcomes in order.
+    ///
+    /// This is an optional optimization, and the default does nothing. The table calls `claim` with
+    /// the same token for each key without an outcome, and after an error if time remains.
+    fn claim_many(
+        &self,
+        _claims: &[(&RecordKey, Claim<'_>)],
+        _deadline: Instant,
+    ) -> Result<Vec<Option<Claimed>>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// Runs [`renew`](Self::renew) for many keys, and returns for each whether it succeeded. The
+    /// table calls `renew` for the others.
+    fn renew_many(
+        &self,
+        _leads: &[(&RecordKey, Held)],
+        _lease: Option<Duration>,
+        _deadline: Instant,
+    ) -> Result<Vec<bool>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// Runs [`complete`](Self::complete) for many keys, and returns for each whether it succeeded.
+    /// The table calls `complete` for the others.
+    fn complete_many(
+        &self,
+        _completions: &[Completion<'_>],
+        _deadline: Instant,
+    ) -> Result<Vec<bool>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// Calls [`read`](Self::read) for many different keys in one round trip, and returns a result
+    /// for each, in their order.
+    ///
+    /// By default it returns an empty list. Then, and after an error, the table calls `read`.
+    fn read_many(
+        &self,
+        _keys: &[&RecordKey],
+        _deadline: Instant,
+    ) -> Result<Vec<Option<Record>>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// Calls [`evict`](Self::evict) for many different keys in few round trips, and returns for
+    /// each whether it is done, which includes keys that had no record.
+    ///
+    /// By default it does nothing. For the other keys, and after an error, the table calls `evict`.
+    fn evict_many(&self, _keys: &[&RecordKey], _deadline: Instant) -> Result<Vec<bool>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// Ends a lead without a response. Also succeeds if the record no longer exists.
+    fn release(
+        &self,
+        key: &RecordKey,
+        held: Held,
+        release: Release,
+        deadline: Instant,
+    ) -> Result<Settled, Error>;
+
+    /// Undoes the claim with this token after its reply was lost. The record of a first attempt is
+    /// deleted. A later attempt is marked as abandoned, because an earlier one may have taken
+    /// effect. Waits for any claim of the key that has not committed yet.
+    fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error>;
+
+    /// Deletes a completed or released record, and returns whether an unexpired one existed.
+    ///
+    /// An in-progress record is kept, but completes as if its TTL were zero, because its leader may
+    /// have read the data before the change that prompted this call. Later claims are given a
+    /// higher epoch to follow, so they don't receive its response.
+    fn forget(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error>;
+
+    /// Returns the record of a key, unless it has expired.
+    fn read(&self, key: &RecordKey, deadline: Instant) -> Result<Option<Record>, Error>;
+
+    /// Returns up to `max` records of a scope in ID order, starting after `after`. Expired records
+    /// and responses are omitted.
+    ///
+    /// # Errors
+    /// [`Timeout`](crate::ErrorKind::Timeout) if the store has no scope index and could not finish
+    /// its scan by `deadline`. Calling again with the same arguments resumes the scan.
+    fn list(
+        &self,
+        scope: &[u8],
+        after: Option<RecordId>,
+        max: usize,
+        deadline: Instant,
+    ) -> Result<Vec<Record>, Error>;
+
+    /// Returns up to `max` records from the given scopes, in any order. Without a scope index, this
+    /// is faster than a complete listing, and several scopes cost no more than one.
+    ///
+    /// # Errors
+    /// [`Timeout`](crate::ErrorKind::Timeout), as for [`list`](Self::list).
+    fn some(&self, scopes: &[&[u8]], max: usize, deadline: Instant) -> Result<Vec<Record>, Error> {
+        let mut found = Vec::new();
+        for scope in scopes {
+            found.extend(self.list(scope, None, max - found.len(), deadline)?);
+        }
+        Ok(found)
+    }
+
+    /// Returns up to `max` records, from all scopes, that await an operator's decision: an attempt
+    /// may have taken effect, so the key is blocked until its outcome is known.
+    ///
+    /// # Errors
+    /// [`Timeout`](crate::ErrorKind::Timeout), as for [`list`](Self::list), and
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if the store cannot scan its records.
+    fn undecided(&self, _max: usize, _deadline: Instant) -> Result<Vec<Undecided>, Error> {
+        Err(Error::new(
+            crate::ErrorKind::Unsupported,
+            "this store can't list its records; look up each record by its key",
+        ))
+    }
+
+    /// Deletes a record in any state, and returns whether it existed. Its leader then gets `Stale`.
+    fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error>;
+
+    /// Deletes up to `max` records that expired at least a few seconds ago, and returns their
+    /// number. Fewer than `max` means that none remain or that `deadline` has passed. Stores that
+    /// expire records by themselves return 0.
+    fn purge(&self, max: usize, deadline: Instant) -> Result<usize, Error>;
+
+    /// Performs periodic maintenance while a table uses the store. Returns the delay until the next
+    /// call, or `None` if the store needs no maintenance.
+    fn keep_up(&self, deadline: Instant) -> Option<Duration> {
+        let _ = deadline;
+        None
+    }
+
+    /// Returns an arbitrary number that identifies the server of this record. A table's heartbeats
+    /// for one server are never delayed by another server that hangs.
+    fn server_of(&self, _key: &RecordKey) -> u64 {
+        0
+    }
+
+    /// Returns the properties that change how a table uses this store. The result must not change
+    /// over the store's lifetime. A store that wraps another one should forward this call.
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::default()
+    }
+
+    /// Called once by each table that uses this store. A store that holds a local resource, such as
+    /// a file, returns a guard. The table stops its threads and drops the guard when it closes, so
+    /// the store can release the resource with its last table. A store that wraps another one
+    /// should forward this call.
+    fn attach_table(&self) -> Option<Box<dyn Send>> {
+        None
+    }
+
+    /// Subscribes to notifications of records that any process settles.
+    fn listen(&self, deadline: Instant) -> Result<Box<dyn News>, Error>;
+}
