@@ -1,30 +1,30 @@
-//! A leader that is lost may have taken effect. Whoever leads later is told so, whatever leaders between them say of
-//! their own attempts.
+//! A lost leader's work may have taken effect. Every later leader must learn that, even if the
+//! leaders in between report that their own attempts had no effect.
 
 use std::sync::Arc;
 
 use onceflight::idempotency::Lead;
 use onceflight::{Error, ErrorKind, IdempotencyTable, OnLeaseExpired, store};
 
-use crate::harness::{Found, Place, on_every_store, response};
-use crate::mortal::{Lost, Mortal};
-use crate::worker::Fate;
+use crate::faulty_store::{FaultyStore, Lost};
+use crate::harness::{BeginExt, Fixture, on_every_store, response};
+use crate::worker::CrashPlan;
 
-on_every_store!(a_lost_attempt_stays_known, a_lost_attempt_stays_known_though_answers_are_lost);
-on_every_store!(memory: a_lost_attempt_stays_known);
+on_every_store!(lost_attempt_is_remembered, lost_attempt_is_remembered_despite_lost_replies);
+on_every_store!(memory: lost_attempt_is_remembered);
 
 type Settle = fn(Lead<'_>) -> Result<(), Error>;
 
-const NOTHING_HAPPENED: [(&str, Settle); 3] = [
+const SETTLES_WITHOUT_EFFECT: [(&str, Settle); 3] = [
     ("cancel", |lead| lead.cancel()),
     ("decline", |lead| lead.decline()),
     ("cancel with a response", |lead| lead.cancel_with(response("not now"))),
 ];
 
-fn a_lost_attempt_stays_known(place: &Place) {
+fn lost_attempt_is_remembered(fixture: &Fixture) {
     for policy in [OnLeaseExpired::TakeOver, OnLeaseExpired::Hold] {
-        let table = place.table(|table| table.on_lease_expired(policy));
-        for (name, settle) in NOTHING_HAPPENED {
+        let table = fixture.table(|table| table.on_lease_expired(policy));
+        for (name, settle) in SETTLES_WITHOUT_EFFECT {
             let key = format!("{name} {policy:?}");
             let begin = || table.request(&key).recover().begin().lead();
             begin().abandon().expect("the store");
@@ -33,28 +33,29 @@ fn a_lost_attempt_stays_known(place: &Place) {
             assert_eq!(begin().attempt(), 4, "{key}");
         }
     }
-    // Where nobody was lost there is nothing to know.
-    let table = place.table(|table| table);
-    for (name, settle) in NOTHING_HAPPENED {
+    // Without a lost leader, the attempt number starts again at 1.
+    let table = fixture.table(|table| table);
+    for (name, settle) in SETTLES_WITHOUT_EFFECT {
         settle(table.begin(name).lead()).expect("the store");
         assert_eq!(table.begin(name).lead().attempt(), 1, "{name}");
     }
 }
 
-/// The answer that lets a successor lead is lost, and it learns by asking again, or never. Then it does nothing.
-fn a_lost_attempt_stays_known_though_answers_are_lost(place: &Place) {
+/// The reply that grants a successor's lead is lost. The successor either retries its claim and
+/// then settles without an effect, or never learns of the lead.
+fn lost_attempt_is_remembered_despite_lost_replies(fixture: &Fixture) {
     let open = |loses| {
-        let store = store::open(&place.url).expect("a store");
-        let store = Mortal::new(store, &Arc::new(Fate::none()), loses);
-        IdempotencyTable::builder().scope(&place.scope).over(Arc::new(store)).expect("a table")
+        let store = store::open(&fixture.url).expect("a store");
+        let store = FaultyStore::new(store, &Arc::new(CrashPlan::none()), loses);
+        IdempotencyTable::builder().scope(&fixture.scope).over(Arc::new(store)).expect("a table")
     };
-    let (repeats, fails) = (open(|_| Lost::Answer), open(|_| Lost::Claim));
-    let table = place.table(|table| table);
-    for (name, settle) in NOTHING_HAPPENED {
+    let (retries, fails) = (open(|_| Lost::Reply), open(|_| Lost::Claim));
+    let table = fixture.table(|table| table);
+    for (name, settle) in SETTLES_WITHOUT_EFFECT {
         table.begin(name).lead().abandon().expect("the store");
-        settle(repeats.begin(name).lead()).expect("the store");
+        settle(retries.begin(name).lead()).expect("the store");
         assert_eq!(fails.begin(name).unwrap_err().kind(), ErrorKind::Store);
-        // It waits until the claim that nobody heard of is withdrawn, which wasn't an attempt.
+        // This waits until the lost claim is withdrawn, which does not count as an attempt.
         assert_eq!(table.begin(name).lead().attempt(), 3, "{name}");
     }
 }

@@ -1,13 +1,14 @@
-//! Who asks for a key, and notes what comes of it; and the judgement over all that was noted.
+//! A caller that requests keys and records the results in the ledger, and the checker for that
+//! ledger.
 //!
-//! For each key:
+//! These invariants hold for each key:
 //!
-//! | what | because |
+//! | Invariant | Reason |
 //! |-|-|
-//! | one value, whoever completed it, saw it, or finds it in the store | a completed key is replayed, and nothing acknowledged is lost |
-//! | of several effects each has a higher fence and a higher attempt | each was a takeover, and could know; also where leaders between them cancelled or declined |
-//! | no effect has a higher fence than the one that was completed | nobody leads a completed key |
-//! | each effect found a checkpoint no older than the last that was acknowledged before its lead | a checkpoint outlives its leader |
+//! | Leaders, followers and the store agree on one value | No acknowledged response is lost |
+//! | Each effect has a higher fence and attempt than the last | Every successor knows of earlier attempts |
+//! | No effect has a higher fence than the completed one | A completed key is never led again |
+//! | Each effect saw at least the last acknowledged checkpoint | A checkpoint outlives its leader |
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,136 +19,137 @@ use onceflight::idempotency::{Begin, Builder};
 use onceflight::store::{RecordState, Response};
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 
+use crate::faulty_store::Point;
 use crate::harness::{MAX_WAIT, Random, response};
 use crate::ledger::{self, Entry, History, Ledger};
-use crate::mortal::Point;
-use crate::worker::Fate;
+use crate::worker::CrashPlan;
 
-/// Short, so that many leads are lost in little time.
+/// The lease is short, so that many leads are lost in a short time.
 const LEASE: Duration = Duration::from_millis(200);
-/// What a table gives the store for an answer.
+/// The timeout for each call to the store.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(2);
-/// What a begin gives the store, even if its own time is nearly up.
-const A_LOOK: Duration = Duration::from_millis(250);
-/// How long past its deadline a call may end on a machine that is busy.
-const LATE: Duration = Duration::from_secs(3);
+/// The time that `begin` allows the store even if its own deadline has nearly passed.
+const MIN_STORE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a call may overrun its deadline on a busy machine.
+const MARGIN: Duration = Duration::from_secs(3);
 
 pub struct Caller<'t> {
     pub table: &'t IdempotencyTable,
     pub ledger: &'t Ledger,
-    pub fate: &'t Fate<Point>,
+    pub crash_plan: &'t CrashPlan<Point>,
     pub random: Random,
-    pub tally: &'t Tally,
+    pub counters: &'t Counters,
 }
 
-/// How callers fared.
+/// Counts the outcomes of calls.
 #[derive(Default)]
-pub struct Tally {
+pub struct Counters {
     pub responses: AtomicUsize,
-    /// Calls that ended because the store failed.
+    /// The number of calls that ended with a store error.
     pub failures: AtomicUsize,
 }
 
-/// A table as callers use it.
-pub fn terms(table: Builder) -> Builder {
+/// Applies the table options that all callers use.
+pub fn configure(table: Builder) -> Builder {
     table.lease(LEASE).store_timeout(STORE_TIMEOUT)
 }
 
 impl Caller<'_> {
-    /// One request. Answers whether it came to a response.
-    pub fn visit(&mut self, key: u64, patience: Duration) -> bool {
-        match self.ask(key, patience) {
+    /// Makes one request, and returns whether it got a response.
+    pub fn request_key(&mut self, key: u64, timeout: Duration) -> bool {
+        match self.try_request(key, timeout) {
             Ok(()) => {
-                self.tally.responses.fetch_add(1, Ordering::Relaxed);
+                self.counters.responses.fetch_add(1, Ordering::Relaxed);
                 return true;
             }
-            // Somebody else leads, or has taken over.
+            // Another caller leads, or has taken over.
             Err(error) if matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Stale) => {}
             Err(error) => {
                 assert_eq!(error.kind(), ErrorKind::Store, "{error}");
-                self.tally.failures.fetch_add(1, Ordering::Relaxed);
+                self.counters.failures.fetch_add(1, Ordering::Relaxed);
             }
         }
         false
     }
 
-    fn ask(&mut self, key: u64, patience: Duration) -> Result<(), Error> {
+    fn try_request(&mut self, key: u64, timeout: Duration) -> Result<(), Error> {
         let name = name(key);
-        let request = self.table.request(&name).fingerprint(b"the same").timeout(patience);
-        let lead = match in_time(patience.max(A_LOOK), || request.begin())? {
+        let request = self.table.request(&name).fingerprint(b"the same").timeout(timeout);
+        let lead = match assert_timely(timeout.max(MIN_STORE_TIMEOUT), || request.begin())? {
             Begin::Lead(lead) => lead,
             Begin::Shared(response) | Begin::Replayed(response) => {
-                self.ledger.note(&Entry::Saw { key, value: value_of(&response) });
+                self.ledger.record(&Entry::Received { key, value: value_of(&response) });
                 return Ok(());
             }
             Begin::Bypass => return Err(ErrorKind::Timeout.into()),
         };
         if self.random.one_in(3) {
-            // Nothing happened in this attempt, which says nothing of those before it.
+            // This attempt has no effect, but an earlier one may have had.
             let declines = self.random.one_in(2);
-            in_time(STORE_TIMEOUT, || if declines { lead.decline() } else { lead.cancel() })?;
+            assert_timely(STORE_TIMEOUT, || if declines { lead.decline() } else { lead.cancel() })?;
             return Err(ErrorKind::Timeout.into());
         }
         let (value, fence, attempt) = (self.random.next(), lead.fence(), lead.attempt());
         let checkpoint = lead.checkpoint().map(number);
-        self.fate.pass(Point::BeforeEffect);
+        self.crash_plan.pass(Point::BeforeEffect);
         let pid = process::id();
-        self.ledger.note(&Entry::Effect { key, fence, attempt, value, checkpoint, pid });
-        self.fate.pass(Point::AfterEffect);
+        self.ledger.record(&Entry::Effect { key, fence, attempt, value, checkpoint, pid });
+        self.crash_plan.pass(Point::AfterEffect);
         if self.random.one_in(3) {
-            in_time(STORE_TIMEOUT, || lead.set_checkpoint(&fence.to_le_bytes()))?;
-            self.ledger.note(&Entry::Left { key, fence });
+            assert_timely(STORE_TIMEOUT, || lead.set_checkpoint(&fence.to_le_bytes()))?;
+            self.ledger.record(&Entry::Checkpointed { key, fence });
         }
         if self.random.one_in(8) {
-            // What a leader does may take longer than its lease: that is what its heart beats for.
+            // The work may outlast the lease, so heartbeats have to renew it.
             thread::sleep(LEASE + LEASE / 2);
         }
-        in_time(STORE_TIMEOUT, || lead.complete(response(value.to_le_bytes())))?;
-        self.ledger.note(&Entry::Done { key, value });
-        self.fate.pass(Point::AfterComplete);
+        assert_timely(STORE_TIMEOUT, || lead.complete(response(value.to_le_bytes())))?;
+        self.ledger.record(&Entry::Done { key, value });
+        self.crash_plan.pass(Point::AfterComplete);
         Ok(())
     }
 }
 
-/// What a call comes to, which has that much time.
-pub fn in_time<T>(time: Duration, call: impl FnOnce() -> T) -> T {
+/// Runs `call`, and asserts that it ends within `time` plus a margin.
+pub fn assert_timely<T>(time: Duration, call: impl FnOnce() -> T) -> T {
     let began = Instant::now();
     let outcome = call();
     let late = began.elapsed().saturating_sub(time);
-    assert!(late < LATE, "it ended {late:?} after its deadline");
+    assert!(late < MARGIN, "it ended {late:?} after its deadline");
     outcome
 }
 
-/// What must hold of every key up to `end`, and of those after it that somebody has begun to work on, whoever
-/// asked, once the last ones are completed.
-pub fn judge(mut caller: Caller<'_>, ledger: &Path, end: u64) -> Verdict {
+/// Completes all keys below `end` and any later ones that were started, then checks the invariants.
+pub fn check_invariants(mut caller: Caller<'_>, ledger: &Path, end: u64) -> Summary {
     let begun = ledger::read(ledger).keys().next_back().map_or(0, |last| last + 1);
     for key in 0..end.max(begun) {
-        while !caller.visit(key, MAX_WAIT) {}
+        while !caller.request_key(key, MAX_WAIT) {}
     }
     let keys = ledger::read(ledger);
     for (key, history) in &keys {
-        judge_one(caller.table, *key, history);
+        check_key(caller.table, *key, history);
     }
-    let some = |what: fn(&History) -> bool| keys.values().filter(|history| what(history)).count();
-    Verdict {
+    let count_keys = |predicate: fn(&History) -> bool| {
+        keys.values().filter(|history| predicate(history)).count()
+    };
+    Summary {
         keys: keys.len(),
-        taken_over: some(|history| history.effects.iter().any(|effect| effect.attempt > 1)),
-        doubled: some(|history| history.effects.len() > 1),
+        taken_over: count_keys(|history| history.effects.iter().any(|effect| effect.attempt > 1)),
+        doubled: count_keys(|history| history.effects.len() > 1),
     }
 }
 
-/// How many keys there were, and what befell them.
+/// The number of keys, and how many of them were affected by faults.
 #[derive(Debug)]
-pub struct Verdict {
+pub struct Summary {
     #[allow(dead_code)] // for who reads it
     keys: usize,
     pub taken_over: usize,
-    /// Those with more than one effect.
+    /// The number of keys with more than one effect.
     pub doubled: usize,
 }
 
-fn judge_one(table: &IdempotencyTable, key: u64, history: &History) {
+fn check_key(table: &IdempotencyTable, key: u64, history: &History) {
     let record = table.look_up(name(key)).expect("the store").expect("a record");
     assert_eq!(record.state, RecordState::Completed, "key {key}");
     let value = value_of(&record.response.expect("completed"));
@@ -168,7 +170,8 @@ fn judge_one(table: &IdempotencyTable, key: u64, history: &History) {
         "key {key} was led after it was completed: {history:?}"
     );
     for effect in &history.effects {
-        let before = history.left.iter().filter(|fence| **fence < effect.fence).max().copied();
+        let before =
+            history.checkpoints.iter().filter(|fence| **fence < effect.fence).max().copied();
         assert!(effect.checkpoint >= before, "key {key} lost a checkpoint: {history:?}");
     }
 }

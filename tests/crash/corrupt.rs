@@ -1,41 +1,40 @@
-//! Records that somebody else has written to: an error, never a panic, an answer, or a lead.
+//! A corrupt record causes an error, and never a panic, a response or a lead.
 
 use std::time::Duration;
 
 use onceflight::{ErrorKind, IdempotencyTable};
 
-use crate::harness::{Found, Place, on_every_store, response};
+use crate::harness::{BeginExt, Fixture, on_every_store, response};
 
-on_every_store!(spoiled_records_are_noticed);
+on_every_store!(corrupt_records_are_detected);
 
-/// A way to spoil a record: what is done, and how.
-type Spoiling<'s> = (String, Box<dyn Fn(&str) + 's>);
+/// The description of a corruption, and a function that applies it to a key's record.
+type Corruption<'s> = (String, Box<dyn Fn(&str) + 's>);
 
-/// Whatever is done to a completed record, and then to one in progress, is noticed. Evicted, its key
-/// can be used again.
-fn are_noticed(place: &Place, spoilings: Spoilings<'_>) {
-    let table = place.table(|table| table.heartbeat(false));
-    let other = place.table(|table| table.store_timeout(Duration::from_secs(5)));
-    for (what, spoil) in spoilings.completed {
-        let key = format!("completed, {what}");
+/// Asserts that each corruption is detected, and that the key can be used again after an eviction.
+fn assert_all_detected(fixture: &Fixture, corruptions: Corruptions<'_>) {
+    let table = fixture.table(|table| table.heartbeat(false));
+    let other = fixture.table(|table| table.store_timeout(Duration::from_secs(5)));
+    for (description, corrupt) in corruptions.completed {
+        let key = format!("completed, {description}");
         table.begin(&key).lead().complete(response("done")).unwrap();
-        spoil(&key);
-        assert_noticed(&other, &key);
+        corrupt(&key);
+        assert_detected(&other, &key);
         other.begin(&key).lead().complete(response("anew")).unwrap();
         assert_eq!(other.begin(&key).response(), response("anew"));
     }
-    for (what, spoil) in spoilings.in_progress {
-        let key = format!("in progress, {what}");
+    for (description, corrupt) in corruptions.in_progress {
+        let key = format!("in progress, {description}");
         let lead = table.begin(&key).lead();
-        spoil(&key);
-        assert_noticed(&other, &key);
+        corrupt(&key);
+        assert_detected(&other, &key);
         let refused = lead.complete(response("done")).expect_err("its record was evicted");
         assert_eq!(refused.error.kind(), ErrorKind::Stale, "{key}: {}", refused.error);
         other.begin(&key).lead().cancel().unwrap();
     }
 }
 
-fn assert_noticed(table: &IdempotencyTable, key: &str) {
+fn assert_detected(table: &IdempotencyTable, key: &str) {
     let error = match table.begin_timeout(key, Duration::ZERO) {
         Err(error) => error,
         Ok(begun) => panic!("{key}: {begun:?}"),
@@ -46,26 +45,26 @@ fn assert_noticed(table: &IdempotencyTable, key: &str) {
     table.evict(key).unwrap_or_else(|error| panic!("{key}: {error}"));
 }
 
-/// What a store's records are made of: what spoils a completed one, and one in progress.
-struct Spoilings<'s> {
-    completed: Vec<Spoiling<'s>>,
-    in_progress: Vec<Spoiling<'s>>,
+/// The corruptions for one store's record format, by the state of the record.
+struct Corruptions<'s> {
+    completed: Vec<Corruption<'s>>,
+    in_progress: Vec<Corruption<'s>>,
 }
 
-fn spoiled_records_are_noticed(place: &Place) {
-    let spoilings = match place.store {
-        "sqlite" => in_sqlite::spoilings(place),
+fn corrupt_records_are_detected(fixture: &Fixture) {
+    let corruptions = match fixture.store {
+        "sqlite" => in_sqlite::corruptions(fixture),
         #[cfg(feature = "redis")]
-        "redis" | "redis_cluster" => in_redis::spoilings(place),
+        "redis" | "redis_cluster" => in_redis::corruptions(fixture),
         #[cfg(feature = "postgres")]
-        "postgres" => in_postgres::spoilings(place),
+        "postgres" => in_postgres::corruptions(fixture),
         #[cfg(feature = "mysql")]
-        "mysql" => in_mysql::spoilings(place),
+        "mysql" => in_mysql::corruptions(fixture),
         #[cfg(feature = "memcached")]
-        "memcached" => in_memcached::spoilings(place),
+        "memcached" => in_memcached::corruptions(fixture),
         other => unreachable!("{other}"),
     };
-    are_noticed(place, spoilings);
+    assert_all_detected(fixture, corruptions);
 }
 
 mod in_sqlite {
@@ -74,10 +73,10 @@ mod in_sqlite {
     use onceflight::store::RecordKey;
     use rusqlite::{Connection, params};
 
-    use super::{Spoiling, Spoilings};
-    use crate::harness::Place;
+    use super::{Corruption, Corruptions};
+    use crate::harness::Fixture;
 
-    const OF_ANY: &[&str] = &[
+    const ANY_STATE: &[&str] = &[
         "state = 7",
         "token = x'00'",
         "token = zeroblob(17)",
@@ -88,28 +87,32 @@ mod in_sqlite {
         "key = x'99'",
         "scope = x'99'",
     ];
-    const OF_COMPLETED: &[&str] = &["body = NULL", "status = NULL", "status = 1 << 40"];
-    const OF_IN_PROGRESS: &[&str] = &["state = 2"];
+    const COMPLETED: &[&str] = &["body = NULL", "status = NULL", "status = 1 << 40"];
+    const IN_PROGRESS: &[&str] = &["state = 2"];
 
-    pub fn spoilings(place: &Place) -> Spoilings<'_> {
-        let file = Rc::new(Connection::open(place.file()).unwrap());
-        // What SQLite would refuse to write, a disk can still read back.
+    pub fn corruptions(fixture: &Fixture) -> Corruptions<'_> {
+        let file = Rc::new(Connection::open(fixture.file()).unwrap());
+        // Disable the constraints, because a faulty disk can return values that they would reject.
         file.execute_batch("PRAGMA ignore_check_constraints = ON").unwrap();
-        let all = |of_these: &[&'static str]| {
-            let changes = OF_ANY.iter().chain(of_these);
-            changes.map(|change| spoiling(place, &file, change)).collect()
+        let all = |specific: &[&'static str]| {
+            let changes = ANY_STATE.iter().chain(specific);
+            changes.map(|change| corruption(fixture, &file, change)).collect()
         };
-        Spoilings { completed: all(OF_COMPLETED), in_progress: all(OF_IN_PROGRESS) }
+        Corruptions { completed: all(COMPLETED), in_progress: all(IN_PROGRESS) }
     }
 
-    fn spoiling<'s>(place: &'s Place, file: &Rc<Connection>, change: &'static str) -> Spoiling<'s> {
+    fn corruption<'s>(
+        fixture: &'s Fixture,
+        file: &Rc<Connection>,
+        change: &'static str,
+    ) -> Corruption<'s> {
         let file = Rc::clone(file);
-        let spoil = move |key: &str| {
+        let corrupt = move |key: &str| {
             let update = format!("UPDATE onceflight_records SET {change} WHERE id = ?1");
-            let id = RecordKey::new(&place.scope, key).unwrap().id();
+            let id = RecordKey::new(&fixture.scope, key).unwrap().id();
             assert_eq!(file.execute(&update, params![id.0]).unwrap(), 1, "{change}");
         };
-        (change.into(), Box::new(spoil))
+        (change.into(), Box::new(corrupt))
     }
 }
 
@@ -120,57 +123,61 @@ mod in_redis {
 
     use onceflight::store::RecordKey;
 
-    use super::{Spoiling, Spoilings};
-    use crate::harness::Place;
+    use super::{Corruption, Corruptions};
+    use crate::harness::Fixture;
 
-    /// With the record's name in place of `$`.
-    const OF_ANY: &[&str] = &[
+    /// `$` stands for the record's key.
+    const ANY_STATE: &[&str] = &[
         "SETRANGE $ 0 3",         // the format
         "SETRANGE $ 1 X",         // the state
-        "SETRANGE $ 2 7",         // whether somebody waits
-        "SETRANGE $ 7 ~~~~",      // the lengths of its parts
+        "SETRANGE $ 2 7",         // the watched flag
+        "SETRANGE $ 7 ~~~~",      // the field lengths
         "SETRANGE $ 11 ~~~~",     //
         "SETRANGE $ 15 ~~~~",     //
         "SETRANGE $ 19 ~~~~~~~~", // the epoch
-        "SETRANGE $ 63 ~~~~",     // whose it is
+        "SETRANGE $ 63 ~~~~",     // the scope
         "SETRANGE $ 67 ~~~~",     //
         "APPEND $ x",
         "SET $ text",
     ];
-    const OF_COMPLETED: &[&str] = &["SETRANGE $ 15 \u{0}"];
-    const OF_IN_PROGRESS: &[&str] = &["SETRANGE $ 1 C"];
+    const COMPLETED: &[&str] = &["SETRANGE $ 15 \u{0}"];
+    const IN_PROGRESS: &[&str] = &["SETRANGE $ 1 C"];
 
-    /// One to each server.
+    /// One connection to each server.
     type Connections = Rc<RefCell<Vec<redis::Connection>>>;
 
-    pub fn spoilings(place: &Place) -> Spoilings<'_> {
-        let (_, servers) = place.url.split_once("://").unwrap();
+    pub fn corruptions(fixture: &Fixture) -> Corruptions<'_> {
+        let (_, servers) = fixture.url.split_once("://").unwrap();
         let connect = |server: &str| {
             let client = redis::Client::open(format!("redis://{server}")).unwrap();
             client.get_connection().unwrap()
         };
         let servers = Rc::new(RefCell::new(servers.split(',').map(connect).collect()));
-        let all = |of_these: &[&'static str]| {
-            let commands = OF_ANY.iter().chain(of_these);
-            commands.map(|command| spoiling(place, &servers, command)).collect()
+        let all = |specific: &[&'static str]| {
+            let commands = ANY_STATE.iter().chain(specific);
+            commands.map(|command| corruption(fixture, &servers, command)).collect()
         };
-        Spoilings { completed: all(OF_COMPLETED), in_progress: all(OF_IN_PROGRESS) }
+        Corruptions { completed: all(COMPLETED), in_progress: all(IN_PROGRESS) }
     }
 
-    fn spoiling<'s>(place: &'s Place, to: &Connections, command: &'static str) -> Spoiling<'s> {
+    fn corruption<'s>(
+        fixture: &'s Fixture,
+        to: &Connections,
+        command: &'static str,
+    ) -> Corruption<'s> {
         let servers = Rc::clone(to);
-        let spoil = move |key: &str| {
-            let id = RecordKey::new(&place.scope, key).unwrap().id().to_string();
+        let corrupt = move |key: &str| {
+            let id = RecordKey::new(&fixture.scope, key).unwrap().id().to_string();
             let record = format!("onceflight:{{{}}}:{id}", &id[..2]);
             let mut request = redis::Cmd::new();
             for word in command.split(' ') {
                 request.arg(if word == "$" { &record } else { word });
             }
-            // In a cluster only one of them takes it.
+            // In a cluster, only the record's owner accepts the command.
             let done = |server: &mut redis::Connection| request.exec(server).is_ok();
-            assert!(servers.borrow_mut().iter_mut().any(done), "nobody takes {command}");
+            assert!(servers.borrow_mut().iter_mut().any(done), "no server accepts {command}");
         };
-        (command.into(), Box::new(spoil))
+        (command.into(), Box::new(corrupt))
     }
 }
 
@@ -182,35 +189,35 @@ mod in_postgres {
     use onceflight::store::RecordKey;
     use postgres::{Client, NoTls};
 
-    use super::{Spoiling, Spoilings};
-    use crate::harness::Place;
+    use super::{Corruption, Corruptions};
+    use crate::harness::Fixture;
 
-    const OF_ANY: &[&str] = &["state = 7", "key = '\\x99'", "scope = '\\x99'"];
-    const OF_COMPLETED: &[&str] = &["body = NULL", "status = NULL"];
-    const OF_IN_PROGRESS: &[&str] = &["state = 2", "epoch = -5"];
+    const ANY_STATE: &[&str] = &["state = 7", "key = '\\x99'", "scope = '\\x99'"];
+    const COMPLETED: &[&str] = &["body = NULL", "status = NULL"];
+    const IN_PROGRESS: &[&str] = &["state = 2", "epoch = -5"];
 
-    pub fn spoilings(place: &Place) -> Spoilings<'_> {
-        let client = Rc::new(RefCell::new(Client::connect(&place.url, NoTls).unwrap()));
-        let all = |of_these: &[&'static str]| {
-            let changes = OF_ANY.iter().chain(of_these);
-            changes.map(|change| spoiling(place, &client, change)).collect()
+    pub fn corruptions(fixture: &Fixture) -> Corruptions<'_> {
+        let client = Rc::new(RefCell::new(Client::connect(&fixture.url, NoTls).unwrap()));
+        let all = |specific: &[&'static str]| {
+            let changes = ANY_STATE.iter().chain(specific);
+            changes.map(|change| corruption(fixture, &client, change)).collect()
         };
-        Spoilings { completed: all(OF_COMPLETED), in_progress: all(OF_IN_PROGRESS) }
+        Corruptions { completed: all(COMPLETED), in_progress: all(IN_PROGRESS) }
     }
 
-    fn spoiling<'s>(
-        place: &'s Place,
+    fn corruption<'s>(
+        fixture: &'s Fixture,
         client: &Rc<RefCell<Client>>,
         change: &'static str,
-    ) -> Spoiling<'s> {
+    ) -> Corruption<'s> {
         let client = Rc::clone(client);
-        let spoil = move |key: &str| {
+        let corrupt = move |key: &str| {
             let update = format!("UPDATE onceflight_records SET {change} WHERE id = $1");
-            let id = RecordKey::new(&place.scope, key).unwrap().id();
+            let id = RecordKey::new(&fixture.scope, key).unwrap().id();
             let changed = client.borrow_mut().execute(&update, &[&id.0.as_slice()]).unwrap();
             assert_eq!(changed, 1, "{change}");
         };
-        (change.into(), Box::new(spoil))
+        (change.into(), Box::new(corrupt))
     }
 }
 
@@ -223,37 +230,37 @@ mod in_mysql {
     use mysql::{Conn, Opts};
     use onceflight::store::RecordKey;
 
-    use super::{Spoiling, Spoilings};
-    use crate::harness::Place;
+    use super::{Corruption, Corruptions};
+    use crate::harness::Fixture;
 
-    const OF_ANY: &[&str] = &["state = 7", "`key` = x'99'", "scope = x'99'"];
-    const OF_COMPLETED: &[&str] = &["body = NULL", "status = NULL"];
-    const OF_IN_PROGRESS: &[&str] = &["state = 2", "epoch = -5"];
+    const ANY_STATE: &[&str] = &["state = 7", "`key` = x'99'", "scope = x'99'"];
+    const COMPLETED: &[&str] = &["body = NULL", "status = NULL"];
+    const IN_PROGRESS: &[&str] = &["state = 2", "epoch = -5"];
 
-    pub fn spoilings(place: &Place) -> Spoilings<'_> {
-        let client = Conn::new(Opts::from_url(&place.url).unwrap()).unwrap();
+    pub fn corruptions(fixture: &Fixture) -> Corruptions<'_> {
+        let client = Conn::new(Opts::from_url(&fixture.url).unwrap()).unwrap();
         let client = Rc::new(RefCell::new(client));
-        let all = |of_these: &[&'static str]| {
-            let changes = OF_ANY.iter().chain(of_these);
-            changes.map(|change| spoiling(place, &client, change)).collect()
+        let all = |specific: &[&'static str]| {
+            let changes = ANY_STATE.iter().chain(specific);
+            changes.map(|change| corruption(fixture, &client, change)).collect()
         };
-        Spoilings { completed: all(OF_COMPLETED), in_progress: all(OF_IN_PROGRESS) }
+        Corruptions { completed: all(COMPLETED), in_progress: all(IN_PROGRESS) }
     }
 
-    fn spoiling<'s>(
-        place: &'s Place,
+    fn corruption<'s>(
+        fixture: &'s Fixture,
         client: &Rc<RefCell<Conn>>,
         change: &'static str,
-    ) -> Spoiling<'s> {
+    ) -> Corruption<'s> {
         let client = Rc::clone(client);
-        let spoil = move |key: &str| {
+        let corrupt = move |key: &str| {
             let update = format!("UPDATE onceflight_records SET {change} WHERE id = ?");
-            let id = RecordKey::new(&place.scope, key).unwrap().id();
+            let id = RecordKey::new(&fixture.scope, key).unwrap().id();
             let mut client = client.borrow_mut();
             client.exec_drop(update, (&id.0[..],)).unwrap();
             assert_eq!(client.affected_rows(), 1, "{change}");
         };
-        (change.into(), Box::new(spoil))
+        (change.into(), Box::new(corrupt))
     }
 }
 
@@ -264,8 +271,8 @@ mod in_memcached {
 
     use onceflight::store::RecordKey;
 
-    use super::{Spoiling, Spoilings};
-    use crate::harness::Place;
+    use super::{Corruption, Corruptions};
+    use crate::harness::Fixture;
 
     type Change = fn(&mut Vec<u8>);
 
@@ -284,46 +291,51 @@ mod in_memcached {
         }),
     ];
 
-    pub fn spoilings(place: &Place) -> Spoilings<'_> {
-        let all = || CHANGES.iter().map(|(what, change)| spoiling(place, what, *change)).collect();
-        Spoilings { completed: all(), in_progress: all() }
+    pub fn corruptions(fixture: &Fixture) -> Corruptions<'_> {
+        let all = || {
+            CHANGES
+                .iter()
+                .map(|(description, change)| corruption(fixture, description, *change))
+                .collect()
+        };
+        Corruptions { completed: all(), in_progress: all() }
     }
 
-    fn spoiling<'s>(place: &'s Place, what: &str, change: Change) -> Spoiling<'s> {
-        let spoil = move |key: &str| {
-            let id = RecordKey::new(&place.scope, key).unwrap().id();
-            let (_, servers) = place.url.split_once("://").unwrap();
+    fn corruption<'s>(fixture: &'s Fixture, description: &str, change: Change) -> Corruption<'s> {
+        let corrupt = move |key: &str| {
+            let id = RecordKey::new(&fixture.scope, key).unwrap().id();
+            let (_, servers) = fixture.url.split_once("://").unwrap();
             let mut servers = servers.split(',').map(|server| TcpStream::connect(server).unwrap());
             let found = servers.find_map(|server| {
                 let item = get(&server, &format!("onceflight:{id}"))?;
                 Some((server, item))
             });
-            let (mut server, mut item) = found.expect("one of them has it");
+            let (mut server, mut item) = found.expect("one server has the item");
             change(&mut item);
             write!(server, "set onceflight:{id} 0 0 {}\r\n", item.len()).unwrap();
             server.write_all(&[&item[..], b"\r\n"].concat()).unwrap();
             assert_eq!(line(&mut BufReader::new(server)), "STORED");
         };
-        (what.into(), Box::new(spoil))
+        (description.into(), Box::new(corrupt))
     }
 
     fn get(mut server: &TcpStream, name: &str) -> Option<Vec<u8>> {
         write!(server, "get {name}\r\n").unwrap();
-        let mut answer = BufReader::new(server);
-        let head = line(&mut answer);
+        let mut reader = BufReader::new(server);
+        let head = line(&mut reader);
         if head == "END" {
             return None;
         }
         let len = head.rsplit(' ').next().unwrap().parse().unwrap();
         let mut item = vec![0; len];
-        answer.read_exact(&mut item).unwrap();
-        while line(&mut answer) != "END" {}
+        reader.read_exact(&mut item).unwrap();
+        while line(&mut reader) != "END" {}
         Some(item)
     }
 
-    fn line(answer: &mut impl BufRead) -> String {
+    fn line(reader: &mut impl BufRead) -> String {
         let mut line = String::new();
-        answer.read_line(&mut line).unwrap();
+        reader.read_line(&mut line).unwrap();
         line.trim_end().into()
     }
 }

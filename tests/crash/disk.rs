@@ -1,45 +1,45 @@
-//! A small file system, which a test may fill.
+//! A small file system that a test can fill.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use crate::harness::Place;
+use crate::harness::Fixture;
 use crate::worker::{self, Worker};
 
-/// Whom the worker takes itself for.
+/// The user that the worker runs as in its namespace.
 #[derive(Clone, Copy)]
 pub enum User {
-    /// It may mount.
+    /// Root can mount file systems.
     Root,
-    /// It may run servers, which end with it.
+    /// An unprivileged user can run servers, which are killed when the worker exits.
     #[cfg(any(feature = "mysql", feature = "postgres"))]
     Nobody,
 }
 
-/// In a worker, a file system of that size. `None`: there was one, and all went well; or there can't be
-/// one here, which is said.
-pub fn small(place: &Place, size: &str, user: User) -> Option<PathBuf> {
-    let disk = place.dir.path.join("disk");
+/// In a worker, returns a file system of the given size. In the test process, runs that worker to
+/// success and returns `None`. If mounting is not permitted, prints a notice and skips the worker.
+pub fn small(fixture: &Fixture, size: &str, user: User) -> Option<PathBuf> {
+    let disk = fixture.dir.path.join("disk");
     if worker::task::<()>().is_some() {
         return Some(disk);
     }
     fs::create_dir(&disk).expect("a directory");
     let may_mount = mounted(&disk, size, user).arg("true").status();
     if !may_mount.is_ok_and(|status| status.success()) {
-        let word = format!("{} SKIPPED: a file system can't be mounted here", place.test);
-        writeln!(io::stderr(), "{word}").expect("somebody reads"); // a harness keeps `eprintln` to itself
+        let notice = format!("{} SKIPPED: a file system can't be mounted here", fixture.test);
+        writeln!(io::stderr(), "{notice}").expect("stderr"); // The test harness captures `eprintln`.
         return None;
     }
     let mut command = mounted(&disk, size, user);
     command.arg(env::current_exe().expect("this program"));
-    Worker::start_by(command, place, ()).succeed();
+    Worker::start_with(command, fixture, ()).expect_success();
     None
 }
 
-/// Runs its last arguments in namespaces of their own, where whoever runs the test may mount, and nobody
-/// else sees it.
+/// Returns a command that runs its trailing arguments in new namespaces, where the file system is
+/// mounted without privileges and is invisible to other processes.
 fn mounted(disk: &Path, size: &str, user: User) -> Command {
     let mut command = Command::new("unshare");
     command.args(["--user", "--map-root-user", "--mount"]);

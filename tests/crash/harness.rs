@@ -1,4 +1,4 @@
-//! Where a test's records are, and what its tests share.
+//! The store fixture, the macros that generate tests, and shared helpers.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use polling::within;
 pub use polling::{MAX_WAIT, eventually};
 pub use random::Random;
 
-/// One `#[test]` of each case for each store: `on_every_store!(case, …)`.
+/// Generates one `#[test]` for each case and store: `on_every_store!(case, …)`.
 macro_rules! on_every_store {
     ($($case:ident),+ $(,)?) => {
         $crate::harness::on_every_store!(@sqlite, "sqlite": $($case)+);
@@ -53,7 +53,7 @@ macro_rules! on_every_store {
 }
 pub(crate) use on_every_store;
 
-/// The same for those that are servers.
+/// Like [`on_every_store`], for the stores that have a server.
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
 macro_rules! on_every_server {
     ($($case:ident),+ $(,)?) => {
@@ -63,7 +63,7 @@ macro_rules! on_every_server {
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
 pub(crate) use on_every_server;
 
-/// The same for those that have transactions of the caller's.
+/// Like [`on_every_store`], for the stores that support a caller's transaction.
 macro_rules! on_every_database {
     ($($case:ident),+ $(,)?) => {
         $crate::harness::on_every_store!(@sqlite, "sqlite": $($case)+);
@@ -73,7 +73,7 @@ macro_rules! on_every_database {
 }
 pub(crate) use on_every_database;
 
-/// The same for SQLite alone.
+/// Like [`on_every_store`], for SQLite only.
 macro_rules! on_sqlite {
     ($($case:ident),+ $(,)?) => {
         $crate::harness::on_every_store!(@sqlite, "sqlite": $($case)+);
@@ -81,24 +81,25 @@ macro_rules! on_sqlite {
 }
 pub(crate) use on_sqlite;
 
-/// Records that only this test knows: in a file of its own, or on a server under a scope of its own.
-pub struct Place {
-    /// `memory` (of each table its own), `sqlite`, `postgres`, `mysql`, `redis`, `redis_cluster`, `memcached`.
+/// The location of one test's records: its own file, or its own scope on a server.
+pub struct Fixture {
+    /// One of `memory`, `sqlite`, `postgres`, `mysql`, `redis`, `redis_cluster` and `memcached`.
+    /// With `memory`, each table has a separate store.
     pub store: &'static str,
-    /// The test, as the harness of the standard library calls it.
+    /// The test's name in the standard test harness.
     pub test: &'static str,
     pub url: String,
     pub scope: String,
-    /// For files of its own.
+    /// A directory for the test's files.
     pub dir: Directory,
 }
 
-impl Place {
-    /// `test` with the name of its crate in front. A worker's is the place of who started it.
+impl Fixture {
+    /// `test` includes the crate name. A worker gets the fixture of the test that started it.
     fn new(store: &'static str, test: &'static str) -> Self {
         let test = test.strip_prefix("crash::").expect("a test of this crate");
         if let Some(Address { url, scope, dir }) = worker::address() {
-            return Self { store, test, url, scope, dir: Directory { path: dir, ours: false } };
+            return Self { store, test, url, scope, dir: Directory { path: dir, is_owned: false } };
         }
         let dir = Directory::new();
         let url = match store {
@@ -119,15 +120,15 @@ impl Place {
         Address { url, scope, dir: self.dir.path.clone() }
     }
 
-    /// The same on another server.
+    /// Returns a fixture for the same test on another server.
     #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
     pub fn at(&self, url: String) -> Self {
         Self { url, scope: unique(), dir: Directory::new(), ..*self }
     }
 
-    /// A table that shares nothing with others but the records, as another process would have it.
-    pub fn table(&self, terms: impl FnOnce(Builder) -> Builder) -> IdempotencyTable {
-        let builder = terms(IdempotencyTable::builder().scope(&self.scope));
+    /// Opens a table that shares only the records with other tables, like one in another process.
+    pub fn table(&self, configure: impl FnOnce(Builder) -> Builder) -> IdempotencyTable {
+        let builder = configure(IdempotencyTable::builder().scope(&self.scope));
         let table = match self.store {
             "memory" => builder.over(Arc::new(MemoryStore::new())),
             _ => builder.open(&self.url),
@@ -135,51 +136,51 @@ impl Place {
         table.unwrap_or_else(|error| panic!("{}: {error}", self.url))
     }
 
-    /// The file, of a store that is one.
+    /// Returns the path of the SQLite file.
     pub fn file(&self) -> &Path {
         Path::new(self.url.strip_prefix("sqlite:").expect("records in a file"))
     }
 }
 
 /// Runs a case on a store, and fails if it hangs.
-pub fn run(store: &'static str, test: &'static str, case: fn(&Place)) {
-    let amounts = amount("ONCEFLIGHT_KILLS", 0)
-        + amount("ONCEFLIGHT_RECORDS", 0)
-        + 5 * amount("ONCEFLIGHT_FAULTS", 0);
+pub fn run(store: &'static str, test: &'static str, case: fn(&Fixture)) {
+    let amounts = env_number("ONCEFLIGHT_KILLS", 0)
+        + env_number("ONCEFLIGHT_RECORDS", 0)
+        + 5 * env_number("ONCEFLIGHT_FAULTS", 0);
     let time = 5 * MAX_WAIT + Duration::from_secs(amounts as u64);
-    within(time, move || case(&Place::new(store, test)));
+    within(time, move || case(&Fixture::new(store, test)));
 }
 
-/// Says so when it is dropped, in a panic too: threads that go on until then don't outlive a failure.
-pub struct AtTheEnd<'a>(pub &'a AtomicBool);
+/// Sets a flag when dropped, even during a panic, so that a test's threads stop after a failure.
+pub struct SetOnDrop<'a>(pub &'a AtomicBool);
 
-impl Drop for AtTheEnd<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-/// How much of something a test does: as that variable says, or so many.
-pub fn amount(variable: &str, usual: usize) -> usize {
-    env::var(variable).map_or(usual, |number| number.parse().expect("a number"))
+/// Returns the number in an environment variable, or `default` if it is unset.
+pub fn env_number(variable: &str, default: usize) -> usize {
+    env::var(variable).map_or(default, |number| number.parse().expect("a number"))
 }
 
 pub fn response(data: impl AsRef<[u8]>) -> Response {
     Response::new(200, data.as_ref())
 }
 
-/// What a begin is expected to have found.
-pub trait Found<'t> {
+/// Unwraps the expected outcome of `begin`.
+pub trait BeginExt<'t> {
     fn lead(self) -> Lead<'t>;
     fn response(self) -> Response;
 }
 
-impl<'t> Found<'t> for Result<Begin<'t>, Error> {
+impl<'t> BeginExt<'t> for Result<Begin<'t>, Error> {
     #[track_caller]
     fn lead(self) -> Lead<'t> {
         match self {
             Ok(Begin::Lead(lead)) => lead,
-            other => panic!("a lead was due: {other:?}"),
+            other => panic!("expected a lead: {other:?}"),
         }
     }
 
@@ -187,12 +188,12 @@ impl<'t> Found<'t> for Result<Begin<'t>, Error> {
     fn response(self) -> Response {
         match self {
             Ok(Begin::Shared(response) | Begin::Replayed(response)) => response,
-            other => panic!("a response was due: {other:?}"),
+            other => panic!("expected a response: {other:?}"),
         }
     }
 }
 
-/// What a test's random choices are drawn from: `ONCEFLIGHT_SEED`, or another each time, which is told.
+/// Prints and returns the random seed, which is `ONCEFLIGHT_SEED` or differs for each run.
 pub fn seed() -> u64 {
     let seed = env::var("ONCEFLIGHT_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed = seed.unwrap_or_else(|| u64::from(process::id()) ^ nanos());
@@ -205,29 +206,29 @@ fn nanos() -> u64 {
     u64::try_from(since).expect("before 2554")
 }
 
-/// A text that no other test, process or run has.
+/// Returns a string that is unique across tests, processes and runs.
 fn unique() -> String {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     format!("crash-{}-{}-{}", process::id(), nanos(), COUNT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Removed in the end by who made it.
+/// A temporary directory, which the process that created it deletes on drop.
 pub struct Directory {
     pub path: PathBuf,
-    ours: bool,
+    is_owned: bool,
 }
 
 impl Directory {
     pub fn new() -> Self {
         let path = env::temp_dir().join(format!("onceflight-{}", unique()));
         fs::create_dir(&path).expect("a temporary directory");
-        Self { path, ours: true }
+        Self { path, is_owned: true }
     }
 }
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        if self.ours {
+        if self.is_owned {
             let _ = fs::remove_dir_all(&self.path);
         }
     }

@@ -1,6 +1,7 @@
-//! Leaders that are killed, anywhere: others finish what they left, and all see one response.
+//! Leaders are killed at arbitrary points. Successors finish their work, and all callers see one
+//! response.
 //!
-//! What is judged stands in [`caller`](crate::caller).
+//! [`caller`](crate::caller) lists the invariants.
 
 use std::sync::Arc;
 use std::thread;
@@ -9,53 +10,60 @@ use std::time::Duration;
 use onceflight::IdempotencyTable;
 use onceflight::store;
 
-use crate::caller::{self, Caller, Tally};
-use crate::harness::{Place, Random, on_every_store, seed};
+use crate::caller::{self, Caller, Counters};
+use crate::faulty_store::{FaultyStore, Lost, Point};
+use crate::harness::{Fixture, Random, on_every_store, seed};
 use crate::kills::{Task, kill_many};
 use crate::ledger::{self, Ledger};
-use crate::mortal::{Lost, Mortal, Point};
-use crate::worker::{self, Fate};
+use crate::worker::{self, CrashPlan};
 
-on_every_store!(killed_leaders_are_succeeded);
+on_every_store!(killed_leaders_are_taken_over);
 
-fn killed_leaders_are_succeeded(place: &Place) {
-    let path = place.dir.path.join("ledger");
+fn killed_leaders_are_taken_over(fixture: &Fixture) {
+    let path = fixture.dir.path.join("ledger");
     let ledger = Ledger::open(&path);
     if let Some(task) = worker::task() {
-        return lead(place, &task, &ledger);
+        return lead(fixture, &task, &ledger);
     }
     let seed = seed();
-    let kills = kill_many(place, seed, &Point::ALL);
+    let kills = kill_many(fixture, seed, &Point::ALL);
     let last = ledger::read(&path).into_keys().max().unwrap_or(0);
-    let (table, fate, tally) = (place.table(caller::terms), Fate::none(), Tally::default());
+    let (table, crash_plan, counters) =
+        (fixture.table(caller::configure), CrashPlan::none(), Counters::default());
     let random = Random(seed);
-    let caller = Caller { table: &table, ledger: &ledger, fate: &fate, random, tally: &tally };
-    let verdict = caller::judge(caller, &path, last + 1);
-    println!("{}: {kills} kills, {verdict:?}", place.store);
-    let proof = verdict.taken_over > 0 && verdict.doubled > 0;
-    assert!(proof, "nobody was killed where it matters: {verdict:?}");
+    let caller = Caller {
+        table: &table,
+        ledger: &ledger,
+        crash_plan: &crash_plan,
+        random,
+        counters: &counters,
+    };
+    let summary = caller::check_invariants(caller, &path, last + 1);
+    println!("{}: {kills} kills, {summary:?}", fixture.store);
+    let is_covered = summary.taken_over > 0 && summary.doubled > 0;
+    assert!(is_covered, "no kill caused a takeover and a repeated effect: {summary:?}");
 }
 
-/// A worker's life.
-fn lead(place: &Place, task: &Task<Point>, ledger: &Ledger) {
-    let fate = Arc::new(task.fate());
+/// The worker's main loop.
+fn lead(fixture: &Fixture, task: &Task<Point>, ledger: &Ledger) {
+    let crash_plan = Arc::new(task.crash_plan());
     let loses = |lead| match lead % 16 {
-        7 => Lost::Answer,
+        7 => Lost::Reply,
         15 => Lost::Claim,
         _ => Lost::Nothing,
     };
-    let store = Mortal::new(store::open(&place.url).expect("a store"), &fate, loses);
-    let table = caller::terms(IdempotencyTable::builder()).scope(&place.scope);
-    let (table, tally) = (table.over(Arc::new(store)).expect("a table"), Tally::default());
+    let store = FaultyStore::new(store::open(&fixture.url).expect("a store"), &crash_plan, loses);
+    let table = caller::configure(IdempotencyTable::builder()).scope(&fixture.scope);
+    let (table, counters) = (table.over(Arc::new(store)).expect("a table"), Counters::default());
     thread::scope(|threads| {
         for thread in 0..2 {
             let mut random = Random(task.seed ^ thread);
             let own = Random(random.next());
-            let (table, fate, tally) = (&table, &fate, &tally);
+            let (table, crash_plan, counters) = (&table, &crash_plan, &counters);
             threads.spawn(move || {
-                let mut caller = Caller { table, ledger, fate, random: own, tally };
-                task.go_through_keys(&mut random, |key, random| {
-                    caller.visit(key, Duration::from_millis(random.within(0..100)))
+                let mut caller = Caller { table, ledger, crash_plan, random: own, counters };
+                task.request_keys(&mut random, |key, random| {
+                    caller.request_key(key, Duration::from_millis(random.within(0..100)))
                 });
             });
         }

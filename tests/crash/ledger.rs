@@ -1,4 +1,5 @@
-//! What workers did and saw, in a file that outlives them: one line each, appended by one write.
+//! An append-only file in which workers record their effects and results, one per line. It outlives
+//! the workers.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -7,17 +8,17 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-/// What a worker notes of a key.
+/// An event that a worker records for a key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Entry {
-    /// It led, and what a leader does is done. It found `checkpoint`.
+    /// The worker led and performed its effect. `checkpoint` is the one that it inherited.
     Effect { key: u64, fence: u64, attempt: u32, value: u64, checkpoint: Option<u64>, pid: u32 },
-    /// Its checkpoint was acknowledged: the fence it led with.
-    Left { key: u64, fence: u64 },
-    /// Its completion was acknowledged.
+    /// The store acknowledged a checkpoint, which holds the leader's fence.
+    Checkpointed { key: u64, fence: u64 },
+    /// The store acknowledged the completion.
     Done { key: u64, value: u64 },
-    /// It was given a response.
-    Saw { key: u64, value: u64 },
+    /// The worker received a response.
+    Received { key: u64, value: u64 },
 }
 
 pub struct Ledger(File);
@@ -28,16 +29,16 @@ impl Ledger {
         Self(file.expect("a ledger"))
     }
 
-    pub fn note(&self, entry: &Entry) {
+    pub fn record(&self, entry: &Entry) {
         let mut line = serde_json::to_vec(entry).expect("JSON");
         line.push(b'\n');
-        // One write, so that lines of several processes don't mix, and none is there by half.
-        let written = (&self.0).write(&line).expect("room");
+        // A single write keeps lines from being interleaved or truncated.
+        let written = (&self.0).write(&line).expect("a write");
         assert_eq!(written, line.len());
     }
 }
 
-/// One lead of a key that came to its effect.
+/// A lead that performed its effect.
 #[derive(Debug)]
 pub struct Effect {
     pub fence: u64,
@@ -46,18 +47,18 @@ pub struct Effect {
     pub checkpoint: Option<u64>,
 }
 
-/// All that is known of one key.
+/// All recorded events of one key.
 #[derive(Debug, Default)]
 pub struct History {
-    /// By fence.
+    /// The effects, sorted by fence.
     pub effects: Vec<Effect>,
-    /// Fences of acknowledged checkpoints.
-    pub left: Vec<u64>,
-    /// Every response that was acknowledged or given.
+    /// The fences of the acknowledged checkpoints.
+    pub checkpoints: Vec<u64>,
+    /// Every response that was acknowledged or received.
     pub values: Vec<u64>,
 }
 
-/// Histories by key.
+/// Reads the history of each key.
 pub fn read(path: &Path) -> BTreeMap<u64, History> {
     let mut keys: BTreeMap<u64, History> = BTreeMap::new();
     for line in std::fs::read_to_string(path).expect("a ledger").lines() {
@@ -66,8 +67,10 @@ pub fn read(path: &Path) -> BTreeMap<u64, History> {
                 let effects = &mut keys.entry(key).or_default().effects;
                 effects.push(Effect { fence, attempt, value, checkpoint });
             }
-            Entry::Left { key, fence } => keys.entry(key).or_default().left.push(fence),
-            Entry::Done { key, value } | Entry::Saw { key, value } => {
+            Entry::Checkpointed { key, fence } => {
+                keys.entry(key).or_default().checkpoints.push(fence);
+            }
+            Entry::Done { key, value } | Entry::Received { key, value } => {
                 keys.entry(key).or_default().values.push(value);
             }
         }

@@ -1,32 +1,30 @@
-//! What is left when processes are killed, servers go away, clocks jump, and files rot.
+//! Crash tests: processes are killed, servers fail, clocks jump and files are corrupted.
 //!
-//! | file | what is done to whom |
-//! |-|-|
-//! | `attempts` | leaders are lost, and their successors do nothing: the next one knows of the lost ones |
-//! | `leaders` | SIGKILL to leaders, anywhere: one response a key, whoever finishes |
-//! | `transactions` | the same to those whose record and rows are one transaction: both, or neither |
-//! | `sessions` | the same to those who apply requests to a durable table of sessions |
-//! | `outages` | servers are stopped, killed and frozen under traffic: errors in time, and then all goes on |
-//! | `stale` | leaders that were overtaken come back: they change nothing |
-//! | `clocks` | processes live in other years: no lease is touched |
-//! | `slept` | the machine sleeps: that time counts for leases and responses |
-//! | `server_clocks` | a server's clock is set: what then ends sooner or later, and that fences hold |
-//! | `files` | a full disk, a lock, a file gone, replaced, garbled: an error each, and nothing lost |
-//! | `server_disk` | the server's disk is full: the same |
-//! | `corrupt` | records are written to by others: never an answer, nor a lead |
-//! | `histories` | kills, stops, partitions, failovers and clocks together, at random |
-//! | `many` | very many records: listed and purged while others claim |
-//!
-//! | variable | says | |
+//! | Module | Fault | Expectation |
 //! |-|-|-|
-//! | `ONCEFLIGHT_KILLS` | how many workers are killed, in each test that does | 18 |
-//! | `ONCEFLIGHT_FAULTS` | how many faults a history has | 20 |
-//! | `ONCEFLIGHT_RECORDS` | how many records are many | 1000 |
-//! | `ONCEFLIGHT_SEED` | what random choices are drawn from | another each time, and printed |
+//! | `attempts` | Leaders are lost | Every later leader knows of their attempts |
+//! | `leaders` | Leaders get SIGKILL | Each key has one response |
+//! | `transactions` | SIGKILL during a transaction | The record and the rows commit atomically |
+//! | `sessions` | SIGKILL with durable sessions | Each request is executed once |
+//! | `outages` | Servers stop, die or freeze | Calls fail in time, and then recover |
+//! | `superseded` | Superseded leaders return | They change nothing |
+//! | `clocks` | A process's clock is wrong | Leases are unaffected |
+//! | `suspend` | The machine is suspended | The time counts for leases and TTLs |
+//! | `server_clocks` | A server's clock jumps | Fences still increase |
+//! | `files` | A SQLite file is full, locked or corrupt | Calls fail, and nothing is lost |
+//! | `server_disk` | A server's disk is full | Calls fail, and nothing is lost |
+//! | `corrupt` | Records are overwritten | Calls fail instead of replaying or leading |
+//! | `histories` | Random combinations of faults | All invariants hold |
+//! | `many` | Very many records | Listing and purging work during claims |
 //!
-//! `tests/mutations/store.sh` breaks the crate in many places and demands that these tests fail.
-//! Workers are this program, started again ([`worker`]). The servers' addresses come from
-//! `scripts/servers.sh run`.
+//! | Variable | Meaning | Default |
+//! |-|-|-|
+//! | `ONCEFLIGHT_KILLS` | Workers killed per test | 18 |
+//! | `ONCEFLIGHT_FAULTS` | Faults per history | 20 |
+//! | `ONCEFLIGHT_RECORDS` | Records in `many` | 1000 |
+//! | `ONCEFLIGHT_SEED` | Random seed | Printed, and different for each run |
+//!
+//! A [`worker`] is this test program, re-executed. `scripts/servers.sh run` provides the servers.
 
 #![cfg(unix)]
 
@@ -35,6 +33,7 @@ mod caller;
 mod clocks;
 mod corrupt;
 mod disk;
+mod faulty_store;
 mod files;
 #[path = "../support/grace.rs"]
 mod grace;
@@ -45,7 +44,6 @@ mod kills;
 mod leaders;
 mod ledger;
 mod many;
-mod mortal;
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
 mod outages;
 #[cfg(feature = "stores")]
@@ -60,8 +58,8 @@ mod server_disk;
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
 mod servers;
 mod sessions;
-mod slept;
-mod stale;
+mod superseded;
+mod suspend;
 mod transactions;
 mod wall_clock;
 mod worker;

@@ -1,14 +1,14 @@
-//! Servers that are stopped, killed or frozen in the middle of traffic, and come back.
+//! Servers are stopped, killed or frozen under load, and then come back.
 //!
-//! | meanwhile | afterwards |
+//! | During the outage | Afterwards |
 //! |-|-|
-//! | calls fail as the store's failure, in time, and nothing is executed | the same tables work again, by themselves |
-//! | what was completed can't be asked for | it is replayed |
-//! | a lead that couldn't complete is still live | it completes |
-//! | who follows it, here or from another table, goes on waiting or is told | they get its response |
+//! | Calls fail in time with a store error and execute nothing | The same tables work again |
+//! | Completed keys are unavailable | They are replayed |
+//! | A lead whose completion failed stays live | It completes |
+//! | Its followers keep waiting or get an error | The waiting ones get its response |
 //!
-//! A server of memcached forgets all as it stops, so there the two last lines are only that nobody
-//! hangs. The traffic is judged as that of killed leaders is ([`caller`]).
+//! Memcached loses its records when it stops, so the last two rows only require that no call hangs.
+//! [`caller`] checks the invariants of the load.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread;
@@ -17,111 +17,112 @@ use std::time::Duration;
 use onceflight::idempotency::Begin;
 use onceflight::{Error, ErrorKind};
 
-use crate::caller::{self, Caller, STORE_TIMEOUT, Tally};
+use crate::caller::{self, Caller, Counters, STORE_TIMEOUT};
 use crate::harness::{
-    AtTheEnd, Found, MAX_WAIT, Place, Random, eventually, on_every_server, response, seed,
+    BeginExt, Fixture, MAX_WAIT, Random, SetOnDrop, eventually, on_every_server, response, seed,
 };
 use crate::ledger::Ledger;
 use crate::servers::Servers;
-use crate::worker::Fate;
+use crate::worker::CrashPlan;
 
-on_every_server!(outages_are_survived);
+on_every_server!(tables_recover_from_outages);
 
 const LONG: Duration = Duration::from_secs(3600);
 
-fn outages_are_survived(place: &Place) {
-    let servers = Servers::start(place.store, &[]);
-    let place = &place.at(servers.url.clone());
+fn tables_recover_from_outages(fixture: &Fixture) {
+    let servers = Servers::start(fixture.store, &[]);
+    let fixture = &fixture.at(servers.url.clone());
     for (down, up) in [("stop", "start"), ("kill", "start"), ("freeze", "thaw")] {
-        let forgets = place.store == "memcached" && up == "start";
-        outage(place, &servers, down, up, forgets);
+        let loses_records = fixture.store == "memcached" && up == "start";
+        outage(fixture, &servers, down, up, loses_records);
     }
 }
 
-fn outage(place: &Place, servers: &Servers, down: &str, up: &str, forgets: bool) {
-    let server = match place.store {
+fn outage(fixture: &Fixture, servers: &Servers, down: &str, up: &str, loses_records: bool) {
+    let server = match fixture.store {
         "redis_cluster" => "redis-cluster-2",
         "memcached" => "memcached-1",
         only => only,
     };
-    // A scope of its own for each outage.
+    // Each outage uses its own scope.
     let tables = [(); 2].map(|()| {
-        place.table(|table| caller::terms(table).scope(format!("{} {down}", place.scope)))
+        fixture.table(|table| caller::configure(table).scope(format!("{} {down}", fixture.scope)))
     });
-    let path = place.dir.path.join(down);
-    let (ledger, tally, fate) = (Ledger::open(&path), Tally::default(), Fate::none());
-    let (over, next, seed) = (AtomicBool::new(false), AtomicU64::new(0), seed());
+    let path = fixture.dir.path.join(down);
+    let (ledger, counters, crash_plan) =
+        (Ledger::open(&path), Counters::default(), CrashPlan::none());
+    let (is_done, next, seed) = (AtomicBool::new(false), AtomicU64::new(0), seed());
     let caller = |number: usize| {
         let random = Random(seed.wrapping_add(number as u64));
         let (table, ledger) = (&tables[number % 2], &ledger);
-        Caller { table, ledger, fate: &fate, random, tally: &tally }
+        Caller { table, ledger, crash_plan: &crash_plan, random, counters: &counters }
     };
     tables[0].begin("kept").lead().complete(response("kept")).unwrap();
     let lead = tables[0].request("held").lease(LONG).begin().lead();
     thread::scope(|scope| {
-        let _end = AtTheEnd(&over);
+        let _end = SetOnDrop(&is_done);
         for number in 0..4 {
-            let (mut caller, over, next) = (caller(number), &over, &next);
+            let (mut caller, is_done, next) = (caller(number), &is_done, &next);
             scope.spawn(move || {
-                while !over.load(Ordering::Relaxed) {
+                while !is_done.load(Ordering::Relaxed) {
                     let key = next.load(Ordering::Relaxed);
-                    if caller.visit(key, Duration::from_millis(300)) {
+                    if caller.request_key(key, Duration::from_millis(300)) {
                         next.fetch_max(key + 1, Ordering::Relaxed);
                     } else {
-                        thread::sleep(Duration::from_millis(20)); // a server that is gone refuses at once
+                        thread::sleep(Duration::from_millis(20)); // A dead server fails immediately.
                     }
                 }
             });
         }
         let waiting = [0, 1, 1].map(|table| {
             let table = &tables[table];
-            scope.spawn(move || table.begin_timeout("held", MAX_WAIT).map(end))
+            scope.spawn(move || table.begin_timeout("held", MAX_WAIT).map(finish))
         });
         eventually("a follower", || (tables[0].stats().waiting > 0).then_some(()));
-        await_more(&tally.responses, 8);
+        await_more(&counters.responses, 8);
 
         servers.order(server, down);
-        await_more(&tally.failures, 5);
-        // In a cluster its server may be another one.
-        let completed = caller::in_time(STORE_TIMEOUT, || lead.complete(response("held")));
+        await_more(&counters.failures, 5);
+        // This may succeed in a cluster, if the key is on another server.
+        let completed = caller::assert_timely(STORE_TIMEOUT, || lead.complete(response("held")));
         servers.order(server, up);
 
-        // More than what was under way.
-        await_more(&tally.responses, 20);
+        // Wait for more responses than the calls in flight could produce.
+        await_more(&counters.responses, 20);
         if let Err(refused) = completed {
             assert_eq!(refused.error.kind(), ErrorKind::Store, "{}", refused.error);
             let lead = refused.lead.expect("a live lead");
             let again = lead.complete(refused.response).map_err(Error::from);
-            assert!(forgets || again.is_ok(), "after {down} and {up}: {again:?}");
+            assert!(loses_records || again.is_ok(), "after {down} and {up}: {again:?}");
         }
         for waiting in waiting {
             match waiting.join().expect("no panic") {
-                Ok(data) => assert!(forgets || data == b"held"),
+                Ok(data) => assert!(loses_records || data == b"held"),
                 Err(error) => assert_eq!(error.kind(), ErrorKind::Store, "{error}"),
             }
         }
     });
-    if forgets {
+    if loses_records {
         return;
     }
     assert_eq!(tables[1].begin("kept").response().data(), b"kept");
-    let verdict = caller::judge(caller(0), &path, next.into_inner());
-    println!("{}, {down}: {verdict:?}, {} failures", place.store, tally.failures.into_inner());
+    let summary = caller::check_invariants(caller(0), &path, next.into_inner());
+    println!("{}, {down}: {summary:?}, {} failures", fixture.store, counters.failures.into_inner());
 }
 
-/// A response's bytes; who leads ends that with one.
-fn end(begun: Begin<'_>) -> Vec<u8> {
+/// Returns the response's data. A caller that became the leader completes the key first.
+fn finish(begun: Begin<'_>) -> Vec<u8> {
     match begun {
         Begin::Lead(lead) => {
             lead.complete(response("led again")).expect("the store is back");
             b"led again".into()
         }
         Begin::Shared(response) | Begin::Replayed(response) => response.data().into(),
-        Begin::Bypass => unreachable!("nobody declines"),
+        Begin::Bypass => unreachable!("no leader declines"),
     }
 }
 
-/// Until so many more of them were counted.
+/// Waits until `counter` has increased by `more`.
 fn await_more(counter: &AtomicUsize, more: usize) {
     let goal = counter.load(Ordering::Relaxed) + more;
     eventually("more", || (counter.load(Ordering::Relaxed) >= goal).then_some(()));

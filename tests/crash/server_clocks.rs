@@ -1,31 +1,31 @@
-//! A server's wall clock is set, under tables that have records there.
+//! The wall clock of a server jumps while tables have records on it.
 //!
-//! | set | Postgres, MariaDB, Redis | memcached |
+//! | Jump | Postgres, MariaDB, Redis | Memcached |
 //! |-|-|-|
-//! | back | leads and responses last so much longer; fences grow all the same | nothing |
-//! | forward | leases and responses end so much earlier: another may take over, with a higher fence, and then who led is stale | nothing |
+//! | Backwards | Leases and responses last longer; fences still increase | No effect |
+//! | Forwards | They expire early, and a successor with a higher fence may take over | No effect |
 //!
-//! The servers have their time from `wall_clock.c`, by a file that a test writes to.
+//! The servers load `wall_clock.c`, which reads the offset from a file that the test writes.
 
 use std::fs;
 use std::time::Duration;
 
 use onceflight::{ErrorKind, IdempotencyTable};
 
-use crate::harness::{Found, Place, on_every_store, response};
+use crate::harness::{BeginExt, Fixture, on_every_store, response};
 use crate::servers::Servers;
 use crate::wall_clock::WallClock;
 
-on_every_store!(@postgres, "postgres": set_back_it_ends_nothing set_forward_it_ends_leases_and_fences_hold);
-on_every_store!(@mysql, "mysql": set_back_it_ends_nothing set_forward_it_ends_leases_and_fences_hold);
-on_every_store!(@redis, "redis": set_back_it_ends_nothing set_forward_it_ends_leases_and_fences_hold);
-on_every_store!(@memcached, "memcached": whatever_it_is_set_to_nothing_ends);
+on_every_store!(@postgres, "postgres": backward_jump_expires_nothing forward_jump_expires_leases_and_fences_increase);
+on_every_store!(@mysql, "mysql": backward_jump_expires_nothing forward_jump_expires_leases_and_fences_increase);
+on_every_store!(@redis, "redis": backward_jump_expires_nothing forward_jump_expires_leases_and_fences_increase);
+on_every_store!(@memcached, "memcached": jumps_have_no_effect);
 
 const HOUR: Duration = Duration::from_secs(3600);
 const HOURS: i64 = 3600;
 const YEARS: i64 = 365 * 24 * HOURS;
 
-/// Servers whose clocks a test may set.
+/// Servers whose wall clock a test can set.
 struct Clocks {
     servers: Servers,
     clock: WallClock,
@@ -39,7 +39,7 @@ impl Clocks {
             if store == "memcached" { &["memcached-1", "memcached-2"][..] } else { &[store] };
         for server in names {
             let maps = format!("/proc/{}/maps", servers.process(server));
-            let maps = fs::read_to_string(maps).expect("what it has loaded");
+            let maps = fs::read_to_string(maps).expect("its memory map");
             assert!(maps.contains("wall_clock.so"), "{server} has another clock");
         }
         Self { servers, clock }
@@ -50,21 +50,21 @@ impl Clocks {
     }
 }
 
-/// Two tables, as two processes would have them. A lost lead is remembered for ten hours.
-fn tables(place: &Place, clocks: &Clocks) -> [IdempotencyTable; 2] {
-    let place = place.at(clocks.servers.url.clone());
-    [(); 2].map(|()| place.table(|table| table.lease(HOUR).ttl(10 * HOUR).heartbeat(false)))
+/// Opens two tables, as two processes would. A lost lead is retained for ten hours.
+fn tables(fixture: &Fixture, clocks: &Clocks) -> [IdempotencyTable; 2] {
+    let fixture = fixture.at(clocks.servers.url.clone());
+    [(); 2].map(|()| fixture.table(|table| table.lease(HOUR).ttl(10 * HOUR).heartbeat(false)))
 }
 
 #[track_caller]
 fn assert_in_progress(table: &IdempotencyTable, key: &str) {
-    let error = table.begin_timeout(key, Duration::ZERO).expect_err("somebody leads");
+    let error = table.begin_timeout(key, Duration::ZERO).expect_err("the key is in progress");
     assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
 }
 
-fn set_back_it_ends_nothing(place: &Place) {
-    let clock = Clocks::start(place.store);
-    let [table, other] = tables(place, &clock);
+fn backward_jump_expires_nothing(fixture: &Fixture) {
+    let clock = Clocks::start(fixture.store);
+    let [table, other] = tables(fixture, &clock);
     let lead = table.begin("led").lead();
     table.begin("done").lead().complete(response("done")).unwrap();
     let gone = table.begin("gone").lead();
@@ -77,22 +77,22 @@ fn set_back_it_ends_nothing(place: &Place) {
     let again = other.begin("gone").lead();
     assert!(again.fence() > fence, "{} after {fence}", again.fence());
     again.complete(response("again")).unwrap();
-    lead.complete(response("led")).expect("nobody took over");
+    lead.complete(response("led")).expect("no takeover happened");
     assert_eq!(other.begin("led").response().data(), b"led");
     assert_eq!(table.begin("gone").response().data(), b"again");
 }
 
-fn set_forward_it_ends_leases_and_fences_hold(place: &Place) {
-    let clock = Clocks::start(place.store);
-    let [table, other] = tables(place, &clock);
+fn forward_jump_expires_leases_and_fences_increase(fixture: &Fixture) {
+    let clock = Clocks::start(fixture.store);
+    let [table, other] = tables(fixture, &clock);
     let leads = ["led", "left alone"].map(|key| table.begin(key).lead());
     let done = table.begin("done").lead();
     let fence = done.fence();
     done.complete_for(response("done"), HOUR).unwrap();
 
     clock.set(2 * HOURS);
-    // Over a connection that has read the clock before.
-    table.begin("new").lead().complete(response("new")).expect("the server has the time of today");
+    // This uses a connection whose reading of the server's clock is now outdated.
+    table.begin("new").lead().complete(response("new")).expect("the clock is read again");
     let successor = other.begin("led").lead();
     assert_eq!(successor.attempt(), 2);
     let [lead, alone] = leads;
@@ -101,7 +101,7 @@ fn set_forward_it_ends_leases_and_fences_hold(place: &Place) {
     assert_eq!(refused.error.kind(), ErrorKind::Stale);
     successor.complete(response("successor")).unwrap();
     assert_eq!(table.begin("led").response().data(), b"successor");
-    alone.complete(response("in time")).expect("nobody took over");
+    alone.complete(response("in time")).expect("no takeover happened");
     assert_eq!(other.begin("left alone").response().data(), b"in time");
     let anew = other.begin("done").lead();
     assert_eq!(anew.attempt(), 1, "it has expired");
@@ -109,10 +109,10 @@ fn set_forward_it_ends_leases_and_fences_hold(place: &Place) {
     anew.cancel().unwrap();
 }
 
-/// It counts on a clock that nobody sets.
-fn whatever_it_is_set_to_nothing_ends(place: &Place) {
-    let clock = Clocks::start(place.store);
-    let [table, other] = tables(place, &clock);
+/// Memcached measures time with a monotonic clock.
+fn jumps_have_no_effect(fixture: &Fixture) {
+    let clock = Clocks::start(fixture.store);
+    let [table, other] = tables(fixture, &clock);
     let lead = table.begin("led").lead();
     table.begin("done").lead().complete(response("done")).unwrap();
     for off in [10 * YEARS, -10 * YEARS] {
@@ -123,6 +123,6 @@ fn whatever_it_is_set_to_nothing_ends(place: &Place) {
         table.begin(&key).lead().complete(response("then")).unwrap();
         assert_eq!(other.begin(&key).response().data(), b"then");
     }
-    lead.complete(response("led")).expect("nobody took over");
+    lead.complete(response("led")).expect("no takeover happened");
     assert_eq!(other.begin("led").response().data(), b"led");
 }

@@ -1,5 +1,5 @@
-//! The disk under a server is full: an error in time, nothing lost, and it works again once
-//! there is room.
+//! A server's disk is full. Calls fail in time, nothing is lost, and the store recovers once space
+//! is freed.
 
 use std::fs;
 use std::path::Path;
@@ -8,21 +8,22 @@ use std::time::Duration;
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 
 use crate::disk::{self, User};
-use crate::harness::{Found, Place, on_every_store, response};
+use crate::harness::{BeginExt, Fixture, on_every_store, response};
 #[cfg(feature = "postgres")]
 use crate::harness::{Random, seed};
 use crate::servers::Servers;
 
-on_every_store!(@postgres, "postgres": the_disk_is_full);
-on_every_store!(@mysql, "mysql": a_full_disk_is_an_error);
+on_every_store!(@postgres, "postgres": full_disk_loses_nothing);
+on_every_store!(@mysql, "mysql": full_disk_is_an_error);
 
-/// MariaDB may end itself when a table finds no room, and then not start again. So nobody is promised more than an error in time.
+/// MariaDB may exit when a table cannot grow, and then fail to restart. Only a timely error is
+/// therefore guaranteed.
 #[cfg(feature = "mysql")]
-fn a_full_disk_is_an_error(place: &Place) {
-    let Some(disk) = disk::small(place, "4m", User::Nobody) else { return };
+fn full_disk_is_an_error(fixture: &Fixture) {
+    let Some(disk) = disk::small(fixture, "4m", User::Nobody) else { return };
     let servers = Servers::start("mysql", &[]);
-    let place = place.at(mysql_on(&disk, &servers.url));
-    let table = place.table(|table| table.store_timeout(Duration::from_secs(5)));
+    let fixture = fixture.at(mysql_on(&disk, &servers.url));
+    let table = fixture.table(|table| table.store_timeout(Duration::from_secs(5)));
     let mut done = Vec::new();
     assert!(fs::write(disk.join("filler"), vec![0; 8 << 20]).is_err(), "a disk of four megabytes");
     let refused = loop {
@@ -30,19 +31,19 @@ fn a_full_disk_is_an_error(place: &Place) {
         if let Err(refused) = complete(&table, &key, &mut done) {
             break refused;
         }
-        assert!(done.len() < 10_000, "a full disk has no end");
+        assert!(done.len() < 10_000, "the disk never filled up");
     };
     assert_eq!(refused.kind(), ErrorKind::Store, "{refused}");
 }
 
-/// The tables are on a small disk, and the server's log of what it writes is not: a server that has no
-/// room for that stops, which is the matter of `outages`.
+/// Only the tables are on the small disk. A server that cannot write its WAL stops, which `outages`
+/// covers.
 #[cfg(feature = "postgres")]
-fn the_disk_is_full(place: &Place) {
-    let Some(disk) = disk::small(place, "4m", User::Nobody) else { return };
+fn full_disk_loses_nothing(fixture: &Fixture) {
+    let Some(disk) = disk::small(fixture, "4m", User::Nobody) else { return };
     let servers = Servers::start("postgres", &[]);
-    let place = place.at(postgres_on(&disk, &servers.url));
-    let table = place.table(|table| table.store_timeout(Duration::from_secs(5)));
+    let fixture = fixture.at(postgres_on(&disk, &servers.url));
+    let table = fixture.table(|table| table.store_timeout(Duration::from_secs(5)));
     let mut random = Random(seed());
     let large: Vec<u8> = (0..8 << 10).flat_map(|_| random.next().to_le_bytes()).collect();
     let mut done = Vec::new();
@@ -53,27 +54,27 @@ fn the_disk_is_full(place: &Place) {
         let lead = table.begin(&during).lead();
         let filler = disk.join("filler");
         assert!(fs::write(&filler, vec![0; 8 << 20]).is_err(), "a disk of four megabytes");
-        // Some room is left in the pages that the tables have.
+        // The pages that the tables already have contain some free space.
         let refused = loop {
             let key = format!("key {}", done.len());
             if let Err(refused) = complete(&table, &key, &mut done) {
                 break refused;
             }
-            assert!(done.len() < 10_000, "a full disk has no end");
+            assert!(done.len() < 10_000, "the disk never filled up");
         };
-        assert_says_so(&refused);
-        assert_says_so(&table.begin(&large).expect_err("no room for so long a key"));
+        assert_disk_full(&refused);
+        assert_disk_full(&table.begin(&large).expect_err("no space for a long key"));
         let refused = lead.complete(response(&large)).unwrap_err();
-        assert_says_so(&refused.error);
-        let lead = refused.lead.expect("what the store doesn't take leaves the lead live");
+        assert_disk_full(&refused.error);
+        let lead = refused.lead.expect("a failed completion leaves the lead live");
         assert_replays(&table, &done);
 
         if crashes {
             servers.order("postgres", "kill");
         }
         fs::remove_file(&filler).unwrap();
-        servers.order("postgres", "start"); // which wants some room, too
-        lead.complete(response(&large)).expect("there is room again");
+        servers.order("postgres", "start"); // Recovery needs free space too.
+        lead.complete(response(&large)).expect("space was freed");
         assert_eq!(table.begin(&during).response().data(), large);
         let first = table.begin(&large).lead();
         assert_eq!(first.attempt(), 1, "nobody led it");
@@ -83,7 +84,7 @@ fn the_disk_is_full(place: &Place) {
     }
 }
 
-/// Has the tables made on a disk, and answers by which URL.
+/// Creates a tablespace on `disk`, and returns a URL that puts the tables there.
 #[cfg(feature = "postgres")]
 fn postgres_on(disk: &Path, url: &str) -> String {
     let on_disk = format!("CREATE TABLESPACE small LOCATION '{}'", disk.display());
@@ -92,7 +93,7 @@ fn postgres_on(disk: &Path, url: &str) -> String {
     format!("{url}?options=-cdefault_tablespace%3Dsmall")
 }
 
-/// The table of records is made anew there.
+/// Recreates the records table on `disk`, and returns the URL.
 #[cfg(feature = "mysql")]
 fn mysql_on(disk: &Path, url: &str) -> String {
     use ::mysql::prelude::Queryable;
@@ -105,7 +106,7 @@ fn mysql_on(disk: &Path, url: &str) -> String {
     url.into()
 }
 
-/// Notes what is done.
+/// Leads and completes a key, and adds it to `done`.
 fn complete(table: &IdempotencyTable, key: &str, done: &mut Vec<String>) -> Result<(), Error> {
     Ok(table.begin(key)?).lead().complete(response(key))?;
     done.push(key.into());
@@ -120,7 +121,7 @@ fn assert_replays(table: &IdempotencyTable, keys: &[String]) {
 
 #[cfg(feature = "postgres")]
 #[track_caller]
-fn assert_says_so(refused: &Error) {
+fn assert_disk_full(refused: &Error) {
     assert_eq!(refused.kind(), ErrorKind::Store, "{refused}");
     assert!(refused.to_string().contains("free disk space"), "{refused}");
 }

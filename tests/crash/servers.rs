@@ -1,4 +1,4 @@
-//! Servers of a test's own, so that nobody else misses them, or their time.
+//! Dedicated servers, which a test can stop or reconfigure without affecting other tests.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -8,14 +8,14 @@ use std::process::{Command, Stdio};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/servers.sh");
 
-/// Those of one store; stopped when it is dropped.
+/// The servers of one store, which are stopped on drop.
 pub struct Servers {
     dir: PathBuf,
     pub url: String,
 }
 
 impl Servers {
-    /// With these variables in their environment.
+    /// Starts the servers with these additional environment variables.
     pub fn start(store: &str, environment: &[(&str, &OsStr)]) -> Self {
         let script = r#"variables=$("$0" start "$1") && eval "$variables" && env"#;
         let mut shell = Command::new("bash");
@@ -29,16 +29,17 @@ impl Servers {
         Self { dir: variables["ONCEFLIGHT_TEST_SERVERS"].into(), url }
     }
 
-    /// Its first process.
+    /// Returns the ID of a server's main process.
     pub fn process(&self, server: &str) -> String {
         let file = self.dir.join(format!("{server}.pid"));
         fs::read_to_string(file).expect("it runs").trim().into()
     }
 
-    /// `stop`, `kill`, `start`, `freeze` or `thaw` for one of them. Returns when that is done.
-    pub fn order(&self, server: &str, verb: &str) {
-        let status = Command::new(self.dir.join(format!("{server}.{verb}"))).status();
-        assert!(status.expect("a script").success(), "{server}.{verb}");
+    /// Runs `stop`, `kill`, `start`, `freeze` or `thaw` for one server, and waits until it has
+    /// finished.
+    pub fn order(&self, server: &str, action: &str) {
+        let status = Command::new(self.dir.join(format!("{server}.{action}"))).status();
+        assert!(status.expect("a script").success(), "{server}.{action}");
     }
 }
 

@@ -1,5 +1,5 @@
-//! Durable sessions: whoever is killed wherever, each request is executed once, with one response for
-//! ever.
+//! Durable sessions execute each request once and always replay the same response, wherever a
+//! process is killed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,14 +8,14 @@ use onceflight::session::{Applied, DurableSessions, SessionRequest};
 use onceflight::{Error, ErrorKind, SessionTable};
 use serde::{Deserialize, Serialize};
 
-use crate::harness::{Place, Random, on_sqlite, seed};
+use crate::harness::{Fixture, Random, on_sqlite, seed};
 use crate::kills::{Task, kill_many};
 use crate::ledger::{self, Entry, Ledger};
 use crate::worker;
 
-on_sqlite!(increments);
+on_sqlite!(requests_execute_once_under_kills);
 
-/// Where a process dies, if it isn't killed from outside.
+/// The points at which a worker can kill itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Point {
     Begun,
@@ -25,35 +25,35 @@ enum Point {
 
 const POINTS: [Point; 3] = [Point::Begun, Point::RowWritten, Point::AfterCommit];
 
-fn open(place: &Place) -> DurableSessions {
-    // A client that is behind by a few workers' windows still gets its replies.
+fn open(fixture: &Fixture) -> DurableSessions {
+    // The large window lets a worker that lags behind the others still get its replies.
     let limits = SessionTable::builder().window(64);
-    DurableSessions::open(place.file(), limits).expect("a file")
+    DurableSessions::open(fixture.file(), limits).expect("a file")
 }
 
-fn ledger(place: &Place) -> std::path::PathBuf {
-    place.dir.path.join("ledger")
+fn ledger(fixture: &Fixture) -> std::path::PathBuf {
+    fixture.dir.path.join("ledger")
 }
 
-fn increments(place: &Place) {
+fn requests_execute_once_under_kills(fixture: &Fixture) {
     if let Some(task) = worker::task() {
-        return work(place, &task);
+        return work(fixture, &task);
     }
-    let mut sessions = open(place);
+    let mut sessions = open(fixture);
     sessions.register("client", "nonce", 0).expect("a session");
     let set_up = "CREATE TABLE counters (sum INTEGER); INSERT INTO counters VALUES (0);
         CREATE TABLE increments (seq INTEGER, sum INTEGER)";
     sessions.connection().execute_batch(set_up).expect("tables");
-    let kills = kill_many(place, seed(), &POINTS);
+    let kills = kill_many(fixture, seed(), &POINTS);
 
-    let done = increments_of(place.file());
+    let done = increments_of(fixture.file());
     let requests: BTreeMap<_, _> = done.iter().copied().collect();
     assert_eq!(done.len(), requests.len(), "a request was executed twice");
-    assert_eq!(done.len() as u64, sum(place.file()), "the sum isn't that of the requests");
-    let replies = ledger::read(&ledger(place));
-    assert!(!replies.is_empty(), "nobody was answered: no proof");
+    assert_eq!(done.len() as u64, sum(fixture.file()), "the sum isn't that of the requests");
+    let replies = ledger::read(&ledger(fixture));
+    assert!(!replies.is_empty(), "no request got a response");
     for (seq, history) in &replies {
-        let reply = requests.get(seq).expect("an answer to what wasn't executed");
+        let reply = requests.get(seq).expect("only executed requests have a response");
         assert!(history.values.iter().all(|value| value == reply), "{seq}: {history:?}");
     }
     println!("{kills} kills, {} requests, of which {} were answered", done.len(), replies.len());
@@ -75,10 +75,12 @@ fn number(row: &rusqlite::Row<'_>, column: usize) -> rusqlite::Result<u64> {
     row.get::<_, i64>(column).map(i64::cast_unsigned)
 }
 
-/// Retries what its predecessors may have done, and goes on. Several do so at once.
-fn work(place: &Place, task: &Task<Point>) {
-    let (mut sessions, fate, ledger) = (open(place), task.fate(), Ledger::open(&ledger(place)));
-    let life = sessions
+/// Retries the requests that earlier workers may have sent, and then continues. Several workers run
+/// concurrently.
+fn work(fixture: &Fixture, task: &Task<Point>) {
+    let (mut sessions, crash_plan, ledger) =
+        (open(fixture), task.crash_plan(), Ledger::open(&ledger(fixture)));
+    let incarnation = sessions
         .sessions()
         .expect("the file")
         .sessions()
@@ -86,33 +88,35 @@ fn work(place: &Place, task: &Task<Point>) {
         .expect("it registered")
         .incarnation;
     let mut now = 0;
-    task.go_through_keys(&mut Random(task.seed), |key, random| {
+    task.request_keys(&mut Random(task.seed), |key, random| {
         let seq = key + 1;
-        let request = SessionRequest::new(b"client", life, seq).ack(seq.saturating_sub(40).max(1));
+        let request =
+            SessionRequest::new(b"client", incarnation, seq).ack(seq.saturating_sub(40).max(1));
         now += random.within(0..3);
         let applied = sessions.apply(&request, now, |transaction| {
-            fate.pass(Point::Begun);
+            crash_plan.pass(Point::Begun);
             let add = "UPDATE counters SET sum = sum + 1 RETURNING sum";
             let sum = transaction
                 .query_row(add, [], |row| number(row, 0))
                 .map_err(|error| failed(&error))?;
-            let note = "INSERT INTO increments VALUES (?1, ?2)";
+            let record = "INSERT INTO increments VALUES (?1, ?2)";
             transaction
-                .execute(note, [seq, sum].map(u64::cast_signed))
+                .execute(record, [seq, sum].map(u64::cast_signed))
                 .map_err(|error| failed(&error))?;
-            fate.pass(Point::RowWritten);
+            crash_plan.pass(Point::RowWritten);
             Ok::<_, Error>((0, sum.to_string()))
         });
         match applied {
             Ok(Applied { response, .. }) => {
-                fate.pass(Point::AfterCommit);
+                crash_plan.pass(Point::AfterCommit);
                 let text = String::from_utf8(response.data().to_vec()).expect("a number");
-                ledger.note(&Entry::Saw { key: seq, value: text.parse().expect("a number") });
+                ledger
+                    .record(&Entry::Received { key: seq, value: text.parse().expect("a number") });
                 true
             }
-            // The others are far ahead.
+            // Other workers have already acknowledged this request.
             Err(error) if error.kind() == ErrorKind::SeqStale => true,
-            // Another has the lock for long: this machine is busy.
+            // On a busy machine, the wait for another worker's lock can time out.
             Err(error) if error.kind() == ErrorKind::Store => false,
             Err(error) => panic!("{error}"),
         }

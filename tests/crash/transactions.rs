@@ -1,5 +1,5 @@
-//! Same-transaction mode: a business row and its key's record are both there, or neither, wherever a
-//! process is killed, and whatever becomes of the answer to a commit.
+//! In same-transaction mode, the application's row and the key's record commit atomically, even if
+//! the process is killed or the reply to the commit is lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,21 +10,25 @@ use onceflight::{Error, ErrorKind, IdempotencyTable};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::{
-    Found, MAX_WAIT, Place, Random, eventually, on_every_database, response, seed,
+    BeginExt, Fixture, MAX_WAIT, Random, eventually, on_every_database, response, seed,
 };
 use crate::kills::{Task, kill_many};
-use crate::worker::{self, Fate, Worker};
+use crate::worker::{self, CrashPlan, Worker};
 
-on_every_database!(killed_anywhere, lost_answers, a_killed_transaction_holds_nobody_up);
+on_every_database!(
+    record_and_row_are_atomic_under_kills,
+    lost_commit_reply_is_resolved,
+    killed_transaction_does_not_block_key
+);
 
-/// Where a process dies.
+/// The points at which a worker can kill itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Point {
     Begun,
     Claimed,
     RowWritten,
     ResponseWritten,
-    /// The commit is done, and nobody was told so.
+    /// The commit has succeeded, but the caller does not know yet.
     Committed,
     AfterCommit,
 }
@@ -38,33 +42,33 @@ const POINTS: [Point; 6] = [
     Point::AfterCommit,
 ];
 
-/// A database with a table of payments beside the records.
+/// A database with a payments table next to the records.
 trait Bank {
     fn set_up(&mut self);
-    /// One attempt at a payment, in a transaction of its own. Answers whether it led.
+    /// Attempts a payment in its own transaction, and returns whether it led.
     fn pay(&mut self, payer: &Payer<'_>) -> Result<bool, Error>;
-    /// All that was paid: keys and values.
+    /// Returns the key and value of every payment.
     fn all(&mut self) -> Vec<(String, String)>;
 }
 
-fn bank(place: &Place) -> Box<dyn Bank> {
-    match place.store {
-        "sqlite" => Box::new(in_sqlite::Bank::open(place)),
+fn bank(fixture: &Fixture) -> Box<dyn Bank> {
+    match fixture.store {
+        "sqlite" => Box::new(in_sqlite::Bank::open(fixture)),
         #[cfg(feature = "postgres")]
-        "postgres" => Box::new(in_postgres::Bank::open(place)),
+        "postgres" => Box::new(in_postgres::Bank::open(fixture)),
         #[cfg(feature = "mysql")]
-        "mysql" => Box::new(in_mysql::Bank::open(place)),
+        "mysql" => Box::new(in_mysql::Bank::open(fixture)),
         other => unreachable!("{other} has no transactions"),
     }
 }
 
-/// Who pays, for what.
+/// One attempt at a payment.
 struct Payer<'t> {
     table: &'t IdempotencyTable,
-    fate: &'t Arc<Fate<Point>>,
+    crash_plan: &'t Arc<CrashPlan<Point>>,
     key: String,
     value: String,
-    /// Whether the answer to the commit is lost, and what became of it.
+    /// If set, the reply to the commit is lost, and this is the commit's real outcome.
     lost: Option<Lost>,
 }
 
@@ -75,41 +79,41 @@ enum Lost {
 }
 
 impl Payer<'_> {
-    /// Answers whether it led.
+    /// Pays in `tx`, and returns whether this attempt led.
     fn pay<T: Transaction>(
         &self,
         mut tx: T,
         insert: impl FnOnce(&mut T, &str, &str),
     ) -> Result<bool, Error> {
-        self.fate.pass(Point::Begun);
+        self.crash_plan.pass(Point::Begun);
         let request = self.table.request(&self.key).timeout(Duration::from_millis(500));
-        // A lease would be seen only if a claim were committed alone.
+        // The lease only matters if a claim is wrongly committed on its own.
         match request.lease(Duration::from_millis(50)).claim_in(&mut tx)? {
             BeginIn::Lead(lead) => {
-                self.fate.pass(Point::Claimed);
+                self.crash_plan.pass(Point::Claimed);
                 insert(&mut tx, &self.key, &self.value);
-                self.fate.pass(Point::RowWritten);
+                self.crash_plan.pass(Point::RowWritten);
                 let done = lead.complete_in(&mut tx, response(&self.value))?;
-                self.fate.pass(Point::ResponseWritten);
-                let fate = Arc::clone(self.fate);
-                done.commit(Witnessed { tx, fate, lost: self.lost })?;
-                self.fate.pass(Point::AfterCommit);
+                self.crash_plan.pass(Point::ResponseWritten);
+                let crash_plan = Arc::clone(self.crash_plan);
+                done.commit(FaultyTransaction { tx, crash_plan, lost: self.lost })?;
+                self.crash_plan.pass(Point::AfterCommit);
                 Ok(true)
             }
             BeginIn::Shared(_) | BeginIn::Replayed(_) => Ok(false),
-            BeginIn::Bypass => unreachable!("nobody declines"),
+            BeginIn::Bypass => unreachable!("no leader declines"),
         }
     }
 }
 
-/// A transaction whose process may die before it hears of the commit, or never hears of it.
-struct Witnessed<T> {
+/// A transaction that can kill its process after the commit, or lose the commit's reply.
+struct FaultyTransaction<T> {
     tx: T,
-    fate: Arc<Fate<Point>>,
+    crash_plan: Arc<CrashPlan<Point>>,
     lost: Option<Lost>,
 }
 
-impl<T: Transaction> Transaction for Witnessed<T> {
+impl<T: Transaction> Transaction for FaultyTransaction<T> {
     type Store = T::Store;
 
     fn claim(
@@ -137,20 +141,20 @@ impl<T: Transaction> Transaction for Witnessed<T> {
             drop(self.tx);
         } else {
             self.tx.commit()?;
-            self.fate.pass(Point::Committed);
+            self.crash_plan.pass(Point::Committed);
         }
-        if self.lost.is_some() { Err(Error::store("the answer was lost")) } else { Ok(()) }
+        if self.lost.is_some() { Err(Error::store("the reply was lost")) } else { Ok(()) }
     }
 }
 
-fn killed_anywhere(place: &Place) {
+fn record_and_row_are_atomic_under_kills(fixture: &Fixture) {
     if let Some(task) = worker::task() {
-        return work(place, &task);
+        return work(fixture, &task);
     }
-    let mut bank = bank(place);
+    let mut bank = bank(fixture);
     bank.set_up();
-    let kills = kill_many(place, seed(), &POINTS);
-    let table = place.table(|table| table);
+    let kills = kill_many(fixture, seed(), &POINTS);
+    let table = fixture.table(|table| table);
     let keys = table.list(None, usize::MAX).expect("the store");
     for record in &keys {
         assert_eq!(record.state, RecordState::Completed, "a transaction committed half");
@@ -160,16 +164,16 @@ fn killed_anywhere(place: &Place) {
         assert_eq!(table.begin(key).response().data(), value.as_bytes(), "{key}");
     }
     assert_eq!(keys.len(), rows.len(), "one row a key, and one key a row");
-    println!("{}: {kills} kills, {} keys paid", place.store, rows.len());
-    assert!(!rows.is_empty(), "nobody paid: no proof");
+    println!("{}: {kills} kills, {} keys paid", fixture.store, rows.len());
+    assert!(!rows.is_empty(), "no payment was made");
 }
 
-fn work(place: &Place, task: &Task<Point>) {
-    let (fate, mut random) = (Arc::new(task.fate()), Random(task.seed));
-    let (table, mut bank) = (place.table(|table| table), bank(place));
-    task.go_through_keys(&mut random, |number, random| {
+fn work(fixture: &Fixture, task: &Task<Point>) {
+    let (crash_plan, mut random) = (Arc::new(task.crash_plan()), Random(task.seed));
+    let (table, mut bank) = (fixture.table(|table| table), bank(fixture));
+    task.request_keys(&mut random, |number, random| {
         let (key, value) = (format!("key {number}"), random.next().to_string());
-        let payer = Payer { table: &table, fate: &fate, key, value, lost: None };
+        let payer = Payer { table: &table, crash_plan: &crash_plan, key, value, lost: None };
         let paid = bank.pay(&payer);
         let kind = paid.as_ref().err().map(Error::kind);
         assert!(matches!(kind, None | Some(ErrorKind::Timeout | ErrorKind::Store)), "{paid:?}");
@@ -177,15 +181,15 @@ fn work(place: &Place, task: &Task<Point>) {
     });
 }
 
-/// What the database did counts, not what was heard of it.
-fn lost_answers(place: &Place) {
-    let mut bank = bank(place);
+/// After a lost reply, the outcome depends on whether the database committed.
+fn lost_commit_reply_is_resolved(fixture: &Fixture) {
+    let mut bank = bank(fixture);
     bank.set_up();
-    let table = place.table(|table| table);
-    let fate = Arc::new(Fate::none());
+    let table = fixture.table(|table| table);
+    let crash_plan = Arc::new(CrashPlan::none());
     let payer = |key: &str, lost| {
         let (key, value) = (key.into(), format!("paid for {key}"));
-        Payer { table: &table, fate: &fate, key, value, lost }
+        Payer { table: &table, crash_plan: &crash_plan, key, value, lost }
     };
     assert_eq!(bank.pay(&payer("committed", Some(Lost::Committed))), Ok(true));
     let paid = |key: &str| (key.to_string(), format!("paid for {key}"));
@@ -200,27 +204,27 @@ fn lost_answers(place: &Place) {
     assert_eq!(bank.all(), [paid("committed"), paid("rolled back")]);
 }
 
-/// A process is killed that has claimed and written: the next one finds nothing of it, and goes on.
-fn a_killed_transaction_holds_nobody_up(place: &Place) {
+/// A process is killed after it has claimed and written. The next one sees none of that, and leads.
+fn killed_transaction_does_not_block_key(fixture: &Fixture) {
     if worker::task::<()>().is_some() {
-        let mut bank = bank(place);
-        let table = place.table(|table| table);
-        let fate = Arc::new(Fate::new(Point::ResponseWritten, 1));
+        let mut bank = bank(fixture);
+        let table = fixture.table(|table| table);
+        let crash_plan = Arc::new(CrashPlan::new(Point::ResponseWritten, 1));
         let (key, value) = ("k".into(), "lost".into());
-        let payer = Payer { table: &table, fate: &fate, key, value, lost: None };
+        let payer = Payer { table: &table, crash_plan: &crash_plan, key, value, lost: None };
         let _ = bank.pay(&payer);
         unreachable!("it dies");
     }
-    let mut bank = bank(place);
+    let mut bank = bank(fixture);
     bank.set_up();
-    Worker::start(place, ()).bury();
-    let table = place.table(|table| table);
+    Worker::start(fixture, ()).expect_killed();
+    let table = fixture.table(|table| table);
     assert!(bank.all().is_empty());
-    let fate = Arc::new(Fate::none());
+    let crash_plan = Arc::new(CrashPlan::none());
     let (key, value) = ("k".into(), "kept".into());
-    let payer = Payer { table: &table, fate: &fate, key, value, lost: None };
-    // A server may notice only in time that its client is dead.
-    eventually("the end of the dead one's transaction", || bank.pay(&payer).ok());
+    let payer = Payer { table: &table, crash_plan: &crash_plan, key, value, lost: None };
+    // The server may take a while to notice that its client has died.
+    eventually("the rollback of the killed transaction", || bank.pay(&payer).ok());
     assert_eq!(bank.all(), [("k".into(), "kept".into())]);
     match table.begin_timeout("k", MAX_WAIT) {
         Ok(Begin::Replayed(response)) => assert_eq!(response.data(), b"kept"),
@@ -232,13 +236,13 @@ mod in_sqlite {
     use onceflight::Error;
     use rusqlite::{Connection, TransactionBehavior, params};
 
-    use super::{MAX_WAIT, Payer, Place};
+    use super::{Fixture, MAX_WAIT, Payer};
 
     pub struct Bank(Connection);
 
     impl Bank {
-        pub fn open(place: &Place) -> Self {
-            let connection = Connection::open(place.file()).expect("a file");
+        pub fn open(fixture: &Fixture) -> Self {
+            let connection = Connection::open(fixture.file()).expect("a file");
             connection.busy_timeout(MAX_WAIT).expect("a setting");
             Self(connection)
         }
@@ -269,18 +273,18 @@ mod in_postgres {
     use onceflight::Error;
     use postgres::{Client, NoTls};
 
-    use super::{Payer, Place};
+    use super::{Fixture, Payer};
 
     pub struct Bank {
         client: Client,
-        /// Of this test.
+        /// The name of this test's payments table.
         paid: String,
     }
 
     impl Bank {
-        pub fn open(place: &Place) -> Self {
-            let client = Client::connect(&place.url, NoTls).expect("a server");
-            Self { client, paid: format!("\"paid {}\"", place.scope) }
+        pub fn open(fixture: &Fixture) -> Self {
+            let client = Client::connect(&fixture.url, NoTls).expect("a server");
+            Self { client, paid: format!("\"paid {}\"", fixture.scope) }
         }
     }
 
@@ -312,18 +316,18 @@ mod in_mysql {
     use mysql::{Conn, Opts, TxOpts};
     use onceflight::Error;
 
-    use super::{Payer, Place};
+    use super::{Fixture, Payer};
 
     pub struct Bank {
         client: Conn,
-        /// Of this test.
+        /// The name of this test's payments table.
         paid: String,
     }
 
     impl Bank {
-        pub fn open(place: &Place) -> Self {
-            let client = Conn::new(Opts::from_url(&place.url).expect("a URL")).expect("a server");
-            Self { client, paid: format!("`paid {}`", place.scope) }
+        pub fn open(fixture: &Fixture) -> Self {
+            let client = Conn::new(Opts::from_url(&fixture.url).expect("a URL")).expect("a server");
+            Self { client, paid: format!("`paid {}`", fixture.scope) }
         }
     }
 

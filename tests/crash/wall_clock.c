@@ -1,6 +1,6 @@
-/* The clocks of a program that was started with this library in LD_PRELOAD. The file OFFSET has two numbers, which may
-   change at any time: by how many seconds the wall clock was set, and for how many seconds the machine has slept. That time
-   is in the wall clock and in the clock of the boot, and not in the monotonic one. */
+/* Shifts the clocks of a program that has this library in LD_PRELOAD. The file OFFSET holds two numbers, which may
+   change at any time: the offset of the wall clock, and the time that the machine was suspended, in seconds. The latter
+   advances the wall clock and the boot clock, but not the monotonic clock. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -10,7 +10,7 @@
 #include <time.h>
 #include <unistd.h>
 
-/* How far that clock is off. System calls alone: an allocator asks for the time before the program is quite there. */
+/* Returns the offset of a clock. It must not allocate, because allocators read the time during startup. */
 static long offset(clockid_t clock) {
     char digits[64] = "", *rest;
     int before = errno, file = open(OFFSET, O_RDONLY | O_CLOEXEC);

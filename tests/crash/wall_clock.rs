@@ -1,4 +1,4 @@
-//! The clocks of processes that are started with `wall_clock.c`.
+//! Controls the clocks of processes that preload `wall_clock.c`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -20,23 +20,23 @@ impl WallClock {
         clock
     }
 
-    /// For the variable `LD_PRELOAD` of a process.
+    /// Returns the path to put in `LD_PRELOAD`.
     pub fn library(&self) -> PathBuf {
         self.0.path.join("wall_clock.so")
     }
 
-    /// Somebody sets the wall clock, so many seconds off.
+    /// Sets the offset of the wall clock.
     #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
     pub fn set(&self, seconds: i64) {
         self.write(seconds, 0);
     }
 
-    /// The machine has slept for so many seconds.
+    /// Simulates a suspension of the machine.
     pub fn sleep(&self, seconds: i64) {
         self.write(0, seconds);
     }
 
-    /// There is no moment at which the file is half written.
+    /// Replaces the file atomically, so that no process reads a partial one.
     fn write(&self, set: i64, slept: i64) {
         let new = self.offset().with_extension("new");
         fs::write(&new, format!("{set} {slept}")).expect("a file");

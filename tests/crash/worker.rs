@@ -1,6 +1,7 @@
-//! Processes that are killed: this test program, started again to run one test, as a worker.
+//! Worker processes, which re-execute this test program to run one test and can be killed.
 //!
-//! A test asks for its [`task`] first; only a worker has one. Its [`Place`] is the test's.
+//! A test first calls [`task`], which returns `Some` only in a worker. The worker shares the test's
+//! [`Fixture`].
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::ExitStatusExt;
@@ -12,18 +13,18 @@ use std::{env, panic, process, thread};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
-use crate::harness::Place;
+use crate::harness::Fixture;
 
-const ORDERS: &str = "ONCEFLIGHT_CRASH_WORKER";
+const ARGS_VARIABLE: &str = "ONCEFLIGHT_CRASH_WORKER";
 
-/// What a worker is told as it starts.
+/// The arguments of a worker, passed in an environment variable.
 #[derive(Serialize, Deserialize)]
-struct Orders<T> {
-    place: Address,
+struct WorkerArgs<T> {
+    fixture: Address,
     task: T,
 }
 
-/// Where the test's records are.
+/// The location of the test's records.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Address {
     pub url: String,
@@ -31,43 +32,43 @@ pub struct Address {
     pub dir: PathBuf,
 }
 
-fn orders<T: DeserializeOwned>() -> Option<Orders<T>> {
-    let orders = env::var(ORDERS).ok()?;
-    Some(serde_json::from_str(&orders).expect("orders of this test"))
+fn worker_args<T: DeserializeOwned>() -> Option<WorkerArgs<T>> {
+    let worker_args = env::var(ARGS_VARIABLE).ok()?;
+    Some(serde_json::from_str(&worker_args).expect("the arguments of this test"))
 }
 
-/// In a worker, where it works.
+/// In a worker, returns the location of the records.
 pub fn address() -> Option<Address> {
-    orders::<IgnoredAny>().map(|orders| orders.place)
+    worker_args::<IgnoredAny>().map(|worker_args| worker_args.fixture)
 }
 
-/// In a worker, what it is to do.
+/// In a worker, returns its task.
 pub fn task<T: DeserializeOwned>() -> Option<T> {
-    let Orders { task, .. } = orders()?;
-    // A thread that panics is the worker's failure, whatever its other threads do.
-    let tell = panic::take_hook();
+    let WorkerArgs { task, .. } = worker_args()?;
+    // A panic in any thread must fail the worker.
+    let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |failure| {
-        tell(failure);
+        default_hook(failure);
         process::exit(101);
     }));
     Some(task)
 }
 
-/// The worker's word to the test.
-pub fn say(what: impl Serialize) {
-    let what = serde_json::to_string(&what).expect("JSON");
-    // Not by `println`, which the test harness may hold back.
-    writeln!(std::io::stdout(), "\nsays: {what}").expect("a pipe");
+/// Sends a report from the worker to the test.
+pub fn send_report(message: impl Serialize) {
+    let message = serde_json::to_string(&message).expect("JSON");
+    // The test harness captures `println`.
+    writeln!(std::io::stdout(), "\nreport: {message}").expect("a pipe");
 }
 
-/// The test's word to the worker, one a line.
-pub fn told() -> String {
+/// In a worker, waits for the next line from the test.
+pub fn wait_for_message() -> String {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line).expect("a pipe");
     line.trim().into()
 }
 
-/// A running worker. Dropped, it is killed.
+/// A running worker, which is killed on drop.
 pub struct Worker {
     process: Child,
     stdin: ChildStdin,
@@ -75,16 +76,16 @@ pub struct Worker {
 }
 
 impl Worker {
-    pub fn start(place: &Place, task: impl Serialize) -> Self {
-        Self::start_by(Command::new(env::current_exe().expect("this program")), place, task)
+    pub fn start(fixture: &Fixture, task: impl Serialize) -> Self {
+        Self::start_with(Command::new(env::current_exe().expect("this program")), fixture, task)
     }
 
-    /// By a command that runs the program which its last arguments name.
-    pub fn start_by(mut command: Command, place: &Place, task: impl Serialize) -> Self {
-        let orders = Orders { place: place.address(), task };
+    /// Starts a worker through `command`, whose last argument must be this program.
+    pub fn start_with(mut command: Command, fixture: &Fixture, task: impl Serialize) -> Self {
+        let worker_args = WorkerArgs { fixture: fixture.address(), task };
         let mut process = command
-            .args([place.test, "--exact", "--nocapture", "--test-threads=1"])
-            .env(ORDERS, serde_json::to_string(&orders).expect("JSON"))
+            .args([fixture.test, "--exact", "--nocapture", "--test-threads=1"])
+            .env(ARGS_VARIABLE, serde_json::to_string(&worker_args).expect("JSON"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -94,42 +95,43 @@ impl Worker {
         Self { process, stdin, stdout }
     }
 
-    /// The next thing it says.
+    /// Waits for the worker's next report.
     #[track_caller]
-    pub fn hear<T: DeserializeOwned>(&mut self) -> T {
-        self.hear_or_end().expect("the worker says something")
+    pub fn receive<T: DeserializeOwned>(&mut self) -> T {
+        self.try_receive().expect("a report from the worker")
     }
 
-    /// The next thing it says; `None`: it has ended, maybe in the middle of a line.
-    pub fn hear_or_end<T: DeserializeOwned>(&mut self) -> Option<T> {
+    /// Waits for the next report. Returns `None` if the worker has exited, possibly in the middle
+    /// of a line.
+    pub fn try_receive<T: DeserializeOwned>(&mut self) -> Option<T> {
         let mut lines = (&mut self.stdout).lines().map_while(Result::ok);
-        let said = lines.find_map(|line| line.strip_prefix("says: ").map(String::from))?;
-        serde_json::from_str(&said).ok()
+        let report = lines.find_map(|line| line.strip_prefix("report: ").map(String::from))?;
+        serde_json::from_str(&report).ok()
     }
 
-    pub fn tell(&mut self, what: &str) {
-        writeln!(self.stdin, "{what}").expect("it lives");
+    pub fn send(&mut self, message: &str) {
+        writeln!(self.stdin, "{message}").expect("a running worker");
     }
 
     pub fn kill(&mut self) {
-        let _ = self.process.kill(); // it may have killed itself
+        let _ = self.process.kill(); // The worker may have killed itself.
     }
 
-    /// Waits for its death, which must be by SIGKILL: a worker that ends otherwise has failed.
+    /// Waits for the worker to exit, and asserts that SIGKILL was the cause.
     #[track_caller]
-    pub fn bury(mut self) {
+    pub fn expect_killed(mut self) {
         let status = self.process.wait().expect("its end");
         assert_eq!(status.signal(), Some(libc::SIGKILL), "a worker failed: {status}");
     }
 
-    /// Waits for its success.
+    /// Waits for the worker to exit, and asserts that it succeeded.
     #[track_caller]
-    pub fn succeed(mut self) {
+    pub fn expect_success(mut self) {
         let status = self.process.wait().expect("its end");
         assert!(status.success(), "a worker failed: {status}");
     }
 
-    /// Stops it where it is, until [`thaw`](Self::thaw).
+    /// Pauses the worker until [`thaw`](Self::thaw).
     pub fn freeze(&self) {
         self.signal("-STOP");
     }
@@ -152,28 +154,28 @@ impl Drop for Worker {
 }
 
 #[derive(Debug)]
-/// Where a worker dies by its own hand: at the so-manieth time that it passes a point.
-pub struct Fate<P> {
+/// Kills the process when it passes a point for the given number of times.
+pub struct CrashPlan<P> {
     point: Option<P>,
     left: AtomicU64,
 }
 
-impl<P: PartialEq> Fate<P> {
+impl<P: PartialEq> CrashPlan<P> {
     pub fn new(point: P, times: u64) -> Self {
         Self { point: Some(point), left: AtomicU64::new(times) }
     }
 
-    /// Nobody dies.
+    /// Returns a crash plan that never triggers.
     pub fn none() -> Self {
         Self { point: None, left: AtomicU64::new(0) }
     }
 
-    /// Returns, or doesn't.
+    /// Kills the process if this is the planned pass of the planned point.
     pub fn pass(&self, point: P) {
         if self.point == Some(point) && self.left.fetch_sub(1, Ordering::Relaxed) == 1 {
-            signal_hook::low_level::raise(libc::SIGKILL).expect("death");
+            signal_hook::low_level::raise(libc::SIGKILL).expect("SIGKILL");
             loop {
-                thread::park(); // it comes before the call returns, but who knows
+                thread::park(); // This is unreachable unless the signal is delayed.
             }
         }
     }

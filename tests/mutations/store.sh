@@ -94,14 +94,14 @@ broken dropped-tables-are-made-anew store sqlite_file::a_file_whose_tables_were_
     src/store/sqlite/schema.rs 's/None if has\(&transaction, "onceflight_keys"\)\?/None if false/'
 broken lease-of-another-container store sqlite_file::a_lease_of_the_same_boot_by_another_id_lasts \
     $sqlite/statements.rs 's/\s+OR abs\(.*? \/ 2000000//s'
-broken lease-by-the-wall-clock crash clocks::sqlite::no_lease_ends_by_the_wall_clock $sqlite/statements.rs \
+broken lease-by-the-wall-clock crash clocks::sqlite::wrong_clock_does_not_end_lease $sqlite/statements.rs \
     's/ <= :wall, 0\) AND NOT ", live!\(\), "\)"/ <= :wall, 0))"/' $sqlite/times.rs "$by_the_wall"
 broken retention-by-the-wall-clock store sqlite_clock::a_clock_that_is_set_ahead_forgets_nothing $sqlite/times.rs "$by_the_wall"
-broken lease-by-the-wall-clock-redis crash clocks::redis::no_lease_ends_by_the_wall_clock $redis/lua/fresh.lua \
+broken lease-by-the-wall-clock-redis crash clocks::redis::wrong_clock_does_not_end_lease $redis/lua/fresh.lua \
     's/local now = .*/local now = tonumber(string.sub(ARGV[4], 1, 16))/' \
     $redis/lua/claim.lua 's/local now = .*/local now = tonumber(string.sub(ARGV[4], 1, 16))/' $redis/mod.rs \
     's/(fn claim\(.*?\{\n)/$1let wall = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros().to_string();\n/s; s/ttl_millis\.as_bytes\(\), &options/$&, &[wall.as_bytes(), TILL].concat()/'
-broken lease-by-the-wall-clock-memcached crash clocks::memcached::a_lead_of_another_year_keeps_others_out \
+broken lease-by-the-wall-clock-memcached crash clocks::memcached::lead_with_wrong_clock_blocks_others \
     $memcached/item.rs 's/const MAX_RELATIVE_EXPTIME: i32 = .*;/const MAX_RELATIVE_EXPTIME: i32 = 0;/; s/MAX_RELATIVE_EXPTIME\.\. => 0,//' \
     $memcached/wall.rs 's/> MAX_SKEW/> NEVER - MAX_SKEW/'
 broken fence-drawn-side-by-side-postgres store claims::postgres::leads_never_overlap_under_churn \
@@ -113,15 +113,15 @@ broken fence-without-the-counter-redis-fresh store redis_records::epochs_of_a_fr
     $redis/lua/fresh.lua 's/if last >= epoch then/if false then/'
 broken fence-without-the-clock-redis store redis_records::epochs_grow_without_counter_or_record \
     $redis/lua/fresh.lua 's/epoch = now/epoch = 1/; s/time\[1\] \.\. .*\)\)/1))/'
-broken fence-of-the-clock-alone-redis crash server_clocks::redis::set_back_it_ends_nothing $redis/lua/claim.lua \
+broken fence-of-the-clock-alone-redis crash server_clocks::redis::backward_jump_expires_nothing $redis/lua/claim.lua \
     's/if last >= epoch then/if false then/' $redis/lua/fresh.lua 's/if last >= epoch then/if false then/'
-broken fence-of-the-clock-alone-memcached crash clocks::memcached::a_lease_ends_whatever_the_wall_clock_says \
+broken fence-of-the-clock-alone-memcached crash clocks::memcached::lease_expires_despite_wrong_clock \
     $memcached/claim.rs 's/last_epoch\.saturating_add\(1\)\.max\(wall::now\(\)\)/wall::now()/'
 broken fence-without-the-clock-memcached store memcached_servers::reconnects_to_restarted_server \
     $memcached/claim.rs 's/\.max\(wall::now\(\)\)//'
-broken completed-is-led-again crash leaders::sqlite::killed_leaders_are_succeeded $sqlite/statements.rs \
+broken completed-is-led-again crash leaders::sqlite::killed_leaders_are_taken_over $sqlite/statements.rs \
     's/" AS is_expired/" OR state = 2 AND abs(random() % 4) = 0 AS is_expired/'
-broken attempt-forgotten crash attempts::sqlite::a_lost_attempt_stays_known src/idempotency/leases/state.rs \
+broken attempt-forgotten crash attempts::sqlite::lost_attempt_is_remembered src/idempotency/leases/state.rs \
     's/if env\.taken_over/if false/'
 broken attempt-forgotten-after-a-lost-answer store idempotent::redis::retried_takeover_gets_its_lead \
     $redis/lua/claim.lua 's/attempt > 1 and 1 or 0/0/'
@@ -136,14 +136,14 @@ broken fence-begins-anew-on-a-replica-postgres store postgres_epochs::epochs_out
     $postgres/fences.rs 's/if known <= generated && !is_new/if true/'
 
 leads='s/(let claimed = shared\.store\.claim\(.*?);/$1.or_else(|_: Error| {\nOk::<_, Error>(Claimed::Lead(crate::store::Grant { epoch: 1, attempt: 1, checkpoint: None, taken_over: false }))\n});/'
-broken fail-closed-leads crash files::sqlite::another_process_has_the_write_lock src/idempotency/claim/attempt.rs "$leads"
-broken fail-closed-leads-postgres crash outages::postgres::outages_are_survived src/idempotency/claim/attempt.rs "$leads"
-broken fail-closed-leads-redis crash outages::redis::outages_are_survived src/idempotency/claim/attempt.rs "$leads"
+broken fail-closed-leads crash files::sqlite::foreign_write_lock_blocks_only_writes src/idempotency/claim/attempt.rs "$leads"
+broken fail-closed-leads-postgres crash outages::postgres::tables_recover_from_outages src/idempotency/claim/attempt.rs "$leads"
+broken fail-closed-leads-redis crash outages::redis::tables_recover_from_outages src/idempotency/claim/attempt.rs "$leads"
 
 is_done='s/(call\(deadline\)\s+\}\));/$1.or(Ok::<_, Error>(Settled::Done));/'
-broken fail-closed-unacknowledged-is-done crash files::sqlite::the_file_is_moved_away_and_back src/idempotency/leases/driver.rs "$is_done"
-broken fail-closed-unacknowledged-is-done-postgres crash outages::postgres::outages_are_survived src/idempotency/leases/driver.rs "$is_done"
-broken stale-is-told-that-it-is-done crash stale::sqlite::two_stale_leaders_change_nothing src/idempotency/leases/driver.rs \
+broken fail-closed-unacknowledged-is-done crash files::sqlite::moved_file_fails_until_restored src/idempotency/leases/driver.rs "$is_done"
+broken fail-closed-unacknowledged-is-done-postgres crash outages::postgres::tables_recover_from_outages src/idempotency/leases/driver.rs "$is_done"
+broken stale-is-told-that-it-is-done crash superseded::sqlite::superseded_leaders_change_nothing src/idempotency/leases/driver.rs \
     's/Ok\(Settled::Done\) => \{/Ok(Settled::Done | Settled::Stale) => {/; s/ +Ok\(Settled::Stale\) => \{[^}]*\}\n//'
 broken stale-is-told-of-the-store idempotency causes::a_replaced_leader_hears_of_it_though_the_store_takes_nothing \
     src/idempotency/leases/driver.rs 's/if result\.is_err\(\)/if false/'
@@ -153,19 +153,19 @@ broken forgotten-while-completed idempotency forget::a_completion_on_its_way_is_
     src/idempotency/claim/attempt.rs 's/found\.sequence > self\.began_after/true/'
 broken forgotten-but-in-memory idempotency forget::a_response_that_a_leader_could_not_confirm_is_forgotten_too \
     src/idempotency/leases/driver/invalidate.rs 's/if was_stored \{/if false {/'
-broken corrupt-state-is-in-progress crash corrupt::sqlite::spoiled_records_are_noticed src/store/sql/rows.rs \
+broken corrupt-state-is-in-progress crash corrupt::sqlite::corrupt_records_are_detected src/store/sql/rows.rs \
     's/_ => Err\(corrupt\(self\.id\)\)/_ => Ok(RecordState::InProgress)/'
-broken corrupt-key-unchecked crash corrupt::sqlite::spoiled_records_are_noticed src/store/sql/claim.rs \
+broken corrupt-key-unchecked crash corrupt::sqlite::corrupt_records_are_detected src/store/sql/claim.rs \
     's/if !cells\.flag\(column::IS_SAME_KEY\)\? \{/if !cells.flag(column::IS_SAME_KEY)? \&\& false {/'
-broken file-replaced-unnoticed crash files::sqlite::the_file_is_replaced $sqlite/connection.rs \
+broken file-replaced-unnoticed crash files::sqlite::replaced_file_grants_no_lead $sqlite/connection.rs \
     's/self\.info\.check\(\)\.map_err\(.*?\)\?;//; s/\binfo\.check\(\)\?;//'
 broken file-open-after-its-table store sqlite_processes::a_dropped_table_has_closed_its_file src/idempotency/pool.rs \
     's/state\.live_threads > 0/state.live_threads > 99/' src/idempotency/table.rs 's/\{ 20 \} else/{ 2000 } else/'
-broken purge-of-what-is-in-progress crash clocks::sqlite::no_lease_ends_by_the_wall_clock $sqlite/statements.rs \
+broken purge-of-what-is-in-progress crash clocks::sqlite::wrong_clock_does_not_end_lease $sqlite/statements.rs \
     's/( <= :before) AND NOT ",\s*live!\(\),\s*"/$1 AND :now IS NOT NULL AND :wall IS NOT NULL/g' $sqlite/times.rs "$by_the_wall"
-broken transaction-in-two-parts crash transactions::sqlite::killed_anywhere $sqlite/mod.rs \
+broken transaction-in-two-parts crash transactions::sqlite::record_and_row_are_atomic_under_kills $sqlite/mod.rs \
     's/self\.within\(transaction, \|ops\| ops\.complete/transaction.execute_batch("COMMIT; BEGIN IMMEDIATE").map_err(|error| Error::store(error.to_string()))?;\n$&/'
-broken answer-believed crash transactions::sqlite::lost_answers src/idempotency/transaction.rs \
+broken answer-believed crash transactions::sqlite::lost_commit_reply_is_resolved src/idempotency/transaction.rs \
     's/if again == Settled::Stale \{/if true || again == Settled::Stale {/'
 broken full-refuses-what-it-has store memcached_servers::full_server_rejects_new_keys_but_serves_existing_ones \
     $memcached/wire.rs 's/added\.unwrap_or\(false\)/added?/'
@@ -198,11 +198,11 @@ broken waits-in-groups layers asynchronous::all_hear_of_a_store_that_hangs_in_th
     's/if clock::passed\(late_from\)/if false/'
 
 # The first purge would wake the same thread.
-broken slept-heartbeat-late crash slept::sqlite::a_lead_is_renewed_soon src/idempotency/pool.rs 's/at\.min\(slice\)/at/' \
+broken slept-heartbeat-late crash suspend::sqlite::lease_is_renewed_promptly_after_resume src/idempotency/pool.rs 's/at\.min\(slice\)/at/' \
     src/idempotency/leases/housekeeper.rs 's/FIRST_PURGE_DELAY: Duration = Duration::from_secs\(5\)/FIRST_PURGE_DELAY: Duration = Duration::from_secs(5000)/'
-broken slept-response-replayed crash slept::sqlite::no_response_outlives_its_time src/platform/clock.rs 's/now\(\)\.saturating_sub\(awake\)/0/'
+broken slept-response-replayed crash suspend::sqlite::responses_expire_during_suspension src/platform/clock.rs 's/now\(\)\.saturating_sub\(awake\)/0/'
 
-broken slept-leader-replaced crash slept::sqlite::a_leader_that_has_slept_too_keeps_its_lead src/idempotency/pool.rs \
+broken slept-leader-replaced crash suspend::sqlite::suspended_leader_keeps_its_lead src/idempotency/pool.rs \
     's/lease \/ 4/lease * 4/'
 broken transfer-is-silence store slow_network::redis::progress_extends_the_deadline src/store/stream/progress.rs \
     's/MIN_PROGRESS: usize = 4 << 10/MIN_PROGRESS: usize = 4 << 20/'

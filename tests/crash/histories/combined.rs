@@ -3,10 +3,9 @@
 //! All workers append events to one file, whose length serves as their common clock. The rules:
 //!
 //! - A key that is cached permanently has one value, whether a batch or a single call returns it.
-//! - A key that is always stale never goes back in time: after a leader has been told that its
-//!   value is stored, no later call gets a value that was made before that leader began. This
-//!   doesn't hold for a sharded store, where a leader completes even if the server of the stale
-//!   copy is down.
+//! - A key that is always stale never goes back in time: once a leader's value is stored, no later
+//!   call gets a value that was computed before that leader began. Sharded stores are exempt,
+//!   because a leader completes even if the server of the stale copy is down.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -33,7 +32,7 @@ enum Key {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Value {
     key: Key,
-    /// When the call that made it began.
+    /// When the call that computed the value began.
     began_at: u64,
     made_at: u64,
     nonce: u64,
@@ -127,7 +126,7 @@ impl Log {
     }
 
     /// Checks the rules, once all workers are dead.
-    pub fn judge(&self, table: &IdempotencyTable, is_sharded: bool) {
+    pub fn check_invariants(&self, table: &IdempotencyTable, is_sharded: bool) {
         let mut by_key = HashMap::<_, Vec<_>>::new();
         for event in self.events() {
             by_key.entry(event.value.key).or_default().push(event);
