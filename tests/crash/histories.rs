@@ -196,7 +196,7 @@ impl<'p> Deployment<'p> {
                 primary.order(server, "kill");
                 std::mem::swap(primary, replica);
                 for (link, _) in &self.links {
-                    link.lead_to(address(primary));
+                    link.redirect_to(address(primary));
                 }
                 replica.order(server, "start");
                 replicate(primary, replica);

@@ -67,7 +67,7 @@ at postgres ../rules.rs 's/held\.token == claim\.token/false/'
 at redis lua/claim.lua 's/sub\(held, 9\) == token/false/'
 at memcached ../rules.rs 's/held\.token == claim\.token/false/'
 
-rule fence-goes-back retention::%::epochs_never_go_back
+rule fence-goes-back retention::%::epochs_never_decrease
 at sqlite schema.sql 's/KEY AUTOINCREMENT/KEY/'
 at memory state.rs 's/self\.last_epoch \+= 1;/self.last_epoch = self.rows.get(&RowId::of(key)).map_or(1, |row| row.held.epoch + 1);/'
 at postgres sql/insert.sql 's/nextval\(\{epochs\}\), 1, false/1, 1, false/' sql/replace.sql 's/epoch = nextval\(\{epochs\}\)/epoch = epoch + 1/'
@@ -87,16 +87,16 @@ redis=src/store/redis
 memcached=src/store/memcached
 by_the_wall='s/\(self\.boot != \[0; 16\]\)/false/'
 
-broken settle-writes-over-another-memcached store settles::memcached::a_completion_and_a_cancel_are_never_both \
+broken settle-writes-over-another-memcached store settles::memcached::completion_and_cancel_are_mutually_exclusive \
     $memcached/wire.rs \
     's/"cas \{key\} 0 \{exptime\} \{len\} \{cas\}/"set {key} 0 {exptime} {len}/; s/Some\(FoundItem \{ cas, \.\. \}\)/Some(FoundItem { cas: _, .. })/'
-broken dropped-tables-are-made-anew store sqlite_file::a_file_whose_tables_were_dropped_is_refused \
+broken dropped-tables-are-made-anew store sqlite_file::file_whose_tables_were_dropped_is_rejected \
     src/store/sqlite/schema.rs 's/None if has\(&transaction, "onceflight_keys"\)\?/None if false/'
-broken lease-of-another-container store sqlite_file::a_lease_of_the_same_boot_by_another_id_lasts \
+broken lease-of-another-container store sqlite_file::lease_survives_different_boot_id_of_same_boot \
     $sqlite/statements.rs 's/\s+OR abs\(.*? \/ 2000000//s'
 broken lease-by-the-wall-clock crash clocks::sqlite::wrong_clock_does_not_end_lease $sqlite/statements.rs \
     's/ <= :wall, 0\) AND NOT ", live!\(\), "\)"/ <= :wall, 0))"/' $sqlite/times.rs "$by_the_wall"
-broken retention-by-the-wall-clock store sqlite_clock::a_clock_that_is_set_ahead_forgets_nothing $sqlite/times.rs "$by_the_wall"
+broken retention-by-the-wall-clock store sqlite_clock::forward_clock_jump_expires_nothing $sqlite/times.rs "$by_the_wall"
 broken lease-by-the-wall-clock-redis crash clocks::redis::wrong_clock_does_not_end_lease $redis/lua/fresh.lua \
     's/local now = .*/local now = tonumber(string.sub(ARGV[4], 1, 16))/' \
     $redis/lua/claim.lua 's/local now = .*/local now = tonumber(string.sub(ARGV[4], 1, 16))/' $redis/mod.rs \
@@ -107,9 +107,9 @@ broken lease-by-the-wall-clock-memcached crash clocks::memcached::lead_with_wron
 broken fence-drawn-side-by-side-postgres store claims::postgres::leads_never_overlap_under_churn \
     $postgres/sql/insert.sql \
     's/ELSE \{lock\}/ELSE true/; s/nextval\(\{epochs\}\)/(SELECT drawn FROM (SELECT $& AS drawn, pg_sleep(random() * 0.005)) AS early)/'
-broken fence-without-the-counter-redis store redis_records::epochs_grow_whatever_became_of_their_counter \
+broken fence-without-the-counter-redis store redis_records::epochs_increase_if_counter_is_lost \
     $redis/lua/claim.lua 's/if last >= epoch then/if false then/'
-broken fence-without-the-counter-redis-fresh store redis_records::epochs_of_a_fresh_record_go_by_the_counter_too \
+broken fence-without-the-counter-redis-fresh store redis_records::new_record_epoch_exceeds_counter \
     $redis/lua/fresh.lua 's/if last >= epoch then/if false then/'
 broken fence-without-the-clock-redis store redis_records::epochs_grow_without_counter_or_record \
     $redis/lua/fresh.lua 's/epoch = now/epoch = 1/; s/time\[1\] \.\. .*\)\)/1))/'
@@ -125,14 +125,14 @@ broken attempt-forgotten crash attempts::sqlite::lost_attempt_is_remembered src/
     's/if env\.taken_over/if false/'
 broken attempt-forgotten-after-a-lost-answer store idempotent::redis::retried_takeover_gets_its_lead \
     $redis/lua/claim.lua 's/attempt > 1 and 1 or 0/0/'
-broken checkpoint-forgotten store settles::sqlite::a_checkpoint_reaches_the_successor $sqlite/ops.rs \
+broken checkpoint-forgotten store settles::sqlite::checkpoint_reaches_the_successor $sqlite/ops.rs \
     's/":checkpoint": from\.checkpoint,/":checkpoint": None::<\&[u8]>,/; s/Succession \{ attempt, checkpoint, lost \} = from/Succession { attempt, checkpoint: _, lost } = from;\nlet checkpoint = None/'
 
-broken settle-undone-by-its-news-postgres store postgres_server::a_notification_that_fails_undoes_nothing \
+broken settle-undone-by-its-news-postgres store postgres_server::failed_notification_does_not_undo_settlement \
     $postgres/connection.rs 's/texts\.without_notify\(statement\)/$&.filter(|_| false)/'
 broken settle-lost-on-a-forgotten-connection store deadlines::postgres::dropped_connection_is_replaced_before_the_deadline \
     src/store/pool.rs 's/(self\.connection\.insert\(connection\))\.mark_reused\(\)/let _ = $1/'
-broken fence-begins-anew-on-a-replica-postgres store postgres_epochs::epochs_outlive_a_switch_to_a_replica \
+broken fence-begins-anew-on-a-replica-postgres store postgres_epochs::epochs_increase_across_failover \
     $postgres/fences.rs 's/if known <= generated && !is_new/if true/'
 
 leads='s/(let claimed = shared\.store\.claim\(.*?);/$1.or_else(|_: Error| {\nOk::<_, Error>(Claimed::Lead(crate::store::Grant { epoch: 1, attempt: 1, checkpoint: None, taken_over: false }))\n});/'
@@ -159,7 +159,7 @@ broken corrupt-key-unchecked crash corrupt::sqlite::corrupt_records_are_detected
     's/if !cells\.flag\(column::IS_SAME_KEY\)\? \{/if !cells.flag(column::IS_SAME_KEY)? \&\& false {/'
 broken file-replaced-unnoticed crash files::sqlite::replaced_file_grants_no_lead $sqlite/connection.rs \
     's/self\.info\.check\(\)\.map_err\(.*?\)\?;//; s/\binfo\.check\(\)\?;//'
-broken file-open-after-its-table store sqlite_processes::a_dropped_table_has_closed_its_file src/idempotency/pool.rs \
+broken file-open-after-its-table store sqlite_processes::dropped_table_has_closed_its_file src/idempotency/pool.rs \
     's/state\.live_threads > 0/state.live_threads > 99/' src/idempotency/table.rs 's/\{ 20 \} else/{ 2000 } else/'
 broken purge-of-what-is-in-progress crash clocks::sqlite::wrong_clock_does_not_end_lease $sqlite/statements.rs \
     's/( <= :before) AND NOT ",\s*live!\(\),\s*"/$1 AND :now IS NOT NULL AND :wall IS NOT NULL/g' $sqlite/times.rs "$by_the_wall"
@@ -169,9 +169,9 @@ broken answer-believed crash transactions::sqlite::lost_commit_reply_is_resolved
     's/if again == Settled::Stale \{/if true || again == Settled::Stale {/'
 broken full-refuses-what-it-has store memcached_servers::full_server_rejects_new_keys_but_serves_existing_ones \
     $memcached/wire.rs 's/added\.unwrap_or\(false\)/added?/'
-broken full-refuses-heartbeats-redis store redis_records::a_full_server_takes_heartbeats $redis/lua/renew.lua \
+broken full-refuses-heartbeats-redis store redis_records::full_server_accepts_heartbeats $redis/lua/renew.lua \
     's/local ends, keep/redis.call("SETRANGE", KEYS[1], 0, FORMAT)\n$&/'
-broken full-refuses-heartbeats-memcached store memcached_servers::a_full_server_takes_heartbeats $memcached/mod.rs \
+broken full-refuses-heartbeats-memcached store memcached_servers::full_server_accepts_heartbeats $memcached/mod.rs \
     's/is_heartbeat, \.\.write/is_heartbeat: false, ..write/'
 broken unheard-undoes-a-completion store redis_records::completes_without_publish_permission \
     $redis/lua/complete.lua 's/redis\.pcall/redis.call/'
@@ -212,7 +212,7 @@ broken given-back-behind-a-retry store redis_replicas::hanging_retry_does_not_bl
     src/idempotency/leases/housekeeper.rs 's/if state\.in_flight == Some\(Attempt::Retry\)/$& \&\& false/'
 broken given-back-once-at-the-end idempotency close::a_claim_whose_first_try_fails_at_the_end_is_given_back_later \
     src/idempotency/leases/housekeeper.rs 's/if !matches!\(result, Some\(Ok\(\(\)\)\)\)/$& \&\& false/'
-broken heartbeat-waits-for-the-index store redis_topology::a_leader_does_not_wait_for_an_index_that_moves $redis/script.rs \
+broken heartbeat-waits-for-the-index store redis_topology::leader_does_not_wait_for_migrating_index $redis/script.rs \
     's/Some\(Box::new\(unindexed\)\)/Some(Box::new(unindexed.indexed()))/'
 broken note-unwritten http killed::each_kind_of_server_on_sqlite src/http/hook/mod.rs \
     's/at_most_once && table\.supports_notes\(\)/$& \&\& false/'
@@ -221,15 +221,15 @@ broken note-waited-for idempotency notes::a_lead_is_cared_for_while_its_note_is_
 broken note-stays idempotency notes::a_note_goes_although_a_call_has_failed src/http/hook/note.rs \
     's/delete\)\.is_none\(\)/$& \&\& false/'
 
-rule late-checkpoint delayed_requests::%::a_late_checkpoint_replaces_no_later_one
+rule late-checkpoint delayed_requests::%::late_checkpoint_does_not_replace_newer_one
 at redis lua/checkpoint.lua 's/if number < /if false and number < /'
 at postgres sql/checkpoint.sql 's/CASE WHEN greatest\(status, ~status\) > \$5::integer/CASE WHEN false/'
 
-rule late-claim delayed_requests::%::a_late_claim_does_not_lead
+rule late-claim delayed_requests::%::late_claim_does_not_lead
 at redis lua/fresh.lua 's/if now >= /if false and now >= /'
 at postgres sql/insert.sql 's/statement_timestamp\(\) >= \$10::timestamptz/\$10::timestamptz IS NULL/'
 
-broken late-after-a-lock-mysql store mysql_transaction::a_claim_that_gets_its_lock_after_its_caller_has_gone_leaves_nothing \
+broken late-after-a-lock-mysql store mysql_transaction::claim_unblocked_after_its_deadline_leaves_nothing \
     src/store/mysql/sql/may_lead.sql 's/sysdate\(6\)/now(6)/'
 
 rule forgotten-on-its-way forgets::%::response_of_forgotten_lead_is_not_cached
@@ -246,7 +246,7 @@ broken forgets-anothers-lead idempotency forget::a_forget_leaves_another_process
     's/self\.store\.release\(key, lead\.held, release, self\.deadline\(\)\)\?/{ let _ = release; self.evict(key)?; Settled::Done }/'
 broken hung-server-takes-others-along idempotency leases::a_server_that_hangs_costs_those_on_others_no_lease \
     src/idempotency/leases/heartbeat.rs 's/self\.store\.server_of\(&key\)/{ let _ = key; 0 }/; s/Lane::Renew\(part\.server\)/Lane::Renew(0)/'
-broken all-wait-for-transactions store postgres_transaction::few_wait_for_transactions_at_once \
+broken all-wait-for-transactions store postgres_transaction::transaction_waiters_leave_connections_free \
     src/idempotency/claim/attempt.rs 's/MAX: usize = 4/MAX: usize = 99/'
 broken response-lost-at-the-end idempotency close::a_response_that_the_store_has_not_taken_is_sent_until_the_end \
     src/idempotency/leases/driver/finalize.rs 's/if self\.registry\.count\(\) == 0 \|\|/if true ||/'

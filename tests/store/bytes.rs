@@ -9,7 +9,7 @@ suite!(
     preserves_all_byte_values,
     empty_values_are_not_absent,
     keys_may_be_empty_or_long,
-    a_status_is_any_number,
+    any_status_is_preserved,
     large_responses_are_stored_or_rejected,
 );
 
@@ -70,7 +70,7 @@ fn keys_may_be_empty_or_long(world: &World) {
     assert_eq!(store.release(&bare, led.held, CANCEL), Settled::Done);
 }
 
-fn a_status_is_any_number(world: &World) {
+fn any_status_is_preserved(world: &World) {
     for status in [i32::MIN, -1, 0, 1, 599, i32::MAX] {
         let (key, store) = (world.key(&status.to_string()), world.store());
         let led = store.lead(&key, &claim());
@@ -86,8 +86,8 @@ fn large_responses_are_stored_or_rejected(world: &World) {
     for size in [1 << 16, 1 << 19, 1 << 20, 1 << 24] {
         let key = world.key(&size.to_string());
         // No buffer size is a multiple of this length, so a misplaced chunk is detected.
-        let piece: Vec<u8> = (0_u32..).flat_map(u32::to_le_bytes).take(10_007).collect();
-        let mut data = piece.repeat(size / piece.len() + 1);
+        let chunk: Vec<u8> = (0_u32..).flat_map(u32::to_le_bytes).take(10_007).collect();
+        let mut data = chunk.repeat(size / chunk.len() + 1);
         data.truncate(size);
         let led = store.lead(&key, &claim());
         let response = Response::new(200, &data);

@@ -7,7 +7,7 @@ use onceflight::store::{Claim, Claimed, RecordKey, Settled};
 use crate::harness::*;
 
 suite!(
-    a_vacant_key_leads,
+    vacant_key_leads,
     rejected_claim_changes_nothing,
     one_concurrent_claim_leads_a_released_record,
     all_losers_get_the_winners_response,
@@ -19,7 +19,7 @@ suite!(
     leads_never_overlap_under_churn,
 );
 
-fn a_vacant_key_leads(world: &World) {
+fn vacant_key_leads(world: &World) {
     let led = world.store().lead(&world.key("k"), &claim());
     assert_eq!(led.grant.attempt, 1);
     assert_eq!(led.grant.checkpoint, None);
@@ -54,7 +54,7 @@ fn rejected_claim_changes_nothing(world: &World) {
 fn one_concurrent_claim_leads(world: &World) {
     let stores = world.others(4);
     for round in 0..10 {
-        one_of_many(&stores, &world.key(&format!("round {round}")), 1);
+        assert_one_leads(&stores, &world.key(&format!("round {round}")), 1);
     }
 }
 
@@ -67,7 +67,7 @@ fn one_concurrent_claim_leads_an_expired_record(world: &World) {
             world.store().complete(&key, led.held, b"old", std::time::Duration::ZERO),
             Settled::Done
         );
-        one_of_many(&stores, &key, 1);
+        assert_one_leads(&stores, &key, 1);
     }
 }
 
@@ -76,22 +76,22 @@ fn one_concurrent_claim_leads_a_released_record(world: &World) {
     for round in 0..5 {
         let key = world.key(&format!("round {round}"));
         let led = world.store().lead(&key, &claim());
-        assert_eq!(world.store().release(&key, led.held, SUCCEED), Settled::Done);
-        one_of_many(&stores, &key, 2);
+        assert_eq!(world.store().release(&key, led.held, CANCEL_FOR_SUCCESSOR), Settled::Done);
+        assert_one_leads(&stores, &key, 2);
     }
 }
 
-fn one_of_many(stores: &[Client], key: &RecordKey, attempt: u32) {
-    let answers = at_once(16, |number| stores[number % 4].claim(key, &claim()));
-    let grants = answers.iter().filter_map(|answer| match answer {
+fn assert_one_leads(stores: &[Client], key: &RecordKey, attempt: u32) {
+    let outcomes = at_once(16, |number| stores[number % 4].claim(key, &claim()));
+    let grants = outcomes.iter().filter_map(|outcome| match outcome {
         Claimed::Lead(grant) => Some(grant),
         _ => None,
     });
-    let [lead] = *grants.collect::<Vec<_>>() else { panic!("one lead was due: {answers:?}") };
+    let [lead] = *grants.collect::<Vec<_>>() else { panic!("one lead was due: {outcomes:?}") };
     assert_eq!(lead.attempt, attempt);
     let epoch = lead.epoch;
-    for answer in answers.into_iter().filter(|answer| !matches!(answer, Claimed::Lead(_))) {
-        assert_eq!(in_progress(answer).0, epoch);
+    for outcome in outcomes.into_iter().filter(|outcome| !matches!(outcome, Claimed::Lead(_))) {
+        assert_eq!(in_progress(outcome).0, epoch);
     }
 }
 
@@ -137,7 +137,7 @@ fn leads_never_overlap_under_churn(world: &World) {
                 assert_eq!(store.release(&key, held, CANCEL), Settled::Done);
                 assert!(last < held.epoch, "{} after {last}", held.epoch);
             } else {
-                std::thread::sleep(SHORT / 50); // or the others would take all the processor from the leader
+                std::thread::sleep(SHORT / 50); // Don't starve the leader of CPU time.
             }
         }
     });

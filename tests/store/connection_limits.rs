@@ -12,14 +12,14 @@ use crate::proxy::Proxy;
 
 suite!(proxied: alone: tables_of_one_url_share_their_connections);
 
-fn patient() -> Builder {
+fn with_long_timeout() -> Builder {
     IdempotencyTable::builder().store_timeout(MAX_WAIT / 4)
 }
 
 /// Creates a table that shares no connections with others.
 fn application(url: &str) -> IdempotencyTable {
     let store = eventually_slow("a store", || store::open(url).ok());
-    patient().over(store).expect("a table")
+    with_long_timeout().over(store).expect("a table")
 }
 
 fn order(table: &IdempotencyTable) {
@@ -42,16 +42,16 @@ fn follow(leader: &IdempotencyTable, follower: &IdempotencyTable) {
     });
 }
 
-fn all_work(url: &str) {
+fn assert_all_served(url: &str) {
     let shop = application(url);
     at_once(16, |_| order(&shop));
-    // The first one is busy, and each of the others is idle after its orders.
+    // The first application stays busy, and each of the others is idle after its orders.
     let is_over = AtomicBool::new(false);
     let others = thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
                 order(&shop);
-                thread::sleep(SHORT / 10); // far less than a turn
+                thread::sleep(SHORT / 10); // This is much shorter than a time slice.
             }
         });
         let others = scope.spawn(|| {
@@ -66,86 +66,87 @@ fn all_work(url: &str) {
         others.expect("all orders are taken")
     });
     follow(&shop, &others[0]);
-    at_once(8, |_| patient().open(url).inspect(order).expect("a tenant's table"));
+    at_once(8, |_| with_long_timeout().open(url).inspect(order).expect("a tenant's table"));
 }
 
 #[cfg(feature = "postgres")]
 #[test]
-fn a_postgres_role_with_few_connections() {
-    all_work_as_a_role(5);
+fn postgres_role_with_few_connections_serves_all() {
+    assert_all_served_as_role(5);
 }
 
 #[cfg(feature = "postgres")]
 #[test]
-fn a_postgres_role_with_one_connection() {
-    all_work_as_a_role(1);
+fn postgres_role_with_one_connection_serves_all() {
+    assert_all_served_as_role(1);
 }
 
 #[cfg(feature = "postgres")]
-fn all_work_as_a_role(most: u32) {
+fn assert_all_served_as_role(max: u32) {
     let (url, role) = (World::new(&POSTGRES).url, unique().replace('-', "_"));
     let mut admin = ::postgres::Client::connect(&url, ::postgres::NoTls).expect("the server");
     let made = format!(
-        "CREATE ROLE {role} LOGIN CONNECTION LIMIT {most}; CREATE SCHEMA AUTHORIZATION {role}"
+        "CREATE ROLE {role} LOGIN CONNECTION LIMIT {max}; CREATE SCHEMA AUTHORIZATION {role}"
     );
     admin.batch_execute(&made).expect("a role");
-    all_work(&format!("postgres://{role}@{}", url.split_once('@').expect("a user").1));
+    assert_all_served(&format!("postgres://{role}@{}", url.split_once('@').expect("a user").1));
 }
 
 #[cfg(feature = "mysql")]
 #[test]
-fn a_mysql_user_with_few_connections() {
+fn mysql_user_with_few_connections_serves_all() {
     use ::mysql::prelude::Queryable;
 
     let url = World::new(&MYSQL).url;
     let mut admin = ::mysql::Conn::new(&*url).expect("the server");
     let server = url.split(['@', '/']).nth(3).expect("a server");
-    for most in [1, 5] {
-        let user = format!("few{most}_{}", std::process::id());
+    for max in [1, 5] {
+        let user = format!("few{max}_{}", std::process::id());
         let made = format!(
-            "CREATE DATABASE {user}; CREATE USER {user}@'%' WITH MAX_USER_CONNECTIONS {most}; GRANT ALL ON {user}.* TO {user}@'%'"
+            "CREATE DATABASE {user}; CREATE USER {user}@'%' WITH MAX_USER_CONNECTIONS {max}; GRANT ALL ON {user}.* TO {user}@'%'"
         );
         admin.query_drop(made).expect("a user");
-        all_work(&format!("mysql://{user}@{server}/{user}"));
+        assert_all_served(&format!("mysql://{user}@{server}/{user}"));
     }
 }
 
 #[cfg(feature = "mysql")]
 #[test]
-fn a_mysql_server_with_few_connections() {
+fn mysql_server_with_few_connections_serves_all() {
     let fewest = std::ffi::OsStr::new("--max-connections=10");
-    all_work(&crate::servers::Servers::start("mysql", &[("MARIADB_OPTIONS", fewest)]).url);
+    assert_all_served(&crate::servers::Servers::start("mysql", &[("MARIADB_OPTIONS", fewest)]).url);
 }
 
 #[cfg(feature = "redis")]
 #[test]
-fn a_redis_with_few_connections() {
-    for most in ["1", "5"] {
-        all_work(&crate::redis_servers::Server::start(&["--maxclients", most]).url());
+fn redis_with_few_connections_serves_all() {
+    for max in ["1", "5"] {
+        assert_all_served(&crate::redis_servers::Server::start(&["--maxclients", max]).url());
     }
 }
 
 #[cfg(feature = "memcached")]
 #[test]
-fn a_memcached_with_few_connections() {
+fn memcached_with_few_connections_serves_all() {
     let server = crate::memcached_servers::Server::start_with(&["-t", "1", "-c", "20"]);
-    all_work(&format!("memcached://127.0.0.1:{}", server.port));
+    assert_all_served(&format!("memcached://127.0.0.1:{}", server.port));
 }
 
 fn tables_of_one_url_share_their_connections(world: &World) {
     let (proxies, url) = Proxy::before_all(&world.url);
     let url = format!("{url}{}max_connections=2", if url.contains('?') { '&' } else { '?' });
     let leader = application(&url);
-    let mut tenants: Vec<_> = (0..8).map(|_| patient().open(&url).expect("a table")).collect();
+    let mut tenants: Vec<_> =
+        (0..8).map(|_| with_long_timeout().open(&url).expect("a table")).collect();
     at_once(tenants.len(), |tenant| follow(&leader, &tenants[tenant]));
-    // Two of the leader's, two of the tenants', and their listener. Otherwise idle ones would stay
-    // for a minute.
+    // Allow two connections for the leader, two for the tenants, and their listener. Unshared idle
+    // ones would stay open for a minute.
     let few = std::time::Instant::now() + MAX_WAIT / 4;
     while proxies.iter().any(|proxy| proxy.connections() > 5) {
         assert!(std::time::Instant::now() < few, "each table has its own");
         thread::sleep(SHORT / 10);
     }
-    // The first one has started the listener.
+    // The first tenant has started the listener.
     tenants.remove(0).close();
     follow(&leader, &tenants[0]);
 }

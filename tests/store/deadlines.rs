@@ -18,12 +18,12 @@ suite!(proxied:
     late_reply_does_not_reach_the_next_call,
     retry_returns_the_lost_reply,
     interrupted_call_is_retried,
-    a_cut_connection_is_replaced,
-    a_server_that_is_gone_is_an_error_at_once,
+    cut_connection_is_replaced,
+    dead_server_fails_immediately,
     lost_notifications_are_an_error,
     listener_wait_ends_on_a_frozen_server;
     alone:
-    a_server_that_is_frozen_from_the_start_is_an_error,
+    frozen_server_fails_open_or_first_call,
     dropped_connection_is_replaced_before_the_deadline,
 );
 
@@ -31,13 +31,13 @@ suite!(proxied:
 const MARGIN: Duration = Duration::from_secs(30);
 
 /// A shared server behind proxies that this test controls.
-pub struct Line {
+pub struct ProxiedStore {
     pub proxies: Vec<Proxy>,
     url: String,
     pub store: Client,
 }
 
-impl Line {
+impl ProxiedStore {
     pub fn to(world: &World) -> Self {
         let (proxies, url) = Proxy::before_all(&world.url);
         let store = Self::store(&url);
@@ -61,29 +61,29 @@ impl Line {
 
 /// Makes a call with a short deadline, and asserts that it fails in time.
 #[track_caller]
-fn ends<T: std::fmt::Debug>(call: impl FnOnce(Instant) -> Result<T, Error>) {
+fn assert_fails_in_time<T: std::fmt::Debug>(call: impl FnOnce(Instant) -> Result<T, Error>) {
     let deadline = Instant::now() + SHORT;
     failed(call(deadline));
     assert!(deadline.elapsed() < MARGIN, "{:?} late", deadline.elapsed());
 }
 
 fn every_call_to_a_frozen_server_ends(world: &World) {
-    let (key, line) = (world.key("k"), Line::to(world));
+    let (key, line) = (world.key("k"), ProxiedStore::to(world));
     let held = line.store.lead(&key, &claim()).held;
     line.all(Proxy::freeze);
     let store = &line.store.0;
-    ends(|at| store.claim(&key, &claim(), at));
-    ends(|at| store.claim(&key, &Claim { watch: true, ..claim() }, at));
-    ends(|at| store.renew(&key, held, Some(LONG), at));
-    ends(|at| store.checkpoint(&key, held, b"half", at));
-    ends(|at| store.complete(&key, held, &Response::new(200, b"done"), LONG, at));
-    ends(|at| store.release(&key, held, Release::Abandon, at));
-    ends(|at| store.withdraw(&key, held.token, at));
-    ends(|at| store.forget(&key, at));
-    ends(|at| store.read(&key, at));
-    ends(|at| store.evict(&key, at));
+    assert_fails_in_time(|at| store.claim(&key, &claim(), at));
+    assert_fails_in_time(|at| store.claim(&key, &Claim { watch: true, ..claim() }, at));
+    assert_fails_in_time(|at| store.renew(&key, held, Some(LONG), at));
+    assert_fails_in_time(|at| store.checkpoint(&key, held, b"half", at));
+    assert_fails_in_time(|at| store.complete(&key, held, &Response::new(200, b"done"), LONG, at));
+    assert_fails_in_time(|at| store.release(&key, held, Release::Abandon, at));
+    assert_fails_in_time(|at| store.withdraw(&key, held.token, at));
+    assert_fails_in_time(|at| store.forget(&key, at));
+    assert_fails_in_time(|at| store.read(&key, at));
+    assert_fails_in_time(|at| store.evict(&key, at));
     if world.backend.lists {
-        ends(|at| store.list(&world.scope, None, 10, at));
+        assert_fails_in_time(|at| store.list(&world.scope, None, 10, at));
     }
     line.all(Proxy::thaw);
     assert!(line.store.read(&world.key("other")).is_none());
@@ -91,7 +91,7 @@ fn every_call_to_a_frozen_server_ends(world: &World) {
 
 /// The retry happens after a short timeout, not at the call's deadline.
 fn dropped_connection_is_replaced_before_the_deadline(world: &World) {
-    let (key, line) = (world.key("k"), Line::to(world));
+    let (key, line) = (world.key("k"), ProxiedStore::to(world));
     let led = line.store.lead(&key, &claim());
     line.all(Proxy::forget);
     let begun = Instant::now();
@@ -102,12 +102,12 @@ fn dropped_connection_is_replaced_before_the_deadline(world: &World) {
 }
 
 /// The error may come from opening the store or from its first call.
-fn a_server_that_is_frozen_from_the_start_is_an_error(world: &World) {
+fn frozen_server_fails_open_or_first_call(world: &World) {
     let (proxies, url) = Proxy::before_all(&world.url);
     proxies.iter().for_each(Proxy::freeze);
     let start = Instant::now();
     match store::open(&url) {
-        Ok(store) => ends(|at| store.claim(&world.key("k"), &claim(), at)),
+        Ok(store) => assert_fails_in_time(|at| store.claim(&world.key("k"), &claim(), at)),
         Err(error) => failed(Err::<(), _>(error)),
     }
     assert!(start.elapsed() < MAX_WAIT / 2 + MARGIN, "{:?}", start.elapsed());
@@ -115,17 +115,17 @@ fn a_server_that_is_frozen_from_the_start_is_an_error(world: &World) {
 
 /// There are more callers than connections.
 fn pool_waiters_time_out(world: &World) {
-    let (key, line) = (world.key("k"), Line::to(world));
+    let (key, line) = (world.key("k"), ProxiedStore::to(world));
     assert!(line.store.read(&key).is_none());
     line.all(Proxy::freeze);
-    at_once(20, |_| ends(|at| line.store.0.read(&key, at)));
+    at_once(20, |_| assert_fails_in_time(|at| line.store.0.read(&key, at)));
     line.all(Proxy::thaw);
     assert!(line.store.read(&key).is_none());
 }
 
 /// A call never receives the late reply to the previous call.
 fn late_reply_does_not_reach_the_next_call(world: &World) {
-    let line = Line::to(world);
+    let line = ProxiedStore::to(world);
     let respond = |key: &RecordKey, data: &[u8]| {
         let led = line.store.lead(key, &claim());
         assert_eq!(line.store.complete(key, led.held, data, LONG), Settled::Done);
@@ -137,7 +137,7 @@ fn late_reply_does_not_reach_the_next_call(world: &World) {
     }
     for (number, pair) in keys.windows(2).enumerate() {
         line.all(Proxy::freeze);
-        ends(|at| line.store.0.claim(&pair[0], &claim(), at));
+        assert_fails_in_time(|at| line.store.0.claim(&pair[0], &claim(), at));
         line.all(Proxy::thaw);
         let response = completed(line.store.claim(&pair[1], &claim()));
         assert_eq!(response.data(), (number + 1).to_string().as_bytes());
@@ -146,46 +146,46 @@ fn late_reply_does_not_reach_the_next_call(world: &World) {
 
 /// If the server applied a request but its reply was lost, a retry gets the same result.
 fn retry_returns_the_lost_reply(world: &World) {
-    let (key, line) = (world.key("k"), Line::to(world));
+    let (key, line) = (world.key("k"), ProxiedStore::to(world));
     let (store, at_last) = (&line.store.0, &line.store);
-    let unheard = |call: &dyn Fn(Instant) -> Result<(), Error>| {
-        assert!(at_last.read(&world.key("another")).is_none()); // so that there is a connection
+    let with_lost_reply = |call: &dyn Fn(Instant) -> Result<(), Error>| {
+        assert!(at_last.read(&world.key("another")).is_none()); // Open a connection.
         line.all(Proxy::mute);
-        ends(call);
+        assert_fails_in_time(call);
         line.all(Proxy::thaw);
     };
     let first = claim();
-    unheard(&|at| store.claim(&key, &first, at).map(drop));
+    with_lost_reply(&|at| store.claim(&key, &first, at).map(drop));
     let held = at_last.lead(&key, &first).held;
-    unheard(&|at| store.checkpoint(&key, held, b"half", at).map(drop));
+    with_lost_reply(&|at| store.checkpoint(&key, held, b"half", at).map(drop));
     assert_eq!(at_last.checkpoint(&key, held, b"half"), Settled::Done);
-    unheard(&|at| store.renew(&key, held, None, at).map(drop));
+    with_lost_reply(&|at| store.renew(&key, held, None, at).map(drop));
     assert_eq!(at_last.renew(&key, held, Some(LONG)), Settled::Done);
-    unheard(&|at| store.release(&key, held, Release::Abandon, at).map(drop));
+    with_lost_reply(&|at| store.release(&key, held, Release::Abandon, at).map(drop));
     assert_eq!(at_last.release(&key, held, Release::Abandon), Settled::Done);
     let second = claim();
-    unheard(&|at| store.claim(&key, &second, at).map(drop));
+    with_lost_reply(&|at| store.claim(&key, &second, at).map(drop));
     let led = at_last.lead(&key, &second);
     assert_eq!(led.grant.attempt, 2);
     assert_eq!(led.grant.checkpoint.as_deref(), Some(&b"half"[..]));
     let done = Response::new(200, b"done");
-    unheard(&|at| store.complete(&key, led.held, &done, LONG, at).map(drop));
+    with_lost_reply(&|at| store.complete(&key, led.held, &done, LONG, at).map(drop));
     assert_eq!(at_last.respond(&key, led.held, &done, LONG), Settled::Done);
     assert_eq!(completed(at_last.claim(&key, &claim())), done);
 }
 
 /// The connection closes during a call that still has time left.
 fn interrupted_call_is_retried(world: &World) {
-    let (key, line) = (world.key("k"), Line::to(world));
+    let (key, line) = (world.key("k"), ProxiedStore::to(world));
     let claim = claim();
     let cut_off = |call: &(dyn Fn() + Sync)| {
-        drop(line.store.read(&key)); // so that there is a connection
+        drop(line.store.read(&key)); // Open a connection.
         line.all(Proxy::mute);
-        let asked = || line.proxies.iter().map(Proxy::asked).sum::<u64>();
-        let before = asked();
+        let sent = || line.proxies.iter().map(Proxy::messages_sent).sum::<u64>();
+        let before = sent();
         thread::scope(|scope| {
             let call = scope.spawn(call);
-            eventually("the question", || (asked() > before).then_some(()));
+            eventually("the request", || (sent() > before).then_some(()));
             line.all(Proxy::cut);
             line.all(Proxy::thaw);
             call.join().expect("it is made again");
@@ -201,8 +201,8 @@ fn interrupted_call_is_retried(world: &World) {
 }
 
 /// A request on a connection that died while idle is retried.
-fn a_cut_connection_is_replaced(world: &World) {
-    let (key, line) = (world.key("k"), Line::to(world));
+fn cut_connection_is_replaced(world: &World) {
+    let (key, line) = (world.key("k"), ProxiedStore::to(world));
     let claim = claim();
     let led = line.store.lead(&key, &claim);
     let calls: [&dyn Fn(); 8] = [
@@ -223,8 +223,8 @@ fn a_cut_connection_is_replaced(world: &World) {
     }
 }
 
-fn a_server_that_is_gone_is_an_error_at_once(world: &World) {
-    let (key, line) = (world.key("k"), Line::to(world));
+fn dead_server_fails_immediately(world: &World) {
+    let (key, line) = (world.key("k"), ProxiedStore::to(world));
     assert!(line.store.read(&key).is_none());
     line.all(Proxy::close);
     for _ in 0..3 {
@@ -236,7 +236,7 @@ fn a_server_that_is_gone_is_an_error_at_once(world: &World) {
 
 /// The listener either reports an error or still delivers the notification.
 fn lost_notifications_are_an_error(world: &World) {
-    let (key, line) = (world.key("k"), Line::to(world));
+    let (key, line) = (world.key("k"), ProxiedStore::to(world));
     let leader = line.another();
     let led = leader.lead(&key, &claim());
     let mut news = line.store.listen();
@@ -244,12 +244,14 @@ fn lost_notifications_are_an_error(world: &World) {
     line.all(Proxy::cut);
     assert_eq!(leader.complete(&key, led.held, b"done", LONG), Settled::Done);
     let until = Instant::now() + MAX_WAIT;
-    let mut told = false;
-    while !told {
+    let mut is_notified = false;
+    while !is_notified {
         assert!(Instant::now() < until, "nothing was told");
-        let mut listen = |heard| told |= heard == Heard::Any || heard == Heard::Record(key.id());
+        let mut listen = |notification| {
+            is_notified |= notification == Heard::Any || notification == Heard::Record(key.id())
+        };
         let lost = news.wait(until, &mut listen).is_err();
-        told |= lost;
+        is_notified |= lost;
     }
     // After an error, the caller listens again.
     let mut news = line.store.listen();
@@ -258,14 +260,14 @@ fn lost_notifications_are_an_error(world: &World) {
 }
 
 fn listener_wait_ends_on_a_frozen_server(world: &World) {
-    let line = Line::to(world);
+    let line = ProxiedStore::to(world);
     let mut news = line.store.listen();
     line.all(Proxy::freeze);
     let until = Instant::now() + SHORT;
     let _ = news.wait(until, &mut |_| ());
     assert!(until.elapsed() < MARGIN, "{:?} late", until.elapsed());
     let store = Arc::clone(&line.store.0);
-    drop(news); // doesn't wait for the server either
+    drop(news); // This must not wait for the server either.
     drop(line);
     drop(store);
     assert!(until.elapsed() < MARGIN, "{:?} late", until.elapsed());

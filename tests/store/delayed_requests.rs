@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use onceflight::store::Settled;
 
-use crate::deadlines::Line;
+use crate::deadlines::ProxiedStore;
 use crate::harness::*;
 use crate::proxy::Proxy;
 
 suite!(proxied: alone:
-    a_late_claim_does_not_lead,
-    a_late_checkpoint_replaces_no_later_one,
-    a_late_renewal_undoes_no_later_one,
-    a_late_forget_drops_nothing_newer,
-    a_late_evict_drops_nothing_newer,
+    late_claim_does_not_lead,
+    late_checkpoint_does_not_replace_newer_one,
+    late_renewal_does_not_undo_newer_one,
+    late_forget_keeps_newer_record,
+    late_evict_keeps_newer_record,
 );
 
 /// Runs `call` while the proxy holds back its request after `skip` messages, which forces a retry
 /// on another connection. Then runs `newer`, and finally delivers the delayed request.
-fn late(line: &Line, skip: u64, call: impl FnOnce(), newer: impl FnOnce()) {
+fn late(line: &ProxiedStore, skip: u64, call: impl FnOnce(), newer: impl FnOnce()) {
     line.proxies.iter().for_each(|proxy| proxy.forget_after(skip));
     call();
     newer();
@@ -28,7 +28,7 @@ fn late(line: &Line, skip: u64, call: impl FnOnce(), newer: impl FnOnce()) {
 }
 
 /// Makes each kind of call once, so that a connection is open and its statements are prepared.
-fn warm_up(world: &World, line: &Line) {
+fn warm_up(world: &World, line: &ProxiedStore) {
     let key = world.key("k");
     let led = line.store.lead(&key, &claim());
     assert_eq!(line.store.renew(&key, led.held, Some(LONG)), Settled::Done);
@@ -37,8 +37,8 @@ fn warm_up(world: &World, line: &Line) {
     line.store.evict(&key);
 }
 
-fn a_late_claim_does_not_lead(world: &World) {
-    let (key, line) = (world.key("k"), Line::to(world));
+fn late_claim_does_not_lead(world: &World) {
+    let (key, line) = (world.key("k"), ProxiedStore::to(world));
     warm_up(world, &line);
     late(
         &line,
@@ -53,8 +53,8 @@ fn a_late_claim_does_not_lead(world: &World) {
     line.store.lead(&key, &claim());
 }
 
-fn a_late_checkpoint_replaces_no_later_one(world: &World) {
-    let (key, line) = (world.key("k"), Line::to(world));
+fn late_checkpoint_does_not_replace_newer_one(world: &World) {
+    let (key, line) = (world.key("k"), ProxiedStore::to(world));
     warm_up(world, &line);
     let held = line.store.lead(&key, &claim()).held;
     let leave = |data: &[u8]| assert_eq!(line.store.checkpoint(&key, held, data), Settled::Done);
@@ -62,8 +62,8 @@ fn a_late_checkpoint_replaces_no_later_one(world: &World) {
     assert_eq!(line.store.record(&key).checkpoint.as_deref(), Some(&b"charged"[..]));
 }
 
-fn a_late_renewal_undoes_no_later_one(world: &World) {
-    let (key, line) = (world.key("k"), Line::to(world));
+fn late_renewal_does_not_undo_newer_one(world: &World) {
+    let (key, line) = (world.key("k"), ProxiedStore::to(world));
     warm_up(world, &line);
     let held = line.store.lead(&key, &claim()).held;
     let renew = |lease| assert_eq!(line.store.renew(&key, held, Some(lease)), Settled::Done);
@@ -71,17 +71,20 @@ fn a_late_renewal_undoes_no_later_one(world: &World) {
     assert!(line.store.record(&key).lease_left.expect("a lease") > LONG / 2);
 }
 
-fn a_late_forget_drops_nothing_newer(world: &World) {
-    drops_nothing_newer(world, |store, key| store.forget(key));
+fn late_forget_keeps_newer_record(world: &World) {
+    assert_keeps_newer_record(world, |store, key| store.forget(key));
 }
 
-fn a_late_evict_drops_nothing_newer(world: &World) {
-    drops_nothing_newer(world, |store, key| store.evict(key));
+fn late_evict_keeps_newer_record(world: &World) {
+    assert_keeps_newer_record(world, |store, key| store.evict(key));
 }
 
 /// Delays each message of the call in turn.
-fn drops_nothing_newer(world: &World, drop: fn(&Client, &onceflight::store::RecordKey) -> bool) {
-    let line = Line::to(world);
+fn assert_keeps_newer_record(
+    world: &World,
+    drop: fn(&Client, &onceflight::store::RecordKey) -> bool,
+) {
+    let line = ProxiedStore::to(world);
     warm_up(world, &line);
     let key = world.key("k");
     for skip in 0..2 {

@@ -9,12 +9,12 @@ use crate::harness::*;
 suite!(
     mismatch_is_rejected_while_in_progress,
     another_payload_never_takes_over,
-    an_absent_fingerprint_is_not_an_empty_one,
-    a_fingerprint_is_compared_to_its_last_byte,
-    a_checkpoint_binds_the_payload,
-    without_a_checkpoint_a_cancel_frees_the_payload,
-    an_expired_record_frees_the_payload,
-    another_key_takes_the_same_payload;
+    absent_fingerprint_differs_from_empty,
+    fingerprint_is_compared_in_full,
+    checkpoint_binds_the_payload,
+    cancel_without_checkpoint_allows_new_payload,
+    expired_record_allows_new_payload,
+    different_keys_can_share_payload;
     alone:
     mismatch_is_rejected_after_completion,
 );
@@ -63,7 +63,7 @@ fn another_payload_never_takes_over(world: &World) {
     assert_eq!(store.lead(&key, &claim()).grant.attempt, 2);
 }
 
-fn an_absent_fingerprint_is_not_an_empty_one(world: &World) {
+fn absent_fingerprint_differs_from_empty(world: &World) {
     let (absent, empty) = (world.key("absent"), world.key("empty"));
     let without = || Claim { fingerprint: None, ..claim() };
     let with_empty = || Claim { fingerprint: Some(b""), ..claim() };
@@ -83,7 +83,7 @@ fn an_absent_fingerprint_is_not_an_empty_one(world: &World) {
     self::completed(store.claim(&empty, &with_empty()));
 }
 
-fn a_fingerprint_is_compared_to_its_last_byte(world: &World) {
+fn fingerprint_is_compared_in_full(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let long = vec![0; 4096];
     let mut other = long.clone();
@@ -95,7 +95,7 @@ fn a_fingerprint_is_compared_to_its_last_byte(world: &World) {
 }
 
 /// Partial work must not be resumed with a different payload.
-fn a_checkpoint_binds_the_payload(world: &World) {
+fn checkpoint_binds_the_payload(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.checkpoint(&key, led.held, b""), Settled::Done);
@@ -107,18 +107,18 @@ fn a_checkpoint_binds_the_payload(world: &World) {
 }
 
 /// Work that had no effect does not bind the key to its payload.
-fn without_a_checkpoint_a_cancel_frees_the_payload(world: &World) {
+fn cancel_without_checkpoint_allows_new_payload(world: &World) {
     for (number, other) in others().into_iter().enumerate() {
         let (key, store) = (world.key(&number.to_string()), world.store());
         let led = store.lead(&key, &claim());
-        assert_eq!(store.release(&key, led.held, SUCCEED), Settled::Done);
+        assert_eq!(store.release(&key, led.held, CANCEL_FOR_SUCCESSOR), Settled::Done);
         let next = world.another().lead(&key, &other);
         assert_eq!((next.grant.attempt, next.grant.taken_over), (1, false));
         mismatch(&store.claim(&key, &claim()));
     }
 }
 
-fn an_expired_record_frees_the_payload(world: &World) {
+fn expired_record_allows_new_payload(world: &World) {
     for (number, other) in others().into_iter().enumerate() {
         let (key, store) = (world.key(&number.to_string()), world.store());
         let led = store.lead(&key, &claim());
@@ -128,7 +128,7 @@ fn an_expired_record_frees_the_payload(world: &World) {
     }
 }
 
-fn another_key_takes_the_same_payload(world: &World) {
+fn different_keys_can_share_payload(world: &World) {
     let _ = world.store().lead(&world.key("one"), &claim());
     let _ = world.store().lead(&world.key("two"), &claim());
 }

@@ -14,8 +14,8 @@ use crate::harness::*;
 suite!(
     settled_record_is_deleted,
     earlier_follower_gets_forgotten_response,
-    a_successor_of_a_forgotten_lead_is_not_forgotten,
-    a_forgotten_lead_is_live,
+    successor_of_a_forgotten_lead_is_not_forgotten,
+    forgotten_lead_is_live,
     later_follower_gets_new_response_after_remote_forget;
     alone:
     response_of_forgotten_lead_is_not_cached,
@@ -64,7 +64,7 @@ fn earlier_follower_gets_forgotten_response(world: &World) {
     assert_eq!(completed(claimed).data(), b"old");
 }
 
-fn a_successor_of_a_forgotten_lead_is_not_forgotten(world: &World) {
+fn successor_of_a_forgotten_lead_is_not_forgotten(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert!(!store.forget(&key));
@@ -76,7 +76,7 @@ fn a_successor_of_a_forgotten_lead_is_not_forgotten(world: &World) {
 }
 
 /// No other caller may take over its work.
-fn a_forgotten_lead_is_live(world: &World) {
+fn forgotten_lead_is_live(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert!(!store.forget(&key));
@@ -110,15 +110,15 @@ fn later_follower_gets_new_response_after_remote_forget(world: &World) {
     thread::scope(|scope| {
         let caller = || price(waits.begin_timeout("price", MAX_WAIT));
         let before = scope.spawn(caller);
-        wire.wait_ended(Verb::Claim, 2); // the second is the look after it has subscribed
-        assert!(!forgets.forget("price").expect("an answer"));
+        wire.wait_ended(Verb::Claim, 2); // The second claim follows the subscription.
+        assert!(!forgets.forget("price").expect("a reply"));
         let next = wire.begun(Verb::Claim) + 1;
-        wire.wait_ended(Verb::Claim, next); // who waits for long asks now and then, and hears of it
+        wire.wait_ended(Verb::Claim, next); // A long wait rechecks the record periodically.
         let since = scope.spawn(caller);
         eventually("a caller in line", || (waits.stats().waiting == 1).then_some(()));
         old.complete(Response::new(200, b"old")).expect("it leads");
-        assert_eq!(before.join().expect("an answer"), b"old");
-        assert_eq!(since.join().expect("an answer"), b"new and loaded by this caller");
+        assert_eq!(before.join().expect("a reply"), b"old");
+        assert_eq!(since.join().expect("a reply"), b"new and loaded by this caller");
     });
     for table in [&loads, &forgets, &waits] {
         assert_eq!(price(table.begin("price")), b"new");

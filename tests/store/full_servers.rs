@@ -15,7 +15,7 @@ use crate::{memcached_servers, redis_servers};
 const LEASE: Duration = Duration::from_secs(2);
 
 /// Neither the lease nor the response may be lost while the server cannot store the response.
-fn a_leader_loses_nothing(
+fn assert_keeps_lease_and_response(
     open: impl Fn() -> Arc<dyn Store>,
     fill: impl FnOnce(),
     empty: impl FnOnce(),
@@ -29,7 +29,7 @@ fn a_leader_loses_nothing(
     let response = Response::new(200, &vec![b'x'; 200 << 10]);
     let refused = lead.complete(response.clone()).expect_err("there is no room");
     assert_eq!(refused.error.kind(), ErrorKind::Store, "{refused}");
-    drop(refused); // its process goes on
+    drop(refused); // The process keeps running.
 
     let left =
         || elsewhere.look_up("k").expect("a look").expect("a record").lease_left.expect("a lease");
@@ -40,8 +40,8 @@ fn a_leader_loses_nothing(
             (last > before).then_some(())
         });
     }
-    let told = elsewhere.begin_timeout("k", Duration::ZERO).expect_err("it is led");
-    assert_eq!(told.kind(), ErrorKind::Timeout, "{told}");
+    let outcome = elsewhere.begin_timeout("k", Duration::ZERO).expect_err("it is led");
+    assert_eq!(outcome.kind(), ErrorKind::Timeout, "{outcome}");
     assert!(matches!(here.begin("k"), Ok(Begin::Replayed(kept)) if kept == response));
 
     empty();
@@ -52,7 +52,7 @@ fn a_leader_loses_nothing(
 }
 
 #[test]
-fn a_leader_on_memcached_loses_nothing() {
+fn full_memcached_keeps_lease_and_response() {
     let server = memcached_servers::Server::start_with(&["-M", "-m", "2"]);
     let fill = || {
         let large = |number: u8| RecordKey::new("scope", vec![number; 200 << 10]).expect("short");
@@ -60,21 +60,21 @@ fn a_leader_on_memcached_loses_nothing() {
         let full = (1..).find_map(|new| store.0.claim(&large(new), &claim(), soon()).err());
         assert!(full.is_some_and(|error| error.to_string().contains("out of memory")));
     };
-    let empty = || assert_eq!(server.ask(b"cache_memlimit 64").0, "OK\r\n");
-    a_leader_loses_nothing(|| server.store().0, fill, empty);
+    let empty = || assert_eq!(server.send_command(b"cache_memlimit 64").0, "OK\r\n");
+    assert_keeps_lease_and_response(|| server.store().0, fill, empty);
 }
 
 #[test]
-fn a_leader_on_redis_loses_nothing() {
+fn full_redis_keeps_lease_and_response() {
     let server = redis_servers::Server::start(&["--maxmemory-policy", "noeviction"]);
     let fill = || {
-        let () = server.ask("CONFIG SET maxmemory 1");
+        let () = server.query("CONFIG SET maxmemory 1");
         let new =
             server.store().0.claim(&RecordKey::new("s", "new").expect("short"), &claim(), soon());
         assert!(!matches!(new, Ok(Claimed::Lead(_))), "{new:?}");
     };
     let empty = || {
-        let () = server.ask("CONFIG SET maxmemory 0");
+        let () = server.query("CONFIG SET maxmemory 0");
     };
-    a_leader_loses_nothing(|| server.store().0, fill, empty);
+    assert_keeps_lease_and_response(|| server.store().0, fill, empty);
 }

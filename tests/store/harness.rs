@@ -27,37 +27,41 @@ pub const GRACE: Duration = Duration::from_secs(12);
 /// A store under test, with its location and its documented limits.
 pub struct Backend {
     pub name: &'static str,
-    at: At,
+    at: Location,
     /// Whether `list` works.
     pub lists: bool,
     /// The largest response that the store must accept.
     pub largest: usize,
 }
 
-enum At {
+enum Location {
     Memory,
     TemporaryFile,
     /// The environment variable that holds the URL.
     Server(&'static str),
 }
 
-const WHOLE: Backend = Backend { name: "", at: At::Memory, lists: true, largest: 16 << 20 };
+const DEFAULTS: Backend =
+    Backend { name: "", at: Location::Memory, lists: true, largest: 16 << 20 };
 
-pub const MEMORY: Backend = Backend { name: "memory", ..WHOLE };
-pub const SQLITE: Backend = Backend { name: "sqlite", at: At::TemporaryFile, ..WHOLE };
+pub const MEMORY: Backend = Backend { name: "memory", ..DEFAULTS };
+pub const SQLITE: Backend = Backend { name: "sqlite", at: Location::TemporaryFile, ..DEFAULTS };
 pub const POSTGRES: Backend =
-    Backend { name: "postgres", at: At::Server("ONCEFLIGHT_TEST_POSTGRES"), ..WHOLE };
+    Backend { name: "postgres", at: Location::Server("ONCEFLIGHT_TEST_POSTGRES"), ..DEFAULTS };
 /// The server accepts packets of 64 MiB, which is MySQL's default.
 pub const MYSQL: Backend =
-    Backend { name: "mysql", at: At::Server("ONCEFLIGHT_TEST_MYSQL"), ..WHOLE };
+    Backend { name: "mysql", at: Location::Server("ONCEFLIGHT_TEST_MYSQL"), ..DEFAULTS };
 pub const REDIS: Backend =
-    Backend { name: "redis", at: At::Server("ONCEFLIGHT_TEST_REDIS"), ..WHOLE };
-pub const REDIS_CLUSTER: Backend =
-    Backend { name: "redis_cluster", at: At::Server("ONCEFLIGHT_TEST_REDIS_CLUSTER"), ..WHOLE };
+    Backend { name: "redis", at: Location::Server("ONCEFLIGHT_TEST_REDIS"), ..DEFAULTS };
+pub const REDIS_CLUSTER: Backend = Backend {
+    name: "redis_cluster",
+    at: Location::Server("ONCEFLIGHT_TEST_REDIS_CLUSTER"),
+    ..DEFAULTS
+};
 /// Memcached has no index, and limits items to 1 MiB by default.
 pub const MEMCACHED: Backend = Backend {
     name: "memcached",
-    at: At::Server("ONCEFLIGHT_TEST_MEMCACHED"),
+    at: Location::Server("ONCEFLIGHT_TEST_MEMCACHED"),
     lists: false,
     largest: 512 << 10,
 };
@@ -152,15 +156,15 @@ impl World {
     pub fn new(backend: &'static Backend) -> Self {
         let at = |url| Self::of(backend, url, unique().into_bytes());
         match backend.at {
-            At::Memory => at(String::new()),
-            At::TemporaryFile => {
+            Location::Memory => at(String::new()),
+            Location::TemporaryFile => {
                 let files = Directory::new();
                 let mut world = at(format!("sqlite:{}", files.0.join("records.db").display()));
                 world.files = Some(files);
-                world.store(); // which makes the file
+                world.store(); // This creates the file.
                 world
             }
-            At::Server(variable) => at(env::var(variable).unwrap_or_else(|_| {
+            Location::Server(variable) => at(env::var(variable).unwrap_or_else(|_| {
                 panic!("no {variable}: run this under `scripts/servers.sh run`")
             })),
         }
@@ -199,7 +203,7 @@ impl World {
     fn open(&self) -> Client {
         let url = &self.url;
         match self.backend.at {
-            At::Memory => Client(Arc::new(self.memory.clone())),
+            Location::Memory => Client(Arc::new(self.memory.clone())),
             _ => Client(store::open(url).unwrap_or_else(|error| panic!("{url}: {error}"))),
         }
     }
@@ -208,11 +212,11 @@ impl World {
 /// Like [`eventually`], but polls less often, for expensive or slow conditions. It may miss a
 /// transient state.
 #[track_caller]
-pub fn eventually_slow<T>(what: &str, mut there: impl FnMut() -> Option<T>) -> T {
+pub fn eventually_slow<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     eventually(what, || {
         thread::sleep((start.elapsed() / 4).min(SHORT));
-        there()
+        check()
     })
 }
 
@@ -260,7 +264,7 @@ impl Client {
                 // On a busy machine, another transaction may hold the key for a while. Tables retry
                 // too.
                 Err(error) if error.kind() == ErrorKind::Timeout && Instant::now() < until => {}
-                answer => return answer.expect("a claim"),
+                outcome => return outcome.expect("a claim"),
             }
         }
     }
@@ -303,17 +307,17 @@ impl Client {
 
     #[track_caller]
     pub fn forget(&self, key: &RecordKey) -> bool {
-        self.0.forget(key, soon()).expect("an answer")
+        self.0.forget(key, soon()).expect("a reply")
     }
 
     #[track_caller]
     pub fn evict(&self, key: &RecordKey) -> bool {
-        self.0.evict(key, soon()).expect("an answer")
+        self.0.evict(key, soon()).expect("a reply")
     }
 
     #[track_caller]
     pub fn read(&self, key: &RecordKey) -> Option<Record> {
-        self.0.read(key, soon()).expect("an answer")
+        self.0.read(key, soon()).expect("a reply")
     }
 
     /// Reads a record that must exist.
@@ -334,7 +338,7 @@ impl Client {
 
     /// Repeats a claim until its outcome is not `InProgress`.
     #[track_caller]
-    pub fn outwait(&self, key: &RecordKey, claim: &Claim<'_>) -> Claimed {
+    pub fn claim_after_lease(&self, key: &RecordKey, claim: &Claim<'_>) -> Claimed {
         eventually("the end of the lease", || match self.claim(key, claim) {
             Claimed::InProgress { .. } => None,
             other => Some(other),
@@ -366,7 +370,7 @@ pub fn brief() -> Claim<'static> {
 }
 
 pub const CANCEL: Release = Release::Cancel { successor: false, keep: LONG };
-pub const SUCCEED: Release = Release::Cancel { successor: true, keep: LONG };
+pub const CANCEL_FOR_SUCCESSOR: Release = Release::Cancel { successor: true, keep: LONG };
 
 #[track_caller]
 pub fn led(claim: &Claim<'_>, claimed: Claimed) -> Led {
@@ -374,7 +378,7 @@ pub fn led(claim: &Claim<'_>, claimed: Claimed) -> Led {
         Claimed::Lead(grant) => {
             Led { held: Held { token: claim.token, epoch: grant.epoch }, grant }
         }
-        other => panic!("a lead was due: {other:?}"),
+        other => panic!("expected a lead: {other:?}"),
     }
 }
 

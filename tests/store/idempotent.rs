@@ -8,7 +8,7 @@ use onceflight::store::{Claim, RecordState, Release, Settled, Token};
 use crate::harness::*;
 
 suite!(
-    a_claim_sent_by_many_at_once_is_one_lead,
+    concurrent_copies_of_claim_share_one_lead,
     retried_claim_leads_after_lease_expiry,
     retried_claim_does_not_lead_after_takeover,
     retried_claim_gets_its_own_response,
@@ -17,11 +17,11 @@ suite!(
     retried_completion_with_zero_ttl_succeeds,
     retried_release_succeeds,
     retried_renewal_and_checkpoint_succeed,
-    a_withdrawn_claim_is_vacant,
-    a_withdrawn_claim_takes_its_checkpoint_with_it,
-    a_withdrawn_takeover_leaves_the_outcome_unknown,
-    a_withdrawal_that_finds_nothing_changes_nothing,
-    a_withdrawal_keeps_a_response;
+    withdrawal_vacates_key,
+    withdrawal_discards_checkpoint,
+    withdrawn_takeover_leaves_the_outcome_unknown,
+    withdrawal_of_unknown_token_changes_nothing,
+    withdrawal_keeps_a_response;
     alone:
     retried_claim_gets_its_lead,
     retried_takeover_gets_its_lead,
@@ -41,7 +41,7 @@ fn retried_claim_gets_its_lead(world: &World) {
     assert_eq!(store.complete(&key, first.held, b"done", LONG), Settled::Done);
 }
 
-fn a_claim_sent_by_many_at_once_is_one_lead(world: &World) {
+fn concurrent_copies_of_claim_share_one_lead(world: &World) {
     let stores = world.others(4);
     for round in 0..5 {
         let (key, claim) = (world.key(&round.to_string()), claim());
@@ -71,7 +71,7 @@ fn retried_claim_leads_after_lease_expiry(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let brief = brief();
     let first = store.lead(&key, &brief);
-    unknown(&store.outwait(&key, &Claim { take_over: false, ..claim() }));
+    unknown(&store.claim_after_lease(&key, &Claim { take_over: false, ..claim() }));
     let again = store.lead(&key, &Claim { take_over: false, ..brief });
     assert_eq!((again.held, again.grant.attempt), (first.held, 1));
 }
@@ -131,7 +131,7 @@ fn retried_completion_with_zero_ttl_succeeds(world: &World) {
 }
 
 fn retried_release_succeeds(world: &World) {
-    for release in [CANCEL, SUCCEED, Release::Abandon] {
+    for release in [CANCEL, CANCEL_FOR_SUCCESSOR, Release::Abandon] {
         let (key, store) = (world.key(&format!("{release:?}")), world.store());
         let led = store.lead(&key, &claim());
         for again in [store.clone(), world.another(), store.clone()] {
@@ -153,7 +153,7 @@ fn retried_renewal_and_checkpoint_succeed(world: &World) {
     assert_eq!(store.record(&key).checkpoint.as_deref(), Some(&b"half"[..]));
 }
 
-fn a_withdrawn_claim_is_vacant(world: &World) {
+fn withdrawal_vacates_key(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let claim = claim();
     let _ = store.lead(&key, &claim);
@@ -163,7 +163,7 @@ fn a_withdrawn_claim_is_vacant(world: &World) {
     assert_eq!(store.lead(&key, &self::claim()).grant.attempt, 1);
 }
 
-fn a_withdrawn_claim_takes_its_checkpoint_with_it(world: &World) {
+fn withdrawal_discards_checkpoint(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.checkpoint(&key, led.held, b"half"), Settled::Done);
@@ -175,7 +175,7 @@ fn a_withdrawn_claim_takes_its_checkpoint_with_it(world: &World) {
 
 /// The attempt that was taken over may have taken effect, so it stays unknown. The withdrawn
 /// attempt never ran, so it is not counted.
-fn a_withdrawn_takeover_leaves_the_outcome_unknown(world: &World) {
+fn withdrawn_takeover_leaves_the_outcome_unknown(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());
     assert_eq!(store.checkpoint(&key, first.held, b"half"), Settled::Done);
@@ -193,7 +193,7 @@ fn a_withdrawn_takeover_leaves_the_outcome_unknown(world: &World) {
     assert_eq!(third.grant.checkpoint.as_deref(), Some(&b"half"[..]));
 }
 
-fn a_withdrawal_that_finds_nothing_changes_nothing(world: &World) {
+fn withdrawal_of_unknown_token_changes_nothing(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let token = || Token::draw().expect("randomness");
     store.withdraw(&key, token());
@@ -205,7 +205,7 @@ fn a_withdrawal_that_finds_nothing_changes_nothing(world: &World) {
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
 }
 
-fn a_withdrawal_keeps_a_response(world: &World) {
+fn withdrawal_keeps_a_response(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);

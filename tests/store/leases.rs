@@ -9,32 +9,32 @@ use onceflight::store::{Claim, Claimed, Release, Settled};
 use crate::harness::*;
 
 suite!(
-    a_lead_without_a_lease_is_never_taken_over,
+    lead_without_a_lease_is_never_taken_over,
     expired_lease_permits_takeover,
-    a_lease_of_zero_is_not_none,
+    zero_lease_differs_from_no_lease,
     outcome_is_unknown_without_take_over,
-    an_abandoned_lead_can_be_taken_over_at_once,
-    an_abandoned_lead_without_a_lease_can_be_taken_over,
-    an_abandoned_lead_without_keep_is_remembered_with_its_payload,
+    abandoned_lead_can_be_taken_over_immediately,
+    abandoned_lead_without_a_lease_can_be_taken_over,
+    abandoned_lead_without_expiry_keeps_fingerprint,
     one_concurrent_takeover_succeeds,
-    takeovers_that_race_with_renewals_never_make_two_leads,
+    takeover_racing_with_renewal_has_one_winner,
     renewed_lease_does_not_expire,
     renewed_lease_expires_at_its_new_end,
-    a_renewal_can_end_the_lease_and_take_it_away,
+    renewal_can_end_or_remove_lease,
     expired_lead_renews_without_takeover,
     expired_lead_completes_without_takeover,
     watching_does_not_extend_the_lease,
-    a_lost_lead_is_forgotten_in_time,
-    a_lost_lead_without_keep_is_remembered,
+    lost_lead_expires_after_retention,
+    lost_lead_without_expiry_is_retained,
     lease_lasts_with_zero_retention,
-    a_takeover_has_a_lease_of_its_own,
+    takeover_starts_new_lease,
     huge_durations_do_not_overflow,
 );
 
-fn a_lead_without_a_lease_is_never_taken_over(world: &World) {
+fn lead_without_a_lease_is_never_taken_over(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &Claim { lease: None, keep: Some(Duration::ZERO), ..claim() });
-    thread::sleep(SHORT); // a store that takes none for zero would now call it passed
+    thread::sleep(SHORT); // A store that treats `None` as zero would expire it now.
     for other in [store.clone(), world.another()] {
         assert_eq!(in_progress(other.claim(&key, &claim())), (led.held.epoch, None));
     }
@@ -48,7 +48,7 @@ fn expired_lease_permits_takeover(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &brief());
     let claim = claim();
-    let second = led(&claim, world.another().outwait(&key, &claim));
+    let second = led(&claim, world.another().claim_after_lease(&key, &claim));
     assert!(second.grant.taken_over);
     assert_eq!(second.grant.attempt, 2);
     assert!(second.held.epoch > first.held.epoch);
@@ -63,14 +63,14 @@ fn lease_lasts_with_zero_retention(world: &World) {
         let key = world.key(&number.to_string());
         let first = store.lead(&key, &brief());
         if number % 2 == 0 {
-            let _ = store.renew(&key, first.held, lease); // done, or too late
+            let _ = store.renew(&key, first.held, lease); // The renewal may lose the race.
         }
         let mut promised = Instant::now();
         loop {
-            let asked = Instant::now();
+            let sent_at = Instant::now();
             match store.claim(&key, &brief()) {
                 Claimed::InProgress { lease_left, .. } => {
-                    promised = promised.max(asked + lease_left.expect("a lease"));
+                    promised = promised.max(sent_at + lease_left.expect("a lease"));
                 }
                 next => break assert!(Instant::now() >= promised, "{next:?}"),
             }
@@ -80,11 +80,11 @@ fn lease_lasts_with_zero_retention(world: &World) {
 }
 
 /// A zero lease has expired, whereas no lease never does.
-fn a_lease_of_zero_is_not_none(world: &World) {
+fn zero_lease_differs_from_no_lease(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let _ = store.lead(&key, &Claim { lease: Some(Duration::ZERO), ..claim() });
     let claim = claim();
-    let second = led(&claim, world.another().outwait(&key, &claim));
+    let second = led(&claim, world.another().claim_after_lease(&key, &claim));
     assert_eq!(second.grant.attempt, 2);
 }
 
@@ -93,8 +93,8 @@ fn outcome_is_unknown_without_take_over(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &brief());
     let hold = || Claim { take_over: false, ..claim() };
-    unknown(&store.outwait(&key, &hold()));
-    unknown(&world.another().outwait(&key, &hold()));
+    unknown(&store.claim_after_lease(&key, &hold()));
+    unknown(&world.another().claim_after_lease(&key, &hold()));
     mismatch(&store.claim(&key, &Claim { fingerprint: None, ..claim() }));
     let record = store.record(&key);
     assert_eq!((record.epoch, record.attempt), (first.held.epoch, 1));
@@ -102,7 +102,7 @@ fn outcome_is_unknown_without_take_over(world: &World) {
     assert_eq!(store.lead(&key, &claim()).grant.attempt, 2);
 }
 
-fn an_abandoned_lead_can_be_taken_over_at_once(world: &World) {
+fn abandoned_lead_can_be_taken_over_immediately(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());
     assert_eq!(store.release(&key, first.held, Release::Abandon), Settled::Done);
@@ -114,15 +114,16 @@ fn an_abandoned_lead_can_be_taken_over_at_once(world: &World) {
     assert!(second.held.epoch > first.held.epoch);
 }
 
-fn an_abandoned_lead_without_a_lease_can_be_taken_over(world: &World) {
+fn abandoned_lead_without_a_lease_can_be_taken_over(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &Claim { lease: None, keep: None, ..claim() });
     assert_eq!(store.release(&key, first.held, Release::Abandon), Settled::Done);
     assert_eq!(world.another().lead(&key, &claim()).grant.attempt, 2);
 }
 
-/// Otherwise a payment that may have happened could be repeated later, even with another payload.
-fn an_abandoned_lead_without_keep_is_remembered_with_its_payload(world: &World) {
+/// If the record expired, a payment that may have happened could be repeated, even with another
+/// payload.
+fn abandoned_lead_without_expiry_keeps_fingerprint(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &Claim { keep: None, lease: Some(SHORT), ..claim() });
     assert_eq!(store.release(&key, first.held, Release::Abandon), Settled::Done);
@@ -141,26 +142,26 @@ fn one_concurrent_takeover_succeeds(world: &World) {
     for round in 0..3 {
         let key = world.key(&format!("round {round}"));
         let first = stores[0].lead(&key, &brief());
-        let answers = at_once(16, |number| {
+        let outcomes = at_once(16, |number| {
             let store = &stores[number % 4];
             eventually("a takeover", || match store.claim(&key, &claim()) {
                 Claimed::InProgress { epoch, .. } if epoch == first.held.epoch => None,
                 other => Some(other),
             })
         });
-        let takes = |answer: &Claimed| matches!(answer, Claimed::Lead(_));
-        let leads: Vec<_> = answers.iter().filter(|answer| takes(answer)).collect();
-        let [Claimed::Lead(second)] = *leads else { panic!("one takeover was due: {answers:?}") };
+        let takes = |outcome: &Claimed| matches!(outcome, Claimed::Lead(_));
+        let leads: Vec<_> = outcomes.iter().filter(|outcome| takes(outcome)).collect();
+        let [Claimed::Lead(second)] = *leads else { panic!("one takeover was due: {outcomes:?}") };
         assert!(second.taken_over && second.attempt == 2 && second.epoch > first.held.epoch);
         let epoch = second.epoch;
-        for answer in answers.into_iter().filter(|answer| !takes(answer)) {
-            assert_eq!(in_progress(answer).0, epoch);
+        for outcome in outcomes.into_iter().filter(|outcome| !takes(outcome)) {
+            assert_eq!(in_progress(outcome).0, epoch);
         }
     }
 }
 
 /// A renewal races with a takeover as the lease expires. Exactly one of them wins.
-fn takeovers_that_race_with_renewals_never_make_two_leads(world: &World) {
+fn takeover_racing_with_renewal_has_one_winner(world: &World) {
     let (old, new) = (world.another(), world.another());
     for round in 0..10 {
         let key = world.key(&format!("round {round}"));
@@ -177,7 +178,7 @@ fn takeovers_that_race_with_renewals_never_make_two_leads(world: &World) {
                 old.complete(&key, first.held, b"first", LONG)
             });
             let claim = claim();
-            let second = led(&claim, new.outwait(&key, &claim));
+            let second = led(&claim, new.claim_after_lease(&key, &claim));
             renewing.store(false, Ordering::SeqCst);
             (renewals.join().expect("no panic"), second)
         });
@@ -204,23 +205,23 @@ fn renewed_lease_expires_at_its_new_end(world: &World) {
     let led = store.lead(&key, &claim());
     in_progress(world.another().claim(&key, &claim()));
     assert_eq!(store.renew(&key, led.held, Some(SHORT)), Settled::Done);
-    unknown(&world.another().outwait(&key, &Claim { take_over: false, ..claim() }));
+    unknown(&world.another().claim_after_lease(&key, &Claim { take_over: false, ..claim() }));
 }
 
-fn a_renewal_can_end_the_lease_and_take_it_away(world: &World) {
+fn renewal_can_end_or_remove_lease(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &brief());
     assert_eq!(store.renew(&key, led.held, None), Settled::Done);
     thread::sleep(2 * SHORT);
     assert_eq!(in_progress(world.another().claim(&key, &claim())), (led.held.epoch, None));
     assert_eq!(store.renew(&key, led.held, Some(Duration::ZERO)), Settled::Done);
-    unknown(&world.another().outwait(&key, &Claim { take_over: false, ..claim() }));
+    unknown(&world.another().claim_after_lease(&key, &Claim { take_over: false, ..claim() }));
 }
 
 fn expired_lead_renews_without_takeover(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &brief());
-    unknown(&store.outwait(&key, &Claim { take_over: false, ..claim() }));
+    unknown(&store.claim_after_lease(&key, &Claim { take_over: false, ..claim() }));
     assert_eq!(store.renew(&key, led.held, Some(LONG)), Settled::Done);
     assert_eq!(in_progress(world.another().claim(&key, &claim())).0, led.held.epoch);
     assert_eq!(in_progress(store.claim(&key, &claim())).0, led.held.epoch);
@@ -229,7 +230,7 @@ fn expired_lead_renews_without_takeover(world: &World) {
 fn expired_lead_completes_without_takeover(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &brief());
-    unknown(&store.outwait(&key, &Claim { take_over: false, ..claim() }));
+    unknown(&store.claim_after_lease(&key, &Claim { take_over: false, ..claim() }));
     assert_eq!(store.checkpoint(&key, led.held, b"late"), Settled::Done);
     assert_eq!(store.complete(&key, led.held, b"late", LONG), Settled::Done);
     assert_eq!(completed(world.another().claim(&key, &claim())).data(), b"late");
@@ -241,12 +242,12 @@ fn watching_does_not_extend_the_lease(world: &World) {
     let _ = stores[0].lead(&key, &brief());
     at_once(4, |number| {
         let hold = Claim { take_over: false, watch: true, ..claim() };
-        unknown(&stores[number % 2].outwait(&key, &hold));
+        unknown(&stores[number % 2].claim_after_lease(&key, &hold));
     });
 }
 
-/// Only the epoch survives.
-fn a_lost_lead_is_forgotten_in_time(world: &World) {
+/// After the retention, only the epoch of a lost lead survives.
+fn lost_lead_expires_after_retention(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &Claim { keep: Some(SHORT), ..brief() });
     assert_eq!(store.checkpoint(&key, first.held, b"half"), Settled::Done);
@@ -262,17 +263,17 @@ fn a_lost_lead_is_forgotten_in_time(world: &World) {
     assert!(second.held.epoch > first.held.epoch);
 }
 
-fn a_lost_lead_without_keep_is_remembered(world: &World) {
+fn lost_lead_without_expiry_is_retained(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let _ = store.lead(&key, &Claim { keep: None, ..brief() });
-    unknown(&store.outwait(&key, &Claim { take_over: false, ..claim() }));
+    unknown(&store.claim_after_lease(&key, &Claim { take_over: false, ..claim() }));
     assert_eq!(store.record(&key).expires_in, None);
     thread::sleep(2 * SHORT);
     unknown(&store.claim(&key, &Claim { take_over: false, ..claim() }));
 }
 
 /// The takeover also has its own retention.
-fn a_takeover_has_a_lease_of_its_own(world: &World) {
+fn takeover_starts_new_lease(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &Claim { lease: None, keep: None, ..claim() });
     assert_eq!(store.release(&key, first.held, Release::Abandon), Settled::Done);

@@ -32,7 +32,7 @@ impl Server {
             let port = listen().local_addr().expect("its address").port();
             let child = launch(port, &options);
             let mut server = Self { child, port, options: options.clone() };
-            server.answers().then_some(server)
+            server.wait_until_ready().then_some(server)
         })
     }
 
@@ -48,7 +48,7 @@ impl Server {
         self.child.kill().expect("it runs");
         self.child.wait().expect("its end");
         self.child = launch(self.port, &self.options);
-        assert!(self.answers());
+        assert!(self.wait_until_ready());
     }
 
     fn signal(&self, signal: &str) {
@@ -57,7 +57,7 @@ impl Server {
     }
 
     /// Waits until the server responds or exits.
-    fn answers(&mut self) -> bool {
+    fn wait_until_ready(&mut self) -> bool {
         eventually("an answer", || match self.child.try_wait().expect("a child") {
             Some(_) => Some(false),
             None => TcpStream::connect(("127.0.0.1", self.port)).ok().map(|_| true),
@@ -65,19 +65,19 @@ impl Server {
     }
 
     /// Sends a command, and returns the first line of the response and the remaining bytes.
-    pub fn ask(&self, command: &[u8]) -> (String, Vec<u8>) {
+    pub fn send_command(&self, command: &[u8]) -> (String, Vec<u8>) {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).expect("a connection");
         stream.write_all(&[command, b"\r\nquit\r\n"].concat()).expect("it listens");
-        let mut answer = BufReader::new(stream);
+        let mut reply = BufReader::new(stream);
         let (mut line, mut rest) = (String::new(), Vec::new());
-        answer.read_line(&mut line).expect("a line");
-        answer.read_to_end(&mut rest).expect("an end");
+        reply.read_line(&mut line).expect("a line");
+        reply.read_to_end(&mut rest).expect("an end");
         (line, rest)
     }
 
     /// Reads the raw item of a record.
     fn item(&self, key: &RecordKey) -> Vec<u8> {
-        let (line, mut rest) = self.ask(format!("get onceflight:{}", key.id()).as_bytes());
+        let (line, mut rest) = self.send_command(format!("get onceflight:{}", key.id()).as_bytes());
         let len = line.trim_end().rsplit(' ').next().expect("a word");
         rest.truncate(len.parse().unwrap_or_else(|_| panic!("no item: {line}")));
         rest
@@ -85,7 +85,7 @@ impl Server {
 
     fn write(&self, key: &RecordKey, item: &[u8]) {
         let command = format!("set onceflight:{} 0 0 {}\r\n", key.id(), item.len());
-        assert_eq!(self.ask(&[command.as_bytes(), item].concat()).0, "STORED\r\n");
+        assert_eq!(self.send_command(&[command.as_bytes(), item].concat()).0, "STORED\r\n");
     }
 }
 
@@ -158,7 +158,7 @@ fn lead_is_read_only_once() {
     let server = Server::start();
     let (store, other) = (server.store(), server.store());
     let looks = || {
-        let (_, stats) = server.ask(b"stats");
+        let (_, stats) = server.send_command(b"stats");
         let stats = String::from_utf8(stats).expect("text");
         let looks = stats.lines().find_map(|line| line.strip_prefix("STAT cmd_get "));
         looks.expect("a count").parse::<u64>().expect("a number")
@@ -179,27 +179,27 @@ fn lead_is_read_only_once() {
 
 /// A frozen server may process a timed-out claim after its withdrawal.
 #[test]
-fn a_claim_that_comes_after_its_withdrawal_fails() {
+fn claim_arriving_after_withdrawal_fails() {
     let server = Server::start();
     let (store, key) = (server.store(), key("k"));
     store.withdraw(&key, claim().token);
     let late = format!("add onceflight:{} 0 0 1\r\nx", key.id());
-    assert_eq!(server.ask(late.as_bytes()).0, "NOT_STORED\r\n");
+    assert_eq!(server.send_command(late.as_bytes()).0, "NOT_STORED\r\n");
     assert_eq!(store.lead(&key, &claim()).grant.attempt, 1);
 }
 
 /// The delayed claim would replace the record of an earlier attempt.
 #[test]
-fn a_later_attempt_that_comes_after_its_withdrawal_fails() {
+fn takeover_arriving_after_withdrawal_fails() {
     let server = Server::start();
     let (store, key) = (server.store(), key("k"));
     let first = store.lead(&key, &claim());
-    assert_eq!(store.release(&key, first.held, SUCCEED), Settled::Done);
-    let found = server.ask(format!("gets onceflight:{}", key.id()).as_bytes()).0;
+    assert_eq!(store.release(&key, first.held, CANCEL_FOR_SUCCESSOR), Settled::Done);
+    let found = server.send_command(format!("gets onceflight:{}", key.id()).as_bytes()).0;
     let version = found.split_whitespace().nth(4).expect("a version");
     store.withdraw(&key, claim().token);
     let late = format!("cas onceflight:{} 0 0 1 {version}\r\nx", key.id());
-    assert_eq!(server.ask(late.as_bytes()).0, "EXISTS\r\n");
+    assert_eq!(server.send_command(late.as_bytes()).0, "EXISTS\r\n");
     assert_eq!(store.lead(&key, &claim()).grant.attempt, 2);
 }
 
@@ -220,7 +220,7 @@ fn late_settle_does_not_restart_the_lease() {
     let server = Server::start();
     let (store, other, key) = (server.store(), server.store(), key("k"));
     let late = store.lead(&key, &brief());
-    let Claimed::Lead(_) = other.outwait(&key, &claim()) else { panic!("no successor") };
+    let Claimed::Lead(_) = other.claim_after_lease(&key, &claim()) else { panic!("no successor") };
     let left = || in_progress(store.claim(&key, &claim())).1.expect("a lease");
     let before = eventually("that some of it has passed", || {
         Some(left()).filter(|left| *left < LONG.saturating_sub(SHORT))
@@ -230,13 +230,13 @@ fn late_settle_does_not_restart_the_lease() {
 }
 
 #[test]
-fn a_frozen_server_is_an_error_at_the_deadline() {
+fn frozen_server_is_an_error_at_the_deadline() {
     let server = Server::start();
     let (store, key) = (server.store(), key("k"));
     let led = store.lead(&key, &claim());
     server.signal("-STOP");
-    let ask = || store.0.read(&key, Instant::now() + SHORT);
-    eventually("that all its threads stand still", || ask().err());
+    let send_command = || store.0.read(&key, Instant::now() + SHORT);
+    eventually("that all its threads stand still", || send_command().err());
     for _ in 0..3 {
         let deadline = Instant::now() + SHORT;
         failed(store.0.renew(&key, led.held, None, deadline));
@@ -253,10 +253,10 @@ fn lease_expires_by_each_observers_clock() {
     let (early, key) = (server.store(), key("k"));
     let hold = || Claim { take_over: false, ..claim() };
     let led = early.lead(&key, &brief());
-    unknown(&early.outwait(&key, &hold()));
+    unknown(&early.claim_after_lease(&key, &hold()));
     let late = server.store();
     assert_eq!(in_progress(late.claim(&key, &hold())), (led.held.epoch, Some(SHORT)));
-    unknown(&late.outwait(&key, &hold()));
+    unknown(&late.claim_after_lease(&key, &hold()));
     // A renewal restarts the lease for all observers, even after it had expired.
     assert_eq!(late.renew(&key, led.held, Some(LONG)), Settled::Done);
     assert_eq!(in_progress(early.claim(&key, &hold())), (led.held.epoch, Some(LONG)));
@@ -282,10 +282,10 @@ fn invalid_item_is_an_error() {
     ];
     for (item, what) in flawed {
         server.write(&key, item);
-        let mut says = String::new();
+        let mut expected = String::new();
         let mut note = |error: onceflight::Error| {
             assert_eq!(error.kind(), ErrorKind::Store);
-            writeln!(says, "{error}").expect("memory");
+            writeln!(expected, "{error}").expect("memory");
         };
         let (store, at) = (&store.0, soon());
         note(store.claim(&key, &claim(), at).expect_err("a claim"));
@@ -298,7 +298,10 @@ fn invalid_item_is_an_error() {
         note(store.withdraw(&key, led.held.token, at).expect_err("a withdrawal"));
         note(store.forget(&key, at).expect_err("to forget"));
         let id = key.id().to_string();
-        assert!(says.lines().all(|line| line.contains(what) && line.contains(&id)), "{says}");
+        assert!(
+            expected.lines().all(|line| line.contains(what) && line.contains(&id)),
+            "{expected}"
+        );
         assert_eq!(server.item(&key), item, "nothing was written over it");
     }
     assert!(store.evict(&key));
@@ -307,7 +310,7 @@ fn invalid_item_is_an_error() {
 
 /// Keys are compared in full, not only by their hash.
 #[test]
-fn a_record_of_another_key_is_an_error() {
+fn record_of_another_key_is_an_error() {
     let server = Server::start();
     let (store, one, two) = (server.store(), key("one"), key("two"));
     let led = store.lead(&one, &claim());
@@ -319,7 +322,7 @@ fn a_record_of_another_key_is_an_error() {
 
 /// An oversized write is rejected and leaves the existing item intact.
 #[test]
-fn a_record_that_grows_too_large_stays_as_it_was() {
+fn oversized_write_leaves_record_unchanged() {
     let server = Server::start();
     let (store, key) = (server.store(), key("k"));
     let led = store.lead(&key, &claim());
@@ -358,14 +361,14 @@ fn full_server_rejects_new_keys_but_serves_existing_ones() {
     failed(store.0.complete(&held, led.held, &Response::new(200, b"held"), LONG, soon()));
     assert_eq!(in_progress(other.claim(&held, &claim())).0, led.held.epoch);
 
-    assert_eq!(server.ask(b"cache_memlimit 64").0, "OK\r\n");
+    assert_eq!(server.send_command(b"cache_memlimit 64").0, "OK\r\n");
     assert_eq!(store.complete(&held, led.held, b"held", LONG), Settled::Done);
     assert_eq!(completed(other.claim(&held, &claim())).data(), b"held");
 }
 
 /// A heartbeat needs no memory, and other observers see it.
 #[test]
-fn a_full_server_takes_heartbeats() {
+fn full_server_accepts_heartbeats() {
     let server = Server::start_with(&["-M", "-m", "2"]);
     let (store, other) = (server.store(), server.store());
     let large = |number: u8| RecordKey::new("scope", vec![number; 300 << 10]).expect("short");
@@ -381,12 +384,12 @@ fn a_full_server_takes_heartbeats() {
         assert!(matches!(renewed, Ok(Settled::Done)), "{renewed:?}");
         assert_eq!(left(), Some(LONG), "from then on");
     }
-    let _ = server.ask(b"cache_memlimit 64");
+    let _ = server.send_command(b"cache_memlimit 64");
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
 }
 
-/// Starts a fake server that replies to each line with `answer`, and returns its address.
-fn pretend(answer: fn(&str) -> &'static str) -> String {
+/// Starts a fake server that replies to each line with `reply`, and returns its address.
+fn fake_server(reply: fn(&str) -> &'static str) -> String {
     let listener = listen();
     let address = listener.local_addr().expect("its address").to_string();
     thread::spawn(move || {
@@ -394,7 +397,7 @@ fn pretend(answer: fn(&str) -> &'static str) -> String {
             let (mut lines, mut stream) =
                 (BufReader::new(stream.try_clone().expect("a copy")).lines(), stream);
             while let Some(Ok(line)) = lines.next() {
-                if stream.write_all(answer(&line).as_bytes()).is_err() {
+                if stream.write_all(reply(&line).as_bytes()).is_err() {
                     break;
                 }
             }
@@ -405,8 +408,8 @@ fn pretend(answer: fn(&str) -> &'static str) -> String {
 
 /// Amazon's configuration endpoint resolves to any node of a cluster, so work could run twice.
 #[test]
-fn a_name_for_any_of_several_servers_is_refused() {
-    let address = pretend(|line| match line {
+fn cluster_endpoint_is_rejected() {
+    let address = fake_server(|line| match line {
         "version" => "VERSION 1.6.22\r\n",
         "config get cluster" => {
             "CONFIG cluster 0 51\r\n12\none.shop|10.0.0.1|11211 two.shop|10.0.0.2|11211\n\r\nEND\r\n"
@@ -422,28 +425,30 @@ fn a_name_for_any_of_several_servers_is_refused() {
 }
 
 #[test]
-fn servers_before_1_4_15_are_refused() {
-    let old = pretend(|line| if line == "version" { "VERSION 1.4.14\r\n" } else { "ERROR\r\n" });
+fn servers_before_1_4_15_are_rejected() {
+    let old =
+        fake_server(|line| if line == "version" { "VERSION 1.4.14\r\n" } else { "ERROR\r\n" });
     let error = store::open(&format!("memcached://{old}")).expect_err("it is old").to_string();
     assert!(error.contains("has version 1.4.14; use 1.4.15 or newer"), "{error}");
-    let new = pretend(|line| if line == "version" { "VERSION 1.4.15\r\n" } else { "ERROR\r\n" });
+    let new =
+        fake_server(|line| if line == "version" { "VERSION 1.4.15\r\n" } else { "ERROR\r\n" });
     assert!(store::open(&format!("memcached://{new}")).is_ok());
 }
 
 /// Older servers cannot renew a lease while they are full and may not evict.
 #[test]
-fn an_old_server_is_refused_if_it_may_evict_nothing() {
-    fn answer(line: &str, version: &'static str) -> &'static str {
+fn old_server_without_evictions_is_rejected() {
+    fn reply(line: &str, version: &'static str) -> &'static str {
         match line {
             "version" => version,
             "stats settings" => "STAT evictions off\r\nSTAT cas_enabled yes\r\nEND\r\n",
             _ => "ERROR\r\n",
         }
     }
-    let old = pretend(|line| answer(line, "VERSION 1.6.12\r\n"));
+    let old = fake_server(|line| reply(line, "VERSION 1.6.12\r\n"));
     let error = store::open(&format!("memcached://{old}")).expect_err("it is old").to_string();
     assert!(error.contains("1.6.13 or newer"), "{error}");
-    let new = pretend(|line| answer(line, "VERSION 1.6.13\r\n"));
+    let new = fake_server(|line| reply(line, "VERSION 1.6.13\r\n"));
     assert!(store::open(&format!("memcached://{new}")).is_ok());
 }
 

@@ -55,7 +55,7 @@ impl Database {
         let mut sql = connect(&url(""));
         let all = "SELECT id FROM information_schema.processlist WHERE db = ?";
         for id in sql.exec::<u64, _, _>(all, (&self.name,)).expect("sessions") {
-            let _ = sql.query_drop(format!("KILL {id}")); // it may have ended meanwhile
+            let _ = sql.query_drop(format!("KILL {id}")); // The session may already have ended.
         }
     }
 }
@@ -87,7 +87,7 @@ fn lead(store: &MysqlStore, key: &RecordKey) -> u64 {
 }
 
 #[test]
-fn many_may_open_a_new_database_at_once() {
+fn new_database_can_be_opened_concurrently() {
     let database = Database::new();
     let stores = at_once(8, |_| database.open());
     let leads = stores.iter().filter(|store| {
@@ -98,7 +98,7 @@ fn many_may_open_a_new_database_at_once() {
 }
 
 #[test]
-fn newer_tables_are_refused() {
+fn newer_tables_are_rejected() {
     let database = Database::new();
     drop(database.open());
     database.run("UPDATE onceflight_schema SET version = version + 1");
@@ -108,7 +108,7 @@ fn newer_tables_are_refused() {
 
 /// Recreating the tables after a migration dropped them would let completed work run again.
 #[test]
-fn a_database_whose_tables_were_dropped_is_refused() {
+fn database_whose_tables_were_dropped_is_rejected() {
     let database = Database::new();
     let store = database.open();
     let before = lead(&store, &key());
@@ -116,8 +116,8 @@ fn a_database_whose_tables_were_dropped_is_refused() {
     let error = store.claim(&key(), &claim(), soon()).expect_err("no table");
     assert!(error.to_string().contains("open the store again"), "{error}");
     let error = database.try_open("").expect_err("the keys are gone").to_string();
-    let (_, way_out) = error.split_once("run ").expect("a way out");
-    database.run(way_out);
+    let (_, remedy) = error.split_once("run ").expect("a way out");
+    database.run(remedy);
     assert!(lead(&database.open(), &key()) > before);
 }
 
@@ -132,7 +132,7 @@ fn missing_procedure_is_created() {
 }
 
 #[test]
-fn an_older_procedure_is_replaced() {
+fn older_procedure_is_replaced() {
     let database = Database::new();
     drop(database.open());
     database.run("DROP PROCEDURE onceflight_claim");
@@ -153,7 +153,7 @@ fn claim_by_procedure(database: &Database) -> String {
 }
 
 #[test]
-fn a_lead_of_the_procedure_keeps_the_store_out() {
+fn lead_from_procedure_blocks_store_claims() {
     let database = Database::new();
     let store = database.open();
     assert_eq!(claim_by_procedure(&database), "granted");
@@ -162,13 +162,13 @@ fn a_lead_of_the_procedure_keeps_the_store_out() {
 
 /// The server must not evaluate a sum with NULL as floating point, which cannot represent "never".
 #[test]
-fn a_lead_without_an_end_takes_over() {
+fn claim_without_expiry_takes_over() {
     let database = Database::new();
     let store = database.open();
     for _ in 0..2 {
         let endless = Claim { lease: None, keep: None, ..claim() };
         let held = led(&endless, store.claim(&key(), &endless, soon()).expect("a claim")).held;
-        let record = store.read(&key(), soon()).expect("an answer").expect("a record");
+        let record = store.read(&key(), soon()).expect("a reply").expect("a record");
         assert_eq!((record.lease_left, record.expires_in), (None, None));
         assert_eq!(store.release(&key(), held, Release::Abandon, soon()), Ok(Settled::Done));
     }
@@ -176,7 +176,7 @@ fn a_lead_without_an_end_takes_over() {
 
 /// Without the primary key, every insert would succeed and every claim would lead.
 #[test]
-fn a_table_without_its_primary_key_is_an_error() {
+fn table_without_its_primary_key_is_an_error() {
     let database = Database::new();
     let store = database.open();
     lead(&store, &key());
@@ -187,7 +187,7 @@ fn a_table_without_its_primary_key_is_an_error() {
 
 /// Such a server is another product, whose epochs are not known to increase.
 #[test]
-fn a_server_without_stored_procedures_is_refused_with_that_reason() {
+fn server_without_stored_procedures_is_rejected() {
     let database = Database::new();
     let address = url("").split_once('@').expect("a user").1.trim_end_matches('/').to_owned();
     let listener = listen();
@@ -257,17 +257,17 @@ fn invalid_record_is_an_error() {
         assert_eq!(error.kind(), ErrorKind::Store, "{damage}: {error}");
         assert!(error.to_string().contains(&id), "{damage}: {error}");
         failed(store.read(&key(), soon()));
-        assert!(store.evict(&key(), soon()).expect("an answer"), "{damage}");
+        assert!(store.evict(&key(), soon()).expect("a reply"), "{damage}");
         lead(&store, &key());
         database.run("DELETE FROM onceflight_records");
     }
 }
 
 #[test]
-fn a_killed_session_is_replaced() {
+fn killed_session_is_replaced() {
     let database = Database::new();
     let store = database.open().with_max_connections(4);
-    at_once(4, |_| store.read(&key(), soon()).expect("an answer"));
+    at_once(4, |_| store.read(&key(), soon()).expect("a reply"));
     database.end_sessions();
     for number in 0..8 {
         lead(&store, &RecordKey::new("scope", number.to_string()).expect("a short scope"));
@@ -277,19 +277,19 @@ fn a_killed_session_is_replaced() {
 /// Runs all cases that need dedicated servers on one pair. The order matters, because each case
 /// reconfigures them.
 #[test]
-fn a_primary_and_its_replica() {
+fn only_the_primary_is_used() {
     let start = |options: &str| Servers::start("mysql", &[("MARIADB_OPTIONS", options.as_ref())]);
     let (primary, replica) = (start("--server-id=1 --log-bin"), start("--server-id=2"));
     store_sends_quit_on_close(&primary);
-    a_replica_that_takes_writes_is_refused(&primary, &replica);
-    let anew = "STOP SLAVE; DROP DATABASE onceflight; CREATE DATABASE onceflight";
-    connect(&replica.url).query_drop(anew).expect("a server without a primary or records");
-    the_settings_of_the_server_do_not_matter(&replica);
-    a_replica_is_refused(&replica);
+    writable_replica_is_rejected(&primary, &replica);
+    let fresh = "STOP SLAVE; DROP DATABASE onceflight; CREATE DATABASE onceflight";
+    connect(&replica.url).query_drop(fresh).expect("a server without a primary or records");
+    server_defaults_have_no_effect(&replica);
+    replica_is_rejected(&replica);
 }
 
 /// The server's default time zone, SQL mode and isolation level have no effect.
-fn the_settings_of_the_server_do_not_matter(server: &Servers) {
+fn server_defaults_have_no_effect(server: &Servers) {
     connect(&server.url)
         .query_drop(
             "SET GLOBAL time_zone = '+11:00', GLOBAL sql_mode = 'ANSI,NO_BACKSLASH_ESCAPES,NO_AUTO_VALUE_ON_ZERO', GLOBAL autocommit = 0,
@@ -304,13 +304,13 @@ fn the_settings_of_the_server_do_not_matter(server: &Servers) {
     let (_, left) = in_progress(other.claim(&key(), &claim(), soon()).expect("a claim"));
     assert!(left.is_some_and(|left| left <= LONG && left > LONG / 2), "{left:?}");
     let response = Response::new(200, "déjà vu".as_bytes());
-    let done = one.complete(&key(), led.held, &response, LONG, soon()).expect("an answer");
+    let done = one.complete(&key(), led.held, &response, LONG, soon()).expect("a reply");
     assert_eq!(done, Settled::Done);
     assert_eq!(completed(other.claim(&key(), &claim(), soon()).expect("a claim")), response);
 }
 
-/// Otherwise a key could have two leads while the primary restarts.
-fn a_replica_that_takes_writes_is_refused(primary: &Servers, replica: &Servers) {
+/// If a writable replica were used, a key could have two leads while the primary restarts.
+fn writable_replica_is_rejected(primary: &Servers, replica: &Servers) {
     let port = Opts::from_url(&primary.url).expect("a URL").get_tcp_port();
     connect(&replica.url)
         .query_drop(format!(
@@ -333,7 +333,7 @@ fn a_replica_that_takes_writes_is_refused(primary: &Servers, replica: &Servers) 
 }
 
 /// A replica lags, so work would run twice.
-fn a_replica_is_refused(server: &Servers) {
+fn replica_is_rejected(server: &Servers) {
     let store = MysqlStore::open(&server.url).expect("a store");
     lead(&store, &RecordKey::new("scope", "before").expect("a short scope"));
     connect(&server.url).query_drop("SET GLOBAL read_only = 1").expect("a setting");
@@ -371,7 +371,7 @@ fn store_sends_quit_on_close(server: &Servers) {
 
 /// The call must wait until its deadline, not just for two read timeouts of 2.5 s.
 #[test]
-fn a_locked_table_is_waited_for() {
+fn locked_table_is_waited_for() {
     let database = Database::new();
     let url = url(&database.name);
     // The first of several hosts gets a share of the time to connect, but all of it for queries.
@@ -384,9 +384,9 @@ fn a_locked_table_is_waited_for() {
         // A reused connection would time out early, so this must be a new one.
         let long = "SELECT id FROM information_schema.processlist
             WHERE db = database() AND state LIKE 'Waiting for table%' AND time > 4";
-        eventually_slow("a long wait", || watcher.query_first::<u64, _>(long).expect("an answer"));
+        eventually_slow("a long wait", || watcher.query_first::<u64, _>(long).expect("a reply"));
         sql.query_drop("UNLOCK TABLES").expect("no lock");
-        assert!(waiting.join().expect("no panic").expect("an answer").is_none());
+        assert!(waiting.join().expect("no panic").expect("a reply").is_none());
     });
 }
 
@@ -413,12 +413,12 @@ fn large_table_is_scanned_for_undecided_records() {
     assert_eq!(found.into_iter().map(|it| it.key).collect::<Vec<_>>(), [key()]);
 }
 
-/// The comment at the top of the script promises this.
+/// The comment at the top of the script promises that the `mysql` client can run it.
 #[cfg(feature = "capi")]
 #[test]
-fn the_schema_can_be_run_by_the_servers_own_program() {
+fn schema_script_runs_in_mysql_client() {
     let (mut text, mut size) = (vec![0_u8; 1 << 16], 1 << 16);
-    // SAFETY: both texts end with a zero, and the buffer is as large as its size says.
+    // SAFETY: Both strings are NUL-terminated, and the size matches the buffer.
     let code = unsafe {
         let (url, statement) = (c"mysql:".as_ptr(), c"schema".as_ptr());
         onceflight::ffi::onceflight_sql(url, statement, text.as_mut_ptr().cast(), &raw mut size)
@@ -448,7 +448,7 @@ fn the_schema_can_be_run_by_the_servers_own_program() {
 }
 
 #[test]
-fn urls_of_other_programs_are_read() {
+fn urls_of_other_clients_are_accepted() {
     for scheme in ["mysql2", "mysql+pymysql", "mariadb+mariadbconnector"] {
         let url = url("onceflight").replace("mysql:", &format!("{scheme}:"));
         onceflight::store::open(&url).expect(scheme);
@@ -457,7 +457,7 @@ fn urls_of_other_programs_are_read() {
 
 /// Returns the URL of a proxy that edits the server's greeting. The callback gets the offset at
 /// which the version ends.
-fn that_greets(change: impl Fn(&mut Vec<u8>, usize) + Send + 'static) -> String {
+fn proxy_with_greeting(change: impl Fn(&mut Vec<u8>, usize) + Send + 'static) -> String {
     let address = url("").split_once('@').expect("a user").1.trim_end_matches('/').to_owned();
     let listener = listen();
     let proxy = listener.local_addr().expect("its address");
@@ -490,9 +490,9 @@ fn that_greets(change: impl Fn(&mut Vec<u8>, usize) + Send + 'static) -> String 
 }
 
 #[test]
-fn a_proxy_is_refused_by_name_unless_it_is_allowed() {
+fn proxy_is_rejected_unless_allowed() {
     // The greeting contains the connection ID, and a proxy assigns its own.
-    let url = that_greets(|greeting, version_end| greeting[version_end + 1] ^= 0x55);
+    let url = proxy_with_greeting(|greeting, version_end| greeting[version_end + 1] ^= 0x55);
     let error = MysqlStore::open(&url).expect_err("it may ask replicas");
     assert!(
         error.to_string().contains("ProxySQL") && error.to_string().contains("?proxy=allow"),
@@ -502,14 +502,14 @@ fn a_proxy_is_refused_by_name_unless_it_is_allowed() {
 }
 
 #[test]
-fn servers_before_mysql_8_and_mariadb_10_6_are_refused() {
+fn servers_before_mysql_8_and_mariadb_10_6_are_rejected() {
     for (version, is_old) in [
         ("5.7.44", true),
         ("8.0.1", false),
         ("5.5.5-10.5.29-MariaDB", true),
         ("5.5.5-10.6.0-MariaDB", false),
     ] {
-        let url = that_greets(move |greeting, version_end| {
+        let url = proxy_with_greeting(move |greeting, version_end| {
             greeting.splice(1..version_end, version.bytes());
         });
         // The real server may be the other product.
@@ -520,7 +520,7 @@ fn servers_before_mysql_8_and_mariadb_10_6_are_refused() {
 }
 
 #[test]
-fn errors_say_what_to_do_and_no_password() {
+fn errors_give_advice_and_omit_password() {
     let database = Database::new();
     let user = &database.name[database.name.len() - 20..];
     database.run(&format!("CREATE USER '{user}'@'%' IDENTIFIED BY 's3cret'"));

@@ -9,7 +9,7 @@ use crate::authority::Authority;
 use crate::servers::Servers;
 
 #[track_caller]
-fn refuses(url: &str, why: &str) {
+fn assert_rejected(url: &str, why: &str) {
     let error = MysqlStore::open(url).expect_err(why);
     assert_eq!(error.kind(), ErrorKind::Store, "{error}");
     assert!(error.to_string().contains(why), "{error}");
@@ -29,12 +29,12 @@ fn certificate_is_verified_according_to_mode() {
 
     MysqlStore::open(&url).expect("TLS, since the server has it");
     MysqlStore::open(&format!("{url}?sslmode=require")).expect("TLS");
-    refuses(&format!("{url}?sslmode=disable"), "check user and password");
+    assert_rejected(&format!("{url}?sslmode=disable"), "check user and password");
     MysqlStore::open(&format!("{url}?sslmode=verify-full&sslrootcert={}", trusting(&ours)))
         .expect("a good certificate");
     MysqlStore::open(&format!("{url}?ssl-ca={}", trusting(&ours))).expect("a good certificate");
-    refuses(&format!("{url}?ssl-ca={}", trusting(&theirs)), "sslrootcert");
-    refuses(
+    assert_rejected(&format!("{url}?ssl-ca={}", trusting(&theirs)), "sslrootcert");
+    assert_rejected(
         &format!(
             "{}?sslmode=verify-full&sslrootcert={}",
             url.replace("127.0.0.1", "localhost"),
@@ -45,9 +45,9 @@ fn certificate_is_verified_according_to_mode() {
 }
 
 #[test]
-fn a_server_without_tls_is_refused_only_if_it_is_wanted() {
+fn server_without_tls_is_rejected_only_if_required() {
     let url =
         std::env::var("ONCEFLIGHT_TEST_MYSQL").expect("run this under `scripts/servers.sh run`");
-    refuses(&format!("{url}?sslmode=require"), "has no TLS");
+    assert_rejected(&format!("{url}?sslmode=require"), "has no TLS");
     MysqlStore::open(&format!("{url}?sslmode=prefer")).expect("a store");
 }

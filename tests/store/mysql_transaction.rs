@@ -2,7 +2,7 @@
 
 #[path = "sql_transaction.rs"]
 #[allow(clippy::duplicate_mod, reason = "once for each database")]
-mod alike;
+mod shared_cases;
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use mysql::{Conn, Row, Transaction, TxOpts};
 use onceflight::ErrorKind;
 use onceflight::store::{Claim, Claimed, MysqlStore, Response, Settled, Store};
 
-use self::alike::key;
+use self::shared_cases::key;
 use crate::harness::*;
 use crate::mysql_server::Database;
 
@@ -35,7 +35,7 @@ impl Shop {
         let held = led(claim, claimed).held;
         add_order(tx);
         let response = Response::new(201, b"ordered");
-        let done = self.store.complete_in(tx, &key(), held, &response, LONG).expect("an answer");
+        let done = self.store.complete_in(tx, &key(), held, &response, LONG).expect("a reply");
         assert_eq!(done, Settled::Done);
     }
 
@@ -119,18 +119,18 @@ fn follower_does_not_block_the_leader() {
 
 /// The server must not abort the waiting transactions as deadlock victims.
 #[test]
-fn after_each_rollback_the_next_of_many_leads() {
+fn next_waiter_leads_after_each_rollback() {
     let shop = Shop::new();
-    each_of_many_leads(&shop);
+    assert_each_waiter_leads(&shop);
     // Repeat with an existing tombstone.
     let first = claim();
     let held = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim")).held;
     assert_eq!(shop.store.release(&key(), held, CANCEL, soon()), Ok(Settled::Done));
-    each_of_many_leads(&shop);
+    assert_each_waiter_leads(&shop);
 }
 
 /// The first leader works for a few seconds, as if it called another service.
-fn each_of_many_leads(shop: &Shop) {
+fn assert_each_waiter_leads(shop: &Shop) {
     let mut first = shop.connect();
     let mut tx = begin(&mut first);
     shop.order(&mut tx, &claim());
@@ -157,7 +157,7 @@ fn each_of_many_leads(shop: &Shop) {
 
 /// Each waiter's own lock timeout applies, however long the queue is.
 #[test]
-fn each_of_many_waits_only_as_long_as_it_allows() {
+fn each_waiter_keeps_its_own_lock_timeout() {
     let shop = Shop::new();
     let mut first = shop.connect();
     let mut tx = begin(&mut first);
@@ -192,7 +192,7 @@ fn follower_sees_the_leaders_rows() {
             let second = scope.spawn(|| {
                 let mut sql = shop.connect();
                 if is_strict {
-                    let _ = sql.query_drop("SET innodb_snapshot_isolation = ON"); // only MariaDB has it
+                    let _ = sql.query_drop("SET innodb_snapshot_isolation = ON"); // Only MariaDB has this variable.
                 }
                 let mut tx = begin(&mut sql);
                 let claimed = shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim");
@@ -206,9 +206,9 @@ fn follower_sees_the_leaders_rows() {
     }
 }
 
-/// Otherwise the key would stay blocked by a lead that no caller knows about.
+/// A claim that committed after its deadline would block the key with a lead that has no caller.
 #[test]
-fn a_claim_that_gets_its_lock_after_its_caller_has_gone_leaves_nothing() {
+fn claim_unblocked_after_its_deadline_leaves_nothing() {
     let shop = Shop::new();
     late_claim_leaves_nothing(&shop);
     // Repeat with an existing tombstone.
@@ -219,17 +219,17 @@ fn a_claim_that_gets_its_lock_after_its_caller_has_gone_leaves_nothing() {
     let mut tx = begin(&mut sql);
     // This lock lets the claim read, but blocks its write.
     tx.query_drop("SELECT * FROM onceflight_records LOCK IN SHARE MODE").expect("a lock");
-    gives_up_before_the_end_of(&shop, tx);
+    times_out_during(&shop, tx);
 }
 
 fn late_claim_leaves_nothing(shop: &Shop) {
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
     shop.order(&mut tx, &claim());
-    gives_up_before_the_end_of(shop, tx);
+    times_out_during(shop, tx);
 }
 
-fn gives_up_before_the_end_of(shop: &Shop, tx: Transaction<'_>) {
+fn times_out_during(shop: &Shop, tx: Transaction<'_>) {
     let deadline = Instant::now() + Duration::from_millis(600);
     thread::scope(|scope| {
         let late = scope.spawn(|| shop.store.claim(&key(), &claim(), deadline));
@@ -237,7 +237,7 @@ fn gives_up_before_the_end_of(shop: &Shop, tx: Transaction<'_>) {
         tx.rollback().expect("a rollback");
     });
     shop.until_all_idle();
-    assert!(shop.store.read(&key(), soon()).expect("an answer").is_none());
+    assert!(shop.store.read(&key(), soon()).expect("a reply").is_none());
 }
 
 #[test]
@@ -272,7 +272,7 @@ fn uncommitted_response_is_never_replayed() {
 }
 
 #[test]
-fn two_at_every_isolation_level_order_once() {
+fn duplicates_order_once_at_every_isolation_level() {
     for level in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
         let shop = Shop::new();
         let ordered = at_once(4, |_| {
@@ -310,7 +310,7 @@ fn two_at_every_isolation_level_order_once() {
 
 /// A commit must not report success after the server rolled back a deadlock victim.
 #[test]
-fn a_transaction_that_the_server_has_rolled_back_is_not_committed() {
+fn commit_fails_after_server_rollback() {
     let shop = Shop::new();
     let (mut one, mut two) = (shop.connect(), shop.connect());
     shop.database.run("CREATE TABLE stock (item int PRIMARY KEY, count int) ENGINE = InnoDB");
@@ -335,5 +335,5 @@ fn a_transaction_that_the_server_has_rolled_back_is_not_committed() {
     assert!(committed.expect_err("it was rolled back").to_string().contains("run it again"));
     second.commit().expect("a commit");
     assert_eq!(shop.orders(), 0);
-    assert!(shop.store.read(&key(), soon()).expect("an answer").is_none());
+    assert!(shop.store.read(&key(), soon()).expect("a reply").is_none());
 }

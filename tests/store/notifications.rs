@@ -14,7 +14,7 @@ suite!(
     withdrawal_notifies,
     eviction_notifies,
     every_listener_is_notified,
-    a_handover_is_never_missed,
+    handover_is_never_missed,
     all_of_many_records_notify,
     wait_without_notification_times_out,
 );
@@ -25,12 +25,12 @@ fn watch() -> Claim<'static> {
 
 /// Waits for a notification that may concern this record. Spurious ones are allowed.
 #[track_caller]
-fn hear(news: &mut dyn News, key: &RecordKey) {
+fn wait_for_notification(news: &mut dyn News, key: &RecordKey) {
     let until = Instant::now() + MAX_WAIT;
-    let mut heard = false;
-    while !heard {
+    let mut notification = false;
+    while !notification {
         assert!(Instant::now() < until, "it was never told");
-        let mut listen = |it| heard |= it == Heard::Any || it == Heard::Record(key.id());
+        let mut listen = |it| notification |= it == Heard::Any || it == Heard::Record(key.id());
         news.wait(until, &mut listen).expect("news");
     }
 }
@@ -50,7 +50,7 @@ fn completion_notifies(world: &World) {
         let led = leader.lead(&key, &claim());
         let mut news = follow(&follower, &key);
         assert_eq!(leader.complete(&key, led.held, b"done", ttl), Settled::Done);
-        hear(&mut *news, &key);
+        wait_for_notification(&mut *news, &key);
         let following = Claim { following: Some(led.held.epoch), ..watch() };
         assert_eq!(completed(follower.claim(&key, &following)).data(), b"done");
     }
@@ -58,12 +58,12 @@ fn completion_notifies(world: &World) {
 
 fn release_notifies(world: &World) {
     let (leader, follower) = (world.store(), world.another());
-    for release in [CANCEL, SUCCEED, Release::Abandon] {
+    for release in [CANCEL, CANCEL_FOR_SUCCESSOR, Release::Abandon] {
         let key = world.key(&format!("{release:?}"));
         let led = leader.lead(&key, &claim());
         let mut news = follow(&follower, &key);
         assert_eq!(leader.release(&key, led.held, release), Settled::Done);
-        hear(&mut *news, &key);
+        wait_for_notification(&mut *news, &key);
         let _ = follower.lead(&key, &watch());
     }
 }
@@ -76,10 +76,10 @@ fn withdrawal_notifies(world: &World) {
         assert_eq!(led.grant.attempt, attempt);
         let mut news = follow(&follower, &key);
         leader.withdraw(&key, led.held.token);
-        hear(&mut *news, &key);
+        wait_for_notification(&mut *news, &key);
         let next = follower.lead(&key, &watch());
         assert_eq!(next.grant.attempt, attempt);
-        assert_eq!(follower.release(&key, next.held, SUCCEED), Settled::Done);
+        assert_eq!(follower.release(&key, next.held, CANCEL_FOR_SUCCESSOR), Settled::Done);
     }
 }
 
@@ -88,7 +88,7 @@ fn eviction_notifies(world: &World) {
     let _ = world.store().lead(&key, &claim());
     let mut news = follow(&follower, &key);
     assert!(world.store().evict(&key));
-    hear(&mut *news, &key);
+    wait_for_notification(&mut *news, &key);
     let _ = follower.lead(&key, &watch());
 }
 
@@ -99,12 +99,12 @@ fn every_listener_is_notified(world: &World) {
     let mut all = [leader, &other, &other].map(|store| follow(store, &key));
     assert_eq!(leader.complete(&key, led.held, b"done", LONG), Settled::Done);
     for news in &mut all {
-        hear(&mut **news, &key);
+        wait_for_notification(&mut **news, &key);
     }
 }
 
 /// One thread leads and settles while another claims and waits, with the tightest possible race.
-fn a_handover_is_never_missed(world: &World) {
+fn handover_is_never_missed(world: &World) {
     const ROUNDS: u64 = 60;
     let (key, leader, follower) = (world.key("k"), world.store(), world.another());
     let ready = Barrier::new(2);
@@ -115,10 +115,10 @@ fn a_handover_is_never_missed(world: &World) {
                 ready.wait();
                 let settled = match round % 2 {
                     0 => leader.complete(&key, led.held, b"done", Duration::ZERO),
-                    _ => leader.release(&key, led.held, SUCCEED),
+                    _ => leader.release(&key, led.held, CANCEL_FOR_SUCCESSOR),
                 };
                 assert_eq!(settled, Settled::Done);
-                ready.wait(); // until the follower has its answer
+                ready.wait(); // Wait until the follower has its outcome.
             }
         });
         let mut news = follower.listen();
@@ -130,7 +130,7 @@ fn a_handover_is_never_missed(world: &World) {
                 match follower.claim(&key, &claim) {
                     Claimed::InProgress { epoch, .. } => {
                         following = Some(epoch);
-                        hear(&mut *news, &key);
+                        wait_for_notification(&mut *news, &key);
                     }
                     Claimed::Completed(response) => {
                         assert_eq!(response.data(), b"done");
@@ -169,10 +169,11 @@ fn all_of_many_records_notify(world: &World) {
         let until = Instant::now() + MAX_WAIT;
         while !open.is_empty() {
             assert!(Instant::now() < until, "{} were never told", open.len());
-            let mut told = Vec::new();
-            news.wait(until, &mut |heard| told.push(heard)).expect("news");
+            let mut is_notified = Vec::new();
+            news.wait(until, &mut |notification| is_notified.push(notification)).expect("news");
             open.retain(|key| {
-                let named = told.contains(&Heard::Any) || told.contains(&Heard::Record(key.id()));
+                let named = is_notified.contains(&Heard::Any)
+                    || is_notified.contains(&Heard::Record(key.id()));
                 // A notification before this record's end belongs to another record, so keep
                 // waiting.
                 !(named && matches!(follower.claim(key, &watch()), Claimed::Completed(_)))
@@ -188,7 +189,8 @@ fn wait_without_notification_times_out(world: &World) {
     let until = Instant::now() + SHORT;
     let mut own = false;
     while Instant::now() < until {
-        news.wait(until, &mut |heard| own |= heard == Heard::Record(key.id())).expect("no news");
+        news.wait(until, &mut |notification| own |= notification == Heard::Record(key.id()))
+            .expect("no news");
     }
     assert!(!own, "nothing was settled");
     // A wait whose deadline has passed polls once and does not block.

@@ -10,27 +10,27 @@ use onceflight::store::{
 use crate::harness::*;
 
 suite!(
-    a_key_without_a_record_reads_as_none,
-    a_record_in_progress_reads_as_it_is,
-    a_completed_record_reads_as_it_is,
-    a_released_record_reads_as_it_is,
-    a_forgotten_response_is_gone,
-    a_record_in_progress_is_not_forgotten,
-    an_evicted_lead_is_stale,
-    an_evicted_response_is_gone,
-    a_scope_is_listed_page_by_page,
+    missing_record_reads_as_none,
+    read_returns_in_progress_record,
+    read_returns_completed_record,
+    read_returns_released_record,
+    forgotten_response_is_gone,
+    record_in_progress_is_not_forgotten,
+    evicted_lead_is_stale,
+    evicted_response_is_gone,
+    scope_is_listed_page_by_page,
     lists_omit_expired_records,
     undecided_lists_only_undecided_records,
 );
 
-fn a_key_without_a_record_reads_as_none(world: &World) {
+fn missing_record_reads_as_none(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     assert!(store.read(&key).is_none());
     assert!(!store.forget(&key));
     assert!(!store.evict(&key));
 }
 
-fn a_record_in_progress_reads_as_it_is(world: &World) {
+fn read_returns_in_progress_record(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.checkpoint(&key, led.held, b"half"), Settled::Done);
@@ -47,7 +47,7 @@ fn a_record_in_progress_reads_as_it_is(world: &World) {
     assert_eq!(record.checkpoint.as_deref(), Some(&b"half"[..]));
 }
 
-fn a_completed_record_reads_as_it_is(world: &World) {
+fn read_returns_completed_record(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &Claim { fingerprint: None, ..claim() });
     let response = Response::new(404, b"no such thing");
@@ -63,7 +63,7 @@ fn a_completed_record_reads_as_it_is(world: &World) {
     assert_eq!(record.checkpoint, None);
 }
 
-fn a_released_record_reads_as_it_is(world: &World) {
+fn read_returns_released_record(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());
     assert_eq!(store.release(&key, first.held, Release::Abandon), Settled::Done);
@@ -78,25 +78,25 @@ fn a_released_record_reads_as_it_is(world: &World) {
     assert_eq!(record.checkpoint.as_deref(), Some(&b"half"[..]));
 }
 
-fn a_forgotten_response_is_gone(world: &World) {
+fn forgotten_response_is_gone(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
     assert!(world.another().forget(&key));
     assert!(!store.forget(&key));
     assert!(store.read(&key).is_none());
-    let anew = store.lead(&key, &Claim { fingerprint: None, ..claim() });
-    assert_eq!(anew.grant.attempt, 1);
+    let fresh = store.lead(&key, &Claim { fingerprint: None, ..claim() });
+    assert_eq!(fresh.grant.attempt, 1);
     // A released record is forgotten too, and an expired one counts as absent.
-    assert_eq!(store.release(&key, anew.held, SUCCEED), Settled::Done);
+    assert_eq!(store.release(&key, fresh.held, CANCEL_FOR_SUCCESSOR), Settled::Done);
     assert!(store.forget(&key));
-    let anew = store.lead(&key, &claim());
-    assert_eq!(anew.grant.attempt, 1);
-    assert_eq!(store.complete(&key, anew.held, b"done", Duration::ZERO), Settled::Done);
+    let fresh = store.lead(&key, &claim());
+    assert_eq!(fresh.grant.attempt, 1);
+    assert_eq!(store.complete(&key, fresh.held, b"done", Duration::ZERO), Settled::Done);
     assert!(!store.forget(&key));
 }
 
-fn a_record_in_progress_is_not_forgotten(world: &World) {
+fn record_in_progress_is_not_forgotten(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert!(!world.another().forget(&key));
@@ -109,19 +109,19 @@ fn a_record_in_progress_is_not_forgotten(world: &World) {
     assert_eq!(completed(store.claim(&key, &claim())).data(), b"done");
 }
 
-fn an_evicted_lead_is_stale(world: &World) {
+fn evicted_lead_is_stale(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());
     assert_eq!(store.checkpoint(&key, first.held, b"half"), Settled::Done);
     assert!(world.another().evict(&key));
     assert!(!store.evict(&key));
     assert!(store.read(&key).is_none());
-    for led_anew in [false, true] {
-        if led_anew {
-            let anew = store.lead(&key, &Claim { fingerprint: None, ..claim() });
-            assert_eq!((anew.grant.attempt, anew.grant.taken_over), (1, false));
-            assert_eq!(anew.grant.checkpoint, None);
-            assert!(anew.held.epoch > first.held.epoch);
+    for fresh_lead in [false, true] {
+        if fresh_lead {
+            let fresh = store.lead(&key, &Claim { fingerprint: None, ..claim() });
+            assert_eq!((fresh.grant.attempt, fresh.grant.taken_over), (1, false));
+            assert_eq!(fresh.grant.checkpoint, None);
+            assert!(fresh.held.epoch > first.held.epoch);
         }
         assert_eq!(store.renew(&key, first.held, None), Settled::Stale);
         assert_eq!(store.checkpoint(&key, first.held, b"late"), Settled::Stale);
@@ -129,7 +129,7 @@ fn an_evicted_lead_is_stale(world: &World) {
     }
 }
 
-fn an_evicted_response_is_gone(world: &World) {
+fn evicted_response_is_gone(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
@@ -157,7 +157,7 @@ fn list(world: &World, scope: &[u8], max: usize) -> Option<Vec<Record>> {
     }
 }
 
-fn a_scope_is_listed_page_by_page(world: &World) {
+fn scope_is_listed_page_by_page(world: &World) {
     let store = world.store();
     let other = RecordKey::new([&world.scope[..], b"2"].concat(), "k").expect("a short scope");
     let _ = store.lead(&other, &claim());
@@ -167,7 +167,7 @@ fn a_scope_is_listed_page_by_page(world: &World) {
         assert_eq!(store.checkpoint(key, led.held, b"half"), Settled::Done);
         let settled = match number % 3 {
             0 => store.complete(key, led.held, b"done", LONG),
-            1 => store.release(key, led.held, SUCCEED),
+            1 => store.release(key, led.held, CANCEL_FOR_SUCCESSOR),
             _ => Settled::Done,
         };
         assert_eq!(settled, Settled::Done);
@@ -210,7 +210,7 @@ fn undecided_lists_only_undecided_records(world: &World) {
     assert_eq!(store.release(&lost, led.held, Release::Abandon), Settled::Done);
     let lost_at = Instant::now();
     store.lead(&late, &Claim { lease: Some(SHORT), ..hold() });
-    unknown(&store.outwait(&late, &hold()));
+    unknown(&store.claim_after_lease(&late, &hold()));
     let led = store.lead(&done, &hold());
     assert_eq!(store.complete(&done, led.held, b"done", LONG), Settled::Done);
     let led = store.lead(&taken_over, &claim());

@@ -48,25 +48,25 @@ fn key() -> RecordKey {
 }
 
 /// Inserts, changes and deletes a record.
-fn use_all_rights(url: &str) {
+fn use_all_privileges(url: &str) {
     let store = PostgresStore::open(url).expect("a store");
     let lead = || {
         let claim = claim();
         led(&claim, store.claim(&key(), &claim, soon()).expect("a claim")).held
     };
-    assert_eq!(store.release(&key(), lead(), SUCCEED, soon()), Ok(Settled::Done));
+    assert_eq!(store.release(&key(), lead(), CANCEL_FOR_SUCCESSOR, soon()), Ok(Settled::Done));
     let done = store.complete(&key(), lead(), &Response::new(201, b"paid"), LONG, soon());
     assert_eq!((done, store.forget(&key(), soon())), (Ok(Settled::Done), Ok(true)));
 }
 
 /// Change data capture tools such as Debezium create such a publication.
 #[test]
-fn a_publication_for_all_tables_stops_nothing() {
+fn works_with_publication_for_all_tables() {
     let database = Database::new("CREATE PUBLICATION everything FOR ALL TABLES");
-    use_all_rights(&database.url);
+    use_all_privileges(&database.url);
     // Restoring only the table omits its primary key.
     run(&database.url, "ALTER TABLE onceflight_records DROP CONSTRAINT onceflight_records_pkey");
-    use_all_rights(&database.url);
+    use_all_privileges(&database.url);
 }
 
 #[test]
@@ -80,11 +80,11 @@ fn documented_privileges_suffice_without_default_execute() {
         GRANT SELECT ON onceflight_schema TO {role}; GRANT SELECT, INSERT, UPDATE, DELETE ON onceflight_records TO {role}"
     );
     run(&database.url, &grants);
-    use_all_rights(&database.url.replace("postgres@", &format!("{role}@")));
+    use_all_privileges(&database.url.replace("postgres@", &format!("{role}@")));
 }
 
 /// Starts a transaction that fails instead of waiting for a lock.
-fn hasty(sql: &mut Sql) -> Transaction<'_> {
+fn begin_without_waiting(sql: &mut Sql) -> Transaction<'_> {
     let mut tx = sql.transaction().expect("a transaction");
     tx.batch_execute("SET LOCAL lock_timeout = '1ms'").expect("a setting");
     tx
@@ -107,7 +107,7 @@ fn tenants_with_equal_keys_do_not_wait_for_each_other() {
 
 /// Epochs could decrease if an older release's function generated one concurrently with a claim.
 #[test]
-fn a_claim_and_the_released_function_keep_each_other_out() {
+fn claim_and_released_function_exclude_each_other() {
     let schema = Schema::new();
     let store = schema.open();
     let by_function = |tx: &mut Transaction<'_>| {
@@ -135,12 +135,14 @@ fn a_claim_and_the_released_function_keep_each_other_out() {
     by_function(&mut first).expect("a lead");
     // The advisory lock remains, but no row conflicts.
     first.batch_execute("DELETE FROM onceflight_records").expect("no row");
-    let refused = store.claim_in(&mut hasty(&mut other), &key(), &claim()).expect_err("it waits");
+    let refused = store
+        .claim_in(&mut begin_without_waiting(&mut other), &key(), &claim())
+        .expect_err("it waits");
     assert_eq!(refused.kind(), ErrorKind::Timeout, "{refused}");
     first.rollback().expect("a rollback");
     let mut first = one.transaction().expect("a transaction");
     store.claim_in(&mut first, &key(), &claim()).expect("a lead");
     first.batch_execute("DELETE FROM onceflight_records").expect("no row");
-    let refused = by_function(&mut hasty(&mut other)).expect_err("it waits");
+    let refused = by_function(&mut begin_without_waiting(&mut other)).expect_err("it waits");
     assert_eq!(refused.code(), Some(&SqlState::LOCK_NOT_AVAILABLE), "{refused:?}");
 }

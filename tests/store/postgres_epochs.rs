@@ -21,7 +21,7 @@ fn epochs_outlive_truncation() {
 
 /// Logical replication copies the records and not the sequence.
 #[test]
-fn epochs_outlive_a_switch_to_a_replica() {
+fn epochs_increase_across_failover() {
     let schema = Schema::new();
     let store = schema.open();
     let lead = |store: &PostgresStore, key: &RecordKey| {
@@ -31,7 +31,7 @@ fn epochs_outlive_a_switch_to_a_replica() {
     let gone = RecordKey::new("scope", "gone").expect("a short scope");
     let kept = lead(&store, &key());
     let before = lead(&store, &gone);
-    assert!(before > kept && store.evict(&gone, soon()).expect("an answer"));
+    assert!(before > kept && store.evict(&gone, soon()).expect("a reply"));
     schema.run("ALTER SEQUENCE onceflight_epochs RESTART");
     schema.end_sessions();
     let after = at_once(8, |number| {
@@ -45,7 +45,7 @@ fn epochs_outlive_a_switch_to_a_replica() {
 
 /// A pooler keeps connections open across the failover, so no new connection checks the sequence.
 #[test]
-fn epochs_outlive_a_switch_that_connections_survive() {
+fn epochs_increase_across_failover_with_open_connections() {
     let schema = Schema::new();
     let (store, idle) = (schema.open(), schema.open());
     let lead = |store: &PostgresStore, name: String| {
@@ -55,7 +55,7 @@ fn epochs_outlive_a_switch_that_connections_survive() {
         assert_eq!(led.grant.attempt, 1);
         let response = Response::new(200, b"done");
         let settled = store.complete(&key, led.held, &response, LONG, soon());
-        assert_eq!(settled.expect("an answer"), Settled::Done);
+        assert_eq!(settled.expect("a reply"), Settled::Done);
         led.held.epoch
     };
     let mut before = lead(&store, "before".into());
@@ -73,12 +73,12 @@ fn epochs_outlive_a_switch_that_connections_survive() {
 
 /// The replica has no record from which to infer the last epoch.
 #[test]
-fn epochs_outlive_a_switch_without_records() {
+fn epochs_increase_across_failover_without_records() {
     let schema = Schema::new();
     let lead = || {
         let (store, claim) = (schema.open(), claim());
         let led = led(&claim, store.claim(&key(), &claim, soon()).expect("a claim"));
-        assert!(store.evict(&key(), soon()).expect("an answer"));
+        assert!(store.evict(&key(), soon()).expect("a reply"));
         led.held.epoch
     };
     let before = lead();

@@ -127,10 +127,10 @@ fn works_with_transaction_pooling() {
 
 /// A paused pooler may resume with another server while its clients stay connected.
 #[test]
-fn fences_grow_over_a_switch_behind_the_pooler() {
+fn fences_increase_across_failover_behind_pooler() {
     let pooler = Pooler::start("transaction");
     let table = IdempotencyTable::open(&pooler.url).expect("a table");
-    let fence = |key: &str| match table.begin(key).expect("an answer") {
+    let fence = |key: &str| match table.begin(key).expect("a reply") {
         Begin::Lead(lead) => lead.fence(),
         other => panic!("{other:?}"),
     };

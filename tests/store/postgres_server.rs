@@ -88,7 +88,7 @@ pub fn key() -> RecordKey {
 }
 
 #[test]
-fn many_may_open_a_new_schema_at_once() {
+fn new_schema_can_be_opened_concurrently() {
     let schema = Schema::new();
     let stores = at_once(8, |_| schema.open());
     let leads = stores.iter().filter(|store| {
@@ -99,7 +99,7 @@ fn many_may_open_a_new_schema_at_once() {
 }
 
 #[test]
-fn a_newer_schema_is_refused() {
+fn newer_schema_is_rejected() {
     let schema = Schema::new();
     drop(schema.open());
     schema.run("UPDATE onceflight_schema SET version = version + 1");
@@ -110,7 +110,7 @@ fn a_newer_schema_is_refused() {
 
 /// `pg_dump --schema-only`, as used for test databases, omits the version row.
 #[test]
-fn tables_without_any_rows_are_used_as_they_are() {
+fn tables_without_version_row_are_usable() {
     let schema = Schema::new();
     drop(schema.open());
     schema.run("TRUNCATE onceflight_schema, onceflight_records");
@@ -120,7 +120,7 @@ fn tables_without_any_rows_are_used_as_they_are() {
 
 /// Programs that use the function of version 1 keep working during the migration.
 #[test]
-fn tables_of_version_1_are_brought_up_to_date() {
+fn version_1_tables_are_migrated() {
     let schema = Schema::new();
     schema.run(include_str!("postgres_version_1.sql"));
     let mut old = schema.connect();
@@ -145,7 +145,7 @@ fn tables_of_version_1_are_brought_up_to_date() {
     let other = RecordKey::new("scope", "other").expect("a short scope");
     let second = led(&claim(), stores[0].claim(&other, &claim(), soon()).expect("a claim"));
     assert_eq!(claim_as_of_old(&other).0, "in progress");
-    assert!(stores[1].evict(&other, soon()).expect("an answer"));
+    assert!(stores[1].evict(&other, soon()).expect("a reply"));
     let (verdict, third) = claim_as_of_old(&other);
     assert_eq!(verdict, "granted");
     let second = i64::try_from(second.held.epoch).ok();
@@ -174,31 +174,31 @@ fn role_without_create_can_use_existing_tables() {
 }
 
 #[test]
-fn a_dead_host_leaves_time_for_the_next() {
+fn dead_host_leaves_time_for_the_next() {
     let schema = Schema::new();
-    let dead = listen(); // takes connections, and says nothing
+    let dead = listen(); // This host accepts connections but never responds.
     let dead = format!("@{},", dead.local_addr().expect("its address"));
     let url = schema.url().replacen('@', &dead, 1);
-    let hasty = || IdempotencyTable::builder().store_timeout(Duration::from_secs(2));
-    let table = eventually("the second host", || hasty().open(&url).ok());
+    let short_timeout = || IdempotencyTable::builder().store_timeout(Duration::from_secs(2));
+    let table = eventually("the second host", || short_timeout().open(&url).ok());
     assert!(matches!(table.begin("key"), Ok(Begin::Lead(_))));
 }
 
 /// Opening must not fail just because a standby responds while the primary restarts.
 #[test]
-fn a_primary_that_starts_beside_its_standby_is_waited_for() {
+fn open_waits_for_primary_while_standby_is_up() {
     let schema = Schema::new();
     let standby = "%20-cdefault_transaction_read_only%3Don&target_session_attrs=read-write";
     let url = format!("{}{}", url(), schema.options(standby));
     IdempotencyTable::builder().open_late(&url).expect_err("it is no primary");
-    let starting = listen().local_addr().expect("its address"); // nobody listens there
+    let starting = listen().local_addr().expect("its address"); // This port is closed.
     let url = url.replacen('@', &format!("@{starting},"), 1);
     IdempotencyTable::builder().open_late(&url).expect("a table for later");
 }
 
 /// Some runtimes forbid a nested runtime, so the store must not start one.
 #[test]
-fn a_store_is_opened_used_and_dropped_on_the_threads_of_a_runtime() {
+fn store_works_on_runtime_threads() {
     let schema = Schema::new();
     let (single, several) = (Builder::new_current_thread(), Builder::new_multi_thread());
     for mut runtime in [single, several] {
@@ -232,7 +232,7 @@ fn read_only_server_replays_but_grants_no_lead() {
     let first = claim();
     let held = led(&first, store.claim(&key(), &first, soon()).expect("a claim")).held;
     let response = Response::new(200, b"done");
-    let _ = store.complete(&key(), held, &response, LONG, soon()).expect("an answer");
+    let _ = store.complete(&key(), held, &response, LONG, soon()).expect("a reply");
     let standby = schema.try_open("%20-cdefault_transaction_read_only%3Don").expect("a store");
     let replayed = standby.claim(&key(), &claim(), soon()).expect("a claim");
     assert_eq!(completed(replayed).data(), b"done");
@@ -258,21 +258,21 @@ fn role_settings_have_no_effect() {
 fn role_function_checks_have_no_effect() {
     let schema = Schema::new();
     let checked = "%20-cplpgsql.extra_errors%3Dall";
-    let store = schema.try_open(checked).expect("a store"); // its tables are made under them too
+    let store = schema.try_open(checked).expect("a store"); // The tables are created with these settings too.
     let lead = |claim: &Claim<'_>| led(claim, store.claim(&key(), claim, soon()).expect("a claim"));
     let first = lead(&claim());
-    let settled = store.checkpoint(&key(), first.held, b"half", soon()).expect("an answer");
+    let settled = store.checkpoint(&key(), first.held, b"half", soon()).expect("a reply");
     assert_eq!(settled, Settled::Done);
-    let settled = store.release(&key(), first.held, SUCCEED, soon()).expect("an answer");
+    let settled = store.release(&key(), first.held, CANCEL_FOR_SUCCESSOR, soon()).expect("a reply");
     assert_eq!(settled, Settled::Done);
     let second = lead(&claim());
     assert_eq!(second.grant.attempt, 2);
     assert_eq!(second.grant.checkpoint.as_deref(), Some(&b"half"[..]));
     let response = Response::new(200, b"done");
-    let _ = store.complete(&key(), second.held, &response, SHORT, soon()).expect("an answer");
+    let _ = store.complete(&key(), second.held, &response, SHORT, soon()).expect("a reply");
     let third = loop {
         match store.claim(&key(), &claim(), soon()).expect("a claim") {
-            Claimed::Completed(_) => thread::yield_now(), // its time isn't up
+            Claimed::Completed(_) => thread::yield_now(), // The deadline has not passed.
             other => break led(&claim(), other),
         }
     };
@@ -280,7 +280,7 @@ fn role_function_checks_have_no_effect() {
 }
 
 #[test]
-fn dropped_tables_are_an_error_that_says_so() {
+fn dropped_tables_are_reported() {
     let schema = Schema::new();
     let store = schema.open();
     schema.run("DROP TABLE onceflight_records");
@@ -310,7 +310,7 @@ fn reopening_recreates_dropped_objects() {
 
 /// Recreating the tables after a migration dropped them would let completed work run again.
 #[test]
-fn a_schema_whose_tables_were_dropped_is_refused() {
+fn schema_whose_tables_were_dropped_is_rejected() {
     let schema = Schema::new();
     let lead = || {
         let claim = claim();
@@ -322,8 +322,8 @@ fn a_schema_whose_tables_were_dropped_is_refused() {
     {
         schema.run(drop);
         let error = schema.try_open("").expect_err("the keys are gone").to_string();
-        let (_, way_out) = error.split_once("run ").expect("a way out");
-        schema.run(way_out);
+        let (_, remedy) = error.split_once("run ").expect("a way out");
+        schema.run(remedy);
         let next = lead();
         assert!(next > last, "{next} after {last}: {drop}");
         last = next;
@@ -381,7 +381,7 @@ fn duplicate_key_is_reported() {
 
 /// Rails and other frameworks dump the schema without our tables, but with our other objects.
 #[test]
-fn a_structure_without_our_tables_works_at_once() {
+fn structure_dump_without_tables_is_usable() {
     let schema = Schema::new();
     drop(schema.open());
     schema.run(
@@ -394,7 +394,7 @@ fn a_structure_without_our_tables_works_at_once() {
 
 /// A table purges once a minute, and an idle connection is closed after a minute.
 #[test]
-fn a_purge_keeps_no_connection_open() {
+fn purge_keeps_no_connection_open() {
     let schema = Schema::new();
     let store = schema.open();
     schema.end_sessions();
@@ -454,22 +454,22 @@ fn only_watched_records_notify() {
             in_progress(store.claim(&key, &watching, soon()).expect("a claim"));
         }
         let response = Response::new(200, b"done");
-        let _ = store.complete(&key, held, &response, LONG, soon()).expect("an answer");
+        let _ = store.complete(&key, held, &response, LONG, soon()).expect("a reply");
         key.id()
     };
     settle(&store, false, "nobody waits");
     settle(&elsewhere, true, "another schema's");
     let watched = settle(&store, true, "somebody waits");
-    let mut heard = Vec::new();
-    while heard.is_empty() {
-        news.wait(soon(), &mut |it| heard.push(it)).expect("news");
+    let mut notification = Vec::new();
+    while notification.is_empty() {
+        news.wait(soon(), &mut |it| notification.push(it)).expect("news");
     }
-    assert_eq!(heard, [Heard::Record(watched)]);
+    assert_eq!(notification, [Heard::Record(watched)]);
 }
 
 /// A full notification queue causes such a failure at commit.
 #[test]
-fn a_notification_that_fails_undoes_nothing() {
+fn failed_notification_does_not_undo_settlement() {
     type Settle<'a> = &'a dyn Fn(&RecordKey, Held) -> Result<Settled, Error>;
     let schema = Schema::new();
     drop(schema.open());
@@ -481,10 +481,10 @@ fn a_notification_that_fails_undoes_nothing() {
              FOR EACH ROW EXECUTE FUNCTION refuse();
          CREATE FUNCTION pg_notify(text, text) RETURNS void LANGUAGE sql AS 'INSERT INTO queue VALUES ($2)'",
     );
-    let store = schema.try_open("%2Cpg_catalog").expect("a store"); // whose functions come second
+    let store = schema.try_open("%2Cpg_catalog").expect("a store"); // Its functions are created second.
     let settles: [Settle<'_>; 4] = [
         &|key, held| store.complete(key, held, &Response::new(200, b"done"), LONG, soon()),
-        &|key, held| store.release(key, held, SUCCEED, soon()),
+        &|key, held| store.release(key, held, CANCEL_FOR_SUCCESSOR, soon()),
         &|key, held| store.release(key, held, Release::Abandon, soon()),
         &|key, _| store.evict(key, soon()).map(|_| Settled::Done),
     ];
@@ -494,14 +494,14 @@ fn a_notification_that_fails_undoes_nothing() {
         let held = led(&first, store.claim(&key, &first, soon()).expect("a claim")).held;
         in_progress(store.claim(&key, &Claim { watch: true, ..claim() }, soon()).expect("a claim"));
         assert_eq!(settle(&key, held), Ok(Settled::Done), "{number}");
-        let state = store.read(&key, soon()).expect("an answer").map(|record| record.state);
+        let state = store.read(&key, soon()).expect("a reply").map(|record| record.state);
         assert_eq!(state, [Some(Completed), Some(Released), Some(InProgress), None][number]);
     }
 }
 
 /// While a table is rewritten, `lock_timeout` ends each attempt but not the caller's wait.
 #[test]
-fn a_locked_table_is_waited_for() {
+fn locked_table_is_waited_for() {
     let schema = Schema::new();
     let store = schema.open();
     let mut sql = schema.connect();
@@ -525,10 +525,10 @@ fn a_locked_table_is_waited_for() {
 }
 
 #[test]
-fn a_killed_session_is_replaced() {
+fn killed_session_is_replaced() {
     let schema = Schema::new();
     let store = schema.open().with_max_connections(4);
-    at_once(4, |_| store.read(&key(), soon()).expect("an answer"));
+    at_once(4, |_| store.read(&key(), soon()).expect("a reply"));
     schema.end_sessions();
     for number in 0..8 {
         let key = RecordKey::new("scope", number.to_string()).expect("a short scope");
@@ -545,7 +545,7 @@ fn timed_out_claim_ends_on_the_server() {
     let mut tx = sql.transaction().expect("a transaction");
     let first = claim();
     led(&first, store.claim_in(&mut tx, &key(), &first).expect("a claim"));
-    store.read(&key(), soon()).expect("an answer"); // so that there is a connection
+    store.read(&key(), soon()).expect("a reply"); // Open a connection.
     let mut watcher = schema.connect();
     let mut waiting = || {
         let held_up =
@@ -561,14 +561,14 @@ fn timed_out_claim_ends_on_the_server() {
     });
     eventually("its end", || (!waiting()).then_some(()));
     tx.rollback().expect("a rollback");
-    assert!(store.read(&key(), soon()).expect("an answer").is_none(), "it claimed for nobody");
+    assert!(store.read(&key(), soon()).expect("a reply").is_none(), "it claimed for nobody");
 }
 
 #[test]
 fn no_message_leaks_the_password() {
     let server = listen();
     let address = server.local_addr().expect("its address");
-    thread::spawn(move || server.incoming().for_each(drop)); // hangs up
+    thread::spawn(move || server.incoming().for_each(drop)); // This closes the connection.
     for (rest, kind) in [
         (format!("{address}/db"), ErrorKind::Store),
         (format!("{address}/db?sslmode=maybe"), ErrorKind::Invalid),

@@ -29,7 +29,7 @@ impl Server {
     }
 
     /// Writes a file, readable only by the server, into its data directory.
-    fn keep(&self, name: &str, content: &Path) {
+    fn write_private_file(&self, name: &str, content: &Path) {
         let text = fs::read_to_string(content).expect("a file");
         let program = format!("umask 077; cat >{name}");
         self.run(&format!(
@@ -39,10 +39,10 @@ impl Server {
     }
 
     /// Makes the server present this certificate and trust client certificates from `authority`.
-    fn show(&self, (certificate, key): &(PathBuf, PathBuf), authority: &Authority) {
-        self.keep("server.crt", certificate);
-        self.keep("server.key", key);
-        self.keep("clients.crt", &authority.certificate());
+    fn present(&self, (certificate, key): &(PathBuf, PathBuf), authority: &Authority) {
+        self.write_private_file("server.crt", certificate);
+        self.write_private_file("server.key", key);
+        self.write_private_file("clients.crt", &authority.certificate());
         self.run(
             "ALTER SYSTEM SET ssl_ca_file TO 'clients.crt';; ALTER SYSTEM SET ssl TO on;; SELECT pg_reload_conf()",
         );
@@ -54,12 +54,12 @@ impl Server {
     }
 
     #[track_caller]
-    fn takes(&self, mode: &str) {
+    fn assert_accepted(&self, mode: &str) {
         eventually_slow(mode, || self.open(mode).ok());
     }
 
     #[track_caller]
-    fn refuses(&self, mode: &str, why: &str) {
+    fn assert_rejected(&self, mode: &str, why: &str) {
         let error = eventually_slow(mode, || {
             self.open(mode).err().filter(|error| error.to_string().contains(why))
         });
@@ -73,53 +73,53 @@ fn trusting(mode: &str, authority: &Authority) -> String {
 
 /// All steps share one server. The order matters, because each makes it stricter.
 #[test]
-fn a_server_is_reached_as_by_libpq() {
+fn tls_options_match_libpq() {
     let (server, ours) = (Server::start(), Authority::new());
     password_file_supplies_missing_password(&server);
     each_mode_verifies_as_in_libpq(&server, &ours);
     scram_is_bound_to_the_server_certificate(&server, &ours);
-    a_server_may_want_tls_and_a_certificate(&server, &ours);
+    server_can_require_client_certificate(&server, &ours);
 }
 
 /// The role `ada` must log in with SCRAM since the first step.
 fn scram_is_bound_to_the_server_certificate(server: &Server, ours: &Authority) {
-    server.show(&ours.issue("IP:127.0.0.1"), ours);
+    server.present(&ours.issue("IP:127.0.0.1"), ours);
     let login = "user=ada&password=a%3Ab&channel_binding=require";
-    server.takes(&format!("require&{login}"));
+    server.assert_accepted(&format!("require&{login}"));
     assert!(server.open(&format!("disable&{login}")).is_err());
 }
 
 fn each_mode_verifies_as_in_libpq(server: &Server, ours: &Authority) {
     let theirs = Authority::new();
-    server.refuses("require", "has no TLS");
-    server.takes("prefer");
+    server.assert_rejected("require", "has no TLS");
+    server.assert_accepted("prefer");
 
-    server.show(&ours.issue("IP:127.0.0.1"), ours);
-    server.takes("require");
-    server.takes(&trusting("verify-full", ours));
-    server.refuses(&trusting("verify-full", &theirs), "sslrootcert");
-    server.refuses(&trusting("verify-ca", &theirs), "sslrootcert");
-    server.refuses(&trusting("require", &theirs), "sslrootcert");
+    server.present(&ours.issue("IP:127.0.0.1"), ours);
+    server.assert_accepted("require");
+    server.assert_accepted(&trusting("verify-full", ours));
+    server.assert_rejected(&trusting("verify-full", &theirs), "sslrootcert");
+    server.assert_rejected(&trusting("verify-ca", &theirs), "sslrootcert");
+    server.assert_rejected(&trusting("require", &theirs), "sslrootcert");
     for mode in ["disable", "allow", "prefer"] {
-        server.takes(&trusting(mode, &theirs));
+        server.assert_accepted(&trusting(mode, &theirs));
     }
 
-    server.show(&ours.issue("DNS:elsewhere"), ours);
-    server.refuses(&trusting("verify-full", ours), "elsewhere");
-    server.takes(&trusting("verify-ca", ours));
+    server.present(&ours.issue("DNS:elsewhere"), ours);
+    server.assert_rejected(&trusting("verify-full", ours), "elsewhere");
+    server.assert_accepted(&trusting("verify-ca", ours));
 
-    server.show(&ours.issue_expired("IP:127.0.0.1"), ours);
-    server.refuses(&trusting("verify-ca", ours), "expired");
-    server.takes("require");
+    server.present(&ours.issue_expired("IP:127.0.0.1"), ours);
+    server.assert_rejected(&trusting("verify-ca", ours), "expired");
+    server.assert_accepted("require");
 }
 
-fn a_server_may_want_tls_and_a_certificate(server: &Server, ours: &Authority) {
+fn server_can_require_client_certificate(server: &Server, ours: &Authority) {
     let rules = "local all all trust\nhostssl all all all trust clientcert=verify-ca";
     server.run(&format!(
         "COPY (SELECT unnest(string_to_array('{rules}', '\n'))) TO PROGRAM 'cat >pg_hba.conf';; SELECT pg_reload_conf()"
     ));
-    server.refuses("disable", "sslmode=require");
-    server.refuses("require", "certificate");
+    server.assert_rejected("disable", "sslmode=require");
+    server.assert_rejected("require", "certificate");
     let (certificate, key) = ours.issue("DNS:client");
     let ours = format!("&sslcert={}&sslkey={}", certificate.display(), key.display());
     for mode in ["allow", "prefer", "require"] {
@@ -143,10 +143,10 @@ fn password_file_supplies_missing_password(server: &Server) {
     let file = std::env::temp_dir().join(format!("onceflight-{}", unique()));
     fs::write(&file, "elsewhere:*:*:*:c\n127.0.0.1:*:*:ada:a\\:b\n").expect("a temporary file");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("its rights");
-    server.refuses("disable&user=ada&passfile=/nowhere", "password");
-    server.takes(&format!("disable&user=ada&passfile={}", file.display()));
+    server.assert_rejected("disable&user=ada&passfile=/nowhere", "password");
+    server.assert_accepted(&format!("disable&user=ada&passfile={}", file.display()));
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).expect("its rights");
-    server.refuses(&format!("disable&user=ada&passfile={}", file.display()), "password");
+    server.assert_rejected(&format!("disable&user=ada&passfile={}", file.display()), "password");
     fs::remove_file(file).expect("the file");
 }
 

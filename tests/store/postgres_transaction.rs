@@ -2,7 +2,7 @@
 
 #[path = "sql_transaction.rs"]
 #[allow(clippy::duplicate_mod, reason = "once for each database")]
-mod alike;
+mod shared_cases;
 
 use std::future::Future;
 use std::sync::{Arc, mpsc};
@@ -18,7 +18,7 @@ use onceflight::store::{
 use onceflight::{ErrorKind, IdempotencyTable};
 use postgres::{Client as Sql, Transaction};
 
-use self::alike::{key, meanwhile};
+use self::shared_cases::{key, second_claim_during};
 use crate::harness::*;
 use crate::postgres_server::Schema;
 
@@ -41,7 +41,7 @@ impl Shop {
         let held = led(claim, claimed).held;
         add_order(tx);
         let response = Response::new(201, b"ordered");
-        let done = self.store.complete_in(tx, &key(), held, &response, LONG).expect("an answer");
+        let done = self.store.complete_in(tx, &key(), held, &response, LONG).expect("a reply");
         assert_eq!(done, Settled::Done);
     }
 
@@ -77,9 +77,9 @@ fn sessions_that_wait(sql: &mut Sql, schema: &Schema) -> usize {
 }
 
 #[test]
-fn after_a_crash_nothing_is_left_and_the_second_leads() {
+fn second_caller_leads_after_crash() {
     let shop = Shop::new();
-    let second = meanwhile(&shop, |mut tx| {
+    let second = second_claim_during(&shop, |mut tx| {
         let pid: i32 = tx.query_one("SELECT pg_backend_pid()", &[]).expect("a row").get(0);
         shop.connect().execute("SELECT pg_terminate_backend($1)", &[&pid]).expect("its end");
         assert!(tx.commit().is_err());
@@ -89,7 +89,7 @@ fn after_a_crash_nothing_is_left_and_the_second_leads() {
 }
 
 #[test]
-fn a_claim_without_a_transaction_waits_too() {
+fn claim_without_a_transaction_waits_too() {
     let shop = Shop::new();
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
@@ -116,7 +116,7 @@ fn lock_timeout_ends_the_wait() {
 }
 
 #[test]
-fn two_at_every_isolation_level_order_once() {
+fn duplicates_order_once_at_every_isolation_level() {
     for level in ["read committed", "repeatable read", "serializable"] {
         let shop = Shop::new();
         let ordered = at_once(4, |_| {
@@ -159,20 +159,19 @@ fn completion_notifies_on_commit() {
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
     let response = Response::new(200, b"done");
-    let done =
-        shop.store.complete_in(&mut tx, &key(), led.held, &response, LONG).expect("an answer");
+    let done = shop.store.complete_in(&mut tx, &key(), led.held, &response, LONG).expect("a reply");
     assert_eq!(done, Settled::Done);
-    let (told, tell) = mpsc::channel();
+    let (received, sender) = mpsc::channel();
     thread::scope(|scope| {
-        scope.spawn(move || news.wait(soon(), &mut |_| told.send(()).expect("a listener")));
-        assert_eq!(tell.try_recv(), Err(mpsc::TryRecvError::Empty));
+        scope.spawn(move || news.wait(soon(), &mut |_| received.send(()).expect("a listener")));
+        assert_eq!(sender.try_recv(), Err(mpsc::TryRecvError::Empty));
         tx.commit().expect("a commit");
-        tell.recv_timeout(MAX_WAIT).expect("news");
+        sender.recv_timeout(MAX_WAIT).expect("news");
     });
 }
 
 #[test]
-fn a_refused_claim_writes_nothing() {
+fn rejected_claim_writes_nothing() {
     let shop = Shop::new();
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
@@ -190,7 +189,7 @@ fn a_refused_claim_writes_nothing() {
 }
 
 #[test]
-fn the_texts_are_enough_for_other_languages() {
+fn public_statements_suffice_for_other_languages() {
     let shop = Shop::new();
     let mut sql = shop.connect();
     let text = shop.store.sql(PostgresStatement::Claim);
@@ -229,7 +228,7 @@ fn the_texts_are_enough_for_other_languages() {
 
 /// The wait may exceed the store timeout, because the store is up and the key is in progress.
 #[test]
-fn callers_outside_wait_for_a_transaction_until_their_own_deadline() {
+fn outside_callers_wait_until_their_own_deadline() {
     let shop = Shop::new();
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
@@ -252,7 +251,7 @@ fn callers_outside_wait_for_a_transaction_until_their_own_deadline() {
 
 /// Waiting for other transactions must not occupy all of a table's threads.
 #[test]
-fn tasks_that_wait_for_a_transaction_hold_up_no_other() {
+fn tasks_waiting_for_transaction_do_not_block_others() {
     let shop = Shop::new();
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
@@ -279,7 +278,7 @@ fn tasks_that_wait_for_a_transaction_hold_up_no_other() {
 
 /// Callers that wait for locked keys must leave connections for other claims and completions.
 #[test]
-fn few_wait_for_transactions_at_once() {
+fn transaction_waiters_leave_connections_free() {
     let shop = Shop::new();
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
@@ -318,7 +317,7 @@ fn transaction_waiter_releases_its_connection() {
     shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim");
     let store = Arc::new(shop.schema.open().with_max_connections(1));
     let (other, claim) = (RecordKey::new("shop", "other").expect("a short scope"), claim());
-    let held = led(&claim, store.claim(&other, &claim, soon()).expect("an answer")).held;
+    let held = led(&claim, store.claim(&other, &claim, soon()).expect("a reply")).held;
     let table = IdempotencyTable::builder().scope("shop").over(store.clone()).expect("a table");
     thread::scope(|scope| {
         // The timeout ends the test if it fails.

@@ -11,16 +11,16 @@ use onceflight::store::{Claimed, Settled};
 
 use crate::harness::*;
 
-suite!(@sqlite, SQLITE, "sqlite": alone: one_of_many_processes_leads, a_killed_leader_is_taken_over);
+suite!(@sqlite, SQLITE, "sqlite": alone: one_of_many_processes_leads, killed_leader_is_taken_over);
 
 const KEYS: usize = 40;
 
-/// Runs this case in a child process with the role `part`. The child reports after `says:`.
-fn start(world: &World, case: &str, part: &str) -> Child {
+/// Runs this case in a child process with the role `child_role`. The child reports after `report:`.
+fn start(world: &World, case: &str, child_role: &str) -> Child {
     let case = format!("processes::{}::{case}", world.backend.name);
     Command::new(env::current_exe().expect("this program"))
         .args([&*case, "--exact", "--nocapture", "--test-threads=1"])
-        .env("ONCEFLIGHT_TEST_PART", part)
+        .env("ONCEFLIGHT_TEST_PART", child_role)
         .env("ONCEFLIGHT_TEST_PART_URL", &world.url)
         .env("ONCEFLIGHT_TEST_PART_SCOPE", String::from_utf8_lossy(&world.scope).as_ref())
         .stdin(Stdio::piped())
@@ -30,31 +30,31 @@ fn start(world: &World, case: &str, part: &str) -> Child {
 }
 
 /// In a child process, returns its role and the parent's store.
-fn part(world: &World) -> Option<(String, World)> {
+fn child_role(world: &World) -> Option<(String, World)> {
     let variable = |name: &str| env::var(name).ok();
     let url = variable("ONCEFLIGHT_TEST_PART_URL")?;
     let scope = variable("ONCEFLIGHT_TEST_PART_SCOPE")?.into_bytes();
     Some((variable("ONCEFLIGHT_TEST_PART")?, World::of(world.backend, url, scope)))
 }
 
-fn say(what: &str) {
+fn send_report(what: &str) {
     // The test harness captures `println`.
-    writeln!(std::io::stdout(), "\nsays: {what}").expect("a pipe");
+    writeln!(std::io::stdout(), "\nreport: {what}").expect("a pipe");
 }
 
 /// Reads the next report of a child process.
-fn hear(from: &mut impl BufRead) -> String {
+fn read_report(from: &mut impl BufRead) -> String {
     let mut lines = from.lines().map(|line| line.expect("text"));
-    let line = lines.find_map(|line| line.strip_prefix("says: ").map(String::from));
+    let line = lines.find_map(|line| line.strip_prefix("report: ").map(String::from));
     line.expect("the process says something")
 }
 
 /// Four processes with four threads each claim the same keys in the same order.
 fn one_of_many_processes_leads(world: &World) {
     const CASE: &str = "one_of_many_processes_leads";
-    if let Some((_, world)) = part(world) {
+    if let Some((_, world)) = child_role(world) {
         let stores = world.others(2);
-        say("ready");
+        send_report("ready");
         std::io::stdin().read_exact(&mut [0]).expect("the signal to start");
         let led = at_once(4, |number| {
             let claims = (0..KEYS)
@@ -62,7 +62,7 @@ fn one_of_many_processes_leads(world: &World) {
             claims.map(|claimed| matches!(claimed, Claimed::Lead(_))).collect::<Vec<_>>()
         });
         let sum = |key| led.iter().filter(|leads| leads[key]).count().to_string();
-        return say(&(0..KEYS).map(sum).collect::<Vec<_>>().join(" "));
+        return send_report(&(0..KEYS).map(sum).collect::<Vec<_>>().join(" "));
     }
     let mut children: Vec<_> = (0..4).map(|_| start(world, CASE, "claim")).collect();
     let mut outputs: Vec<_> = children
@@ -70,15 +70,15 @@ fn one_of_many_processes_leads(world: &World) {
         .map(|child| BufReader::new(child.stdout.take().expect("a pipe")))
         .collect();
     for output in &mut outputs {
-        assert_eq!(hear(output), "ready");
+        assert_eq!(read_report(output), "ready");
     }
     for child in &mut children {
         child.stdin.take().expect("a pipe").write_all(b"!").expect("it listens");
     }
     let mut leads = vec![0; KEYS];
     for output in &mut outputs {
-        for (sum, said) in leads.iter_mut().zip(hear(output).split(' ')) {
-            *sum += said.parse::<usize>().expect("a number");
+        for (sum, report) in leads.iter_mut().zip(read_report(output).split(' ')) {
+            *sum += report.parse::<usize>().expect("a number");
         }
     }
     for mut child in children {
@@ -88,23 +88,24 @@ fn one_of_many_processes_leads(world: &World) {
 }
 
 /// The lease of a killed leader expires, so its key does not stay blocked.
-fn a_killed_leader_is_taken_over(world: &World) {
-    const CASE: &str = "a_killed_leader_is_taken_over";
+fn killed_leader_is_taken_over(world: &World) {
+    const CASE: &str = "killed_leader_is_taken_over";
     let lease = onceflight::store::Claim { lease: Some(4 * SHORT), ..claim() };
-    if let Some((_, world)) = part(world) {
+    if let Some((_, world)) = child_role(world) {
         let led = world.store().lead(&world.key("k"), &lease);
         assert_eq!(world.store().checkpoint(&world.key("k"), led.held, b"half"), Settled::Done);
-        say(&led.held.epoch.to_string());
-        let _ = std::io::stdin().read_exact(&mut [0]); // until it is killed
+        send_report(&led.held.epoch.to_string());
+        let _ = std::io::stdin().read_exact(&mut [0]); // Block until the parent kills this process.
         return;
     }
     let mut child = start(world, CASE, "lead");
-    let epoch: u64 =
-        hear(&mut BufReader::new(child.stdout.take().expect("a pipe"))).parse().expect("an epoch");
+    let epoch: u64 = read_report(&mut BufReader::new(child.stdout.take().expect("a pipe")))
+        .parse()
+        .expect("an epoch");
     child.kill().expect("it lives");
     child.wait().expect("its end");
     let claim = claim();
-    let second = led(&claim, world.store().outwait(&world.key("k"), &claim));
+    let second = led(&claim, world.store().claim_after_lease(&world.key("k"), &claim));
     assert_eq!((second.grant.attempt, second.grant.taken_over), (2, true));
     assert_eq!(second.grant.checkpoint.as_deref(), Some(&b"half"[..]));
     assert!(second.held.epoch > epoch);

@@ -15,7 +15,7 @@ pub struct Proxy {
 }
 
 /// MySQL's `COM_QUIT` packet. It has no reply, so it is neither forwarded nor counted.
-const FAREWELL: [u8; 5] = [1, 0, 0, 0, 1];
+const COM_QUIT: [u8; 5] = [1, 0, 0, 0, 1];
 
 #[derive(Default)]
 struct State {
@@ -30,13 +30,13 @@ struct Inner {
     /// Whether replies are held back.
     mute: bool,
     /// The number of messages sent to the server.
-    asked: u64,
+    messages_sent: u64,
     /// The number of oldest streams that no longer forward anything.
-    forgotten: usize,
+    dropped: usize,
     /// The message count at which all existing streams stop forwarding.
-    forget_at: Option<u64>,
+    drop_at: Option<u64>,
     /// The connections that hold a message which the server has neither answered nor closed.
-    owed: HashSet<usize>,
+    pending: HashSet<usize>,
     /// Whether new connections are refused too.
     closed: bool,
     streams: Vec<TcpStream>,
@@ -52,7 +52,7 @@ impl Proxy {
     /// The rate of a throttled link in bytes per second.
     pub const SLOW: usize = 160 << 10;
 
-    fn before(server: String) -> Self {
+    fn to_server(server: String) -> Self {
         let listener = listen();
         // A real network buffers little, whereas loopback would accept megabytes at once.
         #[cfg(feature = "servers")]
@@ -69,8 +69,8 @@ impl Proxy {
                 }
                 let server = shared.inner.lock().expect("the state").server.clone();
                 let Ok(server) = TcpStream::connect(&*server) else { continue };
-                shared.carry(&client, &server, Way::There);
-                shared.carry(&server, &client, Way::Back);
+                shared.forward(&client, &server, Direction::ToServer);
+                shared.forward(&server, &client, Direction::ToClient);
             }
         });
         Self { address, state }
@@ -83,7 +83,7 @@ impl Proxy {
         let (user, servers) =
             servers.rsplit_once('@').map_or((None, servers), |(u, s)| (Some(u), s));
         let proxies: Vec<_> =
-            servers.split(',').map(|server| Self::before(server.into())).collect();
+            servers.split(',').map(|server| Self::to_server(server.into())).collect();
         let through: Vec<_> = proxies.iter().map(|proxy| proxy.address.to_string()).collect();
         let user = user.map_or(String::new(), |user| format!("{user}@"));
         let url = format!("{scheme}://{user}{}{path}", through.join(","));
@@ -103,13 +103,13 @@ impl Proxy {
 
     /// Throttles the link but accepts all data immediately, which hides the progress from the
     /// sender.
-    pub fn slow_down_as_a_tunnel(&self) {
+    pub fn slow_down_with_large_buffer(&self) {
         self.state.inner.lock().expect("the state").slow = Some(4 << 20);
     }
 
     /// Sends new connections to another server.
     #[allow(dead_code, reason = "for tests/crash")]
-    pub fn lead_to(&self, server: &str) {
+    pub fn redirect_to(&self, server: &str) {
         self.state.inner.lock().expect("the state").server = server.into();
     }
 
@@ -125,13 +125,13 @@ impl Proxy {
     /// Silently drops existing connections, as a firewall does. New connections work.
     pub fn forget(&self) {
         let mut inner = self.state.inner.lock().expect("the state");
-        inner.forgotten = inner.streams.len();
+        inner.dropped = inner.streams.len();
     }
 
     /// Like `forget`, after the given number of further messages.
     pub fn forget_after(&self, messages: u64) {
         let mut inner = self.state.inner.lock().expect("the state");
-        inner.forget_at = Some(inner.asked + messages);
+        inner.drop_at = Some(inner.messages_sent + messages);
     }
 
     /// Delivers the messages that dropped streams held back, waits until the server has answered or
@@ -139,11 +139,11 @@ impl Proxy {
     /// reply.
     pub fn deliver(&self) -> usize {
         let mut inner = self.state.inner.lock().expect("the state");
-        let held_up = inner.owed.len();
-        (inner.forgotten, inner.forget_at) = (0, None);
+        let held_back = inner.pending.len();
+        (inner.dropped, inner.drop_at) = (0, None);
         self.state.thawed.notify_all();
-        drop(self.state.thawed.wait_while(inner, |inner| !inner.owed.is_empty()));
-        held_up
+        drop(self.state.thawed.wait_while(inner, |inner| !inner.pending.is_empty()));
+        held_back
     }
 
     /// Resumes forwarding, including data that was held back.
@@ -154,8 +154,8 @@ impl Proxy {
     }
 
     /// Returns the number of messages sent to the server.
-    pub fn asked(&self) -> u64 {
-        self.state.inner.lock().expect("the state").asked
+    pub fn messages_sent(&self) -> u64 {
+        self.state.inner.lock().expect("the state").messages_sent
     }
 
     /// Closes all connections, but accepts new ones.
@@ -192,20 +192,20 @@ impl Drop for Proxy {
 }
 
 #[derive(Clone, Copy)]
-enum Way {
-    There,
-    Back,
+enum Direction {
+    ToServer,
+    ToClient,
 }
 
 impl State {
     /// Records that the server has replied on a connection or closed it.
-    fn pay(&self, inner: &mut Inner, connection: usize) {
-        inner.owed.remove(&connection);
+    fn mark_replied(&self, inner: &mut Inner, connection: usize) {
+        inner.pending.remove(&connection);
         self.thawed.notify_all();
     }
 
     /// Forwards one direction of a connection, on a thread that ends with the connection.
-    fn carry(self: &Arc<Self>, from: &TcpStream, to: &TcpStream, way: Way) {
+    fn forward(self: &Arc<Self>, from: &TcpStream, to: &TcpStream, direction: Direction) {
         let clone = |stream: &TcpStream| stream.try_clone().expect("a file descriptor");
         let (mut from, mut to) = (clone(from), clone(to));
         let _ = to.set_nodelay(true);
@@ -213,54 +213,56 @@ impl State {
         let number = inner.streams.len();
         let connection = number / 2;
         inner.streams.push(clone(&from));
-        inner.connections += usize::from(matches!(way, Way::There));
+        inner.connections += usize::from(matches!(direction, Direction::ToServer));
         drop(inner);
         let state = Arc::clone(self);
         thread::spawn(move || {
             let mut buffer = vec![0; 32 << 10];
             while let Ok(len @ 1..) = from.read(&mut buffer)
-                && buffer[..len] != FAREWELL
+                && buffer[..len] != COM_QUIT
             {
                 let mut inner = state.inner.lock().expect("the state");
-                match way {
-                    Way::There if inner.forget_at.is_some_and(|at| inner.asked >= at) => {
-                        (inner.forgotten, inner.forget_at) = (inner.streams.len(), None);
+                match direction {
+                    Direction::ToServer
+                        if inner.drop_at.is_some_and(|at| inner.messages_sent >= at) =>
+                    {
+                        (inner.dropped, inner.drop_at) = (inner.streams.len(), None);
                     }
-                    Way::There => {}
-                    Way::Back => state.pay(&mut inner, connection),
+                    Direction::ToServer => {}
+                    Direction::ToClient => state.mark_replied(&mut inner, connection),
                 }
-                if matches!(way, Way::There) && number < inner.forgotten {
-                    inner.owed.insert(connection);
+                if matches!(direction, Direction::ToServer) && number < inner.dropped {
+                    inner.pending.insert(connection);
                 }
-                let held_up = |inner: &mut Inner| match way {
-                    _ if number < inner.forgotten => true,
-                    Way::There => inner.frozen,
-                    Way::Back => inner.mute,
+                let is_held_back = |inner: &mut Inner| match direction {
+                    _ if number < inner.dropped => true,
+                    Direction::ToServer => inner.frozen,
+                    Direction::ToClient => inner.mute,
                 };
-                let inner = state.thawed.wait_while(inner, held_up).expect("the state");
+                let inner = state.thawed.wait_while(inner, is_held_back).expect("the state");
                 let slow = inner.slow;
                 drop(inner);
-                let passed = match slow {
-                    Some(room) => pass_slowly(&buffer[..len], room, &from, &to),
+                let sent = match slow {
+                    Some(capacity) => forward_slowly(&buffer[..len], capacity, &from, &to),
                     None => to.write_all(&buffer[..len]),
                 };
-                if passed.is_err() {
+                if sent.is_err() {
                     break;
                 }
-                if matches!(way, Way::There) {
-                    state.inner.lock().expect("the state").asked += 1;
+                if matches!(direction, Direction::ToServer) {
+                    state.inner.lock().expect("the state").messages_sent += 1;
                 }
             }
             let mut inner = state.inner.lock().expect("the state");
-            match way {
-                Way::There => inner.connections -= 1,
-                Way::Back => state.pay(&mut inner, connection),
+            match direction {
+                Direction::ToServer => inner.connections -= 1,
+                Direction::ToClient => state.mark_replied(&mut inner, connection),
             }
             drop(inner);
             // The server still replies to a delayed request, although the client is gone.
-            let _ = to.shutdown(match way {
-                Way::There => Shutdown::Write,
-                Way::Back => Shutdown::Both,
+            let _ = to.shutdown(match direction {
+                Direction::ToServer => Shutdown::Write,
+                Direction::ToClient => Shutdown::Both,
             });
         });
     }
@@ -268,16 +270,21 @@ impl State {
 
 /// Forwards these bytes, and any that follow immediately, at the throttled rate with limited
 /// read-ahead.
-fn pass_slowly(first: &[u8], room: usize, from: &TcpStream, mut to: &TcpStream) -> io::Result<()> {
+fn forward_slowly(
+    first: &[u8],
+    capacity: usize,
+    from: &TcpStream,
+    mut to: &TcpStream,
+) -> io::Result<()> {
     let mut taken = first.to_vec();
-    if first.len() > 8 << 10 && room > first.len() {
+    if first.len() > 8 << 10 && capacity > first.len() {
         from.set_read_timeout(Some(Duration::from_millis(50)))?;
-        let _ = from.take(room as u64).read_to_end(&mut taken); // it ends with a timeout
+        let _ = from.take(capacity as u64).read_to_end(&mut taken); // The read ends with a timeout.
         from.set_read_timeout(None)?;
     }
-    for piece in taken.chunks(8 << 10) {
-        thread::sleep(Duration::from_micros((piece.len() * 1_000_000 / Proxy::SLOW) as u64));
-        to.write_all(piece)?;
+    for chunk in taken.chunks(8 << 10) {
+        thread::sleep(Duration::from_micros((chunk.len() * 1_000_000 / Proxy::SLOW) as u64));
+        to.write_all(chunk)?;
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ fn counter(key: &RecordKey) -> String {
 }
 
 /// Asserts that every call except `evict` reports the record as unreadable and leaves it unchanged.
-fn is_unreadable(world: &World, key: &RecordKey, held: store::Held, why: &str) {
+fn assert_unreadable(world: &World, key: &RecordKey, held: store::Held, why: &str) {
     let store = &world.store().0;
     let check = |what: &str, error: Option<onceflight::Error>| {
         let error = error.unwrap_or_else(|| panic!("{what} of a record with {why}"));
@@ -45,10 +45,10 @@ fn is_unreadable(world: &World, key: &RecordKey, held: store::Held, why: &str) {
 }
 
 #[test]
-fn a_corrupt_record_is_an_error_and_can_be_evicted() {
+fn corrupt_record_is_an_error_and_can_be_evicted() {
     let world = World::new(&REDIS);
     let mut redis = operator(&world);
-    let spoilings: [(&str, isize, &[u8]); 9] = [
+    let corruptions: [(&str, isize, &[u8]); 9] = [
         ("another program's format", 0, b"x"),
         ("no state", 1, b"X"),
         ("completed without a response", 1, b"C"),
@@ -59,11 +59,11 @@ fn a_corrupt_record_is_an_error_and_can_be_evicted() {
         ("a rest that isn't there", 15, &[1, 0, 0, 0]),
         ("an epoch that can't be", 19, &[0xff; 8]),
     ];
-    for (why, offset, bytes) in spoilings {
+    for (why, offset, bytes) in corruptions {
         let key = world.key("k");
         let held = world.store().lead(&key, &claim()).held;
         let _: usize = redis.setrange(name(&key), offset, bytes).expect("a change");
-        is_unreadable(&world, &key, held, why);
+        assert_unreadable(&world, &key, held, why);
         failed(world.store().0.list(&world.scope, None, 10, soon()));
         assert!(world.store().evict(&key));
         assert!(world.store().read(&key).is_none());
@@ -82,7 +82,7 @@ fn truncated_or_extended_record_is_rejected() {
     for other in parts.chain([[&whole[..], b"!"].concat()]) {
         let len = other.len();
         let () = redis.set(name(&key), other).expect("a change");
-        is_unreadable(&world, &key, held, &format!("{len} of {} bytes", whole.len()));
+        assert_unreadable(&world, &key, held, &format!("{len} of {} bytes", whole.len()));
     }
     assert!(world.store().evict(&key));
 }
@@ -94,23 +94,23 @@ fn foreign_value_is_an_error_and_can_be_evicted() {
     let key = world.key("k");
     let held = world.store().lead(&key, &claim()).held;
     let () = redis.set(name(&key), "a string").expect("a change");
-    is_unreadable(&world, &key, held, "a string of somebody else's");
+    assert_unreadable(&world, &key, held, "a string of somebody else's");
     let () = redis.del(name(&key)).expect("a change");
     let () = redis.hset(name(&key), "v", 1).expect("a change");
-    is_unreadable(&world, &key, held, "the type of a hash");
+    assert_unreadable(&world, &key, held, "the type of a hash");
     // The key belongs to no scope, so it does not break listings.
     assert!(world.store().0.list(&world.scope, None, 10, soon()).expect("a list").is_empty());
     assert!(world.store().evict(&key));
 }
 
 #[test]
-fn another_format_is_not_touched() {
+fn unknown_format_is_left_unchanged() {
     let world = World::new(&REDIS);
     for format in ["1", "3"] {
         let key = world.key("k");
         let held = world.store().lead(&key, &claim()).held;
         let _: usize = operator(&world).setrange(name(&key), 0, format).expect("a change");
-        is_unreadable(&world, &key, held, &format!("format {format}"));
+        assert_unreadable(&world, &key, held, &format!("format {format}"));
         let error = world.store().0.read(&key, soon()).expect_err("an error");
         assert!(error.to_string().contains(&format!("format {format}")), "{error}");
         assert!(world.store().evict(&key));
@@ -119,7 +119,7 @@ fn another_format_is_not_touched() {
 
 /// Keys are compared in full, not only by their hash.
 #[test]
-fn a_record_of_another_key_with_the_same_hash_is_an_error() {
+fn record_of_another_key_with_the_same_hash_is_an_error() {
     let world = World::new(&REDIS);
     let scope = isize::try_from(world.scope.len()).expect("short");
     // These are the offsets of the scope length, the scope and the key.
@@ -138,7 +138,7 @@ fn server_drops_only_expired_records_after_grace() {
     let world = World::new(&REDIS);
     let mut redis = operator(&world);
     let never = -1;
-    let mut lives = |key: &RecordKey| -> i64 { redis.pttl(name(key)).expect("an answer") };
+    let mut lives = |key: &RecordKey| -> i64 { redis.pttl(name(key)).expect("a reply") };
     let millis = |time: Duration| i64::try_from(time.as_millis()).expect("short");
     let key = world.key("k");
     let endless = Claim { lease: None, ..claim() };
@@ -158,7 +158,7 @@ fn server_drops_only_expired_records_after_grace() {
 }
 
 #[test]
-fn epochs_grow_whatever_became_of_their_counter() {
+fn epochs_increase_if_counter_is_lost() {
     let server = Server::start(&[]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
     let first = store.lead(&key, &claim());
@@ -193,7 +193,7 @@ fn epochs_grow_without_counter_or_record() {
 
 /// The record is gone, and the clock was set back after it was led.
 #[test]
-fn epochs_of_a_fresh_record_go_by_the_counter_too() {
+fn new_record_epoch_exceeds_counter() {
     let server = Server::start(&[]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
     let ahead = store.lead(&key, &claim()).held.epoch + 1_000_000_000;
@@ -209,7 +209,7 @@ fn epochs_of_a_fresh_record_go_by_the_counter_too() {
 }
 
 #[test]
-fn a_claim_that_gets_no_epoch_leaves_no_record() {
+fn failed_epoch_generation_leaves_no_record() {
     let server = Server::start(&[]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
     let () = server.operator().lpush(counter(&key), "no number").expect("a change");
@@ -224,7 +224,7 @@ fn scripts_are_resent_after_flush() {
     let server = Server::start(&[]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
     let led = store.lead(&key, &claim());
-    let () = server.ask("SCRIPT FLUSH");
+    let () = server.query("SCRIPT FLUSH");
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
     assert_eq!(completed(store.claim(&key, &claim())).data(), b"done");
 }
@@ -241,9 +241,9 @@ fn every_operation_is_one_command() {
         completed(store.claim(key, &claim()));
     };
     round(&RecordKey::new("s", "known from now on").expect("short"));
-    let () = server.ask("CONFIG RESETSTAT");
+    let () = server.query("CONFIG RESETSTAT");
     round(&RecordKey::new("s", "k").expect("short"));
-    let stats: String = server.ask("INFO commandstats");
+    let stats: String = server.query("INFO commandstats");
     assert!(stats.contains("cmdstat_evalsha:calls=4,"), "{stats}");
     assert!(!stats.contains("cmdstat_eval:"), "{stats}");
     assert!(!stats.contains("cmdstat_publish:"), "{stats}");
@@ -261,41 +261,42 @@ fn two_prefixes_and_two_databases_do_not_mix() {
 }
 
 #[test]
-fn a_server_that_may_drop_records_is_refused_unless_that_is_allowed() {
+fn evicting_server_is_rejected_unless_allowed() {
     let server = Server::start(&["--maxmemory", "100mb", "--maxmemory-policy", "volatile-lru"]);
     let error = store::open(&server.url()).expect_err("a refusal");
     assert!(error.to_string().contains("noeviction"), "{error}");
     store::open(&(server.url() + "?eviction=allow")).expect("a store");
-    let () = server.ask("CONFIG SET maxmemory-policy noeviction");
+    let () = server.query("CONFIG SET maxmemory-policy noeviction");
     store::open(&server.url()).expect("a store");
 }
 
 #[test]
-fn a_full_server_refuses_and_the_lead_stays_live() {
+fn full_server_rejects_response_and_keeps_lead() {
     let server = Server::start(&["--maxmemory-policy", "noeviction"]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
     let led = store.lead(&key, &claim());
     let known = RecordKey::new("s", "known").expect("short");
     let held = store.lead(&known, &claim()).held;
     assert_eq!(store.complete(&known, held, b"known", LONG), Settled::Done);
-    let () = server.ask("CONFIG SET maxmemory 1");
+    let () = server.query("CONFIG SET maxmemory 1");
     let response = Response::new(200, &[b'x'; 5000]);
     let error = store.0.complete(&key, led.held, &response, LONG, soon()).expect_err("no memory");
     assert!(error.to_string().contains("maxmemory"), "{error}");
     failed(store.0.claim(&RecordKey::new("s", "other").expect("short"), &claim(), soon()));
     let replayed = store.0.claim(&known, &claim(), soon());
     assert!(matches!(replayed, Ok(Claimed::Completed(_))), "what it has it tells: {replayed:?}");
-    let () = server.ask("CONFIG SET maxmemory 0");
+    let () = server.query("CONFIG SET maxmemory 0");
     assert_eq!(store.respond(&key, led.held, &response, LONG), Settled::Done);
 }
 
-/// Otherwise finished work would run again if its process exited while the server was full.
+/// A rejected response would let finished work run again if its process exited while the server was
+/// full.
 #[test]
-fn a_full_server_takes_short_responses() {
+fn full_server_accepts_short_responses() {
     let server = Server::start(&["--maxmemory-policy", "noeviction"]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
     let led = store.lead(&key, &claim());
-    let () = server.ask("CONFIG SET maxmemory 1");
+    let () = server.query("CONFIG SET maxmemory 1");
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
     assert_eq!(completed(server.store().claim(&key, &claim())).data(), b"done");
     let expires = store.record(&key).expires_in.expect("a time");
@@ -316,18 +317,18 @@ fn long_listings_resume_and_finish() {
         }
         keys
     });
-    let () = server.ask("DEBUG POPULATE 100000 onceflight:{ab}");
+    let () = server.query("DEBUG POPULATE 100000 onceflight:{ab}");
     let (mut stopped, mut listed, mut time) = ([false; 2], [None, None], SHORT);
     eventually("the end of two lists that were stopped", || {
         for (number, scope) in scopes.iter().enumerate() {
             if listed[number].is_none() {
                 match store.0.list(scope.as_bytes(), None, 3, Instant::now() + time) {
                     Ok(records) if stopped[number] => listed[number] = Some(records),
-                    Ok(_) => time /= 4, // a fast machine gets all steps done
+                    Ok(_) => time /= 4, // A fast machine may finish the whole scan.
                     Err(error) if error.kind() == ErrorKind::Timeout => stopped[number] = true,
                     Err(error) => {
                         failed(Err::<(), _>(error));
-                        time += time / 2; // a slow machine doesn't get one step done
+                        time += time / 2; // A slow machine may finish no step.
                     }
                 }
             }
@@ -348,18 +349,19 @@ fn long_listings_resume_and_finish() {
 
 /// Returns the documented ACL rules, without the commands that Redis 6.2 and 7.0 categorize
 /// differently.
-fn rights() -> String {
+fn documented_acl() -> String {
     let text = include_str!("../../docs/stores.md");
-    let rights =
+    let documented_acl =
         text.split('`').find(|code| code.starts_with("~onceflight:*")).expect("the rights");
-    rights.replace("+@connection", "+@connection -select -asking -readonly -readwrite -wait")
+    documented_acl
+        .replace("+@connection", "+@connection -select -asking -readonly -readwrite -wait")
 }
 
 /// By default, a new user in Redis 7 may not use any channel.
 #[test]
 fn completes_without_publish_permission() {
     let server = Server::start(&[]);
-    let () = server.ask("ACL SETUSER new on >s3cret ~onceflight:* +@all");
+    let () = server.query("ACL SETUSER new on >s3cret ~onceflight:* +@all");
     let url = format!("redis://new:s3cret@127.0.0.1:{}", server.port);
     let open = || IdempotencyTable::open(&url).expect("a table");
     let (here, elsewhere) = (open(), open());
@@ -368,9 +370,9 @@ fn completes_without_publish_permission() {
         let follower = scope.spawn(|| elsewhere.request("k").timeout(MAX_WAIT / 4).begin());
         eventually("a follower", || {
             // The waiting caller flags the record.
-            let names: Vec<String> = server.ask("KEYS onceflight:*");
+            let names: Vec<String> = server.query("KEYS onceflight:*");
             let name = names.iter().find(|name| !name.ends_with(":epoch"))?;
-            let mark: String = server.ask(&format!("GETRANGE {name} 2 2"));
+            let mark: String = server.query(&format!("GETRANGE {name} 2 2"));
             (mark == "1").then_some(())
         });
         assert!(lead.complete(Response::new(200, b"done")).is_ok(), "a completion was due");
@@ -384,11 +386,11 @@ fn completes_without_publish_permission() {
 }
 
 #[test]
-fn a_full_server_takes_heartbeats() {
+fn full_server_accepts_heartbeats() {
     let server = Server::start(&["--maxmemory-policy", "noeviction"]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
     let led = store.lead(&key, &brief());
-    let () = server.ask("CONFIG SET maxmemory 1");
+    let () = server.query("CONFIG SET maxmemory 1");
     let renewed = store.0.renew(&key, led.held, Some(LONG), soon());
     assert!(matches!(renewed, Ok(Settled::Done)), "{renewed:?}");
     // Followers are not rejected either.
@@ -404,20 +406,20 @@ fn required_replicas_must_acknowledge() {
     let mut time = 10 * SHORT;
     eventually("the name of what is missing", || {
         let error = store.0.claim(&key, &claim(), Instant::now() + time).expect_err("no replica");
-        time *= 2; // a slow machine doesn't get as far as that
+        time *= 2; // A slow machine may time out earlier.
         error.to_string().contains("replicas=1").then_some(())
     });
     let replica = Server::start(&["--replicaof", &format!("127.0.0.1 {}", server.port)]);
     let key = RecordKey::new("s", "l").expect("short");
     let led = store.lead(&key, &claim());
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
-    let names: Vec<String> = replica.ask("KEYS *");
+    let names: Vec<String> = replica.query("KEYS *");
     assert!(names.iter().any(|name| name.ends_with(&key.id().to_string())), "{names:?}");
 }
 
 /// A server that waits for its replica must not be considered dead, which would resend the write.
 #[test]
-fn a_replica_that_takes_its_time_is_waited_for() {
+fn slow_replica_is_waited_for() {
     let server = Server::start(&["--repl-diskless-sync-delay", "0"]);
     let replica = Server::start(&["--replicaof", &format!("127.0.0.1 {}", server.port)]);
     let store = Client(store::open(&(server.url() + "?replicas=1")).expect("a store"));
@@ -425,7 +427,7 @@ fn a_replica_that_takes_its_time_is_waited_for() {
     eventually_slow("the replica", || store.0.claim(&first, &claim(), soon()).ok());
     let held = store.lead(&key, &claim()).held;
     let calls = || -> u32 {
-        let stats: String = server.ask("INFO commandstats");
+        let stats: String = server.query("INFO commandstats");
         let scripts = stats.lines().filter_map(|line| line.strip_prefix("cmdstat_evalsha:calls="));
         scripts.filter_map(|rest| rest.split(',').next()?.parse::<u32>().ok()).sum()
     };
@@ -448,7 +450,7 @@ fn a_replica_that_takes_its_time_is_waited_for() {
 #[test]
 fn password_is_required_and_never_leaked() {
     let server = Server::start(&[]);
-    let () = server.ask(&format!("ACL SETUSER me on >s3cret {}", rights()));
+    let () = server.query(&format!("ACL SETUSER me on >s3cret {}", documented_acl()));
     let at = |user: &str| format!("redis://{user}@127.0.0.1:{}", server.port);
     let error = store::open(&at("me:wr0ng")).expect_err("a wrong password");
     assert!(
@@ -465,14 +467,14 @@ fn password_is_required_and_never_leaked() {
 
     let response = Response::new(200, b"done");
     assert_eq!(store.respond(&key, led.held, &response, LONG), Settled::Done);
-    let mut heard = Vec::new();
-    news.wait(soon(), &mut |it| heard.push(it)).expect("news");
-    assert_eq!(heard, [store::Heard::Record(key.id())]);
+    let mut notification = Vec::new();
+    news.wait(soon(), &mut |it| notification.push(it)).expect("news");
+    assert_eq!(notification, [store::Heard::Record(key.id())]);
     assert_eq!(store.0.list(b"s", None, 10, soon()).expect("a list").len(), 1);
 }
 
 #[test]
-fn a_replica_is_refused() {
+fn replica_is_rejected() {
     let server = Server::start(&[]);
     let replica = Server::start(&["--replicaof", &format!("127.0.0.1 {}", server.port)]);
     let error = store::open(&replica.url()).expect_err("a refusal");
@@ -481,15 +483,15 @@ fn a_replica_is_refused() {
     // here.
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
     store.lead(&key, &claim());
-    let () = server.ask("REPLICAOF 127.0.0.1 1");
+    let () = server.query("REPLICAOF 127.0.0.1 1");
     failed(store.0.claim(&RecordKey::new("s", "l").expect("short"), &claim(), soon()));
-    let () = server.ask("REPLICAOF NO ONE");
+    let () = server.query("REPLICAOF NO ONE");
     store.lead(&RecordKey::new("s", "m").expect("short"), &claim());
 }
 
 /// Calls to a frozen server fail at their deadlines, and succeed again once it is back.
 #[test]
-fn a_server_may_freeze_and_be_restarted() {
+fn recovers_from_freeze_and_restart() {
     let mut server = Server::start(&["--appendonly", "yes"]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
     at_once(8, |_| drop(store.read(&key)));
@@ -503,7 +505,7 @@ fn a_server_may_freeze_and_be_restarted() {
     server.thaw();
     assert!(store.read(&key).is_some());
     at_once(8, |_| drop(store.read(&key)));
-    let () = server.ask("CLIENT KILL TYPE normal");
+    let () = server.query("CLIENT KILL TYPE normal");
     at_once(8, |_| drop(store.read(&key)));
     server.restart();
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
@@ -539,14 +541,14 @@ fn listener_survives_idle_periods() {
     in_progress(store.claim(&key, &Claim { watch: true, ..claim() }));
     eventually("its question", || {
         news.wait(Instant::now() + SHORT, &mut |it| panic!("{it:?}")).expect("no loss");
-        let stats: String = server.ask("INFO commandstats");
+        let stats: String = server.query("INFO commandstats");
         let pings = stats.split("cmdstat_ping:calls=").nth(1)?.split(',').next()?;
-        (pings.parse::<u32>().expect("a number") > 2).then_some(()) // one was the opening
+        (pings.parse::<u32>().expect("a number") > 2).then_some(()) // Opening the store sent one of them.
     });
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
-    let mut heard = None;
-    news.wait(soon(), &mut |it| heard = Some(it)).expect("news");
-    assert_eq!(heard, Some(store::Heard::Record(key.id())));
+    let mut notification = None;
+    news.wait(soon(), &mut |it| notification = Some(it)).expect("news");
+    assert_eq!(notification, Some(store::Heard::Record(key.id())));
 }
 
 /// Many ordinary responses with the same status must not hide the undecided ones.

@@ -6,11 +6,11 @@ use onceflight::store::{self, Held, RecordKey, Release, Store};
 use onceflight::{Error, IdempotencyTable};
 
 use crate::harness::*;
-use crate::redis_servers::{Server, says};
+use crate::redis_servers::{Server, reply_contains};
 
-type Verb = fn(&dyn Store, &RecordKey, Held, Instant) -> Result<(), Error>;
+type Operation = fn(&dyn Store, &RecordKey, Held, Instant) -> Result<(), Error>;
 
-const VERBS: [(&str, Verb); 6] = [
+const OPERATIONS: [(&str, Operation); 6] = [
     ("cancel", |store, key, held, at| store.release(key, held, CANCEL, at).map(drop)),
     ("abandon", |store, key, held, at| store.release(key, held, Release::Abandon, at).map(drop)),
     ("withdraw", |store, key, held, at| store.withdraw(key, held.token, at)),
@@ -19,24 +19,26 @@ const VERBS: [(&str, Verb); 6] = [
     ("evict", |store, key, _, at| store.evict(key, at).map(drop)),
 ];
 
-/// Otherwise a released key could be blocked again after a failover.
+/// Without this wait, a released key could be blocked again after a failover.
 #[test]
 fn release_waits_for_the_replica() {
     let primary = Server::start(&["--repl-diskless-sync-delay", "0"]);
     let replica = Server::start(&["--replicaof", &format!("127.0.0.1 {}", primary.port)]);
-    eventually_slow("a replica", || says(primary.port, "state=online", &["INFO"]).then_some(()));
+    eventually_slow("a replica", || {
+        reply_contains(primary.port, "state=online", &["INFO"]).then_some(())
+    });
     let open = || Client(store::open(&format!("{}?replicas=1", primary.url())).expect("a store"));
-    for (name, verb) in VERBS {
+    for (name, operation) in OPERATIONS {
         let key = RecordKey::new("shop", name).expect("short");
         // Each store has its own connection, and the replica has received all their writes.
         let (first, again, direct) = (open(), open(), primary.store());
         let held = first.lead(&key, &claim()).held;
         replica.freeze();
-        failed(verb(&*first.0, &key, held, Instant::now() + Duration::from_millis(500)));
-        verb(&*direct.0, &key, held, soon()).expect("the primary has it");
-        failed(verb(&*again.0, &key, held, Instant::now() + Duration::from_millis(500)));
+        failed(operation(&*first.0, &key, held, Instant::now() + Duration::from_millis(500)));
+        operation(&*direct.0, &key, held, soon()).expect("the primary has it");
+        failed(operation(&*again.0, &key, held, Instant::now() + Duration::from_millis(500)));
         replica.thaw();
-        verb(&*again.0, &key, held, soon()).expect(name);
+        operation(&*again.0, &key, held, soon()).expect(name);
     }
 }
 
@@ -80,5 +82,5 @@ fn hanging_retry_does_not_block_withdrawals_at_shutdown() {
     failed(table.begin_timeout("second", Duration::ZERO));
     drop(table);
     let second = RecordKey::new("", "second").expect("short");
-    assert!(memory.read(&second, soon()).expect("an answer").is_none());
+    assert!(memory.read(&second, soon()).expect("a reply").is_none());
 }

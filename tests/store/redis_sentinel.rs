@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use onceflight::store::{self, Claimed, RecordKey, Settled};
 
 use crate::harness::*;
-use crate::redis_servers::{Server, free_port, says};
+use crate::redis_servers::{Server, free_port, reply_contains};
 
 /// A sentinel process that is killed on drop.
 struct Sentinel {
@@ -58,8 +58,8 @@ fn replicated_records_survive_failover() {
     for sentinel in &sentinels {
         eventually_slow("sentinels that know all", || {
             let all = "status=ok,address=127.0.0.1:";
-            let known = says(sentinel.port, all, &["INFO", "sentinel"])
-                && says(sentinel.port, "slaves=2,sentinels=3", &["INFO", "sentinel"]);
+            let known = reply_contains(sentinel.port, all, &["INFO", "sentinel"])
+                && reply_contains(sentinel.port, "slaves=2,sentinels=3", &["INFO", "sentinel"]);
             known.then_some(())
         });
     }
@@ -92,9 +92,9 @@ fn replicated_records_survive_failover() {
 
 /// The sentinels' password may differ from the primary's.
 #[test]
-fn sentinels_may_have_a_login_of_their_own() {
+fn sentinels_can_have_separate_credentials() {
     let primary = Server::start(&[]);
-    let _: String = primary.ask("CONFIG SET requirepass tea");
+    let _: String = primary.query("CONFIG SET requirepass tea");
     let users = "sentinel auth-pass shop tea\nuser me on >milk +@all\nrequirepass water\n";
     let sentinel = Sentinel::with(&primary, 1, users);
     let open = |login: &str| {

@@ -31,7 +31,7 @@ impl Server {
         fs::create_dir(&directory).expect("a temporary directory");
         let child = launch(port, &directory, &options);
         let mut server = Self { child, port, directory, options };
-        server.answers().then_some(server)
+        server.wait_until_ready().then_some(server)
     }
 
     pub fn url(&self) -> String {
@@ -49,11 +49,11 @@ impl Server {
         client.get_connection().expect("a connection")
     }
 
-    pub fn ask<T: redis::FromRedisValue>(&self, words: &str) -> T {
+    pub fn query<T: redis::FromRedisValue>(&self, words: &str) -> T {
         let mut words = words.split(' ');
         let mut command = redis::cmd(words.next().expect("a command"));
         command.arg(words.collect::<Vec<_>>());
-        command.query(&mut self.operator()).expect("an answer")
+        command.query(&mut self.operator()).expect("a reply")
     }
 
     /// Stops the process, which keeps its connections open but does not reply.
@@ -73,7 +73,7 @@ impl Server {
     pub fn restart(&mut self) {
         self.kill();
         self.child = launch(self.port, &self.directory, &self.options);
-        assert!(self.answers());
+        assert!(self.wait_until_ready());
     }
 
     fn signal(&self, signal: &str) {
@@ -82,11 +82,11 @@ impl Server {
     }
 
     /// Waits until the server responds or exits.
-    fn answers(&mut self) -> bool {
+    fn wait_until_ready(&mut self) -> bool {
         let process = format!("process_id:{}\r", self.child.id());
         eventually_slow("an answer", || {
             let ended = self.child.try_wait().expect("a child").is_some();
-            (ended || says(self.port, &process, &["info", "server"])).then_some(!ended)
+            (ended || reply_contains(self.port, &process, &["info", "server"])).then_some(!ended)
         })
     }
 }
@@ -118,15 +118,15 @@ pub fn free_port() -> u16 {
 }
 
 /// Returns whether the reply to a command contains the text.
-pub fn says(port: u16, text: &str, command: &[&str]) -> bool {
-    let patience = Duration::from_secs(2);
-    let answer = || -> redis::RedisResult<String> {
+pub fn reply_contains(port: u16, text: &str, command: &[&str]) -> bool {
+    let timeout = Duration::from_secs(2);
+    let reply = || -> redis::RedisResult<String> {
         let client = redis::Client::open(("127.0.0.1", port))?;
-        let mut connection = client.get_connection_with_timeout(patience)?;
-        connection.set_read_timeout(Some(patience))?;
+        let mut connection = client.get_connection_with_timeout(timeout)?;
+        connection.set_read_timeout(Some(timeout))?;
         redis::cmd(command[0]).arg(&command[1..]).query(&mut connection)
     };
-    answer().is_ok_and(|answer| answer.contains(text))
+    reply().is_ok_and(|reply| reply.contains(text))
 }
 
 /// Starts a cluster whose slots are divided among the first `primaries` nodes.
@@ -143,7 +143,7 @@ pub fn cluster(primaries: usize, replicas: usize) -> (Vec<Server>, String) {
     assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stdout));
     for member in &members {
         eventually_slow("a cluster", || {
-            says(member.port, "cluster_state:ok", &["cluster", "info"]).then_some(())
+            reply_contains(member.port, "cluster_state:ok", &["cluster", "info"]).then_some(())
         });
     }
     let url = format!("redis-cluster://{}", addresses.join(","));

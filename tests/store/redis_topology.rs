@@ -23,14 +23,14 @@ fn key(number: usize) -> RecordKey {
 fn names(members: &[Server], key: &RecordKey) -> (String, String, u16) {
     let id = key.id().to_string();
     let names = |last: &str| format!("onceflight:{{{}}}:{last}", &id[..2]);
-    let slot = members[0].ask(&format!("CLUSTER KEYSLOT {}", names(&id)));
+    let slot = members[0].query(&format!("CLUSTER KEYSLOT {}", names(&id)));
     (names(&id), names("epoch"), slot)
 }
 
 /// Returns the port of a slot's primary, according to one node.
 fn owner(seen_by: &Server, slot: u16) -> u16 {
     let ranges: Vec<(u16, u16, (String, u16))> = seen_by
-        .ask::<Vec<Vec<redis::Value>>>("CLUSTER SLOTS")
+        .query::<Vec<Vec<redis::Value>>>("CLUSTER SLOTS")
         .into_iter()
         .map(|mut range| {
             range.truncate(3);
@@ -45,70 +45,72 @@ fn owner(seen_by: &Server, slot: u16) -> u16 {
 }
 
 /// The migration of a slot from one primary to another.
-struct Move<'a> {
+struct Migration<'a> {
     slot: u16,
     from: &'a Server,
     to: &'a Server,
 }
 
-impl<'a> Move<'a> {
+impl<'a> Migration<'a> {
     fn begin(members: &'a [Server], slot: u16) -> Self {
         let port = owner(&members[0], slot);
         let from = members.iter().find(|member| member.port == port).expect("one of them");
         let to = members.iter().find(|member| member.port != port).expect("another");
-        let () = to.ask(&format!(
+        let () = to.query(&format!(
             "CLUSTER SETSLOT {slot} IMPORTING {}",
-            from.ask::<String>("CLUSTER MYID")
+            from.query::<String>("CLUSTER MYID")
         ));
-        let () = from
-            .ask(&format!("CLUSTER SETSLOT {slot} MIGRATING {}", to.ask::<String>("CLUSTER MYID")));
+        let () = from.query(&format!(
+            "CLUSTER SETSLOT {slot} MIGRATING {}",
+            to.query::<String>("CLUSTER MYID")
+        ));
         Self { slot, from, to }
     }
 
     /// Migrates one key. Fails if the target already has it.
-    fn carry(&self, name: &str) {
-        let () = self.from.ask(&format!("MIGRATE 127.0.0.1 {} {name} 0 5000", self.to.port));
+    fn migrate_key(&self, name: &str) {
+        let () = self.from.query(&format!("MIGRATE 127.0.0.1 {} {name} 0 5000", self.to.port));
     }
 
     fn end(&self, members: &[Server]) {
-        let owner: String = self.to.ask("CLUSTER MYID");
+        let owner: String = self.to.query("CLUSTER MYID");
         for member in [self.to, self.from].into_iter().chain(members) {
-            let () = member.ask(&format!("CLUSTER SETSLOT {} NODE {owner}", self.slot));
+            let () = member.query(&format!("CLUSTER SETSLOT {} NODE {owner}", self.slot));
         }
     }
 }
 
 /// No record may be missing from listings, and a set on both servers would block the migration.
 #[test]
-fn an_index_moves_with_its_partition() {
+fn index_migrates_with_its_partition() {
     let (members, url) = cluster(3, 0);
     let (store, old) = (open(&format!("{url}?scopes=index")), key(0));
     store.lead(&old, &claim());
     let new = (1..100_000).map(key).find(|key| key.id().0[0] == old.id().0[0]).expect("another");
 
     let (record, counter, slot) = names(&members, &old);
-    let moving = Move::begin(&members, slot);
-    moving.carry(&record);
-    moving.carry(&counter);
+    let migration = Migration::begin(&members, slot);
+    migration.migrate_key(&record);
+    migration.migrate_key(&counter);
     failed(store.0.claim(&new, &claim(), Instant::now() + Duration::from_secs(1)));
-    moving.carry(&format!("onceflight:scope:{{{:02x}}}:scope", old.id().0[0]));
-    moving.end(&members);
+    migration.migrate_key(&format!("onceflight:scope:{{{:02x}}}:scope", old.id().0[0]));
+    migration.end(&members);
     store.lead(&new, &claim());
     assert_eq!(store.0.list(b"scope", None, 10, soon()).expect("a list").len(), 2);
 }
 
 /// Heartbeats and completions must not wait for a migration that outlasts the lease.
 #[test]
-fn a_leader_does_not_wait_for_an_index_that_moves() {
+fn leader_does_not_wait_for_migrating_index() {
     let (members, url) = cluster(3, 0);
     let (store, key) = (open(&format!("{url}?scopes=index")), key(0));
     let held = store.lead(&key, &claim()).held;
     let (record, _, slot) = names(&members, &key);
-    let moving = Move::begin(&members, slot);
-    moving.carry(&record);
+    let migration = Migration::begin(&members, slot);
+    migration.migrate_key(&record);
 
     let set = format!("onceflight:scope:{{{:02x}}}:scope", key.id().0[0]);
-    let hours = || (moving.from.ask::<i64>(&format!("PTTL {set}")) + 1_800_000) / 3_600_000;
+    let hours = || (migration.from.query::<i64>(&format!("PTTL {set}")) + 1_800_000) / 3_600_000;
     let renewed = store.0.renew(&key, held, Some(4 * LONG), soon()).ok();
     assert_eq!((renewed, hours()), (Some(Settled::Done), 5));
     assert_eq!((store.complete(&key, held, b"paid", 9 * LONG), hours()), (Settled::Done, 9));
@@ -116,28 +118,28 @@ fn a_leader_does_not_wait_for_an_index_that_moves() {
 }
 
 #[test]
-fn a_partition_may_move_while_it_is_used() {
+fn partition_can_migrate_while_in_use() {
     let (members, url) = cluster(3, 0);
     let (store, key) = (open(&url), key(0));
     let led = store.lead(&key, &claim());
 
     let (record, counter, slot) = names(&members, &key);
-    let moving = Move::begin(&members, slot);
+    let migration = Migration::begin(&members, slot);
     assert_eq!(store.renew(&key, led.held, Some(LONG)), Settled::Done);
 
     // With only the record migrated, single-key scripts proceed and two-key scripts wait.
-    moving.carry(&record);
+    migration.migrate_key(&record);
     assert_eq!(store.checkpoint(&key, led.held, b"half"), Settled::Done);
     assert_eq!(store.release(&key, led.held, Release::Abandon), Settled::Done);
     failed(store.0.claim(&key, &claim(), Instant::now() + SHORT));
     thread::scope(|scope| {
         let claims = scope.spawn(|| store.lead(&key, &claim()));
-        moving.carry(&counter);
+        migration.migrate_key(&counter);
         let next = claims.join().expect("a lead");
         assert_eq!((next.grant.attempt, next.grant.checkpoint.as_deref()), (2, Some(&b"half"[..])));
         assert!(next.held.epoch > led.held.epoch);
 
-        moving.end(&members);
+        migration.end(&members);
         assert_eq!(store.complete(&key, next.held, b"done", LONG), Settled::Done);
         assert_eq!(completed(open(&url).claim(&key, &claim())).data(), b"done");
         assert_eq!(store.0.list(b"scope", None, 10, soon()).expect("a list").len(), 1);
@@ -153,8 +155,8 @@ fn keys_of_migrating_partition_are_claimed_and_replayed() {
     assert_eq!(store.complete(&old, led.held, b"old", LONG), Settled::Done);
 
     let (record, counter, slot) = names(&members, &old);
-    let moving = Move::begin(&members, slot);
-    moving.carry(&record);
+    let migration = Migration::begin(&members, slot);
+    migration.migrate_key(&record);
     assert_eq!(completed(store.claim(&old, &claim())).data(), b"old");
 
     let is_new = |key: &RecordKey| key.id().0[0] == old.id().0[0];
@@ -165,13 +167,13 @@ fn keys_of_migrating_partition_are_claimed_and_replayed() {
     assert_eq!(store.release(&new, first.held, Release::Abandon), Settled::Done);
     let second = store.lead(&new, &claim());
     assert_eq!((second.grant.attempt, second.held.epoch > first.held.epoch), (2, true));
-    moving.carry(&counter);
+    migration.migrate_key(&counter);
     assert_eq!(store.complete(&new, second.held, b"new", LONG), Settled::Done);
     assert_eq!(completed(open(&url).claim(&new, &claim())).data(), b"new");
 }
 
 #[test]
-fn a_frozen_server_holds_up_its_own_partitions_only() {
+fn frozen_server_blocks_only_its_partitions() {
     let (members, url) = cluster(3, 0);
     let store = open(&url);
     let frozen = &members[0];
@@ -193,7 +195,7 @@ fn a_frozen_server_holds_up_its_own_partitions_only() {
     let late = open(&url);
     for key in others {
         store.record(key);
-        let record = late.0.read(key, Instant::now() + MAX_WAIT / 10).expect("an answer");
+        let record = late.0.read(key, Instant::now() + MAX_WAIT / 10).expect("a reply");
         assert!(record.is_some());
     }
     frozen.thaw();
@@ -216,13 +218,13 @@ fn promoted_replica_keeps_replicated_records() {
     let port = owner(&members[0], slot);
     let primary = members.iter().position(|member| member.port == port).expect("one of them");
     eventually_slow("its replica", || {
-        let info: String = members[primary].ask("INFO replication");
+        let info: String = members[primary].query("INFO replication");
         let offset = info.split("master_repl_offset:").nth(1)?.split('\r').next()?.to_owned();
         info.contains(&format!("state=online,offset={offset},")).then_some(())
     });
     let mut listeners: Vec<_> = (0..8).map(|_| store.listen()).collect();
-    let unaware = open(&url);
-    unaware.record(&key);
+    let outdated = open(&url);
+    outdated.record(&key);
     members[primary].kill();
     let next = eventually_slow("its successor", || {
         // Calls fail until the failover is complete, after which the lead is unchanged.
@@ -232,25 +234,25 @@ fn promoted_replica_keeps_replicated_records() {
     assert_eq!((next.grant.attempt, next.grant.checkpoint.as_deref()), (2, Some(&b"half"[..])));
     assert!(next.held.epoch > led.held.epoch);
     // A store with the old slot map is redirected once all nodes know of the failover.
-    let record = eventually_slow("word of it", || unaware.0.read(&key, soon()).ok().flatten());
+    let record = eventually_slow("word of it", || outdated.0.read(&key, soon()).ok().flatten());
     assert_eq!(record.epoch, next.held.epoch);
 
     // Listeners on surviving nodes get the notification, and the others get an error.
     for news in &mut listeners {
-        let mut heard = None;
-        let lost = news.wait(soon(), &mut |it| heard = Some(it)).is_err();
-        assert!(lost || heard == Some(store::Heard::Record(key.id())));
+        let mut notification = None;
+        let lost = news.wait(soon(), &mut |it| notification = Some(it)).is_err();
+        assert!(lost || notification == Some(store::Heard::Record(key.id())));
     }
     in_progress(store.claim(&key, &Claim { watch: true, ..claim() }));
     let mut news = store.listen();
     assert_eq!(store.complete(&key, next.held, b"done", LONG), Settled::Done);
-    let mut heard = None;
-    news.wait(soon(), &mut |it| heard = Some(it)).expect("news");
-    assert_eq!(heard, Some(store::Heard::Record(key.id())));
+    let mut notification = None;
+    news.wait(soon(), &mut |it| notification = Some(it)).expect("news");
+    assert_eq!(notification, Some(store::Heard::Record(key.id())));
 }
 
 #[test]
-fn a_cluster_without_that_database_says_so() {
+fn missing_cluster_database_is_reported() {
     let url = std::env::var("ONCEFLIGHT_TEST_REDIS_CLUSTER").expect("`scripts/servers.sh run`");
     let error = onceflight::store::open(&format!("{url}/1")).expect_err("Redis has only one there");
     assert!(error.to_string().contains("has no database 1"), "{error}");
@@ -258,7 +260,7 @@ fn a_cluster_without_that_database_says_so() {
 
 /// An application's container may start before the Redis container.
 #[test]
-fn a_store_that_is_still_starting_is_waited_for() {
+fn open_waits_for_starting_server() {
     let port = free_port();
     let url = format!("redis://127.0.0.1:{port}");
     let at_once = || IdempotencyTable::builder().open_timeout(Duration::ZERO);
@@ -276,7 +278,7 @@ fn a_store_that_is_still_starting_is_waited_for() {
 
 /// A container's port may accept connections before Redis has started.
 #[test]
-fn a_port_that_is_open_too_early_is_waited_for() {
+fn open_retries_port_that_closes_connections() {
     let listener = listen();
     let port = listener.local_addr().expect("its address").port();
     let table = thread::spawn(move || {

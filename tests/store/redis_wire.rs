@@ -11,22 +11,22 @@ use onceflight::store::{self, Heard, RecordKey};
 
 use crate::harness::*;
 
-/// Starts a server that handles each command with `answer`, until that ends the connection.
-fn server(answer: impl Fn(&str, &mut TcpStream) -> bool + Send + Sync + 'static) -> Client {
-    Client(store::open(&serve("redis_version:7.0.0", answer)).expect("a store"))
+/// Starts a server that handles each command with `reply`, until that ends the connection.
+fn server(reply: impl Fn(&str, &mut TcpStream) -> bool + Send + Sync + 'static) -> Client {
+    Client(store::open(&serve("redis_version:7.0.0", reply)).expect("a store"))
 }
 
 /// Starts a server with this INFO reply, and returns its URL.
 fn serve(
     info: &'static str,
-    answer: impl Fn(&str, &mut TcpStream) -> bool + Send + Sync + 'static,
+    reply: impl Fn(&str, &mut TcpStream) -> bool + Send + Sync + 'static,
 ) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("redis://{}", listener.local_addr().expect("its address"));
-    let answer = Arc::new(answer);
+    let reply = Arc::new(reply);
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let answer = Arc::clone(&answer);
+            let reply = Arc::clone(&reply);
             thread::spawn(move || {
                 let mut out = stream.try_clone().expect("a file descriptor");
                 let mut commands = BufReader::new(stream);
@@ -34,7 +34,7 @@ fn serve(
                     let fine = match command.as_str() {
                         "INFO" => write!(out, "${}\r\n{info}\r\n", info.len()).is_ok(),
                         "PING" => out.write_all(b"+PONG\r\n").is_ok(),
-                        other => answer(other, &mut out),
+                        other => reply(other, &mut out),
                     };
                     if !fine {
                         break;
@@ -68,7 +68,7 @@ fn key() -> RecordKey {
 
 /// An unreported eviction policy is not assumed to be safe, but the URL can accept it.
 #[test]
-fn a_server_that_may_lose_records_is_refused_unless_that_is_accepted() {
+fn unsafe_server_is_rejected_unless_allowed() {
     let refused = [
         // Redis Enterprise sends this reply for every policy.
         ("redis_version:7.0.0\r\nused_memory:1000", "eviction=allow"),
@@ -129,8 +129,8 @@ fn reconnects_after_demotion_to_replica() {
     let store = server(move |_, out| {
         let peer = out.peer_addr().expect("its address");
         let readonly = "-READONLY You can't write against a read only replica.\r\n";
-        let answer = if *first.get_or_init(|| peer) == peer { readonly } else { "$-1\r\n" };
-        out.write_all(answer.as_bytes()).is_ok()
+        let reply = if *first.get_or_init(|| peer) == peer { readonly } else { "$-1\r\n" };
+        out.write_all(reply.as_bytes()).is_ok()
     });
     assert!(store.read(&key()).is_none());
 }
@@ -146,7 +146,7 @@ fn undecided_uses_the_servers_clock() {
     let store = server(move |command, out| {
         let bytes = |it: &[u8]| [format!("${}\r\n", it.len()).as_bytes(), it, b"\r\n"].concat();
         let id = key().id().to_string();
-        let answer = match command {
+        let reply = match command {
             "SCAN" => {
                 let name = format!("onceflight:{{{}}}:{id}", &id[..2]);
                 [b"*2\r\n$1\r\n0\r\n*1\r\n".to_vec(), bytes(name.as_bytes())].concat()
@@ -167,7 +167,7 @@ fn undecided_uses_the_servers_clock() {
                 [&b"*9\r\n"[..], &name, rest].concat()
             }
         };
-        out.write_all(&answer).is_ok()
+        out.write_all(&reply).is_ok()
     });
     let found = store.0.undecided(10, soon()).expect("a list");
     assert_eq!(found.iter().map(|it| &it.key).collect::<Vec<_>>(), [&key()]);
@@ -178,30 +178,30 @@ fn undecided_uses_the_servers_clock() {
 /// A fragmented notification is neither lost nor misparsed.
 #[test]
 fn fragmented_notification_is_reassembled() {
-    let (go_on, wait) = mpsc::channel::<()>();
+    let (resume, wait) = mpsc::channel::<()>();
     let wait = Mutex::new(wait);
     let id = key().id().to_string();
     let store = server(move |_, out| {
         let subscribed = b"*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
         let message = format!("*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$32\r\n{id}\r\n");
         let mut fine = out.write_all(subscribed).is_ok();
-        for piece in message.repeat(2).as_bytes().chunks(17) {
+        for chunk in message.repeat(2).as_bytes().chunks(17) {
             fine &=
-                wait.lock().expect("the only one").recv().is_ok() && out.write_all(piece).is_ok();
+                wait.lock().expect("the only one").recv().is_ok() && out.write_all(chunk).is_ok();
         }
         fine
     });
     let mut news = store.listen();
-    let mut heard = Vec::new();
-    let mut pieces = 0;
-    while heard.len() < 2 {
-        let before = heard.len();
-        news.wait(Instant::now() + Duration::from_millis(1), &mut |it| heard.push(it))
+    let mut received = Vec::new();
+    let mut chunk_count = 0;
+    while received.len() < 2 {
+        let before = received.len();
+        news.wait(Instant::now() + Duration::from_millis(1), &mut |it| received.push(it))
             .expect("news");
-        if heard.len() == before && go_on.send(()).is_ok() {
-            pieces += 1;
+        if received.len() == before && resume.send(()).is_ok() {
+            chunk_count += 1;
         }
     }
-    assert_eq!(heard, [Heard::Record(key().id()); 2]);
-    assert!(pieces > 2);
+    assert_eq!(received, [Heard::Record(key().id()); 2]);
+    assert!(chunk_count > 2);
 }

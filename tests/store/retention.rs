@@ -9,16 +9,16 @@ use crate::grace;
 use crate::harness::*;
 
 suite!(
-    a_response_is_replayed_until_its_ttl_passes,
+    response_is_replayed_until_its_ttl_passes,
     expired_key_executes_again,
-    a_ttl_of_zero_is_not_replayed,
-    followers_get_a_response_that_is_not_kept,
+    zero_ttl_is_not_replayed,
+    followers_get_uncached_response,
     followers_get_no_response_of_an_earlier_flight,
     released_record_expires_after_keep,
-    the_lease_is_not_the_retention;
+    response_outlives_lease;
     alone:
     purge_deletes_only_expired_records,
-    epochs_never_go_back,
+    epochs_never_decrease,
 );
 
 /// Completes a watched record with a TTL, and waits until it expires.
@@ -29,7 +29,7 @@ fn expire(store: &Client, key: &RecordKey, data: &[u8]) -> u64 {
     eventually("its expiry", || store.read(key).is_none().then_some(led.held.epoch))
 }
 
-fn a_response_is_replayed_until_its_ttl_passes(world: &World) {
+fn response_is_replayed_until_its_ttl_passes(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());
     let before = Instant::now();
@@ -54,13 +54,13 @@ fn expired_key_executes_again(world: &World) {
     let epoch = expire(store, &key, b"old");
     assert!(world.another().read(&key).is_none());
     // An expired record no longer binds the key to its fingerprint.
-    let anew = Claim { fingerprint: Some(b"other"), take_over: false, ..claim() };
-    let led = world.another().lead(&key, &anew);
+    let fresh = Claim { fingerprint: Some(b"other"), take_over: false, ..claim() };
+    let led = world.another().lead(&key, &fresh);
     assert_eq!((led.grant.attempt, led.grant.taken_over), (1, false));
     assert!(led.held.epoch > epoch);
 }
 
-fn a_ttl_of_zero_is_not_replayed(world: &World) {
+fn zero_ttl_is_not_replayed(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());
     assert_eq!(store.complete(&key, first.held, b"done", Duration::ZERO), Settled::Done);
@@ -70,7 +70,7 @@ fn a_ttl_of_zero_is_not_replayed(world: &World) {
     assert!(second.held.epoch > first.held.epoch);
 }
 
-fn followers_get_a_response_that_is_not_kept(world: &World) {
+fn followers_get_uncached_response(world: &World) {
     let (key, store, other) = (world.key("k"), world.store(), world.another());
     for ttl in [Duration::ZERO, SHORT] {
         let led = store.lead(&key, &claim());
@@ -114,11 +114,11 @@ fn released_record_expires_after_keep(world: &World) {
     assert!(second.held.epoch > first.held.epoch);
 }
 
-fn the_lease_is_not_the_retention(world: &World) {
+fn response_outlives_lease(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &Claim { keep: Some(Duration::ZERO), ..brief() });
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
-    thread::sleep(2 * SHORT); // past all that was said of the lease
+    thread::sleep(2 * SHORT); // Outlast the lease and its retention.
     assert_eq!(completed(world.another().claim(&key, &claim())).data(), b"done");
     let expires = store.record(&key).expires_in.expect("a time");
     assert!(expires <= LONG && expires > LONG / 2, "{expires:?}");
@@ -179,13 +179,15 @@ fn purge_in_batches(world: &World) {
 }
 
 /// Epochs increase regardless of how the previous record ended.
-fn epochs_never_go_back(world: &World) {
+fn epochs_never_decrease(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let mut last = 0;
     for _ in 0..2 {
         let ends: [fn(&Client, &RecordKey, &Led); 7] = [
             |store, key, led| assert_eq!(store.release(key, led.held, CANCEL), Settled::Done),
-            |store, key, led| assert_eq!(store.release(key, led.held, SUCCEED), Settled::Done),
+            |store, key, led| {
+                assert_eq!(store.release(key, led.held, CANCEL_FOR_SUCCESSOR), Settled::Done)
+            },
             |store, key, led| {
                 assert_eq!(store.release(key, led.held, Release::Abandon), Settled::Done);
             },

@@ -9,27 +9,27 @@ use onceflight::store::{
 use crate::harness::*;
 
 suite!(
-    a_completion_is_replayed_to_all,
+    completion_is_replayed_to_all,
     first_completion_wins,
-    a_taken_over_lead_changes_nothing,
-    a_completed_record_is_not_released,
-    a_released_record_is_not_completed,
-    a_completion_and_a_takeover_are_never_both,
-    an_abandoned_lead_settles_nothing,
-    a_cancelled_key_is_vacant,
+    taken_over_lead_changes_nothing,
+    completed_record_is_not_released,
+    released_record_is_not_completed,
+    completion_and_takeover_are_mutually_exclusive,
+    abandoned_lead_settles_nothing,
+    cancelled_key_is_vacant,
     watched_cancel_keeps_the_attempt,
-    a_cancel_for_a_successor_keeps_the_attempt,
-    a_checkpoint_outlives_a_cancel,
-    the_last_checkpoint_counts,
-    a_completion_drops_the_checkpoint,
-    a_lead_of_a_key_without_a_record_is_stale;
+    cancel_for_a_successor_keeps_the_attempt,
+    checkpoint_outlives_a_cancel,
+    last_checkpoint_wins,
+    completion_drops_the_checkpoint,
+    lead_without_record_is_stale;
     alone:
     only_token_and_epoch_together_settle,
-    a_completion_and_a_cancel_are_never_both,
-    a_checkpoint_reaches_the_successor,
+    completion_and_cancel_are_mutually_exclusive,
+    checkpoint_reaches_the_successor,
 );
 
-fn a_completion_is_replayed_to_all(world: &World) {
+fn completion_is_replayed_to_all(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     let response = Response::new(-7, b"done");
@@ -57,7 +57,7 @@ fn assert_all_stale(store: &Client, key: &RecordKey, held: Held) {
     assert_eq!(store.complete(key, held, b"stale", LONG), Settled::Stale);
     assert_eq!(store.release(key, held, Release::Abandon), Settled::Stale);
     assert_eq!(store.release(key, held, CANCEL), Settled::Stale);
-    assert_eq!(store.release(key, held, SUCCEED), Settled::Stale);
+    assert_eq!(store.release(key, held, CANCEL_FOR_SUCCESSOR), Settled::Stale);
     assert_eq!(essence(store.read(key)), before);
 }
 
@@ -72,12 +72,12 @@ fn only_token_and_epoch_together_settle(world: &World) {
 }
 
 /// A superseded leader never overwrites its successor's record.
-fn a_taken_over_lead_changes_nothing(world: &World) {
+fn taken_over_lead_changes_nothing(world: &World) {
     let (key, old, new) = (world.key("k"), world.store(), world.another());
     let first = old.lead(&key, &brief());
     assert_eq!(old.checkpoint(&key, first.held, b"first"), Settled::Done);
     let claim = claim();
-    let second = led(&claim, new.outwait(&key, &claim));
+    let second = led(&claim, new.claim_after_lease(&key, &claim));
     assert_all_stale(old, &key, first.held);
     assert_eq!(new.checkpoint(&key, second.held, b"second"), Settled::Done);
     assert_all_stale(old, &key, first.held);
@@ -86,12 +86,12 @@ fn a_taken_over_lead_changes_nothing(world: &World) {
     assert_eq!(completed(old.claim(&key, &claim)).data(), b"second");
 }
 
-fn a_completed_record_is_not_released(world: &World) {
+fn completed_record_is_not_released(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
     let before = essence(store.read(&key));
-    for release in [CANCEL, SUCCEED, Release::Abandon] {
+    for release in [CANCEL, CANCEL_FOR_SUCCESSOR, Release::Abandon] {
         assert_eq!(store.release(&key, led.held, release), Settled::Stale);
     }
     assert_eq!(store.renew(&key, led.held, Some(LONG)), Settled::Stale);
@@ -99,9 +99,9 @@ fn a_completed_record_is_not_released(world: &World) {
     assert_eq!(essence(store.read(&key)), before);
 }
 
-fn a_released_record_is_not_completed(world: &World) {
+fn released_record_is_not_completed(world: &World) {
     let (key, store) = (world.key("k"), world.store());
-    for (release, left) in [(CANCEL, None), (SUCCEED, Some(RecordState::Released))] {
+    for (release, left) in [(CANCEL, None), (CANCEL_FOR_SUCCESSOR, Some(RecordState::Released))] {
         let led = store.lead(&key, &claim());
         assert_eq!(store.release(&key, led.held, release), Settled::Done);
         assert_eq!(store.complete(&key, led.held, b"late", LONG), Settled::Stale);
@@ -112,10 +112,11 @@ fn a_released_record_is_not_completed(world: &World) {
 }
 
 /// Two threads end one lead in different ways concurrently, and exactly one succeeds.
-fn a_completion_and_a_cancel_are_never_both(world: &World) {
+fn completion_and_cancel_are_mutually_exclusive(world: &World) {
     let stores = world.others(2);
     for round in 0..50 {
-        let (key, release) = (world.key(&round.to_string()), [CANCEL, SUCCEED][round % 2]);
+        let (key, release) =
+            (world.key(&round.to_string()), [CANCEL, CANCEL_FOR_SUCCESSOR][round % 2]);
         let held = stores[0].lead(&key, &claim()).held;
         let settled = at_once(2, |number| match number {
             0 => stores[0].complete(&key, held, b"done", LONG),
@@ -130,20 +131,20 @@ fn a_completion_and_a_cancel_are_never_both(world: &World) {
     }
 }
 
-fn a_completion_and_a_takeover_are_never_both(world: &World) {
+fn completion_and_takeover_are_mutually_exclusive(world: &World) {
     let stores = world.others(2);
     for round in 0..50 {
         let key = world.key(&round.to_string());
         let held = stores[0].lead(&key, &Claim { lease: Some(Duration::ZERO), ..claim() }).held;
         let did = at_once(2, |number| match number {
-            0 => Did::Settle(stores[0].complete(&key, held, b"done", LONG)),
-            _ => Did::Claim(stores[1].claim(&key, &claim())),
+            0 => Outcome::Settle(stores[0].complete(&key, held, b"done", LONG)),
+            _ => Outcome::Claim(stores[1].claim(&key, &claim())),
         });
         match &*did {
-            [Did::Settle(Settled::Done), Did::Claim(Claimed::Completed(response))] => {
+            [Outcome::Settle(Settled::Done), Outcome::Claim(Claimed::Completed(response))] => {
                 assert_eq!(response.data(), b"done");
             }
-            [Did::Settle(Settled::Stale), Did::Claim(Claimed::Lead(grant))] => {
+            [Outcome::Settle(Settled::Stale), Outcome::Claim(Claimed::Lead(grant))] => {
                 assert!(grant.taken_over);
             }
             other => panic!("one of them was due: {other:?}"),
@@ -152,13 +153,13 @@ fn a_completion_and_a_takeover_are_never_both(world: &World) {
 }
 
 #[derive(Debug)]
-enum Did {
+enum Outcome {
     Settle(Settled),
     Claim(Claimed),
 }
 
 /// A renewal that was in flight when the lead was abandoned does not revive it.
-fn an_abandoned_lead_settles_nothing(world: &World) {
+fn abandoned_lead_settles_nothing(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let old = claim();
     let held = store.lead(&key, &old).held;
@@ -178,7 +179,7 @@ fn an_abandoned_lead_settles_nothing(world: &World) {
     assert_eq!(store.lead(&key, &old).grant.attempt, 2);
 }
 
-fn a_cancelled_key_is_vacant(world: &World) {
+fn cancelled_key_is_vacant(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());
     assert_eq!(store.release(&key, first.held, CANCEL), Settled::Done);
@@ -189,11 +190,11 @@ fn a_cancelled_key_is_vacant(world: &World) {
     assert!(second.held.epoch > first.held.epoch);
 }
 
-fn a_cancel_for_a_successor_keeps_the_attempt(world: &World) {
+fn cancel_for_a_successor_keeps_the_attempt(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let mut before = store.lead(&key, &claim());
     for attempt in 2..5 {
-        assert_eq!(store.release(&key, before.held, SUCCEED), Settled::Done);
+        assert_eq!(store.release(&key, before.held, CANCEL_FOR_SUCCESSOR), Settled::Done);
         // The work had no effect, so the next claim leads without a takeover.
         let claim = Claim { take_over: false, ..claim() };
         let next = world.another().lead(&key, &claim);
@@ -217,7 +218,7 @@ fn watched_cancel_keeps_the_attempt(world: &World) {
     assert_eq!(store.lead(&key, &claim()).grant.attempt, 1);
 }
 
-fn a_checkpoint_reaches_the_successor(world: &World) {
+fn checkpoint_reaches_the_successor(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());
     assert_eq!(store.checkpoint(&key, first.held, b"half"), Settled::Done);
@@ -225,14 +226,14 @@ fn a_checkpoint_reaches_the_successor(world: &World) {
     let second = world.another().lead(&key, &claim());
     assert_eq!(second.grant.checkpoint.as_deref(), Some(&b"half"[..]));
     // The checkpoint also reaches the next successor, although this one stored none.
-    assert_eq!(store.release(&key, second.held, SUCCEED), Settled::Done);
+    assert_eq!(store.release(&key, second.held, CANCEL_FOR_SUCCESSOR), Settled::Done);
     let third = world.another().lead(&key, &claim());
     assert_eq!(third.grant.checkpoint.as_deref(), Some(&b"half"[..]));
     assert_eq!(third.grant.attempt, 3);
 }
 
 /// The checkpoint is kept even without a waiter, because it describes finished work.
-fn a_checkpoint_outlives_a_cancel(world: &World) {
+fn checkpoint_outlives_a_cancel(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());
     assert_eq!(store.checkpoint(&key, first.held, b"half"), Settled::Done);
@@ -243,7 +244,7 @@ fn a_checkpoint_outlives_a_cancel(world: &World) {
     assert_eq!(second.grant.checkpoint.as_deref(), Some(&b"half"[..]));
 }
 
-fn the_last_checkpoint_counts(world: &World) {
+fn last_checkpoint_wins(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());
     for data in [&b"a longer one"[..], b"b", b""] {
@@ -254,7 +255,7 @@ fn the_last_checkpoint_counts(world: &World) {
     assert_eq!(store.lead(&key, &claim()).grant.checkpoint.as_deref(), Some(&b""[..]));
 }
 
-fn a_completion_drops_the_checkpoint(world: &World) {
+fn completion_drops_the_checkpoint(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     for ttl in [LONG, Duration::ZERO] {
         let led = store.lead(&key, &claim());
@@ -267,7 +268,7 @@ fn a_completion_drops_the_checkpoint(world: &World) {
     assert_eq!(store.lead(&key, &claim()).grant.checkpoint, None);
 }
 
-fn a_lead_of_a_key_without_a_record_is_stale(world: &World) {
+fn lead_without_record_is_stale(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let held = Held { token: Token::draw().expect("randomness"), epoch: 1 };
     assert_eq!(store.renew(&key, held, None), Settled::Stale);

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 use onceflight::IdempotencyTable;
 use onceflight::store::{Response, Settled};
 
-use crate::deadlines::Line;
+use crate::deadlines::ProxiedStore;
 use crate::harness::*;
 use crate::proxy::Proxy;
 
 suite!(proxied: alone:
     progress_extends_the_deadline,
     stalled_transfer_ends_the_call,
-    a_response_that_a_tunnel_passes_on_slowly_gets_longer_each_time,
+    retries_through_slow_tunnel_get_longer_timeouts,
 );
 
 /// Returns a payload that takes two seconds on the throttled link.
@@ -27,7 +27,7 @@ fn in_a_second() -> Instant {
 }
 
 fn progress_extends_the_deadline(world: &World) {
-    let (key, line, photo) = (world.key("k"), Line::to(world), photo());
+    let (key, line, photo) = (world.key("k"), ProxiedStore::to(world), photo());
     let (store, held) = (&line.store.0, line.store.lead(&key, &claim()).held);
     line.all(Proxy::slow_down);
     let saved =
@@ -42,20 +42,20 @@ fn progress_extends_the_deadline(world: &World) {
 }
 
 fn stalled_transfer_ends_the_call(world: &World) {
-    let (key, line) = (world.key("k"), Line::to(world));
+    let (key, line) = (world.key("k"), ProxiedStore::to(world));
     let held = line.store.lead(&key, &claim()).held;
     line.all(Proxy::freeze);
     failed(line.store.0.complete(&key, held, &photo(), LONG, in_a_second()));
 }
 
 /// The sender cannot observe the progress of this transfer.
-fn a_response_that_a_tunnel_passes_on_slowly_gets_longer_each_time(world: &World) {
+fn retries_through_slow_tunnel_get_longer_timeouts(world: &World) {
     let (proxies, url) = Proxy::before_all(&world.url);
     let table =
         IdempotencyTable::builder().scope(&world.scope).store_timeout(Duration::from_secs(1));
     let table = eventually("a table", || table.clone().open(&url).ok());
     let work = || {
-        proxies.iter().for_each(Proxy::slow_down_as_a_tunnel);
+        proxies.iter().for_each(Proxy::slow_down_with_large_buffer);
         photo()
     };
     eventually("the work", || table.run("k", work).ok());

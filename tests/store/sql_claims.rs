@@ -2,22 +2,22 @@
 
 use onceflight::store::{Claim, RecordKey, Release, Settled};
 
-use crate::deadlines::Line;
+use crate::deadlines::ProxiedStore;
 use crate::harness::*;
 use crate::proxy::Proxy;
 
 /// Returns the number of round trips for a new key and for a replay.
 fn round_trips(world: &World) -> [u64; 2] {
-    let line = Line::to(world);
-    let asked = || line.proxies.iter().map(Proxy::asked).sum::<u64>();
+    let line = ProxiedStore::to(world);
+    let sent = || line.proxies.iter().map(Proxy::messages_sent).sum::<u64>();
     let count = |name: &str| {
-        let (key, start) = (world.key(name), asked());
+        let (key, start) = (world.key(name), sent());
         let held = line.store.lead(&key, &claim()).held;
-        let new = asked() - start;
+        let new = sent() - start;
         assert_eq!(line.store.complete(&key, held, b"done", LONG), Settled::Done);
-        let start = asked();
+        let start = sent();
         completed(line.store.claim(&key, &claim()));
-        [new, asked() - start]
+        [new, sent() - start]
     };
     count("the statements are prepared");
     count("k")
@@ -52,7 +52,7 @@ fn notes_are_listed(world: &World) {
 }
 
 #[test]
-fn a_list_has_the_notes_of_views() {
+fn listing_includes_notes_of_views() {
     #[cfg(feature = "sqlite")]
     notes_are_listed(&World::new(&SQLITE));
     #[cfg(feature = "postgres")]

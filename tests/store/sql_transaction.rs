@@ -14,7 +14,10 @@ pub fn key() -> RecordKey {
 
 /// Places an order in an open transaction, lets a second caller wait for it, and ends the
 /// transaction with `end`. Returns the second caller's outcome.
-pub(super) fn meanwhile(shop: &Shop, end: impl FnOnce(Transaction<'_>) + Send) -> Claimed {
+pub(super) fn second_claim_during(
+    shop: &Shop,
+    end: impl FnOnce(Transaction<'_>) + Send,
+) -> Claimed {
     let mut first = shop.connect();
     let mut tx = begin(&mut first);
     shop.order(&mut tx, &claim());
@@ -33,9 +36,9 @@ pub(super) fn meanwhile(shop: &Shop, end: impl FnOnce(Transaction<'_>) + Send) -
 }
 
 #[test]
-fn a_second_caller_waits_for_the_commit_and_gets_its_response() {
+fn second_caller_waits_for_commit_and_replays() {
     let shop = Shop::new();
-    let second = meanwhile(&shop, |tx| tx.commit().expect("a commit"));
+    let second = second_claim_during(&shop, |tx| tx.commit().expect("a commit"));
     assert_eq!(completed(second).data(), b"ordered");
     assert_eq!(shop.orders(), 1);
     let other = shop.store.claim(&key(), &claim(), soon()).expect("a claim");
@@ -43,16 +46,16 @@ fn a_second_caller_waits_for_the_commit_and_gets_its_response() {
 }
 
 #[test]
-fn after_a_rollback_nothing_is_left_and_the_second_leads() {
+fn second_caller_leads_after_rollback() {
     let shop = Shop::new();
-    let second = meanwhile(&shop, |tx| tx.rollback().expect("a rollback"));
+    let second = second_claim_during(&shop, |tx| tx.rollback().expect("a rollback"));
     assert!(matches!(second, Claimed::Lead(grant) if grant.attempt == 1));
     assert_eq!(shop.orders(), 0);
 }
 
 /// Simulates a commit that waits for a replica, during which plain reads don't see the row.
 #[test]
-fn a_withdrawal_waits_for_the_commit_of_its_claim() {
+fn withdrawal_waits_for_the_commit_of_its_claim() {
     let shop = Shop::new();
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
@@ -62,18 +65,18 @@ fn a_withdrawal_waits_for_the_commit_of_its_claim() {
         let withdrawn = scope.spawn(|| shop.store.withdraw(&key(), first.token, soon()));
         shop.until_session_blocks();
         tx.commit().expect("a commit");
-        withdrawn.join().expect("no panic").expect("an answer");
+        withdrawn.join().expect("no panic").expect("a reply");
     });
-    assert!(shop.store.read(&key(), soon()).expect("an answer").is_none());
+    assert!(shop.store.read(&key(), soon()).expect("a reply").is_none());
 }
 
 /// An earlier attempt has left a record. The withdrawal waits whichever token it has.
 #[test]
-fn a_withdrawal_waits_for_the_commit_of_a_later_attempt() {
+fn withdrawal_waits_for_the_commit_of_a_later_attempt() {
     let shop = Shop::new();
     let first = claim();
     let held = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim")).held;
-    assert_eq!(shop.store.release(&key(), held, SUCCEED, soon()), Ok(Settled::Done));
+    assert_eq!(shop.store.release(&key(), held, CANCEL_FOR_SUCCESSOR, soon()), Ok(Settled::Done));
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
     shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim");
@@ -81,13 +84,13 @@ fn a_withdrawal_waits_for_the_commit_of_a_later_attempt() {
         let withdrawn = scope.spawn(|| shop.store.withdraw(&key(), claim().token, soon()));
         shop.until_session_blocks();
         tx.commit().expect("a commit");
-        withdrawn.join().expect("no panic").expect("an answer");
+        withdrawn.join().expect("no panic").expect("a reply");
     });
     in_progress(shop.store.claim(&key(), &claim(), soon()).expect("a claim"));
 }
 
 #[test]
-fn a_release_within_the_transaction_leaves_the_callers_rows() {
+fn release_in_transaction_keeps_callers_rows() {
     let shop = Shop::new();
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
@@ -95,9 +98,9 @@ fn a_release_within_the_transaction_leaves_the_callers_rows() {
     let claimed = shop.store.claim_in(&mut tx, &key(), &claim).expect("a claim");
     add_order(&mut tx);
     let held = led(&claim, claimed).held;
-    let done = shop.store.release_in(&mut tx, &key(), held, CANCEL).expect("an answer");
+    let done = shop.store.release_in(&mut tx, &key(), held, CANCEL).expect("a reply");
     assert_eq!(done, Settled::Done);
     tx.commit().expect("a commit");
     assert_eq!(shop.orders(), 1);
-    assert!(shop.store.read(&key(), soon()).expect("an answer").is_none());
+    assert!(shop.store.read(&key(), soon()).expect("a reply").is_none());
 }

@@ -10,7 +10,7 @@ use crate::sqlite_file::connect;
 
 /// Writes a response, a lost lead and a released record with the given retention, then advances the
 /// clock by the given number of days.
-fn written_before_the_clock_is_set(world: &World, keep: Duration, days: i64) -> [RecordKey; 3] {
+fn write_then_shift_clock(world: &World, keep: Duration, days: i64) -> [RecordKey; 3] {
     let (store, keys) =
         (world.store(), ["completed", "abandoned", "cancelled"].map(|it| world.key(it)));
     let [completed, abandoned, cancelled] =
@@ -28,27 +28,27 @@ fn written_before_the_clock_is_set(world: &World, keep: Duration, days: i64) -> 
 
 /// A clock synchronization between two deliveries must not let the work run twice.
 #[test]
-fn a_clock_that_is_set_ahead_forgets_nothing() {
+fn forward_clock_jump_expires_nothing() {
     let world = World::new(&SQLITE);
-    let keys = written_before_the_clock_is_set(&world, LONG, 60);
-    let are_there = || {
+    let keys = write_then_shift_clock(&world, LONG, 60);
+    let exist = || {
         completed(world.store().claim(&keys[0], &claim()));
         unknown(&world.store().claim(&keys[1], &Claim { take_over: false, ..claim() }));
         assert!(keys.iter().all(|key| world.store().record(key).expires_in > Some(LONG / 2)));
     };
-    are_there();
+    exist();
     assert_eq!(world.store().purge(100), 0);
     // The purge has corrected the wall-clock timestamps, which are all that remains after a reboot.
     connect(&world)
         .execute("UPDATE onceflight_records SET boot = zeroblob(16)", [])
         .expect("a boot");
-    are_there();
+    exist();
 }
 
 #[test]
-fn a_clock_that_is_set_back_keeps_nothing() {
+fn backward_clock_jump_extends_nothing() {
     let world = World::new(&SQLITE);
-    for key in written_before_the_clock_is_set(&world, Duration::ZERO, -60) {
+    for key in write_then_shift_clock(&world, Duration::ZERO, -60) {
         assert!(world.store().read(&key).is_none());
         let led = world.store().lead(&key, &Claim { take_over: false, ..claim() });
         assert_eq!(led.grant.attempt, 1);

@@ -46,7 +46,7 @@ fn urls_without_a_file_are_invalid() {
 
 /// Other libraries use different URL syntax. An existing file with such a name is still opened.
 #[test]
-fn a_file_is_not_made_by_a_misread_url() {
+fn foreign_url_syntax_creates_no_file() {
     let directory = World::new(&SQLITE);
     let there = path(&directory).to_owned();
     for url in ["sqlite:///keys.db", "sqlite://keys.db", &format!("sqlite:{there}?mode=ro")] {
@@ -83,7 +83,7 @@ fn non_database_file_is_reported_and_unchanged() {
 /// Each name has its own WAL, so both would lead the same keys.
 #[cfg(unix)]
 #[test]
-fn a_file_with_two_names_is_refused() {
+fn hard_linked_file_is_rejected() {
     let world = World::new(&SQLITE);
     let other = format!("{}.link", path(&world));
     fs::hard_link(path(&world), &other).expect("another name");
@@ -101,7 +101,7 @@ fn a_file_with_two_names_is_refused() {
 /// Incremental backups hard-link unchanged files, which must still be readable.
 #[cfg(unix)]
 #[test]
-fn a_backup_with_two_names_can_be_read() {
+fn hard_linked_backup_can_be_read() {
     let (world, other) = world();
     let key = world.key("k");
     world.store().lead(&key, &claim());
@@ -112,7 +112,7 @@ fn a_backup_with_two_names_can_be_read() {
         let store = SqliteStore::open_to_read(&format!("sqlite:{tuesday}"))?;
         store.read(&key, soon())
     };
-    assert!(read().expect("an answer").is_some());
+    assert!(read().expect("a reply").is_some());
     SqliteStore::open(&format!("sqlite:{tuesday}")).expect_err("it might write");
     fs::write(format!("{tuesday}-wal"), "in use").expect("a log");
     read().expect_err("the log may be another name's");
@@ -134,7 +134,7 @@ fn new_file_permissions_follow_the_directory() {
         let path = folder.join("keys.db");
         let store = SqliteStore::open(&format!("sqlite:{}", path.display())).expect("a store");
         let key = RecordKey::new("s", "k").expect("short");
-        store.claim(&key, &claim(), soon()).expect("a claim"); // which makes the files beside it
+        store.claim(&key, &claim(), soon()).expect("a claim"); // This creates the WAL and its index.
         for name in ["keys.db", "keys.db-wal", "keys.db-shm"] {
             let file = fs::metadata(folder.join(name)).expect("it is there");
             assert_eq!(file.mode() & 0o066 & (shared | 0o022), shared, "{name} in {mode:o}");
@@ -147,30 +147,30 @@ fn new_file_permissions_follow_the_directory() {
 
 /// Reading creates no WAL and no tables, and needs no write permission.
 #[test]
-fn a_file_can_be_read_without_writing() {
+fn file_can_be_read_without_writing() {
     let (world, other) = world();
     let key = world.key("k");
     world.store().lead(&key, &claim());
     let open = |path: &str| SqliteStore::open_to_read(&format!("sqlite:{path}"));
-    let is_there = |store: &SqliteStore| store.read(&key, soon()).expect("an answer").is_some();
+    let has_record = |store: &SqliteStore| store.read(&key, soon()).expect("a reply").is_some();
     let used = open(path(&world)).expect("a store");
-    assert!(is_there(&used));
+    assert!(has_record(&used));
     assert!(store_error(used.claim(&world.key("new"), &claim(), soon())).contains("readonly"));
     assert!(matches!(world.store().claim(&world.key("new"), &claim()), Claimed::Lead(_)));
 
     let copy = format!("{}.copy", path(&world));
     assert!(open(&copy).is_err());
-    assert!(!fs::exists(&copy).expect("an answer"));
+    assert!(!fs::exists(&copy).expect("a reply"));
     other.execute("VACUUM INTO ?1", [&copy]).expect("a copy");
     Connection::open(&copy).expect("it").pragma_update(None, "journal_mode", "WAL").expect("done");
     let before = fs::read(&copy).expect("it is there");
     let store = open(&copy).expect("a store");
-    assert!(is_there(&store));
+    assert!(has_record(&store));
     drop(store);
     assert_eq!(fs::read(&copy).expect("it is there"), before);
     for file in ["-wal", "-shm"] {
         // If the operator is another user, the service could not write to these files.
-        assert!(!fs::exists(format!("{copy}{file}")).expect("an answer"), "{file} is left");
+        assert!(!fs::exists(format!("{copy}{file}")).expect("a reply"), "{file} is left");
     }
 }
 
@@ -182,7 +182,7 @@ fn reader_notices_a_new_writer() {
     other.execute("VACUUM INTO ?1", [&copy]).expect("a copy");
     let url = format!("sqlite:{copy}");
     let reader = SqliteStore::open_to_read(&url).expect("a store");
-    let read = || reader.read(&world.key("k"), soon()).expect("an answer");
+    let read = || reader.read(&world.key("k"), soon()).expect("a reply");
     assert!(read().is_none());
     let writer = connect_to(&copy);
     writer.pragma_update(None, "journal_mode", "WAL").expect("a log");
@@ -201,12 +201,12 @@ fn reader_sees_writes_between_its_reads() {
     other.execute("VACUUM INTO ?1", [&copy]).expect("a copy");
     let url = format!("sqlite:{copy}");
     let reader = SqliteStore::open_to_read(&url).expect("a store");
-    let read = || reader.read(&world.key("k"), soon()).expect("an answer");
+    let read = || reader.read(&world.key("k"), soon()).expect("a reply");
     assert!(read().is_none());
     let job = SqliteStore::open(&url).expect("a store");
     job.claim(&world.key("k"), &claim(), soon()).expect("a claim");
     drop(job);
-    assert!(!fs::exists(format!("{copy}-wal")).expect("an answer"), "it has ended in good order");
+    assert!(!fs::exists(format!("{copy}-wal")).expect("a reply"), "it has ended in good order");
     assert!(read().is_some());
 }
 
@@ -243,7 +243,7 @@ fn path_is_used_literally() {
 }
 
 #[test]
-fn tables_of_a_later_version_are_refused() {
+fn tables_of_a_later_version_are_rejected() {
     let (world, other) = world();
     other.execute("UPDATE onceflight_meta SET value = 3 WHERE name = 'schema'", []).expect("done");
     let url = world.url.clone();
@@ -259,7 +259,7 @@ fn tables_of_a_later_version_are_refused() {
 
 /// Recreating the tables after `alembic upgrade` dropped them would let completed work run again.
 #[test]
-fn a_file_whose_tables_were_dropped_is_refused() {
+fn file_whose_tables_were_dropped_is_rejected() {
     let (world, other) = world();
     let copy = format!("{}.copy", path(&world));
     other.execute("VACUUM INTO ?1", [&copy]).expect("a copy");
@@ -280,7 +280,7 @@ fn a_file_whose_tables_were_dropped_is_refused() {
 
 /// Tools that create test databases copy the schema without the version row.
 #[test]
-fn tables_without_any_rows_are_used_as_they_are() {
+fn tables_without_version_row_are_usable() {
     let (world, other) = world();
     let structure =
         "SELECT group_concat(sql, ';') FROM sqlite_schema WHERE name LIKE 'onceflight%'";
@@ -304,7 +304,7 @@ fn tables_without_any_rows_are_used_as_they_are() {
 
 /// The expiry index of version 1 included in-progress records.
 #[test]
-fn tables_of_version_1_are_brought_up_to_date() {
+fn version_1_tables_are_migrated() {
     let (world, other) = world();
     let key = world.key("k");
     let held = world.store().lead(&key, &claim()).held;
@@ -362,7 +362,7 @@ fn lost_leads_are_purged_across_the_whole_table() {
 }
 
 #[test]
-fn an_applications_file_keeps_what_it_has() {
+fn application_data_in_file_is_preserved() {
     let path = std::env::temp_dir().join(unique());
     let other = Connection::open(&path).expect("a connection");
     other
@@ -395,10 +395,10 @@ fn deleted_file_grants_no_lead() {
 
 /// Covers each kind of corruption that the table's constraints allow.
 #[test]
-fn a_record_that_cannot_be_read_is_an_error_with_its_name() {
+fn corrupt_record_error_names_the_record() {
     let (world, other) = world();
     other.execute_batch("PRAGMA ignore_check_constraints = ON").expect("no constraints");
-    let wrongs = [
+    let corruptions = [
         "state = 9",
         "token = x'00'",
         "boot = x''",
@@ -411,7 +411,7 @@ fn a_record_that_cannot_be_read_is_an_error_with_its_name() {
         "scope = x'00'",
         "key = x'00'",
     ];
-    for (number, wrong) in wrongs.iter().enumerate() {
+    for (number, wrong) in corruptions.iter().enumerate() {
         let key = world.key(&format!("{number}"));
         let held = world.store().lead(&key, &claim()).held;
         let _ = world.store().complete(&key, held, b"response", LONG);
@@ -441,7 +441,7 @@ fn dump(row: &rusqlite::Row<'_>) -> rusqlite::Result<Vec<rusqlite::types::Value>
 
 /// Containers on one machine may see different boot IDs.
 #[test]
-fn a_lease_of_the_same_boot_by_another_id_lasts() {
+fn lease_survives_different_boot_id_of_same_boot() {
     let (world, other) = world();
     for keep in [None, Some(LONG)] {
         let key = world.key(&format!("{keep:?}"));
@@ -475,7 +475,7 @@ fn no_lease_outlives_a_boot() {
 
 /// The wall clock only affects retention, so advancing it by years ends no lease.
 #[test]
-fn no_step_of_the_wall_clock_ends_a_lease() {
+fn wall_clock_jump_does_not_end_lease() {
     let (world, other) = world();
     let key = world.key("k");
     let held = world.store().lead(&key, &claim()).held;
@@ -501,10 +501,10 @@ fn missed_notifications_are_reported() {
         }
     }
     other.execute_batch("COMMIT").expect("done");
-    let mut heard = Vec::new();
-    news.wait(soon(), &mut |what| heard.push(what)).expect("news");
-    assert_eq!(heard[0], Heard::Any);
-    assert_eq!(heard[1..], vec![Heard::Record(key.id()); 1024]);
+    let mut received = Vec::new();
+    news.wait(soon(), &mut |what| received.push(what)).expect("news");
+    assert_eq!(received[0], Heard::Any);
+    assert_eq!(received[1..], vec![Heard::Record(key.id()); 1024]);
 }
 
 /// The cost per record must not grow with the number of unrelated records.

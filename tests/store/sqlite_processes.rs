@@ -14,13 +14,13 @@ use onceflight::{ErrorKind, IdempotencyTable};
 use crate::harness::*;
 use crate::sqlite_file::{connect, path};
 
-const PART: &str = "ONCEFLIGHT_TEST_SQLITE_PART";
+const CHILD_URL: &str = "ONCEFLIGHT_TEST_SQLITE_PART";
 
 /// Runs this case in a child process, on the given file.
 fn start(path: &Path, case: &str) -> Child {
     Command::new(env::current_exe().expect("this program"))
         .args([&*format!("sqlite_processes::{case}"), "--exact", "--nocapture", "--test-threads=1"])
-        .env(PART, path)
+        .env(CHILD_URL, path)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
@@ -28,31 +28,31 @@ fn start(path: &Path, case: &str) -> Child {
 }
 
 /// In the child process, returns the parent's store.
-fn part() -> Option<World> {
-    let path = env::var(PART).ok()?;
+fn child_world() -> Option<World> {
+    let path = env::var(CHILD_URL).ok()?;
     Some(World::of(&SQLITE, format!("sqlite:{path}"), b"scope".to_vec()))
 }
 
 /// Runs `case` in a process of its own, which must succeed.
-fn succeed(case: &str) {
+fn run_in_child(case: &str) {
     let world = World::new(&SQLITE);
     let mut child = start(path(&world).as_ref(), case);
-    let mut said = String::new();
-    child.stdout.take().expect("a pipe").read_to_string(&mut said).expect("text");
-    assert!(child.wait().expect("its end").success(), "{said}");
+    let mut report = String::new();
+    child.stdout.take().expect("a pipe").read_to_string(&mut report).expect("text");
+    assert!(child.wait().expect("its end").success(), "{report}");
 }
 
-fn say(what: &str) {
+fn send_report(what: &str) {
     // The test harness captures `println`.
-    writeln!(std::io::stdout(), "\nsays: {what}").expect("a pipe");
+    writeln!(std::io::stdout(), "\nreport: {what}").expect("a pipe");
 }
 
 /// Reads the report of a child process, and returns it with the child's output stream.
-fn hear(child: &mut Child) -> (String, impl BufRead + use<>) {
+fn read_report(child: &mut Child) -> (String, impl BufRead + use<>) {
     let mut output = BufReader::new(child.stdout.take().expect("a pipe"));
     let mut lines = output.by_ref().lines().map(|line| line.expect("text"));
-    let said = lines.find_map(|line| line.strip_prefix("says: ").map(String::from));
-    (said.expect("the process says something"), output)
+    let report = lines.find_map(|line| line.strip_prefix("report: ").map(String::from));
+    (report.expect("the process says something"), output)
 }
 
 /// Forks and asserts that the child succeeds. The child exits without running the parent's
@@ -63,16 +63,16 @@ fn fork(child: impl FnOnce() -> bool) {
 
 /// Runs `child` in a forked process and returns its result, or `false` if it panics.
 fn run_in_fork(child: impl FnOnce() -> bool) -> bool {
-    // SAFETY: the child makes calls of the library, which are what is tested, and `_exit`.
+    // SAFETY: The child only calls the library under test, and `_exit`.
     let pid = unsafe { libc::fork() };
     if pid == 0 {
-        let went_well = std::panic::catch_unwind(std::panic::AssertUnwindSafe(child));
-        // SAFETY: ends the child, whose other threads don't exist.
-        unsafe { libc::_exit(if matches!(went_well, Ok(true)) { 42 } else { 1 }) };
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(child));
+        // SAFETY: This ends the child without running the parent's destructors.
+        unsafe { libc::_exit(if matches!(outcome, Ok(true)) { 42 } else { 1 }) };
     }
     assert!(pid > 0);
     let mut status = -1;
-    // SAFETY: waits for the child that was just made.
+    // SAFETY: `pid` is the child that was just forked.
     assert_eq!(pid, unsafe { libc::waitpid(pid, &raw mut status, 0) });
     assert!(libc::WIFEXITED(status), "it died: {status}");
     libc::WEXITSTATUS(status) == 42
@@ -89,8 +89,10 @@ fn forked<T>(result: Result<T, onceflight::Error>) -> bool {
 }
 
 #[test]
-fn a_child_can_use_no_file_that_was_open() {
-    let Some(world) = part() else { return succeed("a_child_can_use_no_file_that_was_open") };
+fn forked_child_cannot_use_open_file() {
+    let Some(world) = child_world() else {
+        return run_in_child("forked_child_cannot_use_open_file");
+    };
     let mut news = world.store().listen();
     let key = world.key("k");
     let held = world.store().lead(&key, &claim()).held;
@@ -133,15 +135,15 @@ fn a_child_can_use_no_file_that_was_open() {
 
 /// A daemon with a zero umask must not create a world-writable file.
 #[test]
-fn a_new_file_is_its_owners_whatever_the_umask() {
+fn new_file_is_private_regardless_of_umask() {
     use std::os::unix::fs::PermissionsExt;
-    let Ok(path) = env::var(PART) else {
-        return succeed("a_new_file_is_its_owners_whatever_the_umask");
+    let Ok(path) = env::var(CHILD_URL) else {
+        return run_in_child("new_file_is_private_regardless_of_umask");
     };
     let folder = format!("{path}.folder");
     fs::create_dir(&folder).expect("a folder");
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o755)).expect("it is ours");
-    // SAFETY: a setting of this process, which has no other test.
+    // SAFETY: The umask is process-wide, and this process runs no other test.
     unsafe { libc::umask(0) };
     let store = SqliteStore::open(&format!("sqlite:{folder}/keys.db")).expect("a store");
     store.claim(&RecordKey::new("", "k").expect("short"), &claim(), soon()).expect("a claim");
@@ -155,8 +157,10 @@ fn a_new_file_is_its_owners_whatever_the_umask() {
 
 /// Dropping the table closes the file synchronously, so a child can open it and no WAL remains.
 #[test]
-fn a_dropped_table_has_closed_its_file() {
-    let Ok(path) = env::var(PART) else { return succeed("a_dropped_table_has_closed_its_file") };
+fn dropped_table_has_closed_its_file() {
+    let Ok(path) = env::var(CHILD_URL) else {
+        return run_in_child("dropped_table_has_closed_its_file");
+    };
     let url = format!("sqlite:{path}.3");
     let elsewhere = SqliteStore::open(&url).expect("a store");
     let key = RecordKey::new("", "led elsewhere").expect("a key");
@@ -175,9 +179,9 @@ fn a_dropped_table_has_closed_its_file() {
 
 /// A fork while another thread is inside SQLite cannot be recovered from.
 #[test]
-fn a_child_of_a_process_inside_sqlite_opens_nothing() {
-    let Some(world) = part() else {
-        return succeed("a_child_of_a_process_inside_sqlite_opens_nothing");
+fn fork_during_sqlite_call_prevents_opening() {
+    let Some(world) = child_world() else {
+        return run_in_child("fork_during_sqlite_call_prevents_opening");
     };
     let other = connect(&world);
     other.execute_batch("BEGIN IMMEDIATE").expect("the lock");
@@ -198,12 +202,12 @@ fn a_child_of_a_process_inside_sqlite_opens_nothing() {
 #[test]
 fn concurrent_processes_create_the_tables() {
     const CASE: &str = "concurrent_processes_create_the_tables";
-    if let Ok(path) = env::var(PART) {
-        let _ = std::io::stdin().read_exact(&mut [0]); // until all have started
+    if let Ok(path) = env::var(CHILD_URL) {
+        let _ = std::io::stdin().read_exact(&mut [0]); // Wait until all have started.
         let store = SqliteStore::open(&format!("sqlite:{path}")).expect("a store");
         let key = RecordKey::new("scope", "key").expect("a key");
-        let claimed = store.claim(&key, &claim(), soon()).expect("an answer");
-        return say(if matches!(claimed, Claimed::Lead(_)) { "leads" } else { "follows" });
+        let claimed = store.claim(&key, &claim(), soon()).expect("a reply");
+        return send_report(if matches!(claimed, Claimed::Lead(_)) { "leads" } else { "follows" });
     }
     for _ in 0..4 {
         let path = env::temp_dir().join(unique());
@@ -211,9 +215,9 @@ fn concurrent_processes_create_the_tables() {
         for child in &mut children {
             child.stdin.take().expect("a pipe").write_all(b"!").expect("it listens");
         }
-        let (mut said, _outputs): (Vec<_>, Vec<_>) = children.iter_mut().map(hear).unzip();
-        said.sort();
-        assert_eq!(said, ["follows", "follows", "follows", "follows", "follows", "leads"]);
+        let (mut report, _outputs): (Vec<_>, Vec<_>) = children.iter_mut().map(read_report).unzip();
+        report.sort();
+        assert_eq!(report, ["follows", "follows", "follows", "follows", "follows", "leads"]);
         assert!(children.iter_mut().all(|child| child.wait().expect("its end").success()));
         fs::remove_file(path).expect("it is there");
     }
@@ -222,14 +226,14 @@ fn concurrent_processes_create_the_tables() {
 /// LXC and systemd-nspawn give each container its own boot ID.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_container_respects_the_leases_of_another() {
-    const CASE: &str = "a_container_respects_the_leases_of_another";
+fn container_respects_the_leases_of_another() {
+    const CASE: &str = "container_respects_the_leases_of_another";
     const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
     let boot_id = || fs::read_to_string(BOOT_ID).expect("the id of the boot");
-    if let Some(world) = part() {
+    if let Some(world) = child_world() {
         let claimed = world.store().claim(&world.key("k"), &claim());
         let what = if matches!(claimed, Claimed::InProgress { .. }) { "waits" } else { "leads" };
-        return say(&format!("{what} {}", boot_id().trim()));
+        return send_report(&format!("{what} {}", boot_id().trim()));
     }
     let world = World::new(&SQLITE);
     let own = format!("{}.boot", path(&world));
@@ -249,28 +253,28 @@ fn a_container_respects_the_leases_of_another() {
     inside.store().lead(&inside.key("k"), &claim());
     let output = in_container(&env::current_exe().expect("this program"))
         .args([&*format!("sqlite_processes::{CASE}"), "--exact", "--nocapture", "--test-threads=1"])
-        .env(PART, path(&world))
+        .env(CHILD_URL, path(&world))
         .output()
         .expect("a process");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.contains("says: waits 00000000-1111"), "{said}");
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(report.contains("says: waits 00000000-1111"), "{report}");
 }
 
 /// With `docker run -v keys.db:/data/keys.db`, each container would have its own WAL.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_file_that_is_mounted_alone_is_refused() {
-    const CASE: &str = "a_file_that_is_mounted_alone_is_refused";
-    if let Some(world) = part() {
+fn bind_mounted_file_is_rejected() {
+    const CASE: &str = "bind_mounted_file_is_rejected";
+    if let Some(world) = child_world() {
         let opened = SqliteStore::open(&world.url);
-        return say(&opened.map_or_else(|error| error.to_string(), |_| "opened".into()));
+        return send_report(&opened.map_or_else(|error| error.to_string(), |_| "opened".into()));
     }
     let world = World::new(&SQLITE);
     let folder = format!("{}.folder", path(&world));
     fs::create_dir(&folder).expect("a folder");
     let place = format!("{folder}/keys.db");
     fs::write(&place, "").expect("a file to mount over");
-    let said = |source: &str, target: &str| {
+    let report = |source: &str, target: &str| {
         let mut command = Command::new("unshare");
         let script = format!("mount --bind '{source}' '{target}' && exec \"$0\" \"$@\"");
         command.args(["--user", "--map-root-user", "--mount", "sh", "-c", &*script]);
@@ -281,39 +285,39 @@ fn a_file_that_is_mounted_alone_is_refused() {
             "--nocapture",
             "--test-threads=1",
         ]);
-        let output = command.env(PART, &place).output().expect("a process");
+        let output = command.env(CHILD_URL, &place).output().expect("a process");
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
     };
-    let Some(alone) = said(path(&world), &place) else {
+    let Some(alone) = report(path(&world), &place) else {
         return writeln!(std::io::stderr(), "{CASE} SKIPPED: nothing can be mounted here")
             .expect("somebody reads");
     };
     assert!(alone.contains("mount the directory"), "{alone}");
-    let whole = said(&folder, &folder).expect("what could be mounted");
+    let whole = report(&folder, &folder).expect("what could be mounted");
     assert!(whole.contains("says: opened"), "{whole}");
     fs::remove_dir_all(folder).expect("it is there");
 }
 
 /// A process that is killed during a transaction leaves no changes and no lock.
 #[test]
-fn a_writer_that_is_killed_leaves_no_trace() {
-    const CASE: &str = "a_writer_that_is_killed_leaves_no_trace";
-    if let Some(world) = part() {
+fn killed_writer_leaves_no_trace() {
+    const CASE: &str = "killed_writer_leaves_no_trace";
+    if let Some(world) = child_world() {
         let other = connect(&world);
         other
             .execute_batch("BEGIN IMMEDIATE; UPDATE onceflight_records SET scope = x'00'")
             .expect("the lock");
-        say("holds");
-        let _ = std::io::stdin().read_exact(&mut [0]); // until it is killed
+        send_report("holds");
+        let _ = std::io::stdin().read_exact(&mut [0]); // Block until the parent kills this process.
         return;
     }
     let world = World::new(&SQLITE);
     let (key, other) = (world.key("k"), world.key("l"));
     let held = world.store().lead(&key, &claim()).held;
     let mut child = start(path(&world).as_ref(), CASE);
-    let (said, _output) = hear(&mut child);
-    assert_eq!(said, "holds");
-    // SAFETY: stops the process that was just started.
+    let (report, _output) = read_report(&mut child);
+    assert_eq!(report, "holds");
+    // SAFETY: The signal goes to the child that was just started.
     assert_eq!(0, unsafe { libc::kill(child.id().cast_signed(), libc::SIGSTOP) });
     let deadline = Instant::now() + SHORT;
     failed(world.store().0.claim(&other, &claim(), deadline));

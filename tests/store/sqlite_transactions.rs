@@ -21,13 +21,13 @@ fn orders(application: &Connection) -> i64 {
 }
 
 #[test]
-fn a_commit_publishes_record_and_rows_together() {
+fn commit_publishes_record_and_rows_together() {
     let world = World::new(&SQLITE);
     let ((store, mut application), key) = (application(&world), world.key("k"));
     let transaction =
         application.transaction_with_behavior(TransactionBehavior::Immediate).expect("the lock");
     let claim = claim();
-    let held = led(&claim, store.claim_in(&transaction, &key, &claim).expect("an answer")).held;
+    let held = led(&claim, store.claim_in(&transaction, &key, &claim).expect("a reply")).held;
     transaction.execute("INSERT INTO orders VALUES ('a')", []).expect("a row");
     let response = Response::new(201, b"made");
     let settled = store.complete_in(&transaction, &key, held, &response, LONG);
@@ -39,7 +39,7 @@ fn a_commit_publishes_record_and_rows_together() {
 }
 
 #[test]
-fn a_rollback_leaves_neither_record_nor_rows() {
+fn rollback_leaves_neither_record_nor_rows() {
     let world = World::new(&SQLITE);
     let ((store, mut application), key) = (application(&world), world.key("k"));
     for release in [None, Some(CANCEL)] {
@@ -47,7 +47,7 @@ fn a_rollback_leaves_neither_record_nor_rows() {
             .transaction_with_behavior(TransactionBehavior::Immediate)
             .expect("the lock");
         let claim = claim();
-        let held = led(&claim, store.claim_in(&transaction, &key, &claim).expect("an answer")).held;
+        let held = led(&claim, store.claim_in(&transaction, &key, &claim).expect("a reply")).held;
         transaction.execute("INSERT INTO orders VALUES ('a')", []).expect("a row");
         if let Some(release) = release {
             assert_eq!(store.release_in(&transaction, &key, held, release), Ok(Settled::Done));
@@ -76,7 +76,7 @@ fn second_caller_waits_and_replays() {
                 .transaction_with_behavior(TransactionBehavior::Immediate)
                 .expect("the lock");
             let claim = claim();
-            match store.claim_in(&transaction, &key, &claim).expect("an answer") {
+            match store.claim_in(&transaction, &key, &claim).expect("a reply") {
                 Claimed::Lead(grant) => {
                     transaction.execute("INSERT INTO orders VALUES ('a')", []).expect("a row");
                     let held = Held { token: claim.token, epoch: grant.epoch };
@@ -86,8 +86,8 @@ fn second_caller_waits_and_replays() {
                     transaction.commit().expect("a commit");
                     1
                 }
-                answer => {
-                    assert_eq!(completed(answer).data(), b"made");
+                outcome => {
+                    assert_eq!(completed(outcome).data(), b"made");
                     0
                 }
             }
@@ -98,7 +98,7 @@ fn second_caller_waits_and_replays() {
 }
 
 #[test]
-fn a_transaction_on_another_file_is_invalid() {
+fn transaction_on_another_file_is_invalid() {
     let (world, elsewhere) = (World::new(&SQLITE), World::new(&SQLITE));
     let (store, _) = application(&world);
     let mut other = connect(&elsewhere);
@@ -132,9 +132,9 @@ fn completion_in_transaction_notifies() {
     let response = Response::new(200, b"response");
     thread::scope(|scope| {
         let listener = scope.spawn(|| {
-            let mut heard = Vec::new();
-            news.wait(soon(), &mut |what| heard.push(what)).expect("news");
-            assert_eq!(heard, [onceflight::store::Heard::Record(key.id())]);
+            let mut received = Vec::new();
+            news.wait(soon(), &mut |what| received.push(what)).expect("news");
+            assert_eq!(received, [onceflight::store::Heard::Record(key.id())]);
             completed(world.store().claim(&key, &claim()))
         });
         for commits in [false, true] {
@@ -153,7 +153,7 @@ fn completion_in_transaction_notifies() {
 
 /// Uses the public statements and its own clocks, like a program in another language.
 #[test]
-fn the_statements_serve_other_programs() {
+fn public_statements_suffice_for_other_programs() {
     let world = World::new(&SQLITE);
     let (_, application) = application(&world);
     let (sql, key, token) = (SqliteStore::sql(), world.key("k"), Token([7; 16]));
@@ -164,7 +164,7 @@ fn the_statements_serve_other_programs() {
             ":take_over": true, ":boot": [0_u8; 16], ":now": 0, ":wall": 0,
         };
         let mut rows = look.query(parameters).expect("rows");
-        let row = rows.next().expect("an answer");
+        let row = rows.next().expect("a reply");
         row.map(|row| row.get::<_, String>("verdict").expect("a verdict"))
     };
     let lead = || -> i64 {

@@ -5,15 +5,15 @@ use onceflight::{ErrorKind, IdempotencyTable, Response};
 
 use crate::harness::*;
 
-suite!(alone: a_scope_is_listed_and_dropped_and_no_other);
+suite!(alone: listing_and_eviction_affect_one_scope);
 
 #[cfg(feature = "redis")]
 mod indexed {
-    use super::with_an_index_a_scope_is_listed_by_that_alone;
+    use super::indexed_listing_does_not_scan;
     use crate::harness::suite;
 
-    suite!(@redis, REDIS, "redis": alone: with_an_index_a_scope_is_listed_by_that_alone);
-    suite!(@redis_cluster, REDIS_CLUSTER, "redis": alone: with_an_index_a_scope_is_listed_by_that_alone);
+    suite!(@redis, REDIS, "redis": alone: indexed_listing_does_not_scan);
+    suite!(@redis_cluster, REDIS_CLUSTER, "redis": alone: indexed_listing_does_not_scan);
 }
 
 fn fill(table: &IdempotencyTable, scope: &[u8], count: usize) {
@@ -23,7 +23,7 @@ fn fill(table: &IdempotencyTable, scope: &[u8], count: usize) {
     assert!(table.try_run_many(requests, work).unwrap().iter().all(Result::is_ok));
 }
 
-fn a_scope_is_listed_and_dropped_and_no_other(world: &World) {
+fn listing_and_eviction_affect_one_scope(world: &World) {
     let table =
         IdempotencyTable::builder().store_timeout(MAX_WAIT / 2).over(world.another().0).unwrap();
     let (own, other) = (&world.scope, [&world.scope[..], b"2"].concat());
@@ -47,7 +47,7 @@ fn a_scope_is_listed_and_dropped_and_no_other(world: &World) {
 
 #[cfg(feature = "redis")]
 #[test]
-fn the_index_of_redis_lasts_as_long_as_its_last_record() {
+fn redis_index_expires_with_last_record() {
     use onceflight::store::{self, Release};
 
     let (world, prefix) = (World::new(&REDIS), unique());
@@ -74,7 +74,7 @@ fn the_index_of_redis_lasts_as_long_as_its_last_record() {
 }
 
 #[cfg(feature = "redis")]
-fn with_an_index_a_scope_is_listed_by_that_alone(world: &World) {
+fn indexed_listing_does_not_scan(world: &World) {
     let url = format!("{}?prefix={}", world.url, unique());
     let open = |more: &str| Client(onceflight::store::open(&format!("{url}{more}")).unwrap());
     let store = open("&scopes=index");

@@ -25,8 +25,8 @@ struct Server {
 /// Starts a server, which requires client certificates if a CA is given.
 type Start = fn(&Files, Option<&Authority>) -> Server;
 
-fn redis(files: &Files, demands: Option<&Authority>) -> Server {
-    let (server, port) = redis_with(files, demands, &[]);
+fn redis(files: &Files, client_ca: Option<&Authority>) -> Server {
+    let (server, port) = redis_with(files, client_ca, &[]);
     let (secure, plain) =
         (format!("rediss://127.0.0.1:{port}/"), format!("redis://127.0.0.1:{port}/"));
     Server { secure, plain, _runs: Box::new(server) }
@@ -35,11 +35,11 @@ fn redis(files: &Files, demands: Option<&Authority>) -> Server {
 /// Also returns the TLS port.
 fn redis_with(
     (certificate, key): &Files,
-    demands: Option<&Authority>,
+    client_ca: Option<&Authority>,
     more: &[&str],
 ) -> (redis_servers::Server, u16) {
     let port = redis_servers::free_port();
-    let ca = demands.map(|authority| authority.certificate().display().to_string());
+    let ca = client_ca.map(|authority| authority.certificate().display().to_string());
     let mut options = vec!["--tls-auth-clients", if ca.is_some() { "yes" } else { "no" }];
     let (port_text, certificate) = (port.to_string(), certificate.display().to_string());
     let key = key.display().to_string();
@@ -50,8 +50,8 @@ fn redis_with(
     (redis_servers::Server::start(&options), port)
 }
 
-fn memcached((certificate, key): &Files, demands: Option<&Authority>) -> Server {
-    let ca = demands.map_or_else(String::new, |authority| {
+fn memcached((certificate, key): &Files, client_ca: Option<&Authority>) -> Server {
+    let ca = client_ca.map_or_else(String::new, |authority| {
         format!(",ssl_verify_mode=2,ssl_ca_cert={}", authority.certificate().display())
     });
     let (certificate, key) = (certificate.display(), key.display());
@@ -81,8 +81,9 @@ fn fails(url: &str, why: &str) {
 /// The verification rules themselves are tested in `src/store/tls.rs`.
 fn server_certificates_are_verified(start: Start) {
     let (ours, other) = (Authority::new(), Authority::new());
-    let trusting =
-        |url: &str, whom: &Authority| format!("{url}?sslrootcert={}", whom.certificate().display());
+    let trusting = |url: &str, client: &Authority| {
+        format!("{url}?sslrootcert={}", client.certificate().display())
+    };
 
     let good = start(&ours.issue("IP:127.0.0.1"), None);
     assert_eq!(use_once(&trusting(&good.secure, &ours)), Ok(()));
@@ -90,12 +91,12 @@ fn server_certificates_are_verified(start: Start) {
     fails(&trusting(&by_name, &ours), "is for 127.0.0.1, and not for localhost");
     assert_eq!(use_once(&(trusting(&by_name, &ours) + "&sslmode=verify-ca")), Ok(()));
     fails(&trusting(&good.secure, &other), "CA that this system doesn't trust");
-    fails(&good.secure, "CA that this system doesn't trust"); // the default checks, too
+    fails(&good.secure, "CA that this system doesn't trust"); // Verification is the default.
     assert_eq!(use_once(&format!("{}?sslmode=require", good.secure)), Ok(()));
     fails(&good.plain, if good.plain.starts_with("redis") { "rediss://" } else { "memcacheds://" });
 }
 
-fn clients_are_known_by_their_certificates(start: Start) {
+fn client_certificates_are_verified(start: Start) {
     let ours = Authority::new();
     let server = start(&ours.issue("IP:127.0.0.1"), Some(&ours));
     let url = format!("{}?sslrootcert={}", server.secure, ours.certificate().display());
@@ -105,7 +106,7 @@ fn clients_are_known_by_their_certificates(start: Start) {
     assert_eq!(use_once(&known), Ok(()));
 }
 
-fn a_call_is_one_round_trip(start: Start) {
+fn call_is_one_round_trip(start: Start) {
     let ours = Authority::new();
     let server = start(&ours.issue("IP:127.0.0.1"), None);
     let url = format!("{}?sslrootcert={}", server.secure, ours.certificate().display());
@@ -117,16 +118,16 @@ fn a_call_is_one_round_trip(start: Start) {
         assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
     };
     round(0);
-    let asked = || proxies.iter().map(Proxy::asked).sum::<u64>();
+    let sent = || proxies.iter().map(Proxy::messages_sent).sum::<u64>();
     eventually_slow("quiet", || {
-        let before = asked();
+        let before = sent();
         std::thread::sleep(Duration::from_millis(10));
-        (asked() == before).then_some(())
+        (sent() == before).then_some(())
     });
-    let before = asked();
+    let before = sent();
     (1..=50).for_each(round);
-    eventually_slow("the last one's count", || (asked() - before >= 100).then_some(()));
-    assert_eq!(asked() - before, 100);
+    eventually_slow("the last one's count", || (sent() - before >= 100).then_some(()));
+    assert_eq!(sent() - before, 100);
 }
 
 macro_rules! both {
@@ -136,15 +137,11 @@ macro_rules! both {
     };
 }
 
-both!(
-    server_certificates_are_verified,
-    clients_are_known_by_their_certificates,
-    a_call_is_one_round_trip
-);
+both!(server_certificates_are_verified, client_certificates_are_verified, call_is_one_round_trip);
 
 /// Any TLS server can stand in for a sentinel, because the request never gets through.
 #[test]
-fn a_sentinels_port_with_tls_is_named() {
+fn tls_on_sentinel_port_is_reported() {
     let ours = Authority::new();
     let (_server, port) = redis_with(&ours.issue("IP:127.0.0.1"), None, &[]);
     fails(&format!("redis+sentinel://127.0.0.1:{port}?service=shop"), "rediss+sentinel://");
@@ -152,15 +149,15 @@ fn a_sentinels_port_with_tls_is_named() {
 
 /// A cluster reports its TLS ports to clients that connect with TLS.
 #[test]
-fn a_cluster_is_followed_to_its_ports_with_tls() {
+fn cluster_redirects_use_tls_ports() {
     let ours = Authority::new();
     let files = ours.issue("IP:127.0.0.1");
     let ca = ours.certificate().display().to_string();
     let options = ["--cluster-enabled", "yes", "--tls-cluster", "yes", "--tls-ca-cert-file", &ca];
     let (server, port) = redis_with(&files, None, &options);
-    let () = server.ask("CLUSTER ADDSLOTSRANGE 0 16383");
+    let () = server.query("CLUSTER ADDSLOTSRANGE 0 16383");
     eventually_slow("a cluster", || {
-        let state: String = server.ask("CLUSTER INFO");
+        let state: String = server.query("CLUSTER INFO");
         state.contains("cluster_state:ok").then_some(())
     });
     let url = format!("rediss-cluster://127.0.0.1:{port}?sslrootcert={ca}");
@@ -169,7 +166,7 @@ fn a_cluster_is_followed_to_its_ports_with_tls() {
 
 /// The server usually waits for the end of a line, so only the deadline ends the handshake.
 #[test]
-fn a_port_without_tls_is_named() {
+fn port_without_tls_is_reported() {
     let redis = redis_servers::Server::start(&[]);
     let memcached = memcached_servers::Server::start_with(&["-m", "64"]);
     for url in [
