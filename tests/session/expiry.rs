@@ -54,9 +54,9 @@ fn every_change_expires_sessions_first() {
         after(|table, incarnation| assert!(incarnation < table.register(B, "n", 100).unwrap()))
     );
     // The nonce of an expired session is no longer recognized.
-    let a_anew = (vec!["a".to_owned()], 0);
+    let a_recreated = (vec!["a".to_owned()], 0);
     assert_eq!(
-        a_anew,
+        a_recreated,
         after(|table, incarnation| assert!(incarnation < table.register(A, "n", 100).unwrap()))
     );
     // Unregistration has no timestamp.

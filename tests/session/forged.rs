@@ -189,7 +189,7 @@ fn invalid_table_fields_are_rejected() {
         |it| it.version = 2,
         |it| it.version = u32::MAX,
         |it| it.window = 0,
-        |it| it.window = 3, // there are four replies
+        |it| it.window = 3, // There are four replies.
         |it| it.window = 65,
         |it| it.window = u32::MAX,
         |it| it.max_sessions = 0,

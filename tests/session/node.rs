@@ -422,9 +422,9 @@ fn entry_with_different_ack_does_not_complete_caller() {
 #[test]
 fn name_ending_in_numbers_does_not_collide() {
     let mut name = A.to_vec();
-    name.extend(0_u64.to_le_bytes()); // the incarnation of A's request
-    name.extend(1_u64.to_le_bytes()); // its number
-    let others = SessionRequest::implicit(&name, 1); // its ack, then this request's numbers
+    name.extend(0_u64.to_le_bytes()); // The incarnation of A's request.
+    name.extend(1_u64.to_le_bytes()); // Its sequence number.
+    let others = SessionRequest::implicit(&name, 1); // Its ack, then this request's numbers.
     let digest: [u8; 16] = std::array::from_fn(|at| u8::from(at == 0));
     let mine = SessionRequest::implicit(A, 1).digest(digest);
     let (node, (log, entries)) = (Node::new(table()), log());

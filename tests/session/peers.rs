@@ -54,7 +54,7 @@ fn dragonboat_update_from_an_unregistered_client_is_reported() {
 
 /// A retried registration succeeds here, whereas Dragonboat rejects it.
 #[test]
-fn dragonboat_a_registration_that_is_retried_is_the_same() {
+fn dragonboat_retried_registration_returns_same_session() {
     let mut table = table();
     assert_eq!(table.open_session(A), table.open_session(A));
     assert_eq!(1, table.len());

@@ -53,7 +53,7 @@ struct Rows<'t, 'c>(&'t mut Transaction<'c>);
 
 /// An error from either the table or the database.
 #[derive(Debug)]
-struct Failed(#[allow(dead_code)] String); // shown by a test that fails
+struct Failed(#[allow(dead_code)] String); // A failing test prints the message.
 
 impl From<Error> for Failed {
     fn from(error: Error) -> Self {

@@ -46,7 +46,7 @@ fn lower_seq_with_digest_conflicts_unless_retry() {
     table.lead(&request(1_001).digest([2; 16]), b"3 chairs");
     assert_eq!(b"refund of 500", table.replay(&refund).data());
     table.lead(&request(9_000).digest([3; 16]), b"a table");
-    assert_eq!(Conflict, table.rejection(&refund)); // its response is gone
+    assert_eq!(Conflict, table.rejection(&refund)); // Its response was discarded.
 }
 
 /// The client started sending digests between the original request and its retry.

@@ -223,7 +223,8 @@ fn forks() {
     let database = TempDatabase::new();
     let mut sessions = Some(database.open());
     sessions.as_mut().unwrap().add(1).unwrap();
-    // SAFETY: the process runs this test alone; the child ends without unwinding into the harness.
+    // SAFETY: The process runs only this test, and the child exits without unwinding into the
+    // harness.
     #[allow(unsafe_code)]
     let child = unsafe { libc::fork() };
     if child == 0 {
@@ -238,14 +239,14 @@ fn forks() {
             let own = database.0.join("own.db");
             DurableSessions::open(own, limits()).unwrap().register(B, "n", 0).unwrap();
         }));
-        // SAFETY: ends the child.
+        // SAFETY: This ends the child without running the parent's destructors.
         #[allow(unsafe_code)]
         unsafe {
             libc::_exit(i32::from(result.is_err()))
         };
     }
     let mut status = -1;
-    // SAFETY: waits for the child that was just made.
+    // SAFETY: `child` is the process that was just forked.
     #[allow(unsafe_code)]
     let waited = unsafe { libc::waitpid(child, &raw mut status, 0) };
     assert_eq!((child, 0), (waited, status));
