@@ -27,7 +27,7 @@ const RELEASED: [(&str, &[&str]); 18] = [
 ];
 
 #[test]
-fn every_feature_enables_what_it_did() {
+fn every_feature_keeps_its_implied_features() {
     let mut command = Command::new(env!("CARGO"));
     command.args(["metadata", "--no-deps", "--offline", "--format-version=1"]);
     let output = command.current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("cargo starts");

@@ -9,8 +9,8 @@ pub fn run(program: &str, arguments: &[&str]) {
     let mut command = Command::new(program);
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let output = command.args(arguments).current_dir(root).output().expect(program);
-    let said = [output.stdout, output.stderr].concat();
-    assert!(output.status.success(), "{command:?}:\n{}", String::from_utf8_lossy(&said));
+    let printed = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{command:?}:\n{}", String::from_utf8_lossy(&printed));
 }
 
 #[test]

@@ -1,9 +1,12 @@
-//! What was released keeps working: README.md says what is checked, and what to do when a check fails.
+//! Checks that released programs and stored data keep working. See README.md for the checks, and
+//! for how to handle a failure.
 
 mod api;
 mod features;
 
-// These need gcc, Python and the stores' servers. With the program come all stores.
+// These need gcc, Python and the stores' servers. The `cli` feature enables all stores.
+#[cfg(feature = "cli")]
+mod dump;
 #[cfg(feature = "cli")]
 mod flags;
 #[cfg(feature = "cli")]
@@ -12,8 +15,6 @@ mod languages;
 mod program;
 #[cfg(feature = "cli")]
 mod stored;
-#[cfg(feature = "cli")]
-mod told;
 #[cfg(feature = "cli")]
 mod versions;
 #[cfg(feature = "cli")]

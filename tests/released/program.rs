@@ -18,21 +18,21 @@ impl Drop for Proxy {
     }
 }
 
-/// Scripts read the addresses from the first lines, dashboards the metrics by their names.
+/// Scripts parse the addresses in the startup lines, and dashboards select metrics by name.
 #[test]
-fn operators_find_what_they_read() {
+fn startup_lines_and_metrics_keep_their_names() {
     let flags = ["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"];
     let backend = ["proxy", "--backend", "http://127.0.0.1:1"];
     let mut command = program(&[&backend[..], &flags].concat());
     let child = command.stdout(Stdio::piped()).spawn().expect("the program runs");
     let mut proxy = Proxy(child);
     let mut lines = BufReader::new(proxy.0.stdout.take().expect("piped")).lines();
-    let mut told = |what: &str| {
+    let mut next_line = |prefix: &str| {
         let line = lines.next().expect("a line").expect("text");
-        line.strip_prefix(what).unwrap_or_else(|| panic!("{line:?}: no {what:?}")).to_owned()
+        line.strip_prefix(prefix).unwrap_or_else(|| panic!("{line:?}: no {prefix:?}")).to_owned()
     };
-    told("listening on ");
-    let admin = told("admin on ");
+    next_line("listening on ");
+    let admin = next_line("admin on ");
     let get = |path| {
         let mut response = ureq::get(format!("http://{admin}{path}")).call().expect("a response");
         response.body_mut().read_to_string().expect("text")

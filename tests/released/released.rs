@@ -1,10 +1,10 @@
-//! What the released version is asked to do: old.sh builds it as an example of that version.
+//! A program that `old.sh` builds as an example of the first release.
 //!
-//! `released write DIRECTORY` stores records and sessions, in files there and on the servers if there are any. Beside
-//! them goes as text what this version reads of it.
-//! `released work URL SCOPE` is a worker.
+//! - `released write DIRECTORY` stores records and sessions in that directory and on any available
+//!   servers. It also writes a text dump of how that release reads them.
+//! - `released work URL SCOPE` runs a worker.
 
-mod told;
+mod dump;
 mod worker;
 
 use std::error::Error;
@@ -18,7 +18,7 @@ use onceflight::http::Idempotency;
 use onceflight::session::{DurableSessions, Save, SessionBegin, SessionRequest};
 use onceflight::store::{self, Claim, Claimed, Held, RecordKey, Release, Response, Store, Token};
 use onceflight::IdempotencyTable;
-use told::hex;
+use dump::hex;
 
 type Done = Result<(), Box<dyn Error>>;
 
@@ -45,13 +45,13 @@ fn write(directory: &Path) -> Done {
         ("memcached", env::var("ONCEFLIGHT_TEST_MEMCACHED")),
     ] {
         let Ok(url) = url else { continue };
-        let url = url.split(',').next().expect("an address"); // of memcached's one server
+        let url = url.split(',').next().expect("an address"); // Use only one memcached server.
         let keys = records(&*store::open(url)?)?;
-        let store = store::open(url)?; // which has the records from nowhere else
+        let store = store::open(url)?; // A new store has nothing cached.
         let mut lines = String::new();
         for key in &keys {
             let record = store.read(key, soon())?.ok_or("a record")?;
-            lines += &format!("{}\n", told::record(&record));
+            lines += &format!("{}\n", dump::record(&record));
         }
         fs::write(directory.join(format!("{name}.records")), lines)?;
         match name {
@@ -68,7 +68,7 @@ fn soon() -> Instant {
     Instant::now() + Duration::from_secs(10)
 }
 
-/// One lead of a key, for as long as nobody settles it.
+/// A lead whose lease never expires.
 struct Lead<'s> {
     store: &'s dyn Store,
     key: RecordKey,
@@ -93,12 +93,12 @@ impl Lead<'_> {
     }
 }
 
-/// A record in every state, and keys of every kind. Answers those that can be read.
+/// Writes records in every state and with unusual keys, and returns the keys that are readable.
 fn records(store: &dyn Store) -> Result<Vec<RecordKey>, Box<dyn Error>> {
     let mut keys = Vec::new();
     let mut lead = |scope: &[u8], key: &[u8], print: Option<&[u8]>| -> Result<_, Box<dyn Error>> {
         let key = RecordKey::new(scope, key)?;
-        let token = Token([b'T'; 16]); // today's version settles with it
+        let token = Token([b'T'; 16]); // The current version settles with this token.
         let claim = Claim {
             token,
             fingerprint: print,
@@ -111,7 +111,7 @@ fn records(store: &dyn Store) -> Result<Vec<RecordKey>, Box<dyn Error>> {
         let Claimed::Lead(grant) = store.claim(&key, &claim, soon())? else {
             return Err("it isn't vacant".into());
         };
-        if (key.scope(), key.key()) != told::EXPIRED && !keys.contains(&key) {
+        if (key.scope(), key.key()) != dump::EXPIRED && !keys.contains(&key) {
             keys.push(key.clone());
         }
         Ok(Lead { store, key, held: Held { token, epoch: grant.epoch } })
@@ -134,7 +134,7 @@ fn records(store: &dyn Store) -> Result<Vec<RecordKey>, Box<dyn Error>> {
     lead(b"shop", b"completed at the third attempt", None)?.release(Release::Abandon)?;
     lead(b"shop", b"completed at the third attempt", None)?.release(Release::Abandon)?;
     lead(b"shop", b"completed at the third attempt", None)?.complete(i32::MAX, b"3", FOREVER)?;
-    lead(told::EXPIRED.0, told::EXPIRED.1, None)?.complete(1, b"old", Duration::ZERO)?;
+    lead(dump::EXPIRED.0, dump::EXPIRED.1, None)?.complete(1, b"old", Duration::ZERO)?;
 
     let long = [b'l'; RecordKey::MAX_SCOPE];
     for (scope, key) in [(&b""[..], &b""[..]), (b"", b"a\0b"), (&every_byte, &every_byte), (&long, &long)] {
@@ -143,7 +143,7 @@ fn records(store: &dyn Store) -> Result<Vec<RecordKey>, Box<dyn Error>> {
     Ok(keys)
 }
 
-/// A key and its value a line; what the server is about to drop is left out.
+/// Dumps one key and value per line, except for keys that are about to expire.
 fn redis(url: &str) -> Result<String, Box<dyn Error>> {
     let mut server = redis::Client::open(url)?.get_connection()?;
     let mut keys: Vec<String> = redis::cmd("KEYS").arg("onceflight:*").query(&mut server)?;
@@ -159,7 +159,7 @@ fn redis(url: &str) -> Result<String, Box<dyn Error>> {
     Ok(lines)
 }
 
-/// The same of memcached, which can't list.
+/// Dumps the items of `keys` in the same format, because memcached cannot list them.
 fn memcached(url: &str, keys: &[RecordKey]) -> Result<String, Box<dyn Error>> {
     let mut server = BufReader::new(TcpStream::connect(&url["memcached://".len()..])?);
     let mut lines = String::new();
@@ -175,12 +175,12 @@ fn memcached(url: &str, keys: &[RecordKey]) -> Result<String, Box<dyn Error>> {
     Ok(lines)
 }
 
-/// What the HTTP middleware keeps.
+/// Stores responses through the HTTP middleware.
 fn http(url: &str) -> Done {
     let table = IdempotencyTable::builder().ttl(FOREVER).max_response_len(1000).open(url)?;
     let idempotency = Idempotency::new(table);
-    for (key, body) in told::PAYMENTS {
-        let response = idempotency.handle(told::payment(key), |_| told::receipt(body));
+    for (key, body) in dump::PAYMENTS {
+        let response = idempotency.handle(dump::payment(key), |_| dump::receipt(body));
         assert_eq!(response.status(), 201);
     }
     Ok(())
@@ -206,10 +206,10 @@ impl Save for Rows {
     }
 }
 
-/// A snapshot, rows, and a file: all of the same sessions.
+/// Writes the same sessions as a snapshot, as rows and as a SQLite file.
 fn sessions(directory: &Path) -> Done {
-    let mut table = told::limits().build()?;
-    let mut file = DurableSessions::open(directory.join("sessions.db"), told::limits())?;
+    let mut table = dump::limits().build()?;
+    let mut file = DurableSessions::open(directory.join("sessions.db"), dump::limits())?;
     for (client, nonce) in [(&b"ada"[..], &b"nonce"[..]), (b"", b""), (&[255; 255], &[0; 255])] {
         let life = table.register(client, nonce, 5)?;
         assert_eq!(life, file.register(client, nonce, 5)?);
@@ -217,15 +217,15 @@ fn sessions(directory: &Path) -> Done {
             let request = SessionRequest::new(client, life, seq);
             let request = digest.map_or(request, |digest| request.digest(digest));
             assert_eq!(table.begin(&request, 10)?, SessionBegin::Lead);
-            let _ = table.record(&request, -7, reply); // the last is too large, which is kept, too
+            let _ = table.record(&request, -7, reply); // The last reply becomes a tombstone.
             let _ = file.apply(&request, 10, |_| Ok::<_, onceflight::Error>((-7, reply)));
         }
     }
     let request = SessionRequest::implicit(b"implicit", 1);
     table.apply(&request, 20, || (1, "one"))?;
     file.apply(&request, 20, |_| Ok::<_, onceflight::Error>((1, "one")))?;
-    let text = told::sessions(&table);
-    assert_eq!(text, told::sessions(file.sessions()?));
+    let text = dump::sessions(&table);
+    assert_eq!(text, dump::sessions(file.sessions()?));
     fs::write(directory.join("sessions.told"), text)?;
     fs::write(directory.join("sessions.snapshot"), hex(&table.freeze()?.to_bytes()) + "\n")?;
     let mut rows = Rows(String::new());

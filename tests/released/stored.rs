@@ -1,4 +1,4 @@
-//! What the released version stored, in every store: today's reads all of it, and goes on from there.
+//! The current version reads all data that the first release stored, and continues from it.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -10,17 +10,17 @@ use onceflight::store::{
     self, Claim, Claimed, Held, Record, RecordKey, RecordState, Response, Settled, Store, Token,
 };
 
+use crate::dump::{self, unhex};
 use crate::languages::run;
-use crate::told::{self, unhex};
 
-/// A file that write.sh made.
+/// Includes a fixture that `write.sh` recorded.
 macro_rules! stored {
     ($name:literal) => {
         include_str!(concat!("stored/", $name))
     };
 }
 
-/// Files of one test.
+/// A temporary directory for one test.
 pub struct Directory(pub PathBuf);
 
 impl Directory {
@@ -30,7 +30,7 @@ impl Directory {
         Self(path)
     }
 
-    /// A database with all that is in a dump.
+    /// Creates a SQLite database from a dump.
     fn database(&self, dump: &str) -> PathBuf {
         let path = self.0.join("stored.db");
         let database = rusqlite::Connection::open(&path).expect("a file");
@@ -49,7 +49,7 @@ fn soon() -> Instant {
     Instant::now() + Duration::from_secs(60)
 }
 
-/// Every record is read as the released version read it, and does to its callers what it did.
+/// Asserts that each record reads as it did in the release, and has the same effect on a claim.
 fn check(store: &dyn Store, records: &str) {
     assert!(records.lines().count() > 10);
     for line in records.lines() {
@@ -57,10 +57,10 @@ fn check(store: &dyn Store, records: &str) {
         let mut bytes = || unhex(words.next().expect("a word"));
         let key = RecordKey::new(bytes(), bytes()).expect("a key");
         let record = store.read(&key, soon()).expect("it can be read").expect("it is there");
-        assert_eq!(line, told::record(&record));
-        go_on(store, &record);
+        assert_eq!(line, dump::record(&record));
+        check_next_claim(store, &record);
     }
-    let key = RecordKey::new(told::EXPIRED.0, told::EXPIRED.1).expect("a key");
+    let key = RecordKey::new(dump::EXPIRED.0, dump::EXPIRED.1).expect("a key");
     assert!(store.read(&key, soon()).expect("it can be read").is_none(), "its time has passed");
     assert!(matches!(claim(store, &key, None), Claimed::Lead(grant) if grant.attempt == 1));
 }
@@ -68,38 +68,40 @@ fn check(store: &dyn Store, records: &str) {
 fn claim(store: &dyn Store, key: &RecordKey, fingerprint: Option<&[u8]>) -> Claimed {
     let token = Token::draw().expect("a token");
     let (lease, keep, following) = (None, None, None);
-    let terms = Claim { token, fingerprint, lease, keep, take_over: true, watch: false, following };
-    store.claim(key, &terms, soon()).expect("an answer")
+    let claim = Claim { token, fingerprint, lease, keep, take_over: true, watch: false, following };
+    store.claim(key, &claim, soon()).expect("a reply")
 }
 
-/// The next request with that key.
-fn go_on(store: &dyn Store, record: &Record) {
+/// Claims the record's key, and checks the outcome for the record's state.
+fn check_next_claim(store: &dyn Store, record: &Record) {
     let Record { key, epoch, attempt, .. } = record;
-    let print = record.fingerprint.as_deref();
+    let fingerprint = record.fingerprint.as_deref();
     assert!(
         record.state == RecordState::Released && record.checkpoint.is_none()
             || matches!(claim(store, key, Some(b"another payload")), Claimed::Mismatch)
     );
     match (record.state, record.lease_left) {
         (RecordState::Completed, _) => {
-            let Claimed::Completed(response) = claim(store, key, print) else {
+            let Claimed::Completed(response) = claim(store, key, fingerprint) else {
                 panic!("{record:?}")
             };
             assert_eq!(record.response.as_ref(), Some(&response));
         }
         (RecordState::InProgress, None) => {
             assert!(
-                matches!(claim(store, key, print), Claimed::InProgress { epoch: now, .. } if now == *epoch)
+                matches!(claim(store, key, fingerprint), Claimed::InProgress { epoch: now, .. } if now == *epoch)
             );
-            // The released version's process is still at work, and comes to its end.
+            // The release's process still leads the key, and now completes it.
             let held = Held { token: Token([b'T'; 16]), epoch: *epoch };
             let response = Response::new(7, b"done");
             let settled = store.complete(key, held, &response, Duration::MAX, soon());
-            assert_eq!(settled.expect("an answer"), Settled::Done);
-            assert!(matches!(claim(store, key, print), Claimed::Completed(it) if it == response));
+            assert_eq!(settled.expect("a reply"), Settled::Done);
+            assert!(
+                matches!(claim(store, key, fingerprint), Claimed::Completed(it) if it == response)
+            );
         }
         (state, _) => {
-            let Claimed::Lead(grant) = claim(store, key, print) else { panic!("{record:?}") };
+            let Claimed::Lead(grant) = claim(store, key, fingerprint) else { panic!("{record:?}") };
             assert!(grant.epoch > *epoch);
             assert_eq!(grant.attempt, attempt + 1);
             assert_eq!(grant.checkpoint, record.checkpoint);
@@ -109,25 +111,25 @@ fn go_on(store: &dyn Store, record: &Record) {
 }
 
 #[test]
-fn records_in_sqlite() {
+fn sqlite_records_are_read() {
     let directory = Directory::new("sqlite");
     let path = directory.database(stored!("records.sql"));
     let store = store::open(&format!("sqlite:{}", path.display())).expect("it opens");
     check(&*store, stored!("sqlite.records"));
-    // It came later, and tells of a migration that drops the tables.
+    // Opening the file must add the view that later releases use to detect dropped tables.
     let database = rusqlite::Connection::open(&path).expect("a file");
     database.query_row("SELECT note FROM onceflight_keys", [], |_| Ok(())).expect("a view");
 }
 
 #[test]
-fn responses_of_the_http_middleware() {
+fn middleware_responses_are_replayed() {
     let directory = Directory::new("http");
     let path = directory.database(stored!("records.sql"));
     let table = IdempotencyTable::open(&format!("sqlite:{}", path.display())).expect("it opens");
     let idempotency = Idempotency::new(table);
-    let [(key, body), (too_large, _)] = told::PAYMENTS;
-    let again = |key| idempotency.handle(told::payment(key), |_| panic!("{key} is executed again"));
-    let (replay, mut first) = (again(key), told::receipt(body));
+    let [(key, body), (too_large, _)] = dump::PAYMENTS;
+    let again = |key| idempotency.handle(dump::payment(key), |_| panic!("{key} is executed again"));
+    let (replay, mut first) = (again(key), dump::receipt(body));
     first.headers_mut().insert("idempotent-replayed", http::HeaderValue::from_static("true"));
     assert_eq!(replay.status(), first.status());
     assert_eq!(replay.headers(), first.headers());
@@ -135,9 +137,9 @@ fn responses_of_the_http_middleware() {
     assert_eq!(again(too_large).status(), 409);
 }
 
-/// By the program, which starts with a backend that must not be asked.
+/// The proxy must replay these responses without contacting its backend.
 #[test]
-fn responses_of_the_proxy() {
+fn proxy_responses_are_replayed() {
     let directory = Directory::new("proxy");
     let path = directory.database(stored!("records.sql"));
     let script = ["tests/released/middlewares.py", "read", path.to_str().expect("text")];
@@ -155,36 +157,36 @@ fn jobs_and_proxy_records_of_later_releases_are_read() {
 mod sessions {
     use onceflight::SessionTable;
 
-    use super::{told, unhex};
+    use super::{dump, unhex};
 
-    const TOLD: &str = stored!("sessions.told");
+    const EXPECTED: &str = stored!("sessions.told");
 
     #[test]
-    fn in_a_snapshot() {
+    fn snapshot_is_restored() {
         let bytes = unhex(stored!("sessions.snapshot").trim());
         let table = SessionTable::restore(&bytes).expect("it is read");
-        assert_eq!(TOLD, told::sessions(&table));
+        assert_eq!(EXPECTED, dump::sessions(&table));
     }
 
     #[test]
-    fn in_rows() {
+    fn rows_are_loaded() {
         let mut rows =
             stored!("sessions.rows").lines().map(|line| line.split_once(' ').expect("two"));
         let table = rows.clone().find(|(client, _)| *client == "table").expect("the table's own");
         let others =
             rows.by_ref().filter(|(client, _)| *client != "table").map(|(_, row)| unhex(row));
         let table = SessionTable::load(&unhex(table.1), others).expect("they are read");
-        assert_eq!(TOLD, told::sessions(&table));
+        assert_eq!(EXPECTED, dump::sessions(&table));
     }
 
     #[test]
-    fn in_a_file() {
+    fn file_is_opened() {
         use onceflight::session::{DurableSessions, SessionRequest};
 
         let directory = super::Directory::new("sessions");
         let path = directory.database(stored!("sessions.sql"));
-        let mut sessions = DurableSessions::open(path, told::limits()).expect("it opens");
-        assert_eq!(TOLD, told::sessions(sessions.sessions().expect("they are read")));
+        let mut sessions = DurableSessions::open(path, dump::limits()).expect("it opens");
+        assert_eq!(EXPECTED, dump::sessions(sessions.sessions().expect("they are read")));
         let request = SessionRequest::implicit(b"implicit", 1);
         let again = sessions.apply(&request, 30, |_| -> Result<(i32, &str), onceflight::Error> {
             panic!("it is executed again")
@@ -193,7 +195,7 @@ mod sessions {
     }
 }
 
-/// Keys and values, a pair a line.
+/// Parses one key and hexadecimal value per line.
 fn items(text: &str) -> impl Iterator<Item = (&str, Vec<u8>)> {
     text.lines().map(|line| line.split_once(' ').expect("a pair")).map(|(key, it)| (key, unhex(it)))
 }
@@ -204,9 +206,9 @@ pub fn server(name: &str) -> String {
         .unwrap_or_else(|_| panic!("no {variable}: run this under `scripts/servers.sh run`"))
 }
 
-/// In a database of its own: other tests have the same tables.
+/// This uses a separate database, because other tests use the same table names.
 #[test]
-fn records_in_postgres() {
+fn postgres_records_are_read() {
     let url = server("POSTGRES");
     let name = format!("released_{}", process::id());
     let mut client = postgres::Client::connect(&url, postgres::NoTls).expect("a connection");
@@ -219,8 +221,8 @@ fn records_in_postgres() {
 }
 
 #[test]
-fn records_in_redis() {
-    let url = server("REDIS") + "/9"; // a database of its own
+fn redis_records_are_read() {
+    let url = server("REDIS") + "/9"; // Use a separate database.
     let mut client =
         redis::Client::open(&*url).expect("a URL").get_connection().expect("a connection");
     for (key, value) in items(stored!("redis.items")) {
@@ -230,7 +232,7 @@ fn records_in_redis() {
 }
 
 #[test]
-fn records_in_memcached() {
+fn memcached_records_are_read() {
     use std::io::{BufRead, BufReader, Write};
 
     let url = server("MEMCACHED");
@@ -241,7 +243,7 @@ fn records_in_memcached() {
         let head = format!("set {key} 0 0 {}\r\n", value.len()).into_bytes();
         client.get_mut().write_all(&[&head[..], &value, b"\r\n"].concat()).expect("it is sent");
         let mut answer = String::new();
-        client.read_line(&mut answer).expect("an answer");
+        client.read_line(&mut answer).expect("a reply");
         assert_eq!(answer, "STORED\r\n");
     }
     check(&*store::open(url).expect("it opens"), stored!("memcached.records"));

@@ -1,12 +1,12 @@
-//! A process at work over a store, on orders from its standard input. Two versions compile it: the released one, as a
-//! program of its own, and today's, as a part of the tests.
+//! A worker that executes commands from stdin against a store. It is compiled both against the
+//! first release, as a program, and against the current version, as part of the tests.
 //!
-//! | order | answer |
+//! | Command | Reply |
 //! |-|-|
 //! | `begin KEY LEASE_MS` | `leads ATTEMPT CHECKPOINT`, or `has RESPONSE` |
 //! | `checkpoint KEY DATA`, `complete KEY DATA` | `done` |
 //! | `pay KEY BODY` | `executed` or `has`, for an HTTP request with this key |
-//! | `all COUNT FIRST` | for each of so many keys, from that one on: `executed KEY RESPONSE` or `has KEY RESPONSE`; then `done` |
+//! | `all COUNT FIRST` | `executed KEY RESPONSE` or `has KEY RESPONSE` for each key, then `done` |
 
 use std::collections::HashMap;
 use std::io::{self, BufRead, Write};
@@ -18,7 +18,7 @@ use onceflight::idempotency::{Begin, Lead};
 use onceflight::store::Response;
 use onceflight::{ErrorKind, IdempotencyTable, Role};
 
-/// Longer than any machine is stopped for.
+/// A timeout that even a stalled machine does not reach.
 const LONG: Duration = Duration::from_secs(600);
 
 pub fn work(url: &str, scope: &str, rules: Builder) {
@@ -26,7 +26,7 @@ pub fn work(url: &str, scope: &str, rules: Builder) {
     let table = loop {
         match builder.clone().open(url) {
             Ok(table) => break table,
-            // A server that is slow to answer, which has five seconds.
+            // Opening times out after five seconds, so retry for a slow server.
             Err(error) if error.kind() == ErrorKind::Store => eprintln!("once more: {error}"),
             Err(error) => panic!("{error}"),
         }
@@ -67,9 +67,9 @@ pub fn work(url: &str, scope: &str, rules: Builder) {
                     .header("idempotency-key", format!("\"{key}\""));
                 let request = request.header("content-type", "application/json");
                 let pay = |_| http::Response::new(b"paid".to_vec());
-                let told = idempotency.handle(request.body(body).expect("a request"), pay);
-                assert_eq!(told.body(), b"paid", "{told:?}");
-                let replayed = told.headers().contains_key("idempotent-replayed");
+                let response = idempotency.handle(request.body(body).expect("a request"), pay);
+                assert_eq!(response.body(), b"paid", "{response:?}");
+                let replayed = response.headers().contains_key("idempotent-replayed");
                 say(if replayed { "has" } else { "executed" });
             }
             ["all", count, first] => {
@@ -93,7 +93,8 @@ fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).expect("text")
 }
 
-/// Not by `println`, which a test harness may hold back. It writes lines of its own.
+/// Prints a reply. The test harness captures `println`, and the prefix sets replies apart from the
+/// harness's own output.
 fn say(what: &str) {
     writeln!(io::stdout(), "\nsays: {what}").expect("a pipe");
 }

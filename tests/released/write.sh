@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the first release from git, and has it write the files directly in stored/. record.sh covers 5f91736.
+# Builds the first release from git, and uses it to write the top-level files of stored/. record.sh covers 5f91736.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 [[ -n ${ONCEFLIGHT_TEST_SERVERS:-} ]] || exec scripts/servers.sh run tests/released/write.sh
@@ -15,7 +15,7 @@ tests/released/old.sh rustc --locked --lib --features capi,stores --crate-type c
 ONCEFLIGHT_LIBRARY=$old/target/debug/libonceflight.so PYTHONPATH=$old/python \
     python3 tests/released/middlewares.py write "$work/records.db" wsgi asgi "$old/target/debug/onceflight"
 
-# What has expired has to be so by every clock.
+# The expired record must be expired whenever the fixture is loaded.
 sqlite3 "$work/records.db" "UPDATE onceflight_records SET expires = 0 WHERE key = CAST('expired' AS BLOB)"
 psql -q "$ONCEFLIGHT_TEST_POSTGRES" -c "UPDATE onceflight_records SET expires_at = '1970-01-01' WHERE key = 'expired'"
 for name in records sessions; do sqlite3 "$work/$name.db" .dump >"$work/$name.sql"; done

@@ -1,4 +1,5 @@
-//! The proxy of d6d4f8b beside today's, over one store. It knows a UUID only together with its caller.
+//! The proxy of d6d4f8b and the current one share a store. The old proxy identifies a UUID key only
+//! together with its caller.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -11,7 +12,7 @@ use std::{env, thread};
 use crate::languages::run;
 use crate::stored::{Directory, server};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_secs(60);
 
 struct Proxy {
     process: Child,
@@ -19,7 +20,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// It answers 409 at once while another one executes the order.
+    /// Starts a proxy that returns 409 immediately if the key is in progress elsewhere.
     fn start(program: &Path, backend: &str, store: &str) -> Self {
         Self::with(program, backend, store, &[])
     }
@@ -35,7 +36,7 @@ impl Proxy {
         Self { address: address.trim_start_matches("http://").into(), process }
     }
 
-    /// The status, and how the answer came about.
+    /// Sends an order, and returns the status and the role that the proxy reports.
     fn order(&self, key: &str, (name, value): (&str, &str)) -> String {
         let request = ureq::post(format!("http://{}/orders", self.address));
         let request = request.config().http_status_as_error(false).proxy(None).build();
@@ -52,7 +53,8 @@ impl Drop for Proxy {
     }
 }
 
-/// Its URL, and for each request what takes the status to answer with.
+/// Starts a backend. Returns its URL, and a channel that yields a sender for the status of each
+/// request.
 fn shop() -> (String, Receiver<Sender<u16>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (url, (arrive, orders)) = (format!("http://{}", listener.local_addr().unwrap()), channel());
@@ -60,10 +62,10 @@ fn shop() -> (String, Receiver<Sender<u16>>) {
         for mut stream in listener.incoming().flatten() {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
             if lines.take_while(|line| !line.is_empty()).count() > 0 {
-                let (answer, status) = channel();
-                let _ = arrive.send(answer);
-                // An execution that nobody expects shows by this status.
-                let status = status.recv_timeout(PATIENCE).unwrap_or(418);
+                let (respond, status) = channel();
+                let _ = arrive.send(respond);
+                // An unexpected execution gets status 418, which fails the test.
+                let status = status.recv_timeout(MAX_WAIT).unwrap_or(418);
                 let _ = write!(
                     stream,
                     "HTTP/1.1 {status} \r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
@@ -90,14 +92,14 @@ fn side_by_side(store: &str) {
     for caller in [("authorization", "Bearer ada"), ("cookie", "sid=ada"), ("accept", "*/*")] {
         for (first, second) in [(&old, &new), (&new, &old)] {
             let key = keys.next().unwrap();
-            // The card is declined at one, and the next card is sent to the other.
+            // One proxy handles a declined card, and the other the retry with a new card.
             for (at, beside, status) in [(second, first, 402), (first, second, 201)] {
                 thread::scope(|scope| {
-                    let told = scope.spawn(|| at.order(&key, caller));
-                    let answer = orders.recv_timeout(PATIENCE).expect("an execution");
+                    let outcome = scope.spawn(|| at.order(&key, caller));
+                    let respond = orders.recv_timeout(MAX_WAIT).expect("an execution");
                     assert_eq!(beside.order(&key, caller), "409 refused", "{caller:?}");
-                    answer.send(status).unwrap();
-                    assert_eq!(told.join().unwrap(), format!("{status} led"));
+                    respond.send(status).unwrap();
+                    assert_eq!(outcome.join().unwrap(), format!("{status} led"));
                 });
             }
             for at in [second, first] {
@@ -106,8 +108,8 @@ fn side_by_side(store: &str) {
         }
     }
 
-    // A token is renewed between an order and its retry. Only two of today's know that it is the same order, so each pair with an old
-    // one does what two old ones do.
+    // The client's token is renewed between an order and its retry. Only two current proxies
+    // recognize the order, so any pair with an old proxy behaves like two old ones.
     let (other_old, other_new) = (start(&released), start(today));
     for (first, second, is_repeated) in [
         (&old, &other_old, true),
@@ -118,9 +120,9 @@ fn side_by_side(store: &str) {
         let key = keys.next().unwrap();
         let execute = |at: &Proxy, token| {
             thread::scope(|scope| {
-                let told = scope.spawn(|| at.order(&key, ("authorization", token)));
-                orders.recv_timeout(PATIENCE).expect("an execution").send(201).unwrap();
-                assert_eq!(told.join().unwrap(), "201 led");
+                let outcome = scope.spawn(|| at.order(&key, ("authorization", token)));
+                orders.recv_timeout(MAX_WAIT).expect("an execution").send(201).unwrap();
+                assert_eq!(outcome.join().unwrap(), "201 led");
             });
         };
         execute(first, "Bearer ada");
@@ -131,19 +133,20 @@ fn side_by_side(store: &str) {
         }
     }
 
-    // Today's dies in the midst of an order, and the operator steps back.
+    // The current proxy dies during an order, and the operator rolls back to the old one.
     let (key, caller) = (keys.next().unwrap(), ("cookie", "sid=ada"));
     let mut client = std::net::TcpStream::connect(&new.address).unwrap();
     let head = format!("host: shop.example\r\ncookie: sid=ada\r\nidempotency-key: {key}");
     write!(client, "POST /orders HTTP/1.1\r\n{head}\r\ncontent-length: 0\r\n\r\n").unwrap();
-    let _unanswered = orders.recv_timeout(PATIENCE).expect("an execution");
+    let _unanswered = orders.recv_timeout(MAX_WAIT).expect("an execution");
     drop(new);
     assert_eq!(old.order(&key, caller), "409 refused");
 }
 
-/// The site replaces its cookie between an order and its retry. Two old proxies find the order by their badge.
+/// The site replaces its cookie between an order and its retry. An old proxy finds the order by its
+/// client-ID cookie.
 #[test]
-fn with_badges_an_old_proxy_finds_an_order_after_the_cookie_has_changed() {
+fn old_proxy_finds_order_by_client_id_after_cookie_change() {
     let build = ["--of", "d6d4f8b", "build", "--locked", "--all-features", "--bin", "onceflight"];
     run("tests/released/old.sh", &build);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

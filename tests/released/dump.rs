@@ -1,5 +1,5 @@
-//! Records and sessions as text: the released version wrote it of what it read, today's has to write the same.
-//! Both compile this file, so it uses what was released alone.
+//! Text dumps of records and sessions. The current version must produce the dump that the first
+//! release produced. Both compile this file, so it may only use the released API.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use onceflight::SessionTable;
 use onceflight::session;
 use onceflight::store::{Record, Response};
 
-/// Where a record was completed whose time has passed.
+/// The scope and key of a completed record that has expired.
 pub const EXPIRED: (&[u8], &[u8]) = (b"shop", b"expired");
 
-/// What is kept for so long is kept for ever, whatever a store makes of that.
+/// Longer durations count as "never", because stores represent that in different ways.
 const AGES: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// A record, a line.
+/// Formats a record as one line.
 pub fn record(record: &Record) -> String {
     let Record { key, state, fingerprint, epoch, attempt, lease_left, expires_in, .. } = record;
     let time = |time: &Option<Duration>| match time {
@@ -38,7 +38,7 @@ fn response(response: &Response) -> String {
     format!("{} {}", response.status(), hex(response.data()))
 }
 
-/// All that a table of sessions answers, a line each.
+/// Formats each session and each of its replies as one line.
 pub fn sessions(table: &SessionTable) -> String {
     let (count, now, bytes) = (table.len(), table.now_ms(), table.response_bytes());
     let mut text = format!("{count} sessions at {now}, {bytes} bytes of responses\n");
@@ -52,18 +52,18 @@ pub fn sessions(table: &SessionTable) -> String {
         )
         .expect("memory");
         for seq in 1..=6 {
-            let told = match table.peek(it.client, life, seq) {
+            let result = match table.peek(it.client, life, seq) {
                 Ok(None) => "unknown".into(),
                 Ok(Some(reply)) => response(&reply),
                 Err(error) => format!("{:?}", error.kind()),
             };
-            writeln!(text, "{client} {life} {seq}: {told}").expect("memory");
+            writeln!(text, "{client} {life} {seq}: {result}").expect("memory");
         }
     }
     text
 }
 
-/// A file of sessions opens only with the limits that it was made with.
+/// Returns the limits of the session fixtures, which a session file must be opened with.
 pub fn limits() -> session::Builder {
     SessionTable::builder()
         .max_sessions(9)
@@ -88,7 +88,7 @@ pub fn unhex(text: &str) -> Vec<u8> {
     digits.chunks(2).map(|pair| byte(pair).expect("a byte")).collect()
 }
 
-/// Keys of the middlewares, and the body of what was answered: one is too long to keep.
+/// The HTTP idempotency keys and their response bodies. The second body is too large to store.
 pub const PAYMENTS: [(&str, &[u8]); 2] = [("4f2c81", b"paid \xff\0"), ("too large", &[b'.'; 2000])];
 
 pub fn payment(key: &str) -> Request<&'static str> {
