@@ -28,7 +28,7 @@ struct Service<'o> {
     pending: Mutex<Option<HashMap<u64, Sender<Fields>>>>,
 }
 
-/// Validates a request before it is begun, so that invalid ones are rejected immediately.
+/// Validates a request before it enters the table, so that an invalid one is rejected immediately.
 pub fn check(call: &Call) -> Result<(), Failure> {
     let needed = match call.kind()? {
         "echo" => "echo",

@@ -21,7 +21,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum Lost {
     /// The request timed out. It may have been executed or still be, so its sequence number must
     /// not be reused.
-    Silence,
+    TimedOut,
     /// The request was rejected. After `Expired` or `Fenced`, the client must register again.
     Refused { kind: Refusal, why: String },
 }
@@ -29,7 +29,7 @@ pub enum Lost {
 impl fmt::Display for Lost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Silence => f.write_str("no node responded in time"),
+            Self::TimedOut => f.write_str("no node responded in time"),
             Self::Refused { why, .. } => f.write_str(why),
         }
     }
@@ -44,20 +44,20 @@ pub struct Client {
     seq: u64,
     /// Sequence numbers without a response. All numbers below the lowest are acknowledged.
     open: Vec<u64>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Client {
-    /// Creates an unregistered client whose requests time out after `patience`.
-    pub fn new(nodes: Nodes, name: &str, patience: Duration) -> Self {
-        Self { nodes, name: name.into(), incarnation: 0, seq: 0, open: Vec::new(), patience }
+    /// Creates an unregistered client whose requests time out after `timeout`.
+    pub fn new(nodes: Nodes, name: &str, timeout: Duration) -> Self {
+        Self { nodes, name: name.into(), incarnation: 0, seq: 0, open: Vec::new(), timeout }
     }
 
     /// Starts a session, which fences the requests of earlier ones. `nonce` must be unique to the
     /// session, and makes retries of the registration idempotent.
     pub fn register(&mut self, nonce: &str) -> Result<(), Lost> {
         let ask = Ask::Register { client: self.name.clone(), nonce: nonce.into() };
-        let answer = self.nodes.ask(&ask, self.patience)?;
+        let answer = self.nodes.ask(&ask, self.timeout)?;
         let Answer::Registered { incarnation } = answer else {
             let why = format!("{answer:?} to a registration");
             return Err(Lost::Refused { kind: Refusal::Malformed, why });
@@ -69,16 +69,16 @@ impl Client {
 
     /// Updates a key. The update is executed exactly once on success, and at most once on error.
     pub fn update(&mut self, key: &str, op: Op) -> Result<Answer, Lost> {
-        let question = self.next_question(key, op);
+        let request = self.next_request(key, op);
         self.seq += 1;
         self.open.push(self.seq);
-        let answer = self.nodes.ask(&question, self.patience)?;
+        let answer = self.nodes.ask(&request, self.timeout)?;
         self.open.pop();
         Ok(answer)
     }
 
     /// Returns the request that [`update`](Self::update) would send next.
-    pub fn next_question(&self, key: &str, op: Op) -> Ask {
+    pub fn next_request(&self, key: &str, op: Op) -> Ask {
         let seq = self.seq + 1;
         Ask::Update {
             key: key.into(),
@@ -92,7 +92,7 @@ impl Client {
 
     /// Performs a linearizable read.
     pub fn read(&mut self, key: &str) -> Result<Answer, Lost> {
-        self.nodes.ask(&Ask::Read { key: key.into() }, self.patience)
+        self.nodes.ask(&Ask::Read { key: key.into() }, self.timeout)
     }
 }
 
@@ -109,12 +109,12 @@ impl Nodes {
     }
 
     /// Sends a request, following redirects and retrying until there is a final response.
-    pub fn ask(&mut self, ask: &Ask, patience: Duration) -> Result<Answer, Lost> {
-        let deadline = Instant::now() + patience;
+    pub fn ask(&mut self, ask: &Ask, timeout: Duration) -> Result<Answer, Lost> {
+        let deadline = Instant::now() + timeout;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
             if remaining.is_zero() {
-                return Err(Lost::Silence);
+                return Err(Lost::TimedOut);
             }
             match self.ask_once(ask, remaining.min(ATTEMPT_TIMEOUT)) {
                 Ok(Answer::NotLeader { leader: Some(id) }) if self.switch_to(id) => continue,

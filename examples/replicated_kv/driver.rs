@@ -37,12 +37,12 @@ pub enum Input {
     /// A message from a peer.
     Packet(Packet<Command>),
     /// A command for the log, and a channel that receives its progress.
-    Propose(Command, Sender<Fate>),
+    Propose(Command, Sender<Progress>),
     Status(Sender<Status>),
 }
 
 /// The progress of a proposal.
-pub enum Fate {
+pub enum Progress {
     /// The command is in this leader's log. Another message follows.
     Accepted,
     /// The command was not logged.
@@ -58,7 +58,7 @@ pub struct Driver {
     links: HashMap<u64, Link>,
     inputs: Receiver<Input>,
     /// The proposers' channels, by ticket.
-    waiting: HashMap<u64, Sender<Fate>>,
+    waiting: HashMap<u64, Sender<Progress>>,
     tickets: u64,
     heartbeat: Duration,
     timer: Instant,
@@ -142,7 +142,7 @@ impl Driver {
         // Every proposal that is still waiting is now in the log.
         for (ticket, listener) in (first..).zip(proposed) {
             if self.waiting.contains_key(&ticket) {
-                let _ = listener.send(Fate::Accepted);
+                let _ = listener.send(Progress::Accepted);
             }
         }
         Ok(())
@@ -179,14 +179,14 @@ impl Driver {
                     self.timer = Instant::now() + self.heartbeat.mul_f64(beats);
                 }
                 Output::Reply { ticket, outcome } => {
-                    let fate = match outcome {
-                        Outcome::Done(reply) => Fate::Applied(reply),
-                        Outcome::NotLeader(leader) => Fate::NotLeader(leader),
-                        Outcome::Lost => Fate::Lost,
+                    let progress = match outcome {
+                        Outcome::Done(reply) => Progress::Applied(reply),
+                        Outcome::NotLeader(leader) => Progress::NotLeader(leader),
+                        Outcome::Lost => Progress::Lost,
                     };
                     // `Expire` has no proposer, and other proposers may have timed out.
                     if let Some(listener) = self.waiting.remove(&ticket) {
-                        let _ = listener.send(fate);
+                        let _ = listener.send(progress);
                     }
                 }
                 Output::SteppedDown => self.sessions.step_down(),

@@ -89,7 +89,7 @@ fn run_node(settings: NodeSettings) -> Result<(), Box<dyn Error>> {
 
     let (sender, inputs) = bounded(INPUT_CAPACITY);
     let server =
-        Server { inputs: sender, sessions: Arc::clone(&sessions), patience: settings.patience };
+        Server { inputs: sender, sessions: Arc::clone(&sessions), timeout: settings.timeout };
     thread::spawn(move || server.serve(&listener));
     let links: HashMap<_, _> = peers.into_iter().map(|(peer, at)| (peer, Link::new(at))).collect();
     match Driver::new(replica, sessions, links, inputs, settings.heartbeat, session_timeout).run() {
@@ -99,10 +99,10 @@ fn run_node(settings: NodeSettings) -> Result<(), Box<dyn Error>> {
 
 /// Runs a client until its input ends.
 fn run_client(settings: ClientSettings) -> Result<(), Box<dyn Error>> {
-    let ClientSettings { nodes, name, patience } = settings;
+    let ClientSettings { nodes, name, timeout } = settings;
     // A fresh nonce gives each process with this name its own incarnation.
     let nonce = || format!("{:x}", RandomState::new().hash_one(process::id()));
-    let mut client = Client::new(Nodes::new(nodes), &name, patience);
+    let mut client = Client::new(Nodes::new(nodes), &name, timeout);
     client.register(&nonce()).map_err(|lost| lost.to_string())?;
     for line in io::stdin().lock().lines() {
         let line = line.map_err(|error| format!("stdin: {error}; save it as UTF-8"))?;

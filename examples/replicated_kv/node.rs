@@ -98,7 +98,7 @@ pub struct Replica<M: Machine, D> {
     /// The tickets of the proposals made in the current term, by log index.
     waiting: BTreeMap<u64, u64>,
     /// The current term, if this node is the leader.
-    tenure: Option<Term>,
+    leader_term: Option<Term>,
     outputs: Vec<Output<M::Command, M::Reply>>,
     options: Options,
     installed: u64,
@@ -138,7 +138,7 @@ impl<M: Machine, D: Disk> Replica<M, D> {
             snapshot,
             machine,
             waiting: BTreeMap::new(),
-            tenure: None,
+            leader_term: None,
             outputs: Vec::new(),
             options,
             installed: 0,
@@ -219,7 +219,7 @@ impl<M: Machine, D: Disk> Replica<M, D> {
     }
 
     pub fn leads(&self) -> bool {
-        self.tenure.is_some()
+        self.leader_term.is_some()
     }
 
     /// Returns the presumed leader.
@@ -239,7 +239,7 @@ impl<M: Machine, D: Disk> Replica<M, D> {
 
     /// Runs the pipeline for Raft's pending actions.
     fn advance(&mut self) -> io::Result<()> {
-        self.note_tenure();
+        self.update_leader_term();
         self.persist()?;
         self.send();
         self.apply();
@@ -249,18 +249,18 @@ impl<M: Machine, D: Disk> Replica<M, D> {
         Ok(())
     }
 
-    fn note_tenure(&mut self) {
-        let tenure = self.raft.role().is_leader().then(|| self.raft.current_term());
-        if self.tenure.is_some() && self.tenure != tenure {
+    fn update_leader_term(&mut self) {
+        let leader_term = self.raft.role().is_leader().then(|| self.raft.current_term());
+        if self.leader_term.is_some() && self.leader_term != leader_term {
             for (_, ticket) in mem::take(&mut self.waiting) {
                 self.outputs.push(Output::Reply { ticket, outcome: Outcome::Lost });
             }
             self.outputs.push(Output::SteppedDown);
         }
-        if tenure.is_some() && self.tenure != tenure {
+        if leader_term.is_some() && self.leader_term != leader_term {
             self.machine.catching_up();
         }
-        self.tenure = tenure;
+        self.leader_term = leader_term;
     }
 
     fn persist(&mut self) -> io::Result<()> {
@@ -310,7 +310,7 @@ impl<M: Machine, D: Disk> Replica<M, D> {
             match entry {
                 Some(LogEntry::Command) => {}
                 // Each leader starts its term with this entry.
-                Some(LogEntry::Term(term)) if self.tenure == Some(term) => {
+                Some(LogEntry::Term(term)) if self.leader_term == Some(term) => {
                     self.machine.caught_up();
                     continue;
                 }
@@ -390,7 +390,7 @@ impl<M: Machine, D: Disk> Replica<M, D> {
     }
 
     /// Returns the number of entries that fit in one packet, which is at least one.
-    fn fitting(&self, entries: &LogEntries) -> usize {
+    fn packet_capacity(&self, entries: &LogEntries) -> usize {
         let mut bytes = 0;
         let mut fits = |position: LogPosition| {
             let command = self.commands.get(&position.index.get()).map(|it| &it.command);
@@ -409,7 +409,7 @@ impl<M: Machine, D: Disk> Replica<M, D> {
             }
             Message::RequestVoteReply { vote_granted, .. } => Body::Voted { granted: vote_granted },
             Message::AppendEntriesCall { commit_index, mut entries, .. } => {
-                entries.truncate(self.fitting(&entries));
+                entries.truncate(self.packet_capacity(&entries));
                 let Suffix { prev, entries } = self.suffix(&entries);
                 Body::Append { commit: commit_index.get(), prev, entries }
             }

@@ -45,7 +45,7 @@ pub struct NodeSettings {
     pub peers: Vec<(u64, String)>,
     pub data: PathBuf,
     pub heartbeat: Duration,
-    pub patience: Duration,
+    pub timeout: Duration,
     pub snapshot_after: u64,
     pub session_timeout: Duration,
     pub window: u32,
@@ -54,7 +54,7 @@ pub struct NodeSettings {
 pub struct ClientSettings {
     pub nodes: Vec<(u64, SocketAddr)>,
     pub name: String,
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 impl Role {
@@ -75,7 +75,7 @@ impl NodeSettings {
         let (mut id, mut listen, mut data, mut peers) = (None, None, None, Vec::new());
         let (mut snapshot_after, mut window) = (10_000, 16);
         let mut heartbeat = Duration::from_millis(50);
-        let mut patience = Duration::from_secs(5);
+        let mut timeout = Duration::from_secs(5);
         let mut session_timeout = Duration::from_secs(3600);
         while let Some(argument) = arguments.next()? {
             match argument {
@@ -86,7 +86,7 @@ impl NodeSettings {
                 Long("heartbeat-ms") => {
                     heartbeat = Duration::from_millis(arguments.value()?.parse()?);
                 }
-                Long("patience") => patience = arguments.value()?.parse_with(seconds)?,
+                Long("patience") => timeout = arguments.value()?.parse_with(seconds)?,
                 Long("snapshot-after") => snapshot_after = arguments.value()?.parse()?,
                 Long("session-timeout") => {
                     session_timeout = arguments.value()?.parse_with(seconds)?;
@@ -106,7 +106,7 @@ impl NodeSettings {
             data: data.ok_or("--data is missing")?,
             peers,
             heartbeat,
-            patience,
+            timeout,
             snapshot_after,
             session_timeout,
             window,
@@ -117,7 +117,7 @@ impl NodeSettings {
 impl ClientSettings {
     fn parse(mut arguments: lexopt::Parser) -> Result<Option<Self>, lexopt::Error> {
         let (mut nodes, mut name) = (Vec::new(), process::id().to_string());
-        let mut patience = Duration::from_secs(60);
+        let mut timeout = Duration::from_secs(60);
         while let Some(argument) = arguments.next()? {
             match argument {
                 Long("node") => {
@@ -127,7 +127,7 @@ impl ClientSettings {
                     nodes.push((id, address.ok_or_else(unknown)?));
                 }
                 Long("name") => name = arguments.value()?.string()?,
-                Long("patience") => patience = arguments.value()?.parse_with(seconds)?,
+                Long("patience") => timeout = arguments.value()?.parse_with(seconds)?,
                 Long("help") | Short('h') => return Ok(None),
                 _ => return Err(argument.unexpected()),
             }
@@ -135,7 +135,7 @@ impl ClientSettings {
         if nodes.is_empty() {
             return Err("--node is missing".into());
         }
-        Ok(Some(Self { nodes, name, patience }))
+        Ok(Some(Self { nodes, name, timeout }))
     }
 }
 

@@ -14,7 +14,7 @@ use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use onceflight::session::Node;
 use onceflight::{ErrorKind, Response};
 
-use super::driver::{Fate, Input};
+use super::driver::{Input, Progress};
 use super::kv::{Command, Reply, Update, status};
 use super::net::{HELLO, read_frame};
 use super::protocol::{Answer, Ask, Refusal, parse};
@@ -28,7 +28,7 @@ pub struct Server {
     pub inputs: Sender<Input>,
     pub sessions: Arc<Node>,
     /// The request timeout, after which the client is told to retry to learn the outcome.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 impl Server {
@@ -113,15 +113,17 @@ impl Server {
                 return status.recv().map_or_else(stopping, Answer::Status);
             }
         };
-        let fates = self.propose(command);
+        let updates = self.propose(command);
         loop {
-            match fates.recv_timeout(self.patience) {
-                Ok(Fate::Accepted) => {}
-                Ok(Fate::NotLeader(leader)) => return Answer::NotLeader { leader },
-                Ok(Fate::Applied(Ok(Reply::Value(value)))) => return Answer::Done { value },
-                Ok(Fate::Applied(Ok(_))) => return Answer::Done { value: None },
-                Ok(Fate::Applied(Err(error))) => return error.into(),
-                Ok(Fate::Lost) => return Answer::Retry { why: "this node lost leadership".into() },
+            match updates.recv_timeout(self.timeout) {
+                Ok(Progress::Accepted) => {}
+                Ok(Progress::NotLeader(leader)) => return Answer::NotLeader { leader },
+                Ok(Progress::Applied(Ok(Reply::Value(value)))) => return Answer::Done { value },
+                Ok(Progress::Applied(Ok(_))) => return Answer::Done { value: None },
+                Ok(Progress::Applied(Err(error))) => return error.into(),
+                Ok(Progress::Lost) => {
+                    return Answer::Retry { why: "this node lost leadership".into() };
+                }
                 Err(_) => return Answer::Retry { why: "the request timed out".into() },
             }
         }
@@ -131,7 +133,7 @@ impl Server {
     fn update(&self, update: &Update) -> Answer {
         let propose = || self.accepted(Command::Update(update.clone()));
         self.sessions
-            .submit(&update.request(), self.patience, propose)
+            .submit(&update.request(), self.timeout, propose)
             .map_or_else(|it| it, |it| to_answer(&it))
     }
 
@@ -139,7 +141,7 @@ impl Server {
         let command = || Command::Register { client: client.into(), nonce: nonce.into() };
         let propose = || self.accepted(command());
         self.sessions
-            .submit_registration(client.as_bytes(), nonce.as_bytes(), self.patience, propose)
+            .submit_registration(client.as_bytes(), nonce.as_bytes(), self.timeout, propose)
             .map_or_else(|it| it, |incarnation| Answer::Registered { incarnation })
     }
 
@@ -147,15 +149,15 @@ impl Server {
     /// applies the log delivers the result.
     fn accepted(&self, command: Command) -> Result<(), Answer> {
         match self.propose(command).recv() {
-            Ok(Fate::NotLeader(leader)) => Err(Answer::NotLeader { leader }),
+            Ok(Progress::NotLeader(leader)) => Err(Answer::NotLeader { leader }),
             _ => Ok(()),
         }
     }
 
-    fn propose(&self, command: Command) -> Receiver<Fate> {
-        let (listener, fates) = unbounded();
+    fn propose(&self, command: Command) -> Receiver<Progress> {
+        let (listener, updates) = unbounded();
         let _ = self.inputs.send(Input::Propose(command, listener));
-        fates
+        updates
     }
 }
 

@@ -132,7 +132,7 @@ impl Run {
                     self.plan.lock().history.answer(call, to_output(&operation, answer));
                     count(&self.counters.answered);
                 }
-                Err(Lost::Silence) => count(&self.counters.timed_out),
+                Err(Lost::TimedOut) => count(&self.counters.timed_out),
                 Err(Lost::Refused { kind, why }) => {
                     count(match kind {
                         Refusal::Expired => &self.counters.expired,
@@ -158,7 +158,7 @@ impl Run {
         count(&self.counters.registrations);
         let nonce = random.next().to_string();
         while let Err(lost) = client.register(&nonce) {
-            assert!(matches!(lost, Lost::Silence), "{lost}");
+            assert!(matches!(lost, Lost::TimedOut), "{lost}");
         }
     }
 

@@ -14,7 +14,7 @@ fn leader_dies_after_replicating_request() {
     let (mut client, leader, others) = set_up(&cluster);
     // The leader can send but not receive, so it never learns that the entry is replicated.
     cluster.router.cut(others.map(|other| (other, leader)));
-    let request = client.next_question("x", Op::Add(1));
+    let request = client.next_request("x", Op::Add(1));
     let pending = thread::spawn(move || (client.update("x", Op::Add(1)), client));
     // If another node has just been elected, the client finishes there, which is also valid.
     eventually("all nodes have logged it", || {
@@ -37,7 +37,7 @@ fn leader_dies_after_replicating_request() {
 fn leader_dies_before_replicating_request() {
     let mut cluster = Cluster::stable(&[]);
     let (mut client, leader, others) = set_up(&cluster);
-    let request = client.next_question("x", Op::Add(1));
+    let request = client.next_request("x", Op::Add(1));
     cut_off(&cluster, leader, others);
     let pending = thread::spawn(move || (client.update("x", Op::Add(1)), client));
     wait_until_logged(&cluster, leader, &pending);
@@ -56,7 +56,7 @@ fn leader_dies_before_replicating_request() {
 fn deposed_leader_reports_unknown_outcome() {
     let cluster = Cluster::stable(&[]);
     let (mut client, leader, others) = set_up(&cluster);
-    let request = client.next_question("x", Op::Add(1));
+    let request = client.next_request("x", Op::Add(1));
     cut_off(&cluster, leader, others);
     let waiting = {
         let mut nodes = only(&cluster, leader);
@@ -82,7 +82,7 @@ fn concurrent_duplicates_are_logged_once() {
     for sum in 1.. {
         let leader = cluster.leader_of(&NODES);
         let before = cluster.settled();
-        let request = client.next_question("x", Op::Add(1));
+        let request = client.next_request("x", Op::Add(1));
         let pending = send_duplicates(&cluster, leader, before[0].logged, &request);
         assert_eq!(client.update("x", Op::Add(1)).unwrap(), done(&sum.to_string()));
         let after = cluster.settled();
@@ -117,7 +117,7 @@ fn request_logged_twice_is_executed_once() {
     let cluster = Cluster::stable(&["--patience", "0.1"]);
     let (mut client, leader, others) = set_up(&cluster);
     let before = cluster.settled()[0].logged;
-    let request = client.next_question("x", Op::Add(1));
+    let request = client.next_request("x", Op::Add(1));
     cluster.router.cut(others.map(|other| (other, leader)));
     // Each attempt times out on the node, so the next one causes another proposal.
     eventually("it is logged twice", || {
@@ -141,7 +141,7 @@ fn lagging_node_gets_sessions_from_snapshot() {
     for sum in 2..=99 {
         assert_eq!(client.update("x", Op::Add(1)).unwrap(), done(&sum.to_string()));
     }
-    let request = client.next_question("x", Op::Add(1));
+    let request = client.next_request("x", Op::Add(1));
     assert_eq!(client.update("x", Op::Add(1)).unwrap(), done("100"));
     cluster.run(lagging);
     cluster.settled();
@@ -161,7 +161,7 @@ fn sessions_survive_killing_all_nodes() {
     for sum in 2..=25 {
         assert_eq!(client.update("x", Op::Add(1)).unwrap(), done(&sum.to_string()));
     }
-    let request = client.next_question("x", Op::Add(1));
+    let request = client.next_request("x", Op::Add(1));
     assert_eq!(client.update("x", Op::Add(1)).unwrap(), done("26"));
     for node in NODES {
         cluster.kill(node);
@@ -178,7 +178,7 @@ fn sessions_survive_killing_all_nodes() {
 fn rejections_have_distinct_kinds() {
     let cluster = Cluster::stable(&["--window", "2"]);
     let mut client = cluster.client("ann");
-    let first = client.next_question("x", Op::Add(1));
+    let first = client.next_request("x", Op::Add(1));
     for sum in 1..=3 {
         assert_eq!(client.update("x", Op::Add(1)).unwrap(), done(&sum.to_string()));
     }
@@ -191,7 +191,7 @@ fn rejections_have_distinct_kinds() {
         }
     };
     assert_eq!(ask(&first), Refusal::SeqStale);
-    let last = client.next_question("x", Op::Add(1));
+    let last = client.next_request("x", Op::Add(1));
     assert_eq!(client.update("x", Op::Add(1)).unwrap(), done("4"));
     assert_eq!(ask(&with(&last, |op, _| *op = Op::Add(2))), Refusal::Conflict);
     assert_eq!(ask(&with(&last, |_, seq| *seq += 2)), Refusal::WindowFull);
@@ -200,7 +200,7 @@ fn rejections_have_distinct_kinds() {
     assert_eq!(ask(&last), Refusal::Fenced);
     let bye = Ask::Unregister { client: "ann".into() };
     assert_eq!(cluster.nodes().ask(&bye, LIMIT).unwrap(), Answer::Done { value: None });
-    assert_eq!(ask(&client.next_question("x", Op::Add(1))), Refusal::Expired);
+    assert_eq!(ask(&client.next_request("x", Op::Add(1))), Refusal::Expired);
     assert_eq!(client.read("x").unwrap(), done("4"));
 }
 
