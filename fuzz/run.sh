@@ -9,7 +9,7 @@ target=$1 seconds=$2
 shift 2
 
 host=$(rustc -vV | sed -n 's/^host: //p')
-# As `cargo fuzz` builds: coverage of edges, comparisons traced, AddressSanitizer.
+# These are the flags of `cargo fuzz`: edge coverage, comparison tracing and AddressSanitizer.
 export RUSTFLAGS="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
 -Cllvm-args=-sanitizer-coverage-trace-compares --cfg fuzzing -Zsanitizer=address -Ccodegen-units=1"

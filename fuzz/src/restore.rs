@@ -34,7 +34,7 @@ fuzz_target!(|input: (Vec<Step>, &[u8])| {
     };
     let written = table.freeze().unwrap().to_bytes();
     // Expired sessions are read but not written.
-    assert!(written == bytes || written.len() < bytes.len(), "it was written otherwise");
+    assert!(written == bytes || written.len() < bytes.len(), "the snapshot did not round-trip");
     assert_eq!(written, SessionTable::restore(&written).unwrap().freeze().unwrap().to_bytes());
     for step in steps {
         apply(&mut table, &step);
@@ -42,7 +42,7 @@ fuzz_target!(|input: (Vec<Step>, &[u8])| {
     // This frees the memory of expired sessions.
     table.expire(0).unwrap();
     let bytes = table.freeze().unwrap().to_bytes();
-    let restored = SessionTable::restore(&bytes).expect("what was written can be read");
+    let restored = SessionTable::restore(&bytes).expect("a written snapshot can be restored");
     assert_eq!(bytes, restored.freeze().unwrap().to_bytes());
     assert_eq!(table.response_bytes(), restored.response_bytes());
 });
