@@ -248,7 +248,7 @@ fn lost_notifications_are_an_error(world: &World) {
     while !is_notified {
         assert!(Instant::now() < until, "nothing was told");
         let mut listen = |notification| {
-            is_notified |= notification == Heard::Any || notification == Heard::Record(key.id())
+            is_notified |= notification == Heard::Any || notification == Heard::Record(key.id());
         };
         let lost = news.wait(until, &mut listen).is_err();
         is_notified |= lost;

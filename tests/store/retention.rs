@@ -186,7 +186,7 @@ fn epochs_never_decrease(world: &World) {
         let ends: [fn(&Client, &RecordKey, &Led); 7] = [
             |store, key, led| assert_eq!(store.release(key, led.held, CANCEL), Settled::Done),
             |store, key, led| {
-                assert_eq!(store.release(key, led.held, CANCEL_FOR_SUCCESSOR), Settled::Done)
+                assert_eq!(store.release(key, led.held, CANCEL_FOR_SUCCESSOR), Settled::Done);
             },
             |store, key, led| {
                 assert_eq!(store.release(key, led.held, Release::Abandon), Settled::Done);
