@@ -138,15 +138,8 @@ class Adapters(Case):
         self.server.answer(201, b"paid")
         futures.wait(clicks)  # before the client is closed
 
-    def test_within_limits_an_unresponsive_server(self, *answers):
-        client = self.client(within=0.5)
-        for status in answers:
-            self.server.answer(status, retry_after="0")
-        start = time.monotonic()
-        with self.assertRaises(client.timeout_errors):
-            client.send("POST", self.server.url, headers=NAMED)
-        self.assertLess(time.monotonic() - start, PATIENCE / 2)
-        self.server.answer()  # for the one that nobody waits for
+    def test_within_limits_an_unresponsive_server(self):
+        self.assert_limit_ends_request("within", [])
 
     def test_at_most_once_sends_a_write_a_single_time(self):
         client = self.client(at_most_once=True)
@@ -342,21 +335,26 @@ class Rules(Adapters):
         self.assertEqual(len(self.server.asked), 1)
 
     def test_follower_does_not_time_out_while_data_arrives(self):
-        client = self.client()
-        pieces = queue.Queue()
-        self.server.answer(200, pieces)
-        first = self.pool.submit(client.send, "GET", self.server.url, timeout=PATIENCE)
-        self.server.wait_for(1)
-        second = self.pool.submit(client.send, "GET", self.server.url, timeout=2)
-        for _ in range(8):
-            pieces.put(b"page ")
-            time.sleep(0.4)
-        pieces.put(b"")
-        self.assertEqual([first.result().content, second.result().content], [b"page " * 8] * 2)
-        self.assertEqual(len(self.server.asked), 1)
+        """The body takes 1.6 times the timeout. A stalled machine can delay one chunk beyond that timeout, so the test
+        then tries a longer one. A follower that ignores the arriving data times out with all of them."""
+        for timeout in (1, 4, 16):
+            client, pieces, count = self.client(), queue.Queue(), len(self.server.asked)
+            self.server.answer(200, pieces)
+            first = self.pool.submit(client.send, "GET", self.server.url, timeout=PATIENCE)
+            self.server.wait_for(count + 1)
+            second = self.pool.submit(client.send, "GET", self.server.url, timeout=timeout)
+            self.until(lambda: self.coalesce_of(client).table.stats().waiting or second.done())
+            for _ in range(8):
+                pieces.put(b"page ")
+                time.sleep(timeout / 5)
+            pieces.put(b"")
+            self.assertEqual(first.result().content, b"page " * 8)
+            if not isinstance(second.exception(), client.timeout_errors):
+                break
+        self.assertEqual((second.result().content, len(self.server.asked)), (b"page " * 8, count + 1))
 
     def test_within_limits_all_attempts(self):
-        self.test_within_limits_an_unresponsive_server(503, 503)
+        self.assert_limit_ends_request("within", [503, 503])
 
 
 class OverHttpx(Rules, unittest.TestCase):

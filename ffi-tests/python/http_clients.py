@@ -174,6 +174,28 @@ class Case:
             time.sleep(0.001)
         return callers
 
+    def assert_limit_ends_request(self, option, statuses):
+        """Checks that a time limit ends a request whose server sends these statuses and then stops responding.
+
+        If a slow machine leaves no time for a retry, the client rightly returns the last status. The check is then
+        repeated with a longer limit.
+        """
+        for limit in (0.5, 2, 8):
+            client = self.client(**{option: limit})
+            for status in statuses:
+                self.server.answer(status, retry_after="0")
+            start = time.monotonic()
+            try:
+                client.send("POST", self.server.url, content=b"100", headers={"Idempotency-Key": "order-7"})
+            except client.timeout_errors:
+                self.assertLess(time.monotonic() - start, PATIENCE / 2)
+                self.server.answer()  # This ends the handler of the abandoned request.
+                return
+            max_backoff = 0.05 * 2 ** (len(statuses) - 1)
+            self.assertGreaterEqual(time.monotonic() - start + max_backoff, limit, "the client gave up early")
+            self.server.answers.clear()
+        self.fail("the request never timed out")
+
     def coalesce_of(self, client):
         if isinstance(client, Requests):
             return client.session.get_adapter("http://").coalesce
@@ -285,13 +307,7 @@ class Clients(Case):
             self.assertEqual(response.status_code, 201)
 
     def test_retries_end_after_retry_for(self):
-        client = self.client(retry_for=1)
-        self.server.answer(503, retry_after="0")  # and then it is silent
-        start = time.monotonic()
-        with self.assertRaises(client.timeout_errors):
-            client.send("POST", self.server.url, content=b"100", headers={"Idempotency-Key": "order-7"})
-        self.assertLess(time.monotonic() - start, PATIENCE / 2)
-        self.server.answer()
+        self.assert_limit_ends_request("retry_for", [503])
 
     def test_idempotency_key_identifies_the_operation(self):
         """Catches a second click that is sent, since its request id is another, and a receipt for another order."""
@@ -384,7 +400,9 @@ class Clients(Case):
         client = self.client()
         pool = ThreadPoolExecutor(2)
         self.addCleanup(pool.shutdown)
-        hasty = pool.submit(client.send, "GET", self.server.url, timeout=0.3)
+        # Only the read may time out, because the request must reach the server.
+        timeout = (PATIENCE, 0.3) if isinstance(client, Requests) else httpx.Timeout(PATIENCE, read=0.3)
+        hasty = pool.submit(client.send, "GET", self.server.url, timeout=timeout)
         self.server.wait_for(1)
         patient = pool.submit(client.send, "GET", self.server.url)
         self.server.wait_for(2)
