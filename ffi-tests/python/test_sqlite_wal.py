@@ -35,8 +35,12 @@ class TheLog(Sqlite, unittest.TestCase):
         table.run("k", lambda: 1)
         before = self.size()
         self.connection.execute(onceflight.sql("sqlite:", "connection"))
-        self.pay()
-        self.assertLess(self.size(), before + MEGABYTE)
+        self.assertEqual(self.connection.execute("PRAGMA wal_autocheckpoint").fetchone(), (0,))
+        # The table may checkpoint at any time, so the size is read while the transaction prevents that.
+        with self.connection:
+            self.connection.execute("BEGIN IMMEDIATE")
+            self.pay()
+            self.assertLess(self.size(), before + MEGABYTE)
         until(lambda: self.size() > 10 * MEGABYTE, "the log is copied")
 
     def test_a_view_checkpoints_the_wal_without_a_table(self):
