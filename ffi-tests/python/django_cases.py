@@ -19,14 +19,13 @@ from django.core.exceptions import PermissionDenied
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.core.management import call_command
 from django.core.management.sql import emit_post_migrate_signal
-from django.db import connection, connections
+from django.db import OperationalError, connection, connections
 from django.http import HttpResponse, StreamingHttpResponse
 from django.shortcuts import redirect
 from django.test import Client, RequestFactory, SimpleTestCase, TestCase, TransactionTestCase, override_settings
 from shop.models import Order
 
 import onceflight.django
-from onceflight._once import leases
 from onceflight.django import decide, drop_answers, unknown_outcomes
 from onceflight.django.apps import check_settings
 from onceflight.django.decorators import policy_of
@@ -35,6 +34,7 @@ from capi import until
 
 HTML = {"Accept": "text/html"}
 ADMIN = "/admin/onceflight/unknownoutcome/"
+ER_NO_SUCH_THREAD = 1094
 
 
 def new_key():
@@ -471,7 +471,7 @@ class LongViews(Orders, TransactionTestCase):
 
     def test_a_running_view_keeps_its_lease(self):
         key = new_key()
-        with mock.patch.object(leases, "LEASE", 0):  # so only a renewal says that it lives
+        with pay_once.expired_leases():
             first = self.request(key)
             self.assertTrue(django_views.begun.wait(30))
         django_views.begun.clear()
@@ -492,7 +492,12 @@ class LongViews(Orders, TransactionTestCase):
                 "SELECT id FROM information_schema.processlist WHERE db = database() AND id <> connection_id()"
             )
             for (other,) in cursor.fetchall():
-                cursor.execute(f"KILL {other}")
+                try:
+                    cursor.execute(f"KILL {other}")
+                except OperationalError as error:
+                    # The connection of a heartbeat or of the previous request may have closed since the query.
+                    if error.args[0] != ER_NO_SUCH_THREAD:
+                        raise
 
     def test_a_view_whose_connection_breaks_loses_its_lead(self):
         for only_database, status in ((False, 409), (True, 200)):

@@ -25,6 +25,7 @@ import onceflight.sqlalchemy
 from onceflight.flask import Idempotency, once, provider_key
 
 import support  # noqa: F401 # finds the package
+from capi import PATIENCE
 
 HTML = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"
 DATABASE = {"only_database": True}
@@ -50,7 +51,8 @@ class Case(unittest.TestCase):
             return self.server()
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
-        return f"sqlite:///{folder.name}/shop.db"
+        # On a loaded machine, concurrent views may wait for the write lock longer than the default of 5 seconds.
+        return f"sqlite:///{folder.name}/shop.db?timeout={PATIENCE}"
 
     def setUp(self):
         self.app = app = Flask("shop", static_folder=None)

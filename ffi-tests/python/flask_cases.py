@@ -31,7 +31,6 @@ from sqlalchemy.orm import scoped_session, sessionmaker
 from wtforms import StringField
 from wtforms.validators import ValidationError
 
-from onceflight._once import leases
 from onceflight.flask import Idempotency, NothingHappened, once
 from onceflight.sqlalchemy import drop_answers
 
@@ -201,11 +200,16 @@ class Requests(Case):
         self.assertIn("Idempotent-Replayed", self.post().headers)
 
     def test_callers_that_send_one_uuid_at_once_order_once(self):
+        def send(headers):
+            while (status := self.app.test_client().post("/", headers=headers).status_code) == 503:
+                pass  # The database was busy, which a client retries.
+            return status
+
         self.post()  # makes the tables
         for _ in range(5):
             key = {"Idempotency-Key": str(uuid.uuid4())}
-            sent = [Thread(self.app.test_client().post, "/", headers={**key, "Authorization": it}) for it in "abcd"]
-            self.assertEqual(sorted(it.result().status_code for it in sent), [200, 409, 409, 409])
+            sent = [Thread(send, {**key, "Authorization": it}) for it in "abcd"]
+            self.assertEqual(sorted(it.result() for it in sent), [200, 409, 409, 409])
         self.assertEqual(len(self.orders()), 6)
 
     def test_sixty_visitors_have_sixty_orders(self):
@@ -253,7 +257,7 @@ class Requests(Case):
         def is_in_progress():
             return self.post("/stream").headers["Onceflight-Problem"] == "in-progress"
 
-        with mock.patch.object(leases, "LEASE", 0):
+        with pay_once.expired_leases():
             first = self.post("/stream")
         until(is_in_progress, "a sign of life")
         first.close()

@@ -24,15 +24,29 @@ import re
 import time
 import uuid
 from collections import namedtuple
+from contextlib import contextmanager
 from unittest import mock
 
 from onceflight import InvalidArgument, NothingHappened
+from onceflight._once import leases
 from onceflight._once.records import Records
 from onceflight._once.work import Work
 
 Reply = namedtuple("Reply", "status headers text")
 HTML = {"Accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"}
 OPTIONS = {"wait": 0, "keep_for": 7200, "ignore_fields": ["sent_at"]}
+
+
+@contextmanager
+def expired_leases():
+    """Makes each new lease expire immediately, so that only a heartbeat shows that its view is running."""
+    add = leases.scheduler.add
+
+    def add_with_delay(task, after):
+        add(task, max(after, 0.1))  # Without a delay, heartbeats would start threads and connections in a busy loop.
+
+    with mock.patch.object(leases, "LEASE", 0), mock.patch.object(leases.scheduler, "add", add_with_delay):
+        yield
 
 
 class Views:
