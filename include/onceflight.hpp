@@ -1625,11 +1625,10 @@ struct RunVoid<Work, Key, std::enable_if_t<std::is_convertible_v<Key, Request> &
 /// The status of a response that carries a failure message. It is the same in every language.
 inline constexpr std::int32_t failed_status = 0x6661696c; // "fail"
 
-/// Fails with the leader's failure, if the response describes one.
-inline Fallible<void> check_failure(const Response &response)
+/// Fails with the failure that the response describes. It is separate so that `check_failure` can
+/// be inlined.
+[[gnu::cold]] inline Fallible<void> fail_as_leader(const Response &response)
 {
-    if (response.status() != failed_status)
-        return Fallible<void>();
     if (const auto failure = Shared::get<Failure>(response.get()))
 #if ONCEFLIGHT_EXCEPTIONS
         std::rethrow_exception(*failure);
@@ -1640,6 +1639,14 @@ inline Fallible<void> check_failure(const Response &response)
     if (response.body().find(R"("kind": "onceflight.errors.NotKept")") != std::string_view::npos)
         ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_NOT_KEPT, onceflight_strerror(ONCEFLIGHT_E_NOT_KEPT)));
     ONCEFLIGHT_FAIL(WorkFailed(response.body()));
+}
+
+/// Fails with the leader's failure, if the response describes one.
+inline Fallible<void> check_failure(const Response &response)
+{
+    if (response.status() == failed_status)
+        return fail_as_leader(response);
+    return Fallible<void>();
 }
 
 /// Fails unless the response is a result in bytes.
