@@ -33,7 +33,7 @@ check "building Java" javac -d "$work" -cp /usr/share/java/jna.jar java/Once.jav
 serves Java java -cp "/usr/share/java/jna.jar:$work" Server PORT
 check "building C#" mcs -out:"$work/Server.exe" csharp/Once.cs csharp/Server.cs
 serves "C#" mono "$work/Server.exe" PORT
-PHP_CLI_SERVER_WORKERS=8 serves PHP php -d ffi.enable=1 -S 127.0.0.1:PORT php/server.php
+HAS_STORE=1 PHP_CLI_SERVER_WORKERS=8 serves PHP php -d ffi.enable=1 -S 127.0.0.1:PORT php/server.php
 check "PHP's transactions" "$root/scripts/servers.sh" run python3 "$root/ffi-tests/languages/together_test.py"
 check LuaJIT prints done timeout 300 luajit -e "
     local ffi = require 'ffi'

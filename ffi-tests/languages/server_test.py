@@ -11,7 +11,8 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-TOO_LARGE = 20_000_000  # This exceeds the default size limit of a response.
+LARGE = 20_000_000  # This exceeds the default size limit of a response in a store.
+HAS_STORE = "HAS_STORE" in os.environ  # The caller sets this if the server's table has a store.
 
 
 def export(port, size):
@@ -43,11 +44,13 @@ def concurrent_callers_share_one_result(port, callers):
     assert export(port, 1000) == responses[0], "the result was not cached"
 
 
-def only_leader_receives_oversized_result(port, callers):
-    responses = list(callers.map(lambda _: export(port, TOO_LARGE), range(4)))
-    responses.append(export(port, TOO_LARGE))
-    lengths = [len(body) for status, body in responses if status == 200]
-    assert lengths == [TOO_LARGE], f"the work ran {len(lengths)} times: {lengths}"
+def large_result_is_computed_once(port, callers):
+    """An in-memory table shares a result of any size. With a store, only the leader receives one above the limit."""
+    responses = list(callers.map(lambda _: export(port, LARGE), range(4)))
+    responses.append(export(port, LARGE))
+    bodies = [body for status, body in responses if status == 200]
+    assert [len(body) for body in bodies] == [LARGE] * (1 if HAS_STORE else 5), f"{len(bodies)} callers have a result"
+    assert len(set(bodies)) == 1, "the work ran more than once"
 
 
 def failed_work_releases_the_key(port, callers):
@@ -79,7 +82,7 @@ def main():
                 time.sleep(0.05)
         with ThreadPoolExecutor(16) as callers:
             concurrent_callers_share_one_result(port, callers)
-            only_leader_receives_oversized_result(port, callers)
+            large_result_is_computed_once(port, callers)
             failed_work_releases_the_key(port, callers)
             requests_do_not_leak_threads(port, callers, server.pid)
     finally:
