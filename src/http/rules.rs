@@ -185,7 +185,7 @@ macro_rules! options {
     ($($(#[$text:meta])* $name:ident: $type:ty,)+) => {
         $(
             $(#[$text])*
-            #[must_use = "this returns the updated rules and does not modify the original"]
+            #[must_use = "this consumes `self` and returns the updated value"]
             pub fn $name(self, $name: $type) -> Self {
                 self.with(|settings| settings.$name = $name)
             }

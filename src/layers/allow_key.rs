@@ -1,5 +1,5 @@
-//! Allows the idempotency key's header in a CORS preflight response if the application allows the
-//! rest of the request.
+//! Adds `Idempotency-Key` to the allowed headers of a CORS preflight response, if the application
+//! allows the rest of the request.
 //!
 //! The application may not know the header, and might reject the whole request because of it. The
 //! header is therefore removed from the preflight request, and added to the response.
@@ -54,7 +54,7 @@ mod tests {
         assert_eq!(take_key(&Method::OPTIONS, &mut preflight("content-type")), None);
         assert_eq!(take_key(&Method::POST, &mut preflight("idempotency-key")), None);
         let mut request = preflight("X-Idempotency-Key");
-        let key = take_key(&Method::OPTIONS, &mut request).expect("it asks for the key");
+        let key = take_key(&Method::OPTIONS, &mut request).expect("the key's header is requested");
         assert!(key == "X-Idempotency-Key" && request.is_empty());
         let granted = one(ACCESS_CONTROL_ALLOW_ORIGIN, "https://shop.example");
         for (status, mut response) in [(400, granted), (204, HeaderMap::new())] {

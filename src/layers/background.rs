@@ -92,8 +92,8 @@ impl TimerHandler for Sleeper {
 pub(super) async fn sleep(time: Duration) {
     let (sender, receiver) = oneshot::channel();
     let sleeper = Arc::new(Sleeper(Mutex::new(Some(sender))));
-    let (timer, alarmed) = (Timer::shared(TimerKind::Transition), Arc::downgrade(&sleeper));
-    timer.set(clock::from_now(time), alarmed, TimerEvent::Expiry);
+    let (timer, handler) = (Timer::shared(TimerKind::Transition), Arc::downgrade(&sleeper));
+    timer.set(clock::from_now(time), handler, TimerEvent::Expiry);
     receiver.await;
 }
 

@@ -119,7 +119,7 @@ impl<B: HttpBody> http_body::Body for Body<B> {
             Kind::Boxed(body) => body.is_end_stream(),
             Kind::Partial(partial) => partial.0.is_empty() && partial.1.is_end_stream(),
             Kind::Whole(bytes, trailers) => bytes.is_empty() && trailers.is_none(),
-            Kind::Piped(pipe_reader) => pipe_reader.is_over(),
+            Kind::Piped(pipe_reader) => pipe_reader.is_finished(),
             Kind::Broken(error) => error.is_none(),
         }
     }

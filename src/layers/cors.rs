@@ -22,13 +22,13 @@ use crate::http::record::read;
 /// a real request, so by default they start only after it has granted an origin.
 #[derive(Clone, Default)]
 pub(super) struct PreflightPolicy {
-    pub chosen: Option<bool>,
+    pub explicit: Option<bool>,
     has_granted: Arc<AtomicBool>,
 }
 
 impl PreflightPolicy {
     pub fn is_on(&self) -> bool {
-        self.chosen.unwrap_or_else(|| self.has_granted.load(Relaxed))
+        self.explicit.unwrap_or_else(|| self.has_granted.load(Relaxed))
     }
 
     /// Enables preflight requests if a response of the inner service grants an origin.

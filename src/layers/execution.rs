@@ -25,7 +25,7 @@ use http_body::Body as _;
 
 use super::background::{ClientLeft, StartedResponse, sleep, with_cancellation};
 use super::body::{Collected, Limit, read_limited};
-use super::fields::announce;
+use super::fields::declare_trailers;
 use super::inner::Inner;
 use super::memory::Reservation;
 use super::pipe::pipe;
@@ -91,11 +91,11 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
     let mut reservation = settings.memory.reservation_for_outcome();
     let server = &settings.idempotency;
     let (end, reservation) = if streams {
-        let (writer, mut pipe_reader, has_left) = pipe();
+        let (writer, mut pipe_reader, client_disconnected) = pipe();
         let finish_within = server.rules.finish_within;
         let mut reading = Box::pin(async move {
             let is_overdue = async {
-                has_left.await;
+                client_disconnected.await;
                 sleep(finish_within).await;
             };
             let end = with_cancellation(
@@ -135,14 +135,14 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
     let (mut for_proxy, settling) = unsettled.settle(&head, executed, &end);
     let settled = settling.await;
     if let Collected::Whole(_, trailers) = &end {
-        announce(&mut head.headers, trailers.as_ref());
+        declare_trailers(&mut head.headers, trailers.as_ref());
     }
     let mut response = match end {
         Collected::Broken(error) => {
             log::warn!(target: "onceflight", "a response body failed before any of it was sent: {error}");
             // The problem document isn't the key's response, so a proxy must not store it.
             for_proxy = keyed.request.recipient.is_proxy.then_some(NO);
-            lost(server, &keyed, head).map(|text| Body::from(Bytes::from(text)))
+            no_response(server, &keyed, head).map(|text| Body::from(Bytes::from(text)))
         }
         end => Response::from_parts(head, end.into_body().with(reservation)),
     };
@@ -179,12 +179,12 @@ async fn collect<R: HttpBody>(
 }
 
 /// Returns the replacement for a response whose body failed.
-fn lost(server: &Idempotency, keyed: &Keyed, head: response::Parts) -> Response<Vec<u8>> {
-    let mut lost =
+fn no_response(server: &Idempotency, keyed: &Keyed, head: response::Parts) -> Response<Vec<u8>> {
+    let mut no_response =
         server.refuse(&keyed.request.recipient, &Problem::NoResponse(StatusCode::BAD_GATEWAY));
-    cors::inherit(&head.headers, lost.headers_mut());
-    *lost.extensions_mut() = head.extensions;
-    lost
+    cors::inherit(&head.headers, no_response.headers_mut());
+    *no_response.extensions_mut() = head.extensions;
+    no_response
 }
 
 /// The lead of a running execution. If it is dropped by a panic or a cancellation, the outcome is
@@ -206,12 +206,12 @@ impl Unsettled {
         content: Content<'_>,
     ) -> (Settlement, Result<(), Error>) {
         let headers = fields(&head.headers);
-        let answer = AppResponse {
+        let app_response = AppResponse {
             known: executed.map(Keep::from),
             on_doubt: self.settings.on_doubt(),
             ..AppResponse::new(Some(&self.keyed.request), head.status, &headers, content)
         };
-        (self.settings.idempotency.rules.settlement(&answer), answer.check())
+        (self.settings.idempotency.rules.settlement(&app_response), app_response.check())
     }
 
     /// Starts the settlement immediately. It continues even if the future is dropped.
@@ -223,12 +223,12 @@ impl Unsettled {
     /// Ends the lead without a response, so that the request isn't executed again.
     fn hold(&mut self) -> BlockingTask<Result<(), Error>> {
         let (summary, status) = (Some(&self.keyed.request), StatusCode::INTERNAL_SERVER_ERROR);
-        let answer = AppResponse {
+        let app_response = AppResponse {
             known: Some(Keep::MayHaveHappened),
             on_doubt: OnDoubt { holds_unanswered: true, ..self.settings.on_doubt() },
             ..AppResponse::new(summary, status, &[], Content::Broken)
         };
-        let settlement = self.settings.idempotency.rules.settlement(&answer);
+        let settlement = self.settings.idempotency.rules.settlement(&app_response);
         self.carry_out(settlement)
     }
 

@@ -25,17 +25,17 @@ pub(super) fn is_accepted(request: &HeaderMap) -> bool {
     let accepts = |names: &[&str]| {
         codings.iter().find_map(|member| {
             let (coding, weight) = member.split_once(';').unwrap_or((member, ""));
-            let is_meant = names.iter().any(|name| coding.trim().eq_ignore_ascii_case(name));
+            let is_match = names.iter().any(|name| coding.trim().eq_ignore_ascii_case(name));
             let weight =
                 weight.split_once('=').map_or(Ok(1.0), |(_, weight)| weight.trim().parse());
-            is_meant.then_some(weight != Ok(0.0_f32))
+            is_match.then_some(weight != Ok(0.0_f32))
         })
     };
     accepts(&["gzip", "x-gzip"]).or_else(|| accepts(&["*"])).unwrap_or(false)
 }
 
 /// Returns whether gzip is a response's only content coding.
-pub(super) fn is_zipped(response: &HeaderMap) -> bool {
+pub(super) fn is_gzipped(response: &HeaderMap) -> bool {
     let codings = list(response, &CONTENT_ENCODING);
     matches!(&codings[..], [only] if ["gzip", "x-gzip"].iter().any(|it| only.eq_ignore_ascii_case(it)))
 }

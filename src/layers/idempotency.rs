@@ -16,7 +16,7 @@ use super::allow_key::{allow_key, take_key};
 use super::background::Background;
 use super::body::{Collected, Limit, read_limited};
 use super::execution::{StartedExecution, execute};
-use super::fields::announce;
+use super::fields::declare_trailers;
 use super::inner::{Inner, take_ready};
 use super::replay::{self, ReplayReservation};
 use super::settings::{Executed, LayerSettings};
@@ -122,7 +122,7 @@ impl IdempotencyLayer {
     /// responses have no CORS headers, and a CORS layer around this one must add them.
     #[must_use]
     pub fn preflight(self, preflight: bool) -> Self {
-        self.with(|settings| settings.preflight.chosen = Some(preflight))
+        self.with(|settings| settings.preflight.explicit = Some(preflight))
     }
 
     /// Sets a function that decides from an error of the inner service whether the request was
@@ -231,18 +231,18 @@ impl<S: Inner<B>, B: HttpBody> Service<Request<B>> for IdempotencyService<S> {
         let key = server.key_of(&request).transpose();
         let Some(key) = key else {
             let method = request.method().clone();
-            let wanted = take_key(&method, request.headers_mut());
+            let requested_header = take_key(&method, request.headers_mut());
             let first = server.unrecorded(&request).map(|execution| {
                 request.extensions_mut().insert(execution);
                 Arc::clone(server)
             });
             let is_from_proxy = is_from_proxy(request.headers());
-            let policy = wanted.is_some().then(|| self.settings.preflight.clone());
+            let policy = requested_header.is_some().then(|| self.settings.preflight.clone());
             let future = self.inner.call(request.map(Body::passed));
             return Box::pin(async move {
                 let mut response = future.await?.map(Body::passed);
                 hide_keep(is_from_proxy, response.headers_mut());
-                if let Some((key, policy)) = wanted.zip(policy) {
+                if let Some((key, policy)) = requested_header.zip(policy) {
                     policy.learn(response.headers());
                     allow_key(&key, response.status(), response.headers_mut());
                 }
@@ -342,7 +342,7 @@ async fn begin<B: HttpBody>(
         Ok(StoreBegin::Lead(lead)) => {
             settings.observer.notify(Step::Leads, &head);
             let (warning, keyed) = (keyed.warning(), Arc::new(keyed));
-            announce(&mut head.headers, trailers.as_ref());
+            declare_trailers(&mut head.headers, trailers.as_ref());
             let request = Request::from_parts(head, Body::whole(body, trailers).with(reservation));
             return Ok(StartedExecution { lead, keyed, request, warning });
         }

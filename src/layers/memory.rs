@@ -68,12 +68,12 @@ impl Memory {
 
     /// Returns whether the remaining capacity is reserved for executions that have already started.
     pub(super) fn is_exhausted(&self) -> bool {
-        self.used().saturating_add(MIN_AVAILABLE) > self.general()
+        self.used().saturating_add(MIN_AVAILABLE) > self.general_limit()
     }
 
     /// Returns an empty reservation.
     pub(super) fn reservation(&self) -> Reservation {
-        Reservation { account: Arc::clone(&self.0), bytes: 0, limit: self.general() }
+        Reservation { account: Arc::clone(&self.0), bytes: 0, limit: self.general_limit() }
     }
 
     /// Returns an empty reservation for the response to an execution with a key, which may use the
@@ -84,7 +84,7 @@ impl Memory {
         reservation
     }
 
-    fn general(&self) -> usize {
+    fn general_limit(&self) -> usize {
         self.0.limit - self.0.limit / 4
     }
 }
@@ -136,21 +136,21 @@ mod tests {
     const LIMIT: usize = 16 * MIN_AVAILABLE;
 
     #[test]
-    fn small_bodies_are_free_and_the_last_quarter_is_for_outcomes() {
+    fn small_bodies_are_uncounted_and_last_quarter_is_reserved() {
         let memory = Memory::new(LIMIT);
-        let (mut general, mut other) = (memory.reservation(), memory.reservation());
-        assert!(general.resize(11 * MIN_AVAILABLE) && !memory.is_exhausted());
+        let (mut general_limit, mut other) = (memory.reservation(), memory.reservation());
+        assert!(general_limit.resize(11 * MIN_AVAILABLE) && !memory.is_exhausted());
         assert!(!other.resize(2 * MIN_AVAILABLE) && !other.resize(usize::MAX));
         assert!(
-            general.resize(12 * MIN_AVAILABLE)
-                && !general.resize(13 * MIN_AVAILABLE)
+            general_limit.resize(12 * MIN_AVAILABLE)
+                && !general_limit.resize(13 * MIN_AVAILABLE)
                 && memory.is_exhausted()
         );
         assert!(other.resize(MAX_UNCOUNTED_LEN));
         assert_eq!(memory.used(), 12 * MIN_AVAILABLE);
         let mut outcome = memory.reservation_for_outcome();
         assert!(outcome.resize(4 * MIN_AVAILABLE) && !outcome.resize(5 * MIN_AVAILABLE));
-        assert!(general.resize(2 * MIN_AVAILABLE));
+        assert!(general_limit.resize(2 * MIN_AVAILABLE));
         drop(outcome);
         assert_eq!(memory.used(), 2 * MIN_AVAILABLE);
     }

@@ -46,8 +46,8 @@ pub(super) fn pipe<B>()
 -> (PipeWriter<B>, PipeReader<B>, impl Future<Output = Option<()>> + Send + use<B>) {
     let state = State { chunks: VecDeque::new(), end: None, reservation: None, waker: None };
     let shared = Arc::new(Mutex::new(state));
-    let (writer, (reader, has_left)) = (PipeWriter(Arc::clone(&shared)), oneshot::channel());
-    (writer, PipeReader { shared, end: None, execution: None, _reader: reader }, has_left)
+    let (writer, (reader, reader_dropped)) = (PipeWriter(Arc::clone(&shared)), oneshot::channel());
+    (writer, PipeReader { shared, end: None, execution: None, _reader: reader }, reader_dropped)
 }
 
 impl<B> PipeWriter<B> {
@@ -82,8 +82,8 @@ impl<B> PipeWriter<B> {
 impl<B> Drop for PipeWriter<B> {
     fn drop(&mut self) {
         self.update(|state| {
-            let cut_off = || Collected::Broken("the execution was cancelled".into()).into_body();
-            state.end.get_or_insert_with(cut_off);
+            let cancelled = || Collected::Broken("the execution was cancelled".into()).into_body();
+            state.end.get_or_insert_with(cancelled);
         });
     }
 }
@@ -110,7 +110,7 @@ impl<B: HttpBody> PipeReader<B> {
         Pin::new(self.end.insert(end)).poll_frame(cx)
     }
 
-    pub fn is_over(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.end.as_ref().is_some_and(Body::is_end_stream)
     }
 }

@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response};
 pub fn preflight<B>(request: &Request<B>) -> Option<Request<()>> {
     let headers = request.headers();
     let origin = headers.get(ORIGIN)?;
-    if request.method() == Method::OPTIONS || is_own(request, origin) {
+    if request.method() == Method::OPTIONS || is_same_origin(request, origin) {
         return None;
     }
     let mut preflight = Request::new(());
@@ -28,18 +28,18 @@ pub fn preflight<B>(request: &Request<B>) -> Option<Request<()>> {
     let method = HeaderValue::from_str(request.method().as_str()).ok()?;
     preflight_headers.insert(ACCESS_CONTROL_REQUEST_METHOD, method);
     // The key's header is omitted, because the application may not know it.
-    let with = [AUTHORIZATION, CONTENT_TYPE];
-    let with: Vec<_> = with.iter().filter(|name| headers.contains_key(*name)).collect();
-    let with = with.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(",");
-    if !with.is_empty() {
+    let requested = [AUTHORIZATION, CONTENT_TYPE];
+    let requested: Vec<_> = requested.iter().filter(|name| headers.contains_key(*name)).collect();
+    let requested = requested.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(",");
+    if !requested.is_empty() {
         preflight_headers
-            .insert(ACCESS_CONTROL_REQUEST_HEADERS, HeaderValue::from_str(&with).ok()?);
+            .insert(ACCESS_CONTROL_REQUEST_HEADERS, HeaderValue::from_str(&requested).ok()?);
     }
     Some(preflight)
 }
 
 /// Returns whether `origin` names the request's own host.
-fn is_own<B>(request: &Request<B>, origin: &HeaderValue) -> bool {
+fn is_same_origin<B>(request: &Request<B>, origin: &HeaderValue) -> bool {
     let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
     let host = host.or_else(|| request.uri().authority().map(Authority::as_str));
     let Some((scheme, authority)) = origin.to_str().ok().and_then(|it| it.split_once("://")) else {

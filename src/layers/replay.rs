@@ -6,8 +6,8 @@ use ::http::{HeaderMap, HeaderName, Response};
 use bytes::Bytes;
 
 use super::Body;
-use super::fields::announce;
-use super::gunzip::{gunzip, is_zipped};
+use super::fields::declare_trailers;
+use super::gunzip::{gunzip, is_gzipped};
 use super::memory::Reservation;
 use crate::http::record::TRAILER;
 
@@ -20,10 +20,10 @@ pub(super) struct ReplayReservation(pub Arc<Reservation>);
 pub(super) fn to_client<R>(mut reply: Response<Vec<u8>>, reads_gzip: bool) -> Response<Body<R>> {
     let taken = reply.extensions_mut().remove::<ReplayReservation>();
     let trailers = take_trailers(reply.headers_mut());
-    announce(reply.headers_mut(), trailers.as_ref());
+    declare_trailers(reply.headers_mut(), trailers.as_ref());
     let reply = reply.map(Bytes::from);
     // An empty body isn't valid gzip.
-    let reply = if is_zipped(reply.headers()) && !reads_gzip && !reply.body().is_empty() {
+    let reply = if is_gzipped(reply.headers()) && !reads_gzip && !reply.body().is_empty() {
         gunzip(reply, trailers)
     } else {
         reply.map(|bytes| Body::whole(bytes, trailers))

@@ -37,7 +37,7 @@ broken shared-kept window::a_write_ends_what_was_kept coalesce/hints.rs 's/fetch
 broken shared-varied visitors::what_browsers_and_gateways_add_counts_if_the_response_says_so coalesce/sharing.rs \
     's/\(_, Relevance::As\(aspect\)\) => Some\(aspect\)/(_, Relevance::As(_)) => Some(Aspects::NONE)/'
 broken shared-ignored visitors::what_is_ignored_counts_unless_the_server_says_that_its_page_is_for_all coalesce/sharing.rs \
-    's/!is_for_all\(headers\)/false/'
+    's/!is_declared_public\(headers\)/false/'
 broken shared-key visitors::a_public_page_is_shared_against_no_store_and_against_nothing_else coalesce/search.rs \
     's/self\.has_key \|= names_key/self.has_key &= names_key/'
 broken shared-form visitors::a_page_with_a_key_is_for_the_visitor_who_has_asked coalesce/dispatch.rs 's/if page == Page::WithoutKey/if true/'
@@ -48,7 +48,7 @@ broken stream-last coalesce::the_last_one_that_waits_stays_when_its_time_is_up c
 broken stream-locked readers::a_reader_that_leaves_destroys_nothing_of_others_while_the_fetch_is_locked coalesce/buffer.rs \
     's/self\.dropped\.waker = left\.waker\.take\(\);/drop(left.waker.take());/'
 broken stream-ended readers::no_reader_depends_on_another coalesce/reader.rs \
-    's/let wakes_all = Waker::from\(Arc::clone\(&self\.fetch\)\);(\s+let polling = Polling\(&self\);\s+let polled)/let wakes_all = cx.waker().clone();$1/'
+    's/let shared_waker = Waker::from\(Arc::clone\(&self\.fetch\)\);(\s+let guard = PanicGuard\(&self\);\s+let polled)/let shared_waker = cx.waker().clone();$1/'
 broken stream-woken readers::nobody_is_woken_in_vain coalesce/reader.rs 's/if was_woken/if false/'
 broken stream-unbounded readers::who_is_too_far_behind_is_cut_off_alone_and_delays_nobody coalesce/buffer.rs 's/while !self\.fits\(len, max_len\.saturating_mul\(MAX_LAG_FACTOR\)\)\s+&& self\.disconnect_slowest\(\)\s+\{\}//'
 mutation stream-reset proxy connections::rejected_http_2_upload_receives_its_response \

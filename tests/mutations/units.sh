@@ -47,7 +47,7 @@ broken thread-numbers-begin-anew platform::thread::tests::exhausted_serials_do_n
     's/number\.checked_add\(1\)/Some(number.wrapping_add(1))/'
 
 # What a write changes.
-broken shared-own layers::coalesce::invalidation::tests::a_write_concerns_its_path_those_above_it_and_its_caller \
+broken shared-own layers::coalesce::invalidation::tests::write_invalidates_its_path_parents_and_caller \
     src/layers/coalesce/invalidation.rs 's/credentials\.chain\(.*?cookies\)\)/credentials/'
 
 # What a request's body means.

@@ -22,7 +22,7 @@ const MAX_LAG_FACTOR: usize = 4;
 pub(super) struct Buffer {
     cursors: Vec<Option<Cursor>>,
     /// The number of readers that haven't left or been disconnected.
-    pub present: usize,
+    pub reader_count: usize,
     /// The chunks that a reader still needs, or the whole body if it is cached.
     log: VecDeque<Entry>,
     /// The number of chunks that precede the log's first entry.
@@ -72,7 +72,7 @@ impl Buffer {
     pub fn new(reservation: Reservation) -> Self {
         Self {
             cursors: vec![Some(Cursor::default())],
-            present: 1,
+            reader_count: 1,
             log: VecDeque::new(),
             offset: 0,
             bytes: 0,
@@ -87,7 +87,7 @@ impl Buffer {
 
     /// Adds a cursor at the start of the body. Returns its index, which is never [`SENDER`].
     pub fn add_cursor(&mut self) -> usize {
-        self.present += 1;
+        self.reader_count += 1;
         let free = self.cursors.iter().skip(1).position(Option::is_none);
         let cursor = free.map_or(self.cursors.len(), |free| free + 1);
         if cursor == self.cursors.len() {
@@ -140,14 +140,14 @@ impl Buffer {
 
     /// Returns a reader's next chunk, or `None` if it hasn't arrived yet.
     pub fn read(&mut self, cursor: usize) -> Option<Result<Chunk, BoxError>> {
-        let (offset, tip) = (self.offset, self.tip());
+        let (offset, end_index) = (self.offset, self.end_index());
         let cursor = self.cursor(cursor);
         if cursor.is_disconnected {
             let why = "this reader fell too far behind the others, and the buffer is full";
             return Some(Err(why.into()));
         }
         let at = cursor.next - offset;
-        if cursor.next == tip {
+        if cursor.next == end_index {
             return None;
         }
         cursor.next += 1;
@@ -160,10 +160,10 @@ impl Buffer {
 
     /// Returns whether a reader has read all chunks so far.
     pub fn has_read_all(&mut self, cursor: usize) -> bool {
-        self.next_of(cursor) == Some(self.tip())
+        self.next_of(cursor) == Some(self.end_index())
     }
 
-    fn tip(&self) -> usize {
+    fn end_index(&self) -> usize {
         self.offset + self.log.len()
     }
 
@@ -197,7 +197,7 @@ impl Buffer {
             {}
         }
         self.cursor(cursor).next += 1;
-        let left = self.present - 1;
+        let left = self.reader_count - 1;
         if left == 0 && self.caching.is_none() {
             self.offset += 1;
         } else {
@@ -208,16 +208,19 @@ impl Buffer {
 
     fn fits(&mut self, more: usize, max_len: usize) -> bool {
         let bytes = self.bytes + more;
-        let nobody_else = self.present == 1 && self.caching.is_none();
-        nobody_else || (bytes <= max_len && self.reservation.resize(bytes.max(self.reserved)))
+        let is_only_reader = self.reader_count == 1 && self.caching.is_none();
+        is_only_reader || (bytes <= max_len && self.reservation.resize(bytes.max(self.reserved)))
     }
 
     /// Disconnects the slowest reader, so that the others can continue. Returns `false` if none is
     /// behind.
     fn disconnect_slowest(&mut self) -> bool {
-        let tip = self.tip();
-        let behind =
-            self.cursors.iter_mut().flatten().filter(|it| !it.is_disconnected && it.next < tip);
+        let end_index = self.end_index();
+        let behind = self
+            .cursors
+            .iter_mut()
+            .flatten()
+            .filter(|it| !it.is_disconnected && it.next < end_index);
         let Some(slowest) = behind.min_by_key(|cursor| cursor.next) else { return false };
         slowest.is_disconnected = true;
         let next = slowest.next;
@@ -227,7 +230,7 @@ impl Buffer {
 
     /// Removes a reader whose next chunk was `next`.
     fn remove_reader(&mut self, next: usize) {
-        self.present -= 1;
+        self.reader_count -= 1;
         for entry in self.log.iter_mut().skip(next - self.offset) {
             entry.left = entry.left.saturating_sub(1);
         }

@@ -1,7 +1,7 @@
-//! Takes one request to its response: it sends a fetch, joins one, or bypasses coalescing.
+//! Dispatches a request without a key: it starts a fetch, joins one, or bypasses coalescing.
 //!
-//! [`join_or_send`] has the whole path, and runs one iteration per retry. The table in `mod.rs`
-//! says when a request retries.
+//! [`join_or_send`] is the main loop, with one iteration per retry. The table in `mod.rs` says when
+//! a request retries.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -85,16 +85,17 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
     let registry = waiter.registry;
     loop {
         // Only reads bypass here, because identical writes would be executed twice.
-        if waiter.ours.reads && registry.hints.should_bypass(&waiter.ours, registry.settings.apart)
+        if waiter.compared.reads
+            && registry.hints.should_bypass(&waiter.compared, registry.settings.hit_for_pass)
         {
             explain::log_reason(&head, format_args!("the previous response couldn't be shared"));
             break;
         }
-        if waiter.ours.reads && waiter.ours.requests_events() {
+        if waiter.compared.reads && waiter.compared.requests_events() {
             explain::log_reason(&head, format_args!("it requests an event stream"));
             break;
         }
-        let key = waiter.ours.key(waiter.aspects, waiter.changes);
+        let key = waiter.compared.key(waiter.aspects, waiter.changes);
         let fetch = match registry.table.begin_async(&key).await {
             Ok(Begin::Lead(lead)) => {
                 registry.settings.observer.notify(Step::Leads, &head);
@@ -119,7 +120,7 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
         let miss = match outcome {
             _ if !conflicts.is_empty() => Miss::Differs(conflicts),
             HeadOutcome::Shared(response) => {
-                let page = waiter.examine(&response, &reader).await;
+                let page = waiter.search_for_key(&response, &reader).await;
                 if page == Page::WithoutKey {
                     return Ok(shared(&response, reader, cached));
                 }
@@ -147,7 +148,7 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
 struct Waiter<'s> {
     registry: &'s Arc<Registry>,
     identity: Arc<Identity>,
-    ours: Arc<Compared>,
+    compared: Arc<Compared>,
     /// The aspects in which this request must equal one that it joins.
     aspects: Aspects,
     /// The number of writes, to any path, that had succeeded when this request arrived.
@@ -157,7 +158,7 @@ struct Waiter<'s> {
     /// The fetches that this request waits for, oldest first.
     readers: Vec<FetchReader>,
     /// The timeout for retries, which starts at the first failure.
-    failing: Option<Task>,
+    retry_timeout: Option<Task>,
     past: PastMisses,
 }
 
@@ -168,27 +169,37 @@ impl<'s> Waiter<'s> {
         head: &Parts,
         body: &[u8],
     ) -> Self {
-        let ours = Arc::new(Compared::new(&identity, head, body));
+        let compared = Arc::new(Compared::new(&identity, head, body));
         // Coalesced writes invalidate their own tags, and must still be able to join each other.
-        let changes = if ours.reads && !registry.settings.window.is_zero() {
+        let changes = if compared.reads && !registry.settings.window.is_zero() {
             let cookies = identity.counted_cookies(&head.headers);
             let uri = original_uri(&head.uri, &head.extensions);
             registry.hints.changes(&read_tags(uri, &head.headers, &cookies))
         } else {
             0
         };
-        let writes_before = if ours.reads { registry.write_count() } else { 0 };
-        let aspects = registry.hints.learned(ours.resource());
-        let (readers, failing, past) = Default::default();
-        Self { registry, identity, ours, aspects, writes_before, changes, readers, failing, past }
+        let writes_before = if compared.reads { registry.write_count() } else { 0 };
+        let aspects = registry.hints.learned(compared.resource());
+        let (readers, retry_timeout, past) = Default::default();
+        Self {
+            registry,
+            identity,
+            compared,
+            aspects,
+            writes_before,
+            changes,
+            readers,
+            retry_timeout,
+            past,
+        }
     }
 
-    /// Searches the body of another request's response, whose head allows sharing.
-    async fn examine(&mut self, head: &response::Parts, reader: &FetchReader) -> Page {
-        if !self.ours.reads || !pages::is_unsearched(head) {
+    /// Searches a shareable response to another request for an idempotency key.
+    async fn search_for_key(&mut self, head: &response::Parts, reader: &FetchReader) -> Page {
+        if !self.compared.reads || !pages::is_unsearched(head) {
             return Page::WithoutKey;
         }
-        Box::pin(pages::examine(&head.headers, reader)).await
+        Box::pin(pages::search_for_key(&head.headers, reader)).await
     }
 
     /// Joins a fetch. Returns `None` if a new fetch must replace it.
@@ -217,14 +228,14 @@ impl<'s> Waiter<'s> {
             self.readers.remove(1);
         }
         self.readers.push(reader);
-        let mut patience = self.registry.settings.patience.as_ref().map(|sleep| sleep());
+        let mut timeout = self.registry.settings.wait_timeout.as_ref().map(|sleep| sleep());
         let outcome = poll_fn(|cx| {
             if let Poll::Ready(outcome) = self.poll_fetches(cx) {
                 return Poll::Ready(Some(outcome));
             }
-            let is_over = |sleep: &mut Task| sleep.as_mut().poll(cx).is_ready();
-            if patience.as_mut().is_some_and(is_over) {
-                patience = None;
+            let has_elapsed = |sleep: &mut Task| sleep.as_mut().poll(cx).is_ready();
+            if timeout.as_mut().is_some_and(has_elapsed) {
+                timeout = None;
                 // The last reader keeps waiting, as if it had sent the request.
                 if !self.readers.last().is_some_and(FetchReader::is_last) {
                     return Poll::Ready(None);
@@ -249,8 +260,8 @@ impl<'s> Waiter<'s> {
     /// Returns the aspects that keep this request from getting the response of a joined fetch.
     fn conflicts(&self, fetch: &Fetch, outcome: &HeadOutcome) -> Aspects {
         match (fetch.sharing.get(), outcome.headers()) {
-            (Some(Sharing { depends: Ok(depends), .. }), Some(headers)) if self.ours.reads => {
-                conflicts(&self.ours, &fetch.sent.compared, headers, *depends)
+            (Some(Sharing { depends: Ok(depends), .. }), Some(headers)) if self.compared.reads => {
+                conflicts(&self.compared, &fetch.sent.compared, headers, *depends)
             }
             _ => Aspects::NONE,
         }
@@ -262,7 +273,7 @@ impl<'s> Waiter<'s> {
             None => Miss::Failure { why: "never arrived" },
             Some((Err(why), true)) => Miss::Failure { why },
             Some((Err(why), false)) => {
-                let is_same_visitor = fetch.sent.compared.visitor() == self.ours.visitor();
+                let is_same_visitor = fetch.sent.compared.visitor() == self.compared.visitor();
                 Miss::Unshareable { why, is_same_visitor }
             }
             Some((Ok(_), _)) => Miss::OutOfMemory,
@@ -273,46 +284,46 @@ impl<'s> Waiter<'s> {
     /// the hints for later requests.
     fn should_retry(&mut self, miss: Miss, fetch: &Fetch) -> bool {
         let next;
-        (next, self.past) = miss.next(self.ours.reads, self.past);
+        (next, self.past) = miss.next(self.compared.reads, self.past);
         let Registry { hints, settings, .. } = &**self.registry;
         let (sharing, sender) = (fetch.sharing.get(), &fetch.sent.compared);
         let depends = sharing.and_then(|it| it.depends.ok()).unwrap_or_default();
-        let may_be_by_session =
+        let may_depend_on_session =
             || sender.aspects().intersects(Aspects::IGNORED) && !sender.is_public;
         match miss {
             Miss::Differs(conflicts) => self.aspects |= conflicts | depends,
-            Miss::Unshareable { .. } if may_be_by_session() => self.aspects |= Aspects::IGNORED,
-            Miss::Page(Page::Encoded) => hints.restrict_encoding(self.ours.resource()),
+            Miss::Unshareable { .. } if may_depend_on_session() => self.aspects |= Aspects::IGNORED,
+            Miss::Page(Page::Encoded) => hints.restrict_encoding(self.compared.resource()),
             _ => {}
         }
         // A 5xx predicts nothing about the next page.
         let is_5xx = sharing.is_some_and(|it| it.is_failure);
         if matches!(miss, Miss::Page(_)) && next == Next::Bypass && !is_5xx {
-            hints.after_page(self.ours.resource(), settings.apart);
+            hints.after_page(self.compared.resource(), settings.hit_for_pass);
         }
         next == Next::Retry || next == Next::RetryUntilTimeout && self.has_time_left()
     }
 
     /// Returns whether the retry timeout is still running. The first call starts it.
     fn has_time_left(&mut self) -> bool {
-        let Some(sleep) = &self.registry.settings.patience else { return true };
-        let patience = self.failing.get_or_insert_with(|| sleep());
-        patience.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending()
+        let Some(sleep) = &self.registry.settings.wait_timeout else { return true };
+        let timeout = self.retry_timeout.get_or_insert_with(|| sleep());
+        timeout.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending()
     }
 
     /// Starts a fetch with this request.
     fn send<S: Inner<B>, B: HttpBody>(&self, inner: S, head: Parts, body: Body<B>) -> FetchReader {
         let sent = SentRequest {
-            key: self.ours.key(self.aspects, self.changes),
-            compared: Arc::clone(&self.ours),
+            key: self.compared.key(self.aspects, self.changes),
+            compared: Arc::clone(&self.compared),
             facts: RequestFacts::of(&head),
             identity: Arc::clone(&self.identity),
             writes_before: self.registry.write_count(),
         };
-        let explained = (self.ours.reads && explain::is_wanted()).then(|| head.clone());
+        let logged_head = (self.compared.reads && explain::is_enabled()).then(|| head.clone());
         let inner_future = self.call_inner(inner, Request::from_parts(head, body));
         let reader = FetchReader::sender(self.registry, sent, inner_future);
-        if let Some(head) = explained {
+        if let Some(head) = logged_head {
             let leader = Leader::of(&head, self.identity.counted(&head));
             if let Some(names) = self.registry.latest.begin(leader, reader.fetch()) {
                 explain::log_reason(
@@ -332,15 +343,17 @@ impl<'s> Waiter<'s> {
         mut request: Request<Body<B>>,
     ) -> InnerFuture {
         let settings = &self.registry.settings;
-        if self.ours.is_public || self.registry.hints.restricts_encoding(self.ours.resource()) {
+        if self.compared.is_public
+            || self.registry.hints.restricts_encoding(self.compared.resource())
+        {
             pages::restrict_encoding(request.headers_mut());
         }
-        let reading =
-            self.ours.is_public.then(|| (settings.max_body, settings.memory.reservation()));
+        let read_limits =
+            self.compared.is_public.then(|| (settings.max_body, settings.memory.reservation()));
         let future = inner.call(request);
         Box::pin(async move {
             let response = future.await.map_err(|error| Box::new(error) as InnerError)?;
-            let response = match reading {
+            let response = match read_limits {
                 Some((max_len, reservation)) => {
                     Box::pin(pages::read_public(response, max_len, reservation)).await
                 }
@@ -356,7 +369,7 @@ impl<'s> Waiter<'s> {
         &mut self,
         mut reader: FetchReader,
     ) -> ResponseResult<R, E> {
-        if !self.ours.reads {
+        if !self.compared.reads {
             // This write is already executing, so only its own response is valid.
             self.readers.clear();
         }
@@ -375,7 +388,8 @@ impl<'s> Waiter<'s> {
                         reader.poll_head(cx).map(|outcome| own_outcome = Some(outcome))
                     });
                     let page =
-                        Box::pin(with_cancellation(result, self.examine(&head, &earlier))).await;
+                        Box::pin(with_cancellation(result, self.search_for_key(&head, &earlier)))
+                            .await;
                     if let Some(outcome) = own_outcome {
                         return for_sender(reader, outcome);
                     }

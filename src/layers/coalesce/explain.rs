@@ -18,7 +18,7 @@ const TARGET: &str = "onceflight::apart";
 /// Number of tracked paths at which the entries of finished fetches are removed.
 const MAX_PATHS: usize = 1024;
 
-pub(super) fn is_wanted() -> bool {
+pub(super) fn is_enabled() -> bool {
     log::log_enabled!(target: TARGET, log::Level::Debug)
 }
 
@@ -55,17 +55,17 @@ impl LatestFetches {
     /// names of the parts in which they differ.
     pub fn begin(&self, leader: Leader, fetch: &Arc<Fetch>) -> Option<String> {
         let ours = leader.parts.clone();
-        let (theirs, before) = {
+        let (theirs, previous) = {
             let mut latest = self.0.lock();
             if latest.len() >= MAX_PATHS {
                 latest.retain(|_, (_, fetch)| fetch.strong_count() > 0);
             }
             latest.insert(leader.path, (leader, Arc::downgrade(fetch)))?
         };
-        let before = before.upgrade().filter(|before| before.is_awaiting_head())?;
+        let previous = previous.upgrade().filter(|previous| previous.is_awaiting_head())?;
         let names = ours.symmetric_difference(&theirs.parts).map(|(name, _)| name.clone());
         let mut names: Vec<_> = names.collect::<BTreeSet<_>>().into_iter().collect();
-        let differences = fetch.sent.compared.differences(&before.sent.compared);
+        let differences = fetch.sent.compared.differences(&previous.sent.compared);
         let aspects = differences & fetch.sent.key.aspects;
         names.extend((!aspects.is_empty()).then(|| aspects.names()));
         (!names.is_empty()).then(|| names.join(", "))

@@ -4,7 +4,7 @@
 //! |-|-|
 //! | `AwaitingHead` | other requests may join |
 //! | `Streaming` | the head has arrived; no request can join, because chunks may have been discarded |
-//! | `Over` | the body has ended or failed, the response went to one reader, or all readers have left; only a cached response can be joined |
+//! | `Done` | the body has ended or failed, the response went to one reader, or all readers have left; only a cached response can be joined |
 //!
 //! No user code runs under the lock. Values are taken out before they are polled, woken or cloned,
 //! and [`Locked`] drops discarded values after unlocking.
@@ -96,7 +96,7 @@ impl Drop for Locked<'_> {
 pub(super) enum Stage {
     AwaitingHead(Option<InnerFuture>),
     Streaming(Option<Boxed>),
-    Over(Result<(), Arc<str>>),
+    Done(Result<(), Arc<str>>),
 }
 
 /// The result of waiting for the response head.
@@ -138,9 +138,9 @@ impl Fetch {
     pub fn add_cursor(&self) -> Option<usize> {
         let mut state = self.lock();
         let joins = match &state.stage {
-            Stage::AwaitingHead(_) => state.buffer.present > 0,
+            Stage::AwaitingHead(_) => state.buffer.reader_count > 0,
             Stage::Streaming(_) => false,
-            Stage::Over(_) => state.cached().is_some(),
+            Stage::Done(_) => state.cached().is_some(),
         };
         joins.then(|| state.buffer.add_cursor())
     }
@@ -196,18 +196,18 @@ impl State {
 
     /// Returns the cache metadata if the response is complete and cached.
     pub fn cached(&self) -> Option<Cached> {
-        self.buffer.caching.filter(|_| matches!(self.stage, Stage::Over(Ok(()))))
+        self.buffer.caching.filter(|_| matches!(self.stage, Stage::Done(Ok(()))))
     }
 
     /// Removes a reader. If it was the last one, returns the values to drop outside the lock.
     pub fn leave(&mut self, cursor: usize) -> Option<(Stage, Option<HeadOutcome>)> {
         self.buffer.leave(cursor);
-        if self.buffer.present > 0 || self.cached().is_some() {
+        if self.buffer.reader_count > 0 || self.cached().is_some() {
             return None;
         }
         self.buffer.close();
         let stage =
-            std::mem::replace(&mut self.stage, Stage::Over(Err("all readers have left".into())));
+            std::mem::replace(&mut self.stage, Stage::Done(Err("all readers have left".into())));
         Some((stage, self.for_sender.take()))
     }
 }

@@ -1,12 +1,14 @@
-//! Hints from earlier responses that save later requests a useless wait, and counters of writes.
+//! Remembers which responses couldn't be shared, so that later requests don't wait for them in
+//! vain. It also counts the writes that invalidate cached responses.
 //!
-//! Marks and aspects come only from responses to reads, and never from a 5xx.
+//! A *mark* is a flag that expires. Marks and learned aspects come only from responses to reads,
+//! and never from a 5xx. The hit-for-pass period is set by the option `apart`.
 //!
 //! | [`Mark`] | is set by | while it lasts | ends |
 //! |-|-|-|-|
-//! | `Visitor` | an unshareable response | this visitor's requests bypass | after `apart`, or with a shareable response to that visitor |
-//! | `Sessions` | such a response, if its visitor sent an ignored part and had no mark | a second such response makes all ignored parts learned aspects | after `apart`, or with a shareable response for the resource |
-//! | `Page` | a reader that bypasses after searching a page, unless the page was truncated | the resource's requests bypass | after `apart`, and at most [`MAX_PAGE_BYPASS`] |
+//! | `Visitor` | an unshareable response | this visitor's requests bypass | after the hit-for-pass period, or with a shareable response to that visitor |
+//! | `Sessions` | such a response, if its visitor sent an ignored part and had no mark | a second such response makes all ignored parts learned aspects | after the hit-for-pass period, or with a shareable response for the resource |
+//! | `Page` | a reader that bypasses after searching a page, unless the page was truncated | the resource's requests bypass | after the hit-for-pass period, and at most [`MAX_PAGE_BYPASS`] |
 //!
 //! | other hint | is set by | later requests |
 //! |-|-|-|
@@ -96,28 +98,28 @@ impl Hints {
         self.learn(sender.resource(), aspects);
     }
 
-    pub fn after_unshareable(&self, sender: &Compared, apart: Duration) {
+    pub fn after_unshareable(&self, sender: &Compared, hit_for_pass: Duration) {
         let resource = sender.resource();
         let (visitor, sessions) = (Mark::Visitor(sender.visitor()), Mark::Sessions(resource));
-        if sender.aspects().intersects(Aspects::IGNORED) && !self.has(visitor, apart) {
-            // One private page may belong to a member. After a second one, every session is assumed
-            // to have its own.
-            if self.has(sessions, apart) {
+        if sender.aspects().intersects(Aspects::IGNORED) && !self.has(visitor, hit_for_pass) {
+            // One private page may belong to a single logged-in user. After a second one, every
+            // session is assumed to have its own.
+            if self.has(sessions, hit_for_pass) {
                 self.learn(resource, self.learned(resource) | Aspects::IGNORED);
             }
-            self.set(sessions, apart);
+            self.set(sessions, hit_for_pass);
         }
-        self.set(visitor, apart);
+        self.set(visitor, hit_for_pass);
     }
 
     /// Records that a page of this resource may contain a key.
-    pub fn after_page(&self, resource: Resource, apart: Duration) {
-        self.set(Mark::Page(resource), apart.min(MAX_PAGE_BYPASS));
+    pub fn after_page(&self, resource: Resource, hit_for_pass: Duration) {
+        self.set(Mark::Page(resource), hit_for_pass.min(MAX_PAGE_BYPASS));
     }
 
-    pub fn should_bypass(&self, request: &Compared, apart: Duration) -> bool {
-        self.has(Mark::Visitor(request.visitor()), apart)
-            || self.has(Mark::Page(request.resource()), apart)
+    pub fn should_bypass(&self, request: &Compared, hit_for_pass: Duration) -> bool {
+        self.has(Mark::Visitor(request.visitor()), hit_for_pass)
+            || self.has(Mark::Page(request.resource()), hit_for_pass)
     }
 
     fn set(&self, mark: Mark, time: Duration) {

@@ -1,5 +1,5 @@
-//! Decides which cached responses a write invalidates although their server declared them fresh.
-//! `writes.rs` has the rule for all other responses.
+//! Decides which cached responses a write invalidates, among those with a declared freshness
+//! lifetime. `writes.rs` has the rule for all other responses.
 //!
 //! Reads and writes are mapped to *tags*, and a write invalidates the reads that share a tag with
 //! it. A write to `/cart/items` invalidates `/cart/items` and `/cart` with any query, and all reads
@@ -14,31 +14,31 @@ const MAX_PARENTS: usize = 8;
 
 /// Returns the tags that a write invalidates. `cookies` has the cookies that are compared.
 pub(super) fn write_tags(uri: &Uri, headers: &HeaderMap, cookies: &[u8]) -> Vec<Vec<u8>> {
-    let mut names = read_tags(uri, headers, cookies);
+    let mut tags = read_tags(uri, headers, cookies);
     let mut path = path(uri);
     for _ in 0..MAX_PARENTS {
         let Some(end) = path.rfind('/').filter(|end| *end > 0) else { break };
         path = &path[..end];
-        names.push(name(uri, headers, &[path.as_bytes()]));
+        tags.push(tag(uri, headers, &[path.as_bytes()]));
     }
-    names
+    tags
 }
 
 /// Returns the tags of a read. A write to any of them may change its response.
 pub(super) fn read_tags(uri: &Uri, headers: &HeaderMap, cookies: &[u8]) -> Vec<Vec<u8>> {
-    let mut names = vec![name(uri, headers, &[path(uri).as_bytes()])];
+    let mut tags = vec![tag(uri, headers, &[path(uri).as_bytes()])];
     let credentials = headers.get_all(AUTHORIZATION).into_iter().map(HeaderValue::as_bytes);
     for caller in credentials.chain((!cookies.is_empty()).then_some(cookies)) {
-        names.push(name(uri, headers, &[b"", caller]));
+        tags.push(tag(uri, headers, &[b"", caller]));
     }
-    names
+    tags
 }
 
 fn path(uri: &Uri) -> &str {
     uri.path().trim_end_matches('/')
 }
 
-fn name(uri: &Uri, headers: &HeaderMap, parts: &[&[u8]]) -> Vec<u8> {
+fn tag(uri: &Uri, headers: &HeaderMap, parts: &[&[u8]]) -> Vec<u8> {
     let host = match uri.authority() {
         Some(authority) => authority.as_str().as_bytes(),
         None => headers.get(HOST).map(HeaderValue::as_bytes).unwrap_or_default(),
@@ -51,8 +51,8 @@ mod tests {
     use super::{AUTHORIZATION, HeaderMap, read_tags, write_tags};
 
     #[test]
-    fn a_write_concerns_its_path_those_above_it_and_its_caller() {
-        for (written, writer, read, reader, concerned) in [
+    fn write_invalidates_its_path_parents_and_caller() {
+        for (written, writer, read, reader, is_invalidated) in [
             ("/cart/add", ["", ""], "/cart", ["", ""], true),
             ("/cart/add", ["", ""], "/cart?page=2", ["", ""], true),
             ("/cart/", ["", ""], "/cart", ["", ""], true),
@@ -75,8 +75,8 @@ mod tests {
                 .map(|[credentials, cookies]| (headers(credentials), cookies.as_bytes()));
             let changed = write_tags(&written.parse().unwrap(), &changed.0, changed.1);
             let read = read_tags(&read.parse().unwrap(), &seen.0, seen.1);
-            let overlap = read.iter().any(|name| changed.contains(name));
-            assert_eq!(overlap, concerned, "{written} {writer:?}, {read:?} {reader:?}");
+            let overlap = read.iter().any(|tag| changed.contains(tag));
+            assert_eq!(overlap, is_invalidated, "{written} {writer:?}, {read:?} {reader:?}");
         }
     }
 }

@@ -61,7 +61,7 @@ impl Miss {
 /// Formats the reason for the log.
 impl fmt::Display for Miss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (what, why) = match *self {
+        let (subject, why) = match *self {
             Self::Differs(aspects) => {
                 let advice = " (these are compared unless the response has Cache-Control: public, or its \
                      path is declared public)";
@@ -70,13 +70,13 @@ impl fmt::Display for Miss {
             }
             Self::Failure { why } | Self::Unshareable { why, .. } => ("response", why),
             Self::OutOfMemory => ("response", "exceeded the memory limit"),
-            Self::Page(page) => ("page", why_not(page)),
+            Self::Page(page) => ("page", page_reason(page)),
         };
-        write!(f, "the {what} that it waited for {why}")
+        write!(f, "the {subject} that it waited for {why}")
     }
 }
 
-fn why_not(page: Page) -> &'static str {
+fn page_reason(page: Page) -> &'static str {
     match page {
         Page::Encoded => "is in an encoding that can't be searched for an idempotency key",
         Page::Broken => "was truncated",

@@ -23,7 +23,7 @@
 //! | retry | The request returns to step 2. Among retries with the same key, one sends and the others join it. |
 //! | bypass | The request sends a fetch that no other can join. |
 //! | `patience` | The option that sets the timeout for another request's fetch. By default there is none. |
-//! | `apart` | The option that sets how long later requests bypass after an unshareable response. |
+//! | `apart` | The option that sets the *hit-for-pass* period: how long later requests bypass after an unshareable response. |
 //!
 //! # Which readers get the response
 //!
@@ -51,7 +51,8 @@
 //!   unshareable response, within the limits of `Registry::classify`. It bypasses after any miss.
 //! - A public page (`pages.rs`) may have `no-store`. Even its sender waits until it has been
 //!   searched completely, and a key in it makes it `Unshareable`.
-//! - A read bypasses immediately during the `apart` period, or if it requests an event stream.
+//! - A read bypasses immediately during the hit-for-pass period, or if it requests an event
+//!   stream.
 
 mod buffer;
 mod dispatch;
@@ -136,8 +137,8 @@ impl CoalesceLayer {
         let settings = Settings {
             identity: Identity::default(),
             window: Duration::ZERO,
-            apart: Duration::from_secs(600),
-            patience: None,
+            hit_for_pass: Duration::from_secs(600),
+            wait_timeout: None,
             max_in_flight: 1 << 16,
             max_body: 16 << 20,
             memory: Memory::default(),
@@ -158,10 +159,6 @@ impl CoalesceLayer {
         /// Sets how long a complete response is cached. It is never cached beyond its own freshness
         /// lifetime (RFC 9111).
         window: Duration,
-        /// Sets the maximum time for which requests bypass coalescing after an unshareable response
-        /// to the same URL and credentials. A shareable response ends this period early. After a
-        /// page that may contain an idempotency key, it lasts at most 5 seconds.
-        apart: Duration,
         /// Sets how many distinct requests can be joined or replayed at once. A further request
         /// evicts another one, which continues for the requests that have already joined it.
         max_in_flight: usize,
@@ -172,6 +169,15 @@ impl CoalesceLayer {
         /// Limits the total size of the bodies that the layer buffers. A response that doesn't fit
         /// isn't shared.
         memory: Memory,
+    }
+
+    /// Sets the hit-for-pass period: the maximum time for which requests bypass coalescing
+    /// after an unshareable response to the same URL and credentials. A shareable response ends
+    /// this period early. After a page that may contain an idempotency key, it lasts at most 5
+    /// seconds.
+    #[must_use = "this consumes `self` and returns the updated value"]
+    pub fn apart(self, apart: Duration) -> Self {
+        self.with(|settings| settings.hit_for_pass = apart)
     }
 
     /// Sets the timeout for waiting on another request's response, as a function that returns a
@@ -186,7 +192,7 @@ impl CoalesceLayer {
         sleep: impl Fn() -> F + Send + Sync + 'static,
     ) -> Self {
         let sleep = move || -> Task { Box::pin(sleep()) };
-        self.with(|settings| settings.patience = Some(Arc::new(sleep)))
+        self.with(|settings| settings.wait_timeout = Some(Arc::new(sleep)))
     }
 
     /// Returns the total size of the cached responses, in bytes.

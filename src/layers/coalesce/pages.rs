@@ -45,7 +45,7 @@ pub(super) fn is_encoded(head: &response::Parts) -> bool {
 
 /// Reads ahead of `reader` until the search has a result. All readers of a fetch feed the same
 /// search, so each chunk is decompressed once.
-pub(super) async fn examine(headers: &HeaderMap, reader: &FetchReader) -> Page {
+pub(super) async fn search_for_key(headers: &HeaderMap, reader: &FetchReader) -> Page {
     let settings = reader.settings();
     if reader.is_end_stream() {
         return Page::WithoutKey;
@@ -80,11 +80,11 @@ pub(super) async fn examine(headers: &HeaderMap, reader: &FetchReader) -> Page {
         }
         Poll::Ready(Page::OutOfMemory)
     });
-    let patience = match &settings.patience {
+    let timeout = match &settings.wait_timeout {
         Some(sleep) => sleep(),
         None => Box::pin(sleep(PAGE_TIMEOUT)),
     };
-    with_cancellation(patience, reading).await.unwrap_or(Page::Unsearchable)
+    with_cancellation(timeout, reading).await.unwrap_or(Page::Unsearchable)
 }
 
 /// Restricts a request's `Accept-Encoding` to an encoding that can be searched.

@@ -24,19 +24,19 @@ pub(super) struct FetchReader {
     fetch: Arc<Fetch>,
     cursor: usize,
     /// The number of unread bytes, if the body declares its length.
-    left: Option<u64>,
+    remaining: Option<u64>,
 }
 
 /// Fails the fetch and wakes its readers if the inner service panics while it is polled.
-struct Polling<'f>(&'f FetchReader);
+struct PanicGuard<'f>(&'f FetchReader);
 
-impl Drop for Polling<'_> {
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let FetchReader { registry, fetch, .. } = self.0;
             let has_head = {
                 let mut state = fetch.lock();
-                state.stage = Stage::Over(Err("the inner service panicked".into()));
+                state.stage = Stage::Done(Err("the inner service panicked".into()));
                 state.head.is_some()
             };
             if has_head { fetch.wake_by_ref() } else { registry.stop_joins(fetch) }
@@ -48,7 +48,12 @@ impl FetchReader {
     /// Creates a fetch, and returns its first reader.
     pub fn sender(registry: &Arc<Registry>, sent: SentRequest, future: InnerFuture) -> Self {
         let fetch = Fetch::new(sent, future, registry.settings.memory.reservation());
-        Self { registry: Arc::clone(registry), fetch: Arc::new(fetch), cursor: SENDER, left: None }
+        Self {
+            registry: Arc::clone(registry),
+            fetch: Arc::new(fetch),
+            cursor: SENDER,
+            remaining: None,
+        }
     }
 
     /// Adds a reader. Returns `None` if the fetch can no longer be joined.
@@ -64,7 +69,7 @@ impl FetchReader {
     }
 
     fn at(registry: &Arc<Registry>, fetch: &Arc<Fetch>, cursor: usize) -> Self {
-        Self { registry: Arc::clone(registry), fetch: Arc::clone(fetch), cursor, left: None }
+        Self { registry: Arc::clone(registry), fetch: Arc::clone(fetch), cursor, remaining: None }
     }
 
     /// Returns whether this reader is still connected, and the buffer has capacity for its
@@ -88,7 +93,7 @@ impl FetchReader {
             let mut state = self.fetch.lock();
             let Stage::AwaitingHead(future) = &mut state.stage else {
                 let outcome = state.outcome(self.cursor);
-                self.left = state.buffer.len;
+                self.remaining = state.buffer.len;
                 return Poll::Ready(outcome);
             };
             let future = future.take();
@@ -97,10 +102,10 @@ impl FetchReader {
         };
         drop(old_waker);
         let Some(mut future) = future else { return Poll::Pending };
-        let wakes_all = Waker::from(Arc::clone(&self.fetch));
-        let polling = Polling(self);
-        let result = future.as_mut().poll(&mut Context::from_waker(&wakes_all));
-        drop(polling);
+        let shared_waker = Waker::from(Arc::clone(&self.fetch));
+        let guard = PanicGuard(self);
+        let result = future.as_mut().poll(&mut Context::from_waker(&shared_waker));
+        drop(guard);
         let Poll::Ready(inner_result) = result else {
             self.put_back(Stage::AwaitingHead(Some(future)));
             return Poll::Pending;
@@ -131,12 +136,12 @@ impl FetchReader {
         let (head, body) = response.into_parts();
         let len = body.size_hint();
         // An empty body is never polled, so its end must be detected here.
-        let is_over = body.is_end_stream();
+        let is_end = body.is_end_stream();
         let sharing = self.registry.classify(&self.fetch.sent, &head, len.lower());
         let is_shareable = self.fetch.sharing.get_or_init(|| sharing).depends.is_ok();
         let mut state = self.fetch.lock();
-        let is_wanted = state.buffer.present > 1 || sharing.cached.is_some();
-        if !(is_shareable && is_wanted && state.buffer.try_reserve(len.exact())) {
+        let is_needed = state.buffer.reader_count > 1 || sharing.cached.is_some();
+        if !(is_shareable && is_needed && state.buffer.try_reserve(len.exact())) {
             drop(state);
             let role = if is_shareable { Role::Led } else { Role::Bypassed };
             return self.deliver_unshared(HeadOutcome::Own(Response::from_parts(head, body), role));
@@ -144,13 +149,13 @@ impl FetchReader {
         let (head, mut body) = (Arc::new(head), Some(body));
         state.head = Some(Arc::clone(&head));
         state.buffer.caching = sharing.cached;
-        state.stage = if is_over { Stage::Over(Ok(())) } else { Stage::Streaming(body.take()) };
+        state.stage = if is_end { Stage::Done(Ok(())) } else { Stage::Streaming(body.take()) };
         let old_waker = state.buffer.cursor(self.cursor).waker.take();
         drop(state);
-        self.left = len.exact();
+        self.remaining = len.exact();
         self.registry.stop_joins(&self.fetch);
         drop((old_waker, body));
-        if let Some(cached) = sharing.cached.filter(|_| is_over) {
+        if let Some(cached) = sharing.cached.filter(|_| is_end) {
             self.registry.cache(&self.fetch, cached);
         }
         HeadOutcome::Shared(head)
@@ -162,7 +167,7 @@ impl FetchReader {
         let is_senders_only = self.fetch.sharing.get().is_some_and(|it| it.depends.is_err());
         let mut outcome = Some(outcome);
         let mut state = self.fetch.lock();
-        state.stage = Stage::Over(Err("the response went to another reader".into()));
+        state.stage = Stage::Done(Err("the response went to another reader".into()));
         let has_sender = state.buffer.has_sender();
         if self.cursor != SENDER && has_sender {
             state.for_sender = outcome.take();
@@ -177,13 +182,14 @@ impl FetchReader {
 
     fn count(&mut self, read: Result<Chunk, BoxError>) -> Result<Frame<Bytes>, BoxError> {
         let chunk = read?;
-        self.left = self.left.map(|left| left.saturating_sub(chunk.len() as u64));
+        self.remaining =
+            self.remaining.map(|remaining| remaining.saturating_sub(chunk.len() as u64));
         Ok(chunk.into())
     }
 
     /// Returns whether this is the only remaining reader.
     pub fn is_last(&self) -> bool {
-        self.fetch.lock().buffer.present == 1
+        self.fetch.lock().buffer.reader_count == 1
     }
 }
 
@@ -208,24 +214,24 @@ impl Body for FetchReader {
                     state.was_woken &= body.is_none();
                     (body, state.buffer.cursor(self.cursor).waker.replace(waker))
                 }
-                Stage::Over(Err(why)) => return Poll::Ready(Some(Err(why.to_string().into()))),
-                Stage::Over(Ok(())) | Stage::AwaitingHead(_) => return Poll::Ready(None),
+                Stage::Done(Err(why)) => return Poll::Ready(Some(Err(why.to_string().into()))),
+                Stage::Done(Ok(())) | Stage::AwaitingHead(_) => return Poll::Ready(None),
             }
         };
         drop(old_waker);
         let Some(mut body) = body else { return Poll::Pending };
-        let wakes_all = Waker::from(Arc::clone(&self.fetch));
-        let polling = Polling(&self);
-        let polled = body.as_mut().poll_frame(&mut Context::from_waker(&wakes_all));
-        let is_over = body.is_end_stream();
-        drop(polling);
+        let shared_waker = Waker::from(Arc::clone(&self.fetch));
+        let guard = PanicGuard(&self);
+        let polled = body.as_mut().poll_frame(&mut Context::from_waker(&shared_waker));
+        let is_end = body.is_end_stream();
+        drop(guard);
         let Poll::Ready(polled) = polled else {
             self.put_back(Stage::Streaming(Some(body)));
             return Poll::Pending;
         };
         let read = polled.map(|frame| frame.map(Chunk::from));
         // hyper doesn't poll a body after its trailers.
-        let is_over = is_over || matches!(read, Some(Ok(Chunk::Trailers(_))));
+        let is_end = is_end || matches!(read, Some(Ok(Chunk::Trailers(_))));
         let mut body = Some(body);
         let (cached, old_waker) = {
             let mut state = self.fetch.lock();
@@ -233,9 +239,9 @@ impl Body for FetchReader {
                 state.buffer.push(chunk.clone(), self.cursor, self.registry.settings.max_body);
             }
             state.stage = match &read {
-                Some(Ok(_)) if !is_over => Stage::Streaming(body.take()),
-                Some(Err(error)) => Stage::Over(Err(error.to_string().into())),
-                _ => Stage::Over(Ok(())),
+                Some(Ok(_)) if !is_end => Stage::Streaming(body.take()),
+                Some(Err(error)) => Stage::Done(Err(error.to_string().into())),
+                _ => Stage::Done(Ok(())),
             };
             (state.cached(), state.buffer.cursor(self.cursor).waker.take())
         };
@@ -250,11 +256,11 @@ impl Body for FetchReader {
 
     fn is_end_stream(&self) -> bool {
         let mut state = self.fetch.lock();
-        matches!(state.stage, Stage::Over(Ok(()))) && state.buffer.has_read_all(self.cursor)
+        matches!(state.stage, Stage::Done(Ok(()))) && state.buffer.has_read_all(self.cursor)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.left.map_or_else(SizeHint::new, SizeHint::with_exact)
+        self.remaining.map_or_else(SizeHint::new, SizeHint::with_exact)
     }
 }
 

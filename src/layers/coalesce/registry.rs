@@ -26,8 +26,8 @@ type Sleep = Arc<dyn Fn() -> Task + Send + Sync>;
 pub(super) struct Settings {
     pub identity: Identity,
     pub window: Duration,
-    pub apart: Duration,
-    pub patience: Option<Sleep>,
+    pub hit_for_pass: Duration,
+    pub wait_timeout: Option<Sleep>,
     pub max_in_flight: usize,
     pub max_body: usize,
     pub memory: Memory,
@@ -38,8 +38,8 @@ pub(super) struct Registry {
     pub settings: Settings,
     pub identity: Mutex<Arc<Identity>>,
     /// The fetches that can be joined or replayed. The table only decides which request starts a
-    /// fetch. Its followers aren't used for the response, because they would get only a complete
-    /// value, and readers stream.
+    /// fetch. Responses aren't delivered through it, because it can share only a complete value,
+    /// whereas readers consume a stream.
     pub table: DedupTable<FetchKey, Arc<Fetch>>,
     pub hints: Hints,
     /// The number of writes that have, or may have, succeeded.
@@ -86,7 +86,7 @@ impl Registry {
         if sender.reads && !is_failure {
             match depends {
                 Ok(aspects) => self.hints.after_shareable(sender, aspects),
-                Err(_) => self.hints.after_unshareable(sender, settings.apart),
+                Err(_) => self.hints.after_unshareable(sender, settings.hit_for_pass),
             }
         }
         let mut caching = depends.is_ok() && !settings.window.is_zero();
@@ -102,10 +102,10 @@ impl Registry {
             Cached { until, received: clock::now(), age, has_lifetime }
         });
         // One coalesced write was executed on behalf of all its readers.
-        let is_for_all =
+        let is_shared_write =
             !sender.reads && (depends.is_ok() || fits && may_share_write(&sent.facts, response));
         Sharing {
-            depends: if is_for_all { Ok(Aspects::NONE) } else { depends },
+            depends: if is_shared_write { Ok(Aspects::NONE) } else { depends },
             is_failure,
             cached: cached.filter(|cached| cached.until > cached.received),
         }

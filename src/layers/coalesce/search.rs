@@ -2,7 +2,7 @@
 //!
 //! A key can't be distinguished from other text, so the search looks for its name:
 //! `idempotency_key`, `Idempotency-Key` or `idempotencyKey`, in any case. The only exception is the
-//! manual's script, which generates its key in the browser.
+//! form script from the documentation, which generates its key in the browser.
 
 use std::io::{self, Write};
 
@@ -12,7 +12,8 @@ use flate2::write::MultiGzDecoder;
 
 const WORD: &[u8] = b"idempotency";
 
-/// The manual's script, from the generation of the key up to [`WORD`]. Whitespace is ignored.
+/// The documented form script, from the generation of the key up to [`WORD`]. Whitespace is
+/// ignored.
 const SCRIPT: &[u8] = br#"
 var draw = () => "xxxxxxxx-xxxx-4xxx-8xxx-xxxxxxxxxxxx" // a UUID; crypto.randomUUID needs HTTPS
   .replace(/x/g, () => (crypto.getRandomValues(new Uint8Array(1))[0] % 16).toString(16));
@@ -54,7 +55,7 @@ pub(super) struct Search {
 enum Input {
     Plain(Text),
     Gzip(Box<MultiGzDecoder<Text>>),
-    Over(Page),
+    Done(Page),
 }
 
 /// Returns whether a body is gzip or unencoded, or `None` for an unsupported encoding.
@@ -75,14 +76,14 @@ impl Search {
         let input = match is_gzip(headers) {
             Some(false) => Input::Plain(text),
             Some(true) => Input::Gzip(Box::new(MultiGzDecoder::new(text))),
-            None => Input::Over(Page::Encoded),
+            None => Input::Done(Page::Encoded),
         };
         Self { input, chunks: 0, len: 0 }
     }
 
     /// Returns the result once it is known.
     pub fn found(&self) -> Option<Page> {
-        if let Input::Over(page) = self.input { Some(page) } else { None }
+        if let Input::Done(page) = self.input { Some(page) } else { None }
     }
 
     /// Searches the chunk with this index, unless another reader has already supplied it.
@@ -97,19 +98,19 @@ impl Search {
             Input::Gzip(gzip) => {
                 (gzip.write_all(chunk).and_then(|()| gzip.flush()), gzip.get_ref())
             }
-            Input::Over(_) => return,
+            Input::Done(_) => return,
         };
         if text.has_key {
-            self.input = Input::Over(Page::WithKey);
+            self.input = Input::Done(Page::WithKey);
         } else if written.is_err() {
-            self.input = Input::Over(Page::Unsearchable);
+            self.input = Input::Done(Page::Unsearchable);
         }
     }
 
     /// Finishes the search at the end of the page.
     pub fn end(&mut self) -> Page {
         let page = match &mut self.input {
-            Input::Over(page) => *page,
+            Input::Done(page) => *page,
             Input::Gzip(gzip) if self.len > 0 => match gzip.try_finish() {
                 _ if gzip.get_ref().has_key => Page::WithKey,
                 Ok(()) => Page::WithoutKey,
@@ -117,7 +118,7 @@ impl Search {
             },
             Input::Plain(_) | Input::Gzip(_) => Page::WithoutKey,
         };
-        self.input = Input::Over(page);
+        self.input = Input::Done(page);
         page
     }
 }
@@ -162,12 +163,12 @@ fn names_key(text: &[u8], from: usize) -> bool {
     })
 }
 
-/// Returns whether the text around a match is the manual's script, as far as it has arrived.
+/// Returns whether the text around a match is the documented form script, as far as it has arrived.
 fn is_script(before: &[u8], after: &[u8]) -> bool {
     fn backwards(text: &[u8]) -> impl Iterator<Item = &u8> {
         text.iter().rev().filter(|byte| !byte.is_ascii_whitespace())
     }
     let mut before = backwards(before);
-    after.iter().zip(SCRIPT_REST).all(|(ours, its)| ours == its)
+    after.iter().zip(SCRIPT_REST).all(|(actual, expected)| actual == expected)
         && backwards(SCRIPT).all(|byte| before.next() == Some(byte))
 }

@@ -117,7 +117,9 @@ pub(super) fn depends(
     for name in list(headers, &VARY) {
         aspects |= varied(identity, &name).ok_or("varies on a header that can't be compared")?;
     }
-    if (request.is_public || identity.ignores_any()) && !is_verified_public && !is_for_all(headers)
+    if (request.is_public || identity.ignores_any())
+        && !is_verified_public
+        && !is_declared_public(headers)
     {
         aspects |= Aspects::IGNORED | Aspects::CONSENT;
     }
@@ -186,8 +188,8 @@ fn negotiated(request: &Compared, response: &response::Parts, varied: Aspects) -
         aspects = aspects.without(Aspects::LANGUAGES);
     }
     let wanted = essence(preferred(Aspects::TYPES));
-    let is_another = |kind| !wanted.is_empty() && !essence(kind).eq_ignore_ascii_case(wanted);
-    if response.status.is_success() && declared(CONTENT_TYPE).is_some_and(is_another) {
+    let is_other_type = |kind| !wanted.is_empty() && !essence(kind).eq_ignore_ascii_case(wanted);
+    if response.status.is_success() && declared(CONTENT_TYPE).is_some_and(is_other_type) {
         aspects |= Aspects::TYPES;
     }
     aspects
@@ -218,7 +220,7 @@ pub(super) fn conflicts(
 
 /// Returns whether the server declares the response public. `public, max-age=0` doesn't count,
 /// because Express sets it on every file, including private invoices.
-fn is_for_all(response: &HeaderMap) -> bool {
+fn is_declared_public(response: &HeaderMap) -> bool {
     let time = |name| cache_control(response).find(|it| it.name == name).map(|it| it.seconds);
     let is_public = cache_control(response).any(|it| it.name == "public");
     time("s-maxage").is_some_and(|time| time > 0) || is_public && time("max-age") != Some(0)
@@ -295,9 +297,9 @@ fn lifetime(facts: &RequestFacts, response: &response::Parts, date: SystemTime) 
     };
     let declared = |name| declared_in(&CACHE_CONTROL, name);
     let is = |name: &str| directives(headers, &CACHE_CONTROL).any(|it| it.name == name);
-    let for_anybody = is("public") || is("s-maxage") || is("must-revalidate");
+    let allows_shared_cache = is("public") || is("s-maxage") || is("must-revalidate");
     let is_failure = status.is_server_error() || status == StatusCode::NOT_MODIFIED;
-    if facts.requires_fresh || is_failure || (facts.authorized && !for_anybody) {
+    if facts.requires_fresh || is_failure || (facts.authorized && !allows_shared_cache) {
         return Duration::ZERO;
     }
     let by_date = || {
@@ -305,10 +307,14 @@ fn lifetime(facts: &RequestFacts, response: &response::Parts, date: SystemTime) 
         // An invalid `Expires` counts as expired.
         expires.map(|at| at.and_then(|at| at.duration_since(date).ok()).unwrap_or_default())
     };
-    let usual = [200, 203, 204, 206, 300, 301, 308, 404, 405, 410, 414];
+    let cacheable_by_default = [200, 203, 204, 206, 300, 301, 308, 404, 405, 410, 414];
     let lifetime =
         declared("s-maxage").or_else(|| declared("max-age")).or_else(by_date).unwrap_or({
-            if usual.contains(&status.as_u16()) { Duration::MAX } else { Duration::ZERO }
+            if cacheable_by_default.contains(&status.as_u16()) {
+                Duration::MAX
+            } else {
+                Duration::ZERO
+            }
         });
     lifetime.min(declared_in(&CDN_CACHE_CONTROL, "max-age").unwrap_or(Duration::MAX))
 }
@@ -394,45 +400,45 @@ mod tests {
     }
 
     #[test]
-    fn how_long_a_response_stays_fresh() {
+    fn freshness_follows_status_and_cache_headers() {
         let now = httpdate::parse_http_date(NOW).unwrap();
         let left = |facts: &RequestFacts, status, headers: &[(&str, &str)]| {
             freshness(facts, &response(status, headers), now).left.as_secs()
         };
-        let (anybody, ada) = (&facts(&[]), &facts(&[("authorization", "ada")]));
+        let (anonymous, ada) = (&facts(&[]), &facts(&[("authorization", "ada")]));
         let forever = Duration::MAX.as_secs();
         let later = "Sun, 06 Nov 1994 08:50:37 GMT";
         let before = "Sun, 06 Nov 1994 08:49:27 GMT";
         for (facts, status, expected, headers) in [
-            (anybody, 200, forever, vec![]),
-            (anybody, 404, forever, vec![]),
-            (anybody, 302, 0, vec![]),
-            (anybody, 500, 0, vec![("cache-control", "max-age=9")]),
-            (anybody, 200, 0, vec![("grpc-status", "14")]),
-            (anybody, 302, 9, vec![("cache-control", "max-age=9")]),
-            (anybody, 200, 9, vec![("cache-control", "MAX-AGE=\"9\"")]),
-            (anybody, 200, 3, vec![("cache-control", "max-age=9, s-maxage=3")]),
-            (anybody, 200, 4, vec![("cache-control", "max-age=9"), ("age", "5")]),
-            (anybody, 200, 0, vec![("cache-control", "max-age=9"), ("age", "old")]),
-            (anybody, 200, 0, vec![("cache-control", "max-age=x")]),
+            (anonymous, 200, forever, vec![]),
+            (anonymous, 404, forever, vec![]),
+            (anonymous, 302, 0, vec![]),
+            (anonymous, 500, 0, vec![("cache-control", "max-age=9")]),
+            (anonymous, 200, 0, vec![("grpc-status", "14")]),
+            (anonymous, 302, 9, vec![("cache-control", "max-age=9")]),
+            (anonymous, 200, 9, vec![("cache-control", "MAX-AGE=\"9\"")]),
+            (anonymous, 200, 3, vec![("cache-control", "max-age=9, s-maxage=3")]),
+            (anonymous, 200, 4, vec![("cache-control", "max-age=9"), ("age", "5")]),
+            (anonymous, 200, 0, vec![("cache-control", "max-age=9"), ("age", "old")]),
+            (anonymous, 200, 0, vec![("cache-control", "max-age=x")]),
             (
-                anybody,
+                anonymous,
                 200,
                 3,
                 vec![("cache-control", "max-age=9"), ("cdn-cache-control", "max-age=3")],
             ),
             (
-                anybody,
+                anonymous,
                 200,
                 3,
                 vec![("cache-control", "max-age=3"), ("cdn-cache-control", "max-age=9")],
             ),
-            (anybody, 200, 0, vec![("cdn-cache-control", "max-age=3"), ("age", "3")]),
-            (anybody, 200, 0, vec![("cache-control", "max-age=9"), ("date", before)]),
-            (anybody, 200, 60, vec![("expires", later), ("date", NOW)]),
-            (anybody, 200, 60, vec![("expires", later)]),
-            (anybody, 200, 0, vec![("expires", "0")]),
-            (anybody, 200, 9, vec![("expires", "0"), ("cache-control", "max-age=9")]),
+            (anonymous, 200, 0, vec![("cdn-cache-control", "max-age=3"), ("age", "3")]),
+            (anonymous, 200, 0, vec![("cache-control", "max-age=9"), ("date", before)]),
+            (anonymous, 200, 60, vec![("expires", later), ("date", NOW)]),
+            (anonymous, 200, 60, vec![("expires", later)]),
+            (anonymous, 200, 0, vec![("expires", "0")]),
+            (anonymous, 200, 9, vec![("expires", "0"), ("cache-control", "max-age=9")]),
             (ada, 200, 0, vec![("cache-control", "max-age=9")]),
             (ada, 200, 9, vec![("cache-control", "max-age=9, public")]),
             (&self::facts(&[("cache-control", "no-cache")]), 200, 0, vec![]),

@@ -22,12 +22,12 @@ pub(crate) fn names(list: &[u8], wanted: &[u8]) -> bool {
 
 /// Returns whether a list accepts this language, ignoring regions.
 pub(crate) fn accepts_language(list: &[u8], language: &[u8]) -> bool {
-    let language = without_country(language);
+    let language = without_region(language);
     weighted(list)
-        .any(|(it, weight)| weight > 0 && without_country(it).eq_ignore_ascii_case(language))
+        .any(|(it, weight)| weight > 0 && without_region(it).eq_ignore_ascii_case(language))
 }
 
-fn without_country(language: &[u8]) -> &[u8] {
+fn without_region(language: &[u8]) -> &[u8] {
     language.split(|byte| *byte == b'-').next().unwrap_or_default().trim_ascii()
 }
 

@@ -36,8 +36,8 @@ pub(crate) struct FetchKey {
     pub changes: u64,
 }
 
-/// A hash of the parts that are always compared. A member's page and a guest's are different
-/// resources.
+/// A hash of the parts that are always compared. The same page is a different resource for a
+/// logged-in user than for a guest.
 #[derive(Clone, Copy)]
 pub(crate) struct Resource(pub u64);
 
@@ -46,7 +46,7 @@ pub(crate) struct Resource(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Visitor(pub u64);
 
-fn half(hash: Fingerprint) -> u64 {
+fn truncate(hash: Fingerprint) -> u64 {
     u64::from_le_bytes(hash.as_bytes().as_chunks().0[0])
 }
 
@@ -106,13 +106,13 @@ impl Details {
     }
 
     fn of(&self, aspects: Aspects) -> impl Iterator<Item = &[u8]> {
-        let those = self.all.iter().filter(move |(aspect, _)| aspects.intersects(*aspect));
-        those.map(|(_, range)| &self.text[range.clone()])
+        let selected = self.all.iter().filter(move |(aspect, _)| aspects.intersects(*aspect));
+        selected.map(|(_, range)| &self.text[range.clone()])
     }
 
     fn hash(&self, aspects: Aspects) -> Option<Fingerprint> {
-        let those = self.all.iter().filter(|(aspect, _)| aspects.intersects(*aspect));
-        let named = those.map(|(_, it)| &self.text[it.start - size_of::<Aspects>()..it.end]);
+        let selected = self.all.iter().filter(|(aspect, _)| aspects.intersects(*aspect));
+        let named = selected.map(|(_, it)| &self.text[it.start - size_of::<Aspects>()..it.end]);
         self.of(aspects).next().map(|_| Fingerprint::of(named))
     }
 }
@@ -124,19 +124,19 @@ impl Compared {
         let is_public = reads && identity.is_public(uri);
         // Coalesced writes are executed once, so they must be separated before the response is
         // known.
-        let counts = |usually| match usually {
+        let relevance_of = |default| match default {
             Relevance::As(aspect)
                 if !reads && !aspect.intersects(Aspects::ROUTE | Aspects::USER_AGENT) =>
             {
                 Relevance::Always
             }
-            usually => usually,
+            default => default,
         };
         let mut details = Details::default();
 
         let mut query = Vec::new();
         for parameter in uri.query().into_iter().flat_map(|query| query.split('&')) {
-            match counts(identity.of_parameter(parameter)) {
+            match relevance_of(identity.of_parameter(parameter)) {
                 Relevance::Always => query.extend(b"&".iter().chain(parameter.as_bytes())),
                 Relevance::As(aspect) => details.add(aspect, [parameter.as_bytes()]),
                 Relevance::Never => {}
@@ -144,7 +144,7 @@ impl Compared {
         }
         let mut cookies = Vec::new();
         for cookie in relevance::cookies(&request.headers) {
-            match counts(identity.of_cookie(relevance::name(cookie), is_public)) {
+            match relevance_of(identity.of_cookie(relevance::name(cookie), is_public)) {
                 Relevance::Always => cookies.extend(cookie.iter().chain(b";")),
                 Relevance::As(aspect) => details.add(aspect, [cookie]),
                 Relevance::Never => {}
@@ -153,7 +153,7 @@ impl Compared {
         let others = identity.others(request);
         let mut key = RequestKey::new(request.method.as_str(), uri.path());
         for (name, value) in request.headers.iter().filter(|(name, _)| *name != COOKIE) {
-            match counts(identity.of_header(name)) {
+            match relevance_of(identity.of_header(name)) {
                 Relevance::Always => key.lower_case_header(name.as_str(), value.as_bytes()),
                 Relevance::As(aspect) => details.add_header(aspect, name, value.as_bytes()),
                 Relevance::Never => {}
@@ -175,7 +175,8 @@ impl Compared {
         Self { core: key.body(body).finish(), reads, is_public, details }
     }
 
-    /// Returns the key among requests that are also compared in these aspects.
+    /// Returns the key under which this request joins others, if they must also be equal in
+    /// `aspects`.
     pub fn key(&self, aspects: Aspects, changes: u64) -> FetchKey {
         let aspects = aspects | Aspects::PREFERRED;
         FetchKey { core: self.core, aspects, variant: self.details.hash(aspects), changes }
@@ -188,11 +189,11 @@ impl Compared {
     }
 
     pub fn resource(&self) -> Resource {
-        Resource(half(self.core))
+        Resource(truncate(self.core))
     }
 
     pub fn visitor(&self) -> Visitor {
-        Visitor(half(self.core) ^ self.details.hash(Aspects::IGNORED).map_or(0, half))
+        Visitor(truncate(self.core) ^ self.details.hash(Aspects::IGNORED).map_or(0, truncate))
     }
 
     /// Returns the aspects for which this request has a value.

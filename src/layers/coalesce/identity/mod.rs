@@ -25,7 +25,7 @@ use crate::fingerprint::Fingerprint;
 use crate::http::request::cookies::is_analytics;
 use crate::layers::original_uri;
 use paths::Paths;
-use relevance::{NameRules, Relevance, always_counts, parameter_name};
+use relevance::{NameRules, Relevance, is_always_compared, parameter_name};
 
 /// Decides which requests are identical, by comparing their method, URL, body and headers.
 ///
@@ -59,17 +59,17 @@ pub struct Identity {
     public: Paths,
     ignored_writes: Paths,
     methods: Vec<Method>,
-    others: Vec<Other>,
+    others: Vec<CustomPart>,
     /// The number of times that the layer's rules have been replaced.
     pub(crate) generation: u64,
 }
 
-type Bytes = dyn Fn(&Parts) -> Vec<u8> + Send + Sync;
+type ExtractFn = dyn Fn(&Parts) -> Vec<u8> + Send + Sync;
 
 #[derive(Clone)]
-struct Other(Arc<Bytes>);
+struct CustomPart(Arc<ExtractFn>);
 
-impl fmt::Debug for Other {
+impl fmt::Debug for CustomPart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Other")
     }
@@ -99,7 +99,7 @@ impl Identity {
     /// [`Invalid`](ErrorKind::Invalid): the header identifies the caller, or selects a variant.
     #[allow(clippy::needless_pass_by_value, reason = "released programs call it so")]
     pub fn ignore(&mut self, name: HeaderName) -> Result<(), Error> {
-        if always_counts(&name) {
+        if is_always_compared(&name) {
             let why =
                 format!("{name} identifies the caller or selects a variant, and can't be ignored");
             return Err(Error::new(ErrorKind::Invalid, why));
@@ -207,7 +207,7 @@ impl Identity {
     /// });
     /// ```
     pub fn add(&mut self, other: impl Fn(&Parts) -> Vec<u8> + Send + Sync + 'static) {
-        self.others.push(Other(Arc::new(other)));
+        self.others.push(CustomPart(Arc::new(other)));
     }
 
     /// Sets the methods that are coalesced, instead of GET and HEAD. With POST, two identical
@@ -233,7 +233,7 @@ impl Identity {
 impl Identity {
     /// Returns whether a cookie may distinguish the callers of idempotency keys. Ignoring a cookie
     /// for shared pages doesn't make its senders one caller.
-    pub fn may_tell_callers(&self, cookie: &[u8]) -> bool {
+    pub fn may_identify_caller(&self, cookie: &[u8]) -> bool {
         let name = str::from_utf8(cookie).ok();
         name.is_none_or(|name| self.cookies.of(name) == Some(true) || !is_analytics(name))
     }
@@ -243,7 +243,7 @@ impl Identity {
     pub fn strict(&self) -> Self {
         let mut strict = Self { public: Paths::default(), ..self.clone() };
         for rules in [&mut strict.headers, &mut strict.cookies, &mut strict.parameters] {
-            rules.forget_ignored();
+            rules.remove_ignored();
         }
         strict
     }
@@ -294,7 +294,7 @@ impl Identity {
         if self.generation > 0 {
             others.extend_from_slice(self.generation.to_string().as_bytes());
         }
-        for Other(of) in &self.others {
+        for CustomPart(of) in &self.others {
             let other = of(request);
             others.extend_from_slice(format!(":{}:", other.len()).as_bytes());
             others.extend_from_slice(&other);

@@ -12,15 +12,17 @@ impl Paths {
     }
 
     pub fn contains(&self, uri: &Uri) -> bool {
-        let fits = |pattern: &String| match pattern.split_once('?') {
-            Some((path, query)) => fits(path, uri.path()) && fits(query, uri.query().unwrap_or("")),
-            None => fits(pattern, uri.path()),
+        let matches = |pattern: &String| match pattern.split_once('?') {
+            Some((path, query)) => {
+                matches(path, uri.path()) && matches(query, uri.query().unwrap_or(""))
+            }
+            None => matches(pattern, uri.path()),
         };
-        self.0.iter().any(fits) && is_plain(uri.path())
+        self.0.iter().any(matches) && is_unambiguous(uri.path())
     }
 }
 
-fn fits(pattern: &str, path: &str) -> bool {
+fn matches(pattern: &str, path: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else { return pattern == path };
     let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
     let between = path.strip_prefix(start).and_then(|path| path.strip_suffix(end));
@@ -32,10 +34,10 @@ fn fits(pattern: &str, path: &str) -> bool {
 
 /// Returns whether a path is unambiguous. A server may resolve `/blog/..%2Faccount` or
 /// `/account;/a.css` to `/account`.
-fn is_plain(path: &str) -> bool {
+fn is_unambiguous(path: &str) -> bool {
     let path = path.to_ascii_lowercase();
-    let signs = ["/..", ";", "\\", "%00", "%23", "%25", "%2e", "%2f", "%3b", "%3f", "%5c"];
-    !signs.iter().any(|sign| path.contains(sign))
+    let suspicious = ["/..", ";", "\\", "%00", "%23", "%25", "%2e", "%2f", "%3b", "%3f", "%5c"];
+    !suspicious.iter().any(|pattern| path.contains(pattern))
 }
 
 #[cfg(test)]

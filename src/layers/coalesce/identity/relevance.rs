@@ -107,7 +107,7 @@ impl NameRules {
         self.0.iter().any(|(_, counts)| !counts)
     }
 
-    pub fn forget_ignored(&mut self) {
+    pub fn remove_ignored(&mut self) {
         self.0.retain(|(_, counts)| *counts);
     }
 
@@ -149,7 +149,7 @@ impl Identity {
             ACCEPT => Some(Aspects::TYPES),
             ACCEPT_LANGUAGE => Some(Aspects::LANGUAGES),
             ACCEPT_ENCODING => Some(Aspects::CODINGS),
-            _ if always_counts(name) => None,
+            _ if is_always_compared(name) => None,
             _ => Aspects::of_header(name.as_str()).or_else(|| {
                 let is_id = || IDS.iter().any(|word| name.as_str().contains(word));
                 counts.map(|_| if is_id() { Aspects::ROUTE } else { Aspects::IGNORED_HEADERS })
@@ -171,7 +171,7 @@ const IDS: [&str; 4] = ["trace", "span", "request-id", "correlation"];
 const ALWAYS: [&str; 7] =
     ["authorization", "cookie", "range", "host", "idempotency-key", "x-idempotency-key", "origin"];
 
-pub(super) fn always_counts(name: &HeaderName) -> bool {
+pub(super) fn is_always_compared(name: &HeaderName) -> bool {
     let name = name.as_str();
     ALWAYS.contains(&name) || name.starts_with("accept") || name.starts_with("if-")
 }
@@ -196,7 +196,7 @@ mod tests {
     fn unknown_cookies_are_compared() {
         let (consent, ignored) =
             (Relevance::As(Aspects::CONSENT), Relevance::As(Aspects::IGNORED_COOKIES));
-        for (name, usually, on_public_pages) in [
+        for (name, by_default, on_public_pages) in [
             ("_ga_X1", Relevance::Never, Relevance::Never),
             ("AWSALB", Relevance::Never, Relevance::Never),
             ("OptanonConsent", Relevance::Always, consent),
@@ -206,12 +206,12 @@ mod tests {
             ("_garden", Relevance::Always, Relevance::Always),
         ] {
             let counts = [false, true].map(|it| Identity::default().of_cookie(name.as_bytes(), it));
-            assert_eq!(counts, [usually, on_public_pages], "{name}");
+            assert_eq!(counts, [by_default, on_public_pages], "{name}");
         }
     }
 
     #[test]
-    fn the_last_rule_decides() {
+    fn last_matching_rule_wins() {
         let mut rules = Identity::default();
         rules.count_parameter("utm_source");
         rules.ignore_parameter("ab_*");

@@ -179,7 +179,7 @@ impl CallerCookies {
     fn is_of_session(&self, name: &[u8]) -> bool {
         match &self.caller_cookie {
             Some(cookie) => is_named(name, cookie),
-            None => self.rules_at_start.may_tell_callers(name) && !is_id_cookie(name),
+            None => self.rules_at_start.may_identify_caller(name) && !is_id_cookie(name),
         }
     }
 
@@ -200,7 +200,8 @@ impl CallerCookies {
             return;
         }
         let pairs = pairs(cookies);
-        let counted = pairs.iter().filter(|(name, _)| self.rules_at_start.may_tell_callers(name));
+        let counted =
+            pairs.iter().filter(|(name, _)| self.rules_at_start.may_identify_caller(name));
         let names: Vec<_> = counted.map(|(name, _)| String::from_utf8_lossy(name)).collect();
         if names.is_empty() || self.has_advised.swap(true, Relaxed) {
             return;
