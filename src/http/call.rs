@@ -31,9 +31,9 @@ impl HttpCall {
             return Self::GraphQl;
         }
         let Some(parsed) = parse(body) else { return Self::Plain };
-        if each(&parsed).any(|call| call["jsonrpc"].is_string() && call["method"].is_string()) {
+        if calls(&parsed).any(|call| call["jsonrpc"].is_string() && call["method"].is_string()) {
             Self::JsonRpc
-        } else if each(&parsed).any(is_graphql) {
+        } else if calls(&parsed).any(is_graphql) {
             Self::GraphQl
         } else {
             Self::Plain
@@ -58,7 +58,7 @@ impl HttpCall {
             return StatusCode::OK;
         }
         let Ok(parsed) = serde_json::from_slice::<Value>(body) else { return StatusCode::OK };
-        let statuses = each(&parsed).map(classify);
+        let statuses = calls(&parsed).map(classify);
         statuses.max_by_key(|&code| (code == 200, code)).map_or(StatusCode::OK, status)
     }
 }
@@ -66,19 +66,20 @@ impl HttpCall {
 /// Parses a body if it looks like a call.
 fn parse(text: &[u8]) -> Option<Value> {
     let markers = ["\"query\"", "\"jsonrpc\"", "\"variables\"", "\"extensions\"", "\"documentId\""];
-    let may_be = text.len() <= MAX_CALL_LEN && markers.iter().any(|it| has(text, it.as_bytes()));
-    may_be.then(|| serde_json::from_slice(text).ok())?
+    let may_be_call =
+        text.len() <= MAX_CALL_LEN && markers.iter().any(|it| has(text, it.as_bytes()));
+    may_be_call.then(|| serde_json::from_slice(text).ok())?
 }
 
 fn is_graphql(call: &Value) -> bool {
-    let is_of_graphql = |name: &String| {
+    let is_graphql_member = |name: &String| {
         ["query", "operationName", "variables", "extensions"]
             .iter()
             .chain(&STORED)
             .any(|it| it == name)
     };
     let is_stored = STORED.iter().any(|&name| call[name].is_string())
-        && call.as_object().is_some_and(|members| members.keys().all(is_of_graphql));
+        && call.as_object().is_some_and(|members| members.keys().all(is_graphql_member));
     is_stored || has_hash(call) || call["query"].as_str().is_some_and(is_document)
 }
 
@@ -92,7 +93,7 @@ fn has_hash(call: &Value) -> bool {
 /// is then redundant in the payload.
 pub(super) fn depth_of_hashed_query(text: &[u8]) -> Option<usize> {
     let parsed = has(text, b"\"persistedQuery\"").then(|| parse(text))??;
-    each(&parsed).all(has_hash).then(|| 1 + usize::from(parsed.is_array()))
+    calls(&parsed).all(has_hash).then(|| 1 + usize::from(parsed.is_array()))
 }
 
 fn is_document(text: &str) -> bool {
@@ -120,17 +121,17 @@ fn graphql(response: &Value) -> u16 {
 /// Returns whether a response has only the members that the specification allows. Some servers add
 /// `id` and `status` in a batch.
 fn is_only_errors(response: &Value, errors: &[Value]) -> bool {
-    let is_usual = |name: &String| ["errors", "extensions", "id", "status"].contains(&&**name);
-    response.as_object().is_some_and(|members| members.keys().all(is_usual))
+    let is_standard = |name: &String| ["errors", "extensions", "id", "status"].contains(&&**name);
+    response.as_object().is_some_and(|members| members.keys().all(is_standard))
         && errors.iter().all(Value::is_object)
 }
 
 /// Returns whether an error requests the text of a persisted query. Some servers send it with
 /// `"data": null`, although they have executed nothing.
 fn requests_query_text(error: &Value) -> bool {
-    let begins = |value: &Value, start| value.as_str().is_some_and(|it| it.starts_with(start));
-    begins(&error["message"], "PersistedQueryNot")
-        || begins(&error["extensions"]["code"], "PERSISTED_QUERY_NOT_")
+    let starts_with = |value: &Value, start| value.as_str().is_some_and(|it| it.starts_with(start));
+    starts_with(&error["message"], "PersistedQueryNot")
+        || starts_with(&error["extensions"]["code"], "PERSISTED_QUERY_NOT_")
 }
 
 fn json_rpc(response: &Value) -> u16 {
@@ -146,7 +147,7 @@ fn json_rpc(response: &Value) -> u16 {
 }
 
 /// Returns the calls of a batch, or the single call.
-fn each(parsed: &Value) -> impl Iterator<Item = &Value> {
+fn calls(parsed: &Value) -> impl Iterator<Item = &Value> {
     parsed.as_array().map_or(std::slice::from_ref(parsed), Vec::as_slice).iter()
 }
 
@@ -160,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_known_by_its_body() {
+    fn call_is_recognised_by_its_body() {
         let of = |body: &str| HttpCall::of(b"application/json", body.as_bytes());
         for body in [
             r#"{"query":"mutation { pay(cents: 5) { id } }","variables":{}}"#,

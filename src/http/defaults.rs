@@ -48,7 +48,7 @@ mod tests {
     use crate::table::internal::TableConfig;
 
     #[test]
-    fn the_manual_and_the_table_say_the_same() {
+    fn defaults_match_the_table_config_and_the_manual() {
         assert_eq!(Defaults::MIDDLEWARE.keep, TableConfig::over_store().ttl);
         let manual = include_str!("../../docs/http.md");
         let all = [Defaults::MIDDLEWARE, Defaults::PROXY, Defaults::VIEW, Defaults::VIEW_IN_WORKER];

@@ -1,4 +1,5 @@
-//! This library's headers, and helpers for parsing headers and statuses.
+//! The names of the HTTP headers that this library defines, and helpers for parsing headers and
+//! statuses.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
@@ -100,7 +101,7 @@ mod tests {
 
     /// A stricter check would lose headers in a replay.
     #[test]
-    fn a_header_is_what_the_crate_http_takes_for_one() {
+    fn field_validation_matches_the_http_crate() {
         for byte in 0..=u8::MAX {
             assert_eq!(is_field((&[byte], b"")), HeaderName::from_bytes(&[byte]).is_ok(), "{byte}");
             assert_eq!(

@@ -7,12 +7,12 @@
 //!
 //! The response decides what a retry gets:
 //!
-//! | the response means | the key |
+//! | the response | the key |
 //! |-|-|
-//! | that the request was executed | replays the response |
-//! | that nothing happened: a status that [`Keep::usual`] classifies so, or any 4xx or 503 with `Retry-After` | is released |
-//! | that the outcome is unknown: any other 5xx or 408, or a panic | is executed again as the next attempt, or is blocked ([`OnLeaseExpired::Hold`](crate::OnLeaseExpired)) |
-//! | what its header `Onceflight-Keep` says: `yes`, `no`, `unknown`, or a duration such as `24h` | follows the header |
+//! | shows that the request was executed | replays the response |
+//! | shows that nothing happened: by [`Keep::usual`], or as any 4xx or 503 with `Retry-After` | is released |
+//! | leaves the outcome unknown: any other 5xx or 408, or a panic | is executed again as the next attempt, or is blocked ([`OnLeaseExpired::Hold`](crate::OnLeaseExpired)) |
+//! | has the header `Onceflight-Keep`: `yes`, `no`, `unknown`, or a duration such as `24h` | follows the header |
 //!
 //! `docs/http.md` is the guide, and lists all responses and statuses.
 
@@ -26,7 +26,7 @@
 // | 1 | `request/` | parses the request | `ReceivedRequest`; a `RequestSummary` remains for steps 3 and 4 |
 // | 2 | `name/`, `payload/` | names the record, and fingerprints the payload | `Names` |
 // | 3 | `reply/` | builds the response to a request that isn't executed | `Reply`: a replay or a rejection |
-// | 4 | `outcome/` | decides what the application's response means for the key | `Verdict`, then `Settlement` |
+// | 4 | `outcome/` | classifies the application's response, and settles the key | `Verdict`, then `Settlement` |
 //
 // After step 2, the table claims the record and calls `hook/`. A leader continues with step 4, and
 // any other request with step 3. Three front ends take the steps and do the I/O: `server/`
@@ -43,7 +43,7 @@
 // | proxy | `onceflight proxy`. The server behind it reports each key's settlement in `Onceflight-Keep`. |
 //
 // The decision tables are in `name/mod.rs` (a record's name), `outcome/verdict.rs` (whether a
-// request was executed) and `outcome/settlement.rs` (what followers and retries get).
+// request was executed) and `outcome/settlement.rs` (the results for followers and retries).
 
 mod call;
 pub(crate) mod defaults;

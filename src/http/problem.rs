@@ -5,7 +5,7 @@ use http::StatusCode;
 use super::headers::{status, valid_status};
 use crate::error::{Error, ErrorKind};
 
-/// Why a request was refused.
+/// The reason why a request was rejected.
 ///
 /// | problem | status | its type's last part |
 /// |-|-|-|
@@ -91,7 +91,7 @@ pub enum Problem {
 const UNKNOWN: u8 = 2;
 /// Nothing was executed, and the request must not be repeated unchanged.
 const INVALID_ARGUMENT: u8 = 3;
-/// The caller must check what has happened.
+/// The caller must check the outcome before it continues.
 const FAILED_PRECONDITION: u8 = 9;
 /// The client should retry with the same key.
 const ABORTED: u8 = 10;
@@ -181,7 +181,8 @@ impl Problem {
         }
     }
 
-    /// Returns what happened, and how the client can proceed without a second execution.
+    /// Returns the problem's `detail`: its cause, and how the client can proceed without a second
+    /// execution.
     pub(crate) fn detail(&self) -> String {
         let text = match self {
             Self::KeyMissing => {

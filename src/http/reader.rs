@@ -1,8 +1,8 @@
 //! Decides which caller may read the response to a unique key.
 //!
-//! The record's fingerprint is that of the payload, followed by a [`ReaderMark`]. A leader with
-//! another mark than its record *seals* its response and its checkpoint with its own.
-//! `hook/unique.rs` says what each caller gets.
+//! The record's fingerprint is that of the payload, followed by a [`ReaderMark`]. If a leader's
+//! mark differs from the record's, the leader *seals* its response and its checkpoint by prefixing
+//! them with its own mark. `hook/unique.rs` lists the result for each caller.
 
 use crate::store::Response;
 
@@ -29,8 +29,8 @@ pub(crate) enum ReaderMatch {
 }
 
 /// Compares a caller's fingerprint with a record's.
-pub(crate) fn compare(mine: &[u8], stored: &[u8]) -> ReaderMatch {
-    let ((payload, mark), (stored_payload, stored_mark)) = (split(mine), split(stored));
+pub(crate) fn compare(requested: &[u8], stored: &[u8]) -> ReaderMatch {
+    let ((payload, mark), (stored_payload, stored_mark)) = (split(requested), split(stored));
     match (mark, stored_mark) {
         _ if mark == stored_mark => ReaderMatch::Same,
         ([1, ..], [1, ..]) => ReaderMatch::AnotherUser,

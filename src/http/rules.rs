@@ -1,4 +1,5 @@
-//! A server's options. Each step of a request adds its methods to [`Rules`].
+//! The options of a server, as [`Rules`]. The sibling modules implement the steps of a request as
+//! methods of that type.
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ pub enum Requirement {
     Required,
 }
 
-/// What a response means for its request, and therefore for the key.
+/// Whether a response's request was executed, which decides how its key is settled.
 ///
 /// ```
 /// use http::StatusCode;
@@ -98,18 +99,18 @@ type Payload = dyn Fn(&Uri, &HeaderMap, &[u8]) -> Vec<u8> + Send + Sync;
 type ByStatus = dyn Fn(StatusCode) -> Keep + Send + Sync;
 
 /// The options of a server. `server/builder.rs` documents each one.
-#[allow(clippy::struct_excessive_bools, reason = "each is a server's choice")]
+#[allow(clippy::struct_excessive_bools, reason = "the options are independent")]
 pub(crate) struct Rules {
     pub require: Box<Require>,
     /// Whether `require` was set explicitly, in which case it also applies to gRPC calls.
     pub requires_calls: bool,
     pub principal: Box<Principal>,
     /// The principal as the first release computed it, if that differs.
-    pub former_principal: Option<Box<Principal>>,
+    pub legacy_principal: Option<Box<Principal>>,
     /// Whether the server has verified the principal.
     pub is_verified: bool,
     /// The principal of a caller without credentials.
-    pub nobody: Vec<u8>,
+    pub anonymous_principal: Vec<u8>,
     /// Whether all keys are random, so that each names its operation.
     pub unique_keys: bool,
     /// `None` compares the canonical form of the body.
@@ -148,9 +149,9 @@ impl Default for Rules {
             require: Box::new(|method, _| Requirement::usual(method)),
             requires_calls: false,
             principal: Box::new(authorization),
-            former_principal: None,
+            legacy_principal: None,
             is_verified: false,
-            nobody: Vec::new(),
+            anonymous_principal: Vec::new(),
             unique_keys: false,
             payload: None,
             ignored_fields: Vec::new(),

@@ -51,16 +51,16 @@ broken shared-own layers::coalesce::invalidation::tests::write_invalidates_its_p
     src/layers/coalesce/invalidation.rs 's/credentials\.chain\(.*?cookies\)\)/credentials/'
 
 # What a request's body means.
-broken same-token-counts http::payload::tests::forms_count_by_their_fields src/http/payload/left_out.rs 's/    "_token",/    "_tokens",/'
-broken same-file-without-type http::payload::tests::uploads_count_by_their_parts src/http/payload/form.rs \
+broken same-token-counts http::payload::tests::forms_are_compared_by_fields src/http/payload/ignored_fields.rs 's/    "_token",/    "_tokens",/'
+broken same-file-without-type http::payload::tests::uploads_are_compared_by_parts src/http/payload/form.rs \
     's/in &headers \{/in \&headers[..1] {/'
-broken same-rows-mixed http::payload::tests::the_order_of_fields_counts_where_a_server_reads_it src/http/payload/fields.rs \
+broken same-rows-mixed http::payload::tests::field_order_matters_only_within_lists src/http/payload/fields.rs \
     's/end = end\.max\(\*last\)/end = end.max(at)/'
-broken same-last-name-wins http::payload::tests::what_json_leaves_open_counts_by_its_bytes src/http/payload/json.rs \
+broken same-last-name-wins http::payload::tests::invalid_or_ambiguous_json_is_compared_by_bytes src/http/payload/json.rs \
     's/order\(&pair\[0\], &pair\[1\]\)\.is_eq\(\)/false/'
 broken same-text-is-a-number http::payload::tests::numbers_are_exact_decimals src/http/payload/mod.rs \
     's/is_json\.then/(is_json || true).then/'
-broken same-packed-without-end http::payload::tests::packed_bodies_count_by_what_they_have src/http/payload/unpack.rs \
+broken same-packed-without-end http::payload::tests::compressed_bodies_are_compared_by_content src/http/payload/unpack.rs \
     's/\(decoder\.total_in\(\) == body\.len\(\) as u64\)/(true)/'
 
 # Shared asynchronous work over a store.

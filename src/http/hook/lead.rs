@@ -1,4 +1,6 @@
-//! Settles the lead of an HTTP request together with its seal, its copy and its note.
+//! Applies the HTTP-specific steps when a lead is settled: sealing the response for its reader
+//! (`../reader.rs`), updating the legacy copy of the record (`../legacy/copy.rs`), and removing the
+//! note for operators (`note.rs`).
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use crate::store::{Held, RecordKey, Release, Response, Settled};
 
 #[derive(Default)]
 pub(super) struct HttpLead {
-    /// The leader's reader mark, if the record's fingerprint has another one.
+    /// The leader's reader mark, if it differs from the mark in the record's fingerprint.
     seal: Option<Box<[u8]>>,
     copy: Option<RecordCopy>,
     note: Option<RequestNote>,
@@ -35,8 +37,8 @@ impl HttpLead {
         is_needed.then(|| Arc::new(self) as _)
     }
 
-    /// Makes a write to the copy, if there is one. A failure leaves the copy in progress, which is
-    /// safe, so it matters only in a transaction.
+    /// Writes to the legacy copy, if there is one. A failed write leaves the copy in progress,
+    /// which is safe, so the error is returned only within a transaction.
     fn write_copy(
         &self,
         writer: &mut dyn RecordWriter,

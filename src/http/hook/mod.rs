@@ -1,4 +1,4 @@
-//! The table's hook for HTTP requests: everything that a request needs beyond claiming one record.
+//! Extends the table's claim with the steps that only HTTP requests need.
 //!
 //! | feature | file |
 //! |-|-|
@@ -6,7 +6,7 @@
 //! | an `at_most_once` lead describes its request for operators | `note.rs` |
 //! | the record may have another name or fingerprint, or need a copy | `../legacy/` |
 //!
-//! `lead.rs` carries out what these require when the lead is settled.
+//! `lead.rs` has the corresponding steps for settling the lead.
 
 mod lead;
 mod note;
@@ -35,7 +35,7 @@ pub(crate) struct HttpHook {
     /// Whether the fallback names need no further lookup before a claim.
     is_name_resolved: bool,
     note: Option<Arc<str>>,
-    /// The unique key that the request has left for a record of an earlier release.
+    /// The request's original target, if it was redirected to a record of an earlier release.
     origin: Option<Box<Origin>>,
     /// Whether the caller's transaction holds a lead that it can't release, and so must not commit.
     has_stray_lead: bool,
@@ -79,8 +79,7 @@ impl HttpHook {
         is_needed.then(|| Box::new(self) as _)
     }
 
-    /// Returns the name of the record that a claim for this request would end up at. This only
-    /// reads.
+    /// Returns the name of the record that this request would claim, without modifying the store.
     #[cfg(feature = "tower")]
     pub fn locate(
         &self,
@@ -91,10 +90,10 @@ impl HttpHook {
         let mut key = &request.key;
         if let Some(unique) = &self.unique {
             // The shared record applies, unless it is free or belongs to another user.
-            let mine = request.fingerprint.as_deref().unwrap_or_default();
+            let requested = request.fingerprint.as_deref().unwrap_or_default();
             let applies = table.store.read(key, deadline)?.is_some_and(|record| {
                 let stored = record.fingerprint.as_deref().unwrap_or_default();
-                record.binds_key() && compare(mine, stored) != ReaderMatch::AnotherUser
+                record.binds_key() && compare(requested, stored) != ReaderMatch::AnotherUser
             });
             match &unique.own {
                 Some(own) if !applies => key = own,
@@ -115,8 +114,8 @@ impl HttpHook {
             .map_or(Ok(None), |it| it.find_name(table, key, self.looks_back, deadline))
     }
 
-    /// Leaves the shared record for one that belongs to the caller alone, and so has no reader
-    /// mark.
+    /// Redirects the request from the shared record to the caller's own record, whose fingerprint
+    /// has no reader mark.
     fn redirect(&mut self, request: &ClaimRequest, key: Arc<RecordKey>) -> Review {
         self.unique = None;
         let fingerprint = request.fingerprint.as_deref().map(|it| split(it).0.into());
@@ -160,8 +159,8 @@ impl Hook for HttpHook {
         claimed: Claimed,
         deadline: Instant,
     ) -> Result<Review, Error> {
-        // The earlier release has given up the request, so it is executed under the name that all
-        // callers find.
+        // The earlier release's leader has given up, so the request returns to the shared record,
+        // where all callers find it.
         if let (Some(origin), Claimed::Lead(grant)) = (&self.origin, &claimed)
             && origin.can_lead_instead(request, grant)
         {
@@ -187,7 +186,8 @@ impl Hook for HttpHook {
             Decision::Retry => Ok(Review::Retry),
             Decision::OwnRecord(key) => Ok(self.redirect(request, key)),
             Decision::LegacyRecord(key) => {
-                // A transaction may be unable to release that record again, so it stays there.
+                // A transaction may be unable to release the legacy record, so its request never
+                // returns to the shared one.
                 if !is_transaction {
                     let (unique, fallbacks) = (unique.clone(), self.fallbacks.clone());
                     self.origin =
@@ -213,10 +213,11 @@ impl Hook for HttpHook {
         fallbacks.find_fingerprint(&*table.store, request.target(), deadline)
     }
 
-    /// Only a claim finds out what another reader's record means for this caller.
+    /// A mismatch is final only for the record's own reader. Any other caller needs a claim, which
+    /// `after_claim` interprets.
     fn confirms_mismatch(&self, request: &ClaimRequest, stored: Option<&[u8]>) -> bool {
-        let mine = request.fingerprint.as_deref().unwrap_or_default();
-        self.unique.is_none() || compare(mine, stored.unwrap_or_default()) == ReaderMatch::Same
+        let requested = request.fingerprint.as_deref().unwrap_or_default();
+        self.unique.is_none() || compare(requested, stored.unwrap_or_default()) == ReaderMatch::Same
     }
 
     fn clone_box(&self) -> Box<dyn Hook> {

@@ -1,8 +1,8 @@
-//! Describes a lead's request for operators, who need it if the outcome stays unknown, also after a
-//! crash.
+//! Stores a *note* that describes a lead's request, so that operators can identify the request if
+//! its outcome stays unknown, even after a crash.
 //!
 //! The leader writes the note after its claim and before its work. It is an auxiliary record,
-//! because the lead's own record has no room for it: its fingerprint is compared, and its
+//! because the lead's own record has no field for it: its fingerprint is compared, and its
 //! checkpoint goes to the next leader.
 //!
 //! | the lead | its note |

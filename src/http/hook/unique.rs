@@ -1,4 +1,5 @@
-//! The claim of a unique key: one record for all callers, whose response only one of them may read.
+//! Claims the record of a unique key. All callers share that record, but only one of them may read
+//! its response.
 //!
 //! The record's fingerprint is that of the payload, followed by its reader's mark (see
 //! `../reader.rs`). The store itself therefore withholds the response from other callers, and they
@@ -48,9 +49,9 @@ pub(super) struct UniqueClaim<'a> {
 }
 
 pub(super) enum Decision {
-    /// Continue with this result, and settle a lead in this way.
+    /// The request continues with this result. If it leads, the `HttpLead` settles it.
     Accept(Claimed, HttpLead),
-    /// The record has gone since the claim.
+    /// The record was deleted after the claim, so the claim is repeated.
     Retry,
     /// The record belongs to another user, so this caller continues under its own name.
     OwnRecord(Arc<RecordKey>),
@@ -59,9 +60,9 @@ pub(super) enum Decision {
 }
 
 impl<'a> UniqueClaim<'a> {
-    /// Returns what the store's result means for this caller.
+    /// Interprets the store's result for this caller.
     pub fn decide(mut self, claimed: Claimed) -> Result<Decision, Error> {
-        let mine = self.fingerprint();
+        let requested = self.fingerprint();
         if !matches!(claimed, Claimed::Mismatch) {
             return self.finish(claimed, None);
         }
@@ -70,7 +71,7 @@ impl<'a> UniqueClaim<'a> {
         };
         let reader = reader_of(&record);
         let is_unmarked = record.response.is_some() && split(&reader).1.is_empty();
-        match (compare(mine, &reader), &self.unique.own) {
+        match (compare(requested, &reader), &self.unique.own) {
             (ReaderMatch::AnotherUser, Some(own)) => Ok(Decision::OwnRecord(Arc::clone(own))),
             (_, Some(own)) if is_unmarked && *own == self.request.key => {
                 Ok(Decision::LegacyRecord(Arc::clone(own)))
@@ -87,8 +88,8 @@ impl<'a> UniqueClaim<'a> {
         }
     }
 
-    /// Handles a lead or a response. `foreign` is the record if it has another fingerprint than the
-    /// request.
+    /// Handles a lead or a response. `foreign` is the record if its fingerprint differs from the
+    /// request's.
     fn finish(self, claimed: Claimed, foreign: Option<&Record>) -> Result<Decision, Error> {
         let mark = split(self.fingerprint()).1;
         Ok(match claimed {
@@ -103,12 +104,13 @@ impl<'a> UniqueClaim<'a> {
         })
     }
 
-    /// Keeps a granted lead, unless it has another caller's checkpoint or the request has another
-    /// record.
+    /// Accepts a granted lead, unless its checkpoint belongs to another caller or the request
+    /// already has a legacy record.
     fn lead(self, mut grant: Grant, foreign: Option<&Record>) -> Result<Decision, Error> {
-        let mine = self.fingerprint();
+        let requested = self.fingerprint();
         if let Some(checkpoint) = grant.checkpoint.take() {
-            let stored = foreign.and_then(|record| record.fingerprint.as_deref()).unwrap_or(mine);
+            let stored =
+                foreign.and_then(|record| record.fingerprint.as_deref()).unwrap_or(requested);
             let Some(own) = self.own_checkpoint(stored, &checkpoint) else {
                 undo_claim(self.writer, self.request, self.claim, &grant)?;
                 return Ok(accept(Claimed::Unknown));
@@ -123,17 +125,17 @@ impl<'a> UniqueClaim<'a> {
         };
         let (grant, copy) = match outcome {
             CopyOutcome::Skipped => (grant, None),
-            CopyOutcome::Claimed(copy, of_copy) => (merge(grant, of_copy), Some(copy)),
+            CopyOutcome::Claimed(copy, copy_grant) => (merge(grant, copy_grant), Some(copy)),
             CopyOutcome::Found(name) => {
                 undo_claim(writer, request, claim, &grant)?;
                 return Ok(Decision::LegacyRecord(name));
             }
         };
-        let seal = foreign.map(|_| split(mine).1.into());
+        let seal = foreign.map(|_| split(requested).1.into());
         Ok(Decision::Accept(Claimed::Lead(grant), HttpLead::new(seal, copy)))
     }
 
-    /// Claims a record that has another fingerprint than the request.
+    /// Claims a record whose fingerprint differs from the request's.
     fn claim_as_other_reader(
         &mut self,
         record: &Record,
@@ -141,8 +143,8 @@ impl<'a> UniqueClaim<'a> {
     ) -> Result<Claimed, Error> {
         let (claim, stored) = (self.claim, record.fingerprint.as_deref());
         if split(stored.unwrap_or_default()).0 == split(self.fingerprint()).0 {
-            // It follows no epoch, because a rejection that was only shared says nothing about this
-            // caller.
+            // The claim follows no epoch, because a rejection that was shared but not stored, such
+            // as a 401, may not apply to this caller.
             return self
                 .writer
                 .claim(&record.key, &Claim { fingerprint: stored, following: None, ..*claim });
@@ -174,14 +176,14 @@ impl<'a> UniqueClaim<'a> {
     /// Returns the data of a checkpoint in a record with the fingerprint `stored`, or `None` if it
     /// belongs to another caller.
     fn own_checkpoint<'c>(&self, stored: &[u8], checkpoint: &'c [u8]) -> Option<&'c [u8]> {
-        let mine = split(self.fingerprint()).1;
+        let requested = split(self.fingerprint()).1;
         if let Some((mark, data)) = open(checkpoint) {
-            return (mark == mine).then_some(data);
+            return (mark == requested).then_some(data);
         }
         // An earlier release may have stored it for this caller, without a mark.
         let has_own_name = self.unique.own.as_ref() == Some(&self.request.key);
         let mark = split(stored).1;
-        (mark == mine || mark.is_empty() && has_own_name).then_some(checkpoint)
+        (mark == requested || mark.is_empty() && has_own_name).then_some(checkpoint)
     }
 
     fn fingerprint(&self) -> &'a [u8] {
@@ -189,7 +191,7 @@ impl<'a> UniqueClaim<'a> {
     }
 }
 
-/// Leaves a record as it was before this claim was granted.
+/// Restores a record to its state before this claim was granted.
 pub(super) fn undo_claim(
     writer: &mut dyn RecordWriter,
     request: &ClaimRequest,
@@ -218,11 +220,11 @@ fn withheld(response: &Response) -> Claimed {
 }
 
 /// Adds to a grant the attempts that an earlier release made under the caller's own name.
-fn merge(grant: Grant, of_copy: Grant) -> Grant {
+fn merge(grant: Grant, copy_grant: Grant) -> Grant {
     Grant {
         epoch: grant.epoch,
-        attempt: grant.attempt.max(of_copy.attempt),
-        checkpoint: grant.checkpoint.or(of_copy.checkpoint),
-        taken_over: grant.taken_over || of_copy.taken_over,
+        attempt: grant.attempt.max(copy_grant.attempt),
+        checkpoint: grant.checkpoint.or(copy_grant.checkpoint),
+        taken_over: grant.taken_over || copy_grant.taken_over,
     }
 }

@@ -1,8 +1,8 @@
-//! The copy of a unique key's record, for processes of earlier releases, which know only the
-//! caller's own name.
+//! Copies a unique key's record to the name that includes its caller (the *own name*), because
+//! processes of earlier releases look only there.
 //!
-//! The record's leader also claims that name before its work starts, so whichever release comes
-//! first has it:
+//! The record's leader also claims that name before its work starts, so an old and a new process
+//! never both execute the request:
 //!
 //! | the caller's own name has | the leader |
 //! |-|-|
@@ -10,8 +10,9 @@
 //! | a record of an earlier release, or its per-user record | releases its lead, and continues with that record |
 //! | a copy | ignores it, so that operators free a key by evicting its record alone |
 //!
-//! A verified leader does this even after the lookback period. Its order is under its own name if
-//! another user held the record at the time, and that user may have freed the record since.
+//! A verified user claims its own name even after the lookback period. If another user held the
+//! shared record earlier, this user's request was stored under its own name, and must still be
+//! found after the shared record is released.
 //!
 //! A copy has no heartbeat. After a crash or an unknown outcome, it stays in progress for
 //! [`LEASE`], and earlier releases execute nothing. All leaders claim it with the same token, so it
@@ -49,7 +50,7 @@ pub(in crate::http) struct CopyClaim<'a> {
 pub(in crate::http) enum CopyOutcome {
     /// The lead needs no copy.
     Skipped,
-    /// The lead holds the copy, by this grant.
+    /// The lead has claimed the copy, and received this grant.
     Claimed(RecordCopy, Grant),
     /// The request already has a record under this name.
     Found(Arc<RecordKey>),
@@ -122,7 +123,7 @@ impl CopyClaim<'_> {
         };
         let is_new = grant.epoch != record.epoch;
         if is_new {
-            // The record was freed after it was read, so the probe became a real claim.
+            // The record was released after it was read, so the probe became a real claim.
             let cancel =
                 Release::Cancel { successor: false, keep: record.expires_in.unwrap_or(LEASE) };
             let _ = self.writer.release(&record.key, Held { token, epoch: grant.epoch }, cancel)?;

@@ -1,8 +1,8 @@
 //! Compatibility with the HTTP records of earlier releases. Stored records are never renamed,
 //! because an old process may still use them.
 //!
-//! The releases are named as in `docs/upgrading.md`: A is 31359f1, B is 0fa65cf, and C is d6d4f8b.
-//! `store/legacy.rs` has the parts that don't depend on HTTP.
+//! Releases A, B and C are defined in `docs/upgrading.md`. `store/legacy.rs` has the parts that
+//! don't depend on HTTP.
 //!
 //! | file | needed by | because they |
 //! |-|-|-|

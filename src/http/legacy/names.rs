@@ -18,7 +18,7 @@ use http::HeaderMap;
 use super::Fallbacks;
 use crate::fingerprint::Fingerprint;
 use crate::http::name::{Names, OwnName, question_mark};
-use crate::http::payload::{LeftOut, multipart};
+use crate::http::payload::{IgnoredFields, multipart};
 use crate::http::request::ReceivedRequest;
 use crate::http::rules::Rules;
 use crate::store::RecordKey;
@@ -32,16 +32,16 @@ impl Rules {
         received: &ReceivedRequest<'_>,
         own: &OwnName,
     ) -> Fallbacks {
-        let principal = self.former_principal.as_ref().map(|of| of(headers));
+        let principal = self.legacy_principal.as_ref().map(|of| of(headers));
         let principal = principal.as_deref().unwrap_or(received.principal);
         let scope = self.scope(principal, received.method, received.path);
-        let is_other = scope != own.scope || key != own.key;
-        let name = is_other
+        let differs = scope != own.scope || key != own.key;
+        let name = differs
             .then(|| RecordKey::new(scope, key).expect("the scope is within the length limit"));
         let later = self.fingerprint_of_later_releases(received, own);
         let fingerprints = self.fingerprints_of_first_release(received).into_iter().chain(later);
         Fallbacks {
-            caller_names: self.of_earlier_callers(key, received, own),
+            caller_names: self.earlier_caller_names(key, received, own),
             legacy_names: name.into_iter().collect(),
             legacy_fingerprints: fingerprints.map(|it| Arc::from(&it.as_bytes()[..])).collect(),
         }
@@ -55,7 +55,7 @@ impl Rules {
         names: &Names,
     ) -> Option<Fallbacks> {
         let caller_names =
-            names.operation.is_none().then(|| self.of_earlier_callers(key, of, &names.own))?;
+            names.operation.is_none().then(|| self.earlier_caller_names(key, of, &names.own))?;
         (!caller_names.is_empty()).then(|| Fallbacks { caller_names, ..Fallbacks::default() })
     }
 
@@ -67,7 +67,7 @@ impl Rules {
     ) -> OwnName {
         let [fingerprint, _] = self.fingerprints_of_first_release(received);
         let scope = self.scope(received.principal, received.method, received.path);
-        OwnName { scope, key: key.into(), fingerprint, leaves_out_more: false }
+        OwnName { scope, key: key.into(), fingerprint, ignores_new_fields: false }
     }
 
     /// Returns the first release's fingerprints: by the parts of a multipart body, and by all bytes
@@ -91,11 +91,11 @@ impl Rules {
         received: &ReceivedRequest<'_>,
         own: &OwnName,
     ) -> Option<Fingerprint> {
-        own.leaves_out_more.then(|| self.fingerprint(received, &LeftOut::legacy()))
+        own.ignores_new_fields.then(|| self.fingerprint(received, &IgnoredFields::legacy()))
     }
 
     /// Returns the names that contain the proxy's previous names for this caller.
-    fn of_earlier_callers(
+    fn earlier_caller_names(
         &self,
         key: &str,
         received: &ReceivedRequest<'_>,

@@ -1,4 +1,5 @@
-//! Step 2: names a request's record, and fingerprints its payload.
+//! Derives the name of a request's record, and fingerprints its payload. This is step 2 of the
+//! parent module.
 //!
 //! All servers for a route use the same names, whatever their language, so only one of them
 //! executes a request. A name is a scope and a key. The host isn't hashed, so that operators can
@@ -36,7 +37,7 @@ pub(crate) mod unique;
 
 pub(crate) use two_credentials::LatestCallers;
 
-use super::payload::{self, LeftOut};
+use super::payload::{self, IgnoredFields};
 use super::request::ReceivedRequest;
 use super::request::host::MAX_HOST_LEN;
 use super::rules::Rules;
@@ -59,7 +60,7 @@ pub(crate) struct OwnName {
     /// The payload's fingerprint.
     pub fingerprint: Fingerprint,
     /// Whether the fingerprint ignores fields that earlier releases included.
-    pub(super) leaves_out_more: bool,
+    pub(super) ignores_new_fields: bool,
 }
 
 impl Rules {
@@ -68,12 +69,12 @@ impl Rules {
             return Names { own: self.name_of_first_release(key, received), operation: None };
         };
         let scope = self.scope(received.principal, received.method, &received.decoded_path());
-        let left_out = LeftOut::with(&self.ignored_fields);
+        let ignored = IgnoredFields::with(&self.ignored_fields);
         let own = OwnName {
             scope,
             key: self.key_at(key, host, received.caller.map_or("", |it| &it.name)),
-            fingerprint: self.fingerprint(received, &left_out),
-            leaves_out_more: left_out.has_more(),
+            fingerprint: self.fingerprint(received, &ignored),
+            ignores_new_fields: ignored.has_new_fields(),
         };
         let operation = self.is_unique(key).then(|| self.operation(key, host, received, &own));
         Names { own, operation }
@@ -104,13 +105,13 @@ impl Rules {
     pub(super) fn fingerprint(
         &self,
         received: &ReceivedRequest<'_>,
-        left_out: &LeftOut<'_>,
+        ignored: &IgnoredFields<'_>,
     ) -> Fingerprint {
         let mut to = Fingerprinter::keyed(&self.secret);
         to.field(b"same").field(question_mark(received)).field(received.query.unwrap_or_default());
         if let Some(kind) = received.content_type {
             let coding = received.content_encoding.unwrap_or_default();
-            payload::write(&mut to, kind, coding, received.payload, self.max_request, left_out);
+            payload::write(&mut to, kind, coding, received.payload, self.max_request, ignored);
         } else {
             to.field(b"chosen").field(received.payload);
         }
@@ -139,7 +140,7 @@ mod tests {
 
     /// The conformance suite covers the other parts of a name.
     #[test]
-    fn a_url_counts_by_what_it_means() {
+    fn equivalent_urls_have_the_same_name() {
         let names = |uri| with(&Rules::default(), uri, |_, names| names);
         for (uri, is_same) in [
             ("/%61", true),
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_changes_what_is_stored() {
+    fn secret_changes_scope_and_fingerprint() {
         let (public, secret) = (Rules::default(), Rules { secret: [7; 16], ..Rules::default() });
         let [one, other] = [public, secret].map(|rules| with(&rules, "/a", |_, names| names.own));
         assert!(one.scope != other.scope && one.fingerprint != other.fingerprint);

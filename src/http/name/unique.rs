@@ -1,8 +1,8 @@
-//! Names the operation of a unique key, independently of its caller. The caller only decides who
-//! may read the response.
+//! Names the operation of a unique key, independently of its caller. The caller's identity only
+//! controls access to the response.
 //!
-//! A UUID of version 4 or 7 is unique, and so is any key with `unique_keys`. Its operation has the
-//! name that an anonymous caller has always had for that key.
+//! A UUID of version 4 or 7 is unique, and so is any key with `unique_keys`. Its record has the
+//! name that an anonymous caller's record has for that key, in all releases.
 //!
 //! | a caller has | its response may be read by |
 //! |-|-|
@@ -12,8 +12,8 @@
 //!
 //! The reader's mark is part of the fingerprint. Stores compare the fingerprint first, so no server
 //! can omit the check. Another verified user gets its own record, and any other caller gets 409
-//! `carried-out` instead of the response. `../hook/unique.rs` says what they get before there is a
-//! response.
+//! `carried-out` instead of the response. `../hook/unique.rs` covers records that have no response
+//! yet.
 
 use super::OwnName;
 use crate::fingerprint::Fingerprint;
@@ -42,10 +42,10 @@ impl Rules {
         received: &ReceivedRequest<'_>,
         own: &OwnName,
     ) -> OperationName {
-        let scope = if received.principal == self.nobody {
+        let scope = if received.principal == self.anonymous_principal {
             own.scope
         } else {
-            self.scope(&self.nobody, received.method, &received.decoded_path())
+            self.scope(&self.anonymous_principal, received.method, &received.decoded_path())
         };
         let mut name = self.key_at(key, host, "");
         if is_random_uuid(key.as_bytes()) {
@@ -58,7 +58,7 @@ impl Rules {
 
     /// Returns the caller's reader mark, or `None` if it has no credentials.
     fn reader(&self, received: &ReceivedRequest<'_>) -> Option<ReaderMark> {
-        let has_principal = received.principal != self.nobody;
+        let has_principal = received.principal != self.anonymous_principal;
         let cookies = match received.caller {
             Some(caller) => Some(caller.value),
             None if has_principal => None,
@@ -76,13 +76,13 @@ impl Rules {
 /// order could look like one, and versions 3 and 5 are such hashes. `RANDOM_UUID` in
 /// `python/onceflight/_once/naming.py` has the same rule for `@once`.
 pub fn is_random_uuid(key: &[u8]) -> bool {
-    let fits = |(at, byte): (usize, u8)| match at {
+    let is_valid = |(at, byte): (usize, u8)| match at {
         8 | 13 | 18 | 23 => byte == b'-',
         14 => matches!(byte, b'4' | b'7'),
         19 => matches!(byte, b'8' | b'9' | b'a' | b'b' | b'A' | b'B'),
         _ => byte.is_ascii_hexdigit(),
     };
-    key.len() == 36 && key.iter().copied().enumerate().all(fits)
+    key.len() == 36 && key.iter().copied().enumerate().all(is_valid)
 }
 
 #[cfg(test)]

@@ -26,13 +26,13 @@ pub(super) fn status_of(response: &AppResponse<'_>) -> Option<StatusCode> {
         return Some(to_http(value));
     }
     let Content::Whole { body, trailers } = response.content else { return None };
-    let (same, has_messages) = match find(trailers, STATUS) {
+    let (http_status, has_messages) = match find(trailers, STATUS) {
         Some(value) => (to_http(value), !body.is_empty()),
         None => in_body(response.content_type(), body)?,
     };
     // A call that has sent messages has done part of its work, whatever its final status is.
-    let is_partly_done = has_messages && Keep::usual(same) == Keep::NothingHappened;
-    Some(if is_partly_done { status(500) } else { same })
+    let is_partly_done = has_messages && Keep::usual(http_status) == Keep::NothingHappened;
+    Some(if is_partly_done { status(500) } else { http_status })
 }
 
 fn to_http(value: &[u8]) -> StatusCode {
@@ -93,7 +93,7 @@ mod tests {
 
     /// Parsing terminates without a panic for every truncation.
     #[test]
-    fn a_body_that_is_cut_off_has_no_status() {
+    fn truncated_body_has_no_status() {
         let binary = b"\0\0\0\0\x03tea\x80\0\0\0\x10grpc-status: 5\r\n";
         let text = b"AAAAAAN0ZWE=gAAAABBncnBjLXN0YXR1czogNQ0K";
         let bodies: [(&[u8], &[u8]); 2] =

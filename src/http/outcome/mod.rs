@@ -1,8 +1,9 @@
-//! Step 4: decides what the application's response means for the key.
+//! Classifies the application's response, and decides how the key is settled. This is step 4 of the
+//! parent module.
 //!
 //! `verdict.rs` decides whether the request was executed, with help from `redirect.rs` and
-//! `grpc.rs` where the status doesn't show it. `settlement.rs` then decides what is stored, how the
-//! lead ends, and what a proxy in front is told.
+//! `grpc.rs` where the status doesn't show it. `settlement.rs` then chooses the data to store, the
+//! way in which the lead ends, and the `Onceflight-Keep` header for a proxy in front.
 
 pub(crate) mod grpc;
 mod redirect;
@@ -51,7 +52,7 @@ pub(crate) enum Content<'a> {
 
 /// A web framework's observations of a view, in addition to its response.
 #[derive(Clone, Copy, Default)]
-#[allow(clippy::struct_excessive_bools, reason = "each is seen by itself")]
+#[allow(clippy::struct_excessive_bools, reason = "the signals are independent")]
 pub(crate) struct ViewSignals {
     /// The view has rendered a form with its errors.
     pub shows_errors: bool,

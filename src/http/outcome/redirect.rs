@@ -1,5 +1,5 @@
-//! Recognises redirects that imply that nothing was executed, because they ask for the same request
-//! at another URL or after a login.
+//! Recognises redirects that imply that the request wasn't executed: those that ask the client to
+//! repeat it at another URL, or after a login.
 
 use http::StatusCode;
 use percent_encoding::percent_decode;
@@ -27,10 +27,10 @@ impl Rules {
     ) -> bool {
         let target = Target::of(location);
         match status.as_u16() {
-            301 => self.is_same_elsewhere(request, &target),
+            301 => self.is_same_path_elsewhere(request, &target),
             302 => {
                 // With another query, the target is a confirmation page.
-                target.query == request.query && self.is_same_elsewhere(request, &target)
+                target.query == request.query && self.is_same_path_elsewhere(request, &target)
                     || self.is_login(request, &target)
             }
             303 => self.is_login(request, &target),
@@ -43,10 +43,10 @@ impl Rules {
     ///
     /// A server behind a proxy may not know its public URL. If it redirects to HTTP or to an
     /// internal host, the target is a confirmation page.
-    fn is_same_elsewhere(&self, request: &RequestSummary, target: &Target<'_>) -> bool {
+    fn is_same_path_elsewhere(&self, request: &RequestSummary, target: &Target<'_>) -> bool {
         let Some(path) = target.path.map(decoded) else { return false };
-        let is_here = request.host.is_empty() || self.is_here(request, target);
-        if trimmed(&path) != trimmed(&request.path) || !is_here {
+        let is_same_service = request.host.is_empty() || self.is_same_service(request, target);
+        if trimmed(&path) != trimmed(&request.path) || !is_same_service {
             return false;
         }
         let is_secured = request.scheme == b"http"
@@ -56,13 +56,14 @@ impl Rules {
         path != request.path || is_secured || is_renamed
     }
 
-    fn is_here(&self, request: &RequestSummary, target: &Target<'_>) -> bool {
+    fn is_same_service(&self, request: &RequestSummary, target: &Target<'_>) -> bool {
         target.host.is_none_or(|host| self.service_of(host) == self.service_of(&request.host))
     }
 
     /// Returns whether the target is a login page of the same site that leads back to this request.
     fn is_login(&self, request: &RequestSummary, target: &Target<'_>) -> bool {
-        let Some(path) = target.path.map(decoded).filter(|_| self.is_here(request, target)) else {
+        let Some(path) = target.path.map(decoded).filter(|_| self.is_same_service(request, target))
+        else {
             return false;
         };
         let is_page = |page: &String| match page.strip_prefix('/') {
@@ -75,9 +76,9 @@ impl Rules {
             && target.query.split(|&byte| byte == b'&').any(|pair| {
                 let value = pair.splitn(2, |&byte| byte == b'=').nth(1).unwrap_or_default();
                 let value = decoded(value);
-                let back = Target::of(&value);
-                self.is_here(request, &back)
-                    && back.path.is_some_and(|path| decoded(path) == request.path)
+                let return_url = Target::of(&value);
+                self.is_same_service(request, &return_url)
+                    && return_url.path.is_some_and(|path| decoded(path) == request.path)
             })
     }
 }
@@ -121,7 +122,7 @@ mod tests {
     /// A confirmation page with an internal URL must not release the key, or the order would be
     /// taken again.
     #[test]
-    fn a_server_behind_a_proxy_shows_the_page_of_an_order() {
+    fn confirmation_redirect_behind_a_proxy_keeps_the_key() {
         let request = http::Request::post("/orders")
             .header("host", "127.0.0.1:8000")
             .header("x-forwarded-host", "shop.example, cdn.example")

@@ -1,15 +1,16 @@
-//! Decides how a key is settled after the application's response: what is stored, how the lead
-//! ends, and what a proxy in front is told.
+//! Decides how a key is settled after the application has responded. A settlement consists of the
+//! data to store, the way in which the lead ends, and the `Onceflight-Keep` header for a proxy in
+//! front.
 //!
 //! [`Rules::settlement`] returns the decision as plain data, without I/O. `handle`, `handle_in`,
 //! the layer, the C ABI and the servers in other languages only carry it out.
 //!
 //! | [`Ending`] | the request | followers get | a later retry |
 //! |-|-|-|-|
-//! | `Keep` | was executed | the same as a retry | gets the replay, or 409 `response-not-kept` if the response was too large or truncated |
+//! | `Keep` | was executed | the result of a later retry | gets the replay, or 409 `response-not-kept` if the response was too large or truncated |
 //! | `Free` | wasn't executed | the response; in other processes only if the key has no earlier doubt and no checkpoint | is executed, even with another payload (but see below) |
 //! | `Abandon` | is in doubt | the response, in this process only | is executed as the next attempt. With `at_most_once`, or a table that blocks lost leads, it gets 409 `outcome-unknown` |
-//! | `HoldAsRefusal` | is in doubt | the same as a retry | gets 409 `outcome-unknown` for the TTL, because that rejection is stored as the response |
+//! | `HoldAsRefusal` | is in doubt | the result of a later retry | gets 409 `outcome-unknown` for the TTL, because that rejection is stored as the response |
 //! | `FreeButBound` | is in doubt | the response, in this process only | is executed if it has the same payload |
 //!
 //! A follower that gets no response, for example because it is incomplete, is treated like a retry.
@@ -19,9 +20,10 @@
 //!
 //! # Requests in doubt
 //!
-//! A doubt is *unanswered* if the application gave no response of its own (a gateway's status, or a
-//! truncated success), or if `Onceflight-Keep` or `Executed` is present. Any other is an *answered*
-//! failure, such as a plain 500.
+//! A request is *in doubt* if it may have been executed. The doubt is *unanswered* if the
+//! application gave no response of its own (a gateway's status, or a truncated success), or if
+//! `Onceflight-Keep` or `Executed` is present. Any other doubt is an *answered* failure, such as a
+//! plain 500.
 //!
 //! | first matching server | [`OnDoubt`] | unanswered | answered |
 //! |-|-|-|-|
@@ -130,7 +132,7 @@ impl Rules {
     /// or transmission, or is configured in `strip`.
     fn strips(&self, name: &[u8]) -> bool {
         let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
-        let ours = [
+        let built_in = [
             "connection",
             "content-length",
             "date",
@@ -142,7 +144,7 @@ impl Rules {
             "upgrade",
             KEEP,
         ];
-        ours.into_iter().any(is) || self.strip.iter().any(|it| is(it.as_str()))
+        built_in.into_iter().any(is) || self.strip.iter().any(|it| is(it.as_str()))
     }
 
     /// Returns the client mark for a record that sets cookies, or `None` if it needs none.

@@ -3,18 +3,21 @@
 use std::borrow::Cow;
 
 use super::fields::{FormField, MAX_FIELDS};
-use super::left_out::LeftOut;
+use super::ignored_fields::IgnoredFields;
 
 /// Parses a URL-encoded form. Returns `None` if it has invalid characters or too many fields.
-pub(super) fn encoded<'b>(body: &'b [u8], left_out: &LeftOut<'_>) -> Option<Vec<FormField<'b>>> {
+pub(super) fn encoded<'b>(
+    body: &'b [u8],
+    ignored: &IgnoredFields<'_>,
+) -> Option<Vec<FormField<'b>>> {
     // `curl -d` and some libraries label anything as a form, but `+` and `%41` must not be decoded
     // in JSON, XML or text. The check doesn't short-circuit, because scanning every byte is faster.
     #[allow(clippy::needless_bitwise_bool)]
-    let is_forms = |&byte: &u8| {
+    let is_form_byte = |&byte: &u8| {
         let others = [b'"', b'<', b'>', b'\\', b'^', b'`', b'{', b'|', b'}', b';'];
         others.iter().fold((b'!'..=b'~').contains(&byte), |is, &other| is & (byte != other))
     };
-    if !body.iter().fold(true, |all, byte| all & is_forms(byte)) || !body.contains(&b'=') {
+    if !body.iter().fold(true, |all, byte| all & is_form_byte(byte)) || !body.contains(&b'=') {
         return None;
     }
     let mut fields = Vec::new();
@@ -23,10 +26,10 @@ pub(super) fn encoded<'b>(body: &'b [u8], left_out: &LeftOut<'_>) -> Option<Vec<
         let field = FormField {
             name: decoded(name),
             headers: None,
-            content: lines(decoded(content)),
+            content: normalize_newlines(decoded(content)),
             is_file: false,
         };
-        if !left_out.field(&field.name) {
+        if !ignored.field(&field.name) {
             fields.push(field);
         }
         if fields.len() > MAX_FIELDS {
@@ -40,47 +43,50 @@ fn decoded(text: &str) -> Cow<'_, [u8]> {
     if !text.contains('%') && !text.contains('+') {
         return text.as_bytes().into();
     }
-    let spaced = |&byte: &u8| if byte == b'+' { b' ' } else { byte };
+    let plus_to_space = |&byte: &u8| if byte == b'+' { b' ' } else { byte };
     let mut runs = text.split('%').map(str::as_bytes);
     let mut decoded = Vec::with_capacity(text.len());
-    decoded.extend(runs.next().unwrap_or_default().iter().map(spaced));
+    decoded.extend(runs.next().unwrap_or_default().iter().map(plus_to_space));
     for run in runs {
-        let (byte, rest) = coded(run).unwrap_or((b'%', run));
+        let (byte, rest) = decode_hex(run).unwrap_or((b'%', run));
         decoded.push(byte);
-        decoded.extend(rest.iter().map(spaced));
+        decoded.extend(rest.iter().map(plus_to_space));
     }
     decoded.into()
 }
 
 /// Decodes two leading hexadecimal digits, and returns the byte and the rest.
-fn coded(text: &[u8]) -> Option<(u8, &[u8])> {
+fn decode_hex(text: &[u8]) -> Option<(u8, &[u8])> {
     let digit = |at: usize| char::from(*text.get(at)?).to_digit(16);
     let byte = u8::try_from(digit(0)? << 4 | digit(1)?).ok()?;
     Some((byte, &text[2..]))
 }
 
 /// Converts CRLF to LF, because browsers send the former and scripts the latter.
-fn lines(text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
+fn normalize_newlines(text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
     if !text.contains(&b'\r') {
         return text;
     }
-    let mut lines = Vec::with_capacity(text.len());
+    let mut normalize_newlines = Vec::with_capacity(text.len());
     for (at, &byte) in text.iter().enumerate() {
         if byte != b'\r' || text.get(at + 1) != Some(&b'\n') {
-            lines.push(byte);
+            normalize_newlines.push(byte);
         }
     }
-    lines.into()
+    normalize_newlines.into()
 }
 
 /// Parses multipart parts as fields. Returns `None` if one isn't a field, or there are too many.
-pub(super) fn parts<'b>(parts: &[&'b [u8]], left_out: &LeftOut<'_>) -> Option<Vec<FormField<'b>>> {
+pub(super) fn parts<'b>(
+    parts: &[&'b [u8]],
+    ignored: &IgnoredFields<'_>,
+) -> Option<Vec<FormField<'b>>> {
     if parts.len() > MAX_FIELDS {
         return None;
     }
     let fields = parts.iter().map(|part| field(part));
-    let counts = |field: &FormField<'_>| field.is_file || !left_out.field(&field.name);
-    fields.filter(|field| field.as_ref().is_none_or(counts)).collect()
+    let is_included = |field: &FormField<'_>| field.is_file || !ignored.field(&field.name);
+    fields.filter(|field| field.as_ref().is_none_or(is_included)).collect()
 }
 
 fn field(part: &[u8]) -> Option<FormField<'_>> {
@@ -100,7 +106,7 @@ fn field(part: &[u8]) -> Option<FormField<'_>> {
     Some(FormField {
         name: Cow::Borrowed(parameter(disposition, "name")?),
         // A part with its own headers isn't typed text, so its line endings are preserved.
-        content: if is_file || headers.len() > 1 { content } else { lines(content) },
+        content: if is_file || headers.len() > 1 { content } else { normalize_newlines(content) },
         headers: Some(header_lines),
         is_file,
     })

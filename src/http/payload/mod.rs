@@ -6,8 +6,8 @@
 
 mod fields;
 mod form;
+mod ignored_fields;
 mod json;
-mod left_out;
 pub(super) mod multipart;
 #[cfg(test)]
 mod tests;
@@ -15,7 +15,7 @@ mod unpack;
 
 use std::borrow::Cow;
 
-pub(super) use left_out::LeftOut;
+pub(super) use ignored_fields::IgnoredFields;
 pub(super) use unpack::unpack;
 
 use super::headers::essence;
@@ -32,14 +32,14 @@ pub(crate) fn write(
     content_encoding: &[u8],
     body: &[u8],
     max_len: usize,
-    left_out: &LeftOut<'_>,
+    ignored: &IgnoredFields<'_>,
 ) {
     let content_encoding = content_encoding.trim_ascii();
     let Some(body) = unpack(content_encoding, body, max_len) else {
         to.field("packed").field(content_encoding.to_ascii_lowercase()).field(body);
         return;
     };
-    if write_canonical(to, content_type, &body, left_out).is_none() {
+    if write_canonical(to, content_type, &body, ignored).is_none() {
         to.field(body);
     }
 }
@@ -47,7 +47,7 @@ pub(crate) fn write(
 /// Returns the content of a form's first field with this name, or `None` if there is none or the
 /// body isn't a form.
 pub(super) fn field<'b>(content_type: &[u8], body: &'b [u8], name: &str) -> Option<Cow<'b, [u8]>> {
-    let all = LeftOut::legacy();
+    let all = IgnoredFields::legacy();
     let may_have = || memchr::memmem::find(body, name.as_bytes()).is_some();
     let fields = match Kind::of(content_type) {
         Kind::Form if may_have() => form::encoded(body, &all),
@@ -64,20 +64,20 @@ fn write_canonical(
     to: &mut Fingerprinter,
     content_type: &[u8],
     body: &[u8],
-    left_out: &LeftOut<'_>,
+    ignored: &IgnoredFields<'_>,
 ) -> Option<()> {
-    let mut write_json = |json| _ = to.field("json").field(left_out.members(json));
+    let mut write_json = |json| _ = to.field("json").field(ignored.members(json));
     match Kind::of(content_type) {
         Kind::Json => write_json(json::text(&text(content_type, body)?)?),
         Kind::Text => write_json(undeclared_json(content_type, body)?),
-        Kind::Form => match form::encoded(body, left_out) {
+        Kind::Form => match form::encoded(body, ignored) {
             Some(fields) => fields::write(to, "form", &fields),
             // `curl -d` and some libraries label any text as a form.
             None => write_json(undeclared_json(content_type, body)?),
         },
         Kind::FormData => {
             let parts = multipart::parts(content_type, body)?;
-            fields::write(to, "form-data", &form::parts(inner(&parts), left_out)?);
+            fields::write(to, "form-data", &form::parts(inner(&parts), ignored)?);
         }
         Kind::Multipart => {
             let parts = multipart::parts(content_type, body)?;

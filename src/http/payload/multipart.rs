@@ -8,8 +8,8 @@ pub fn parts<'b>(content_type: &[u8], body: &'b [u8]) -> Option<Vec<&'b [u8]>> {
     let delimiter = [b"--", boundary.as_bytes()].concat();
     let mut parts = Vec::new();
     // The first delimiter needs no preceding line break.
-    let at_once = body.strip_prefix(&*delimiter).filter(|after| ends_delimiter(after));
-    let mut found = at_once.map(|after| (&body[..0], after)).or_else(|| split(body, &delimiter));
+    let at_start = body.strip_prefix(&*delimiter).filter(|after| ends_delimiter(after));
+    let mut found = at_start.map(|after| (&body[..0], after)).or_else(|| split(body, &delimiter));
     while let Some((part, after)) = found {
         parts.push(part);
         if let Some(epilogue) = after.strip_prefix(b"--") {
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_told_apart_by_the_boundary() {
+    fn body_is_split_at_its_boundary() {
         let kind = "multipart/form-data; boundary=b";
         for (body, parts) in [
             ("--b\r\nx: 1\r\n\r\none\r\n--b--\r\n", Some(vec!["", "x: 1\r\n\r\none", "\r\n"])),
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_boundary_is_in_the_content_type() {
+    fn boundary_is_parsed_from_the_content_type() {
         for (kind, found) in [
             ("multipart/form-data; boundary=b", Some("b")),
             ("Multipart/Mixed;charset=a; BOUNDARY=\"a b\"", Some("a b")),

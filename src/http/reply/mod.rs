@@ -1,5 +1,5 @@
-//! Step 3: builds the response to a request that isn't executed. It is plain data, which each
-//! server sends in its own way.
+//! Builds the response to a request that isn't executed, as plain data that any server can send.
+//! This is step 3 of the parent module.
 //!
 //! A *replay* is the stored response, without the headers that were meant for another client or
 //! origin. A *rejection* reports a [`Problem`] as a document, a gRPC status, or an HTML page
@@ -58,14 +58,14 @@ impl Rules {
         let granted = find(&stored.fields, "access-control-allow-origin");
         let is_granted =
             to.origin.as_deref().is_none_or(|it| granted == Some(it) || granted == Some(b"*"));
-        let is_left_out = |name: &[u8]| {
+        let is_omitted = |name: &[u8]| {
             let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
             is(REPLAYED)
                 || is(CLIENT)
                 || is("set-cookie") && !is_first_client
                 || is_cors_header(name) && !is_granted
         };
-        let headers = stored.fields.iter().filter(|(name, _)| !is_left_out(name));
+        let headers = stored.fields.iter().filter(|(name, _)| !is_omitted(name));
         let mut reply = Reply {
             status: self.successes(method, stored.status).map_or(stored.status, |(_, again)| again),
             headers: headers.map(|&(name, value)| (name, value.into())).collect(),

@@ -1,5 +1,5 @@
-//! Rejections as HTML pages, which tell users what happened, whether they were charged, and what to
-//! do.
+//! Renders rejections as HTML pages. A page names the problem, says whether the user was charged,
+//! and gives the next step.
 
 use crate::http::problem::Problem;
 
@@ -10,8 +10,7 @@ const PAGE: &str = include_str!("page.html");
 /// knows the request's fields.
 const FORM: &str = "<!-- form -->";
 
-/// The texts for a user who doesn't know about keys. They contain no character that needs HTML
-/// escaping.
+/// The texts of a page, written for end users. They contain no character that needs HTML escaping.
 struct Notice {
     title: &'static str,
     payment: &'static str,
@@ -26,7 +25,7 @@ const MAY_BE_CHARGED: &str = "You may have been charged.";
 
 const RELOAD: &str =
     "If your browser asks to resend the form, confirm. It will be processed only once.";
-const LOOK_FIRST: &str = "Please check your orders, or contact us, before you send it again.";
+const CHECK_FIRST: &str = "Please check your orders, or contact us, before you send it again.";
 
 impl Problem {
     fn notice(&self) -> Notice {
@@ -88,7 +87,7 @@ impl Problem {
                 format!("Wait a minute, then reload this page. {RELOAD}"),
             ),
             Self::CommitFailed | Self::NoResponse(_) => {
-                ("We don’t know yet whether this went through", MAY_BE_CHARGED, LOOK_FIRST.into())
+                ("We don’t know yet whether this went through", MAY_BE_CHARGED, CHECK_FIRST.into())
             }
         };
         Notice { title, payment, advice }
@@ -136,24 +135,24 @@ pub(super) mod tests {
         }
     }
 
-    /// A user who has paid, and clicks again during a store outage, must not read that nothing was
+    /// After a payment, a second click during a store outage must not report that nothing was
     /// charged.
     #[test]
-    fn a_page_promises_nothing_about_earlier_clicks_that_nobody_has_looked_up() {
+    fn page_allows_for_an_earlier_charge_if_the_store_was_not_checked() {
         for problem in [Problem::Unavailable, Problem::Overloaded, Problem::RequestIncomplete] {
             assert_eq!(problem.notice().payment, NOT_THIS_TIME, "{problem:?}");
         }
     }
 
     #[test]
-    fn a_server_has_a_page_of_its_own() {
+    fn custom_template_replaces_the_page() {
         let page = Problem::InProgress.page(Some("<p id={name}>{status}: {title} {other} {title}"));
         let title = "We’re still working on it";
         assert_eq!(page, format!("<p id=in-progress>409: {title} {{other}} {title}"));
     }
 
     #[test]
-    fn sizes_as_people_read_them() {
+    fn sizes_use_decimal_units() {
         assert_eq!(
             [999, 1_000, 1 << 20, 16 << 20].map(size),
             ["999 bytes", "1 kB", "1 MB", "16 MB"]

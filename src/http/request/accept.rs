@@ -36,11 +36,13 @@ type Preference = (u16, u8);
 fn preference(accept: &str, kind: &str, subtype: &str) -> Preference {
     let ranges = accept.split(',').filter_map(|range| {
         let mut parts = range.split(';').map(str::trim);
-        let (its_kind, its_subtype) = parts.next()?.split_once('/')?;
-        let specificity = match (its_kind, its_subtype) {
+        let (range_kind, range_subtype) = parts.next()?.split_once('/')?;
+        let specificity = match (range_kind, range_subtype) {
             ("*", "*") => 0,
-            (its, "*") if its.eq_ignore_ascii_case(kind) => 1,
-            (its, sub) if its.eq_ignore_ascii_case(kind) && sub.eq_ignore_ascii_case(subtype) => 2,
+            (name, "*") if name.eq_ignore_ascii_case(kind) => 1,
+            (name, sub) if name.eq_ignore_ascii_case(kind) && sub.eq_ignore_ascii_case(subtype) => {
+                2
+            }
             _ => return None,
         };
         let weight = parts.find_map(|part| {

@@ -1,5 +1,6 @@
-//! Identifies a client by its cookies, so that a stored `Set-Cookie` is replayed to no other. The
-//! principal isn't enough: guests have none, and a late retry must not log a caller in again.
+//! Identifies a client by its cookies, so that a stored `Set-Cookie` is replayed only to that
+//! client. The principal isn't enough: guests have none, and a late retry must not log a caller in
+//! again.
 
 use crate::fingerprint::Fingerprint;
 
@@ -20,7 +21,7 @@ pub(crate) fn is_analytics(name: &str) -> bool {
 /// Returns whether a name matches one of `names`, in which a trailing `*` matches any suffix.
 pub(crate) fn is_one_of(name: &str, names: &[impl AsRef<str>]) -> bool {
     names.iter().any(|known| match known.as_ref().strip_suffix('*') {
-        Some(beginning) => name.starts_with(beginning),
+        Some(prefix) => name.starts_with(prefix),
         None => name == known.as_ref(),
     })
 }
@@ -46,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_is_known_by_the_cookies_that_count() {
+    fn client_identity_ignores_cookie_order_and_analytics() {
         let of = |cookies: &str| client(&Fingerprint::PUBLIC_KEY, cookies.as_bytes());
         let ada = of("session=ada; theme=dark");
         assert!(ada.is_some());
@@ -60,8 +61,8 @@ mod tests {
         for other in ["session=bob; theme=dark", "session=ada", "session=ada; theme=dark; cart=1"] {
             assert_ne!(of(other), ada, "{other}");
         }
-        for nobody in ["", ";", "_ga=1; _gid=2; _fbp=3"] {
-            assert_eq!(of(nobody), None, "{nobody}");
+        for anonymous in ["", ";", "_ga=1; _gid=2; _fbp=3"] {
+            assert_eq!(of(anonymous), None, "{anonymous}");
         }
         assert!(!["_gauge", "session", "_li_session"].into_iter().any(is_analytics));
     }

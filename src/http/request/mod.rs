@@ -1,4 +1,4 @@
-//! Step 1: converts a request from any server into plain data.
+//! Converts a request from any server into plain data. This is step 1 of the parent module.
 
 mod accept;
 pub(crate) mod cookies;
@@ -92,16 +92,17 @@ pub(crate) struct RequestSummary {
 /// Maximum number of bytes that [`write_note`] writes.
 pub(crate) const MAX_NOTE_LEN: usize = 768;
 
-/// Describes a request with an unknown outcome for operators, who would otherwise see only its key.
+/// Describes a request with an unknown outcome. Without this note, operators would see only its
+/// key.
 fn write_note(out: &mut impl fmt::Write, host: &[u8], path: &[u8], user: &[u8]) -> fmt::Result {
-    let cut = |bytes: &[u8], max_len: usize| {
+    let truncate = |bytes: &[u8], max_len: usize| {
         let mut text = String::from_utf8_lossy(bytes).replace('\0', "");
         text.truncate((0..=max_len).rfind(|&end| text.is_char_boundary(end)).unwrap_or_default());
         text
     };
-    let of = if user.is_empty() { "" } else { ", user " };
-    let (url, user) = (cut(&[host, path].concat(), 512), cut(user, 200));
-    write!(out, "the outcome of the request to {url}{of}{user} is unknown")
+    let user_label = if user.is_empty() { "" } else { ", user " };
+    let (url, user) = (truncate(&[host, path].concat(), 512), truncate(user, 200));
+    write!(out, "the outcome of the request to {url}{user_label}{user} is unknown")
 }
 
 /// Formats the note for operators.
@@ -166,7 +167,11 @@ impl Rules {
         with: impl FnOnce(&ReceivedRequest<'_>) -> T,
     ) -> T {
         let (uri, headers) = (request.uri(), request.headers());
-        let chosen = self.payload.as_ref().zip(body).map(|(of, body)| of(uri, headers, body));
+        let custom_payload = self
+            .payload
+            .as_ref()
+            .zip(body)
+            .map(|(payload_of, body)| payload_of(uri, headers, body));
         let header = |name: HeaderName| headers.get(name).map(HeaderValue::as_bytes);
         let authority = uri.authority().map(|it| it.as_str().as_bytes());
         // A proxy may have changed the client's host and scheme.
@@ -176,8 +181,8 @@ impl Rules {
         let is_forwarded =
             ["x-forwarded-for", "x-real-ip", "via"].iter().any(|&it| headers.contains_key(it));
         let known = request.extensions().get::<Scheme>().or(uri.scheme());
-        let principal = match &self.former_principal {
-            Some(former) if self.old_names => former,
+        let principal = match &self.legacy_principal {
+            Some(legacy) if self.old_names => legacy,
             _ => &self.principal,
         };
         with(&ReceivedRequest {
@@ -191,12 +196,12 @@ impl Rules {
             is_verified: self.is_verified,
             caller: request.extensions().get(),
             cookies: cookies_of(headers),
-            content_type: match chosen {
+            content_type: match custom_payload {
                 Some(_) => None,
                 None => Some(header(CONTENT_TYPE).unwrap_or_default()),
             },
             content_encoding: header(CONTENT_ENCODING),
-            payload: chosen.as_deref().or(body).unwrap_or_default(),
+            payload: custom_payload.as_deref().or(body).unwrap_or_default(),
             recipient: Recipient::of(headers),
         })
     }

@@ -35,8 +35,8 @@ use crate::idempotency::IdempotencyTable;
 /// | [`old_names`](Self::old_names) | off; for use during an upgrade |
 /// | [`disabled`](Self::disabled) | off; for tests only |
 ///
-/// The table's options set how long a response is stored, its maximum size, and what happens after
-/// a lost execution: [`ttl`](crate::idempotency::Builder::ttl),
+/// The table's options set a response's TTL and maximum size, and the policy for a lost execution:
+/// [`ttl`](crate::idempotency::Builder::ttl),
 /// [`max_response_len`](crate::idempotency::Builder::max_response_len),
 /// [`on_lease_expired`](crate::idempotency::Builder::on_lease_expired).
 ///
@@ -143,7 +143,14 @@ impl Builder {
         self,
         principal: impl Fn(&HeaderMap) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
-        self.with(|rules| rules.former_principal = Some(Box::new(principal)))
+        self.with(|rules| rules.legacy_principal = Some(Box::new(principal)))
+    }
+
+    /// Sets the principal of an anonymous caller, if that isn't empty. This is for the `onceflight`
+    /// proxy.
+    #[doc(hidden)]
+    pub fn nobody(self, principal: Vec<u8>) -> Self {
+        self.with(|rules| rules.anonymous_principal = principal)
     }
 
     /// Declares hosts to be one service, so that they share their keys. `*` matches any host.
@@ -200,9 +207,9 @@ impl Builder {
     }
 
     /// Replaces the HTML page for rejections. Browsers get the page, and programs get the problem
-    /// document. The template's placeholders are `{title}` (what happened), `{payment}` (whether
-    /// the user was charged), `{advice}` (what to do), `{status}`, and `{name}` (the last part of
-    /// the [problem's](crate::http::Problem) type).
+    /// document. The template's placeholders are `{title}` (the problem), `{payment}` (whether the
+    /// user was charged), `{advice}` (the user's next step), `{status}`, and `{name}` (the last
+    /// part of the [problem's](crate::http::Problem) type).
     pub fn page(self, template: impl Into<String>) -> Self {
         self.with(|rules| rules.page = Some(template.into()))
     }
@@ -214,10 +221,6 @@ impl Builder {
         /// executed.
         unique_keys: bool,
 
-        /// Sets the principal of an anonymous caller, if that isn't empty. This is for the
-        /// `onceflight` proxy.
-        #[doc(hidden)]
-        nobody: Vec<u8>,
 
         /// Never repeats a request that may have been executed. Use this for payments and orders.
         /// After a 500, a crash or a lost connection, retries get 409 `outcome-unknown` until an

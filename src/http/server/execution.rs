@@ -19,7 +19,7 @@ use crate::idempotency::{Checkpoints, Lead, LeadIn};
 /// fn ship(request: &Request<Vec<u8>>) -> Result<Response<Vec<u8>>, onceflight::Error> {
 ///     let execution = request.extensions().get::<Execution>().expect("a key is required");
 ///     let parcel = match &execution.checkpoint {
-///         Some(parcel) => parcel.clone(), // packed by an execution before this one
+///         Some(parcel) => parcel.clone(), // packed by an earlier execution
 ///         None => {
 ///             let parcel = pack(&execution.key);
 ///             execution.set_checkpoint(&parcel)?;
@@ -68,7 +68,7 @@ impl Execution {
         }
     }
 
-    pub(super) fn inside(key: &str, lead: &LeadIn<'_>) -> Self {
+    pub(super) fn in_transaction(key: &str, lead: &LeadIn<'_>) -> Self {
         Self {
             key: key.into(),
             fence: lead.fence(),

@@ -1,5 +1,5 @@
-//! [`Idempotency`] runs the steps of the parent module against a table, for requests of the `http`
-//! crate. This file has `handle` and its first steps, `identify` and `begin`.
+//! The blocking server API, [`Idempotency`], which executes each request with a key once. This file
+//! has `handle` and its first steps, `identify` and `begin`.
 
 mod builder;
 mod execution;
@@ -229,9 +229,9 @@ impl Idempotency {
     /// The problem to respond with. [`refusal`](Self::refusal) builds the response.
     pub fn identify<B: AsRef<[u8]>>(&self, request: &Request<B>) -> Result<Option<Keyed>, Problem> {
         let Some(key) = self.key_of(request)? else { return Ok(None) };
-        let (len, most) = (request.body().as_ref().len(), self.rules.max_request);
-        if len > most {
-            return Err(Problem::RequestTooLarge { len, most });
+        let (len, max_len) = (request.body().as_ref().len(), self.rules.max_request);
+        if len > max_len {
+            return Err(Problem::RequestTooLarge { len, most: max_len });
         }
         Ok(Some(self.keyed(key, request, request.uri().path())))
     }
@@ -245,8 +245,8 @@ impl Idempotency {
         match key::of(request.headers(), self.rules.strict)? {
             None if requirement == Requirement::Required => {
                 let usual = Recipient::of(request.headers()).requirement(requirement);
-                let is_missed = self.rules.requires_calls || usual == Requirement::Required;
-                if is_missed { Err(Problem::KeyMissing) } else { Ok(None) }
+                let is_required = self.rules.requires_calls || usual == Requirement::Required;
+                if is_required { Err(Problem::KeyMissing) } else { Ok(None) }
             }
             key => Ok(key),
         }

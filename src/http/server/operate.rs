@@ -51,8 +51,8 @@ impl IdempotencyTable {
     #[doc(hidden)]
     pub fn find(&self, key: impl AsRef<[u8]>) -> Result<RecordKey, Error> {
         let exact = self.record_key(key.as_ref())?;
-        let may_be_of_request = exact.scope().len() == size_of::<Fingerprint>();
-        if !may_be_of_request || self.look_up(key)?.is_some() {
+        let may_be_http_scope = exact.scope().len() == size_of::<Fingerprint>();
+        if !may_be_http_scope || self.look_up(key)?.is_some() {
             return Ok(exact);
         }
         match &self.shared().with_store(|store, deadline| with_host(store, &exact, deadline))?[..] {
@@ -87,7 +87,7 @@ fn with_host(
         };
         let is_last = page.len() < PAGE;
         after = page.last().map(|record| record.key.id());
-        found.extend(page.into_iter().map(|it| it.key).filter(|it| continues(it, name)));
+        found.extend(page.into_iter().map(|it| it.key).filter(|it| extends(it, name)));
         if is_last {
             break;
         }
@@ -97,11 +97,11 @@ fn with_host(
         let record = store.read(name, deadline).ok().flatten();
         record.and_then(|it| it.fingerprint).is_some_and(|it| has_mark(&it))
     };
-    let is_copy = |name: &RecordKey| found.iter().any(|it| continues(name, it) && is_unique(it));
+    let is_copy = |name: &RecordKey| found.iter().any(|it| extends(name, it) && is_unique(it));
     Ok(found.iter().filter(|it| !is_copy(it)).cloned().collect())
 }
 
 /// Returns whether `name` is `other` followed by a host or caller suffix.
-fn continues(name: &RecordKey, other: &RecordKey) -> bool {
+fn extends(name: &RecordKey, other: &RecordKey) -> bool {
     name.key().strip_prefix(other.key()).is_some_and(|rest| rest.starts_with(b"@"))
 }

@@ -106,7 +106,7 @@ pub(super) fn whole(response: &Response<impl AsRef<[u8]>>) -> Content<'_> {
     Content::Whole { body: response.body().as_ref(), trailers: &[] }
 }
 
-/// The option is `None` once the lead has ended.
+/// The `Option` becomes `None` once the lead has ended.
 impl Settles for Option<Lead<'_>> {
     fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error> {
         let (lead, stored) =

@@ -77,7 +77,7 @@ impl Idempotency {
         mut tx: T,
         handler: impl FnOnce(Request<B>, &mut T) -> Response<Vec<u8>>,
     ) -> Response<Vec<u8>> {
-        request.extensions_mut().insert(Execution::inside(&keyed.key, &lead));
+        request.extensions_mut().insert(Execution::in_transaction(&keyed.key, &lead));
         let (method, to) = (request.method().clone(), &keyed.request.recipient);
         let response = handler(request, &mut tx);
         let (commits, settlement) = self.read(Some(keyed), &response, whole(&response), |it| {
@@ -89,9 +89,9 @@ impl Idempotency {
             return self.first_with(to.is_proxy.then_some(NO), &method, response);
         }
         let unknown = self.rules.at_most_once.then(|| self.rules.unknown_record());
-        let mut inside = TransactionLead { lead: Some(lead), tx: &mut tx, written: None, unknown };
-        let carried_out = settlement.carry_out(&mut inside);
-        let written = carried_out.and_then(|()| inside.written.ok_or(ErrorKind::Stale.into()));
+        let mut tx_lead = TransactionLead { lead: Some(lead), tx: &mut tx, written: None, unknown };
+        let carried_out = settlement.carry_out(&mut tx_lead);
+        let written = carried_out.and_then(|()| tx_lead.written.ok_or(ErrorKind::Stale.into()));
         match written.map(|written| written.commit(tx)) {
             Ok(Ok(())) => self.first_with(settlement.for_proxy, &method, response),
             Ok(Err(error)) => {

@@ -1,3 +1,5 @@
+//! Tests which request bodies have equal fingerprints.
+
 mod properties;
 
 use std::io::Write as _;
@@ -5,7 +7,7 @@ use std::io::Write as _;
 use flate2::Compression;
 use flate2::write::{DeflateEncoder, ZlibEncoder};
 
-use super::{LeftOut, write};
+use super::{IgnoredFields, write};
 use crate::fingerprint::{Fingerprint, Fingerprinter};
 
 const JSON: &str = "application/json";
@@ -19,14 +21,14 @@ fn of(content_type: &str, body: impl AsRef<[u8]>) -> Fingerprint {
 
 fn packed(coding: &str, content_type: &str, body: impl AsRef<[u8]>, max_len: usize) -> Fingerprint {
     let mut to = Fingerprinter::new();
-    let left_out = LeftOut::with(&[]);
-    write(&mut to, content_type.as_bytes(), coding.as_bytes(), body.as_ref(), max_len, &left_out);
+    let ignored = IgnoredFields::with(&[]);
+    write(&mut to, content_type.as_bytes(), coding.as_bytes(), body.as_ref(), max_len, &ignored);
     to.finish()
 }
 
 /// These fingerprints are stored. docs/design/fingerprint.md defines them.
 #[test]
-fn what_is_written_never_changes() {
+fn canonical_forms_match_stored_fingerprints() {
     let upload = "--b\r\ncontent-type: text/plain\r\nContent-Disposition:  form-data; name=\"b\"; filename=\"c\"\r\n\r\n\
                   1\r\n\r\n--b\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\n2\r\n3\r\n--b--\r\n";
     let mixed = "multipart/mixed; boundary=b";
@@ -113,7 +115,7 @@ fn assert_classes(rows: &[&[Body]]) {
 }
 
 #[test]
-fn json_counts_by_its_value() {
+fn json_is_compared_by_value() {
     assert_classes(&[
         &[
             (JSON, br#"{"article":5,"count":1}"#),
@@ -174,7 +176,7 @@ fn numbers_are_exact_decimals() {
         &[(JSON, b"1e999999999999999999")],
         &[(JSON, b"1e999999999999999998"), (JSON, b"10e999999999999999997")],
         &[(JSON, b"1e-999999999999999999")],
-        &[(JSON, b"1e9999999999999999999")], // beyond, by its bytes
+        &[(JSON, b"1e9999999999999999999")], // too large, so compared by bytes
         &[(JSON, b"10e9999999999999999998")],
         // These lie on both sides of the threshold for exponent notation.
         &[(JSON, b"1e9"), (JSON, b"1000000000"), (JSON, b"10e8")],
@@ -190,7 +192,7 @@ fn numbers_are_exact_decimals() {
 }
 
 #[test]
-fn strings_are_the_same_with_other_escapes() {
+fn string_escapes_are_normalized() {
     assert_classes(&[
         &[(JSON, "\"é\"".as_bytes()), (JSON, br#""\u00e9""#), (JSON, br#""\u00E9""#)],
         &[(JSON, "\"😀\"".as_bytes()), (JSON, br#""\ud83d\ude00""#)],
@@ -217,7 +219,7 @@ fn strings_are_the_same_with_other_escapes() {
 
 /// Distinct invalid bodies must not share a fingerprint.
 #[test]
-fn what_json_leaves_open_counts_by_its_bytes() {
+fn invalid_or_ambiguous_json_is_compared_by_bytes() {
     let deep =
         |depth: usize, space: &str| format!("{}1{space}{}", "[".repeat(depth), "]".repeat(depth));
     let (deep, deeper) = ((deep(1000, ""), deep(1000, " ")), (deep(1001, ""), deep(1001, " ")));
@@ -284,7 +286,7 @@ fn json_may_be_in_utf_16() {
         &[(JSON, &little[..little.len() - 1])],
         &[(JSON, b"{\"name\":\"Zo\xeb\",\"count\":1}")],
         &[(JSON, b"{\"count\":1,\"name\":\"Zo\xeb\"}")],
-        // These bytes are other letters.
+        // In Latin-1, these bytes are different letters.
         &[
             ("application/json; charset=\"iso-8859-1\"", text.as_bytes()),
             ("image/png", text.as_bytes()),
@@ -293,7 +295,7 @@ fn json_may_be_in_utf_16() {
 }
 
 #[test]
-fn forms_count_by_their_fields() {
+fn forms_are_compared_by_fields() {
     assert_classes(&[
         &[
             (FORM, b"article=5&note=for+Ada"),
@@ -328,18 +330,18 @@ fn forms_count_by_their_fields() {
 
 /// A server parses all bodies of a row identically.
 #[test]
-fn the_order_of_fields_counts_where_a_server_reads_it() {
+fn field_order_matters_only_within_lists() {
     assert_classes(&[
         &[(FORM, b"tag=a&tag=b&name=c"), (FORM, b"name=c&tag=a&tag=b")],
         &[(FORM, b"tag=b&tag=a&name=c")],
-        // Columns of a table.
+        // These lists are the columns of a table.
         &[
             (FORM, b"item[]=1&count[]=2&item[]=3&count[]=4&to=c"),
             (FORM, b"to=c&item%5B%5D=1&count%5B%5D=2&item[]=3&count[]=4"),
         ],
         &[(FORM, b"item[]=3&count[]=2&item[]=1&count[]=4&to=c")],
         &[(FORM, b"item[]=3&count[]=4&item[]=1&count[]=2&to=c")],
-        // A box that is ticked in one row.
+        // A checkbox belongs to the row in which it appears.
         &[(FORM, b"item=5&gift=on&item=7"), (FORM, b"item=5&_token=a&gift=on&item=7")],
         &[(FORM, b"item=5&item=7&gift=on"), (FORM, b"gift=on&item=5&item=7")],
         // Rails starts a new row when a name repeats, and PHP with every name.
@@ -348,7 +350,7 @@ fn the_order_of_fields_counts_where_a_server_reads_it() {
         &[(FORM, b"x[][b]=2&x[][a]=1&x[][a]=3")],
         &[(FORM, b"x[][a]=1&x[][b]=2")],
         &[(FORM, b"x[][b]=2&x[][a]=1")],
-        // Both read these in order of appearance, whatever the indexes are.
+        // Rails and PHP read these in order of appearance, whatever the indexes are.
         &[(FORM, b"task[7]=a&task[3]=b")],
         &[(FORM, b"task[3]=b&task[7]=a")],
         // Django orders by index, and all servers look fields up by name.
@@ -361,9 +363,9 @@ fn the_order_of_fields_counts_where_a_server_reads_it() {
     ]);
 }
 
-/// `curl -d` labels anything as a form. Literal text must be neither decoded nor left out.
+/// `curl -d` labels anything as a form. Literal text must be neither decoded nor ignored.
 #[test]
-fn what_is_no_form_counts_by_its_bytes() {
+fn mislabelled_form_is_compared_by_bytes() {
     assert_classes(&[
         &[(FORM, br#"{"url":"/?a=1&_token=2"}"#), (JSON, br#"{"url":"/?a=1&_token=2"}"#)],
         &[(FORM, br#"{"url":"/?a=1&_token=3"}"#)],
@@ -385,7 +387,7 @@ fn what_is_no_form_counts_by_its_bytes() {
 
 /// These uploads are formatted as Chrome, Firefox, curl and .NET send them.
 #[test]
-fn uploads_count_by_their_parts() {
+fn uploads_are_compared_by_parts() {
     let file = |boundary: &str, token: &str, file: &str, kind: &str, content: &str| {
         format!(
             "--{boundary}\r\nContent-Disposition: form-data; name=\"_token\"\r\n\r\n{token}\r\n\
@@ -418,7 +420,7 @@ fn uploads_count_by_their_parts() {
         &[(PARTS, file("b", "1", name, "text/plain", "x\r\ny\r\n").as_bytes())],
         &[(PARTS, first.replace("note", "text").as_bytes())],
         &[(PARTS, first.replace("\"_token\"", "\"_token\"; filename=\"a\"").as_bytes())],
-        &[(PARTS, again.as_bytes())], // the boundary is another one
+        &[(PARTS, again.as_bytes())], // the boundary doesn't match
         &[
             ("multipart/mixed; boundary=b", first.as_bytes()),
             ("multipart/mixed; boundary=c", first.replace("--b", "--c").as_bytes()),
@@ -428,7 +430,7 @@ fn uploads_count_by_their_parts() {
 }
 
 #[test]
-fn fields_of_uploads_may_stand_in_another_order() {
+fn upload_fields_may_be_reordered() {
     let part = |name: &str, value: &str| {
         format!("--b\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n{value}\r\n")
     };
@@ -455,7 +457,7 @@ fn gzip(body: &[u8], time: u32) -> Vec<u8> {
 }
 
 #[test]
-fn packed_bodies_count_by_what_they_have() {
+fn compressed_bodies_are_compared_by_content() {
     let body = br#"{"article":5,"count":1}"#;
     let plain = of(JSON, body);
     let (first, again) = (gzip(body, 1), gzip(br#"{"count":1,"article":5}"#, 2));
@@ -499,7 +501,7 @@ fn packed_bodies_count_by_what_they_have() {
 
 /// The input is a megabyte that decompresses to a gigabyte.
 #[test]
-fn a_body_is_unpacked_up_to_the_limit() {
+fn decompression_stops_at_the_limit() {
     let bomb = gzip(&vec![0; 1 << 17], 0).repeat(1 << 13);
     assert!(super::unpack(b"gzip", &bomb, 1 << 16).is_none());
 }

@@ -95,7 +95,7 @@ fn write_text(text: &str, random: &mut Random) -> String {
 
 /// The value space is small, so that many pairs are equal.
 #[test]
-fn json_is_the_same_if_its_value_is() {
+fn json_fingerprints_are_equal_exactly_for_equal_values() {
     let mut random = Random(35);
     let mut same = 0;
     for _ in 0..4_000 {
@@ -111,7 +111,7 @@ fn json_is_the_same_if_its_value_is() {
 
 /// Forms with the same fingerprint must give a server the same list for every name.
 #[test]
-fn forms_are_the_same_only_if_a_server_reads_the_same() {
+fn equal_form_fingerprints_imply_equal_fields() {
     let mut random = Random(35);
     let names = ["a", "b", "c", "l[]", "l[][a]", "l[][b]", "n[x]", "_token"];
     let read = |form: &[(&str, u64)]| {

@@ -1,14 +1,15 @@
-//! The fields that are left out of a fingerprint because they change on a retry.
+//! The form fields and JSON members that a fingerprint ignores because they change on a retry, such
+//! as CSRF tokens.
 //!
 //! Stored fingerprints depend on these lists. Only two canonical forms are tried: with the current
-//! lists, and with [`ORIGINAL_TOKENS`] alone. A new entry in [`WORDS`] or [`OTHERS`] therefore
-//! turns a retry across the upgrade into a 422, if its form has that field and another one that
-//! only the current lists leave out. To add an entry, make `legacy/names.rs` also try the previous
-//! lists.
+//! lists, and with [`ORIGINAL_TOKENS`] alone. A new entry in [`WORDS`] or [`NAMES`] can therefore
+//! turn a retry across the upgrade into a 422: this happens if its form has the new field, and also
+//! a field that is in today's lists but not in the original one. To add an entry, make
+//! `legacy/names.rs` also try the previous lists.
 
 use std::cell::Cell;
 
-/// The tokens that all releases leave out of forms.
+/// The form tokens that all releases ignore.
 const ORIGINAL_TOKENS: [&str; 9] = [
     "csrfmiddlewaretoken",
     "csrf_token",
@@ -26,7 +27,7 @@ const ORIGINAL_TOKENS: [&str; 9] = [
 const WORDS: [&str; 5] = ["csrf", "xsrf", "captcha", "antiforgery", "wpnonce"];
 
 /// Tokens whose names contain none of [`WORDS`].
-const OTHERS: [&str; 17] = [
+const NAMES: [&str; 17] = [
     "cf-turnstile-response",              // Cloudflare
     "altcha",                             // ALTCHA
     "smart-token",                        // Yandex
@@ -47,27 +48,27 @@ const OTHERS: [&str; 17] = [
 ];
 
 /// Filters one payload, and records whether earlier releases would have filtered it differently.
-pub(crate) struct LeftOut<'r> {
+pub(crate) struct IgnoredFields<'r> {
     /// The server's additional names, or `None` to filter as earlier releases did.
-    chosen: Option<&'r [String]>,
-    has_more: Cell<bool>,
+    custom: Option<&'r [String]>,
+    has_new_fields: Cell<bool>,
 }
 
-impl<'r> LeftOut<'r> {
-    pub fn with(chosen: &'r [String]) -> Self {
-        Self { chosen: Some(chosen), has_more: Cell::new(false) }
+impl<'r> IgnoredFields<'r> {
+    pub fn with(custom: &'r [String]) -> Self {
+        Self { custom: Some(custom), has_new_fields: Cell::new(false) }
     }
 
     pub fn legacy() -> Self {
-        Self { chosen: None, has_more: Cell::new(false) }
+        Self { custom: None, has_new_fields: Cell::new(false) }
     }
 
-    /// Returns whether a field was left out that earlier releases included.
-    pub fn has_more(&self) -> bool {
-        self.has_more.get()
+    /// Returns whether an ignored field would have been included by earlier releases.
+    pub fn has_new_fields(&self) -> bool {
+        self.has_new_fields.get()
     }
 
-    /// Returns whether the form field with this name is left out.
+    /// Returns whether the form field with this name is ignored.
     pub(super) fn field(&self, whole: &[u8]) -> bool {
         // Some frameworks nest the token in a group, as in `order[_token]`.
         let inner = whole.strip_suffix(b"]").and_then(|name| name.rsplit(|&it| it == b'[').next());
@@ -75,39 +76,39 @@ impl<'r> LeftOut<'r> {
         if ORIGINAL_TOKENS.iter().any(|it| it.as_bytes() == name) {
             return true;
         }
-        let Some(chosen) = self.chosen else { return false };
+        let Some(custom) = self.custom else { return false };
         let has = |word: &&str| {
             name.windows(word.len()).any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
         };
-        self.noted(
+        self.track(
             WORDS.iter().any(has)
-                || OTHERS.iter().any(|it| it.as_bytes() == name)
-                || chosen.iter().any(|it| [name, whole].contains(&it.as_bytes())),
+                || NAMES.iter().any(|it| it.as_bytes() == name)
+                || custom.iter().any(|it| [name, whole].contains(&it.as_bytes())),
         )
     }
 
     /// Removes the ignored members from canonical JSON.
     pub(super) fn members(&self, text: Vec<u8>) -> Vec<u8> {
-        let Some(chosen) = self.chosen else { return text };
+        let Some(custom) = self.custom else { return text };
         let hashed = crate::http::call::depth_of_hashed_query(&text);
-        if chosen.is_empty() && hashed.is_none() {
+        if custom.is_empty() && hashed.is_none() {
             return text;
         }
         without(&text, |name, depth| {
-            let is_chosen = chosen.iter().any(|it| it.as_bytes() == name);
-            self.noted(is_chosen || name == b"query" && hashed == Some(depth))
+            let is_custom = custom.iter().any(|it| it.as_bytes() == name);
+            self.track(is_custom || name == b"query" && hashed == Some(depth))
         })
     }
 
-    fn noted(&self, is_left_out: bool) -> bool {
-        self.has_more.set(self.has_more() || is_left_out);
-        is_left_out
+    fn track(&self, is_ignored: bool) -> bool {
+        self.has_new_fields.set(self.has_new_fields() || is_ignored);
+        is_ignored
     }
 }
 
-/// Removes members from valid JSON without whitespace. `is_left_out` receives a member's name and
+/// Removes members from valid JSON without whitespace. `is_ignored` receives a member's name and
 /// nesting depth.
-fn without(text: &[u8], is_left_out: impl Fn(&[u8], usize) -> bool) -> Vec<u8> {
+fn without(text: &[u8], is_ignored: impl Fn(&[u8], usize) -> bool) -> Vec<u8> {
     let mut output = Vec::with_capacity(text.len());
     let (mut rest, mut depth) = (text, 0);
     // The depth of the member that is being skipped.
@@ -122,7 +123,7 @@ fn without(text: &[u8], is_left_out: impl Fn(&[u8], usize) -> bool) -> Vec<u8> {
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth -= 1,
             b'"' if skipped.is_none() && after.starts_with(b":") => {
-                skipped = is_left_out(&token[1..token.len() - 1], depth).then_some(depth);
+                skipped = is_ignored(&token[1..token.len() - 1], depth).then_some(depth);
                 if skipped.is_some() {
                     output.pop_if(|last| *last == b',');
                 }
@@ -150,8 +151,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_left_out_at_any_depth() {
-        let chosen = ["at".to_owned()];
+    fn members_are_ignored_at_any_depth() {
+        let custom = ["at".to_owned()];
         for (text, rest) in [
             (r#"{"at":1}"#, "{}"),
             (r#"{"a":1,"at":2}"#, r#"{"a":1}"#),
@@ -159,18 +160,18 @@ mod tests {
             (r#"[{"a":"at","at":"\"","z":{"at":[]}},"at"]"#, r#"[{"a":"at","z":{}},"at"]"#),
             (r#"{"a":"\\","b":"{","ats":1}"#, r#"{"a":"\\","b":"{","ats":1}"#),
         ] {
-            let left_out = LeftOut::with(&chosen);
-            assert_eq!(left_out.members(text.into()), rest.as_bytes(), "{text}");
-            assert_eq!(left_out.has_more(), text != rest);
-            assert_eq!(LeftOut::legacy().members(text.into()), text.as_bytes());
+            let ignored = IgnoredFields::with(&custom);
+            assert_eq!(ignored.members(text.into()), rest.as_bytes(), "{text}");
+            assert_eq!(ignored.has_new_fields(), text != rest);
+            assert_eq!(IgnoredFields::legacy().members(text.into()), text.as_bytes());
         }
     }
 
     /// A different card token means a different payment.
     #[test]
-    fn what_only_looks_like_a_token_counts() {
+    fn payment_tokens_are_not_ignored() {
         for name in ["stripeToken", "payment_method_nonce", "token", "card[token]", "reviewState"] {
-            assert!(!LeftOut::with(&[]).field(name.as_bytes()), "{name}");
+            assert!(!IgnoredFields::with(&[]).field(name.as_bytes()), "{name}");
         }
     }
 }
