@@ -54,8 +54,8 @@ broken stream-unbounded readers::who_is_too_far_behind_is_cut_off_alone_and_dela
 mutation stream-reset proxy connections::rejected_http_2_upload_receives_its_response \
     src/bin/onceflight/server/upload.rs 's/if !body\.is_end_stream\(\) =>/if false =>/'
 mutation lost-at-the-end proxy backend::unsafe_request_avoids_connections_that_may_be_closing \
-    src/bin/onceflight/proxy/backend/pool.rs 's/let lasts = .*?;/let lasts = true;/'
+    src/bin/onceflight/proxy/backend/pool.rs 's/let is_confirmed = .*?;/let is_confirmed = true;/'
 mutation late-from-the-start proxy backend::backend_timeout_restarts_for_each_request \
     src/bin/onceflight/proxy/backend/connection.rs 's/(full timeout\.\s+)activity\.restart\(\);/$1if activity.since().is_none() { activity.restart() }/'
 mutation stream-crowded proxy connections::unread_http_2_upload_blocks_no_other_stream \
-    src/bin/onceflight/server/http2.rs 's/MAX_UNREAD: u32 = 1 << 20/MAX_UNREAD: u32 = 64 << 20/'
+    src/bin/onceflight/server/http2.rs 's/STREAM_WINDOW: u32 = 1 << 20/STREAM_WINDOW: u32 = 64 << 20/'

@@ -16,7 +16,7 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Configures the allocator. This must be called before a second thread starts.
 pub fn release_unused_memory() {
-    // SAFETY: these change settings, which no other thread reads yet.
+    // SAFETY: `mallopt` changes the allocator's settings, which no other thread reads yet.
     unsafe {
         libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD);
         libc::mallopt(libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD);
@@ -25,7 +25,7 @@ pub fn release_unused_memory() {
     let _ = thread::Builder::new().name("onceflight-trim".into()).spawn(|| {
         loop {
             thread::sleep(TRIM_INTERVAL);
-            // SAFETY: it takes the allocator's locks, and touches only free memory.
+            // SAFETY: `malloc_trim` takes the allocator's locks, and touches only free memory.
             unsafe { libc::malloc_trim(0) };
         }
     });

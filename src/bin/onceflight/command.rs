@@ -9,7 +9,7 @@ use clap::{Arg, Args, Command};
 use onceflight::Fingerprint;
 use onceflight::store::{Claim, Token};
 
-use crate::text;
+use crate::text_file;
 
 /// The error of a command.
 #[derive(Debug)]
@@ -88,8 +88,8 @@ impl From<std::io::Error> for Failed {
 fn confidential(name: &str) -> Result<Option<String>, Failed> {
     let variable = format!("ONCEFLIGHT_{}", name.to_ascii_uppercase());
     if let Some(text) = env::var_os(&variable) {
-        let wrong = |_| Failed::Usage(format!("{variable} is not valid UTF-8"));
-        return text.into_string().map(Some).map_err(wrong);
+        let to_error = |_| Failed::Usage(format!("{variable} is not valid UTF-8"));
+        return text.into_string().map(Some).map_err(to_error);
     }
     let Some(folder) = env::var_os("CREDENTIALS_DIRECTORY") else { return Ok(None) };
     let file = Path::new(&folder).join(format!("onceflight.{name}"));
@@ -98,7 +98,8 @@ fn confidential(name: &str) -> Result<Option<String>, Failed> {
 
 /// Reads a file with one line, without surrounding whitespace.
 fn line_of(file: &Path) -> Result<String, Failed> {
-    let text = text::read(file).and_then(|text| String::from_utf8(text).map_err(io::Error::other));
+    let text =
+        text_file::read(file).and_then(|text| String::from_utf8(text).map_err(io::Error::other));
     let text = text.map_err(|error| Failed::Usage(format!("{}: {error}", file.display())))?;
     Ok(text.trim().to_owned())
 }

@@ -15,9 +15,9 @@ use serde_json::Map;
 /// Installs the logger. `RUST_LOG` overrides `verbose`. `explains` also logs why requests were not
 /// coalesced.
 pub fn start(verbose: bool, explains: bool, json: bool) {
-    let usual = if verbose { "debug" } else { "info" };
-    let choice = env_logger::Env::default().default_filter_or(usual);
-    let mut log = env_logger::Builder::from_env(choice);
+    let default_level = if verbose { "debug" } else { "info" };
+    let env = env_logger::Env::default().default_filter_or(default_level);
+    let mut log = env_logger::Builder::from_env(env);
     if explains {
         log.filter_module("onceflight::apart", LevelFilter::Debug);
     }
@@ -54,8 +54,8 @@ pub fn print_settings(lines: Vec<String>, json: bool) -> io::Result<()> {
 }
 
 /// Prints a listening address on stdout regardless of the log level, because scripts parse it.
-pub fn announce(what: &str, address: SocketAddr, json: bool) -> io::Result<()> {
-    let mut line = format!("{what} {address}");
+pub fn announce(label: &str, address: SocketAddr, json: bool) -> io::Result<()> {
+    let mut line = format!("{label} {address}");
     if json {
         let mut object = entry(Level::Info, line);
         object.insert("address".into(), address.to_string().into());

@@ -9,7 +9,6 @@
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[allow(unsafe_code)]
 mod allocator;
-mod amount;
 mod check;
 mod command;
 mod http1;
@@ -17,11 +16,12 @@ mod logging;
 mod manual;
 mod net;
 mod operate;
+mod principal;
 mod proxy;
 mod run;
-mod scope;
 mod server;
-mod text;
+mod text_file;
+mod units;
 
 use std::env;
 use std::error::Error;

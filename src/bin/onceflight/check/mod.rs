@@ -35,8 +35,8 @@ pub fn run(args: CheckArgs) -> Result<ExitCode, Failed> {
         operations: 0,
     };
     check.all()?;
-    let good = check.conclude()?;
-    Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let has_passed = check.conclude()?;
+    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 struct Check<'o> {
@@ -145,17 +145,17 @@ impl Check<'_> {
             io::stdout(),
             "\nIf the server executes each operation once, it has now executed {count}."
         )?;
-        for (rules, against) in [
+        for (rules, violations) in [
             ("created-then-ok", &self.evaluation.created_then_ok.0),
             ("draft standard", &self.evaluation.draft.0),
         ] {
-            let evaluation = if against.is_empty() { "followed" } else { "not followed" };
+            let evaluation = if violations.is_empty() { "followed" } else { "not followed" };
             writeln!(io::stdout(), "{rules}: {evaluation}")?;
-            for why in against {
+            for why in violations {
                 writeln!(io::stdout(), "  {why}")?;
             }
         }
-        Ok(self.evaluation.is_good())
+        Ok(self.evaluation.has_passed())
     }
 
     fn send(&self, key: Option<&str>, body: &[u8]) -> Result<CheckResponse, Failed> {
@@ -167,15 +167,15 @@ impl Check<'_> {
     }
 }
 
-fn print_row(what: &str, response: &dyn Display) -> io::Result<()> {
-    writeln!(io::stdout(), "{what:28}{response}")
+fn print_row(label: &str, response: &dyn Display) -> io::Result<()> {
+    writeln!(io::stdout(), "{label:28}{response}")
 }
 
 /// Prints a response, and how it differs from the first one.
-fn compare(what: &str, first: &CheckResponse, again: &CheckResponse) -> io::Result<()> {
+fn compare(label: &str, first: &CheckResponse, again: &CheckResponse) -> io::Result<()> {
     let same = if first.status == again.status { "same" } else { "different" };
     let body = if first.body == again.body { "same" } else { "different" };
-    print_row(what, &format!("{again} ({same} status, {body} body)"))
+    print_row(label, &format!("{again} ({same} status, {body} body)"))
 }
 
 /// Generates a random UUID.

@@ -7,10 +7,10 @@ use clap::{Args, Command};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
-use crate::amount::time;
 use crate::command::{self, Failed, require};
 use crate::net::Endpoint;
-use crate::text;
+use crate::text_file;
+use crate::units::time;
 
 pub const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -140,8 +140,8 @@ fn header(text: &str) -> Result<(HeaderName, HeaderValue), &'static str> {
 fn file(path: &str) -> Result<Vec<u8>, Failed> {
     let mut body = Vec::new();
     let read = match path {
-        "-" => io::stdin().read_to_end(&mut body).and_then(|_| text::plain(body)),
-        path => text::read(path),
+        "-" => io::stdin().read_to_end(&mut body).and_then(|_| text_file::strip_bom(body)),
+        path => text_file::read(path),
     };
     read.map_err(|error| Failed::Usage(format!("--body-file: {path}: {error}")))
 }
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_body_is_as_well_formed_as_the_first() {
+    fn changed_body_stays_well_formed() {
         for (body, other) in [
             (r#"{"cents":100}"#, r#"{"cents":101}"#),
             (r#"{"a":[9, "z"]}"#, r#"{"a":[9, "y"]}"#),

@@ -28,11 +28,11 @@ impl Evaluation {
         Self { creates, created_then_ok: Violations::default(), draft: Violations::default() }
     }
 
-    pub fn is_good(&self) -> bool {
+    pub fn has_passed(&self) -> bool {
         self.created_then_ok.0.is_empty() || self.draft.0.is_empty()
     }
 
-    fn neither(&mut self, why: String) {
+    fn violates_both(&mut self, why: String) {
         self.created_then_ok.add(why.clone());
         self.draft.add(why);
     }
@@ -46,11 +46,11 @@ impl Evaluation {
 
     pub fn repeated(&mut self, first: &CheckResponse, again: &CheckResponse) {
         if !again.status.is_success() {
-            return self.neither(format!("a repeated request returned {}", code(again)));
+            return self.violates_both(format!("a repeated request returned {}", code(again)));
         }
         if again.body != first.body {
             let why = "a repeated request returned a different body, so it was executed again";
-            return self.neither(why.into());
+            return self.violates_both(why.into());
         }
         if self.creates && again.status != StatusCode::OK {
             self.created_then_ok
@@ -69,7 +69,9 @@ impl Evaluation {
         let status = code(reused);
         let executed = reused.status.is_success() && reused.body != first.body;
         if executed || reused.status.is_server_error() {
-            self.neither(format!("a different body with the same key returned {status}, not 422"));
+            self.violates_both(format!(
+                "a different body with the same key returned {status}, not 422"
+            ));
         } else if reused.status != StatusCode::UNPROCESSABLE_ENTITY {
             self.draft
                 .add(format!("a different body with the same key returned {status}, not 422"));
@@ -83,23 +85,23 @@ impl Evaluation {
                 Ok(response) if response.status.is_success() => successes.push(response),
                 Ok(response) if response.status == StatusCode::CONFLICT => {}
                 Ok(response) => {
-                    self.neither(format!(
+                    self.violates_both(format!(
                         "a concurrent request returned {}, not 409",
                         code(response)
                     ));
                 }
                 Err(fault) => {
-                    self.neither(format!("a concurrent request got no response: {fault}"));
+                    self.violates_both(format!("a concurrent request got no response: {fault}"));
                 }
             }
         }
         let Some(first) = successes.first() else {
-            return self.neither("no concurrent request succeeded".into());
+            return self.violates_both("no concurrent request succeeded".into());
         };
         if successes.iter().any(|response| response.body != first.body) {
             let why =
                 "concurrent requests returned different bodies, so more than one was executed";
-            return self.neither(why.into());
+            return self.violates_both(why.into());
         }
         let created = successes.iter().filter(|it| it.status == StatusCode::CREATED).count();
         if self.creates && created > 1 {
@@ -116,7 +118,7 @@ impl Evaluation {
         if response.status.is_success() {
             self.created_then_ok.add(why);
         } else {
-            self.neither(why);
+            self.violates_both(why);
         }
     }
 }

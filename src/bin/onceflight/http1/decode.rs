@@ -132,9 +132,9 @@ mod tests {
 
     /// Returns the data with the trailers, and the bytes after the body, or `None` if the body is
     /// invalid or incomplete.
-    fn decoded(bytes: &str, at_once: usize) -> Option<(String, String)> {
+    fn decoded(bytes: &str, read_size: usize) -> Option<(String, String)> {
         let (mut decoder, mut read, mut text) = (Decoder::Size, Bytes::new(), String::new());
-        for part in bytes.as_bytes().chunks(at_once) {
+        for part in bytes.as_bytes().chunks(read_size) {
             read = [&read[..], part].concat().into();
             while let Some(frame) = decoder.next(&mut read).ok()? {
                 let more = match frame.into_data() {
@@ -154,9 +154,9 @@ mod tests {
             ("2\r\nab\r\n00A \t;a=\"b;\"\r\n0\r\n\r\n12345\r\n0;c\r\n\r\n", "ab0\r\n\r\n12345"),
             ("1\r\na\r\n0\r\nSum:  7 \r\nsum:\r\n\r\n", r#"a{"sum": "7", "sum": ""}"#),
         ] {
-            for at_once in 1..=bytes.len() + 3 {
+            for read_size in 1..=bytes.len() + 3 {
                 let expected = Some((text.into(), "GET".into()));
-                assert_eq!(decoded(&format!("{bytes}GET"), at_once), expected, "{bytes:?}");
+                assert_eq!(decoded(&format!("{bytes}GET"), read_size), expected, "{bytes:?}");
             }
         }
     }
@@ -185,8 +185,8 @@ mod tests {
             &long,
             &many,
         ] {
-            for at_once in [1 + bytes.len() / 100, 7 + bytes.len() / 100, bytes.len()] {
-                assert_eq!(decoded(bytes, at_once), None, "{bytes:?}");
+            for read_size in [1 + bytes.len() / 100, 7 + bytes.len() / 100, bytes.len()] {
+                assert_eq!(decoded(bytes, read_size), None, "{bytes:?}");
             }
         }
     }

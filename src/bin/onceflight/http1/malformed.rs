@@ -9,25 +9,25 @@ use http::HeaderName;
 
 use super::syntax::is_text;
 
-const NEEDED: [&str; 4] = ["cache-control", "content-length", "transfer-encoding", "vary"];
+const ESSENTIAL: [&str; 4] = ["cache-control", "content-length", "transfer-encoding", "vary"];
 
 /// Returns whether the head has a malformed `Set-Cookie` header.
 ///
 /// # Errors
 /// Fails if a framing or caching header is malformed.
 pub fn loses_cookie(head: &[u8]) -> Result<bool, String> {
-    let (mut is_needed, mut is_cookie, mut loses_cookie) = (false, false, false);
+    let (mut is_essential, mut is_cookie, mut loses_cookie) = (false, false, false);
     for (number, line) in head.split(|byte| *byte == b'\n').skip(1).enumerate() {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
-        let goes_on = number > 0 && matches!(line, [b' ' | b'\t', ..]);
-        if !goes_on {
-            is_needed = NEEDED.iter().any(|name| resembles(line, name));
+        let is_continuation = number > 0 && matches!(line, [b' ' | b'\t', ..]);
+        if !is_continuation {
+            is_essential = ESSENTIAL.iter().any(|name| resembles(line, name));
             is_cookie = resembles(line, "set-cookie");
         }
-        if is_text(line) && (goes_on || has_name(line)) {
+        if is_text(line) && (is_continuation || has_name(line)) {
             continue;
         }
-        if is_needed {
+        if is_essential {
             return Err(format!("invalid header: {}", line.escape_ascii()));
         }
         loses_cookie |= is_cookie;

@@ -38,7 +38,7 @@ pub enum ParseError {
 
 /// The properties of a request that determine how it is read and how its response is written.
 #[derive(Clone, Copy, Debug)]
-#[allow(clippy::struct_excessive_bools, reason = "they are independent of each other")]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct RequestInfo {
     pub version: Version,
     pub framing: Framing,
@@ -56,7 +56,7 @@ pub struct ResponseHead {
     /// Another request may follow on the connection.
     pub is_reusable: bool,
     /// The server sent `Connection: keep-alive` explicitly.
-    pub says_keep_alive: bool,
+    pub declares_keep_alive: bool,
 }
 
 /// Takes a request head from the start of `read`. Returns `None` if the head is incomplete.
@@ -106,8 +106,8 @@ pub fn response(read: &mut Bytes, is_to_head: bool) -> Result<Option<ResponseHea
     let mut other = [MaybeUninit::uninit(); MAX_RESPONSE_HEADERS];
     let mut head = httparse::Response::new(&mut []);
     let mut parsed = config.parse_response_with_uninit_headers(&mut head, read, &mut storage);
-    let leaves_out = parsed.is_err();
-    if leaves_out {
+    let drops_headers = parsed.is_err();
+    if drops_headers {
         config.ignore_invalid_headers_in_responses(true);
         parsed = config.parse_response_with_uninit_headers(&mut head, read, &mut other);
     }
@@ -117,7 +117,7 @@ pub fn response(read: &mut Bytes, is_to_head: bool) -> Result<Option<ResponseHea
     parts.version = version(head.version);
     parts.headers = HeaderMap::with_capacity(head.headers.len() + ADDED);
     let declared = Declared::read(read, head.headers, &mut parts.headers)?;
-    if leaves_out && loses_cookie(&read[..len]).map_err(ParseError::Invalid)? {
+    if drops_headers && loses_cookie(&read[..len]).map_err(ParseError::Invalid)? {
         // Without its cookie, nothing else would mark the response as personal.
         parts.headers.append(CACHE_CONTROL, HeaderValue::from_static("private"));
     }
@@ -136,13 +136,13 @@ pub fn response(read: &mut Bytes, is_to_head: bool) -> Result<Option<ResponseHea
     };
     // A server that announces a body in a 204 may send it, and the body would then be parsed as the
     // next response.
-    let may_go_on = parts.status == StatusCode::NO_CONTENT
+    let may_have_body = parts.status == StatusCode::NO_CONTENT
         && !matches!(declared.framing(parts.version), Ok(None | Some(Framing::Length(0))));
     let is_reusable =
-        declared.is_reusable(parts.version) && framing != Framing::UntilClose && !may_go_on;
+        declared.is_reusable(parts.version) && framing != Framing::UntilClose && !may_have_body;
     declared.normalize_length(&mut parts.headers);
     read.advance(len);
-    Ok(Some(ResponseHead { parts, framing, is_reusable, says_keep_alive: declared.keep_alive }))
+    Ok(Some(ResponseHead { parts, framing, is_reusable, declares_keep_alive: declared.keep_alive }))
 }
 
 /// Returns whether the status forbids a body, regardless of the headers.
@@ -168,12 +168,12 @@ const BAD_LENGTH: &str = "the Content-Length is not a single number";
 
 /// The framing and connection headers of a head.
 #[derive(Default)]
-#[allow(clippy::struct_excessive_bools, reason = "they are independent of each other")]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct Declared {
     /// The first `Content-Length`, the number of values, and whether any is invalid or different.
     length: Option<u64>,
     lengths: usize,
-    is_length_wrong: bool,
+    is_length_invalid: bool,
     /// One `Content-Length` line has several values.
     is_list: bool,
     /// The number of `Transfer-Encoding` lines. Gateways that copy headers send `chunked` twice.
@@ -209,7 +209,7 @@ impl Declared {
                 for (at, length) in members(value).map(|it| number(it, 10)).enumerate() {
                     self.length = self.length.or(length);
                     self.lengths += 1;
-                    self.is_length_wrong |= length.is_none() || length != self.length;
+                    self.is_length_invalid |= length.is_none() || length != self.length;
                     self.is_list |= at > 0;
                 }
             }
@@ -235,7 +235,7 @@ impl Declared {
     /// codings are rejected, because the proxy would have to decode them.
     fn framing(&self, version: Version) -> Result<Option<Framing>, ParseError> {
         match self.codings {
-            0 if self.is_length_wrong => Err(invalid(BAD_LENGTH)),
+            0 if self.is_length_invalid => Err(invalid(BAD_LENGTH)),
             0 => Ok(self.length.map(Framing::Length)),
             _ if version == Version::HTTP_10 => {
                 Err(invalid("HTTP/1.0 does not support Transfer-Encoding"))
@@ -254,7 +254,7 @@ impl Declared {
 
     /// Leaves one `Content-Length` if it determines the framing, and none otherwise.
     fn normalize_length(&self, headers: &mut HeaderMap) {
-        if self.lengths > 0 && (self.codings > 0 || self.is_length_wrong) {
+        if self.lengths > 0 && (self.codings > 0 || self.is_length_invalid) {
             headers.remove(CONTENT_LENGTH);
         } else if let (2.., Some(length)) = (self.lengths, self.length) {
             headers.insert(CONTENT_LENGTH, length.into());
@@ -320,8 +320,8 @@ mod tests {
             let parsed = parsed(head);
             assert_eq!(parsed.is_ok(), reads, "{head:?}");
             if let Ok(ResponseHead { parts, .. }) = parsed {
-                let said = parts.headers.get(CACHE_CONTROL);
-                let is_private = said.is_some_and(|it| has(it.as_bytes(), "private"));
+                let value = parts.headers.get(CACHE_CONTROL);
+                let is_private = value.is_some_and(|it| has(it.as_bytes(), "private"));
                 assert_eq!(is_private, head.contains("private") || head.contains("Cookie"));
             }
         }
@@ -339,9 +339,9 @@ mod tests {
             ("connection: keep-alive\r\n", Framing::UntilClose, false, None),
         ] {
             let parsed = parsed(head).unwrap();
-            let said = parsed.parts.headers.get(CONTENT_LENGTH).map(|it| it.to_str().unwrap());
+            let value = parsed.parts.headers.get(CONTENT_LENGTH).map(|it| it.to_str().unwrap());
             assert_eq!(
-                (parsed.framing, parsed.is_reusable, said),
+                (parsed.framing, parsed.is_reusable, value),
                 (framing, is_reusable, length),
                 "{head:?}"
             );

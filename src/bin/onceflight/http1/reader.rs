@@ -184,7 +184,7 @@ impl<S: AsyncRead + Unpin> Reader<S> {
     }
 
     /// Releases a large buffer between messages, so that idle connections stay small.
-    pub fn rest(&mut self) {
+    pub fn shrink_buffer(&mut self) {
         if self.read_size > INITIAL_READ_SIZE {
             (self.spare, self.read_size) = (BytesMut::new(), INITIAL_READ_SIZE);
         }

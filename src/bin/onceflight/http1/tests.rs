@@ -28,13 +28,13 @@ enum Seen {
     Head(String, HeaderMap),
     /// The data, the trailers, and whether the body was complete.
     Body(Vec<u8>, Option<HeaderMap>, bool),
-    Refused,
+    Rejected,
 }
 
 /// Yields a bounded number of bytes per read, and sometimes `Pending`.
-struct Cuts<'b>(&'b [u8], Option<(Random, u64)>);
+struct SplitReader<'b>(&'b [u8], Option<(Random, u64)>);
 
-impl AsyncRead for Cuts<'_> {
+impl AsyncRead for SplitReader<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
@@ -52,31 +52,32 @@ impl AsyncRead for Cuts<'_> {
     }
 }
 
-fn done<T>(mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> T {
+fn poll_to_completion<T>(mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> T {
     loop {
-        if let Poll::Ready(done) = poll(&mut Context::from_waker(Waker::noop())) {
-            return done;
+        if let Poll::Ready(poll_to_completion) = poll(&mut Context::from_waker(Waker::noop())) {
+            return poll_to_completion;
         }
     }
 }
 
 /// Returns everything that a reader parses from a connection.
-fn read(stream: Cuts<'_>, are_requests: bool) -> Vec<Seen> {
+fn read(stream: SplitReader<'_>, are_requests: bool) -> Vec<Seen> {
     let (mut reader, mut seen) = (Reader::new(stream, MAX_HEAD), Vec::new());
     loop {
         let head = if are_requests {
-            done(|cx| reader.poll_request(cx)).map(|(it, _)| (it.uri.to_string(), it.headers))
+            poll_to_completion(|cx| reader.poll_request(cx))
+                .map(|(it, _)| (it.uri.to_string(), it.headers))
         } else {
-            done(|cx| reader.poll_response(cx, false))
+            poll_to_completion(|cx| reader.poll_response(cx, false))
                 .map(|it| (it.parts.status.as_str().into(), it.parts.headers))
         };
         match head {
             Ok((start, headers)) => seen.push(Seen::Head(start, headers)),
             Err(HeadError::Closed(_)) if reader.unread().is_empty() => return seen,
-            Err(_) => break seen.push(Seen::Refused),
+            Err(_) => break seen.push(Seen::Rejected),
         }
         let (mut data, mut trailers) = (reader.take_body().unwrap_or_default().to_vec(), None);
-        while let Some(Ok(frame)) = done(|cx| reader.poll_frame(cx)) {
+        while let Some(Ok(frame)) = poll_to_completion(|cx| reader.poll_frame(cx)) {
             match frame.into_data() {
                 Ok(more) => data.extend_from_slice(&more),
                 Err(last) => trailers = last.into_trailers().ok(),
@@ -86,7 +87,7 @@ fn read(stream: Cuts<'_>, are_requests: bool) -> Vec<Seen> {
         if !reader.has_ended() {
             break;
         }
-        reader.rest();
+        reader.shrink_buffer();
     }
     seen
 }
@@ -143,21 +144,21 @@ fn corrupt(random: &mut Random, bytes: &mut Vec<u8>) {
 
 #[test]
 fn parsing_is_independent_of_read_sizes() {
-    let (mut refused, mut broken) = (0, 0);
+    let (mut rejected, mut broken) = (0, 0);
     for seed in 0..2000 {
         let (mut random, mut bytes, are_requests) = (Random(seed), Vec::new(), seed % 2 == 0);
         let count = random.within(1..4);
-        let mut meant: Vec<_> =
+        let mut expected: Vec<_> =
             (0..count).flat_map(|_| generate(&mut random, are_requests, &mut bytes)).collect();
         if random.percent(70) {
             (0..random.within(1..3)).for_each(|_| corrupt(&mut random, &mut bytes));
-            meant = read(Cuts(&bytes, None), are_requests);
-            refused += usize::from(meant.last() == Some(&Seen::Refused));
-            broken += usize::from(matches!(meant.last(), Some(Seen::Body(.., false))));
+            expected = read(SplitReader(&bytes, None), are_requests);
+            rejected += usize::from(expected.last() == Some(&Seen::Rejected));
+            broken += usize::from(matches!(expected.last(), Some(Seen::Body(.., false))));
         }
         let max = *random.of(&[1, 5, 60, 30_000]);
-        let seen = read(Cuts(&bytes, Some((Random(seed), max))), are_requests);
-        assert_eq!(seen, meant, "seed {seed}, cuts of {max}: {}", bytes.escape_ascii());
+        let seen = read(SplitReader(&bytes, Some((Random(seed), max))), are_requests);
+        assert_eq!(seen, expected, "seed {seed}, reads of {max}: {}", bytes.escape_ascii());
     }
-    assert!(refused > 100 && broken > 100, "{refused} heads and {broken} bodies were wrong");
+    assert!(rejected > 100 && broken > 100, "{rejected} heads and {broken} bodies were invalid");
 }

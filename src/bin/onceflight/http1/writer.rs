@@ -50,7 +50,7 @@ pub struct Writer {
     large: Bytes,
     tail: &'static [u8],
     /// The first byte of the next response has already been queued.
-    is_ahead: bool,
+    has_sent_first_byte: bool,
     /// The framing of the remaining body.
     framing: Framing,
     /// The connection must close with a reset, because a FIN would look like the end of the body.
@@ -77,7 +77,7 @@ impl Writer {
             sent: 0,
             large: Bytes::new(),
             tail: b"",
-            is_ahead: false,
+            has_sent_first_byte: false,
             framing: Framing::Length(0),
             resets: false,
             trailers: Vec::new(),
@@ -92,9 +92,9 @@ impl Writer {
     }
 
     /// Queues the `H` that starts every response, before the response is known.
-    pub fn send_ahead(&mut self) {
+    pub fn send_first_byte(&mut self) {
         self.put(b"H");
-        self.is_ahead = true;
+        self.has_sent_first_byte = true;
     }
 
     /// Queues a request head.
@@ -118,12 +118,12 @@ impl Writer {
         body: &impl Body,
         info: RequestInfo,
     ) -> bool {
-        let is_old = info.version == Version::HTTP_10;
-        let version = if is_old { b"HTTP/1.0 " } else { b"HTTP/1.1 " };
-        let ahead = usize::from(mem::take(&mut self.is_ahead));
-        self.put(&version[ahead..]);
-        let usual = head.status.canonical_reason().unwrap_or_default().as_bytes();
-        let reason = head.extensions.get().map_or(usual, ReasonPhrase::as_bytes);
+        let is_http10 = info.version == Version::HTTP_10;
+        let version = if is_http10 { b"HTTP/1.0 " } else { b"HTTP/1.1 " };
+        let skip = usize::from(mem::take(&mut self.has_sent_first_byte));
+        self.put(&version[skip..]);
+        let canonical = head.status.canonical_reason().unwrap_or_default().as_bytes();
+        let reason = head.extensions.get().map_or(canonical, ReasonPhrase::as_bytes);
         for part in [head.status.as_str().as_bytes(), b" ", reason, b"\r\n"] {
             self.put(part);
         }
@@ -133,7 +133,7 @@ impl Writer {
             let len = declared_length(&head.headers);
             len.or(body.size_hint().exact().filter(|len| *len > 0)).map(Framing::Length)
         } else {
-            let unknown = if is_old { Framing::UntilClose } else { Framing::Chunks };
+            let unknown = if is_http10 { Framing::UntilClose } else { Framing::Chunks };
             Some(length(body, &head.headers).map_or(unknown, Framing::Length))
         };
         self.framing = declared.filter(|_| !info.is_head).unwrap_or(Framing::Length(0));
@@ -142,7 +142,7 @@ impl Writer {
         // The option is set in advance, because the process may exit at any time.
         self.resets = ends_by_close && self.stream.set_reset(true);
         let is_reusable = info.is_reusable && !seen.close && !ends_by_close;
-        match (is_reusable, is_old) {
+        match (is_reusable, is_http10) {
             _ if seen.close || head.status == StatusCode::SWITCHING_PROTOCOLS => {}
             (true, true) => self.put(b"connection: keep-alive\r\n"),
             (false, false) => self.put(b"connection: close\r\n"),
@@ -224,7 +224,7 @@ impl Writer {
             body.take_if(|_| self.framing == Framing::Length(0));
             let has_capacity =
                 self.large.is_empty() && self.tail.is_empty() && self.small.len() < SMALL;
-            let Some(coming) = body.as_mut().filter(|_| has_capacity) else {
+            let Some(source) = body.as_mut().filter(|_| has_capacity) else {
                 ready!(self.poll_flush(cx))?;
                 if body.is_none() {
                     if self.broken.is_none() && mem::take(&mut self.resets) {
@@ -236,7 +236,7 @@ impl Writer {
                 }
                 continue;
             };
-            let Poll::Ready(frame) = Pin::new(coming).poll_frame(cx) else {
+            let Poll::Ready(frame) = Pin::new(source).poll_frame(cx) else {
                 ready!(self.poll_flush(cx))?;
                 return Poll::Pending;
             };
@@ -332,9 +332,9 @@ impl Writer {
     }
 
     /// Closes the connection so that the peer can detect that the message is truncated.
-    pub fn cut(&self) {
+    pub fn abort_connection(&self) {
         if !self.resets {
-            self.stream.cut();
+            self.stream.abort();
         }
     }
 }

@@ -18,7 +18,7 @@ pub enum Body {
     Whole(Bytes),
     Streaming(Box<dyn Source>),
     /// The body failed, and every further read fails too.
-    Cut,
+    Truncated,
 }
 
 /// The source of a streaming body. It is dropped after its last frame or its first error.
@@ -45,13 +45,13 @@ impl http_body::Body for Body {
         let source = match &mut *self {
             Self::Whole(bytes) if bytes.is_empty() => return Poll::Ready(None),
             Self::Whole(bytes) => return Poll::Ready(Some(Ok(Frame::data(mem::take(bytes))))),
-            Self::Cut => return Poll::Ready(Some(Err("the body is truncated".into()))),
+            Self::Truncated => return Poll::Ready(Some(Err("the body is truncated".into()))),
             Self::Streaming(source) => source,
         };
         let frame = ready!(source.poll_frame(cx));
         match &frame {
             Some(Ok(frame)) if frame.is_data() && !source.has_ended() => {}
-            Some(Err(_)) => *self = Self::Cut,
+            Some(Err(_)) => *self = Self::Truncated,
             _ => {
                 if let Self::Streaming(source) = mem::replace(&mut *self, Bytes::new().into()) {
                     source.finish();
@@ -69,7 +69,7 @@ impl http_body::Body for Body {
         match self {
             Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Streaming(source) => source.size_hint(),
-            Self::Cut => SizeHint::new(),
+            Self::Truncated => SizeHint::new(),
         }
     }
 }

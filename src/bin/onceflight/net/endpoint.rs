@@ -49,12 +49,12 @@ enum Address {
 }
 
 impl Endpoint {
-    /// Parses a URL. `ours` is the client certificate for mutual TLS.
+    /// Parses a URL. `client_certificate` is the client certificate for mutual TLS.
     ///
     /// # Errors
     /// Fails if the URL is invalid, or if no trusted CA is found.
-    pub fn new(url: &str, ours: Option<Arc<Certificate>>) -> Result<Self, String> {
-        if ours.is_some() && !url.to_ascii_lowercase().starts_with("https://") {
+    pub fn new(url: &str, client_certificate: Option<Arc<Certificate>>) -> Result<Self, String> {
+        if client_certificate.is_some() && !url.to_ascii_lowercase().starts_with("https://") {
             return Err("a client certificate requires an https:// URL".into());
         }
         // nginx writes `http://unix:/run/site.sock`. `http://unix:80` is a host of that name.
@@ -62,7 +62,7 @@ impl Endpoint {
         match rest.or_else(|| Some(("http", url.strip_prefix("unix:")?))) {
             Some(("http", socket)) => Self::at_socket(socket),
             Some(_) => Err("TLS is not supported on a Unix socket; write unix:/PATH".into()),
-            None => Self::in_network(url, ours),
+            None => Self::in_network(url, client_certificate),
         }
     }
 
@@ -76,7 +76,7 @@ impl Endpoint {
         Ok(Self { address: Address::Socket(path.into()), authority, target, tls: None })
     }
 
-    fn in_network(url: &str, ours: Option<Arc<Certificate>>) -> Result<Self, String> {
+    fn in_network(url: &str, client_certificate: Option<Arc<Certificate>>) -> Result<Self, String> {
         let url: Uri = url.parse().map_err(|error| format!("{error}"))?;
         let authority = url.authority().filter(|authority| !authority.host().is_empty());
         let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), authority)
@@ -93,7 +93,7 @@ impl Endpoint {
         let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
         let tls = if scheme == "https" {
             let name = ServerName::try_from(host.clone()).map_err(|error| error.to_string())?;
-            Some((tls::connectors(ours)?, name))
+            Some((tls::connectors(client_certificate)?, name))
         } else {
             None
         };

@@ -21,12 +21,12 @@ impl IdleTimer {
     }
 
     /// Records activity at the given instant. `None` restarts the timer at the next poll.
-    pub fn restart_at(&mut self, then: Option<Instant>) {
-        self.since = then;
+    pub fn restart_at(&mut self, instant: Option<Instant>) {
+        self.since = instant;
     }
 
     /// Unregisters the waker, which would otherwise keep the last polling task alive.
-    pub fn rest(&mut self) {
+    pub fn unregister(&mut self) {
         if let Some(timer) = &mut self.timer {
             let _ = timer.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         }

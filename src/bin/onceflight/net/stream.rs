@@ -64,7 +64,7 @@ impl Stream {
 
     /// Shuts down both directions for all clones. No TLS `close_notify` is sent, so the peer can
     /// detect the truncation.
-    pub fn cut(&self) {
+    pub fn abort(&self) {
         let mut connection = self.0.lock();
         connection.is_broken = true;
         let _ = match &connection.kind {
@@ -104,7 +104,7 @@ impl Stream {
 }
 
 /// Calls a method on the underlying stream, whichever kind it is.
-macro_rules! either {
+macro_rules! dispatch {
     ($connection:expr, $name:ident($($argument:expr),*)) => {
         match &mut $connection.kind {
             Kind::Plain(stream) => Pin::new(stream).$name($($argument),*),
@@ -141,10 +141,10 @@ impl AsyncRead for Stream {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let (mut connection, capacity) = (self.0.lock(), into.remaining());
-        ready!(either!(connection, poll_read(cx, into)))?;
+        ready!(dispatch!(connection, poll_read(cx, into)))?;
         // TLS detects truncation by itself.
-        let is_cut = connection.is_broken && !matches!(connection.kind, Kind::Tls(_));
-        if is_cut && into.remaining() == capacity {
+        let is_aborted = connection.is_broken && !matches!(connection.kind, Kind::Tls(_));
+        if is_aborted && into.remaining() == capacity {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
         Poll::Ready(Ok(()))
@@ -154,7 +154,7 @@ impl AsyncRead for Stream {
 impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Written<usize> {
         let mut connection = self.0.lock();
-        let written = either!(connection, poll_write(cx, bytes));
+        let written = dispatch!(connection, poll_write(cx, bytes));
         connection.wrote(cx, written)
     }
 
@@ -164,7 +164,7 @@ impl AsyncWrite for Stream {
         slices: &[IoSlice<'_>],
     ) -> Written<usize> {
         let mut connection = self.0.lock();
-        let written = either!(connection, poll_write_vectored(cx, slices));
+        let written = dispatch!(connection, poll_write_vectored(cx, slices));
         connection.wrote(cx, written)
     }
 
@@ -174,13 +174,13 @@ impl AsyncWrite for Stream {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Written<()> {
         let mut connection = self.0.lock();
-        let flushed = either!(connection, poll_flush(cx));
+        let flushed = dispatch!(connection, poll_flush(cx));
         connection.timed(cx, flushed)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Written<()> {
         let mut connection = self.0.lock();
-        let closed = either!(connection, poll_shutdown(cx));
+        let closed = dispatch!(connection, poll_shutdown(cx));
         connection.timed(cx, closed)
     }
 }

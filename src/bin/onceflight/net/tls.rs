@@ -13,9 +13,9 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::text;
+use crate::text_file;
 
-#[allow(deprecated)] // for want of key exchanges that withstand quantum computers; the provider with them takes minutes to build
+#[allow(deprecated)] // `ring` has no post-quantum key exchange, but the provider that does takes minutes to build.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
@@ -41,7 +41,7 @@ impl Certificate {
     ///
     /// # Errors
     /// The message names the invalid file and the cause.
-    pub fn read_again(&self) -> Result<CertifiedKey, String> {
+    pub fn load(&self) -> Result<CertifiedKey, String> {
         let [certificate, key] = &self.files;
         certified(self.flags, certificate, key)
     }
@@ -69,22 +69,22 @@ impl ResolvesClientCert for Certificate {
 }
 
 fn certified(flags: &str, certificate: &str, key: &str) -> Result<CertifiedKey, String> {
-    let wrong_chain = |error: pem::Error| format!("{flags}-cert: {certificate}: {error}");
-    let wrong_key = |error: pem::Error| format!("{flags}-key: {key}: {error}");
-    let read = |path| text::read(path).map_err(pem::Error::Io);
+    let chain_error = |error: pem::Error| format!("{flags}-cert: {certificate}: {error}");
+    let key_error = |error: pem::Error| format!("{flags}-key: {key}: {error}");
+    let read = |path| text_file::read(path).map_err(pem::Error::Io);
     let chain = read(certificate)
         .and_then(|text| CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>())
-        .map_err(wrong_chain)?;
+        .map_err(chain_error)?;
     if chain.is_empty() {
         return Err(format!("{flags}-cert: {certificate} contains no certificate"));
     }
-    let text = read(key).map_err(wrong_key)?;
+    let text = read(key).map_err(key_error)?;
     if text.windows(9).any(|word| word == b"ENCRYPTED") {
         return Err(format!(
             "{flags}-key: {key} has a passphrase; remove it with openssl pkey -in {key}"
         ));
     }
-    let secret = PrivateKeyDer::from_pem_slice(&text).map_err(wrong_key)?;
+    let secret = PrivateKeyDer::from_pem_slice(&text).map_err(key_error)?;
     CertifiedKey::from_der(chain, secret, &provider())
         .map_err(|error| format!("{flags}-cert and {flags}-key: {error}"))
 }
@@ -107,7 +107,9 @@ pub fn acceptor(certificate: Arc<Certificate>) -> Result<TlsAcceptor, String> {
 ///
 /// # Errors
 /// Fails if the system has no CA certificates.
-pub fn connectors(ours: Option<Arc<Certificate>>) -> Result<[TlsConnector; 2], String> {
+pub fn connectors(
+    client_certificate: Option<Arc<Certificate>>,
+) -> Result<[TlsConnector; 2], String> {
     let mut roots = RootCertStore::empty();
     let found = rustls_native_certs::load_native_certs();
     if roots.add_parsable_certificates(found.certs).0 == 0 {
@@ -121,7 +123,7 @@ pub fn connectors(ours: Option<Arc<Certificate>>) -> Result<[TlsConnector; 2], S
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .with_root_certificates(roots);
-    let http1 = match ours {
+    let http1 = match client_certificate {
         Some(certificate) => config.with_client_cert_resolver(certificate),
         None => config.with_no_client_auth(),
     };
@@ -148,7 +150,7 @@ pub fn with_advice(error: io::Error) -> io::Error {
 
 #[cfg(test)]
 #[path = "../../../../tests/support/authority.rs"]
-#[allow(dead_code)] // other tests use more of it
+#[allow(dead_code)] // These tests use only part of the shared helper.
 mod authority;
 
 #[cfg(test)]
@@ -159,7 +161,7 @@ mod tests {
     use super::authority::Authority;
 
     #[test]
-    fn files_are_read_as_editors_save_them() {
+    fn pem_files_tolerate_bom_and_crlf() {
         let authority = Authority::new();
         let with = |edit: fn(&str) -> Vec<u8>| {
             let (certificate, key) = authority.issue("DNS:localhost");

@@ -8,7 +8,7 @@ use onceflight::store::{Record, RecordState};
 use serde_json::{Value, json};
 
 use super::selection::{Selection, deadline};
-use super::{DEFAULT_MAX, none, search, shorten};
+use super::{DEFAULT_MAX, report_not_found, search, truncate_to_max};
 use crate::command::Failed;
 use crate::run::{Run, slot, timestamp};
 
@@ -35,7 +35,7 @@ pub fn list(
             let scopes = [slot::SCOPE.as_bytes()];
             let mut records =
                 search(|| selection.store.some(&scopes, max.saturating_add(1), deadline()))?;
-            shorten(&mut records, max);
+            truncate_to_max(&mut records, max);
             records.into_iter().map(|record| record.key).collect()
         };
     keys.sort_by(|a, b| a.key().cmp(b.key()));
@@ -51,7 +51,7 @@ pub fn list(
     } else if !jobs.is_empty() {
         print_table(&jobs, io::stdout().is_terminal(), out)?;
     }
-    Ok(if jobs.is_empty() { none(selection) } else { ExitCode::SUCCESS })
+    Ok(if jobs.is_empty() { report_not_found(selection) } else { ExitCode::SUCCESS })
 }
 
 fn describe(key: &str, record: &Record) -> Value {

@@ -34,13 +34,13 @@ pub fn inspect(args: InspectArgs) -> Result<ExitCode, Failed> {
     if args.unknown {
         return list_unknown(&selection, &mut out);
     }
-    if selection.is_of_jobs && (args.json || selection.key.is_none()) {
+    if selection.is_job_scope && (args.json || selection.key.is_none()) {
         return jobs::list(&selection, args.json, &mut out);
     }
     require(!args.json, "--json lists only jobs; leave out --url, --path and --scope")?;
     let failure = |key: &RecordKey| selection.table(key.scope())?.last_failure(key.key());
-    let is_there = |key: &RecordKey| Ok(selection.read(key)?.is_some() || failure(key)?.is_some());
-    let Some(keys) = selection.records(is_there)? else { return list(&selection, &mut out) };
+    let exists = |key: &RecordKey| Ok(selection.read(key)?.is_some() || failure(key)?.is_some());
+    let Some(keys) = selection.records(exists)? else { return list(&selection, &mut out) };
     for (number, key) in keys.iter().enumerate() {
         let record = selection.read(key)?;
         if let Some(stored) = record.as_ref().and_then(|record| record.response.as_ref())
@@ -67,7 +67,7 @@ pub fn inspect(args: InspectArgs) -> Result<ExitCode, Failed> {
             writeln!(out, "last failure {}", text.escape_debug())?;
         }
     }
-    Ok(if keys.is_empty() { none(&selection) } else { ExitCode::SUCCESS })
+    Ok(if keys.is_empty() { report_not_found(&selection) } else { ExitCode::SUCCESS })
 }
 
 fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Failed> {
@@ -88,7 +88,7 @@ fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Failed>
             }
         }
     }
-    shorten(&mut records, max);
+    truncate_to_max(&mut records, max);
     for record in &records {
         // Listings omit responses, and a stored response may report an unknown outcome.
         let whole = match record.state {
@@ -98,7 +98,7 @@ fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Failed>
         let state = state(selection, whole.as_ref().unwrap_or(record))?;
         writeln!(out, "{}\t{state}", selector.display_key(&record.key))?;
     }
-    Ok(if records.is_empty() { none(selection) } else { ExitCode::SUCCESS })
+    Ok(if records.is_empty() { report_not_found(selection) } else { ExitCode::SUCCESS })
 }
 
 /// Lists the keys whose outcome is unknown, as flags for `evict`.
@@ -108,7 +108,7 @@ fn list_unknown(selection: &Selection, out: &mut impl Write) -> Result<ExitCode,
     if found.is_empty() {
         eprintln!("no key has an unknown outcome");
     }
-    shorten(&mut found, max);
+    truncate_to_max(&mut found, max);
     for Undecided { key, attempt, since, last_failure, note, .. } in &found {
         let since = since.and_then(|since| SystemTime::now().checked_sub(since));
         let since =
@@ -125,7 +125,7 @@ fn list_unknown(selection: &Selection, out: &mut impl Write) -> Result<ExitCode,
 }
 
 /// Truncates a list to `max` entries, and reports if there were more.
-fn shorten<T>(list: &mut Vec<T>, max: usize) {
+fn truncate_to_max<T>(list: &mut Vec<T>, max: usize) {
     if list.len() > max {
         list.truncate(max);
         eprintln!("only the first {max} are shown; raise --max to see more");
@@ -161,8 +161,8 @@ pub fn evict(args: EvictArgs) -> Result<ExitCode, Failed> {
         return Ok(ExitCode::SUCCESS);
     }
     // A corrupt record cannot be read, but must be evictable. An unavailable store fails below.
-    let is_there = |key: &RecordKey| Ok(!matches!(selection.read(key), Ok(None)));
-    let Some(keys) = selection.records(is_there)? else {
+    let exists = |key: &RecordKey| Ok(!matches!(selection.read(key), Ok(None)));
+    let Some(keys) = selection.records(exists)? else {
         return Err(Failed::Usage("--key is required, or --all to evict a whole scope".into()));
     };
     let mut is_dropped = false;
@@ -170,7 +170,7 @@ pub fn evict(args: EvictArgs) -> Result<ExitCode, Failed> {
         is_dropped |= selection.table(key.scope())?.evict(key.key())?;
     }
     if !is_dropped {
-        return Ok(none(&selection));
+        return Ok(report_not_found(&selection));
     }
     writeln!(io::stdout(), "evicted")?;
     Ok(ExitCode::SUCCESS)
@@ -196,8 +196,8 @@ pub fn purge(args: PurgeArgs) -> Result<ExitCode, Failed> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn none(selection: &Selection) -> ExitCode {
-    if selection.is_of_jobs {
+fn report_not_found(selection: &Selection) -> ExitCode {
+    if selection.is_job_scope {
         eprintln!("there is no such record of a job; for other keys, add --url, --path or --scope");
     } else {
         eprintln!("there is no such record");

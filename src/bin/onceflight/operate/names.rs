@@ -15,7 +15,7 @@ use onceflight::http::Idempotency;
 use onceflight::store::{RecordKey, Store};
 use onceflight::{Error, IdempotencyTable};
 
-use crate::scope;
+use crate::principal;
 
 /// Selects records by scope or by HTTP request.
 pub enum Selector {
@@ -39,14 +39,14 @@ impl RequestSelector {
         (aliases, unique_keys, secret): (&[String], bool, [u8; 16]),
     ) -> Result<Self, Error> {
         let legacy = legacy_principal(request.uri(), caller);
-        let rules = |principal: Vec<u8>, legacy: Vec<u8>, nobody: Vec<u8>| {
+        let rules = |principal: Vec<u8>, legacy: Vec<u8>, anonymous_principal: Vec<u8>| {
             let rules = Idempotency::builder().secret(secret).aliases(aliases);
-            let rules = rules.nobody(nobody).unique_keys(unique_keys);
+            let rules = rules.nobody(anonymous_principal).unique_keys(unique_keys);
             let rules = rules.principal(move |_: &HeaderMap| principal.clone());
             let rules = rules.former_principal(move |_| legacy.clone());
             Ok::<_, Error>(rules.over(IdempotencyTable::over(Arc::clone(store))?))
         };
-        let proxy = rules(scope::principal(caller), legacy, scope::principal(b""))?;
+        let proxy = rules(principal::encode(caller), legacy, principal::encode(b""))?;
         Ok(Self { request, rules: [proxy, rules(caller.into(), caller.into(), Vec::new())?] })
     }
 
@@ -58,9 +58,10 @@ impl RequestSelector {
 
 /// Returns the legacy principal. A target without a host matches a proxy that ignored hosts.
 fn legacy_principal(target: &Uri, caller: &[u8]) -> Vec<u8> {
-    let usual = if target.scheme_str() == Some("https") { scope::HTTPS } else { scope::HTTP };
+    let usual =
+        if target.scheme_str() == Some("https") { principal::HTTPS } else { principal::HTTP };
     match target.authority() {
-        Some(host) => scope::legacy_principal(host.as_str().as_bytes(), usual, caller),
+        Some(host) => principal::encode_legacy(host.as_str().as_bytes(), usual, caller),
         None => caller.into(),
     }
 }
@@ -142,10 +143,10 @@ impl Selector {
     pub fn has(&self, name: &RecordKey) -> bool {
         let Self::Request(query) = self else { return true };
         let host = query.at_host();
-        let of_customer = [&host, &b"@"[..]].concat();
+        let caller_prefix = [&host, &b"@"[..]].concat();
         host.is_empty()
             || name.key().ends_with(&host)
-            || name.key().windows(of_customer.len()).any(|part| part == of_customer)
+            || name.key().windows(caller_prefix.len()).any(|part| part == caller_prefix)
             || !name.key().contains(&b'@')
     }
 
@@ -260,7 +261,7 @@ mod tests {
 
     /// Otherwise keys in a scope that is a number or a hash could not be evicted.
     #[test]
-    fn a_scope_of_any_bytes_can_be_copied() {
+    fn binary_scope_round_trips_through_flags() {
         for scope in [&b"shop"[..], &7_u64.to_be_bytes(), &[0xf4; 32], b"a\\b", b"it's\n", b""] {
             let name = RecordKey::new(scope, "order 7").unwrap();
             let printed = printed(scope);
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_servers_name_has_its_scope() {
+    fn server_name_is_split_into_scope_and_key() {
         let name = b"f4c062cebd957d46837a48c7aacdfbf17@shop.example";
         let selector = Selector::Scope(Vec::new());
         let names = selector.names(name).unwrap();

@@ -20,7 +20,7 @@ pub struct Selection {
     pub key: Option<String>,
     pub response: bool,
     /// Whether the selection refers to the jobs of `run`.
-    pub is_of_jobs: bool,
+    pub is_job_scope: bool,
     pub max: Option<usize>,
 }
 
@@ -46,22 +46,23 @@ impl Selection {
         require(!all || is_scope_alone, "--all evicts a whole scope; use it with --scope only")?;
         let store = args.store.resolve()?;
         // Without a scope or a request, the key is a job's, and the store may be the default one.
-        let is_of_jobs = !is_named && (key.is_some() || store.is_none() || purpose == Use::Inspect)
+        let is_job_scope = !is_named
+            && (key.is_some() || store.is_none() || purpose == Use::Inspect)
             || target.is_none() && scope.as_deref() == Some(slot::SCOPE.as_bytes());
         let store = match store {
             Some(store) => store,
-            None if is_of_jobs => Some(slot::default_store()?)
+            None if is_job_scope => Some(slot::default_store()?)
                 .filter(|url| url.strip_prefix("sqlite:").is_some_and(|it| Path::new(it).exists()))
                 .ok_or_else(no_store)?,
             None => return Err(no_store()),
         };
-        if is_of_jobs {
+        if is_job_scope {
             scope = Some(slot::SCOPE.into());
         }
         let why =
             "--unknown lists the keys of all callers; leave out --url, --path, --scope and --key";
         require(!unknown || !is_named && key.is_none(), why)?;
-        if purpose != Use::Purge && !unknown && !is_named && !is_of_jobs {
+        if purpose != Use::Purge && !unknown && !is_named && !is_job_scope {
             return Err(no_selector());
         }
         // Opening the store would create the file, and hide a mistyped path.
@@ -94,17 +95,17 @@ impl Selection {
             }
             None => scope.map(Selector::Scope),
         };
-        Ok(Self { store, selector, key, response, is_of_jobs, max })
+        Ok(Self { store, selector, key, response, is_job_scope, max })
     }
 
     pub fn selector(&self) -> Result<&Selector, Failed> {
         self.selector.as_ref().ok_or_else(no_selector)
     }
 
-    /// Returns the candidate records for which `is_there` holds, or `None` without `--key`.
+    /// Returns the candidate records for which `exists` holds, or `None` without `--key`.
     pub fn records(
         &self,
-        is_there: impl Fn(&RecordKey) -> Result<bool, Error>,
+        exists: impl Fn(&RecordKey) -> Result<bool, Error>,
     ) -> Result<Option<Vec<RecordKey>>, Failed> {
         let selector = self.selector()?;
         let Some(key) = &self.key else { return Ok(None) };
@@ -113,7 +114,7 @@ impl Selection {
             let Some(key) = key else { continue };
             let mut found = Vec::new();
             for name in selector.names(&key)? {
-                if !found.contains(&name) && is_there(&name)? {
+                if !found.contains(&name) && exists(&name)? {
                     found.push(name);
                 }
             }

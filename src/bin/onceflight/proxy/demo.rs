@@ -34,7 +34,7 @@ type DemoRequest = (String, Option<(String, String)>);
 
 /// The slow backend and the shared counters.
 pub struct Demo {
-    pub board: Arc<Board>,
+    pub progress: Arc<Progress>,
     pub backend: SocketAddr,
     /// The runtime for the clients.
     runtime: Runtime,
@@ -52,15 +52,16 @@ struct Counts {
 }
 
 #[derive(Default)]
-pub struct Board(watch::Sender<Counts>);
+pub struct Progress(watch::Sender<Counts>);
 
 impl Demo {
     /// Starts the backend on a free port.
     pub fn start() -> Result<Self, Failed> {
-        let board = Arc::new(Board::default());
-        let backend = Server::small("127.0.0.1:0", 1024, TIMEOUT, Arc::clone(&board) as _)?.address;
+        let progress = Arc::new(Progress::default());
+        let backend =
+            Server::small("127.0.0.1:0", 1024, TIMEOUT, Arc::clone(&progress) as _)?.address;
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(Self { board, backend, runtime })
+        Ok(Self { progress, backend, runtime })
     }
 
     /// Runs all rounds. Returns `false` if a request failed or was not deduplicated.
@@ -86,36 +87,36 @@ impl Demo {
             ("64 clients POST two orders, each with its Idempotency-Key", orders(), 2),
             ("all of them retry, and get the stored responses", orders(), 0),
         ];
-        let mut as_promised = true;
+        let mut is_deduplicated = true;
         for (number, (title, requests, different)) in rounds.into_iter().enumerate() {
             writeln!(io::stdout(), "\nround {}: {title}", number + 1)?;
             let counts = self.round(proxy, &requests)?;
-            as_promised &= counts.backend == different && counts.failed == 0;
+            is_deduplicated &= counts.backend == different && counts.failed == 0;
         }
-        Ok(as_promised)
+        Ok(is_deduplicated)
     }
 
     fn round(&self, proxy: SocketAddr, requests: &[DemoRequest]) -> io::Result<Counts> {
         let expected = requests.len();
-        self.board.0.send_replace(Counts { expected, ..Counts::default() });
+        self.progress.0.send_replace(Counts { expected, ..Counts::default() });
         let client =
             Arc::new(Endpoint::new(&format!("http://{proxy}"), None).map_err(io::Error::other)?);
         let counts = self.runtime.block_on(async {
             for request in requests {
                 let (client, request) = (Arc::clone(&client), request.clone());
-                let board = Arc::clone(&self.board);
+                let progress = Arc::clone(&self.progress);
                 tokio::spawn(async move {
                     let ok = timeout(TIMEOUT, send(&client, request)).await == Ok(Some(()));
-                    board.0.send_modify(|counts| {
+                    progress.0.send_modify(|counts| {
                         counts.answered += 1;
                         counts.failed += usize::from(!ok);
                     });
                 });
             }
-            self.board.show().await
+            self.progress.show().await
         })?;
         // After a round, the backend must not wait for other clients, so that curl works normally.
-        self.board.0.send_modify(|counts| counts.expected = 0);
+        self.progress.0.send_modify(|counts| counts.expected = 0);
         Ok(counts)
     }
 }
@@ -134,8 +135,8 @@ async fn send(proxy: &Endpoint, (path, order): DemoRequest) -> Option<()> {
     response.into_body().collect().await.ok().filter(|_| is_right).map(drop)
 }
 
-/// The board is also the backend.
-impl Handler for Board {
+/// The progress counter also serves as the backend.
+impl Handler for Progress {
     fn respond(self: Arc<Self>, _: &Arc<Client>, request: Request<Body>) -> ResponseFuture {
         Box::pin(async move {
             self.0.send_modify(|counts| counts.backend += 1);
@@ -148,7 +149,7 @@ impl Handler for Board {
     }
 }
 
-impl Board {
+impl Progress {
     /// Counts the clients that have reached the proxy, and those that wait there.
     pub fn count(&self, step: Step, request: &Parts) {
         self.0.send_modify(|counts| match step {
@@ -200,7 +201,7 @@ impl std::fmt::Display for Counts {
 }
 
 /// Prints commands to try while the demonstration keeps serving.
-pub fn invite(proxy: SocketAddr) -> io::Result<()> {
+pub fn print_suggestions(proxy: SocketAddr) -> io::Result<()> {
     let mut out = io::stdout();
     writeln!(out, "\nTry it (press Ctrl-C to exit):")?;
     writeln!(out, "  for i in 1 2 3 4 5; do curl -si http://{proxy}/x & done | grep onceflight")?;

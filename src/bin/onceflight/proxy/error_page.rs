@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use super::problem::replace_body;
 use crate::command::Failed;
 use crate::server::Reply;
-use crate::text;
+use crate::text_file;
 
 /// A response extension that marks the plain-text error.
 #[derive(Clone, Copy)]
@@ -17,8 +17,8 @@ pub struct ErrorPage(Mutex<Option<Bytes>>);
 
 impl ErrorPage {
     pub fn read(path: Option<&String>) -> Result<Self, Failed> {
-        let wrong = |path, error| Failed::Usage(format!("--error-page: {path}: {error}"));
-        let read = |path| text::read(path).map_err(|error| wrong(path, error));
+        let to_error = |path, error| Failed::Usage(format!("--error-page: {path}: {error}"));
+        let read = |path| text_file::read(path).map_err(|error| to_error(path, error));
         Ok(Self(Mutex::new(path.map(read).transpose()?.map(Bytes::from))))
     }
 

@@ -65,8 +65,8 @@ use super::backend::{BackendClient, BackendService, Requester};
 use super::cookies::{ClientId, SeenRequest};
 use super::headers::{join_cookies, key_of, remove_hop_by_hop, set_upgrade, upgrade_of};
 use super::metrics::{CoreCounts, Role};
-use super::problem::{self, OwnProblem};
-use super::{Proxy, report, target};
+use super::problem::{self, ProxyProblem};
+use super::{Proxy, report, request_target};
 use crate::net::Body;
 use crate::server::{Client, Handler, Reply, ResponseFuture, text};
 
@@ -105,10 +105,10 @@ impl Handler for Core {
         // the `Execution` extension instead of this flag.
         let has_key = !method.is_safe() && key_of(request.headers()).is_some();
         let accept = request.headers().get(ACCEPT).cloned();
-        let checked = if target::is_too_long(&request) {
+        let checked = if request_target::is_too_long(&request) {
             Err((StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the header section exceeds 64 KiB"))
         } else {
-            target::normalize(&mut request, &client, &self.proxy.backend.endpoint.authority)
+            request_target::normalize(&mut request, &client, &self.proxy.backend.endpoint.authority)
                 .map_err(|why| (StatusCode::BAD_REQUEST, why))
         };
         let uri = checked.is_ok().then(|| request.uri().clone());
@@ -116,16 +116,16 @@ impl Handler for Core {
             Ok(()) => self.start(&client, request, has_key),
             Err((status, why)) => {
                 let why = format!("invalid request: {why}");
-                let refusal = if has_key {
-                    OwnProblem::RequestInvalid.response(status, &why)
+                let rejection = if has_key {
+                    ProxyProblem::RequestInvalid.response(status, &why)
                 } else {
                     text(status, why)
                 };
-                Waiting::Boxed(Box::pin(ready((Role::Refused, refusal))))
+                Waiting::Boxed(Box::pin(ready((Role::Refused, rejection))))
             }
         };
         Box::pin(async move {
-            let _unanswered = (!has_key && uri.is_some()).then(|| self.counts.unanswered.during());
+            let _pending = (!has_key && uri.is_some()).then(|| self.counts.pending.track());
             let (role, mut response) = match &mut waiting {
                 Waiting::WithoutKey(future, seen) => {
                     let Ok(mut response) = future.await;
@@ -137,7 +137,7 @@ impl Handler for Core {
                 report::request(&self.proxy, &client, (&method, uri), (role, &response), began);
             }
             self.finish(&client, accept, role, &mut response);
-            self.counts.answered(role, response.status(), began.elapsed());
+            self.counts.record_response(role, response.status(), began.elapsed());
             response
         })
     }
@@ -161,7 +161,7 @@ impl Core {
         let protocol = upgrade_of(&request);
         let id_cookies = prepare(&mut request, client);
         if protocol.is_some() || self.proxy.observation.is_some() {
-            return Waiting::Boxed(Box::pin(Arc::clone(self).past_layers(request, protocol)));
+            return Waiting::Boxed(Box::pin(Arc::clone(self).bypass_layers(request, protocol)));
         }
         let seen = self.proxy.cookies.on_request(&mut request, client, id_cookies, has_key);
         if has_key {
@@ -199,11 +199,11 @@ impl Core {
             if let Either::Left((Ok(mut response), _)) = select(future, pin!(is_due)).await {
                 return (self.after_layers(&mut response, seen.as_ref()).await, response);
             }
-            Box::pin(self.too_slow(preflight, is_from_proxy)).await
+            Box::pin(self.gateway_timeout(preflight, is_from_proxy)).await
         }))
     }
 
-    async fn past_layers(
+    async fn bypass_layers(
         self: Arc<Self>,
         mut request: Request<Body>,
         protocol: Option<HeaderValue>,
@@ -221,9 +221,13 @@ impl Core {
     }
 
     /// Builds the 504 for a request with a key.
-    async fn too_slow(&self, preflight: Option<Box<Request<()>>>, is_from_proxy: bool) -> Handled {
+    async fn gateway_timeout(
+        &self,
+        preflight: Option<Box<Request<()>>>,
+        is_from_proxy: bool,
+    ) -> Handled {
         let why = "The backend is still executing this request";
-        let mut response = OwnProblem::InProgress.response(StatusCode::GATEWAY_TIMEOUT, why);
+        let mut response = ProxyProblem::InProgress.response(StatusCode::GATEWAY_TIMEOUT, why);
         let headers = response.headers_mut();
         self.backend.allow_origin(preflight, headers).await;
         // Without these headers, a downstream gateway would treat the outcome as unknown.

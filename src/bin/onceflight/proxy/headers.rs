@@ -60,9 +60,11 @@ pub fn upgrade_of<B>(request: &Request<B>) -> Option<HeaderValue> {
     let protocol = headers.get(UPGRADE)?;
     // HTTP/1.0 has no 101 (RFC 9110, 7.8).
     let can_switch = request.method() == Method::GET && request.version() == Version::HTTP_11;
-    let asks = list(headers, &CONNECTION).iter().any(|it| it.eq_ignore_ascii_case("upgrade"));
+    let requests_upgrade =
+        list(headers, &CONNECTION).iter().any(|it| it.eq_ignore_ascii_case("upgrade"));
     let is_http2 = protocol.as_bytes().eq_ignore_ascii_case(b"h2c");
-    (can_switch && key_of(headers).is_none() && asks && !is_http2).then(|| protocol.clone())
+    (can_switch && key_of(headers).is_none() && requests_upgrade && !is_http2)
+        .then(|| protocol.clone())
 }
 
 /// Restores the two hop-by-hop headers that request or confirm an upgrade.
@@ -146,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forwarded_quotes_an_address_of_ipv6() {
+    fn forwarded_header_quotes_ipv6_address() {
         let client = Client::new("2001:db8::1".parse().unwrap(), true);
         let mut headers = HeaderMap::from_iter([(HOST, HeaderValue::from_static("shop.example"))]);
         HopHeaders { forwarded: true, via: false }.add(&mut headers, &client);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use http::StatusCode;
 use parking_lot::Mutex;
 
-use super::busiest::Busiest;
+use super::top_requests::TopRequests;
 
 /// How a response was produced, as reported in `X-Onceflight`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Role {
 }
 
 /// The upper bounds of the histogram's buckets, in milliseconds.
-pub const BOUNDS: [u64; 12] = [1, 2, 5, 10, 25, 50, 100, 250, 1_000, 2_500, 10_000, 60_000];
+pub const LATENCY_BOUNDS: [u64; 12] = [1, 2, 5, 10, 25, 50, 100, 250, 1_000, 2_500, 10_000, 60_000];
 
 /// A counter with relaxed ordering.
 #[derive(Default)]
@@ -59,15 +59,15 @@ impl Counter {
     }
 
     /// Increments the counter until the guard is dropped.
-    pub fn during(&self) -> During<'_> {
+    pub fn track(&self) -> GaugeGuard<'_> {
         self.add();
-        During(self)
+        GaugeGuard(self)
     }
 }
 
-pub struct During<'c>(&'c Counter);
+pub struct GaugeGuard<'c>(&'c Counter);
 
-impl Drop for During<'_> {
+impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, Relaxed);
     }
@@ -80,8 +80,8 @@ pub struct CoreCounts {
     /// Responses, indexed by their three-digit status.
     pub statuses: Vec<Counter>,
     /// The non-cumulative latency buckets. The last one is unbounded.
-    pub took: [Counter; BOUNDS.len() + 1],
-    pub took_micros: Counter,
+    pub latency: [Counter; LATENCY_BOUNDS.len() + 1],
+    pub latency_micros: Counter,
     pub backend_requests: Counter,
     /// Backend failures by cause.
     pub unreachable: Counter,
@@ -89,17 +89,17 @@ pub struct CoreCounts {
     pub broken: Counter,
     pub store_errors: Counter,
     /// Pending requests without a key, and the subset of them that is at the backend.
-    pub unanswered: Counter,
+    pub pending: Counter,
     pub at_backend: Counter,
 }
 
 impl CoreCounts {
-    pub fn answered(&self, role: Role, status: StatusCode, after: Duration) {
+    pub fn record_response(&self, role: Role, status: StatusCode, after: Duration) {
         self.statuses[usize::from(status.as_u16())].add();
         self.roles[role as usize].add();
         let micros = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-        self.took[BOUNDS.partition_point(|bound| bound * 1000 < micros)].add();
-        self.took_micros.0.fetch_add(micros, Relaxed);
+        self.latency[LATENCY_BOUNDS.partition_point(|bound| bound * 1000 < micros)].add();
+        self.latency_micros.0.fetch_add(micros, Relaxed);
     }
 }
 
@@ -110,7 +110,7 @@ pub struct Metrics {
     /// Rejections by problem name.
     pub problems: Mutex<BTreeMap<&'static str, u64>>,
     /// The requests that were shared or replayed most often.
-    pub busiest: Busiest,
+    pub top_requests: TopRequests,
 }
 
 impl Metrics {
@@ -133,14 +133,14 @@ impl Metrics {
     /// Returns how many requests without a key are at the backend, and how many wait for another.
     pub fn now(&self) -> [u64; 2] {
         let at_backend = self.sum(|counts| &counts.at_backend);
-        [at_backend, self.sum(|counts| &counts.unanswered).saturating_sub(at_backend)]
+        [at_backend, self.sum(|counts| &counts.pending).saturating_sub(at_backend)]
     }
 
     /// Returns the cumulative latency buckets. The last one is the total.
-    pub fn took(&self) -> [u64; BOUNDS.len() + 1] {
+    pub fn latency(&self) -> [u64; LATENCY_BOUNDS.len() + 1] {
         let mut total = 0;
         std::array::from_fn(|bucket| {
-            total += self.sum(|counts| &counts.took[bucket]);
+            total += self.sum(|counts| &counts.latency[bucket]);
             total
         })
     }

@@ -45,7 +45,6 @@
 
 mod admin;
 mod backend;
-mod busiest;
 mod cookies;
 mod demo;
 mod error_page;
@@ -56,11 +55,12 @@ mod observe;
 mod options;
 mod problem;
 mod report;
+mod request_target;
 mod settings;
 mod settings_file;
 mod setup;
 mod signals;
-mod target;
+mod top_requests;
 mod values;
 
 use std::ffi::OsString;
@@ -147,10 +147,10 @@ fn serve(arguments: &[OsString], options: &ProxyOptions) -> Result<ExitCode, Fai
         logging::announce("admin on", admin.address, options.logs_json())?;
     }
 
-    let as_promised = demo.as_ref().map_or(Ok(true), |demo| demo.run(server.address))?;
+    let is_deduplicated = demo.as_ref().map_or(Ok(true), |demo| demo.run(server.address))?;
     if demo.is_none() || !options.demo_exit {
         if demo.is_some() {
-            demo::invite(server.address)?;
+            demo::print_suggestions(server.address)?;
         }
         // Closing the terminal also sends SIGHUP, and must stop the proxy instead of reloading it.
         let is_reload =
@@ -168,5 +168,5 @@ fn serve(arguments: &[OsString], options: &ProxyOptions) -> Result<ExitCode, Fai
     if let Some(observation) = &proxy.observation {
         log::info!("observed:\n{}", observation.settings());
     }
-    Ok(if as_promised { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if is_deduplicated { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

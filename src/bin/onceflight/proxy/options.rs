@@ -16,8 +16,8 @@ use super::backend::Requester;
 use super::headers::FORWARDED_FOR;
 use super::settings::{self, Settings};
 use super::values;
-use crate::amount::{milliseconds, size, time};
 use crate::command::{self, Failed, StoreArgs, require};
+use crate::units::{milliseconds, size, time};
 
 const NETWORK: &str = "Network";
 const KEYS: &str = "Requests with an Idempotency-Key";
@@ -80,7 +80,7 @@ enum LogFormat {
 /// backend needs no changes. WebSockets are passed through.
 #[derive(Args)]
 #[command(after_long_help = AFTER_HELP)]
-#[allow(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
+#[allow(clippy::struct_excessive_bools, reason = "each field is a command-line flag")]
 pub struct ProxyOptions {
     /// Read flags from a file, one per line
     ///

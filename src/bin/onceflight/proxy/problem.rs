@@ -40,7 +40,7 @@ fn document(status: StatusCode, name: &str, title: &str, detail: &str) -> Bytes 
 
 /// A problem that the proxy itself reports for a request with a key.
 #[derive(Clone, Copy)]
-pub enum OwnProblem {
+pub enum ProxyProblem {
     RequestInvalid,
     Overloaded,
     BackendUnreachable,
@@ -52,9 +52,9 @@ pub enum OwnProblem {
 #[derive(Clone)]
 struct BrowserPage(Problem);
 
-impl OwnProblem {
+impl ProxyProblem {
     pub fn response<B: From<Bytes>>(self, status: StatusCode, why: &str) -> Response<B> {
-        let (name, title, like) = match self {
+        let (name, title, page_problem) = match self {
             Self::RequestInvalid => {
                 ("request-invalid", "The request is invalid", Problem::RequestIncomplete)
             }
@@ -89,7 +89,7 @@ impl OwnProblem {
         *response.status_mut() = status;
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(DOCUMENT));
         response.headers_mut().insert("onceflight-problem", HeaderValue::from_static(name));
-        response.extensions_mut().insert(BrowserPage(like));
+        response.extensions_mut().insert(BrowserPage(page_problem));
         response
     }
 }
@@ -100,8 +100,8 @@ pub fn for_browser(
     accept: Option<HeaderValue>,
     response: &mut Response<Reply>,
 ) {
-    let Some(BrowserPage(like)) = response.extensions().get() else { return };
-    let page = keys.refusal_to(&HeaderMap::from_iter(accept.map(|it| (ACCEPT, it))), like);
+    let Some(BrowserPage(page_problem)) = response.extensions().get() else { return };
+    let page = keys.refusal_to(&HeaderMap::from_iter(accept.map(|it| (ACCEPT, it))), page_problem);
     let kind = page.headers()[CONTENT_TYPE].clone();
     if kind != DOCUMENT {
         replace_body(response, kind, page.into_body().into());

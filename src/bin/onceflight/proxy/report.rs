@@ -16,8 +16,8 @@ use crate::server::{Client, Reply};
 /// Derives the role from a response's extensions, and reports errors and rejections. Only a
 /// `Problem` from the layers is a rejection. A backend `Failure` keeps the role of its request,
 /// even if nothing was sent.
-pub fn role(proxy: &Proxy, counts: &CoreCounts, noted: &Extensions) -> Role {
-    let (error, refusal) = (noted.get::<Error>(), noted.get::<Problem>());
+pub fn role(proxy: &Proxy, counts: &CoreCounts, extensions: &Extensions) -> Role {
+    let (error, rejection) = (extensions.get::<Error>(), extensions.get::<Problem>());
     let overloaded = || log::warn!("a request with a key was rejected: {}", problem::limit(error));
     match error.map(|error| (error.kind(), error)) {
         Some((ErrorKind::Store, error)) => {
@@ -27,14 +27,14 @@ pub fn role(proxy: &Proxy, counts: &CoreCounts, noted: &Extensions) -> Role {
         Some((ErrorKind::Stale, error)) => log::warn!("an execution was superseded: {error}"),
         Some((ErrorKind::Invalid, error)) => log::warn!("{error}"),
         Some((ErrorKind::Overloaded, _)) => overloaded(),
-        None if refusal == Some(&Problem::Overloaded) => overloaded(),
+        None if rejection == Some(&Problem::Overloaded) => overloaded(),
         _ => {}
     }
-    if let Some(refusal) = refusal {
-        *proxy.metrics.problems.lock().entry(refusal.name()).or_default() += 1;
+    if let Some(rejection) = rejection {
+        *proxy.metrics.problems.lock().entry(rejection.name()).or_default() += 1;
         return Role::Refused;
     }
-    match noted.get::<onceflight::Role>() {
+    match extensions.get::<onceflight::Role>() {
         Some(onceflight::Role::Led) => Role::Led,
         Some(onceflight::Role::Shared) => Role::Shared,
         Some(onceflight::Role::Replayed) => Role::Replayed,
@@ -52,7 +52,7 @@ pub fn request(
 ) {
     if matches!(role, Role::Shared | Role::Replayed) {
         // The query is omitted because it may contain secrets.
-        proxy.metrics.busiest.count(&format!("{method} {}", uri.path()));
+        proxy.metrics.top_requests.count(&format!("{method} {}", uri.path()));
     }
     if let Some(key) = response.extensions().get::<RecordKey>() {
         let remedy = if (&**proxy.table().store() as &dyn Any).is::<MemoryStore>() {

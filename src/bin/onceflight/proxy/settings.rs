@@ -13,7 +13,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::settings_file;
 use crate::command::{Failed, describe};
-use crate::text;
+use crate::text_file;
 
 /// Each recipe has its name in brackets, a comment about its application, and its settings.
 const RECIPES: &str = include_str!("recipes.txt");
@@ -83,7 +83,7 @@ impl Settings {
         if depth > MAX_DEPTH {
             return Err(Failed::Usage("settings files include each other in a cycle".into()));
         }
-        let text = text::read(path)
+        let text = text_file::read(path)
             .map_err(|error| Failed::Usage(format!("--config: {path}: {error}")))?;
         // The conversion is lossy because a comment may be in any encoding.
         self.read_lines(parser, path, &String::from_utf8_lossy(&text), depth)

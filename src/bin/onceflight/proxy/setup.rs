@@ -29,7 +29,7 @@ use crate::command::{Failed, secret};
 use crate::net::Endpoint;
 use crate::net::tls::{self, Certificate};
 use crate::server::{ConnectionLimit, Server, ServerSettings, check_address, inherited, listen};
-use crate::{logging, scope};
+use crate::{logging, principal};
 
 /// The default `--wait-ms` for requests without a key. It must exceed a typical long poll, or the
 /// backend would receive each one twice.
@@ -64,12 +64,12 @@ pub fn check(options: &ProxyOptions) -> Result<(), Failed> {
 
 /// Builds the proxy, and starts serving.
 pub fn start(options: &ProxyOptions, demo: Option<&Demo>) -> Result<(Server, Arc<Proxy>), Failed> {
-    let (url, usual_address) = match demo {
+    let (url, default_address) = match demo {
         Some(demo) => (format!("http://{}", demo.backend), "127.0.0.1:0"),
         None => (options.backend.clone().unwrap_or_default(), "127.0.0.1:8080"),
     };
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    let (capacity, other_files) = share_files(options.max_connections);
+    let (capacity, other_files) = split_file_descriptors(options.max_connections);
     let certificates = certificates(options)?;
     let [for_clients, for_backend] = certificates.clone();
     let backend = Arc::new(backend(options, &url, for_backend, other_files / cores / 2)?);
@@ -78,7 +78,7 @@ pub fn start(options: &ProxyOptions, demo: Option<&Demo>) -> Result<(Server, Arc
     let idempotency = Arc::new(idempotency(options)?);
     let inherited = inherited(cores)?;
     let is_inherited = inherited.is_some();
-    let address = options.listen.as_deref().unwrap_or(usual_address);
+    let address = options.listen.as_deref().unwrap_or(default_address);
     let listeners = inherited.map_or_else(|| listen(address, cores), Ok)?;
 
     let memory = Memory::new(options.max_body_memory);
@@ -140,10 +140,10 @@ fn backend(
     certificate: Option<Arc<Certificate>>,
     max_idle: usize,
 ) -> Result<Backend, Failed> {
-    let wrong = |why: String| Failed::Usage(format!("--backend: {why}"));
-    let endpoint = Endpoint::new(url, certificate).map_err(wrong)?;
+    let to_error = |why: String| Failed::Usage(format!("--backend: {why}"));
+    let endpoint = Endpoint::new(url, certificate).map_err(to_error)?;
     if endpoint.target.query().is_some() {
-        return Err(wrong("the URL must not contain a query".into()));
+        return Err(to_error("the URL must not contain a query".into()));
     }
     Ok(Backend {
         prefix: endpoint.target.path().trim_end_matches('/').into(),
@@ -160,7 +160,7 @@ fn backend(
 
 /// Raises the file descriptor limit, and divides it between clients and the rest. The backend and
 /// the store get a quarter, with a minimum for low limits.
-fn share_files(max_clients: Option<usize>) -> (ConnectionLimit, usize) {
+fn split_file_descriptors(max_clients: Option<usize>) -> (ConnectionLimit, usize) {
     let all = rlimit::increase_nofile_limit(u64::MAX).unwrap_or_else(|error| {
         log::warn!("cannot raise the file descriptor limit: {error}");
         1024
@@ -208,12 +208,12 @@ fn table(options: &ProxyOptions) -> Result<IdempotencyTable, Failed> {
 /// Builds the rules for requests with a key. `cookies/mod.rs` describes how keys are scoped.
 fn idempotency(options: &ProxyOptions) -> Result<Idempotency, Failed> {
     let table = table(options)?;
-    let must = options.require_key || options.created_then_ok;
+    let requires_key = options.require_key || options.created_then_ok;
     let header = options.scope_header();
-    let caller = move |headers: &HeaderMap| all_of(headers, &header);
+    let caller = move |headers: &HeaderMap| joined_values(headers, &header);
     let legacy_caller = caller.clone();
     let one_host = options.aliases.iter().any(|host| host == "*");
-    let usual = if options.tls_cert.is_some() { scope::HTTPS } else { scope::HTTP };
+    let usual = if options.tls_cert.is_some() { principal::HTTPS } else { principal::HTTP };
     let mut rules = Idempotency::builder();
     let mut wait = Defaults::PROXY.wait;
     if options.created_then_ok {
@@ -224,17 +224,17 @@ fn idempotency(options: &ProxyOptions) -> Result<Idempotency, Failed> {
     }
     Ok(rules
         .require(move |method, _| match Requirement::usual(method) {
-            Requirement::Required if !must => Requirement::Optional,
+            Requirement::Required if !requires_key => Requirement::Optional,
             usual => usual,
         })
         .strict_keys(options.strict_keys)
         .replay_all(options.replay_all)
-        .principal(move |headers| scope::principal(&caller(headers)))
-        .nobody(scope::principal(b""))
+        .principal(move |headers| principal::encode(&caller(headers)))
+        .nobody(principal::encode(b""))
         .unique_keys(options.unique_keys)
         .former_principal(move |headers| {
-            let (caller, host) = (legacy_caller(headers), all_of(headers, &HOST));
-            if one_host { caller } else { scope::legacy_principal(&host, usual, &caller) }
+            let (caller, host) = (legacy_caller(headers), joined_values(headers, &HOST));
+            if one_host { caller } else { principal::encode_legacy(&host, usual, &caller) }
         })
         .aliases(&options.aliases)
         .ignore_fields(&options.ignored_fields)
@@ -246,19 +246,19 @@ fn idempotency(options: &ProxyOptions) -> Result<Idempotency, Failed> {
 }
 
 /// Returns all values of a header as one comma-separated list.
-fn all_of(headers: &HeaderMap, name: &HeaderName) -> Vec<u8> {
+fn joined_values(headers: &HeaderMap, name: &HeaderName) -> Vec<u8> {
     let values: Vec<_> = headers.get_all(name).iter().map(http::HeaderValue::as_bytes).collect();
     values.join(&b", "[..])
 }
 
 /// Returns `None` unless trace logging or the demonstration needs the steps of requests.
 fn tracer(demo: Option<&Demo>) -> Option<impl Fn(Step, &Parts) + Clone + Send + Sync + use<>> {
-    let board = demo.map(|demo| Arc::clone(&demo.board));
-    let is_wanted = board.is_some() || log::log_enabled!(log::Level::Trace);
+    let progress = demo.map(|demo| Arc::clone(&demo.progress));
+    let is_wanted = progress.is_some() || log::log_enabled!(log::Level::Trace);
     is_wanted.then_some(move |step: Step, request: &Parts| {
         log::trace!("{step:?} {} {}", request.method, request.uri);
-        if let Some(board) = &board {
-            board.count(step, request);
+        if let Some(progress) = &progress {
+            progress.count(step, request);
         }
     })
 }

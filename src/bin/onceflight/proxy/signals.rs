@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Reloads all files, and logs the changes that need a restart.
 pub fn reload(arguments: &[OsString], running: &ProxyOptions, proxy: &Proxy) {
-    match read_again(arguments, proxy) {
+    match try_reload(arguments, proxy) {
         Ok(options) => {
             log::info!("reloaded the certificates and the coalescing rules");
             let flags = running.needs_restart_for(&options);
@@ -43,10 +43,10 @@ pub fn reload(arguments: &[OsString], running: &ProxyOptions, proxy: &Proxy) {
     }
 }
 
-fn read_again(arguments: &[OsString], proxy: &Proxy) -> Result<ProxyOptions, Failed> {
+fn try_reload(arguments: &[OsString], proxy: &Proxy) -> Result<ProxyOptions, Failed> {
     let options = ProxyOptions::parse(arguments)?;
     let page = ErrorPage::read(options.error_page.as_ref())?;
-    let renewed = proxy.certificates.iter().map(|certificate| certificate.read_again());
+    let renewed = proxy.certificates.iter().map(|certificate| certificate.load());
     let renewed: Vec<_> = renewed.collect::<Result<_, _>>().map_err(Failed::Usage)?;
     for (certificate, new) in proxy.certificates.iter().zip(renewed) {
         certificate.replace(new);

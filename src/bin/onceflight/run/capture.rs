@@ -69,14 +69,14 @@ impl Tap {
 }
 
 /// Copies until the taps close. Background processes of the job may keep them open, so copying also
-/// stops shortly after `job_runs` closes.
-pub fn copy(mut taps: Vec<Tap>, job_runs: &PipeReader, recording: &mut Recording) {
+/// stops shortly after `job_running` closes.
+pub fn copy(mut taps: Vec<Tap>, job_running: &PipeReader, recording: &mut Recording) {
     const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
     let mut buffer = vec![0; MAX_CHUNK];
     let (mut until, mut late) = (None::<Instant>, 0);
     while !taps.is_empty() {
         let mut files: Vec<_> = taps.iter().map(|tap| tap.from.as_fd()).collect();
-        files.extend(until.is_none().then(|| job_runs.as_fd()));
+        files.extend(until.is_none().then(|| job_running.as_fd()));
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let Ok(ready) = system::readable(&files, left) else { break };
         if !ready.contains(&true) || late > MAX_STORED {
@@ -96,6 +96,6 @@ pub fn copy(mut taps: Vec<Tap>, job_runs: &PipeReader, recording: &mut Recording
         });
     }
     for tap in taps {
-        recording.relay.leave_to_cat(tap.stream, tap.from);
+        recording.relay.forward_with_cat(tap.stream, tap.from);
     }
 }

@@ -17,7 +17,7 @@ use super::exit::{self, Exit, notify};
 use super::options::Options;
 use super::output::Stream;
 use super::process_tree::ProcessTree;
-use super::signals::{ENDING, Event, Signals};
+use super::signals::{Event, Signals, TERMINATING};
 use super::{after, system};
 
 #[derive(Clone, Copy)]
@@ -29,7 +29,7 @@ pub enum End {
     TimeLimit,
     /// This process was signalled. Other callers still want the job to run.
     Interrupted(ExitStatus),
-    Overtaken,
+    Superseded,
 }
 
 impl End {
@@ -43,7 +43,7 @@ impl End {
                 Some(signal @ (SIGHUP | SIGINT | SIGTERM)) => system::terminate_with(signal),
                 _ => code_of(status),
             },
-            Self::Overtaken => exit::OVERTAKEN,
+            Self::Superseded => exit::SUPERSEDED,
         }
     }
 }
@@ -66,7 +66,7 @@ struct Events {
     /// Pairs of this process's terminal and the job's pseudo-terminal.
     terminals: Vec<(File, File)>,
     signals: HashSet<i32>,
-    is_overtaken: bool,
+    is_superseded: bool,
 }
 
 impl<'o> Job<'o> {
@@ -76,7 +76,7 @@ impl<'o> Job<'o> {
         let mut command = Command::new(options.program());
         command.args(&options.command[1..]);
         let (terminals, signals) = Default::default();
-        let events = Events { receiver, terminals, signals, is_overtaken: false };
+        let events = Events { receiver, terminals, signals, is_superseded: false };
         Self { options, command, sender, events }
     }
 
@@ -97,13 +97,13 @@ impl<'o> Job<'o> {
         let ((out, stdout), (err, stderr)) = (Tap::open(Stream::Out)?, Tap::open(Stream::Err)?);
         self.command.stdout(stdout).stderr(stderr);
         self.events.terminals = [&out, &err].into_iter().filter_map(Tap::terminals).collect();
-        let (job_runs, until_its_end) = io::pipe()?;
+        let (job_running, job_running_writer) = io::pipe()?;
         let stop_waiting_for_reader = recording.relay.on_end();
         let end = thread::scope(|scope| {
-            let copy = || capture::copy(vec![out, err], &job_runs, recording);
+            let copy = || capture::copy(vec![out, err], &job_running, recording);
             thread::Builder::new().spawn_scoped(scope, copy)?;
             let end = self.wait();
-            drop(until_its_end);
+            drop(job_running_writer);
             stop_waiting_for_reader();
             end
         })?;
@@ -118,17 +118,17 @@ impl<'o> Job<'o> {
         let Self { options, command, mut events, .. } = self;
         let mut tree = ProcessTree::start(command).map_err(|error| not_started(options, &error))?;
         let limit = options.time_limit.map(after);
-        while tree.status().is_none() && !events.is_overtaken && events.next(&tree, limit) {}
+        while tree.status().is_none() && !events.is_superseded && events.next(&tree, limit) {}
         let status = tree.status();
         // A signal to the process group may end the job before this process receives it.
         if let Some(status) = status
-            && ENDING.map(exit::by_signal).contains(&code_of(status))
+            && TERMINATING.map(exit::by_signal).contains(&code_of(status))
         {
             let soon = after(Duration::from_millis(100));
             while !events.has_interrupted(status) && events.next(&tree, Some(soon)) {}
         }
         let end = match status {
-            None if events.is_overtaken => End::Overtaken,
+            None if events.is_superseded => End::Superseded,
             None => End::TimeLimit,
             Some(status) if events.has_interrupted(status) => End::Interrupted(status),
             Some(status) if status.signal().is_some() => End::Killed(code_of(status)),
@@ -149,9 +149,9 @@ impl Events {
             return false;
         };
         match event {
-            Event::Signal { signal, is_typed } => {
+            Event::Signal { signal, is_from_keyboard } => {
                 self.signals.insert(signal);
-                if !is_typed {
+                if !is_from_keyboard {
                     tree.send(signal);
                 }
             }
@@ -162,7 +162,7 @@ impl Events {
                 // The job may have queried the size before it was copied.
                 tree.send(SIGWINCH);
             }
-            Event::Overtaken => self.is_overtaken = true,
+            Event::Superseded => self.is_superseded = true,
             Event::ChildEnded => {}
         }
         true
@@ -175,7 +175,7 @@ impl Events {
             SIGINT | SIGTERM => !status.success(),
             _ => code_of(status) == exit::by_signal(signal),
         };
-        ENDING.into_iter().any(|signal| self.signals.contains(&signal) && is_cause(signal))
+        TERMINATING.into_iter().any(|signal| self.signals.contains(&signal) && is_cause(signal))
     }
 }
 

@@ -88,7 +88,7 @@ pub fn lead(
             }
         }
         End::Interrupted(_) => lead.release(options.at_most_once),
-        End::Overtaken => {
+        End::Superseded => {
             notify("the job was stopped, because another command has taken over");
         }
     }
@@ -121,7 +121,7 @@ impl Lead<'_> {
             match self.retry(STORE_TIMEOUT, |until| store.checkpoint(key, held, &name, until)) {
                 Ok(Settled::Done) => {}
                 Ok(Settled::Stale) => {
-                    return Err(not_run(exit::OVERTAKEN, &"another command has taken over"));
+                    return Err(not_run(exit::SUPERSEDED, &"another command has taken over"));
                 }
                 Err(error) => return Err(not_run(exit::STORE_UNAVAILABLE, &error)),
             }

@@ -115,7 +115,7 @@ impl Lease {
                     is_recorded = false;
                     match self.reclaim_locked(&mut state, &*store, deadline()) {
                         Ok(true) => interval,
-                        Ok(false) => return job.send(Event::Overtaken).ok(),
+                        Ok(false) => return job.send(Event::Superseded).ok(),
                         Err(_) => retry_interval,
                     }
                 }

@@ -129,13 +129,13 @@ fn connect(options: &Options, retry: &mut ConnectRetry) -> Result<Arc<dyn Store>
 fn has_input() -> io::Result<bool> {
     const INPUT_TIMEOUT: Duration = Duration::from_secs(1);
     let mut input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let about = input.metadata()?;
-    let kind = about.file_type();
+    let info = input.metadata()?;
+    let kind = info.file_type();
     if kind.is_fifo() || kind.is_socket() {
         let is_decided = system::readable(&[input.as_fd()], Some(INPUT_TIMEOUT))?[0];
         return Ok(!is_decided || system::unread(input.as_fd())? > 0);
     }
-    Ok(kind.is_block_device() || kind.is_file() && input.stream_position()? < about.len())
+    Ok(kind.is_block_device() || kind.is_file() && input.stream_position()? < info.len())
 }
 
 fn after(time: Duration) -> Instant {

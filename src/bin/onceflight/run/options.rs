@@ -10,8 +10,8 @@ use onceflight::store::{Claim, Token};
 use tz::TimeZone;
 
 use super::period::{self, Period, Span};
-use crate::amount;
 use crate::command::{self, Failed, StoreArgs, require};
+use crate::units;
 
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -58,7 +58,7 @@ Exit status:
 #[derive(Args)]
 #[command(override_usage = "onceflight run [OPTIONS] [--] <COMMAND>...")]
 #[command(after_long_help = AFTER_HELP)]
-#[allow(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
+#[allow(clippy::struct_excessive_bools, reason = "each field is a command-line flag")]
 pub struct Options {
     /// The job and its arguments; no shell is involved
     #[arg(required = true, trailing_var_arg = true, value_hint = ValueHint::CommandWithArguments)]
@@ -220,7 +220,7 @@ fn key(text: &str) -> Result<String, &'static str> {
 
 /// Times are capped at a century, so that they can be added to any clock.
 fn time(text: &str) -> Result<Duration, String> {
-    Ok(amount::time(text)?.min(DAY * 36_500))
+    Ok(units::time(text)?.min(DAY * 36_500))
 }
 
 /// Returns the current time in seconds since 1970.

@@ -229,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shortened_output_has_its_beginning_and_end() {
+    fn truncated_output_keeps_its_beginning_and_end() {
         let mut output = Output::default();
         output.push(Stream::Out, b"ab");
         output.push(Stream::Out, b"cd");

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use tz::{TimeZone, TzError, UtcDateTime};
 
-use crate::amount;
+use crate::units;
 
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
@@ -81,7 +81,7 @@ impl Period {
             return Err("M could mean minutes or months; write minute, 15min or month");
         }
         // A bare unit such as `day` means one of that unit.
-        let time = amount::time(text).or_else(|_| amount::time(&format!("1{text}")));
+        let time = units::time(text).or_else(|_| units::time(&format!("1{text}")));
         let whole = time.ok().filter(|time| time.subsec_nanos() == 0 && !text.is_empty());
         match whole.and_then(|time| i32::try_from(time.as_secs()).ok()) {
             Some(seconds @ 1..) => Ok(Self::Seconds(seconds.into())),
@@ -93,10 +93,10 @@ impl Period {
     pub fn around(self, now: i64, zone: &TimeZone) -> Result<Span, TzError> {
         let offset_at = |time| zone.find_local_time_type(time).map(|it| i64::from(it.ut_offset()));
         let offset = offset_at(now)?;
-        let on_wall = self.on_wall(now + offset)?;
+        let wall_clock_span = self.wall_clock_span(now + offset)?;
         // An hour that daylight saving time repeats is a new hour, but not a new day.
-        if on_wall.end - on_wall.start <= HOUR {
-            return Ok(on_wall.start - offset..on_wall.end - offset);
+        if wall_clock_span.end - wall_clock_span.start <= HOUR {
+            return Ok(wall_clock_span.start - offset..wall_clock_span.end - offset);
         }
         // The offset may change within the period. Each bound is the first instant at which the
         // wall clock shows that time or has skipped it.
@@ -105,16 +105,16 @@ impl Period {
             let is_later = offset_at(wall - before)? != before && offset_at(wall - later)? == later;
             Ok::<_, TzError>(wall - if is_later { later } else { before })
         };
-        let span = first_at(on_wall.start)?..first_at(on_wall.end)?;
+        let span = first_at(wall_clock_span.start)?..first_at(wall_clock_span.end)?;
         if now < span.end {
             return Ok(span);
         }
         // The wall clock was set back into a period that has already ended.
-        Ok(span.end..first_at(self.on_wall(on_wall.end)?.end)?)
+        Ok(span.end..first_at(self.wall_clock_span(wall_clock_span.end)?.end)?)
     }
 
     /// Returns the period that contains `now` in wall-clock time, ignoring offset changes.
-    fn on_wall(self, now: i64) -> Result<Span, TzError> {
+    fn wall_clock_span(self, now: i64) -> Result<Span, TzError> {
         match self {
             Self::Seconds(length) => {
                 let origin = if length % WEEK == 0 { MONDAY } else { 0 };

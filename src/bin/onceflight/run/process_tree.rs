@@ -27,7 +27,7 @@ impl ProcessTree {
     pub fn start(mut command: Command) -> io::Result<Self> {
         let inherited = fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
         let inherited = inherited.split_whitespace().flat_map(str::parse).collect();
-        system::tie(&mut command);
+        system::supervise(&mut command);
         Ok(Self { root: command.spawn()?.id().cast_signed(), status: None, inherited })
     }
 
@@ -92,15 +92,16 @@ impl ProcessTree {
 fn children() -> HashMap<pid_t, Vec<pid_t>> {
     let mut children = HashMap::<_, Vec<_>>::new();
     // The `/proc` of another PID namespace numbers the same processes differently.
-    let us = fs::read_link("/proc/self").ok().and_then(|us| us.to_str()?.parse().ok());
-    if us != Some(std::process::id()) {
+    let own_pid =
+        fs::read_link("/proc/self").ok().and_then(|own_pid| own_pid.to_str()?.parse().ok());
+    if own_pid != Some(std::process::id()) {
         return children;
     }
     let parent_and_pid = |entry: fs::DirEntry| {
         let process = entry.file_name().to_str()?.parse().ok()?;
-        let about = fs::read(entry.path().join("stat")).ok()?;
+        let info = fs::read(entry.path().join("stat")).ok()?;
         // The format is "PID (NAME) STATE PPID ...", and NAME may contain any character.
-        let after_name = str::from_utf8(about.rsplit(|&byte| byte == b')').next()?).ok()?;
+        let after_name = str::from_utf8(info.rsplit(|&byte| byte == b')').next()?).ok()?;
         Some((after_name.split_whitespace().nth(1)?.parse().ok()?, process))
     };
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();

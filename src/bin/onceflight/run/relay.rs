@@ -64,7 +64,7 @@ impl Relay {
 
     /// Hands a tap to `cat`. Without a reader, a daemon that the job has started would get SIGPIPE
     /// on its next write.
-    pub fn leave_to_cat(&self, stream: Stream, tap: File) {
+    pub fn forward_with_cat(&self, stream: Stream, tap: File) {
         let _ = self.items.send((stream, Item::Rest(tap)));
     }
 

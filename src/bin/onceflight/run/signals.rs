@@ -18,19 +18,19 @@ use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use super::{STORE_TIMEOUT, system};
 
 /// The signals that request termination.
-pub const ENDING: [i32; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
+pub const TERMINATING: [i32; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
 
 /// An event while the job runs.
 pub enum Event {
-    /// With `is_typed`, the signal came from the keyboard, so the job has received it too.
+    /// With `is_from_keyboard`, the signal came from the keyboard, so the job has received it too.
     Signal {
         signal: i32,
-        is_typed: bool,
+        is_from_keyboard: bool,
     },
     ChildEnded,
     Resized,
     /// Another command has claimed the key.
-    Overtaken,
+    Superseded,
 }
 
 pub struct Signals(Arc<Mutex<Option<Sender<Event>>>>);
@@ -39,19 +39,19 @@ impl Signals {
     pub fn watch() -> io::Result<Self> {
         // The job must inherit ignored signals, as under `nohup`. Installing a handler would reset
         // them to their default action in the job.
-        let passed_on = ENDING.into_iter().chain([SIGUSR1, SIGUSR2]);
+        let passed_on = TERMINATING.into_iter().chain([SIGUSR1, SIGUSR2]);
         let all = passed_on.filter(|it| !system::is_ignored(*it)).chain([SIGCHLD, SIGWINCH]);
         let mut signals = SignalsInfo::<WithRawSiginfo>::new(all)?;
         let job = Arc::new(Mutex::new(None::<Sender<Event>>));
         let this = Self(Arc::clone(&job));
         thread::Builder::new().spawn(move || {
-            for about in &mut signals {
-                let signal = about.si_signo;
-                let is_typed = [SIGINT, SIGQUIT].contains(&signal) && is_from_kernel(&about);
+            for info in &mut signals {
+                let signal = info.si_signo;
+                let is_from_keyboard = [SIGINT, SIGQUIT].contains(&signal) && is_from_kernel(&info);
                 let event = match signal {
                     SIGCHLD => Event::ChildEnded,
                     SIGWINCH => Event::Resized,
-                    _ => Event::Signal { signal, is_typed },
+                    _ => Event::Signal { signal, is_from_keyboard },
                 };
                 let ends = matches!(event, Event::Signal { .. });
                 let sent = job.lock().as_ref().map(|job| job.send(event));
@@ -74,8 +74,8 @@ impl Signals {
     }
 }
 
-fn is_from_kernel(about: &libc::siginfo_t) -> bool {
+fn is_from_kernel(info: &libc::siginfo_t) -> bool {
     // This value is specific to Linux. Elsewhere, a job receives keyboard signals twice.
     const SI_KERNEL: i32 = 0x80;
-    about.si_code == SI_KERNEL
+    info.si_code == SI_KERNEL
 }

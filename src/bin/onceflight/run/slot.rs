@@ -92,8 +92,8 @@ pub(super) fn open_store(options: &Options) -> Result<Arc<dyn Store>, Error> {
     let failed = |error: io::Error| Error::store(error.to_string());
     let directory = state_directory().map_err(failed)?;
     make_private(&directory).map_err(|error| {
-        let way_out = "set XDG_STATE_HOME, or add --store";
-        Error::store(format!("{} cannot be created: {error}; {way_out}", directory.display()))
+        let remedy = "set XDG_STATE_HOME, or add --store";
+        Error::store(format!("{} cannot be created: {error}; {remedy}", directory.display()))
     })?;
     store::open(&default_store().map_err(failed)?)
 }

@@ -84,7 +84,7 @@ impl Drop for SpoolWriter {
 fn sweep(directory: &Path) -> io::Result<()> {
     const NEW: Duration = Duration::from_secs(10);
     for entry in fs::read_dir(directory)?.flatten() {
-        let changed = entry.metadata().and_then(|about| about.modified());
+        let changed = entry.metadata().and_then(|info| info.modified());
         if changed.is_ok_and(|changed| changed.elapsed().is_ok_and(|age| age > NEW))
             && File::open(entry.path()).is_ok_and(|file| !is_locked(&file))
         {
@@ -112,8 +112,8 @@ impl SpoolReader {
         is_locked(&self.file)
     }
 
-    /// Shows the new output, or skips it without a screen. Returns the exit code, unless the leader
-    /// was killed before it stored the result.
+    /// Shows the new output, or skips it if there is no printer. Returns the exit code, unless the
+    /// leader was killed before it stored the result.
     pub fn show(&mut self, mut printer: Option<&mut Printer>) -> io::Result<Option<u8>> {
         let has_leader = self.has_leader();
         while let Some((head, bytes)) = self.next() {

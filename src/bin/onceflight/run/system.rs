@@ -37,7 +37,7 @@ pub fn send(signal: c_int, process: pid_t) {
 /// Terminates this process with a signal, because a shell aborts its loop only in that case. PID 1
 /// of a container ignores the signal, and exits with the equivalent code instead.
 pub fn terminate_with(signal: c_int) -> ! {
-    // SAFETY: none of these touches memory.
+    // SAFETY: none of these calls accesses memory.
     unsafe {
         libc::signal(signal, libc::SIG_DFL);
         libc::raise(signal);
@@ -48,23 +48,23 @@ pub fn terminate_with(signal: c_int) -> ! {
 /// Makes this process adopt the command's orphans, and has the command killed when the thread that
 /// spawned it exits.
 #[cfg(target_os = "linux")]
-pub fn tie(command: &mut Command) {
+pub fn supervise(command: &mut Command) {
     use std::os::unix::process::{CommandExt, parent_id};
 
-    let us = std::process::id();
+    let own_pid = std::process::id();
     // SAFETY: neither `prctl` touches memory. Between fork and exec, the closure only makes system
     // calls.
     unsafe {
         libc::prctl(libc::PR_SET_CHILD_SUBREAPER, libc::c_ulong::from(true));
         command.pre_exec(move || {
             libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong);
-            if parent_id() == us { Ok(()) } else { Err(io::ErrorKind::Interrupted.into()) }
+            if parent_id() == own_pid { Ok(()) } else { Err(io::ErrorKind::Interrupted.into()) }
         });
     }
 }
 
 #[cfg(not(target_os = "linux"))]
-pub fn tie(_: &mut Command) {}
+pub fn supervise(_: &mut Command) {}
 
 /// Reaps one exited child, if there is any.
 pub fn reap() -> Option<(pid_t, ExitStatus)> {
@@ -102,21 +102,21 @@ fn poll(files: &[BorrowedFd<'_>], events: i16, limit: Option<Duration>) -> io::R
 /// Returns the number of bytes buffered in a pipe or a socket.
 pub fn unread(file: BorrowedFd<'_>) -> io::Result<usize> {
     let mut count: c_int = 0;
-    // SAFETY: this request fills an int.
+    // SAFETY: `FIONREAD` writes one `int`, to which the pointer refers.
     check(unsafe { libc::ioctl(file.as_raw_fd(), libc::FIONREAD, &raw mut count) })?;
     Ok(count.try_into().unwrap_or(0))
 }
 
 /// Returns the free bytes on the file system that contains `file`.
 pub fn free_space(file: BorrowedFd<'_>) -> io::Result<u64> {
-    let mut about = MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: if the call succeeds, it has filled `about`.
-    let about = unsafe {
-        check(libc::fstatvfs(file.as_raw_fd(), about.as_mut_ptr()))?;
-        about.assume_init()
+    let mut info = MaybeUninit::<libc::statvfs>::uninit();
+    // SAFETY: if the call succeeds, it has filled `info`.
+    let info = unsafe {
+        check(libc::fstatvfs(file.as_raw_fd(), info.as_mut_ptr()))?;
+        info.assume_init()
     };
     #[allow(clippy::useless_conversion, reason = "their widths depend on the system")]
-    Ok(u64::from(about.f_bavail).saturating_mul(about.f_frsize.into()))
+    Ok(u64::from(info.f_bavail).saturating_mul(info.f_frsize.into()))
 }
 
 /// Opens a pseudo-terminal without output processing, and returns its read and write ends. No other

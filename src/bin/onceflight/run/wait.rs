@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The scope of the lock records that elect one command to invalidate a result.
-const DROPPING: &str = "onceflight-run: dropping";
+const INVALIDATION_SCOPE: &str = "onceflight-run: dropping";
 
 /// The next action after a claim.
 enum Step {
@@ -269,7 +269,7 @@ impl Waiter<'_> {
         }
         let last = Run::named_in(grant.checkpoint.as_deref());
         // Another run may have started and been lost since `after_loss` read the record.
-        if grant.taken_over && self.is_barred_by(last.as_ref()) {
+        if grant.taken_over && self.is_blocked_by(last.as_ref()) {
             let _ = release_grant();
             return unknown(last.as_ref());
         }
@@ -331,7 +331,8 @@ impl Waiter<'_> {
     }
 
     /// Exits with the code of the run that was shown. If this command's caller expects stdout and
-    /// has not received all of it, that code would pass off a partial result as a complete one.
+    /// has not received all of it, that code would make a partial result look complete, so the
+    /// command fails instead.
     fn end_with<T>(&self, code: u8) -> Result<T, NoLead> {
         let run = self.run.as_ref().filter(|_| !self.options.no_capture);
         let Some(cause) = run.and_then(|run| self.printer.missing_stdout(run)) else {
@@ -353,9 +354,11 @@ impl Waiter<'_> {
         let Slot { store, key } = self.slot;
         let enough = STORE_TIMEOUT * 3;
         let claim = command::claim_for(self.token, enough);
-        if let Claimed::Lead(_) =
-            store.claim(&RecordKey::new(DROPPING, &old.id)?, &claim, after(STORE_TIMEOUT))?
-            && let Some(record) = store.read(key, after(STORE_TIMEOUT))?
+        if let Claimed::Lead(_) = store.claim(
+            &RecordKey::new(INVALIDATION_SCOPE, &old.id)?,
+            &claim,
+            after(STORE_TIMEOUT),
+        )? && let Some(record) = store.read(key, after(STORE_TIMEOUT))?
             && record.epoch == old.epoch
             && record.expires_in.is_none_or(|left| left > enough)
         {
@@ -431,9 +434,9 @@ impl Waiter<'_> {
         };
         let Some(record) = record.filter(is_lost) else { return Ok(Step::Again(POLL_INTERVAL)) };
         // Until a successor writes its own checkpoint, the previous run's restriction applies.
-        let describe_run = Run::named_in(record.checkpoint.as_deref());
-        if self.is_barred_by(describe_run.as_ref()) {
-            return unknown(describe_run.as_ref());
+        let lost = Run::named_in(record.checkpoint.as_deref());
+        if self.is_blocked_by(lost.as_ref()) {
+            return unknown(lost.as_ref());
         }
         self.may_take_over = true;
         Ok(Step::Again(Duration::ZERO))
@@ -441,7 +444,7 @@ impl Waiter<'_> {
 
     /// Returns whether `--at-most-once` forbids taking over from a lost run. `lost` is `None` if
     /// that run wrote no checkpoint.
-    fn is_barred_by(&self, lost: Option<&Run>) -> bool {
+    fn is_blocked_by(&self, lost: Option<&Run>) -> bool {
         let options = self.options;
         let at_most_once = options.at_most_once || lost.is_some_and(|lost| lost.at_most_once);
         at_most_once && !options.anew && !lost.is_some_and(|lost| lost.is_before(options))

@@ -43,7 +43,7 @@ pub async fn accept(
             let (stream, is_http2) = if let Some(tls) = tls {
                 let handshaking = Box::pin(handshake(stream, &tls, &slot, limit));
                 let Either::Left((Some(established), _)) =
-                    select(handshaking, pin!(slot.client.left())).await
+                    select(handshaking, pin!(slot.client.closable())).await
                 else {
                     return;
                 };

@@ -3,7 +3,7 @@
 //! | State | Meaning |
 //! |-|-|
 //! | busy | a request has started, and its response has not ended |
-//! | quiet | not busy; `tick` measures the duration, so that requests need not read the clock |
+//! | idle | not busy; `tick` measures the duration, so that requests need not read the clock |
 //! | dismissed | the connection must close as soon as no request can be lost |
 //! | probed | a response is slow, and the connection must check whether the client is still there |
 
@@ -42,7 +42,7 @@ pub struct Client {
     is_tunnel: AtomicBool,
     activity_at_tick: AtomicU32,
     /// The number of ticks since `activity` last changed.
-    quiet_ticks: AtomicU32,
+    idle_ticks: AtomicU32,
     is_probed: AtomicBool,
     /// Wakes the connection's task.
     pub task: AtomicWaker,
@@ -73,7 +73,7 @@ impl Client {
             is_dismissed: AtomicBool::new(false),
             is_tunnel: AtomicBool::new(false),
             activity_at_tick: AtomicU32::new(0),
-            quiet_ticks: AtomicU32::new(0),
+            idle_ticks: AtomicU32::new(0),
             is_probed: AtomicBool::new(false),
             task: AtomicWaker::new(),
             has_interim: AtomicBool::new(false),
@@ -83,7 +83,7 @@ impl Client {
 
     pub fn begin_request(&self, version: Version) {
         let number = self.begun.fetch_add(1, Relaxed).wrapping_add(1);
-        self.quiet_ticks.store(0, Relaxed);
+        self.idle_ticks.store(0, Relaxed);
         let mut interim = self.interim.lock();
         (interim.open, interim.version) = (Some(number), version);
     }
@@ -135,16 +135,16 @@ impl Client {
 
     /// Returns whether a dismissed connection can close now. It cannot between two consecutive
     /// requests, because the next one may be in flight and would be lost.
-    pub fn can_leave(&self) -> bool {
+    pub fn can_close(&self) -> bool {
         let pause = if self.has_requested() { PAUSE } else { FIRST_REQUEST_TIMEOUT };
-        self.is_dismissed() && (self.is_busy() || self.is_quiet_for(pause))
+        self.is_dismissed() && (self.is_busy() || self.is_idle_for(pause))
     }
 
     /// Completes once the connection can close.
-    pub async fn left(&self) {
+    pub async fn closable(&self) {
         std::future::poll_fn(|cx| {
             self.task.register(cx.waker());
-            if self.can_leave() { Poll::Ready(()) } else { Poll::Pending }
+            if self.can_close() { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
     }
@@ -153,10 +153,10 @@ impl Client {
     pub fn tick(&self) {
         let activity = self.activity();
         if self.activity_at_tick.swap(activity, Relaxed) != activity {
-            self.quiet_ticks.store(0, Relaxed);
+            self.idle_ticks.store(0, Relaxed);
             return;
         }
-        self.quiet_ticks.fetch_add(1, Relaxed);
+        self.idle_ticks.fetch_add(1, Relaxed);
         if self.is_busy() {
             self.probe();
         } else if self.is_dismissed() {
@@ -165,8 +165,8 @@ impl Client {
     }
 
     /// Returns whether the connection has been idle for `time`, as measured by `tick`.
-    pub fn is_quiet_for(&self, time: Duration) -> bool {
-        !self.is_busy() && TICK * self.quiet_ticks.load(Relaxed) >= time
+    pub fn is_idle_for(&self, time: Duration) -> bool {
+        !self.is_busy() && TICK * self.idle_ticks.load(Relaxed) >= time
     }
 
     /// Makes the connection's task check whether the client is still connected.
@@ -226,8 +226,8 @@ mod tests {
             (0..time.as_millis() / TICK.as_millis()).for_each(|_| client.tick());
         };
         wait(FIRST_REQUEST_TIMEOUT.saturating_sub(TICK));
-        assert!(!client.can_leave());
+        assert!(!client.can_close());
         wait(TICK);
-        assert!(client.can_leave());
+        assert!(client.can_close());
     }
 }

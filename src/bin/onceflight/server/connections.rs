@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use super::client::{Client, FIRST_REQUEST_TIMEOUT, TICK};
 
 /// The keep-alive timeout while other clients wait for a slot. Most load balancers use less.
-const IDLE_WHEN_FULL: Duration = Duration::from_secs(75);
+const KEEP_ALIVE_WHEN_FULL: Duration = Duration::from_secs(75);
 
 /// The maximum number of connections.
 #[derive(Clone, Copy, Debug)]
@@ -109,7 +109,7 @@ impl Connections {
             self.state.lock().open.values().for_each(|client| client.tick());
             if self.waiting.load(SeqCst) > 0 {
                 self.state.lock().open.values().for_each(|client| {
-                    if client.is_quiet_for(IDLE_WHEN_FULL) && !client.is_tunnel() {
+                    if client.is_idle_for(KEEP_ALIVE_WHEN_FULL) && !client.is_tunnel() {
                         client.dismiss();
                     }
                 });
@@ -171,15 +171,15 @@ impl State {
                  limit with ulimit -n, or LimitNOFILE in systemd"
             );
         }
-        let those = |busy: bool, asked: bool| {
+        let matching = |busy: bool, has_requested: bool| {
             let clients = self.open.values().filter(|it| !it.is_dismissed() && !it.is_tunnel());
             let is_new =
-                |it: &Client| !it.has_requested() && !it.is_quiet_for(FIRST_REQUEST_TIMEOUT);
+                |it: &Client| !it.has_requested() && !it.is_idle_for(FIRST_REQUEST_TIMEOUT);
             clients.filter(move |it| {
-                it.is_busy() == busy && it.has_requested() == asked && !is_new(it)
+                it.is_busy() == busy && it.has_requested() == has_requested && !is_new(it)
             })
         };
-        let first = those(false, false).chain(those(false, true)).chain(those(true, true));
+        let first = matching(false, false).chain(matching(false, true)).chain(matching(true, true));
         first.take(1 + max / 64).for_each(|client| client.dismiss());
     }
 }
@@ -238,7 +238,7 @@ mod tests {
         let (tunnel, idle) = (enter().unwrap(), enter().unwrap());
         tunnel.become_tunnel();
         assert!(enter().is_none());
-        assert!(!idle.client.is_dismissed(), "its request may be on its way");
+        assert!(!idle.client.is_dismissed(), "its first request may be in flight");
         for _ in 0..=FIRST_REQUEST_TIMEOUT.as_millis() / TICK.as_millis() {
             idle.client.tick();
         }

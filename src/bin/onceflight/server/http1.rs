@@ -13,12 +13,12 @@ use tokio::time::{sleep, timeout};
 use super::client::Client;
 use super::connections::{ConnectionSlot, Serving};
 use super::upload::{Reading, Upload};
-use super::{Handler, IDLE, LINGER, MAX_HEAD, Reply, text};
+use super::{Handler, KEEP_ALIVE_TIMEOUT, LINGER, MAX_HEAD, Reply, text};
 use crate::http1::{Framing, HeadError, ParseError, RawConnection, Reader, RequestInfo, Writer};
 use crate::net::{Body, IdleTimer, Stream};
 
 /// The lingering time after an invalid request, and the idle timeout during any lingering close.
-const LINGER_BRIEFLY: Duration = Duration::from_secs(2);
+const SHORT_LINGER: Duration = Duration::from_secs(2);
 
 /// The time within which a disconnected client usually resets the connection after a write.
 const ROUND_TRIP: Duration = Duration::from_millis(50);
@@ -44,7 +44,7 @@ enum End {
     /// All responses are complete.
     Close,
     /// The client has disconnected, or has received a partial response.
-    Cut,
+    Abort,
     /// The client is still sending.
     Linger(Duration),
     Reject(StatusCode, String),
@@ -94,7 +94,7 @@ impl<'p> Http1Connection<'p> {
                 sent => sent.map(|sent| sent.is_ok()),
             });
             if !sent.await {
-                break End::Cut;
+                break End::Abort;
             }
             drop(serving);
             if let Some(lent) = self.lent.take() {
@@ -119,8 +119,8 @@ impl<'p> Http1Connection<'p> {
         cx: &mut Context<'_>,
     ) -> Poll<Result<(Request<Body>, RequestInfo), End>> {
         let client = &self.slot.client;
-        let Some(reader) = &mut self.reader else { return Poll::Ready(Err(End::Cut)) };
-        reader.rest();
+        let Some(reader) = &mut self.reader else { return Poll::Ready(Err(End::Abort)) };
+        reader.shrink_buffer();
         let (head, info) = match reader.poll_request(cx) {
             Poll::Ready(Ok(head)) => head,
             Poll::Ready(Err(why)) => return Poll::Ready(Err(rejection(&why, reader, client))),
@@ -137,7 +137,7 @@ impl<'p> Http1Connection<'p> {
         let body = match (whole, &mut self.reader) {
             (Some(bytes), _) => Body::Whole(bytes),
             (None, reader) => {
-                let Some(reader) = reader.take() else { return Poll::Ready(Err(End::Cut)) };
+                let Some(reader) = reader.take() else { return Poll::Ready(Err(End::Abort)) };
                 let (back, lent) = oneshot::channel();
                 self.lent = Some(lent);
                 let expects_continue = expects_continue.then(|| Arc::clone(client));
@@ -156,14 +156,17 @@ impl<'p> Http1Connection<'p> {
             self.idle_timer.restart();
         }
         client.task.register(cx.waker());
-        if !in_head && client.can_leave() {
+        if !in_head && client.can_close() {
             return Poll::Ready(End::Close);
         }
         let is_idle = !self.in_head && client.has_requested();
-        ready!(self.idle_timer.poll(cx, if is_idle { self.limit.max(IDLE) } else { self.limit }));
-        let late =
+        ready!(
+            self.idle_timer
+                .poll(cx, if is_idle { self.limit.max(KEEP_ALIVE_TIMEOUT) } else { self.limit })
+        );
+        let timed_out =
             || End::Reject(StatusCode::REQUEST_TIMEOUT, "timed out reading the request".into());
-        Poll::Ready(if in_head { late() } else { End::Close })
+        Poll::Ready(if in_head { timed_out() } else { End::Close })
     }
 
     /// Sends interim responses until the final one starts. Becomes ready if the client has
@@ -178,7 +181,7 @@ impl<'p> Http1Connection<'p> {
             Ok(true) if !self.was_probed => {
                 self.was_probed = true;
                 if version == Version::HTTP_10 {
-                    self.writer.send_ahead();
+                    self.writer.send_first_byte();
                 } else {
                     client.send_interim(client.latest(), StatusCode::CONTINUE, &HeaderMap::new());
                 }
@@ -196,7 +199,7 @@ impl<'p> Http1Connection<'p> {
             let Some(interim) = client.take_interim() else { return Poll::Pending };
             self.writer.put(&interim);
         }
-        Poll::Ready(End::Cut)
+        Poll::Ready(End::Abort)
     }
 
     /// Performs a probe that `Client::probe` has requested. Returns `true` if the client has
@@ -207,7 +210,7 @@ impl<'p> Http1Connection<'p> {
         if client.take_probe()
             && let Poll::Ready(has_ended) = self.stream.poll_end(cx)
         {
-            return has_ended.map_err(|_| End::Cut);
+            return has_ended.map_err(|_| End::Abort);
         }
         Ok(false)
     }
@@ -243,9 +246,9 @@ impl<'p> Http1Connection<'p> {
     async fn end(&mut self, end: End) -> Option<RawConnection> {
         let is_sending = self.reader.as_mut().is_some_and(|reader| !reader.is_idle());
         match end {
-            End::Close if is_sending => self.linger(LINGER_BRIEFLY).await,
+            End::Close if is_sending => self.linger(SHORT_LINGER).await,
             End::Close => self.writer.close().await,
-            End::Cut => self.writer.cut(),
+            End::Abort => self.writer.abort_connection(),
             End::Linger(max) => self.linger(max).await,
             End::Reject(status, why) => self.reject(status, why).await,
             End::Tunnel(backend) => self.reader.take()?.raw_connection().join(backend).await,
@@ -268,7 +271,7 @@ impl<'p> Http1Connection<'p> {
         self.writer.response(&head, &body, info);
         let mut body = Some(body);
         if poll_fn(|cx| self.writer.poll_message(cx, &mut body)).await.is_ok() {
-            self.linger(LINGER_BRIEFLY).await;
+            self.linger(SHORT_LINGER).await;
         }
     }
 
@@ -278,7 +281,7 @@ impl<'p> Http1Connection<'p> {
         self.writer.close().await;
         let mut dropped = vec![0; 16 << 10];
         let reading = async {
-            while let Ok(Ok(1..)) = timeout(LINGER_BRIEFLY, self.stream.read(&mut dropped)).await {}
+            while let Ok(Ok(1..)) = timeout(SHORT_LINGER, self.stream.read(&mut dropped)).await {}
         };
         let _ = timeout(max, reading).await;
     }

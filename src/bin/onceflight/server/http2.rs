@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::connections::{ConnectionSlot, Serving};
 use super::upload::{Reading, Upload};
-use super::{Handler, IDLE, Reply};
+use super::{Handler, KEEP_ALIVE_TIMEOUT, Reply};
 use crate::http1::RawConnection;
 use crate::net::{BoxError, IdleTimer, Polled};
 
@@ -34,15 +34,15 @@ const MAX_UNSENT: usize = 64 << 10;
 
 /// The flow-control windows of a stream and of the connection. The latter is larger, so that an
 /// upload to a slow backend does not block other streams.
-const MAX_UNREAD: u32 = 1 << 20;
-const MAX_UNREAD_TOGETHER: u32 = 4 << 20;
+const STREAM_WINDOW: u32 = 1 << 20;
+const CONNECTION_WINDOW: u32 = 4 << 20;
 
 /// How long an idle client has to acknowledge a graceful shutdown.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The shutdown timeout after a recent response, whose last bytes may still be on a slow link and
 /// would be lost if the connection closed first.
-const LAST_BYTES: Duration = Duration::from_secs(30);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves the connection until it closes. `limit` is the client's idle timeout.
 pub async fn serve(
@@ -56,15 +56,19 @@ pub async fn serve(
     let service = service_fn(move |request: Request<Incoming>| {
         client.begin_request(request.version());
         let serving = Serving(Arc::clone(slot));
-        let moves = Arc::<AtomicBool>::default();
+        let response_progress = Arc::<AtomicBool>::default();
         let request = request.map(|body| {
             if body.is_end_stream() {
                 return Bytes::new().into();
             }
-            Upload::body(Reading::Http2 { body, response_progress: Arc::clone(&moves) }, limit)
+            Upload::body(
+                Reading::Http2 { body, response_progress: Arc::clone(&response_progress) },
+                limit,
+            )
         });
         let future = Arc::clone(&handler).respond(client, request);
-        let reply = |body| Http2Reply { body, has_begun: false, error: None, moves, serving };
+        let reply =
+            |body| Http2Reply { body, has_begun: false, error: None, response_progress, serving };
         async move { Ok::<_, Infallible>(future.await.map(reply)) }
     });
     let mut http2 = Builder::new(TokioExecutor::new());
@@ -72,14 +76,14 @@ pub async fn serve(
         .timer(TokioTimer::new())
         .keep_alive_interval(limit)
         .max_header_list_size(MAX_HEAD_READ)
-        .initial_stream_window_size(MAX_UNREAD)
-        .initial_connection_window_size(MAX_UNREAD_TOGETHER)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
         .max_send_buf_size(MAX_UNSENT);
     let mut connection = pin!(http2.serve_connection(TokioIo::new(connection.open()), service));
     let (mut activity, mut idleness, mut is_closing) = (0, IdleTimer::default(), false);
     let serving = poll_fn(|cx| {
         client.task.register(cx.waker());
-        if !is_closing && client.can_leave() {
+        if !is_closing && client.can_close() {
             // GOAWAY reports which requests were processed, since another may be in flight.
             is_closing = true;
             connection.as_mut().graceful_shutdown();
@@ -89,20 +93,20 @@ pub async fn serve(
         if mem::replace(&mut activity, client.activity()) != activity {
             idleness.restart();
         }
-        let max = if client.has_requested() { IDLE.max(limit) } else { limit };
+        let max = if client.has_requested() { KEEP_ALIVE_TIMEOUT.max(limit) } else { limit };
         if !client.is_busy() && !client.is_dismissed() && idleness.poll(cx, max).is_ready() {
             client.dismiss();
         }
         ended
     });
-    let unanswered = async {
-        client.left().await;
+    let shutdown_timeout = async {
+        client.closable().await;
         sleep(GOAWAY_TIMEOUT).await;
-        while client.has_requested() && !client.is_quiet_for(LAST_BYTES) {
+        while client.has_requested() && !client.is_idle_for(FLUSH_TIMEOUT) {
             sleep(GOAWAY_TIMEOUT).await;
         }
     };
-    select(pin!(serving), pin!(unanswered)).await;
+    select(pin!(serving), pin!(shutdown_timeout)).await;
 }
 
 /// A response body that delays an immediate error by one poll. hyper drops an unsent head when the
@@ -112,8 +116,8 @@ struct Http2Reply {
     has_begun: bool,
     /// The delayed error.
     error: Option<BoxError>,
-    moves: Arc<AtomicBool>,
-    #[allow(dead_code, reason = "it is dropped with the body")]
+    response_progress: Arc<AtomicBool>,
+    #[allow(dead_code, reason = "the guard must live as long as the body")]
     serving: Serving<Arc<ConnectionSlot>>,
 }
 
@@ -133,7 +137,7 @@ impl Body for Http2Reply {
             }
             frame => {
                 self.has_begun = true;
-                self.moves.store(true, Relaxed);
+                self.response_progress.store(true, Relaxed);
                 Poll::Ready(frame)
             }
         }

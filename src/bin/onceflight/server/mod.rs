@@ -41,7 +41,7 @@ const LINGER: Duration = Duration::from_secs(30);
 
 /// The keep-alive timeout. It exceeds Cloudflare's 900 s and the timeouts of load balancers,
 /// because a request that they send on a closing connection fails.
-const IDLE: Duration = Duration::from_secs(920);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(920);
 
 /// A response body as the library's two layers produce it. Boxing it would cost an allocation per
 /// response.

@@ -19,7 +19,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::Proxy;
-use super::metrics::BOUNDS;
+use super::metrics::LATENCY_BOUNDS;
 use crate::command::Failed;
 use crate::net::Body;
 use crate::operate::names;
@@ -27,16 +27,16 @@ use crate::server::{Client, Connections, Handler, Reply, ResponseFuture, Server,
 use prometheus::Page;
 
 /// The number of most frequent requests on the page.
-const BUSIEST: usize = 20;
+const MAX_TOP_REQUESTS: usize = 20;
 
 /// The maximum number of undecided keys on the page.
-const UNKNOWN: usize = 100;
+const MAX_LISTED_UNKNOWN: usize = 100;
 
 /// The maximum number of undecided keys that the metrics count.
-const COUNTED: usize = 1000;
+const MAX_COUNTED_UNKNOWN: usize = 1000;
 
 /// How long the metrics wait for the store.
-const COUNTING: Duration = Duration::from_secs(2);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The cached number of undecided keys. Counting needs a scan, which is limited to a twentieth of
 /// the store's time.
@@ -81,7 +81,7 @@ impl Admin {
             "/status.json" => content("application/json", self.status().to_string()),
             "/unknown.json" => content("application/json", self.unknown().await.to_string()),
             "/metrics" => {
-                let undecided = timeout(COUNTING, self.undecided()).await.ok().flatten();
+                let undecided = timeout(COUNT_TIMEOUT, self.undecided()).await.ok().flatten();
                 let mut page = Page(String::new());
                 // Writing to a string cannot fail.
                 let _ = page.write(&self.proxy, self.clients.count(), undecided);
@@ -109,7 +109,7 @@ impl Admin {
         let counting = spawn_blocking(move || {
             let began = Instant::now();
             if count.next.is_none_or(|next| next <= began) {
-                let keys = proxy.table().undecided(COUNTED).ok().map(|keys| keys.len());
+                let keys = proxy.table().undecided(MAX_COUNTED_UNKNOWN).ok().map(|keys| keys.len());
                 *count = Count { keys, next: Some(began + began.elapsed() * 20) };
             }
             count.keys
@@ -125,7 +125,7 @@ impl Admin {
             let since = since.map(|time| humantime::format_rfc3339_seconds(time).to_string());
             json!({ "key": names::options(&it.key), "why": it.last_failure, "since": since })
         };
-        match spawn_blocking(move || proxy.table().undecided(UNKNOWN)).await {
+        match spawn_blocking(move || proxy.table().undecided(MAX_LISTED_UNKNOWN)).await {
             Ok(Ok(found)) => json!({ "keys": found.into_iter().map(one).collect::<Vec<_>>() }),
             Ok(Err(error)) => json!({ "keys": [], "error": error.to_string() }),
             Err(_) => json!({ "keys": [] }),
@@ -135,13 +135,15 @@ impl Admin {
     /// Returns the data for the page, which escapes all text itself.
     fn status(&self) -> Value {
         let (metrics, keyed) = (&self.proxy.metrics, self.proxy.table().stats());
-        let ([in_flight, waiting], [took @ .., total]) = (metrics.now(), metrics.took());
+        let ([in_flight, waiting], [latency @ .., total]) = (metrics.now(), metrics.latency());
         let within = |percent: u64| {
-            let bucket = took.iter().position(|count| total > 0 && count * 100 >= total * percent);
-            bucket.map(|bucket| BOUNDS[bucket])
+            let bucket =
+                latency.iter().position(|count| total > 0 && count * 100 >= total * percent);
+            bucket.map(|bucket| LATENCY_BOUNDS[bucket])
         };
-        let busiest = metrics.busiest.top(BUSIEST).into_iter();
-        let busiest = busiest.map(|(name, count)| json!({ "name": name, "count": count }));
+        let top_requests = metrics.top_requests.top(MAX_TOP_REQUESTS).into_iter();
+        let top_requests =
+            top_requests.map(|(name, count)| json!({ "name": name, "count": count }));
         let observed = self.proxy.observed().into_iter();
         let observed = observed.map(|(route, [join, replay, part])| json!({ "route": route, "join": join, "replay": replay, "part": part }));
         json!({
@@ -151,7 +153,7 @@ impl Admin {
             "in_flight": in_flight + keyed.in_flight,
             "waiting": waiting + keyed.waiting,
             "connections": self.clients.count(),
-            "busiest": busiest.collect::<Vec<_>>(),
+            "busiest": top_requests.collect::<Vec<_>>(),
             "observes": self.proxy.observation.is_some(),
             "observed": observed.collect::<Vec<_>>(),
         })

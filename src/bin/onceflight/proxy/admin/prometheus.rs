@@ -4,7 +4,7 @@ use std::fmt::{self, Display, Write};
 use std::time::Duration;
 
 use crate::proxy::Proxy;
-use crate::proxy::metrics::BOUNDS;
+use crate::proxy::metrics::LATENCY_BOUNDS;
 use crate::proxy::observe::WOULD;
 
 pub struct Page(pub String);
@@ -80,12 +80,12 @@ impl Page {
         let (page, name) = (&mut self.0, "onceflight_request_duration_seconds");
         writeln!(page, "# HELP {name} Time from a request's arrival to its response headers.")?;
         writeln!(page, "# TYPE {name} histogram")?;
-        let [within @ .., total] = proxy.metrics.took();
-        for (bound, count) in BOUNDS.map(Duration::from_millis).iter().zip(within) {
+        let [within @ .., total] = proxy.metrics.latency();
+        for (bound, count) in LATENCY_BOUNDS.map(Duration::from_millis).iter().zip(within) {
             writeln!(page, "{name}_bucket{{le=\"{}\"}} {count}", bound.as_secs_f64())?;
         }
         writeln!(page, "{name}_bucket{{le=\"+Inf\"}} {total}")?;
-        let sum = Duration::from_micros(proxy.metrics.sum(|it| &it.took_micros));
+        let sum = Duration::from_micros(proxy.metrics.sum(|it| &it.latency_micros));
         writeln!(page, "{name}_sum {}", sum.as_secs_f64())?;
         writeln!(page, "{name}_count {total}")
     }

@@ -29,14 +29,14 @@ pub struct Connection {
     activity: Arc<Activity>,
     pub idle_timer: IdleTimer,
     /// The connection is authenticated as one user, and must not be pooled.
-    pub is_personal: bool,
+    pub is_authenticated: bool,
 }
 
 impl Connection {
     pub async fn new(to: &Endpoint, is_http2: bool, limit: Duration) -> io::Result<Box<Self>> {
         let protocol = Protocol::new(to, is_http2, limit).await?;
         let (activity, idle_timer) = Default::default();
-        Ok(Box::new(Self { protocol, activity, idle_timer, is_personal: false }))
+        Ok(Box::new(Self { protocol, activity, idle_timer, is_authenticated: false }))
     }
 
     /// Sends a request, and waits for the response head. After `NeverSent`, `body` is still intact.
@@ -46,8 +46,8 @@ impl Connection {
         body: &mut Option<RequestBody>,
         exchange: &Exchange,
     ) -> Result<ResponseHead, Failure> {
-        let Self { protocol, activity, idle_timer, is_personal } = self;
-        *is_personal |= authenticates_connection(&head.headers, &AUTHORIZATION);
+        let Self { protocol, activity, idle_timer, is_authenticated } = self;
+        *is_authenticated |= authenticates_connection(&head.headers, &AUTHORIZATION);
         // Each request gets the full timeout.
         activity.restart();
         let pass_interim = |mut interim: response::Parts| {
@@ -62,10 +62,10 @@ impl Connection {
         let mut future = pin!(protocol.send(head, body, activity, pass_interim));
         poll_fn(|cx| {
             if let Poll::Ready(future) = future.as_mut().poll(cx) {
-                let asks = |it: &ResponseHead| {
+                let is_challenge = |it: &ResponseHead| {
                     authenticates_connection(&it.parts.headers, &WWW_AUTHENTICATE)
                 };
-                *is_personal |= future.as_ref().is_ok_and(asks);
+                *is_authenticated |= future.as_ref().is_ok_and(is_challenge);
                 return Poll::Ready(future);
             }
             idle_timer.restart_at(activity.since());
@@ -75,7 +75,7 @@ impl Connection {
                 ready!(idle_timer.poll(cx, if is_after_504 { longer() } else { *limit }));
                 match send_504.take() {
                     Some(send_504) if *is_execution => send_504.notify_one(),
-                    _ => return Poll::Ready(Err(Failure::Slow)),
+                    _ => return Poll::Ready(Err(Failure::Timeout)),
                 }
             }
         })

@@ -24,7 +24,7 @@ struct Download {
 /// Returns the body of the response whose head was just read from this connection.
 pub fn body(mut on: Box<Connection>, pool: &Arc<Pool>, head: &HeaderMap, limit: Duration) -> Body {
     if let Some(all) = on.protocol.take_body() {
-        pool.keep(on);
+        pool.put(on);
         return all.into();
     }
     // Event streams and gRPC calls may be idle indefinitely.
@@ -57,6 +57,6 @@ impl Source for Download {
     }
 
     fn finish(self: Box<Self>) {
-        self.pool.keep(self.connection);
+        self.pool.put(self.connection);
     }
 }

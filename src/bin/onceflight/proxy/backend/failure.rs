@@ -11,40 +11,40 @@ use crate::http1::HeadError;
 use crate::net::Body;
 use crate::proxy::error_page::NoBackend;
 use crate::proxy::metrics::CoreCounts;
-use crate::proxy::problem::OwnProblem;
+use crate::proxy::problem::ProxyProblem;
 
 #[derive(Debug)]
 pub enum Failure {
     /// The process is out of file descriptors.
-    NoFiles(io::Error),
+    NoFileDescriptors(io::Error),
     /// Connecting failed.
     Unreachable(io::Error),
     /// The connection closed before any of the request was sent, as happens while a server starts
     /// behind a load balancer.
     NeverSent,
     /// The backend timed out.
-    Slow,
+    Timeout,
     /// The backend closed the connection before responding.
     Closed(String),
     /// The response is not valid HTTP.
     Broken(String),
     /// The client's request body is incomplete.
-    Cut { is_slow: bool },
+    Truncated { is_timeout: bool },
 }
 
 impl Failure {
     pub fn unreachable(error: io::Error) -> Self {
         /// `EMFILE` and `ENFILE`.
-        const NO_FILES: [i32; 2] = [24, 23];
+        const FD_LIMIT_ERRORS: [i32; 2] = [24, 23];
         match error.raw_os_error() {
-            Some(code) if NO_FILES.contains(&code) => Self::NoFiles(error),
+            Some(code) if FD_LIMIT_ERRORS.contains(&code) => Self::NoFileDescriptors(error),
             _ => Self::Unreachable(error),
         }
     }
 
     pub fn of_http2(error: &hyper::Error) -> Self {
         if error.is_user() {
-            return Self::cut(error);
+            return Self::from_body_error(error);
         }
         let why = error.source().map_or(String::new(), |source| format!(": {source}"));
         let why = format!("{error}{why}");
@@ -52,18 +52,20 @@ impl Failure {
     }
 
     /// Classifies an error from the request body.
-    pub fn cut(error: &(dyn Error + 'static)) -> Self {
+    pub fn from_body_error(error: &(dyn Error + 'static)) -> Self {
         let causes = iter::successors(Some(error), |&error| error.source());
         let mut causes = causes.filter_map(|error| error.downcast_ref::<io::Error>());
-        Self::Cut { is_slow: causes.any(|error| error.kind() == io::ErrorKind::TimedOut) }
+        Self::Truncated { is_timeout: causes.any(|error| error.kind() == io::ErrorKind::TimedOut) }
     }
 
     /// Counts and logs the failure, unless the client caused it.
     pub fn count(&self, counts: &CoreCounts) {
         match self {
-            Self::Cut { .. } => return,
-            Self::NoFiles(_) | Self::Unreachable(_) | Self::NeverSent => counts.unreachable.add(),
-            Self::Slow => counts.slow.add(),
+            Self::Truncated { .. } => return,
+            Self::NoFileDescriptors(_) | Self::Unreachable(_) | Self::NeverSent => {
+                counts.unreachable.add();
+            }
+            Self::Timeout => counts.slow.add(),
             Self::Closed(_) | Self::Broken(_) => counts.broken.add(),
         }
         log::warn!("{self}");
@@ -72,18 +74,20 @@ impl Failure {
     /// Builds the error response. Its `Executed` extension decides whether a key is released.
     pub fn response(&self, is_execution: bool) -> Response<Body> {
         let (status, executed) = match self {
-            Self::NoFiles(_) => (StatusCode::SERVICE_UNAVAILABLE, Executed::No),
+            Self::NoFileDescriptors(_) => (StatusCode::SERVICE_UNAVAILABLE, Executed::No),
             Self::Unreachable(_) | Self::NeverSent => (StatusCode::BAD_GATEWAY, Executed::No),
             Self::Closed(_) | Self::Broken(_) => (StatusCode::BAD_GATEWAY, Executed::Unknown),
-            Self::Slow => (StatusCode::GATEWAY_TIMEOUT, Executed::Unknown),
-            Self::Cut { is_slow: true } => (StatusCode::REQUEST_TIMEOUT, Executed::Unknown),
-            Self::Cut { is_slow: false } => (StatusCode::BAD_REQUEST, Executed::Unknown),
+            Self::Timeout => (StatusCode::GATEWAY_TIMEOUT, Executed::Unknown),
+            Self::Truncated { is_timeout: true } => {
+                (StatusCode::REQUEST_TIMEOUT, Executed::Unknown)
+            }
+            Self::Truncated { is_timeout: false } => (StatusCode::BAD_REQUEST, Executed::Unknown),
         };
         let mut response = if is_execution {
             let own = match self {
-                Self::NoFiles(_) => OwnProblem::Overloaded,
-                Self::Unreachable(_) | Self::NeverSent => OwnProblem::BackendUnreachable,
-                _ => OwnProblem::NoResponse,
+                Self::NoFileDescriptors(_) => ProxyProblem::Overloaded,
+                Self::Unreachable(_) | Self::NeverSent => ProxyProblem::BackendUnreachable,
+                _ => ProxyProblem::NoResponse,
             };
             own.response(status, &self.to_string())
         } else {
@@ -95,9 +99,11 @@ impl Failure {
         }
         let headers = response.headers_mut();
         match self {
-            Self::NoFiles(_) => headers.insert(RETRY_AFTER, HeaderValue::from_static("1")),
+            Self::NoFileDescriptors(_) => {
+                headers.insert(RETRY_AFTER, HeaderValue::from_static("1"))
+            }
             // The start of the next request is unknown.
-            Self::Cut { .. } => headers.insert(CONNECTION, HeaderValue::from_static("close")),
+            Self::Truncated { .. } => headers.insert(CONNECTION, HeaderValue::from_static("close")),
             _ => None,
         };
         response
@@ -116,19 +122,19 @@ impl From<HeadError> for Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoFiles(error) => write!(
+            Self::NoFileDescriptors(error) => write!(
                 f,
                 "no file descriptor is available for a backend connection ({error}); raise the \
                  limit with ulimit -n, or LimitNOFILE in systemd"
             ),
             Self::Unreachable(error) => write!(f, "the backend can't be reached: {error}"),
             Self::NeverSent => f.write_str("the backend can't be reached: connection aborted"),
-            Self::Slow => f.write_str("the backend timed out"),
+            Self::Timeout => f.write_str("the backend timed out"),
             Self::Closed(why) | Self::Broken(why) => {
                 write!(f, "the backend gave no response: {why}")
             }
-            Self::Cut { is_slow: true } => f.write_str("timed out reading the request"),
-            Self::Cut { is_slow: false } => f.write_str("the request was truncated"),
+            Self::Truncated { is_timeout: true } => f.write_str("timed out reading the request"),
+            Self::Truncated { is_timeout: false } => f.write_str("the request was truncated"),
         }
     }
 }

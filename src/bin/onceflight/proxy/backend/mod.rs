@@ -144,7 +144,7 @@ impl BackendClient {
             (!body.is_end_stream()).then(|| Box::pin(body.map_err(Into::into)) as RequestBody);
         let this = Arc::clone(self);
         async move {
-            let _at_backend = (!exchange.is_execution).then(|| this.counts.at_backend.during());
+            let _at_backend = (!exchange.is_execution).then(|| this.counts.at_backend.track());
             let failure = match this.send(&head, body, &exchange).await {
                 Ok(response) => return response,
                 Err(failure) => failure,
@@ -154,7 +154,7 @@ impl BackendClient {
             // An unreachable backend would not respond to a preflight either.
             if !matches!(
                 failure,
-                Failure::Unreachable(_) | Failure::NeverSent | Failure::NoFiles(_)
+                Failure::Unreachable(_) | Failure::NeverSent | Failure::NoFileDescriptors(_)
             ) {
                 Box::pin(this.allow_origin(preflight, response.headers_mut())).await;
             }
@@ -185,13 +185,13 @@ impl BackendClient {
         let may_resend = body.is_none()
             && !exchange.upgrades
             && [Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method);
-        let waits = may_resend && exchange.requester.is_some() && self.backend.outage.is_bridged();
+        let waits = may_resend && exchange.requester.is_some() && self.backend.outage.is_enabled();
         let pool = &self.pools[usize::from(exchange.is_http2)];
         // HTTP/2 announces its shutdown with GOAWAY, so any request may reuse a connection.
         let mut idle = pool.take(may_resend || exchange.is_http2);
         // A restart may have interrupted the request, so it gets one retry. It gets no more,
         // because the request itself may be crashing the backend.
-        let mut has_extra_try = waits;
+        let mut may_retry_once = waits;
         loop {
             let is_reused = idle.is_some();
             let mut connection = match idle.take() {
@@ -205,7 +205,7 @@ impl BackendClient {
             };
             let failure = match sent {
                 Ok(mut response) => {
-                    if is_reused || response.says_keep_alive {
+                    if is_reused || response.declares_keep_alive {
                         pool.keep_alive.confirm();
                     }
                     rewrite::response(&self.backend, &mut response.parts, exchange)?;
@@ -219,13 +219,13 @@ impl BackendClient {
                 && !may_resend
                 && matches!(failure, Failure::Closed(_) | Failure::Broken(_))
             {
-                pool.keep_alive.doubt();
+                pool.keep_alive.record_loss();
             }
-            if !should_retry(&failure, is_reused, may_resend, has_extra_try) {
+            if !should_retry(&failure, is_reused, may_resend, may_retry_once) {
                 return Err(failure);
             }
             // Only a failure on a new connection consumes the retry.
-            has_extra_try &= is_reused;
+            may_retry_once &= is_reused;
         }
     }
 
@@ -251,11 +251,16 @@ impl BackendClient {
 }
 
 /// Implements the table in the module documentation.
-fn should_retry(failure: &Failure, is_reused: bool, may_resend: bool, has_extra_try: bool) -> bool {
+fn should_retry(
+    failure: &Failure,
+    is_reused: bool,
+    may_resend: bool,
+    may_retry_once: bool,
+) -> bool {
     match failure {
         Failure::NeverSent if is_reused => true,
         Failure::Closed(_) | Failure::Broken(_) if is_reused => may_resend,
-        Failure::NeverSent | Failure::Closed(_) => has_extra_try,
+        Failure::NeverSent | Failure::Closed(_) => may_retry_once,
         _ => false,
     }
 }

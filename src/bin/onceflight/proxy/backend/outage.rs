@@ -22,7 +22,7 @@ impl Outage {
     }
 
     /// Returns whether requests wait for the backend at all.
-    pub fn is_bridged(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         !self.limit.is_zero()
     }
 
@@ -38,7 +38,7 @@ impl Outage {
         // `NotFound` is a missing Unix socket. Other errors, such as a bad certificate, are
         // permanent.
         let restarts = [ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof];
-        if !restarts.contains(&error.kind()) || !self.is_bridged() {
+        if !restarts.contains(&error.kind()) || !self.is_enabled() {
             return None;
         }
         let now = Instant::now();

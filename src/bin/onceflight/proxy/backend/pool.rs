@@ -16,13 +16,13 @@ use tokio::time::{Instant, sleep};
 use super::Connection;
 
 /// The maximum idle time for an unsafe request. The shortest common keep-alive timeout is 2 s.
-const FRESH: Duration = Duration::from_secs(1);
+const MAX_UNSAFE_IDLE: Duration = Duration::from_secs(1);
 
 /// The pool's capacity until keep-alive is confirmed.
 const UNCONFIRMED_CAPACITY: usize = 8;
 
 /// How long a lost request counts against keep-alive. The backend may merely have restarted.
-const REMEMBERED: Duration = Duration::from_secs(60);
+const LOSS_PENALTY: Duration = Duration::from_secs(60);
 
 /// Idle connections, with the most recently used one last.
 pub struct Pool {
@@ -34,7 +34,7 @@ pub struct Pool {
 /// Tracks whether the backend supports keep-alive.
 #[derive(Default)]
 pub struct KeepAlive {
-    keeps: AtomicBool,
+    is_confirmed: AtomicBool,
     /// When a request was last lost on a reused connection.
     lost: Mutex<Option<Instant>>,
 }
@@ -42,21 +42,21 @@ pub struct KeepAlive {
 impl KeepAlive {
     /// Records that the backend announced keep-alive, or responded on a reused connection.
     pub fn confirm(&self) {
-        if !self.keeps.load(Relaxed) {
-            self.keeps.store(true, Relaxed);
+        if !self.is_confirmed.load(Relaxed) {
+            self.is_confirmed.store(true, Relaxed);
         }
     }
 
     /// Records that a request was lost on a reused connection.
-    pub fn doubt(&self) {
+    pub fn record_loss(&self) {
         *self.lost.lock() = Some(Instant::now());
-        self.keeps.store(false, Relaxed);
+        self.is_confirmed.store(false, Relaxed);
     }
 
     /// Records that an idle connection has stayed open. This is weak evidence, since the backend
     /// may just be busy after its response.
-    fn seems_to_keep(&self) {
-        if self.lost.lock().is_none_or(|lost| lost.elapsed() > REMEMBERED) {
+    fn confirm_weakly(&self) {
+        if self.lost.lock().is_none_or(|lost| lost.elapsed() > LOSS_PENALTY) {
             self.confirm();
         }
     }
@@ -73,7 +73,7 @@ impl Pool {
             while let Some(pool) = weak.upgrade() {
                 drop_closed(&mut pool.connections.lock());
                 drop(pool);
-                sleep(FRESH).await;
+                sleep(MAX_UNSAFE_IDLE).await;
             }
         });
         pool
@@ -83,16 +83,17 @@ impl Pool {
     /// connection that the backend is closing.
     pub fn take(&self, takes_any: bool) -> Option<Box<Connection>> {
         let mut idle = self.connections.lock();
-        if !self.keep_alive.keeps.load(Relaxed) {
+        if !self.keep_alive.is_confirmed.load(Relaxed) {
             drop_closed(&mut idle);
-            if idle.first().is_some_and(|(since, _)| since.elapsed() >= FRESH) {
-                self.keep_alive.seems_to_keep();
+            if idle.first().is_some_and(|(since, _)| since.elapsed() >= MAX_UNSAFE_IDLE) {
+                self.keep_alive.confirm_weakly();
             }
         }
-        let lasts = self.keep_alive.keeps.load(Relaxed);
+        let is_confirmed = self.keep_alive.is_confirmed.load(Relaxed);
         loop {
-            let fits =
-                |&mut (since, _): &mut (Instant, _)| takes_any || lasts && since.elapsed() < FRESH;
+            let fits = |&mut (since, _): &mut (Instant, _)| {
+                takes_any || is_confirmed && since.elapsed() < MAX_UNSAFE_IDLE
+            };
             let (_, mut connection) = idle.pop_if(fits)?;
             if connection.protocol.is_open() {
                 return Some(connection);
@@ -101,12 +102,12 @@ impl Pool {
     }
 
     /// Returns a connection to the pool if it is reusable.
-    pub fn keep(&self, mut connection: Box<Connection>) {
-        if !connection.protocol.rest() || connection.is_personal {
+    pub fn put(&self, mut connection: Box<Connection>) {
+        if !connection.protocol.reset() || connection.is_authenticated {
             return;
         }
-        connection.idle_timer.rest();
-        let max = if self.keep_alive.keeps.load(Relaxed) {
+        connection.idle_timer.unregister();
+        let max = if self.keep_alive.is_confirmed.load(Relaxed) {
             self.max
         } else {
             self.max.min(UNCONFIRMED_CAPACITY)

@@ -33,7 +33,7 @@ const MAX_INTERIM: u32 = 64;
 
 #[allow(
     clippy::large_enum_variant,
-    reason = "it is boxed, and the larger variant is the common one"
+    reason = "the enum is boxed, and the larger variant is the common one"
 )]
 pub enum Protocol {
     Http1(Http1),
@@ -50,7 +50,7 @@ pub struct Http1 {
     /// applies.
     limit: Duration,
     /// An upload that the backend has rejected. It is aborted when the response ends.
-    refused: Option<AbortHandle>,
+    rejected_upload: Option<AbortHandle>,
 }
 
 impl Protocol {
@@ -61,7 +61,7 @@ impl Protocol {
         let stream = endpoint.dial(false).await?;
         let reader = Reader::new(stream.clone(), MAX_HEAD);
         let writer = Some(Writer::new(stream.clone()));
-        Ok(Self::Http1(Http1 { stream, reader, writer, limit, refused: None }))
+        Ok(Self::Http1(Http1 { stream, reader, writer, limit, rejected_upload: None }))
     }
 
     /// Sends a request, and returns the response head. After `NeverSent`, `body` is still intact.
@@ -83,7 +83,7 @@ impl Protocol {
                 let (parts, body) = response.into_parts();
                 *incoming = Some(body);
                 let framing = Framing::UntilClose;
-                Ok(ResponseHead { parts, framing, is_reusable: true, says_keep_alive: false })
+                Ok(ResponseHead { parts, framing, is_reusable: true, declares_keep_alive: false })
             }
             Err(mut lost) => match lost.take_message() {
                 Some(unsent) => {
@@ -128,10 +128,10 @@ impl Protocol {
     }
 
     /// Resets the connection after a response. Returns whether it can be reused.
-    pub fn rest(&mut self) -> bool {
+    pub fn reset(&mut self) -> bool {
         match self {
             Self::Http1(http1) => {
-                http1.reader.rest();
+                http1.reader.shrink_buffer();
                 http1.writer.is_some() && http1.reader.has_ended()
             }
             Self::Http2(.., body) => {
@@ -168,7 +168,7 @@ impl Http1 {
             if is_sent.is_none() {
                 match writer.poll_message(cx, &mut body) {
                     Poll::Ready(Err(SendError::Body(error))) => {
-                        return Poll::Ready(Err(Failure::cut(&*error)));
+                        return Poll::Ready(Err(Failure::from_body_error(&*error)));
                     }
                     // A server may respond and close before it has read the whole request, so a
                     // write error does not prevent reading the response.
@@ -202,8 +202,8 @@ impl Http1 {
             response.parts.extensions.insert(self.reader.raw_connection());
         }
         if is_sent.is_none() {
-            let is_refused = !response.is_reusable && response.parts.status.as_u16() >= 400;
-            self.refused = self.upload(body).filter(|_| is_refused);
+            let is_rejected = !response.is_reusable && response.parts.status.as_u16() >= 400;
+            self.rejected_upload = self.upload(body).filter(|_| is_rejected);
         } else if switches || !response.is_reusable || is_sent == Some(false) {
             self.writer = None;
         }
@@ -217,7 +217,7 @@ impl Http1 {
         let task = tokio::spawn(async move {
             if let Err(SendError::Body(_)) = poll_fn(|cx| writer.poll_message(cx, &mut body)).await
             {
-                stream.cut();
+                stream.abort();
             }
         });
         Some(task.abort_handle())
@@ -227,11 +227,11 @@ impl Http1 {
 impl Drop for Http1 {
     /// An upload may keep the connection open, unless the response was abandoned.
     fn drop(&mut self) {
-        if let Some(upload) = &self.refused {
+        if let Some(upload) = &self.rejected_upload {
             upload.abort();
         }
         if !self.reader.has_ended() {
-            self.stream.cut();
+            self.stream.abort();
         }
     }
 }

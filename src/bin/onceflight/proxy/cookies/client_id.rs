@@ -91,13 +91,13 @@ impl ClientId {
 
     fn read(text: &str) -> Option<Self> {
         let digits = |from: usize| u128::from_str_radix(text.get(from..from + 32)?, 16).ok();
-        let few = |from: usize| u32::from_str_radix(text.get(from..from + 8)?, 16).ok();
+        let word = |from: usize| u32::from_str_radix(text.get(from..from + 8)?, 16).ok();
         let earlier = match text.len() {
             40 => None,
-            80 => Some((Session(digits(40)?.to_be_bytes()), few(72)?)),
+            80 => Some((Session(digits(40)?.to_be_bytes()), word(72)?)),
             _ => return None,
         };
-        Some(Self { number: digits(0)?, session_prefix: few(32)?, earlier })
+        Some(Self { number: digits(0)?, session_prefix: word(32)?, earlier })
     }
 
     pub fn write(&self) -> String {

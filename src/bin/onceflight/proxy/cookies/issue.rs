@@ -9,12 +9,12 @@
 //! |-|-|-|
 //! | is publicly cacheable, and the client has no tied ID | none | the keys of its ID, if it has one |
 //! | sets a session cookie at a login | `Replace` | none of its keys, since the user may have changed |
-//! | sets one, and the client has a tied ID | `SetAgain` | all its keys |
-//! | changes the session, and the client has no ID | `GiveFirst` | also the previous session's keys, for a limited time |
+//! | sets one, and the client has a tied ID | `Renew` | all its keys |
+//! | changes the session, and the client has no ID | `IssueFirst` | also the previous session's keys, for a limited time |
 //! | only clears session cookies, and leaves no session or is a login | `Clear` | none of the ID's keys |
 //! | does anything else | none | the keys of its ID, if it has one |
 //!
-//! A client may not receive an ID (`need.rs`), or may not store it. The proxy therefore also
+//! A client may not receive an ID (`marker.rs`), or may not store it. The proxy therefore also
 //! remembers the predecessors of each session.
 
 use std::time::SystemTime;
@@ -45,8 +45,8 @@ struct SessionChange<'r> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CookieAction {
     Replace,
-    SetAgain,
-    GiveFirst,
+    Renew,
+    IssueFirst,
     Clear,
 }
 
@@ -54,16 +54,16 @@ impl SessionChange<'_> {
     fn decide(&self, has_caller_cookie: bool, is_cacheable: bool) -> Option<CookieAction> {
         let is_tied = self.client_id.is_some() && has_caller_cookie;
         let needs_first = self.client_id.is_none() && self.after != self.before;
-        let has_left = self.after == NO_SESSION || self.is_login;
+        let has_logged_out = self.after == NO_SESSION || self.is_login;
         match (self.set, self.cleared) {
             // A cache that stores a tied ID leaks the session cookie anyway.
             _ if is_cacheable && !is_tied => None,
             (Some(_), _) if self.is_login => Some(CookieAction::Replace),
             // An untied ID persists by itself, and a late response must not restore it after a
             // login.
-            (Some(_), _) if is_tied => Some(CookieAction::SetAgain),
-            (Some(_), _) if needs_first => Some(CookieAction::GiveFirst),
-            (None, Some(_)) if has_left => Some(CookieAction::Clear),
+            (Some(_), _) if is_tied => Some(CookieAction::Renew),
+            (Some(_), _) if needs_first => Some(CookieAction::IssueFirst),
+            (None, Some(_)) if has_logged_out => Some(CookieAction::Clear),
             _ => None,
         }
     }
@@ -92,7 +92,7 @@ impl CallerCookies {
             let (name, value) = pair(parts(line).next().unwrap_or_default());
             let at = cookies.iter().position(|(known, _)| *known == name);
             let old = at.map(|at| cookies.remove(at));
-            let of_session = self.is_of_session(name).then_some(line);
+            let of_session = self.is_session_cookie(name).then_some(line);
             if !clears(line) {
                 cookies.insert(at.unwrap_or(cookies.len()), (name, value));
                 set = set.or(of_session);
@@ -112,8 +112,8 @@ impl CallerCookies {
         let SessionChange { seen, before, .. } = *change;
         let (client_id, is_other_client) = match action {
             CookieAction::Replace => (ClientId::generate(None), true),
-            CookieAction::SetAgain => (change.client_id.clone(), false),
-            CookieAction::GiveFirst => (self.first_client_id(before, seen), false),
+            CookieAction::Renew => (change.client_id.clone(), false),
+            CookieAction::IssueFirst => (self.first_client_id(before, seen), false),
             CookieAction::Clear => (None, true),
         };
         // The spares of a client without a session belong to an earlier visit.
@@ -121,7 +121,7 @@ impl CallerCookies {
         let old = spares(seen.id_cookies.as_ref().filter(|_| is_other_client || is_new_visit));
         let old = old.filter_map(|(name, _)| spare_cookie(name, "", seen));
         let spare =
-            client_id.as_ref().filter(|_| action == CookieAction::GiveFirst && is_new_visit);
+            client_id.as_ref().filter(|_| action == CookieAction::IssueFirst && is_new_visit);
         let spare = spare.and_then(|client_id| {
             let name =
                 format!("{SPARE}{:08x}", prefix(self.owner_id(client_id.number.to_be_bytes())));
@@ -138,14 +138,14 @@ impl CallerCookies {
         change: &SessionChange,
     ) -> Option<HeaderValue> {
         let site = change.set.or(change.cleared)?;
-        let lasts = if client_id.is_none() { 0 } else { MAX_AGE };
+        let lifetime = if client_id.is_none() { 0 } else { MAX_AGE };
         let text = client_id.map(|client_id| {
             ClientId { session_prefix: prefix(change.after.0), ..client_id }.write()
         });
         let text = text.unwrap_or_default();
         let cookie = match &self.caller_cookie {
             Some(name) => format!("{COOKIE_NAME}-{}={text}; HttpOnly", name.trim_end_matches('*')),
-            None => format!("{COOKIE_NAME}={text}; Path=/; HttpOnly; Max-Age={lasts}"),
+            None => format!("{COOKIE_NAME}={text}; Path=/; HttpOnly; Max-Age={lifetime}"),
         };
         // The cookie copies all attributes of the site's cookie except these.
         let own = ["httponly", "path", "domain", "expires", "max-age"];
@@ -179,8 +179,8 @@ impl CallerCookies {
             self.caller_cookie.as_ref().is_some_and(|it| is_named(name, it)) && value.len() >= 16
         };
         let is_personal = pairs(seen.cookies.as_ref()).iter().any(is_personal);
-        let lasts = if seen.has_key || is_personal { self.ttl } else { EARLIER_OWNER_TTL };
-        let until = now().saturating_add(lasts.as_secs().try_into().unwrap_or(u32::MAX));
+        let lifetime = if seen.has_key || is_personal { self.ttl } else { EARLIER_OWNER_TTL };
+        let until = now().saturating_add(lifetime.as_secs().try_into().unwrap_or(u32::MAX));
         let earlier = Some((session, until));
         if !is_personal {
             return ClientId::generate(earlier);
@@ -214,9 +214,9 @@ fn spare_cookie(name: &[u8], text: &str, seen: &SeenRequest) -> Option<HeaderVal
 
 /// Returns whether a shared cache may store this response, including its cookies.
 fn is_cacheable(response: &HeaderMap) -> bool {
-    let said = list(response, &CACHE_CONTROL);
+    let directives = list(response, &CACHE_CONTROL);
     let has = |names: &[&str]| {
-        let mut all = said.iter().map(|it| it.split_once('=').unwrap_or((it, "")));
+        let mut all = directives.iter().map(|it| it.split_once('=').unwrap_or((it, "")));
         all.any(|(name, value)| names.contains(&name.trim()) && value.trim() != "0")
     };
     has(&["public", "s-maxage", "max-age"]) && !has(&["private", "no-store", "no-cache"])
@@ -235,11 +235,11 @@ fn clears(set: &HeaderValue) -> bool {
             expires = httpdate::parse_http_date(&value.replace('-', " ")).ok();
         }
     }
-    let is_over = match max_age {
+    let is_expired = match max_age {
         Some(seconds) => seconds <= 0,
         None => expires.is_some_and(|at| at <= SystemTime::now()),
     };
-    is_empty || is_over
+    is_empty || is_expired
 }
 
 #[cfg(test)]
@@ -253,7 +253,7 @@ mod tests {
 
     /// Otherwise a long-lived client would use more memory with every session.
     #[test]
-    fn only_the_latest_sessions_of_a_client_are_remembered() {
+    fn earlier_owners_are_limited_to_the_latest() {
         let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
         let callers = CallerCookies::new(&ProxyOptions::parse(&[]).unwrap(), [0; 16], &store);
         for nth in 1..20 {
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cookie_is_cleared_by_its_value_or_its_time() {
+    fn empty_or_expired_cookie_counts_as_cleared() {
         for (set, is_cleared) in [
             ("sid=a; Path=/", false),
             ("sid=a; Max-Age=60; Expires=Thu, 01 Jan 1970 00:00:00 GMT", false),

@@ -32,19 +32,19 @@ impl LoginPages {
         let parts: Vec<_> =
             path.split('/').map(normalize).filter(|part| !part.is_empty()).collect();
         let words: Vec<_> = path.split(['/', '-', '_', '.']).map(str::to_ascii_lowercase).collect();
-        let is_one = |known: &str| match known.strip_prefix('/') {
+        let matches_page = |known: &str| match known.strip_prefix('/') {
             Some(_) => path.trim_end_matches('/') == known.trim_end_matches('/'),
             None => parts.iter().chain(&words).any(|it| it == known),
         };
         let is_version =
             |part: &str| part.strip_prefix('v').is_some_and(|it| it.parse::<u8>().is_ok());
         // A segment of two letters is a language code.
-        let leads = |part: &&str| {
+        let is_prefix = |part: &&str| {
             ["api", "users", "account", "admin"].contains(part)
                 || part.len() == 2
                 || is_version(part)
         };
-        let page: Vec<_> = parts.iter().map(String::as_str).skip_while(leads).collect();
+        let page: Vec<_> = parts.iter().map(String::as_str).skip_while(is_prefix).collect();
         let is_usual = match page[..] {
             // `/sessions` may list conference talks, and booking one has a key.
             // `/apple-pay/session` belongs to a payment.
@@ -53,8 +53,10 @@ impl LoginPages {
             ["auth", ref rest @ ..] => rest.contains(&"callback"),
             _ => false,
         };
-        let enters = seen.writes || redirects;
-        is_usual || BY_GET.split(' ').any(is_one) || enters && self.0.iter().any(|it| is_one(it))
+        let submits = seen.writes || redirects;
+        is_usual
+            || BY_GET.split(' ').any(matches_page)
+            || submits && self.0.iter().any(|it| matches_page(it))
     }
 }
 

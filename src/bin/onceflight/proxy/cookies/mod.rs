@@ -32,7 +32,7 @@
 mod client_id;
 mod issue;
 mod logins;
-mod need;
+mod marker;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -52,7 +52,7 @@ use super::options::ProxyOptions;
 use crate::server::Client;
 use client_id::{EARLIER_OWNER_TTL, Owner, OwnerId, is_id_cookie};
 use logins::LoginPages;
-use need::ClientIdNeed;
+use marker::ClientIdNeed;
 
 /// The hash of the cookies that identify the logged-in user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -176,7 +176,7 @@ impl CallerCookies {
             && (self.caller_cookie.is_some() || !headers.contains_key(&self.scope_header))
     }
 
-    fn is_of_session(&self, name: &[u8]) -> bool {
+    fn is_session_cookie(&self, name: &[u8]) -> bool {
         match &self.caller_cookie {
             Some(cookie) => is_named(name, cookie),
             None => self.rules_at_start.may_identify_caller(name) && !is_id_cookie(name),
@@ -184,7 +184,7 @@ impl CallerCookies {
     }
 
     fn session(&self, cookies: &[(&[u8], &[u8])]) -> Session {
-        let counted = cookies.iter().filter(|(name, _)| self.is_of_session(name));
+        let counted = cookies.iter().filter(|(name, _)| self.is_session_cookie(name));
         let mut counted: Vec<_> = counted.map(|(name, value)| [*name, value].join(&b'=')).collect();
         if counted.is_empty() {
             return NO_SESSION;
@@ -195,8 +195,8 @@ impl CallerCookies {
 
     /// Warns once if `--caller-cookie` is missing, or names a cookie that the client lacks.
     fn advise(&self, cookies: Option<&HeaderValue>, session: Session) {
-        let is_odd = self.caller_cookie.is_some() == (session == NO_SESSION);
-        if !is_odd || cookies.is_none() || self.has_advised.load(Relaxed) {
+        let is_misconfigured = self.caller_cookie.is_some() == (session == NO_SESSION);
+        if !is_misconfigured || cookies.is_none() || self.has_advised.load(Relaxed) {
             return;
         }
         let pairs = pairs(cookies);
@@ -224,7 +224,7 @@ impl CallerCookies {
 /// Returns whether a cookie's name matches the pattern of `--caller-cookie`.
 pub fn is_named(name: &[u8], cookie: &str) -> bool {
     match cookie.strip_suffix('*') {
-        Some(beginning) => name.starts_with(beginning.as_bytes()),
+        Some(stem) => name.starts_with(stem.as_bytes()),
         None => name == cookie.as_bytes(),
     }
 }

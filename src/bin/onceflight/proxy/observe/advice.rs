@@ -25,24 +25,24 @@ use onceflight::layers::Identity;
 use onceflight::layers::internal::{is_endless, list};
 use parking_lot::Mutex;
 
-use super::words::{MAX_PAGE_LEN, Spot, Words};
+use super::words::{MAX_PAGE_LEN, WordPosition, Words};
 use crate::net::{Body, Polled, Source};
 use crate::proxy::cookies::is_named;
 
 /// Limits on the tracked paths, names and nonce positions. Anything beyond them gets no advice.
-const PAGES: usize = 256;
-const NAMES: usize = 1024;
-const NONCES: usize = 4096;
+const MAX_PAGES: usize = 256;
+const MAX_NAMES: usize = 1024;
+const MAX_NONCES: usize = 4096;
 
 /// Per-path limits on in-flight requests and name sets, and on the pages kept for comparison.
-const KINDS: usize = 64;
-const SAMPLES: usize = 4;
+const MAX_PER_PAGE: usize = 64;
+const MAX_SAMPLES: usize = 4;
 
 /// The maximum number of bodies that are buffered concurrently.
-const COLLECTED: usize = 64;
+const MAX_COLLECTED: usize = 64;
 
 /// Older samples are not compared, because the site may have changed the page.
-const RECENT: Duration = Duration::from_secs(60);
+const MAX_SAMPLE_AGE: Duration = Duration::from_secs(60);
 
 /// A kind (`cookie`, `header` or `parameter`) and a name.
 pub type Name = (&'static str, String);
@@ -51,7 +51,7 @@ pub type Names = BTreeSet<Name>;
 /// The parts of a request that affect coalescing.
 struct Visitor {
     /// A hash of the host and of the preferred type and language.
-    wants: u64,
+    preferences: u64,
     parts: BTreeSet<(Name, u64)>,
 }
 
@@ -75,7 +75,7 @@ pub struct Findings {
     pub pages: BTreeMap<String, Page>,
     pub names: BTreeMap<Name, Known>,
     /// The positions at which two responses to the same visitor differed.
-    pub nonces: BTreeSet<Spot>,
+    pub nonces: BTreeSet<WordPosition>,
 }
 
 #[derive(Default)]
@@ -85,7 +85,7 @@ pub struct Known {
     /// `--public` alone makes the proxy ignore this name.
     pub is_implied: bool,
     /// The configuration already ignores this name.
-    pub is_given: bool,
+    pub is_configured: bool,
 }
 
 #[derive(Default)]
@@ -99,9 +99,9 @@ pub struct Page {
     pub split: BTreeMap<Names, u64>,
     /// Response pairs, keyed by the names in which their requests differed and the positions at
     /// which they differed. `None` means too many positions.
-    pub pairs: BTreeMap<(Names, Option<BTreeSet<Spot>>), u64>,
+    pub pairs: BTreeMap<(Names, Option<BTreeSet<WordPosition>>), u64>,
     /// The page exceeded the limit on names or on kinds of pairs.
-    pub is_unclear: bool,
+    pub has_overflowed: bool,
     /// The backend does not mark the page as public.
     pub needs_public: bool,
 }
@@ -126,7 +126,7 @@ impl Advice {
         Self { login, ..Self::default() }
     }
 
-    pub fn see(self: &Arc<Self>, rules: &Identity, request: &Parts) -> Visit {
+    pub fn observe(self: &Arc<Self>, rules: &Identity, request: &Parts) -> Visit {
         let named = |kind, name: &[u8]| (kind, name.escape_ascii().to_string());
         // Ignored names distinguish visitors too, and `--public` would share pages across them.
         let mut strict = rules.strict();
@@ -137,8 +137,8 @@ impl Advice {
             let list = request.headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
             list.split(|byte| b",;".contains(byte)).next()
         };
-        let wants = self.hasher.hash_one([HOST, ACCEPT, ACCEPT_LANGUAGE].map(first));
-        let visitor = Arc::new(Visitor { wants, parts: parts.collect() });
+        let preferences = self.hasher.hash_one([HOST, ACCEPT, ACCEPT_LANGUAGE].map(first));
+        let visitor = Arc::new(Visitor { preferences, parts: parts.collect() });
         let counted_by = |rules: &Identity| -> Names {
             rules.counted(request).into_iter().map(|it| named(it.0, it.1)).collect()
         };
@@ -152,22 +152,22 @@ impl Advice {
         for (name, _) in &visitor.parts {
             if let Some(known) = findings.known(name) {
                 known.is_implied |= !by_default.contains(name);
-                known.is_given |= by_default.contains(name) && !on_public.contains(name);
+                known.is_configured |= by_default.contains(name) && !on_public.contains(name);
             }
             let is_login = |login: &String| is_named(name.1.as_bytes(), login);
             if name.0 == "cookie" && self.login.as_ref().is_some_and(is_login) {
-                findings.must_count(name, "it is the --caller-cookie");
+                findings.require_comparison(name, "it is the --caller-cookie");
             }
         }
         let page = (request.method == Method::GET).then(|| findings.visited(&path)).flatten();
         let split = page.and_then(|page| {
-            let others = page.in_flight.iter().filter(|other| other.wants == wants);
+            let others = page.in_flight.iter().filter(|other| other.preferences == preferences);
             let split = others.map(|other| visitor.differences(other)).min_by_key(Names::len);
-            page.is_unclear |= page.names.len() >= KINDS;
-            if !page.is_unclear {
+            page.has_overflowed |= page.names.len() >= MAX_PER_PAGE;
+            if !page.has_overflowed {
                 page.names.extend(visitor.parts.iter().map(|(name, _)| name.clone()));
             }
-            if page.in_flight.len() < KINDS {
+            if page.in_flight.len() < MAX_PER_PAGE {
                 page.in_flight.push(Arc::clone(&visitor));
             }
             split
@@ -178,14 +178,14 @@ impl Advice {
 
 impl Findings {
     fn known(&mut self, name: &Name) -> Option<&mut Known> {
-        let has_capacity = self.names.len() < NAMES || self.names.contains_key(name);
+        let has_capacity = self.names.len() < MAX_NAMES || self.names.contains_key(name);
         has_capacity.then(|| self.names.entry(name.clone()).or_default())
     }
 
     /// Counts a visit. At capacity, this evicts the least visited path without findings, since
     /// crawlers request many paths only once.
     fn visited(&mut self, path: &str) -> Option<&mut Page> {
-        if self.pages.len() >= PAGES && !self.pages.contains_key(path) {
+        if self.pages.len() >= MAX_PAGES && !self.pages.contains_key(path) {
             let idle =
                 self.pages.iter().filter(|(_, it)| it.in_flight.is_empty() && it.pairs.is_empty());
             let least = idle.min_by_key(|(_, page)| page.visits)?.0.clone();
@@ -196,7 +196,7 @@ impl Findings {
         Some(page)
     }
 
-    fn must_count(&mut self, name: &Name, why: &'static str) {
+    fn require_comparison(&mut self, name: &Name, why: &'static str) {
         if let Some(known) = self.known(name) {
             known.counts.get_or_insert(why);
         }
@@ -204,14 +204,15 @@ impl Findings {
 
     fn compare(&mut self, path: &str, new: Sample) {
         let Some(page) = self.pages.get_mut(path) else { return };
-        page.samples.retain(|sample| sample.at.elapsed() < RECENT);
-        let alike = page.samples.iter().filter(|it| it.visitor.wants == new.visitor.wants);
+        page.samples.retain(|sample| sample.at.elapsed() < MAX_SAMPLE_AGE);
+        let alike =
+            page.samples.iter().filter(|it| it.visitor.preferences == new.visitor.preferences);
         let (same, others): (Vec<_>, Vec<_>) = alike
             .map(|sample| (new.visitor.differences(&sample.visitor), sample))
             .partition(|(names, _)| names.is_empty());
         for (_, sample) in same {
             if let Some(found) = new.words.differences(&sample.words)
-                && self.nonces.len() < NONCES
+                && self.nonces.len() < MAX_NONCES
             {
                 // Other differing words may be real content, such as a user name or a cart size.
                 self.nonces.extend(found.random);
@@ -219,14 +220,14 @@ impl Findings {
         }
         if let Some((names, sample)) = others.into_iter().min_by_key(|(names, _)| names.len()) {
             let pair = (names, new.words.differences(&sample.words).map(|found| found.all));
-            if page.pairs.len() < KINDS || page.pairs.contains_key(&pair) {
+            if page.pairs.len() < MAX_PER_PAGE || page.pairs.contains_key(&pair) {
                 *page.pairs.entry(pair).or_default() += 1;
             } else {
-                page.is_unclear = true;
+                page.has_overflowed = true;
             }
         }
         // The oldest samples stay, so that their visitors are recognised when they return.
-        page.samples.truncate(SAMPLES - 1);
+        page.samples.truncate(MAX_SAMPLES - 1);
         page.samples.push(new);
     }
 }
@@ -251,14 +252,14 @@ impl Visit {
         for set in headers.get_all(SET_COOKIE).iter().filter(|_| may_log_in) {
             let name = set.as_bytes().split(|byte| *byte == b'=').next().unwrap_or_default();
             let name = ("cookie", name.trim_ascii().escape_ascii().to_string());
-            findings.must_count(&name, "it may be a login cookie");
+            findings.require_comparison(&name, "it may be a login cookie");
         }
         for (name, _) in self.visitor.parts.iter().filter(|_| is_private) {
-            findings.must_count(name, "a request that sent it got a private response");
+            findings.require_comparison(name, "a request that sent it got a private response");
         }
         let page = findings.pages.get_mut(&self.path).filter(|_| request.method == Method::GET)?;
         if let (Some(names), Some(needs_public)) = (&self.split, joins)
-            && (page.split.len() < KINDS || page.split.contains_key(names))
+            && (page.split.len() < MAX_PER_PAGE || page.split.contains_key(names))
         {
             *page.split.entry(names.clone()).or_default() += 1;
             page.needs_public |= needs_public;
@@ -267,7 +268,7 @@ impl Visit {
 
         let kind = headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok()).unwrap_or("text/");
         let is_text = ["text/", "json", "xml"].iter().any(|it| kind.contains(it));
-        let is_zipped = match headers.get(CONTENT_ENCODING) {
+        let is_gzipped = match headers.get(CONTENT_ENCODING) {
             Some(coding) if coding != "gzip" => return None,
             coding => coding.is_some(),
         };
@@ -275,9 +276,9 @@ impl Visit {
         if !is_page || !is_text || is_private || is_endless(headers) {
             return None;
         }
-        let one_more = |count| (count < COLLECTED).then_some(count + 1);
+        let one_more = |count| (count < MAX_COLLECTED).then_some(count + 1);
         self.advice.collected.fetch_update(Relaxed, Relaxed, one_more).ok()?;
-        Some(Collected { visit: self, is_zipped, bytes: Vec::new() })
+        Some(Collected { visit: self, is_gzipped, bytes: Vec::new() })
     }
 }
 
@@ -315,7 +316,7 @@ fn joins(
 /// The buffered part of a page that will be compared.
 pub struct Collected {
     visit: Visit,
-    is_zipped: bool,
+    is_gzipped: bool,
     bytes: Vec<u8>,
 }
 
@@ -353,8 +354,8 @@ impl Source for Copying {
     }
 
     fn finish(self: Box<Self>) {
-        let Some(Collected { visit, is_zipped, bytes }) = &self.1 else { return };
-        if let Some(words) = Words::of(bytes, *is_zipped, &visit.advice.hasher) {
+        let Some(Collected { visit, is_gzipped, bytes }) = &self.1 else { return };
+        if let Some(words) = Words::of(bytes, *is_gzipped, &visit.advice.hasher) {
             let sample = Sample { visitor: Arc::clone(&visit.visitor), words, at: Instant::now() };
             visit.advice.findings.lock().compare(&visit.path, sample);
         }

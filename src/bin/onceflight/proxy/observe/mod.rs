@@ -22,7 +22,7 @@ use crate::net::Body;
 use advice::Advice;
 
 /// The maximum number of distinct routes. Further routes share one entry.
-const ROUTES: usize = 200;
+const MAX_ROUTES: usize = 200;
 
 /// The possible outcomes of a request. `part` counts the GETs that a write to this route kept from
 /// joining an earlier GET.
@@ -100,18 +100,18 @@ impl Observation {
         request: Request<Body>,
     ) -> Response<Body> {
         let (head, body) = request.into_parts();
-        let (rules, asked) = (self.layer.identity_now(), head.clone());
+        let (rules, request_head) = (self.layer.identity_now(), head.clone());
         let is_write = rules.is_write(&head.method, &head.uri);
         let mut write = OngoingWrite { observation: self, route: is_write.then(|| route(&head)) };
-        let seen = self.see(&head, !http_body::Body::is_end_stream(&body));
-        let visit = self.advice.see(&rules, &head);
+        let seen = self.observe(&head, !http_body::Body::is_end_stream(&body));
+        let visit = self.advice.observe(&rules, &head);
         let (head, body) = backend.respond(Request::from_parts(head, body)).await.into_parts();
         write.route.take_if(|_| head.status.is_client_error());
         drop(write);
         if let Some(seen) = seen {
             seen.settle(&head);
         }
-        let body = match visit.end(&rules, &asked, &head) {
+        let body = match visit.end(&rules, &request_head, &head) {
             Some(page) => page.collect(body),
             None => body,
         };
@@ -121,13 +121,14 @@ impl Observation {
     /// Returns a file for `--config` with settings that would save more backend requests.
     pub fn settings(&self) -> String {
         let observed = self.counts.lock().clone();
-        let parted = observed.into_iter().map(|(route, counts)| (route, counts[PART]));
-        let parted = parted.filter(|(route, count)| *count > 0 && route.contains(' '));
-        self.advice.settings(&parted.collect::<Vec<_>>())
+        let blocking_writes = observed.into_iter().map(|(route, counts)| (route, counts[PART]));
+        let blocking_writes =
+            blocking_writes.filter(|(route, count)| *count > 0 && route.contains(' '));
+        self.advice.settings(&blocking_writes.collect::<Vec<_>>())
     }
 
     /// Registers a request if the proxy would deduplicate it.
-    fn see(&self, request: &Parts, has_body: bool) -> Option<PassedRequest<'_>> {
+    fn observe(&self, request: &Parts, has_body: bool) -> Option<PassedRequest<'_>> {
         let request = Request::from_parts(request.clone(), []);
         // Requests that the proxy would reject are not counted.
         let keyed = self.idempotency.identify(&request).ok()?;
@@ -150,7 +151,7 @@ impl Observation {
 
     fn count(&self, route: String, would: usize) {
         let mut observed = self.counts.lock();
-        let has_capacity = observed.len() < ROUTES || observed.contains_key(&route);
+        let has_capacity = observed.len() < MAX_ROUTES || observed.contains_key(&route);
         observed.entry(if has_capacity { route } else { "others".into() }).or_default()[would] += 1;
     }
 }

@@ -10,17 +10,17 @@ use std::fmt::{self, Write};
 use super::advice::{Advice, Findings, Name, Names, Page};
 
 /// The number of equal response pairs that any advice requires.
-const PAIRS: u64 = 3;
+const MIN_EQUAL_PAIRS: u64 = 3;
 
 /// The requests that a flag would save, and the compared response pairs.
 #[derive(Clone, Copy, Default)]
-struct Figures {
+struct Stats {
     saved: u64,
     equal: u64,
     different: u64,
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for Stats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { saved, equal, different } = self;
         write!(
@@ -31,40 +31,40 @@ impl fmt::Display for Figures {
 }
 
 impl Advice {
-    /// `parted` lists the routes of writes, with the number of GETs that each kept from joining.
-    pub fn settings(&self, parted: &[(String, u64)]) -> String {
+    /// `blocking_writes` lists the routes of writes, with the number of GETs that each kept from joining.
+    pub fn settings(&self, blocking_writes: &[(String, u64)]) -> String {
         let mut text = String::new();
         // Writing to a string cannot fail.
-        let _ = self.findings.lock().write(&mut text, parted);
+        let _ = self.findings.lock().write(&mut text, blocking_writes);
         text
     }
 }
 
 impl Findings {
-    fn write(&self, text: &mut String, parted: &[(String, u64)]) -> fmt::Result {
+    fn write(&self, text: &mut String, blocking_writes: &[(String, u64)]) -> fmt::Result {
         writeln!(
             text,
             "# Suggested settings for --config. Review them first: they cover only the observed \
              pages."
         )?;
-        let mut names: BTreeMap<&Name, Figures> = BTreeMap::new();
+        let mut names: BTreeMap<&Name, Stats> = BTreeMap::new();
         for (name, known) in &self.names {
-            let figures = self.figures(self.pages.values(), |names| self.blames(names, name));
-            if figures.saved > 0 || known.is_implied || known.is_given {
-                names.insert(name, figures);
+            let stats = self.stats(self.pages.values(), |names| self.is_evidence_for(names, name));
+            if stats.saved > 0 || known.is_implied || known.is_configured {
+                names.insert(name, stats);
             }
         }
-        let is_harmless = |name: &&Name| self.objection(name, names[*name]).is_none();
+        let is_harmless = |name: &&Name| self.reason_to_compare(name, names[*name]).is_none();
         let ignored: Names = names.keys().copied().filter(is_harmless).cloned().collect();
         let paths = self.public(&ignored);
-        for (path, figures) in &paths {
-            writeln!(text, "\n# {figures}\npublic {path}")?;
+        for (path, stats) in &paths {
+            writeln!(text, "\n# {stats}\npublic {path}")?;
         }
-        for (name @ (kind, bare), figures) in names {
+        for (name @ (kind, bare), stats) in names {
             let is_implied = self.names[name].is_implied;
-            writeln!(text, "\n# {kind} {bare}: {figures}")?;
-            match self.objection(name, figures) {
-                None if self.names[name].is_given => writeln!(text, "# Already ignored.")?,
+            writeln!(text, "\n# {kind} {bare}: {stats}")?;
+            match self.reason_to_compare(name, stats) {
+                None if self.names[name].is_configured => writeln!(text, "# Already ignored.")?,
                 Some(why) if is_implied && !paths.is_empty() => {
                     writeln!(text, "# Must be compared: {why}.\ncount-{kind} {bare}")?;
                 }
@@ -75,7 +75,7 @@ impl Findings {
                 None => writeln!(text, "ignore-{kind} {bare}")?,
             }
         }
-        for (route, count) in parted {
+        for (route, count) in blocking_writes {
             let path = route.rsplit(' ').next().unwrap_or_default();
             writeln!(
                 text,
@@ -89,42 +89,44 @@ impl Findings {
 
     /// Returns whether a difference in `names` is evidence about `name`. It is not if a login
     /// cookie differs too.
-    fn blames(&self, names: &Names, name: &Name) -> bool {
+    fn is_evidence_for(&self, names: &Names, name: &Name) -> bool {
         let is_open = |other| self.names.get(other).is_some_and(|it| it.counts.is_none());
         names.contains(name) && (!is_open(name) || names.iter().all(is_open))
     }
 
     /// Returns the reason why a name must not be ignored.
-    fn objection(&self, name: &Name, figures: Figures) -> Option<&'static str> {
+    fn reason_to_compare(&self, name: &Name, stats: Stats) -> Option<&'static str> {
         // Clients control these names, and each must be a single word in the file.
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         let is_word = !name.1.is_empty() && name.1.bytes().all(is_plain);
         // A cookie may affect the cart but not the blog, whereas a parameter identifies the page.
-        let tolerated = if name.0 == "cookie" { figures.equal } else { 0 };
+        let tolerated = if name.0 == "cookie" { stats.equal } else { 0 };
         self.names[name]
             .counts
-            .or((figures.different > tolerated).then_some("the pages differed"))
-            .or((figures.equal < PAIRS).then_some("too few pages were compared"))
+            .or((stats.different > tolerated).then_some("the pages differed"))
+            .or((stats.equal < MIN_EQUAL_PAIRS).then_some("too few pages were compared"))
             .or((!is_word).then_some("its name contains unusual characters"))
     }
 
     /// Sums the figures of these pages, for the requests whose differences satisfy `matter`.
-    fn figures<'p>(
+    fn stats<'p>(
         &self,
         pages: impl IntoIterator<Item = &'p Page>,
         matter: impl Fn(&Names) -> bool,
-    ) -> Figures {
-        let mut figures = Figures::default();
+    ) -> Stats {
+        let mut stats = Stats::default();
         for page in pages {
             let split = page.split.iter().filter(|(names, _)| matter(names));
-            figures.saved += split.map(|(_, count)| count).sum::<u64>();
-            figures.different += u64::from(page.is_unclear);
-            for ((_, spots), count) in page.pairs.iter().filter(|((names, _), _)| matter(names)) {
-                let is_equal = spots.as_ref().is_some_and(|spots| spots.is_subset(&self.nonces));
-                *if is_equal { &mut figures.equal } else { &mut figures.different } += count;
+            stats.saved += split.map(|(_, count)| count).sum::<u64>();
+            stats.different += u64::from(page.has_overflowed);
+            for ((_, positions), count) in page.pairs.iter().filter(|((names, _), _)| matter(names))
+            {
+                let is_equal =
+                    positions.as_ref().is_some_and(|positions| positions.is_subset(&self.nonces));
+                *if is_equal { &mut stats.equal } else { &mut stats.different } += count;
             }
         }
-        figures
+        stats
     }
 
     /// Returns whether a page's pairs cover everything that `--public` would share at its path.
@@ -132,20 +134,20 @@ impl Findings {
         page.names.iter().all(|name| {
             if ignored.contains(name) {
                 let has_varied = |names: &Names| names.contains(name) && names.is_subset(ignored);
-                return self.figures([page], has_varied).equal > 0;
+                return self.stats([page], has_varied).equal > 0;
             }
             // A parameter that is not ignored may select any page of the site.
-            name.0 != "parameter" && self.names.get(name).is_some_and(|it| !it.is_given)
+            name.0 != "parameter" && self.names.get(name).is_some_and(|it| !it.is_configured)
         })
     }
 
     /// Returns the paths to mark as public if those names are ignored. A whole directory qualifies
     /// if several of its pages were seen and all were equal.
-    fn public(&self, ignored: &Names) -> Vec<(String, Figures)> {
-        let of = |pages: &[&Page]| self.figures(pages.iter().copied(), |it| it.is_subset(ignored));
+    fn public(&self, ignored: &Names) -> Vec<(String, Stats)> {
+        let of = |pages: &[&Page]| self.stats(pages.iter().copied(), |it| it.is_subset(ignored));
         let is_advised = |pages: &[&Page]| {
-            let Figures { saved, equal, different } = of(pages);
-            let is_equal = equal >= PAIRS && different == 0;
+            let Stats { saved, equal, different } = of(pages);
+            let is_equal = equal >= MIN_EQUAL_PAIRS && different == 0;
             let is_known = pages.iter().all(|page| self.is_known(page, ignored));
             saved > 0 && is_equal && is_known && pages.iter().any(|it| it.needs_public)
         };

@@ -17,16 +17,16 @@ const CONTEXT: usize = 4;
 const LOOKS_RANDOM: u32 = 1;
 
 /// A position in a page, which is comparable across the pages of a site.
-pub type Spot = [u32; CONTEXT];
+pub type WordPosition = [u32; CONTEXT];
 
 pub struct Words(Vec<u32>);
 
 /// The positions at which two pages differ.
 pub struct Differences {
-    pub all: BTreeSet<Spot>,
+    pub all: BTreeSet<WordPosition>,
     /// The positions where both pages have a possible nonce: a long word with a digit that is not a
     /// token.
-    pub random: BTreeSet<Spot>,
+    pub random: BTreeSet<WordPosition>,
 }
 
 /// Returns whether this word precedes a token that the browser sends back. Such a token may change
@@ -38,16 +38,16 @@ fn announces_token(word: &[u8]) -> bool {
 
 impl Words {
     /// Returns `None` if the page is too long, or its gzip encoding is invalid.
-    pub fn of(body: &[u8], is_zipped: bool, hasher: &RandomState) -> Option<Self> {
+    pub fn of(body: &[u8], is_gzipped: bool, hasher: &RandomState) -> Option<Self> {
         let mut unpacked = Vec::new();
-        if is_zipped {
+        if is_gzipped {
             MultiGzDecoder::new(body)
                 .take(MAX_PAGE_LEN as u64 + 1)
                 .read_to_end(&mut unpacked)
                 .ok()?;
         }
-        let text =
-            Some(if is_zipped { &unpacked } else { body }).filter(|it| it.len() <= MAX_PAGE_LEN)?;
+        let text = Some(if is_gzipped { &unpacked } else { body })
+            .filter(|it| it.len() <= MAX_PAGE_LEN)?;
         let words = text.split(|byte| byte.is_ascii_whitespace() || b"<>\"'=&,;".contains(byte));
         let mut since_token = CONTEXT;
         let hash = |word: &[u8]| {
@@ -64,20 +64,20 @@ impl Words {
     pub fn differences(&self, other: &Self) -> Option<Differences> {
         const MAX_DIFFERENCES: usize = 64;
         let (mut all, mut random) = (BTreeSet::new(), BTreeSet::new());
-        let mut spot = Spot::default();
+        let mut position = WordPosition::default();
         for (ours, theirs) in self.0.iter().zip(&other.0) {
             if ours != theirs {
-                all.insert(spot);
+                all.insert(position);
                 if ours & theirs & LOOKS_RANDOM != 0 {
-                    random.insert(spot);
+                    random.insert(position);
                 }
             }
             if all.len() > MAX_DIFFERENCES {
                 return None;
             }
-            spot.rotate_left(1);
+            position.rotate_left(1);
             // The position after a nonce must differ from the nonce's own position.
-            spot[CONTEXT - 1] = if ours == theirs { *ours } else { 0 };
+            position[CONTEXT - 1] = if ours == theirs { *ours } else { 0 };
         }
         (self.0.len() == other.0.len()).then_some(Differences { all, random })
     }

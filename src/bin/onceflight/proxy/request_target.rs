@@ -19,11 +19,11 @@ pub fn is_too_long<B>(request: &Request<B>) -> bool {
 }
 
 /// Validates the `Host` header (RFC 9112, 3.2), and converts an absolute target to a path and a
-/// `Host`. An HTTP/1.0 request without a host gets the `usual` one.
+/// `Host`. An HTTP/1.0 request without a host gets the `default_host` one.
 pub fn normalize(
     request: &mut Request<Body>,
     client: &Client,
-    usual: &HeaderValue,
+    default_host: &HeaderValue,
 ) -> Result<(), &'static str> {
     const TARGET: &str = "the request target is neither a path nor an http URL";
     let mut hosts = request.headers().get_all(HOST).iter();
@@ -59,7 +59,7 @@ pub fn normalize(
         }
     } else if !has_host {
         // The backend gets this host, so keys and coalescing use it too.
-        request.headers_mut().insert(HOST, usual.clone());
+        request.headers_mut().insert(HOST, default_host.clone());
     }
     if request.method() == Method::CONNECT || !request.uri().path().starts_with('/') {
         return Err(TARGET);

@@ -14,9 +14,9 @@ const MAX_NAME_LEN: usize = 120;
 /// Counts names with the Space-Saving algorithm. A new name replaces the least frequent one and
 /// inherits its count, so a frequent name is never missed but may be overcounted.
 #[derive(Default)]
-pub struct Busiest(Mutex<HashMap<String, u64>>);
+pub struct TopRequests(Mutex<HashMap<String, u64>>);
 
-impl Busiest {
+impl TopRequests {
     pub fn count(&self, name: &str) {
         let end = name.char_indices().nth(MAX_NAME_LEN).map_or(name.len(), |(end, _)| end);
         let name = &name[..end];
@@ -45,15 +45,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_busy_one_is_found_among_many() {
-        let busiest = Busiest::default();
+    fn frequent_name_survives_many_rare_ones() {
+        let top_requests = TopRequests::default();
         for number in 0..10 * CAPACITY {
-            busiest.count(&format!("/{number}"));
-            busiest.count("/busy");
+            top_requests.count(&format!("/{number}"));
+            top_requests.count("/busy");
         }
-        let top = busiest.top(3);
+        let top = top_requests.top(3);
         assert_eq!((top.len(), top[0].0.as_str()), (3, "/busy"));
         assert_eq!(top[0].1, 10 * CAPACITY as u64);
-        busiest.count(&"ä".repeat(MAX_NAME_LEN));
+        top_requests.count(&"ä".repeat(MAX_NAME_LEN));
     }
 }

@@ -41,8 +41,8 @@ fn time_in(unit: &str, text: &str) -> Result<Duration, String> {
             return Err("months and years vary in length; write days, such as 30d".into());
         }
     }
-    let number_alone = text.trim().bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let whole = if number_alone { format!("{text}{unit}") } else { text.to_owned() };
+    let is_bare_number = text.trim().bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let whole = if is_bare_number { format!("{text}{unit}") } else { text.to_owned() };
     let ms = sum(&whole, TIMES).ok_or("expected a time such as 30s, 5min, 1h30m or 7d")?;
     Duration::try_from_secs_f64(ms / 1e3).map_err(|_| "the time is too long".into())
 }
@@ -71,12 +71,12 @@ pub fn size(text: &str) -> Result<usize, String> {
     let lacks_unit = text.trim_end().ends_with(|c: char| !c.is_ascii_alphabetic());
     let whole = if lacks_unit { format!("{text}b") } else { text.to_owned() };
     let bytes = sum(&whole, SIZES).ok_or("expected a size such as 512k, 16M or 1G")?;
-    #[allow(clippy::cast_precision_loss, reason = "a limit of exabytes may be a few bytes off")]
+    #[allow(clippy::cast_precision_loss, reason = "rounding is harmless at this size")]
     let fits = bytes < usize::MAX as f64;
     #[allow(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "it fits, and has no sign"
+        reason = "the value is in range and not negative"
     )]
     if fits { Ok(bytes as usize) } else { Err("the size is too large".into()) }
 }
@@ -120,14 +120,14 @@ mod tests {
         }
         assert_eq!(milliseconds("250"), Ok(Duration::from_millis(250)));
         assert_eq!(milliseconds("5s"), Ok(Duration::from_secs(5)));
-        for wrong in ["", "s", "5 apples", "-3s", "1..5s", "1h30", "99999999999999999999w"] {
-            assert!(time(wrong).is_err(), "{wrong}");
+        for invalid in ["", "s", "5 apples", "-3s", "1..5s", "1h30", "99999999999999999999w"] {
+            assert!(time(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
     fn ambiguous_amounts_are_rejected_with_the_right_spelling() {
-        for (error, header_case) in [
+        for (error, suggestion) in [
             (time("1M").unwrap_err(), "1min"),
             (time("1h 30M").unwrap_err(), "1min"),
             (time("3 Months").unwrap_err(), "30d"),
@@ -135,7 +135,7 @@ mod tests {
             (size("1.024").unwrap_err(), "1024"),
             (size("16 777 216").unwrap_err(), "16M"),
         ] {
-            assert!(error.contains(header_case), "{error}");
+            assert!(error.contains(suggestion), "{error}");
         }
         assert_eq!(time("1.500"), Ok(Duration::from_millis(1500)));
         assert_eq!(time("5MIN"), time("5m"));
@@ -153,8 +153,8 @@ mod tests {
         ] {
             assert_eq!(size(text), Ok(bytes), "{text}");
         }
-        for wrong in ["", "M", "16X", "-1", "999999999999G"] {
-            assert!(size(wrong).is_err(), "{wrong}");
+        for invalid in ["", "M", "16X", "-1", "999999999999G"] {
+            assert!(size(invalid).is_err(), "{invalid}");
         }
     }
 }

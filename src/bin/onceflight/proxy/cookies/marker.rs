@@ -1,4 +1,5 @@
-//! Tracks whether client IDs are needed, which is the case once a non-unique key has been seen.
+//! Tracks whether the proxy must set client-ID cookies. They are needed only once some client has
+//! sent a key that is not unique.
 //!
 //! That key may have reached another proxy, or arrived before a restart. A marker record in the
 //! store therefore holds the flag, and a proxy reads it before omitting a client ID.
@@ -45,14 +46,14 @@ struct Marker {
 #[derive(Default)]
 struct LastRead {
     /// The read is valid for responses that were ready before this instant.
-    counts_until: Option<Instant>,
+    valid_until: Option<Instant>,
     /// Whether the store has ever reported the marker as absent.
     was_absent: bool,
 }
 
 impl ClientIdNeed {
-    /// `is_known` is set by `--badges`. Sites that share a store but not a secret have separate
-    /// markers.
+    /// `is_known` enables client IDs from the start, as the flag `--badges` does. Sites that share
+    /// a store but not a secret have separate markers.
     pub fn new(is_known: bool, store: Option<Arc<dyn Store>>, secret: &[u8; 16]) -> Self {
         let name = Fingerprint::keyed(secret, [b"badges"]).to_string();
         let record = store.zip(RecordKey::new("onceflight-proxy", name).ok());
@@ -91,10 +92,10 @@ impl ClientIdNeed {
         };
         let ready = Instant::now();
         let mut last = self.last_read.lock().await;
-        if last.counts_until.is_none_or(|until| until <= ready) {
+        if last.valid_until.is_none_or(|until| until <= ready) {
             let (record, sent) = (Arc::clone(record), Instant::now());
             let read = spawn_blocking(move || record.store.read(&record.key, sent + STORE_TIMEOUT));
-            last.counts_until = Some(match read.await {
+            last.valid_until = Some(match read.await {
                 Ok(Ok(found)) => {
                     self.is_known.fetch_or(found.is_some(), Relaxed);
                     last.was_absent |= found.is_none();

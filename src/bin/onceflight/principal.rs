@@ -9,34 +9,34 @@ pub const HTTPS: &[u8] = b":443";
 /// Returns the proxy's principal for a caller. The prefix has line feeds, which no header contains,
 /// so it cannot collide with a principal of the backend. A backend that shares the store would
 /// otherwise deadlock with the proxy on the same record.
-pub fn principal(caller: &[u8]) -> Vec<u8> {
+pub fn encode(caller: &[u8]) -> Vec<u8> {
     [b"\nproxy\n", caller].concat()
 }
 
 /// Returns the principal in the legacy format, which includes the host in lowercase and without its
 /// default port.
-pub fn legacy_principal(host: &[u8], usual_port: &[u8], caller: &[u8]) -> Vec<u8> {
+pub fn encode_legacy(host: &[u8], default_port: &[u8], caller: &[u8]) -> Vec<u8> {
     let host = host.to_ascii_lowercase();
-    [host.strip_suffix(usual_port).unwrap_or(&host), caller].join(&b'\n')
+    [host.strip_suffix(default_port).unwrap_or(&host), caller].join(&b'\n')
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{HTTP, HTTPS, legacy_principal, principal};
+    use super::{HTTP, HTTPS, encode, encode_legacy};
 
     /// Legacy records are found only if this format stays the same.
     #[test]
     fn legacy_principal_normalizes_the_host() {
-        let ada = legacy_principal(b"shop.example", HTTP, b"ada");
+        let ada = encode_legacy(b"shop.example", HTTP, b"ada");
         assert_eq!(ada, b"shop.example\nada");
         for same in ["Shop.Example", "shop.example:80"] {
-            assert_eq!(legacy_principal(same.as_bytes(), HTTP, b"ada"), ada);
+            assert_eq!(encode_legacy(same.as_bytes(), HTTP, b"ada"), ada);
         }
-        assert_eq!(legacy_principal(b"shop.example:443", HTTPS, b"ada"), ada);
+        assert_eq!(encode_legacy(b"shop.example:443", HTTPS, b"ada"), ada);
         for other in ["shop.example:8080", "shop.example:443", "shop.example:8", "hop.example", ""]
         {
-            assert_ne!(legacy_principal(other.as_bytes(), HTTP, b"ada"), ada);
-            assert_ne!(legacy_principal(other.as_bytes(), HTTP, b"ada"), principal(b"ada"));
+            assert_ne!(encode_legacy(other.as_bytes(), HTTP, b"ada"), ada);
+            assert_ne!(encode_legacy(other.as_bytes(), HTTP, b"ada"), encode(b"ada"));
         }
     }
 }
