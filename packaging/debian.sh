@@ -1,8 +1,8 @@
 #!/bin/sh
 # Builds a Debian package of the program, the libraries and the headers: packaging/debian.sh BUILD_DIR [DIRECTORY]
 #
-# BUILD_DIR (target/release) holds what `cargo build --release --features cli` and `make lib` have built. The package goes to DIRECTORY, or to
-# BUILD_DIR. $CROSS_COMPILE, such as aarch64-linux-gnu-, names another processor, and $CARGO_BUILD_TARGET its Rust target.
+# BUILD_DIR contains the output of `cargo build --release --features cli` and `make lib`. DIRECTORY defaults to BUILD_DIR.
+# For a cross build, set CROSS_COMPILE (such as aarch64-linux-gnu-) and CARGO_BUILD_TARGET.
 set -eu
 [ $# -ge 1 ] || { sed -n 2,5p "$0" >&2 && exit 2; }
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -17,7 +17,7 @@ trap 'rm -rf "$work"' EXIT
 
 chmod 755 "$work"
 DESTDIR=$work LIBDIR=lib "$root/packaging/install.sh" /usr "$from"
-# install -D makes the directories.
+# put MODE SOURCE DESTINATION: copies a file into the package, and creates its directories.
 put() { install -D -m "$1" "$root/$2" "$work/$3"; }
 "${CROSS_COMPILE:-}strip" --strip-unneeded -o "$work/program" "$from/onceflight"
 install -D -m 755 "$work/program" "$work/usr/bin/onceflight"
@@ -35,7 +35,7 @@ gzip -9n "$work/usr/share/man/man1/onceflight.1"
 
 mkdir "$work/DEBIAN"
 echo /etc/default/onceflight >"$work/DEBIAN/conffiles"
-# The oldest C library that has all that is used.
+# The package requires the newest glibc symbol version that its binaries use.
 libc=$(cat "$work/usr/bin/onceflight" "$work"/usr/lib/libonceflight.so.*.*.* | grep -ao 'GLIBC_[0-9.]*' | sed 's/.*_//' | sort -uV | tail -n 1)
 cat >"$work/DEBIAN/control" <<END
 Package: onceflight

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Builds what a release has into target/dist: packaging/dist.sh [RUST_TARGET...]
+# Builds the release artifacts in target/dist: packaging/dist.sh [RUST_TARGET...]
 #
-# with glibc   an archive with the program and the C library, a Debian package, a wheel
-# with musl    an archive with the program, linked statically
+# glibc target   an archive with the program and the C library, a Debian package, and a wheel
+# musl target    an archive with the statically linked program
 #
-# Without arguments: this machine's target, and those of ARM64 and musl for which Rust and a C compiler are installed.
-# PROFILE (release) is cargo's.
+# The default targets are the host, and also ARM64 and musl if their Rust targets and C compilers are installed.
+# PROFILE selects the Cargo profile (default: release).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cargo=${CARGO:-cargo} profile=${PROFILE:-release}
@@ -13,15 +13,15 @@ built=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 dist=$built/dist
 host=$(rustc --print host-tuple)
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
-most=15000000 # bytes of the program
+max_program_bytes=15000000
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-# tools_of TARGET: what Debian puts before the names of its tools.
-tools_of() { [[ ${1%%-*} == "${host%%-*}" ]] || echo "${1%%-*}-linux-gnu-"; }
+# tool_prefix TARGET: prints the prefix of Debian's cross tools, or nothing for the host's architecture.
+tool_prefix() { [[ ${1%%-*} == "${host%%-*}" ]] || echo "${1%%-*}-linux-gnu-"; }
 
 compiler_of() {
-    if [[ $1 == *-musl ]]; then echo "${1%%-*}-linux-musl-gcc"; else echo "$(tools_of "$1")gcc"; fi
+    if [[ $1 == *-musl ]]; then echo "${1%%-*}-linux-musl-gcc"; else echo "$(tool_prefix "$1")gcc"; fi
 }
 
 available() {
@@ -32,7 +32,7 @@ available() {
         if [[ -d $(rustc --print target-libdir --target "$target") ]] && command -v "$(compiler_of "$target")" >/dev/null; then
             echo "$target"
         else
-            echo "dist: $target is left out: it needs \`rustup target add $target\` and $(compiler_of "$target")" >&2
+            echo "dist: skipping $target, which needs \`rustup target add $target\` and $(compiler_of "$target")" >&2
         fi
     done
 }
@@ -40,13 +40,13 @@ available() {
 release() (
     target=$1 from=$built/$profile name=onceflight-$version-$1
     build=("$cargo" build --locked --profile "$profile")
-    CROSS_COMPILE=$(tools_of "$target")
+    CROSS_COMPILE=$(tool_prefix "$target")
     export CROSS_COMPILE
     if [[ $target != "$host" ]]; then
         from=$built/$target/$profile variable=${target//-/_}
         build+=(--target "$target")
         export "CC_$variable=$(compiler_of "$target")"
-        # Rust brings musl along, and links it by any compiler for that processor.
+        # Rust ships its own musl, so any compiler for the target's architecture can link it.
         linker=CARGO_TARGET_${variable^^}_LINKER
         export "$linker=${!linker:-${CROSS_COMPILE}gcc}"
     fi
@@ -55,7 +55,7 @@ release() (
     mkdir -p "$work/$name/bin"
     "${CROSS_COMPILE}strip" -o "$work/$name/bin/onceflight" "$from/onceflight"
     size=$(stat -c %s "$work/$name/bin/onceflight")
-    [[ $profile != release ]] || ((size <= most)) || { echo "dist: the program has $size bytes, and may have $most" >&2 && exit 1; }
+    [[ $profile != release ]] || ((size <= max_program_bytes)) || { echo "dist: the program has $size bytes, which exceeds the limit of $max_program_bytes" >&2 && exit 1; }
     install -D -m 644 packaging/onceflight.1 "$work/$name/share/man/man1/onceflight.1"
     install -D -m 644 packaging/completion.bash "$work/$name/share/bash-completion/completions/onceflight"
     install -D -m 644 -t "$work/$name/share/doc/onceflight" LICENSE-MIT LICENSE-APACHE

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Installs all that `make dist` has built on a new Debian system, and runs it there: packaging/dist_test.sh DIRECTORY
+# Installs and runs the artifacts of `make dist` on a fresh Debian system: packaging/dist_test.sh DIRECTORY
 #
-# It needs root, debootstrap and Debian's packages. What is built for another processor is unpacked into a system of that
-# processor, and run by qemu-user.
+# It needs root, debootstrap and a Debian mirror. Artifacts for another architecture are unpacked into a system of that
+# architecture, and run with qemu-user.
 set -euo pipefail
 [[ $# == 1 ]] || { sed -n 2,5p "$0" >&2 && exit 2; }
 dist=$(cd "$1" && pwd)
@@ -24,7 +24,7 @@ END
 python='from onceflight import Table
 print(*(Table("sqlite:/tmp/python.db").run("key", lambda: word) for word in ("first", "second")))'
 
-# new_system PROCESSOR: sets `root` and `emulator`.
+# new_system ARCH: bootstraps a system unless it exists, and sets `root` and `emulator`.
 new_system() {
     local package debian=${1/x86_64/amd64}
     root=$work/$1 emulator=()
@@ -34,7 +34,7 @@ new_system() {
     if [[ ${emulator:-} ]]; then
         for package in "$root"/var/cache/apt/archives/*python3*.deb "$root"/var/cache/apt/archives/lib*.deb; do unpack "$package"; done
         cp "$(command -v "qemu-$1-static")" "$root/qemu"
-        [[ ! -L $root/proc ]] || rm "$root/proc" # debootstrap makes it a link in a container
+        [[ ! -L $root/proc ]] || rm "$root/proc" # In a container, debootstrap creates it as a symlink.
         mkdir -p "$root"/{opt,proc,root,tmp}
     fi
     cp -r "$dist" "$root/dist"
@@ -47,7 +47,7 @@ inside() {
         chroot "$root" "${emulator[@]}" "$@" </dev/null
 }
 
-# runs_once PROGRAM: the second command gets the output of the first one.
+# runs_once PROGRAM: checks that a second command gets the output of the first one.
 runs_once() {
     local word
     for word in first second; do prints first inside "$1" run --key "$1" -- "${emulator[@]}" /bin/echo "$word" || return; done
@@ -63,13 +63,13 @@ install_wheel() {
     fi
 }
 
-# c_program PREFIX FLAG...: is built here, where there is a compiler, and runs there.
+# c_program PREFIX FLAG...: builds a C program on the host, which has the compiler, and runs it in the new system.
 c_program() {
-    "$processor-linux-gnu-gcc" -I"$root$1/include" "$work/user.c" -o "$root/user" -L"$root$1/lib" -Wl,-rpath,"$1/lib" "${@:2}" &&
+    "$arch-linux-gnu-gcc" -I"$root$1/include" "$work/user.c" -o "$root/user" -L"$root$1/lib" -Wl,-rpath,"$1/lib" "${@:2}" &&
         prints opened inside /user
 }
 
-# lists_crates DIRECTORY CRATE...: the licence notices in the new system name these crates.
+# lists_crates DIRECTORY CRATE...: checks that the licence notices in the new system name these crates.
 lists_crates() {
     local crate
     for crate in "${@:2}"; do grep "^$crate [0-9.]*: " "$root$1/THIRD-PARTY-NOTICES.txt" || return; done
@@ -79,22 +79,22 @@ check checksums env -C "$dist" sha256sum --check SHA256SUMS
 for archive in "$dist"/*.tar.gz; do
     name=$(basename "$archive" .tar.gz)
     target=${name#onceflight-*-}
-    processor=${target%%-*}
-    new_system "$processor"
+    arch=${target%%-*}
+    new_system "$arch"
     tar -xzf "$archive" -C "$root/opt"
     check "$target notices" lists_crates "/opt/$name/share/doc/onceflight" hyper ring
     check "$target run" runs_once "/opt/$name/bin/onceflight"
     check "$target proxy" inside "/opt/$name/bin/onceflight" proxy --demo-exit
     [[ $target == *-gnu ]] || continue
     check "$target shared library" c_program "/opt/$name" -lonceflight
-    # shellcheck disable=SC2046 # flags are words
+    # shellcheck disable=SC2046 # Each flag is a separate word.
     check "$target static library" c_program "/opt/$name" -l:libonceflight.a $(cat packaging/static-libs)
-    debian=${processor/x86_64/amd64}
+    debian=${arch/x86_64/amd64}
     check "$target package" install_package "/dist/$(basename "$dist"/*_"${debian/aarch64/arm64}".deb)"
     check "$target package's notices" lists_crates /usr/share/doc/onceflight hyper ring
     check "$target package's program" runs_once /usr/bin/onceflight
     check "$target package's library" c_program /usr -lonceflight
-    check "$target wheel" install_wheel "/dist/$(basename "$dist"/*manylinux*_"$processor".whl)"
+    check "$target wheel" install_wheel "/dist/$(basename "$dist"/*manylinux*_"$arch".whl)"
     check "$target wheel's notices" lists_crates "$(cd "$root" && find . -type d -path '*/onceflight/_lib' -printf '/%P')" ring
     check "$target wheel's package" prints 'first first' inside /venv/bin/python3 -c "$python"
 done

@@ -43,7 +43,8 @@ if [ -z "${DESTDIR:-}" ]; then
     if [ "$(id -u)" = 0 ] && ldconfig -v 2>/dev/null | grep -q "^$libdir:"; then refresh=ldconfig; else rpath=' -Wl,-rpath,${libdir}'; fi
 fi
 
-fill() { # TEMPLATE FILE
+# fill TEMPLATE FILE: substitutes the template's placeholders.
+fill() {
     sed -e "s|@VERSION@|$version|g" -e "s|@SONAME@|$soname|g" -e "s|@RPATH@|$rpath|g" \
         -e "s|@STATIC_LIBS@|$static_libs|g" -e "s|@CMAKE_STATIC_LIBS@|$cmake_static_libs|g" \
         -e "s|@PREFIX_TO_LIBDIR@|$prefix_to_libdir|g" -e "s|@LIBDIR_TO_PREFIX@|$libdir_to_prefix|g" \
