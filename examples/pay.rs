@@ -23,13 +23,13 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     };
     match pay(url, order, payment) {
-        Ok((paid, answer)) => {
-            print!("{answer}");
+        Ok((paid, response)) => {
+            print!("{response}");
             if paid { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
             eprintln!(
-                "whether {order} is paid isn't known: {error}. Run this again with the same order"
+                "{order} may or may not be paid: {error}. Run this again with the same order"
             );
             ExitCode::FAILURE
         }

@@ -38,15 +38,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let address = listener.local_addr()?;
     tokio::spawn(async { axum::serve(listener, app).await });
 
-    let ask = |name: &str| {
+    let fetch = |name: &str| {
         let request = ureq::get(format!("http://{address}/{name}")).config().proxy(None).build();
         tokio::task::spawn_blocking(|| request.call()?.body_mut().read_to_string())
     };
-    for client in ["tea"; 8].map(ask) {
+    for client in ["tea"; 8].map(fetch) {
         assert_eq!(client.await??, "300 cents");
     }
     assert_eq!(QUERIES.load(Relaxed), 1);
-    assert!(matches!(ask("milk").await?, Err(ureq::Error::StatusCode(404))));
+    assert!(matches!(fetch("milk").await?, Err(ureq::Error::StatusCode(404))));
     println!("8 clients, 1 query");
     Ok(())
 }

@@ -25,7 +25,7 @@ pub struct Api {
 impl Api {
     pub fn answer(&self, request: Request<Bytes>) -> Response<Vec<u8>> {
         let request_line = format!("{} {}", request.method(), request.uri());
-        let done = match (request.method(), request.uri().path()) {
+        let result = match (request.method(), request.uri().path()) {
             (&Method::POST, "/payments") => self.pay(request),
             (&Method::GET, "/payments") => self.ledger.payments().map(|all| ok(&all)),
             (&Method::GET, "/accounts") => self.ledger.accounts().map(|all| ok(&all)),
@@ -34,7 +34,7 @@ impl Api {
                 &json!({ "error": "POST or GET /payments, or GET /accounts" }),
             )),
         };
-        let response = done.unwrap_or_else(|error| failed(&error));
+        let response = result.unwrap_or_else(|error| failed(&error));
         if let Some(error) = response.extensions().get::<Error>() {
             eprintln!("{request_line}: {error}");
         }
@@ -69,7 +69,7 @@ impl Api {
             Err(error) => return failed(&error),
         };
         let execution = request.extensions().get::<Execution>().expect("a POST has a key");
-        eprintln!("{}: booked, and not committed", execution.key);
+        eprintln!("{}: booked, not yet committed", execution.key);
         thread::sleep(self.pause);
         booking_response(&booked)
     }

@@ -109,18 +109,18 @@ fn book(tx: &Transaction<'_>, order: &Order) -> rusqlite::Result<Booked> {
     if tx.query_row(known, params![from, to], |row| row.get::<_, i64>(0))? != 2 {
         return Ok(Booked::NoSuchAccount);
     }
-    let take = "UPDATE accounts SET cents = cents - ?2 WHERE name = ?1 AND cents >= ?2";
-    if tx.execute(take, params![from, cents])? != 1 {
+    let debit = "UPDATE accounts SET cents = cents - ?2 WHERE name = ?1 AND cents >= ?2";
+    if tx.execute(debit, params![from, cents])? != 1 {
         return Ok(Booked::TooLittle);
     }
     tx.execute("UPDATE accounts SET cents = cents + ?2 WHERE name = ?1", params![to, cents])?;
-    let note = "INSERT INTO payments (payer, payee, cents) VALUES (?1, ?2, ?3)";
-    tx.execute(note, params![from, to, cents])?;
+    let insert = "INSERT INTO payments (payer, payee, cents) VALUES (?1, ?2, ?3)";
+    tx.execute(insert, params![from, to, cents])?;
     let (id, from, to) = (tx.last_insert_rowid(), from.clone(), to.clone());
     Ok(Booked::Payment(Payment { id, from, to, cents }))
 }
 
 #[allow(clippy::needless_pass_by_value)] // `map_err` passes the error by value.
 fn failed(error: rusqlite::Error) -> Error {
-    Error::store(format!("the ledger: {error}"))
+    Error::store(format!("ledger error: {error}"))
 }

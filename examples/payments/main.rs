@@ -32,11 +32,11 @@ use ledger::Ledger;
 const HELP: &str = "\
 usage: payments [flags]
 
-  --listen ADDR    127.0.0.1:8000
-  --db PATH        where accounts, payments and keys are kept
-                   (onceflight-payments.db, among the temporary files)
-  --pause-ms N     how long a payment takes between its bookings and their commit,
-                   so that there is time to click twice, or to kill the server (3000)";
+  --listen ADDR    the address to listen on (default: 127.0.0.1:8000)
+  --db PATH        the SQLite file for accounts, payments and keys
+                   (default: onceflight-payments.db in the temporary directory)
+  --pause-ms N     the delay between booking a payment and committing it, which
+                   leaves time to click twice or to kill the server (default: 3000)";
 
 struct Options {
     listen: String,
@@ -85,13 +85,13 @@ fn print_tutorial(address: &str, options: &Options) -> io::Result<()> {
         out,
         r#"listening on {address}
 
-Each payment takes {seconds} s. Accounts, payments and keys are in {db}, and stay there:
-remove it to start anew. In another terminal:
+Each payment takes {seconds} s. Accounts, payments and keys are stored in {db}.
+Remove that file to start again. In another terminal:
 
     pay() {{ curl -i http://{address}/payments -H "Idempotency-Key: \"$1\"" -d "$2"; echo; }}
     order='{{"from":"ada","to":"bob","cents":100}}'
 
-A payment; and sent again, the same response, marked Idempotent-Replayed:
+A retry gets the first response, with the header Idempotent-Replayed:
 
     pay order-1 "$order"
     pay order-1 "$order"
@@ -100,18 +100,18 @@ A double click is one payment:
 
     pay order-2 "$order" & pay order-2 "$order"; wait
 
-A server that is killed between the bookings and their commit has booked nothing. Start it again, and
-the retry pays:
+If the server is killed before the commit, nothing is booked. Restart it, and the retry
+makes the payment:
 
     pay order-3 "$order" & sleep 1; kill -9 {pid}; wait
     pay order-3 "$order"
 
-A key that was used for another payment is refused, 422; and without a key nothing is paid, 400:
+A key that was used for another payment gets 422, and a request without a key gets 400:
 
     pay order-1 '{{"from":"ada","to":"bob","cents":999}}'
     curl -i http://{address}/payments -d "$order"
 
-What was booked: one payment a key, and no cent more or less than at first:
+The ledger has one payment per key, and the balances still add up to the initial total:
 
     curl http://{address}/payments
     curl http://{address}/accounts

@@ -43,7 +43,7 @@ where
             // The process is probably out of file descriptors or memory. Closing connections will
             // free some.
             Err(error) => {
-                eprintln!("no connection can be accepted: {error}");
+                eprintln!("cannot accept a connection: {error}");
                 thread::sleep(ACCEPT_BACKOFF);
                 continue;
             }
@@ -53,7 +53,7 @@ where
         if let Err(error) =
             thread::Builder::new().spawn(move || handle_connection(&stream, &*handler))
         {
-            eprintln!("no thread can be started: {error}");
+            eprintln!("cannot start a thread: {error}");
         }
     }
 }
@@ -61,9 +61,9 @@ where
 /// Serves one connection. Errors are ignored because they are the client's: it disconnected, timed
 /// out or sent invalid HTTP, to which hyper has responded with 400.
 fn handle_connection(stream: &TcpStream, handler: &impl Fn(Request<Bytes>) -> Response<Vec<u8>>) {
-    let set =
+    let timeouts =
         [stream.set_read_timeout(Some(IDLE_TIMEOUT)), stream.set_write_timeout(Some(IDLE_TIMEOUT))];
-    if set.iter().any(Result::is_err) || stream.set_nodelay(true).is_err() {
+    if timeouts.iter().any(Result::is_err) || stream.set_nodelay(true).is_err() {
         return;
     }
     let service =
@@ -93,7 +93,8 @@ async fn handle_request(
     let response = match Limited::new(body, MAX_BODY).collect().await {
         Ok(body) => handler(Request::from_parts(head, body.to_bytes())),
         Err(error) => {
-            let mut response = Response::new(format!("the request's body: {error}\n").into_bytes());
+            let mut response =
+                Response::new(format!("cannot read the request body: {error}\n").into_bytes());
             *response.status_mut() = StatusCode::BAD_REQUEST;
             response
         }
