@@ -1,4 +1,5 @@
-//! Checkpoints that are refused. `conformance/test_checkpoints.py` has those that the next execution finds.
+//! Tests the rejection of checkpoints. `conformance/test_checkpoints.py` covers checkpoints that
+//! the next execution finds.
 
 use std::sync::Arc;
 
@@ -6,26 +7,27 @@ use onceflight::http::Idempotency;
 use onceflight::store::Store;
 use onceflight::{ErrorKind, IdempotencyTable};
 
-use crate::support::{answer, execution, over_stores, request};
+use crate::support::{execution, over_stores, request, response_with};
 
 fn idempotency(store: &Arc<dyn Store>) -> Idempotency {
     Idempotency::new(IdempotencyTable::over(Arc::clone(store)).unwrap())
 }
 
-/// Sends a payment, and answers which attempt it was and what that found.
+/// Sends a payment, and returns the attempt number and checkpoint that its handler saw.
 fn pay(idempotency: &Idempotency, key: &str) -> (u32, Option<Vec<u8>>) {
     let mut found = None;
     idempotency.handle(request(key, "100 cents"), |request| {
         let execution = execution(&request);
         found = Some((execution.attempt, execution.checkpoint));
-        answer(201)
+        response_with(201)
     });
     found.expect("executed")
 }
 
-/// Left by a thread of the handler's, and refused once the request is answered.
+/// The handler stores one checkpoint from another thread. Once the response is settled, further
+/// ones are stale.
 #[test]
-fn what_comes_after_the_answer_is_refused() {
+fn checkpoint_after_the_response_is_rejected() {
     over_stores("checkpoints-late", |store| {
         for status in [201, 500, 503] {
             let idempotency = idempotency(store);
@@ -39,31 +41,31 @@ fn what_comes_after_the_answer_is_refused() {
                     .unwrap()
                     .unwrap();
                 late = Some(execution);
-                answer(status)
+                response_with(status)
             });
             let late = late.expect("executed");
-            let told = late.set_checkpoint(b"late").unwrap_err();
-            assert_eq!(told.kind(), ErrorKind::Stale, "{status}");
+            let error = late.set_checkpoint(b"late").unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Stale, "{status}");
             if status != 201 {
                 assert_eq!(pay(&idempotency, &key), (2, Some(b"charged".to_vec())));
             }
             drop(idempotency);
-            let told = late.set_checkpoint(b"later still").unwrap_err();
-            assert_eq!(told.kind(), ErrorKind::Stale, "{status}: without a table");
+            let error = late.set_checkpoint(b"later still").unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Stale, "{status}: without a table");
         }
     });
 }
 
 #[test]
-fn one_that_is_too_large_is_refused() {
+fn oversized_checkpoint_is_rejected() {
     over_stores("checkpoints-large", |store| {
         let table =
             IdempotencyTable::builder().max_response_len(10).over(Arc::clone(store)).unwrap();
         let idempotency = Idempotency::new(table);
         idempotency.handle(request("k", "100 cents"), |request| {
-            let told = execution(&request).set_checkpoint(&[0; 11]).unwrap_err();
-            assert_eq!(told.kind(), ErrorKind::TooLarge);
-            answer(500)
+            let error = execution(&request).set_checkpoint(&[0; 11]).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::TooLarge);
+            response_with(500)
         });
         assert_eq!(pay(&idempotency, "k"), (2, None));
     });

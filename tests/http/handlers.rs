@@ -1,4 +1,4 @@
-//! What a handler finds, and may do with its request.
+//! Tests `Idempotency::handle` as its handler sees it.
 
 use std::cell::Cell;
 #[cfg(feature = "sqlite")]
@@ -17,32 +17,32 @@ use onceflight::{Error, ErrorKind, IdempotencyTable};
 
 #[cfg(feature = "sqlite")]
 use crate::support::Dir;
-use crate::support::{answer, execution, problem, request};
+use crate::support::{execution, problem, request, response_with};
 
 fn over_memory(rules: Builder) -> Idempotency {
     rules.over(IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap())
 }
 
 #[test]
-fn keys_without_quotes_are_refused_only_if_keys_are_strict() {
+fn unquoted_key_is_rejected_only_in_strict_mode() {
     let bare = || Request::post("/pay").header("idempotency-key", "k").body("100").unwrap();
     let usual = Idempotency::builder;
-    for (rules, taken) in [
+    for (rules, is_accepted) in [
         (usual(), true),
         (usual().lenient_keys(true), true),
         (usual().lenient_keys(false), false),
         (usual().strict_keys(true), false),
     ] {
         let idempotency = over_memory(rules);
-        assert_eq!(idempotency.handle(request("k", "100"), |_| answer(201)).status(), 201);
+        assert_eq!(idempotency.handle(request("k", "100"), |_| response_with(201)).status(), 201);
         let again = idempotency.handle(bare(), |_| unreachable!("executed before, or refused"));
-        assert_eq!(again.status(), if taken { 201 } else { 400 });
+        assert_eq!(again.status(), if is_accepted { 201 } else { 400 });
     }
 }
 
-/// What a request is known by is decided before the handler has it.
+/// The request's identity is computed before the handler runs.
 #[test]
-fn item_15_a_handler_may_change_its_request() {
+fn handler_may_modify_its_request() {
     let idempotency = over_memory(Idempotency::builder());
     let first = idempotency.handle(request("k", "100"), |mut request| {
         let headers = request.headers_mut();
@@ -50,44 +50,44 @@ fn item_15_a_handler_may_change_its_request() {
         headers.insert("authorization", HeaderValue::from_static("another"));
         *request.uri_mut() = Uri::from_static("/another?way");
         *request.body_mut() = "900";
-        answer(201)
+        response_with(201)
     });
     assert_eq!(first.status(), 201);
     let again = idempotency.handle(request("k", "100"), |_| unreachable!("executed before"));
     assert_eq!(again.headers()["idempotent-replayed"], "true");
-    assert_eq!(idempotency.handle(request("k", "900"), |_| answer(201)).status(), 422);
-    let other = idempotency.handle(request("another", "900"), |_| answer(202));
-    assert_eq!(other.status(), 202, "a key that nobody has sent");
+    assert_eq!(idempotency.handle(request("k", "900"), |_| response_with(201)).status(), 422);
+    let other = idempotency.handle(request("another", "900"), |_| response_with(202));
+    assert_eq!(other.status(), 202, "the other key is unused");
 }
 
-/// For the server's log: the client is told less.
+/// The extension is for the server's log. The client sees only the problem.
 #[test]
-fn what_the_store_failed_with_is_in_the_response() {
+fn store_error_is_in_the_response_extensions() {
     let idempotency = over_memory(Idempotency::builder());
-    let overtaken = idempotency.handle(request("k", ""), |_| {
+    let superseded = idempotency.handle(request("k", ""), |_| {
         let scope = idempotency.scope_of(&request("k", ""));
         let store = idempotency.table().store();
         let key = RecordKey::new(scope.as_bytes(), "k").unwrap();
         let soon = Instant::now() + Duration::from_secs(60);
         assert_eq!(store.evict(&key, soon), Ok(true));
-        answer(201)
+        response_with(201)
     });
-    assert_eq!(overtaken.status(), 201, "it was executed");
-    assert_eq!(overtaken.extensions().get::<Error>().map(Error::kind), Some(ErrorKind::Stale));
+    assert_eq!(superseded.status(), 201, "it was executed");
+    assert_eq!(superseded.extensions().get::<Error>().map(Error::kind), Some(ErrorKind::Stale));
 
     idempotency.table().close();
-    let refused = idempotency.handle(request("k", ""), |_| unreachable!("refused"));
-    assert_eq!((refused.status().as_u16(), &*problem(&refused)), (503, "unavailable"));
-    assert_eq!(refused.extensions().get::<Error>().map(Error::kind), Some(ErrorKind::Closed));
+    let rejected = idempotency.handle(request("k", ""), |_| unreachable!("refused"));
+    assert_eq!((rejected.status().as_u16(), &*problem(&rejected)), (503, "unavailable"));
+    assert_eq!(rejected.extensions().get::<Error>().map(Error::kind), Some(ErrorKind::Closed));
 }
 
 #[test]
-fn one_request_under_two_credentials_is_warned_of() {
+fn same_request_with_two_credentials_has_a_warning() {
     let idempotency = over_memory(Idempotency::builder());
     for (token, warned) in [("1", false), ("1", false), ("2", true)] {
         let mut request = request("k", "100");
         request.headers_mut().insert("authorization", HeaderValue::from_static(token));
-        let response = idempotency.handle(request, |_| answer(201));
+        let response = idempotency.handle(request, |_| response_with(201));
         let warning = response.extensions().get::<Error>().map(ToString::to_string);
         assert_eq!(warning.is_some_and(|it| it.contains("with two different credentials")), warned);
     }
@@ -98,7 +98,7 @@ fn disabled(rules: Builder) -> Idempotency {
 }
 
 #[test]
-fn item_49_disabled_keys_refuse_nothing_and_keep_nothing() {
+fn disabled_keys_reject_and_store_nothing() {
     let idempotency = disabled(Idempotency::builder().max_request(3));
     let executed = Cell::new(0);
     let requests = [
@@ -114,25 +114,25 @@ fn item_49_disabled_keys_refuse_nothing_and_keep_nothing() {
         let response = idempotency.handle(request, |request| {
             executed.set(executed.get() + 1);
             execution(&request).set_checkpoint(b"kept nowhere").unwrap();
-            answer(201)
+            response_with(201)
         });
         assert_eq!(response.status(), 201);
         assert!(!response.headers().contains_key("idempotent-replayed"));
     }
     assert_eq!(executed.get(), sent);
-    assert_eq!(idempotency.table().stats().leads, 0, "the store wasn't asked");
+    assert_eq!(idempotency.table().stats().leads, 0, "the store isn't used");
     assert_eq!(idempotency.identify(&request("k", "100")), Ok(None));
 }
 
-/// A handler that expects an execution finds one: of its key, or of one that is nobody else's.
+/// A handler that expects an `Execution` still gets one, with the request's key or a random one.
 #[test]
-fn item_49_a_handler_finds_what_it_expects() {
+fn disabled_keys_still_provide_an_execution() {
     let idempotency = disabled(Idempotency::builder());
     let find = |request: Request<&'static str>| {
         let mut found = None;
         idempotency.handle(request, |request| {
             found = request.extensions().get::<Execution>().cloned();
-            answer(500)
+            response_with(500)
         });
         found
     };
@@ -150,34 +150,34 @@ fn item_49_a_handler_finds_what_it_expects() {
     assert!(executions.is_sorted_by(|one, next| one.fence < next.fence));
     assert_eq!((&*executions[0].key, &*executions[1].key), ("k", "k"));
     assert!(!executions[2].key.is_empty() && executions[2].key != executions[3].key);
-    // Where none is expected there is none.
+    // Methods that need no key get no execution.
     for method in ["GET", "PUT", "DELETE"] {
         assert!(find(bare(method)).is_none(), "{method}");
     }
 }
 
 #[test]
-fn item_49_a_success_is_told_as_at_first() {
+fn disabled_keys_use_the_first_response_status() {
     let idempotency = disabled(Idempotency::builder().created_then_ok());
     for _ in 0..2 {
-        assert_eq!(idempotency.handle(request("k", ""), |_| answer(202)).status(), 201);
+        assert_eq!(idempotency.handle(request("k", ""), |_| response_with(202)).status(), 201);
     }
     let get = Request::get("/").body("").unwrap();
-    assert_eq!(idempotency.handle(get, |_| answer(202)).status(), 202);
+    assert_eq!(idempotency.handle(get, |_| response_with(202)).status(), 202);
     let off = disabled(Idempotency::builder().require(|_, _| Requirement::Off));
     off.handle(request("k", ""), |request| {
         assert!(request.extensions().get::<Execution>().is_none());
-        answer(201)
+        response_with(201)
     });
 }
 
-/// Though the store can't be told that the key is given up.
+/// The store is locked, so releasing the key fails. That error must not replace the panic.
 #[test]
 #[cfg(feature = "sqlite")]
-fn item_37_a_panic_goes_on_as_it_was() {
+fn handler_panic_propagates_if_the_release_fails() {
     let dir = Dir::new("handlers-panic");
     let path = dir.0.join("records.db");
-    // Enough for a file that nobody has locked, on a busy machine.
+    // The timeout is long enough for an unlocked file on a busy machine.
     let table = IdempotencyTable::builder().store_timeout(Duration::from_secs(2));
     let table = table.open(&format!("sqlite:{}", path.display())).unwrap();
     let idempotency = Idempotency::new(table);
@@ -188,23 +188,25 @@ fn item_37_a_panic_goes_on_as_it_was() {
             panic_any("the handler's own words")
         })
     }));
-    let told = panicked.expect_err("a panic");
-    assert_eq!(told.downcast_ref(), Some(&"the handler's own words"));
+    let payload = panicked.expect_err("a panic");
+    assert_eq!(payload.downcast_ref(), Some(&"the handler's own words"));
     locker.execute_batch("ROLLBACK").unwrap();
-    // The next one knows of it, whether or not the store has been told by now.
+    // The retry is attempt 2, whether or not the release has reached the store yet.
     let next = idempotency.handle(request("k", "100"), |request| {
         assert_eq!(execution(&request).attempt, 2);
-        answer(201)
+        response_with(201)
     });
     assert_eq!(next.status(), 201);
 }
 
-/// Catches a card that is declined to one click, and charged for the other one, which waits at another server.
+/// Otherwise a card could be declined for one click, and charged for a second click that waits at
+/// another server.
 ///
-/// Nothing tells when a request has begun to wait, so the first one takes longer and longer until one had.
+/// No event shows that the second request has begun to wait, so the first one takes longer in each
+/// round until they overlap.
 #[cfg(feature = "sqlite")]
 #[test]
-fn a_refusal_is_for_all_who_wait_at_any_server() {
+fn rejection_is_shared_with_followers_at_other_servers() {
     let dir = Dir::new("refusals");
     let url = format!("sqlite:{}", dir.0.join("keys.db").display());
     let servers = [(); 2].map(|()| Idempotency::new(IdempotencyTable::open(&url).unwrap()));
@@ -214,7 +216,7 @@ fn a_refusal_is_for_all_who_wait_at_any_server() {
             let response = server.handle(request(&key, "100"), |_| {
                 executions.fetch_add(1, Relaxed);
                 thread::sleep(time);
-                answer(402)
+                response_with(402)
             });
             assert_eq!(response.status(), 402);
         };
@@ -225,8 +227,8 @@ fn a_refusal_is_for_all_who_wait_at_any_server() {
             }
             pay(&servers[1], Duration::ZERO);
         });
-        // It isn't kept: another card is another payment.
-        let other = servers[1].handle(request(&key, "900"), |_| answer(201));
+        // The rejection isn't stored, so the key can be used with another card.
+        let other = servers[1].handle(request(&key, "900"), |_| response_with(201));
         assert_eq!(other.status(), 201);
         executions.load(Relaxed) == 1
     });
@@ -234,10 +236,10 @@ fn a_refusal_is_for_all_who_wait_at_any_server() {
 }
 
 #[test]
-fn a_key_too_long_for_the_table_isnt_the_stores_fault() {
+fn key_over_the_table_limit_gets_400() {
     let table =
         IdempotencyTable::builder().max_key_len(16).over(Arc::new(MemoryStore::new())).unwrap();
     let idempotency = Idempotency::new(table);
-    let had = idempotency.handle(request("0123456789abcdef0", ""), |_| answer(201));
-    assert_eq!(had.status(), 400, "{}", String::from_utf8_lossy(had.body()));
+    let response = idempotency.handle(request("0123456789abcdef0", ""), |_| response_with(201));
+    assert_eq!(response.status(), 400, "{}", String::from_utf8_lossy(response.body()));
 }

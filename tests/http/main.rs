@@ -1,34 +1,34 @@
-//! Idempotency keys over real sockets.
+//! Tests the blocking HTTP API, and runs the conformance suite over real sockets.
 //!
-//! The suite is `conformance/`, in Python, and knows nothing of Rust: its clients are curl and the
-//! standard library's, it plays the origin whose requests are to be executed once, and it starts the
-//! server under test by a command. So other servers can be put to it too (`conformance/targets.py`).
-//! Here that is `target.rs`, a server of hyper's around `onceflight::http::Idempotency`.
+//! The suite in `conformance/` is written in Python, and is independent of the server's language.
+//! It starts the server under test by a command (`conformance/targets.py`), sends requests with
+//! curl or `http.client`, and acts as the origin that counts executions. Here the server is
+//! `target.rs`, which wraps `onceflight::http::Idempotency` in hyper.
 //!
-//! | what | where |
+//! | test or module | covers |
 //! |-|-|
-//! | `<store>` | the whole suite over that store, by http.client |
-//! | `by_curl` | the same by curl, over SQLite |
-//! | `layer` | the same with the handler behind the layer of `tower` |
-//! | `checkpoints` | what an execution can't leave for the next one |
-//! | `handlers` | what a handler finds, and may do with its request |
+//! | `<store>` | the whole suite over that store, with `http.client` |
+//! | `by_curl` | the whole suite with curl, over SQLite |
+//! | `layer` | the whole suite with the handler behind the `tower` layer |
+//! | `checkpoints` | checkpoints that are rejected |
+//! | `handlers` | the handler's view of its request |
 //! | `transactions`, `postgres` | a handler's rows and its request's record in one transaction |
 //! | `unique` | a UUID that several callers send |
-//! | `operators` | what an operator can do with the record of a request |
-//! | `killed` | what an operator reads of a request after a crash |
-//! | `payments` | the example, killed in the midst of things |
+//! | `operators` | finding and evicting a request's record |
+//! | `crash_notes` | the notes that describe a request after a crash |
+//! | `payments` | the payments example, including crashes |
 //!
-//! `tests/mutations/http.sh` breaks `src/http` in many places and demands that the suite fails.
-//! Servers' addresses come from `scripts/servers.sh run`.
+//! `tests/mutations/http.sh` checks that the suite detects mutations of `src/http`.
+//! `scripts/servers.sh run` provides the addresses of the stores.
 
 #![cfg(unix)]
 
 mod checkpoints;
+#[cfg(feature = "sqlite")]
+mod crash_notes;
 #[path = "../support/example.rs"]
 mod example;
 mod handlers;
-#[cfg(feature = "sqlite")]
-mod killed;
 #[cfg(feature = "sqlite")]
 mod operators;
 #[cfg(feature = "sqlite")]
@@ -44,7 +44,7 @@ mod unique;
 use std::env;
 use std::process::Command;
 
-/// Runs the suite, with these flags; what it says is shown if it fails.
+/// Runs the suite with these flags. Its output is shown if the test fails.
 fn conforms(flags: &[&str]) {
     conforms_with(flags, "streams,trailers,cors", &mut Command::new("python3"));
 }
@@ -63,7 +63,7 @@ fn conforms_with(flags: &[&str], lacks: &str, command: &mut Command) {
     assert!(output.status.success(), "{}", output.status);
 }
 
-/// Over a server of `scripts/servers.sh`.
+/// Runs the suite over a server from `scripts/servers.sh`.
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
 fn conforms_over(variable: &str) {
     let store = env::var(variable)
@@ -76,12 +76,13 @@ fn memory() {
     conforms(&["--store", "memory:"]);
 }
 
-/// The layer of `tower` in place of the middleware.
+/// Runs the suite against the `tower` layer instead of `handle`.
 #[test]
 #[cfg(feature = "tower")]
 fn layer() {
     let mut command = Command::new("python3");
-    // Its handler has whole responses. tests/layers has streams and trailers.
+    // The target's handler returns only buffered responses. `tests/layers` covers streams and
+    // trailers.
     let lacks = "streams,trailers";
     conforms_with(&["--store", "memory:"], lacks, command.env("ONCEFLIGHT_TARGET_LAYER", "1"));
 }

@@ -1,4 +1,4 @@
-//! What an operator can do with the record of a request: find it, see what became of it, let it go.
+//! Tests how an operator finds, inspects and evicts the record of a request.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -18,39 +18,39 @@ fn request() -> Request<&'static str> {
         .expect("a request")
 }
 
-/// By who called, what was called, and the key: the table and its scope.
+/// The operator derives the record's scope from the caller, the method and the path.
 #[test]
-fn item_46_a_record_is_found_and_let_go() {
+fn operator_finds_and_evicts_a_record() {
     let path = std::env::temp_dir().join(format!("onceflight-operators-{}", std::process::id()));
     let url = format!("sqlite:{}", path.display());
-    let held = || {
+    let open_server = || {
         let table = IdempotencyTable::builder().on_lease_expired(OnLeaseExpired::Hold);
         Idempotency::new(table.open(&url).expect("a table"))
     };
-    let idempotency = held();
+    let idempotency = open_server();
     let executions = Cell::new(0);
-    let ask = |status: u16| {
+    let send = |status: u16| {
         let execute = |_| {
             executions.set(executions.get() + 1);
             Response::builder().status(status).body(Vec::new()).expect("a response")
         };
         idempotency.handle(request(), execute).status().as_u16()
     };
-    assert_eq!((ask(500), ask(500)), (500, 409));
+    assert_eq!((send(500), send(500)), (500, 409));
 
-    // The operator's own table, elsewhere.
-    let scope = held().scope_of(&request());
+    // The operator opens a separate table, as another process would.
+    let scope = open_server().scope_of(&request());
     let operator = IdempotencyTable::builder().scope(scope.as_bytes()).open(&url).expect("a table");
     let record = operator.look_up("4f2c81").expect("an answer").expect("a record");
     assert_eq!(record.state, RecordState::InProgress);
-    assert_eq!(record.lease_left, Some(Duration::ZERO), "nobody leads it");
+    assert_eq!(record.lease_left, Some(Duration::ZERO), "the lease has expired");
     let listed = operator.list(None, 10).expect("a list");
     let key = RecordKey::new(scope.as_bytes(), "4f2c81").expect("a short scope");
     assert_eq!(listed.iter().map(|it| it.key.id()).collect::<Vec<_>>(), [key.id()]);
 
-    // Having found out that nothing happened, they let it go.
+    // The operator has established that the request had no effect, and evicts the key.
     assert_eq!(operator.evict("4f2c81"), Ok(true));
-    assert_eq!((ask(201), ask(201), executions.get()), (201, 201, 2));
+    assert_eq!((send(201), send(201), executions.get()), (201, 201, 2));
     assert_eq!(
         operator.look_up("4f2c81").expect("an answer").map(|it| it.state),
         Some(RecordState::Completed)
@@ -61,7 +61,7 @@ fn item_46_a_record_is_found_and_let_go() {
 }
 
 #[test]
-fn operators_read_which_verified_user_it_was() {
+fn failure_message_names_the_verified_user() {
     let table = IdempotencyTable::builder().at_most_once().over(Arc::new(MemoryStore::new()));
     let builder = Idempotency::builder().verified_principal(|_| b"5".to_vec());
     let idempotency = builder.over(table.expect("a table"));
@@ -73,19 +73,19 @@ fn operators_read_which_verified_user_it_was() {
     assert!(found.last_failure.expect("a note").ends_with("/payments, user 5"));
 }
 
-/// Catches an operator who reads that nobody knows why, though the application did.
+/// The generic note must not overwrite the application's own failure message.
 #[test]
-fn the_reason_that_an_application_gives_is_kept() {
+fn application_failure_message_takes_precedence() {
     let table = IdempotencyTable::builder().at_most_once();
     let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
     let idempotency = Idempotency::new(table.over(Arc::clone(&store)).expect("a table"));
     let keyed = idempotency.identify(&request()).expect("a key").expect("one");
-    for (said, expected) in [
+    for (message, expected) in [
         (Some("the bank said 504"), "the bank said 504"),
         (None, "the outcome of the request to /payments is unknown"),
     ] {
         let Ok(Begin::Lead(lead)) = idempotency.begin(&keyed) else { panic!("it is free") };
-        if let Some(text) = said {
+        if let Some(text) = message {
             lead.set_failure(text).expect("a lead");
         }
         let response = Response::builder().status(500).body(Vec::new()).expect("a response");
@@ -98,9 +98,9 @@ fn the_reason_that_an_application_gives_is_kept() {
     }
 }
 
-/// Catches an order of one shop that is let go in place of another's.
+/// An ambiguous key must not select another shop's order.
 #[test]
-fn a_record_is_found_without_its_host_unless_several_have_it() {
+fn record_is_found_without_its_host_unless_ambiguous() {
     let path = std::env::temp_dir().join(format!("onceflight-hosts-{}", std::process::id()));
     let url = format!("sqlite:{}", path.display());
     let idempotency = Idempotency::new(IdempotencyTable::open(&url).expect("a table"));
@@ -114,7 +114,7 @@ fn a_record_is_found_without_its_host_unless_several_have_it() {
     assert_eq!(order("bakery.example"), b"bakery.example");
     let found = operator.find("4f2c81").expect("an answer");
     assert_eq!(found.key(), b"4f2c81@bakery.example");
-    assert_eq!(operator.evict("4f2c81"), Ok(false), "a table takes a key as it stands");
+    assert_eq!(operator.evict("4f2c81"), Ok(false), "`evict` needs the full key");
 
     assert_eq!(order("florist.example"), b"florist.example", "another shop");
     let error = operator.find("4f2c81").expect_err("which one?");

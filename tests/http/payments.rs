@@ -1,4 +1,4 @@
-//! `examples/payments`, by curl: a double click, a retry, a crash, a key that is used twice.
+//! Tests `examples/payments` with curl: a double click, a retry, a crash and a reused key.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 
 use crate::example;
 
-/// Far more than anything here takes.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// A pause that is over only with the server.
-const FOR_EVER: &str = "3600000";
+/// Long enough for a busy machine, so that only a hang can reach it.
+const MAX_WAIT: Duration = Duration::from_secs(60);
+/// A pause in milliseconds that outlasts the server.
+const LONG_PAUSE: &str = "3600000";
 
 const ORDER: &str = r#"{"from":"ada","to":"bob","cents":100}"#;
 
@@ -25,7 +25,7 @@ fn a_double_click_is_one_payment() {
     let bank = Bank::new("double");
     let server = bank.open("100");
     let first = server.pay_later("k", ORDER);
-    server.hear("k: booked, and not committed");
+    server.wait_for_line("k: booked, not yet committed");
     let second = server.pay("k", ORDER);
     let first = first.join().expect("no panic");
     assert_eq!((first.status, first.replayed), (201, false));
@@ -35,7 +35,7 @@ fn a_double_click_is_one_payment() {
 }
 
 #[test]
-fn a_retry_is_told_the_same_whatever_has_happened_since() {
+fn retry_is_replayed_after_a_restart_and_other_payments() {
     let bank = Bank::new("retry");
     let first = bank.open("0").pay("k", ORDER);
     assert_eq!(first.body["id"], 1);
@@ -47,10 +47,10 @@ fn a_retry_is_told_the_same_whatever_has_happened_since() {
 }
 
 #[test]
-fn a_refusal_of_the_ledger_leaves_the_key_free() {
+fn ledger_rejection_releases_the_key() {
     let bank = Bank::new("refusal");
     let server = bank.open("0");
-    // There may be more money later, or such an account.
+    // The funds or the account may exist by the time of a retry.
     for (order, status) in [
         (r#"{"from":"bob","to":"ada","cents":100}"#, 402),
         (r#"{"from":"ada","to":"eve","cents":100}"#, 404),
@@ -60,14 +60,14 @@ fn a_refusal_of_the_ledger_leaves_the_key_free() {
         assert_eq!((first.status, first.replayed), (status, false));
         assert_eq!((again.status, again.replayed), (status, false));
     }
-    // What isn't an order doesn't spend its key.
+    // A malformed order doesn't use up its key.
     assert_eq!(server.pay("k", r#"{"from":"ada"}"#).status, 400);
     assert_eq!(server.pay("k", ORDER).status, 201);
     assert_eq!(server.booked(), (1, 100));
 }
 
 #[test]
-fn a_key_is_for_one_payment() {
+fn reused_or_missing_key_is_rejected() {
     let bank = Bank::new("mismatch");
     let server = bank.open("0");
     assert_eq!(server.pay("k", ORDER).status, 201);
@@ -79,15 +79,19 @@ fn a_key_is_for_one_payment() {
     assert_eq!(server.booked(), (1, 100));
 }
 
-/// Killed between the bookings and their commit, it has booked nothing, and the retry pays.
+/// The server is killed between the bookings and their commit, so the retry makes the payment.
 #[test]
 fn a_crash_leaves_neither_payment_nor_key() {
     let bank = Bank::new("crash");
-    let mut server = bank.open(FOR_EVER);
+    let mut server = bank.open(LONG_PAUSE);
     let lost = server.pay_later("k", ORDER);
-    server.hear("k: booked, and not committed");
+    server.wait_for_line("k: booked, not yet committed");
     server.kill();
-    assert_eq!(lost.join().expect("no panic").status, 0, "nobody was left to answer");
+    assert_eq!(
+        lost.join().expect("no panic").status,
+        0,
+        "the server was killed before it responded"
+    );
 
     let server = bank.open("0");
     assert_eq!(server.booked(), (0, 0));
@@ -96,61 +100,60 @@ fn a_crash_leaves_neither_payment_nor_key() {
     assert_eq!(server.booked(), (1, 100));
 }
 
-/// Killed at any moment, under clients that retry until they know: one payment a key, and who was told
-/// of a payment is told of the same one again.
+/// The server is killed at varying times while clients retry. Each key makes one payment, and a
+/// client that got a response gets the same one again.
 #[test]
-fn crashes_anywhere() {
+fn crash_at_any_point_pays_each_key_once() {
     const KEYS: usize = 10;
     let bank = Bank::new("crashes");
     let mut server = bank.open("1");
-    let mut told = Vec::new();
+    let mut ids = Vec::new();
     for key in 0..KEYS {
         let key = key.to_string();
-        // Each client is answered or cut off, wherever its payment was by then.
+        // The client either gets its response or is disconnected, depending on the timing.
         let client = server.pay_later(&key, ORDER);
-        thread::sleep(Duration::from_micros(2800 * told.len() as u64));
+        thread::sleep(Duration::from_micros(2800 * ids.len() as u64));
         server.kill();
         server = bank.open("1");
-        let heard = client.join().expect("no panic");
+        let first = client.join().expect("no panic");
         let retry = server.pay(&key, ORDER);
         assert_eq!(retry.status, 201);
-        if heard.status != 0 {
-            assert_eq!((heard.status, &heard.body), (201, &retry.body));
+        if first.status != 0 {
+            assert_eq!((first.status, &first.body), (201, &retry.body));
             assert!(retry.replayed);
         }
-        told.push(retry.body["id"].as_u64().expect("a number"));
+        ids.push(retry.body["id"].as_u64().expect("a number"));
     }
     assert_eq!(server.booked(), (KEYS, KEYS * 100));
-    told.sort_unstable();
-    told.dedup();
-    assert_eq!(told.len(), KEYS);
+    ids.sort_unstable();
+    ids.dedup();
+    assert_eq!(ids.len(), KEYS);
 }
 
-/// The program `examples/pay.rs` retries while the server dies and comes back, until it has paid. It pays once.
+/// `examples/pay.rs` retries while the server is killed and restarted.
 #[test]
 fn a_client_retries_until_it_has_paid_once() {
     let bank = Bank::new("client");
-    let mut server = bank.open(FOR_EVER);
+    let mut server = bank.open(LONG_PAUSE);
     let address = server.address.clone();
     let client = Command::new(example::build("pay"))
         .args([&format!("http://{address}/payments"), "order-7", ORDER])
         .stdout(Stdio::piped())
         .spawn()
         .expect("the example runs");
-    for next in [FOR_EVER, FOR_EVER, "0"] {
-        server.hear("order-7: booked, and not committed");
+    for next in [LONG_PAUSE, LONG_PAUSE, "0"] {
+        server.wait_for_line("order-7: booked, not yet committed");
         server.kill();
         server = Server::start(&address, &bank.0.join("payments.db"), next);
     }
     let output = client.wait_with_output().expect("its end");
-    let said = String::from_utf8(output.stdout).expect("text");
-    assert!(output.status.success() && said.starts_with("201 Created"), "{said}");
+    let stdout = String::from_utf8(output.stdout).expect("text");
+    assert!(output.status.success() && stdout.starts_with("201 Created"), "{stdout}");
     assert_eq!(server.booked(), (1, 100));
 }
 
-/// More clients than file descriptors are no end to the server.
 #[test]
-fn it_goes_on_when_file_descriptors_run_out() {
+fn server_survives_running_out_of_file_descriptors() {
     let bank = Bank::new("descriptors");
     let server = bank.open("0");
     let limit = format!("--nofile={}", 40);
@@ -159,12 +162,12 @@ fn it_goes_on_when_file_descriptors_run_out() {
     assert!(limited.expect("prlimit").success());
     let clients: Vec<_> =
         (0..60).map(|_| TcpStream::connect(&server.address).expect("a backlog")).collect();
-    server.hear("no connection can be accepted: Too many open files (os error 24)");
+    server.wait_for_line("cannot accept a connection: Too many open files (os error 24)");
     drop(clients);
     assert_eq!(server.pay("k", ORDER).status, 201);
 }
 
-/// A ledger in a file of its own, removed in the end.
+/// A ledger in a temporary directory, which is removed on drop.
 struct Bank(PathBuf);
 
 impl Bank {
@@ -185,16 +188,16 @@ impl Drop for Bank {
     }
 }
 
-/// The example's process, killed when it is dropped.
+/// The example's process, which is killed on drop.
 struct Server {
     child: Child,
     address: String,
-    /// It says more than its first line.
+    /// The pipe stays open, because the server prints more than its first line.
     _stdout: BufReader<ChildStdout>,
     stderr: Receiver<String>,
 }
 
-/// What a client was told. Its status is 0 if it was cut off.
+/// A response as curl saw it. The status is 0 if the connection broke.
 struct Reply {
     status: u16,
     replayed: bool,
@@ -223,9 +226,9 @@ impl Server {
         Self { address: address.into(), child, _stdout: stdout, stderr: receiver }
     }
 
-    /// Returns when it has said so on stderr.
-    fn hear(&self, what: &str) {
-        while self.stderr.recv_timeout(PATIENCE).expect("another line") != what {}
+    /// Waits until the server prints this line on stderr.
+    fn wait_for_line(&self, line: &str) {
+        while self.stderr.recv_timeout(MAX_WAIT).expect("another line") != line {}
     }
 
     fn kill(&mut self) {
@@ -241,8 +244,8 @@ impl Server {
         let (address, order) = (self.address.clone(), order.to_string());
         let header = format!("Idempotency-Key: \"{key}\"");
         thread::spawn(move || {
-            let cut_off = Reply { status: 0, replayed: false, body: Value::Null };
-            curl(&address, &["/payments", "-H", &header, "-d", &order]).unwrap_or(cut_off)
+            let disconnected = Reply { status: 0, replayed: false, body: Value::Null };
+            curl(&address, &["/payments", "-H", &header, "-d", &order]).unwrap_or(disconnected)
         })
     }
 
@@ -250,7 +253,7 @@ impl Server {
         curl(&self.address, arguments)
     }
 
-    /// How many payments there are, and what bob has of them. No cent is made or lost.
+    /// Returns the number of payments and Bob's balance, and checks that the total is unchanged.
     fn booked(&self) -> (usize, usize) {
         let get = |path| self.curl(&[path]).expect("an answer").body;
         let (payments, accounts) = (get("/payments"), get("/accounts"));
@@ -268,19 +271,19 @@ impl Drop for Server {
     }
 }
 
-/// A path and what else curl is to do. `None`: it was cut off.
+/// Runs curl with a path and further arguments. Returns `None` if the connection broke.
 fn curl(address: &str, arguments: &[&str]) -> Option<Reply> {
     let (path, rest) = arguments.split_first().expect("a path");
-    let what = "\n%{http_code} %header{idempotent-replayed}";
+    let format = "\n%{http_code} %header{idempotent-replayed}";
     let output = Command::new("curl")
-        .args(["-sS", "--noproxy", "*", "--max-time", "60", "-w", what])
+        .args(["-sS", "--noproxy", "*", "--max-time", "60", "-w", format])
         .args(rest)
         .arg(format!("http://{address}{path}"))
         .output()
         .expect("curl");
-    let said = String::from_utf8(output.stdout).expect("text");
-    let (body, told) = said.rsplit_once('\n').expect("what curl writes");
-    let (status, replayed) = told.split_once(' ').expect("a status, and more");
+    let stdout = String::from_utf8(output.stdout).expect("text");
+    let (body, summary) = stdout.rsplit_once('\n').expect("what curl writes");
+    let (status, replayed) = summary.split_once(' ').expect("a status, and more");
     let status = status.parse().expect("a status");
     (status != 0).then(|| Reply {
         status,

@@ -1,5 +1,5 @@
-//! `handle_in` on Postgres, where a statement that fails spoils its transaction, and a second claim waits for the first
-//! one's commit.
+//! Tests `handle_in` on Postgres, where a failed statement aborts its transaction, and a second
+//! claim waits for the first one's commit.
 
 use std::sync::Barrier;
 use std::time::Duration;
@@ -10,9 +10,9 @@ use onceflight::IdempotencyTable;
 use onceflight::http::Idempotency;
 use postgres::{Client, NoTls, Transaction};
 
-use crate::support::{answer, problem, request};
+use crate::support::{problem, request, response_with};
 
-/// A table of payments of its own, dropped in the end.
+/// A table of payments for one test, which is dropped with this value.
 struct Bank {
     url: String,
     paid: String,
@@ -27,7 +27,7 @@ impl Bank {
         bank
     }
 
-    /// One for each process.
+    /// Returns a new instance, which stands for one server process.
     fn idempotency(&self) -> Idempotency {
         let rules = Idempotency::builder().wait(Duration::from_secs(60));
         rules.over(IdempotencyTable::open(&self.url).expect("a table"))
@@ -46,7 +46,7 @@ impl Bank {
         self.connect().query_one(&count, &[]).expect("a row").get(0)
     }
 
-    /// Pays, and then does what the handler does.
+    /// Inserts a payment, and then calls `then` for the response.
     fn pay(
         &self,
         idempotency: &Idempotency,
@@ -69,26 +69,26 @@ impl Drop for Bank {
 }
 
 #[test]
-fn one_transaction_on_postgres() {
+fn payment_and_record_commit_together() {
     let bank = Bank::new();
     let processes = [bank.idempotency(), bank.idempotency()];
     let key = format!("{}-{}", bank.paid, "k");
     let send = || request(&key, "100");
 
-    // Rolled back by its status; and by a failed statement that the handler thought nothing of.
-    let failed = bank.pay(&processes[0], send(), |_| answer(500));
+    // A 500 rolls the transaction back, and so does a failed statement that the handler ignores.
+    let failed = bank.pay(&processes[0], send(), |_| response_with(500));
     assert_eq!((failed.status().as_u16(), bank.paid()), (500, 0));
-    let spoiled = bank.pay(&processes[0], send(), |tx| {
+    let aborted = bank.pay(&processes[0], send(), |tx| {
         assert!(tx.batch_execute("SELECT 1 / 0").is_err());
-        answer(201)
+        response_with(201)
     });
-    assert_eq!((spoiled.status().as_u16(), &*problem(&spoiled)), (503, "unavailable"));
+    assert_eq!((aborted.status().as_u16(), &*problem(&aborted)), (503, "unavailable"));
     let unkeyed = Request::put("/pay").body("100").expect("a request");
-    let spoiled = bank.pay(&processes[0], unkeyed, |tx| {
+    let aborted = bank.pay(&processes[0], unkeyed, |tx| {
         assert!(tx.batch_execute("SELECT 1 / 0").is_err());
-        answer(201)
+        response_with(201)
     });
-    assert_eq!((spoiled.status().as_u16(), &*problem(&spoiled)), (503, "commit-failed"));
+    assert_eq!((aborted.status().as_u16(), &*problem(&aborted)), (503, "commit-failed"));
     assert_eq!(bank.paid(), 0);
 
     let barrier = Barrier::new(8);
@@ -96,7 +96,7 @@ fn one_transaction_on_postgres() {
         let (bank, barrier, processes) = (&bank, &barrier, &processes);
         let pay = |process| {
             barrier.wait();
-            let response = bank.pay(process, send(), |_| answer(201));
+            let response = bank.pay(process, send(), |_| response_with(201));
             assert_eq!(response.status(), 201);
             u32::from(!response.headers().contains_key("idempotent-replayed"))
         };

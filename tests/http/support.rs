@@ -1,4 +1,4 @@
-//! Requests, answers, and stores that are gone afterwards.
+//! Helpers that build requests and responses, and provide temporary stores.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,28 +8,29 @@ use http::{Request, Response};
 use onceflight::http::Execution;
 use onceflight::store::{MemoryStore, Store};
 
-/// A payment with that key.
+/// Returns a payment request with this key.
 pub fn request(key: &str, body: &'static str) -> Request<&'static str> {
     Request::post("/pay").header("idempotency-key", format!("\"{key}\"")).body(body).unwrap()
 }
 
-pub fn answer(status: u16) -> Response<Vec<u8>> {
+pub fn response_with(status: u16) -> Response<Vec<u8>> {
     Response::builder().status(status).body(b"x".to_vec()).unwrap()
 }
 
-/// What a handler finds.
+/// Returns the `Execution` in a request's extensions.
 pub fn execution<B>(request: &Request<B>) -> Execution {
     request.extensions().get::<Execution>().expect("an execution").clone()
 }
 
-/// The name of a problem.
+/// Returns the name of the problem in a response.
 pub fn problem(response: &Response<Vec<u8>>) -> String {
-    let told: serde_json::Value = serde_json::from_slice(response.body()).expect("a problem");
-    let name = told["type"].as_str().and_then(|kind| kind.strip_prefix("urn:onceflight:problem:"));
+    let document: serde_json::Value = serde_json::from_slice(response.body()).expect("a problem");
+    let name =
+        document["type"].as_str().and_then(|kind| kind.strip_prefix("urn:onceflight:problem:"));
     name.expect("a problem's type").into()
 }
 
-/// A directory of its own, removed in the end.
+/// A temporary directory, which is removed on drop.
 pub struct Dir(pub PathBuf);
 
 impl Dir {
@@ -46,7 +47,7 @@ impl Drop for Dir {
     }
 }
 
-/// Has a test run over a store in memory, and over one in a file.
+/// Runs a test over a memory store and over SQLite.
 pub fn over_stores(name: &str, test: impl Fn(&Arc<dyn Store>)) {
     test(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>));
     if cfg!(feature = "sqlite") {

@@ -1,14 +1,14 @@
-//! The server under test: `Idempotency` in front of a handler that asks the suite's origin.
+//! The server for the conformance suite: `Idempotency` around a handler that forwards requests to
+//! the suite's origin.
 //!
-//! A program, and to cargo an example, since those may use what tests use. Its options are in
-//! `ONCEFLIGHT_TARGET`, as JSON. It says `listening on ADDR`, and ends with its standard input.
+//! Cargo builds it as an example, because examples may use dev-dependencies. It reads JSON options
+//! from `ONCEFLIGHT_TARGET`, prints `listening on ADDR`, and exits when stdin closes. With
+//! `ONCEFLIGHT_TARGET_LAYER`, the handler runs behind the `tower` layer instead.
 //!
-//! With `ONCEFLIGHT_TARGET_LAYER`, the handler is behind the layer of `tower` instead.
-//!
-//! | a request's header | what the handler does |
+//! | request header | the handler |
 //! |-|-|
-//! | `x-leave: TEXT` | leaves it as a checkpoint before it asks the origin |
-//! | `x-leave-late: TEXT` | leaves it afterwards, and answers with `x-left: true`, or why not |
+//! | `x-leave: TEXT` | stores it as a checkpoint before it calls the origin |
+//! | `x-leave-late: TEXT` | stores it afterwards, and responds with `x-left: true` or the error's kind |
 
 #[path = "../../examples/payments/server.rs"]
 mod server;
@@ -38,16 +38,16 @@ use onceflight::store::{self, MemoryStore};
 use onceflight::{Error, IdempotencyTable, OnLeaseExpired};
 use serde::Deserialize;
 
-/// What the suite asks for; what it leaves out is as the library has it.
-#[allow(clippy::struct_excessive_bools)] // they are flags
+/// The options that the suite can set. Missing ones keep the library's defaults.
+#[allow(clippy::struct_excessive_bools)] // The flags are independent.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Options {
     store: String,
-    /// Where requests are executed: `http://HOST:PORT`.
+    /// The URL of the origin, which executes the requests: `http://HOST:PORT`.
     origin: String,
     created_then_ok: bool,
-    /// No key is required of anybody.
+    /// Keys are optional for all methods.
     optional: bool,
     strict: bool,
     hold: bool,
@@ -58,7 +58,7 @@ struct Options {
     wait_ms: Option<u64>,
     retry_after_ms: Option<u64>,
     ttl_ms: Option<u64>,
-    /// 0: for ever.
+    /// With 0, the lease never expires.
     lease_ms: Option<u64>,
     store_timeout_ms: Option<u64>,
     max_in_flight: Option<usize>,
@@ -66,9 +66,9 @@ struct Options {
     max_response: Option<usize>,
     strip: Vec<String>,
     ignore_fields: Vec<String>,
-    /// What statuses say: `response`, `nothing`, `maybe`.
+    /// Overrides the classification of statuses with `response`, `nothing` or `maybe`.
     keep: BTreeMap<u16, String>,
-    /// Of a JSON body, only this field says what the payload is.
+    /// The only member of a JSON body that counts as the payload.
     payload_field: Option<String>,
 }
 
@@ -88,14 +88,14 @@ fn main() {
         let layer = onceflight::layers::IdempotencyLayer::new(idempotency);
         let layer = layer.at_most_once(options.at_most_once);
         let service = layer.layer(Handler { origin: options.origin.into() });
-        server::serve(&listener, move |request| pollster::block_on(answer(&service, request)));
+        server::serve(&listener, move |request| pollster::block_on(respond(&service, request)));
     }
     server::serve(&listener, move |request| {
         idempotency.handle(request, |request| execute(&options.origin, &request))
     });
 }
 
-/// The handler as a service. Each request has a thread, which it may block.
+/// The handler as a service. Each request has its own thread, so it may block.
 #[cfg(feature = "tower")]
 #[derive(Clone)]
 struct Handler {
@@ -127,7 +127,7 @@ impl Service<Request<Body>> for Handler {
 }
 
 #[cfg(feature = "tower")]
-async fn answer(
+async fn respond(
     service: &onceflight::layers::IdempotencyService<Handler>,
     request: Request<Bytes>,
 ) -> Response<Vec<u8>> {
@@ -150,11 +150,11 @@ fn idempotency(options: &Options) -> Idempotency {
     if let Some(timeout) = options.store_timeout_ms {
         table = table.store_timeout(Duration::from_millis(timeout));
     }
-    if let Some(most) = options.max_in_flight {
-        table = table.max_in_flight(most);
+    if let Some(max) = options.max_in_flight {
+        table = table.max_in_flight(max);
     }
-    if let Some(most) = options.max_response {
-        table = table.max_response_len(most);
+    if let Some(max) = options.max_response {
+        table = table.max_response_len(max);
     }
     if options.hold {
         table = table.on_lease_expired(OnLeaseExpired::Hold);
@@ -169,7 +169,7 @@ fn idempotency(options: &Options) -> Idempotency {
 fn rules(options: &Options) -> onceflight::http::Builder {
     let mut rules = Idempotency::builder().strict_keys(options.strict).disabled(options.disabled);
     rules = rules.old_names(options.old_names).ignore_fields(&options.ignore_fields);
-    // The layer has an option of its own.
+    // The layer has its own `at_most_once` option.
     if env::var_os("ONCEFLIGHT_TARGET_LAYER").is_none() {
         rules = rules.at_most_once(options.at_most_once);
     }
@@ -188,8 +188,8 @@ fn rules(options: &Options) -> onceflight::http::Builder {
     if let Some(time) = options.retry_after_ms {
         rules = rules.retry_after(Duration::from_millis(time));
     }
-    if let Some(most) = options.max_request {
-        rules = rules.max_request(most);
+    if let Some(max) = options.max_request {
+        rules = rules.max_request(max);
     }
     for name in &options.strip {
         rules = rules.strip(name.parse().expect("a header's name"));
@@ -213,8 +213,8 @@ fn rules(options: &Options) -> onceflight::http::Builder {
     rules
 }
 
-/// Has the origin execute it, which is told the execution's number, fence and checkpoint. An answer may say
-/// `x-then: panic`; an origin that doesn't answer is a 502.
+/// Forwards a request to the origin, with the execution's attempt, fence and checkpoint. Panics if
+/// the origin's response has `x-then`, and returns 502 if the origin doesn't respond.
 fn execute(origin: &str, request: &Request<Bytes>) -> Response<Vec<u8>> {
     let target = request.uri().path_and_query().expect("a path");
     let mut forward = Request::builder().method(request.method()).uri(format!("{origin}{target}"));
@@ -232,9 +232,9 @@ fn execute(origin: &str, request: &Request<Bytes>) -> Response<Vec<u8>> {
             forward = forward.header("x-checkpoint", &**checkpoint);
         }
     }
-    leave(request, "x-leave").transpose().expect("a checkpoint");
-    let asked = ask(forward.body(request.body().to_vec()).expect("a request"));
-    let mut response = match asked {
+    store_checkpoint(request, "x-leave").transpose().expect("a checkpoint");
+    let result = send(forward.body(request.body().to_vec()).expect("a request"));
+    let mut response = match result {
         Ok(response) => {
             assert!(response.headers().get("x-then").is_none(), "told to panic");
             response
@@ -245,15 +245,15 @@ fn execute(origin: &str, request: &Request<Bytes>) -> Response<Vec<u8>> {
             response
         }
     };
-    if let Some(left) = leave(request, "x-leave-late") {
+    if let Some(left) = store_checkpoint(request, "x-leave-late") {
         let left = left.map_or_else(|error| format!("{:?}", error.kind()), |()| "true".into());
         response.headers_mut().insert("x-left", left.parse().expect("a word"));
     }
     response
 }
 
-/// Leaves a checkpoint, if the request's header says so.
-fn leave(request: &Request<Bytes>, header: &str) -> Option<Result<(), Error>> {
+/// Stores the value of this header as a checkpoint, if the request has it.
+fn store_checkpoint(request: &Request<Bytes>, header: &str) -> Option<Result<(), Error>> {
     let text = request.headers().get(header)?;
     let execution = request.extensions().get::<Execution>().expect("a key");
     Some(execution.set_checkpoint(text.as_bytes()))
@@ -267,7 +267,7 @@ fn is_hop(name: &HeaderName) -> bool {
         )
 }
 
-fn ask(request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, ureq::Error> {
+fn send(request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, ureq::Error> {
     let agent = ureq::Agent::config_builder()
         .proxy(None)
         .http_status_as_error(false)

@@ -1,4 +1,4 @@
-//! A handler's rows and its request's record in one transaction: `handle_in`.
+//! Tests `handle_in`, which commits a handler's rows and its request's record in one transaction.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Barrier;
@@ -10,9 +10,9 @@ use onceflight::http::{Builder, Idempotency};
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
-use crate::support::{Dir, answer, execution, problem, request};
+use crate::support::{Dir, execution, problem, request, response_with};
 
-/// Payments to accounts, which have to be there at the commit.
+/// The foreign key is deferred, so a payment to an unknown account fails at the commit.
 const SCHEMA: &str = "
     CREATE TABLE accounts (name TEXT PRIMARY KEY);
     CREATE TABLE paid (payee TEXT REFERENCES accounts DEFERRABLE INITIALLY DEFERRED);
@@ -50,11 +50,11 @@ impl Bank {
         self.idempotency.handle_in(request, tx, handler)
     }
 
-    /// Pays somebody, and answers with that status.
+    /// Inserts a payment, and responds with this status.
     fn pay(&self, request: Request<&'static str>, payee: &str, status: u16) -> Response<Vec<u8>> {
         self.handle(request, |_, tx| {
             tx.execute("INSERT INTO paid VALUES (?1)", [payee]).unwrap();
-            answer(status)
+            response_with(status)
         })
     }
 
@@ -68,7 +68,7 @@ fn replayed(response: &Response<Vec<u8>>) -> bool {
 }
 
 #[test]
-fn a_payment_and_its_response_are_both_there() {
+fn payment_and_response_commit_together() {
     let bank = Bank::new("both", Idempotency::builder());
     let pay = || bank.pay(request("k", "100"), "ada", 201);
     let (first, again) = (pay(), pay());
@@ -81,7 +81,7 @@ fn a_payment_and_its_response_are_both_there() {
 }
 
 #[test]
-fn of_many_at_once_one_pays() {
+fn concurrent_requests_pay_once() {
     let bank = Bank::new("many", Idempotency::builder().wait(Duration::from_secs(60)));
     let barrier = Barrier::new(16);
     let firsts = thread::scope(|scope| {
@@ -97,9 +97,9 @@ fn of_many_at_once_one_pays() {
     assert_eq!((firsts, bank.paid()), (1, 1));
 }
 
-/// By the status, whatever was written by then: the key is as free as it was, for another payload too.
+/// The rollback leaves the key unused, so it also accepts another payload.
 #[test]
-fn item_47_an_answer_that_isnt_kept_rolls_back() {
+fn unstored_response_rolls_back() {
     let bank = Bank::new("status", Idempotency::builder());
     for status in [401, 429, 500, 502, 503] {
         let key = status.to_string();
@@ -110,21 +110,21 @@ fn item_47_an_answer_that_isnt_kept_rolls_back() {
         assert_eq!(bank.paid(), 0);
         let attempt = bank.handle(request(&key, "100"), |request, _| {
             assert_eq!(execution(&request).attempt, 1, "{status}");
-            answer(402)
+            response_with(402)
         });
         assert_eq!(attempt.status(), 402);
     }
     assert_eq!(bank.paid(), 0);
 }
 
-/// Catches a declined card that stays declined, and a ledger that forgets the attempt.
+/// The ledger must record a declined card, and the key must still accept another card.
 #[test]
-fn a_refusal_commits_and_leaves_the_key_free() {
+fn declined_payment_commits_and_releases_the_key() {
     let bank = Bank::new("refusal", Idempotency::builder());
     for paid in 1..=2 {
-        let refused = bank.pay(request("k", "100"), "ada", 402);
+        let rejected = bank.pay(request("k", "100"), "ada", 402);
         assert_eq!(
-            (refused.status().as_u16(), replayed(&refused), bank.paid()),
+            (rejected.status().as_u16(), replayed(&rejected), bank.paid()),
             (402, false, paid)
         );
     }
@@ -135,7 +135,7 @@ fn a_refusal_commits_and_leaves_the_key_free() {
 }
 
 #[test]
-fn item_47_a_panic_rolls_back() {
+fn panic_rolls_back() {
     let bank = Bank::new("panic", Idempotency::builder());
     let panicked = catch_unwind(AssertUnwindSafe(|| {
         bank.handle(request("k", "100"), |_, tx| {
@@ -149,30 +149,34 @@ fn item_47_a_panic_rolls_back() {
     assert_eq!(bank.paid(), 1);
 }
 
-/// Nobody is told of a payment that isn't there.
+/// The client must not see a success for a payment that wasn't committed.
 #[test]
-fn a_commit_that_fails_is_no_success() {
+fn failed_commit_gets_503() {
     let bank = Bank::new("commit", Idempotency::builder());
-    let refused = bank.pay(request("k", "100"), "eve", 201);
-    assert_eq!((refused.status().as_u16(), &*problem(&refused)), (503, "commit-failed"));
-    assert!(refused.headers().contains_key("retry-after"));
-    assert!(!refused.headers().contains_key("onceflight-keep"));
+    let rejected = bank.pay(request("k", "100"), "eve", 201);
+    assert_eq!((rejected.status().as_u16(), &*problem(&rejected)), (503, "commit-failed"));
+    assert!(rejected.headers().contains_key("retry-after"));
+    assert!(!rejected.headers().contains_key("onceflight-keep"));
     let mut of_proxy = request("k", "100");
     of_proxy.headers_mut().insert("onceflight-attempt", 1.into());
-    assert_eq!(bank.pay(of_proxy, "eve", 201).headers()["onceflight-keep"], "no", "it asks again");
-    assert_eq!(refused.extensions().get::<Error>().map(Error::kind), Some(ErrorKind::Store));
+    assert_eq!(
+        bank.pay(of_proxy, "eve", 201).headers()["onceflight-keep"],
+        "no",
+        "the proxy may retry"
+    );
+    assert_eq!(rejected.extensions().get::<Error>().map(Error::kind), Some(ErrorKind::Store));
     assert_eq!(bank.paid(), 0);
     let retry = bank.pay(request("k", "100"), "ada", 201);
     assert_eq!((retry.status().as_u16(), replayed(&retry), bank.paid()), (201, false, 1));
 }
 
 #[test]
-fn a_response_too_large_to_keep_is_told_with_its_status() {
+fn oversized_response_commits_and_its_retry_gets_409() {
     let bank = Bank::new("large", Idempotency::builder());
     let pay = || {
         bank.handle(request("k", "100"), |_, tx| {
             tx.execute("INSERT INTO paid VALUES ('ada')", []).unwrap();
-            answer(202).map(|_| vec![0; 101])
+            response_with(202).map(|_| vec![0; 101])
         })
     };
     assert_eq!(pay().body().len(), 101);
@@ -182,14 +186,14 @@ fn a_response_too_large_to_keep_is_told_with_its_status() {
 }
 
 #[test]
-fn a_success_is_created_and_then_ok() {
+fn created_then_ok_applies_in_a_transaction() {
     let bank = Bank::new("created", Idempotency::builder().created_then_ok());
     let pay = || bank.pay(request("k", "100"), "ada", 202).status().as_u16();
     assert_eq!((pay(), pay()), (201, 200));
 }
 
 #[test]
-fn without_a_key_it_is_one_transaction_too() {
+fn request_without_a_key_also_runs_in_the_transaction() {
     let bank = Bank::new("unkeyed", Idempotency::builder());
     let put = || Request::put("/pay").body("100").unwrap();
     assert_eq!(bank.pay(put(), "ada", 500).status(), 500);
@@ -201,79 +205,81 @@ fn without_a_key_it_is_one_transaction_too() {
 }
 
 #[test]
-fn item_49_disabled_keys_leave_the_transaction() {
+fn disabled_keys_still_commit_and_roll_back() {
     let bank = Bank::new("disabled", Idempotency::builder().disabled(true));
     for status in [201, 201, 500] {
         let response = bank.handle(request("k", "100"), |request, tx| {
             assert_eq!(execution(&request).attempt, 1);
             tx.execute("INSERT INTO paid VALUES ('ada')", []).unwrap();
-            answer(status)
+            response_with(status)
         });
         assert_eq!((response.status().as_u16(), replayed(&response)), (status, false));
     }
     assert_eq!(bank.paid(), 2);
 }
 
-/// What is lost leaves nothing: there is nobody to leave it for.
+/// A lost transaction is rolled back, so no later execution could read its checkpoint.
 #[test]
-fn a_transaction_takes_no_checkpoint() {
+fn checkpoint_in_a_transaction_is_rejected() {
     let bank = Bank::new("checkpoint", Idempotency::builder());
     let response = bank.handle(request("k", "100"), |request, _| {
-        let told = execution(&request).set_checkpoint(b"charged").unwrap_err();
-        assert_eq!(told.kind(), ErrorKind::Invalid);
-        answer(201)
+        let error = execution(&request).set_checkpoint(b"charged").unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Invalid);
+        response_with(201)
     });
     assert_eq!(response.status(), 201);
 }
 
 #[test]
-fn a_request_that_waits_for_itself_is_told_so() {
+fn nested_request_with_the_same_key_reports_a_deadlock() {
     let bank = Bank::new("itself", Idempotency::builder());
     bank.handle(request("k", "100"), |_, _| {
         let inner = bank.pay(request("k", "100"), "ada", 201);
         assert_eq!((inner.status().as_u16(), &*problem(&inner)), (409, "in-progress"));
         let error = inner.extensions().get::<Error>().map(Error::kind);
         assert_eq!(error, Some(ErrorKind::WouldDeadlock));
-        answer(201)
+        response_with(201)
     });
 }
 
-/// SQLite lets a transaction that has read write only while nobody else does, and doesn't wait.
+/// In SQLite, a transaction that has read can't start to write while another one writes, and fails
+/// without waiting.
 #[test]
-fn a_transaction_that_has_read_is_told_how_to_begin() {
+fn error_after_a_read_suggests_begin_immediate() {
     let bank = Bank::new("read", Idempotency::builder());
     let (mut ours, other) = (bank.connect(), bank.connect());
     let tx = ours.transaction().unwrap();
     tx.query_row("SELECT count(*) FROM paid", [], |row| row.get::<_, u32>(0)).unwrap();
     other.execute_batch("BEGIN IMMEDIATE").unwrap();
-    let refused = bank.idempotency.handle_in(request("k", "100"), tx, |_, _| unreachable!());
-    assert_eq!(refused.status(), 503);
-    let error = refused.extensions().get::<Error>().unwrap().to_string();
+    let rejected = bank.idempotency.handle_in(request("k", "100"), tx, |_, _| unreachable!());
+    assert_eq!(rejected.status(), 503);
+    let error = rejected.extensions().get::<Error>().unwrap().to_string();
     assert!(error.contains("begin it with BEGIN IMMEDIATE"), "{error}");
 }
 
-/// Catches an error in place of a payment: the search for records of earlier releases notes something by a connection of its
-/// own, which waits for this very transaction.
+/// The lookup of legacy records must not write on a separate connection, which would wait for this
+/// transaction's lock.
 #[test]
-fn a_transaction_that_has_the_file_to_itself_pays() {
+fn immediate_transaction_does_not_block_its_own_request() {
     let bank = Bank::new("immediate", Idempotency::builder());
     let mut connection = bank.connect();
     let tx = connection.transaction_with_behavior(TransactionBehavior::Immediate).unwrap();
     let mut request = request("k", "100");
     request.headers_mut().insert("host", "shop.example".parse().unwrap());
-    assert_eq!(bank.idempotency.handle_in(request, tx, |_, _| answer(201)).status(), 201);
+    assert_eq!(bank.idempotency.handle_in(request, tx, |_, _| response_with(201)).status(), 201);
 }
 
 #[test]
-fn a_unique_key_pays_once_whoever_calls() {
+fn unique_key_pays_once_across_callers() {
     use crate::unique::{KEY, order, outcome};
 
     let bank = Bank::new("unique", Idempotency::builder());
-    let told = [("expired", 401), ("declined", 402), ("ada", 201), ("renewed", 201), ("ada", 201)]
-        .map(|(caller, status)| outcome(&bank.pay(order(KEY, caller), "ada", status)));
-    assert_eq!(told, ["executed", "executed", "executed", "carried-out", "replayed"]);
+    let outcomes =
+        [("expired", 401), ("declined", 402), ("ada", 201), ("renewed", 201), ("ada", 201)]
+            .map(|(caller, status)| outcome(&bank.pay(order(KEY, caller), "ada", status)));
+    assert_eq!(outcomes, ["executed", "executed", "executed", "carried-out", "replayed"]);
     assert_eq!(bank.paid(), 2, "the row of the refusal, and the payment");
-    // For earlier releases, in the same commit.
+    // The copy for earlier releases is part of the same commit.
     let name = &bank.idempotency.records_of(KEY, &order(KEY, "ada"))[1];
     let soon = std::time::Instant::now() + Duration::from_secs(60);
     let copy = bank.idempotency.table().store().read(name, soon).unwrap();

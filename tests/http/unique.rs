@@ -1,4 +1,4 @@
-//! A unique key with several callers: who waits, who repeats, who reads, and what earlier releases find.
+//! Tests a unique key that several callers send, and its copy for earlier releases.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use onceflight::IdempotencyTable;
 use onceflight::http::{Builder, Idempotency};
 use onceflight::store::{RecordState, Store};
 
-use crate::support::{answer, execution, over_stores, problem, request};
+use crate::support::{execution, over_stores, problem, request, response_with};
 
 pub const KEY: &str = "6f1c0a52-93be-4d07-a1c4-0e5b7d28f936";
 
@@ -24,7 +24,7 @@ pub fn order(key: &str, caller: &str) -> Request<&'static str> {
     order
 }
 
-/// `executed`, `replayed`, or the name of the problem.
+/// Returns `executed`, `replayed`, or the name of the problem.
 pub fn outcome(response: &Response<Vec<u8>>) -> String {
     match ["idempotent-replayed", "onceflight-problem"]
         .map(|it| response.headers().contains_key(it))
@@ -40,7 +40,7 @@ fn server(store: &Arc<dyn Store>, rules: Builder) -> Idempotency {
 }
 
 fn send(server: &Idempotency, caller: &str, status: u16) -> String {
-    outcome(&server.handle(order(KEY, caller), |_| answer(status)))
+    outcome(&server.handle(order(KEY, caller), |_| response_with(status)))
 }
 
 fn by_users() -> Builder {
@@ -50,46 +50,48 @@ fn by_users() -> Builder {
 }
 
 #[test]
-fn another_verified_user_has_an_order_of_their_own() {
+fn each_verified_user_has_a_separate_operation() {
     over_stores("unique-users", |store| {
         let server = server(store, by_users());
-        let told = ["ada", "bob", "", "ada", "bob"].map(|caller| send(&server, caller, 201));
-        assert_eq!(told, ["executed", "executed", "carried-out", "replayed", "replayed"]);
+        let outcomes = ["ada", "bob", "", "ada", "bob"].map(|caller| send(&server, caller, 201));
+        assert_eq!(outcomes, ["executed", "executed", "carried-out", "replayed", "replayed"]);
     });
 }
 
 #[test]
-fn a_guest_who_logs_in_has_ordered() {
+fn guest_order_is_not_repeated_after_a_login() {
     over_stores("unique-login", |store| {
         let server = server(store, by_users());
-        let told = ["", "ada", ""].map(|caller| send(&server, caller, 201));
-        assert_eq!(told, ["executed", "carried-out", "replayed"]);
+        let outcomes = ["", "ada", ""].map(|caller| send(&server, caller, 201));
+        assert_eq!(outcomes, ["executed", "carried-out", "replayed"]);
     });
 }
 
 #[test]
-fn an_operator_can_call_all_keys_unique() {
+fn unique_keys_option_applies_to_any_key() {
     over_stores("unique-all", |store| {
         let server = server(store, Idempotency::builder().unique_keys(true));
-        let send = |key, caller| outcome(&server.handle(order(key, caller), |_| answer(201)));
-        let told = [send("k7", "ada"), send("k7", "renewed"), send("K7", "ada")];
-        assert_eq!(told, ["executed", "carried-out", "executed"]);
+        let send =
+            |key, caller| outcome(&server.handle(order(key, caller), |_| response_with(201)));
+        let outcomes = [send("k7", "ada"), send("k7", "renewed"), send("K7", "ada")];
+        assert_eq!(outcomes, ["executed", "carried-out", "executed"]);
     });
 }
 
-/// Catches a retry with a new token that gets the refusal of the old one, or is executed beside it.
+/// A retry with a new token must neither get the old token's 401 nor run concurrently with the
+/// first request.
 #[test]
 fn another_caller_waits_for_the_first_one() {
     for (status, expected) in [(201, "carried-out"), (401, "executed")] {
         over_stores(&format!("unique-waits-{status}"), |store| {
             let server = &server(store, Idempotency::builder().wait(Duration::from_secs(60)));
-            let hasty = self::server(store, Idempotency::builder().wait(Duration::ZERO));
+            let impatient = self::server(store, Idempotency::builder().wait(Duration::ZERO));
             thread::scope(|scope| {
-                let (told, retry) = channel();
+                let (sender, retry) = channel();
                 server.handle(order(KEY, "expired"), |_| {
-                    assert_eq!(send(&hasty, "renewed", 201), "in-progress");
-                    scope.spawn(move || told.send(send(server, "renewed", 201)));
-                    answer(status)
+                    assert_eq!(send(&impatient, "renewed", 201), "in-progress");
+                    scope.spawn(move || sender.send(send(server, "renewed", 201)));
+                    response_with(status)
                 });
                 assert_eq!(retry.recv().unwrap(), expected);
             });
@@ -97,39 +99,39 @@ fn another_caller_waits_for_the_first_one() {
     }
 }
 
-/// Catches the first caller, who reads the answer of the one that has repeated its request.
+/// After another caller has repeated the request, the first caller must not read that response.
 #[test]
-fn what_may_be_repeated_is_the_next_callers() {
+fn repeated_request_belongs_to_its_new_caller() {
     over_stores("unique-repeated", |store| {
         let server = server(store, Idempotency::builder());
         send(&server, "ada", 500);
         let attempt = Cell::new(0);
         server.handle(order(KEY, "renewed"), |request| {
             attempt.set(execution(&request).attempt);
-            answer(201)
+            response_with(201)
         });
         assert_eq!(attempt.get(), 2);
-        let told = ["ada", "", "renewed"].map(|caller| send(&server, caller, 201));
-        assert_eq!(told, ["carried-out", "carried-out", "replayed"]);
+        let outcomes = ["ada", "", "renewed"].map(|caller| send(&server, caller, 201));
+        assert_eq!(outcomes, ["carried-out", "carried-out", "replayed"]);
     });
 }
 
-/// Also if the record began as another caller's.
+/// This also holds if another caller created the record.
 #[test]
-fn a_checkpoint_is_for_the_caller_that_left_it() {
+fn checkpoint_is_private_to_its_caller() {
     for (first, status) in [("ada", 500), ("ada", 402), ("eve", 500), ("eve", 402)] {
         over_stores(&format!("unique-checkpoint-{first}-{status}"), |store| {
             let server = server(store, Idempotency::builder());
             send(&server, first, 500);
             server.handle(order(KEY, "ada"), |request| {
                 execution(&request).set_checkpoint(b"packed").unwrap();
-                answer(status)
+                response_with(status)
             });
             assert_eq!(["eve", ""].map(|it| send(&server, it, 201)), ["outcome-unknown"; 2]);
             let found = Cell::new(None);
             server.handle(order(KEY, "ada"), |request| {
                 found.set(execution(&request).checkpoint);
-                answer(201)
+                response_with(201)
             });
             assert_eq!(found.take(), Some(b"packed".to_vec()));
         });
@@ -142,17 +144,17 @@ fn the_second_users_order_outlasts_the_first_ones_record() {
         let server = server(store, by_users());
         server.handle(order(KEY, "ada"), |_| {
             assert_eq!(send(&server, "bob", 201), "executed");
-            answer(402)
+            response_with(402)
         });
-        let told = ["bob", "ada", "bob"].map(|caller| send(&server, caller, 201));
-        assert_eq!(told, ["replayed", "executed", "replayed"]);
+        let outcomes = ["bob", "ada", "bob"].map(|caller| send(&server, caller, 201));
+        assert_eq!(outcomes, ["replayed", "executed", "replayed"]);
     });
 }
 
-/// A process has died, and has left a record under a name that the caller had before.
+/// A process has crashed, and left a record under one of the caller's earlier names.
 #[test]
 #[cfg(all(feature = "sqlite", feature = "tower"))]
-fn a_copy_is_known_whatever_is_left_of_its_lease() {
+fn copy_is_recognised_regardless_of_its_remaining_lease() {
     use onceflight::layers::internal::Caller;
     use onceflight::store::{Claim, Token};
 
@@ -161,9 +163,9 @@ fn a_copy_is_known_whatever_is_left_of_its_lease() {
         let url = format!("sqlite:{}", dir.0.join("records.db").display());
         let store = onceflight::store::open(&url).unwrap();
         let server = server(&store, Idempotency::builder().wait(Duration::ZERO));
-        let by = |badge: u8, earlier: &[[u8; 16]]| {
+        let by = |client_id: u8, earlier: &[[u8; 16]]| {
             let mut order = order(KEY, "");
-            order.extensions_mut().insert(Caller::new([9; 16], &[badge; 16], earlier));
+            order.extensions_mut().insert(Caller::new([9; 16], &[client_id; 16], earlier));
             order
         };
         let soon = Instant::now() + Duration::from_secs(60);
@@ -171,7 +173,7 @@ fn a_copy_is_known_whatever_is_left_of_its_lease() {
         let mut fingerprint = None;
         server.handle(by(1, &[]), |_| {
             fingerprint = store.read(&name, soon).unwrap().unwrap().fingerprint;
-            answer(402)
+            response_with(402)
         });
         let claim = Claim {
             token: if is_copy { Token(name.id().0) } else { Token::draw().unwrap() },
@@ -183,14 +185,15 @@ fn a_copy_is_known_whatever_is_left_of_its_lease() {
             following: None,
         };
         let _ = store.claim(&name, &claim, soon).unwrap();
-        assert_eq!(outcome(&server.handle(by(2, &[[1; 16]]), |_| answer(201))), expected);
+        assert_eq!(outcome(&server.handle(by(2, &[[1; 16]]), |_| response_with(201))), expected);
     }
 }
 
-/// Catches an order that is repeated under the name of its first attempt's copy, where other callers don't find it.
+/// The retry must not run under the name of the first attempt's copy, where other callers wouldn't
+/// find it.
 #[test]
 #[cfg(feature = "tower")]
-fn the_copy_of_a_failed_attempt_is_no_record() {
+fn copy_of_a_failed_attempt_is_ignored() {
     use onceflight::layers::internal::Caller;
 
     over_stores("unique-failed-copy", |store| {
@@ -198,15 +201,15 @@ fn the_copy_of_a_failed_attempt_is_no_record() {
         let send = |cookie: u8, earlier: &[[u8; 16]], status| {
             let mut order = order(KEY, "");
             order.extensions_mut().insert(Caller::new([cookie; 16], &[cookie; 16], earlier));
-            outcome(&server.handle(order, |_| answer(status)))
+            outcome(&server.handle(order, |_| response_with(status)))
         };
-        let told = [send(1, &[], 500), send(2, &[[1; 16]], 201), send(3, &[], 201)];
-        assert_eq!(told, ["executed", "executed", "carried-out"]);
+        let outcomes = [send(1, &[], 500), send(2, &[[1; 16]], 201), send(3, &[], 201)];
+        assert_eq!(outcomes, ["executed", "executed", "carried-out"]);
     });
 }
 
 #[test]
-fn a_response_that_staff_have_dropped_gets_no_wrong_reason() {
+fn response_not_kept_does_not_blame_the_size() {
     let problem = onceflight::http::Problem::ResponseNotKept(http::StatusCode::OK);
     let store: Arc<dyn Store> = Arc::new(onceflight::store::MemoryStore::new());
     let text =
@@ -216,7 +219,7 @@ fn a_response_that_staff_have_dropped_gets_no_wrong_reason() {
 }
 
 #[test]
-fn what_may_have_happened_is_held_for_all_until_its_record_is_evicted() {
+fn unknown_outcome_blocks_all_callers_until_eviction() {
     over_stores("unique-held", |store| {
         let server = server(store, Idempotency::builder().at_most_once(true));
         let evict = || {
@@ -233,10 +236,10 @@ fn what_may_have_happened_is_held_for_all_until_its_record_is_evicted() {
     });
 }
 
-/// `tests/released` has the program of such a release.
+/// `tests/released` checks the copy against a build of an earlier release.
 #[test]
 #[cfg(feature = "sqlite")]
-fn the_name_with_the_caller_follows_the_record() {
+fn copy_has_the_state_of_its_record() {
     let dir = crate::support::Dir::new("unique-copy");
     let url = format!("sqlite:{}", dir.0.join("records.db").display());
     let store = onceflight::store::open(&url).unwrap();
@@ -246,20 +249,21 @@ fn the_name_with_the_caller_follows_the_record() {
     for (status, left) in [(402, None), (201, Some(RecordState::Completed))] {
         server.handle(order(KEY, "ada"), |_| {
             assert_eq!(copy().map(|it| it.state), Some(RecordState::InProgress));
-            answer(status)
+            response_with(status)
         });
         assert_eq!(copy().map(|it| it.state).filter(|it| *it != RecordState::Released), left);
     }
-    // A key that spells its name reads nothing.
+    // A key that spells the copy's name must not get its response.
     let mut spelled = order(str::from_utf8(name.key()).unwrap(), "ada");
     spelled.headers_mut().remove("host");
-    assert_eq!(outcome(&server.handle(spelled, |_| answer(201))), "carried-out");
+    assert_eq!(outcome(&server.handle(spelled, |_| response_with(201))), "carried-out");
 }
 
-/// Catches an order that only its first caller finds, since it has waited for an earlier release, whose leader was then lost.
+/// The request waits for a leader of an earlier release, which is then lost. It must then run under
+/// the shared name, so that other callers find it.
 #[test]
 #[cfg(feature = "sqlite")]
-fn what_an_earlier_release_gives_up_is_executed_for_all() {
+fn request_lost_by_an_earlier_release_runs_under_the_shared_name() {
     use onceflight::idempotency::Begin;
 
     let dir = crate::support::Dir::new("unique-given-up");
@@ -268,15 +272,15 @@ fn what_an_earlier_release_gives_up_is_executed_for_all() {
     let server = server(&store, Idempotency::builder().wait(Duration::from_secs(60)));
     let soon = || Instant::now() + Duration::from_secs(60);
     let own = server.records_of(KEY, &order(KEY, "ada")).remove(1);
-    let mut fingerprint = None; // as such a release has it
+    let mut fingerprint = None; // The copy has an earlier release's fingerprint.
     server.handle(order(KEY, "ada"), |_| {
         fingerprint = store.read(&own, soon()).unwrap().and_then(|it| it.fingerprint);
-        answer(402)
+        response_with(402)
     });
     let old = IdempotencyTable::builder().heartbeat(false).over(Arc::clone(&store)).unwrap();
     let fingerprint = fingerprint.expect("a copy");
-    let asked = old.request(own.key()).scope(own.scope()).fingerprint(&fingerprint);
-    let Ok(Begin::Lead(_hangs)) = asked.lease(Duration::from_millis(300)).begin() else {
+    let old_request = old.request(own.key()).scope(own.scope()).fingerprint(&fingerprint);
+    let Ok(Begin::Lead(_hangs)) = old_request.lease(Duration::from_millis(300)).begin() else {
         panic!("the key is free")
     };
     assert_eq!(["ada", "renewed"].map(|it| send(&server, it, 201)), ["executed", "carried-out"]);

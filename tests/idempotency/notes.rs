@@ -1,4 +1,4 @@
-//! The note of an HTTP request, over a store that fails. `tests/http/killed.rs` has what operators read in it.
+//! The note of an HTTP request, over a store that fails. `tests/http/crash_notes.rs` has what operators read in it.
 
 use std::sync::Arc;
 use std::thread;

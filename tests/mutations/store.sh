@@ -179,22 +179,22 @@ broken full-refuses-texts idempotency texts::a_store_without_room_for_a_text_tak
     's/&& error\.kind\(\) == ErrorKind::Store\n//'
 broken waits-in-line idempotency unrecorded::who_waits_for_a_store_that_hangs_waits_once src/idempotency/claim/attempt.rs \
     's/permit\.resolve\(/permit.resolve_or_pass_on(/'
-broken waits-for-others-tasks layers asynchronous::a_completion_waits_for_no_callers_of_other_keys src/idempotency/pool.rs \
+broken waits-for-others-tasks layers asynchronous::completion_does_not_queue_behind_claims src/idempotency/pool.rs \
     's/state\.push\(Lane::Settle, Job\(lead/state.push(Lane::Claim, Job(lead/'
-broken settle-out-of-order layers asynchronous::what_is_called_for_a_lead_is_done_in_order src/idempotency/pool.rs \
+broken settle-out-of-order layers asynchronous::calls_for_one_lead_run_in_order src/idempotency/pool.rs \
     's/lead\.and_then/lead.filter(|_| false).and_then/'
 broken waits-with-the-connection store postgres_transaction::transaction_waiter_releases_its_connection \
     src/store/sql/retry.rs 's/_ if statement\.is_claim_step\(\)/$& \&\& false/'
 broken lease-taken-after-a-lock store sqlite_file::blocked_claim_gives_the_leader_time_to_renew \
     $sqlite/times.rs 's/if self\.waited > LONG_WAIT/if false/'
-broken silence-is-a-leader layers asynchronous::a_short_wait_for_others_leaves_the_store_its_time src/idempotency/claim/pending.rs \
+broken silence-is-a-leader layers asynchronous::short_timeout_does_not_limit_the_first_claim src/idempotency/claim/pending.rs \
     's/let error = if others_lead/let error = if true/'
-broken told-too-late layers asynchronous::a_response_that_came_in_time_is_replayed_however_busy_the_threads_are \
+broken told-too-late layers asynchronous::timely_response_is_shared_while_the_pool_is_busy \
     src/idempotency/claim/attempt.rs 's/!waiter\.is_notified\(\) \|\| waiter\.has_timed_out\(\)/true/' \
     src/idempotency/claim/pending.rs 's/if attempt\.has_group_outcome\(\)/if false/'
 broken told-after-questions idempotency failures::who_does_not_block_has_its_response_though_other_questions_hang \
     src/idempotency/claim/pending.rs 's/if attempt\.has_group_outcome\(\)/if false/'
-broken waits-in-groups layers asynchronous::all_hear_of_a_store_that_hangs_in_the_time_that_one_does src/idempotency/claim/pending.rs \
+broken waits-in-groups layers asynchronous::hung_store_fails_all_queued_callers_together src/idempotency/claim/pending.rs \
     's/if clock::passed\(late_from\)/if false/'
 
 # The first purge would wake the same thread.
@@ -214,7 +214,7 @@ broken given-back-once-at-the-end idempotency close::a_claim_whose_first_try_fai
     src/idempotency/leases/housekeeper.rs 's/if !matches!\(result, Some\(Ok\(\(\)\)\)\)/$& \&\& false/'
 broken heartbeat-waits-for-the-index store redis_topology::leader_does_not_wait_for_migrating_index $redis/script.rs \
     's/Some\(Box::new\(unindexed\)\)/Some(Box::new(unindexed.indexed()))/'
-broken note-unwritten http killed::each_kind_of_server_on_sqlite src/http/hook/mod.rs \
+broken note-unwritten http crash_notes::every_server_kind_leaves_a_note_in_sqlite src/http/hook/mod.rs \
     's/at_most_once && table\.supports_notes\(\)/$& \&\& false/'
 broken note-waited-for idempotency notes::a_lead_is_cared_for_while_its_note_is_written src/idempotency/leases/notes.rs \
     's/Duration::from_millis\(250\)/Duration::from_secs(250)/'

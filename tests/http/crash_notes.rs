@@ -1,4 +1,4 @@
-//! A server is killed in the midst of an order. Operators read which request it was, whose, and when.
+//! Kills servers during a request, and checks that operators can see its URL, user and time.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::process::{self, Child, Command, Stdio};
@@ -10,11 +10,11 @@ use onceflight::http::{Builder, Idempotency};
 use onceflight::store::Undecided;
 use onceflight::{Fingerprint, IdempotencyTable};
 
-use crate::support::{Dir, answer};
+use crate::support::{Dir, response_with};
 use crate::unique::order;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-/// A note has an eighth of it.
+const MAX_WAIT: Duration = Duration::from_secs(60);
+/// The lease in milliseconds. Writing a note may take an eighth of it.
 const LEASE_MS: u64 = 2000;
 const TOKEN: &str = "Bearer s3cret";
 const NOTE: &str = "the outcome of the request to shop.example/pay is unknown";
@@ -23,12 +23,12 @@ fn notes_of(scope: &[u8]) -> Vec<u8> {
     [&b"\0onceflight: notes"[..], Fingerprint::of([scope]).as_bytes()].concat()
 }
 
-/// The kind of server, its store, and the key of its order.
+/// The environment variable with the child's server kind, store URL and key.
 const TASK: &str = "ONCEFLIGHT_TEST_KILLED";
 
-/// Has work only in a process that [`kill`] has started.
+/// The entry point of the child process that [`kill`] starts. As an ordinary test it does nothing.
 #[test]
-fn as_a_server() {
+fn child_server() {
     let Ok(task) = env::var(TASK) else { return };
     let [kind, url, key] = task.split(' ').collect::<Vec<_>>()[..] else { panic!("{task}") };
     let server = |rules: Builder| {
@@ -51,7 +51,7 @@ fn as_a_server() {
     }
 }
 
-/// Lasts until the process is killed, or the test has gone.
+/// Blocks until the process is killed, or the parent closes stdin.
 fn work<B>(_: Request<B>) -> Response<Vec<u8>> {
     println!("at work");
     let _ = io::stdin().read(&mut [0]);
@@ -100,7 +100,8 @@ fn by_c(url: &str, key: &str) {
 
     let url = std::ffi::CString::new(url).unwrap();
     let (mut table, mut http, mut response, mut lead) = (null_mut(), null_mut(), null_mut(), 0);
-    // SAFETY: all pointers are live, and zeros are a value of each struct. The process never frees anything.
+    // SAFETY: all pointers are live, and each struct is valid when zeroed. The process never frees
+    // anything.
     unsafe {
         let options = onceflight_options_new();
         onceflight_options_set_lease_ms(options, LEASE_MS);
@@ -127,11 +128,11 @@ fn by_c(url: &str, key: &str) {
     work(Request::new(()));
 }
 
-/// A process that is killed when this is dropped.
-struct Mortal(Child);
+/// A child process that is killed on drop.
+struct KillOnDrop(Child);
 
-impl Mortal {
-    /// Returns once it has printed a line with this text, and returns that line.
+impl KillOnDrop {
+    /// Starts the process, and returns it with its first line of output that contains `text`.
     fn start(command: &mut Command, text: &str) -> (Self, String) {
         let mut it = Self(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
         let lines = BufReader::new(it.0.stdout.as_mut().unwrap()).lines();
@@ -140,7 +141,7 @@ impl Mortal {
     }
 }
 
-impl Drop for Mortal {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill().and_then(|()| self.0.wait());
     }
@@ -148,25 +149,27 @@ impl Drop for Mortal {
 
 fn kill(kind: &str, url: &str, key: &str) {
     let mut command = Command::new(env::current_exe().unwrap());
-    command.args(["killed::as_a_server", "--exact", "--nocapture"]);
-    Mortal::start(command.env(TASK, format!("{kind} {url} {key}")), "at work");
+    command.args(["crash_notes::child_server", "--exact", "--nocapture"]);
+    KillOnDrop::start(command.env(TASK, format!("{kind} {url} {key}")), "at work");
 }
 
-/// The record of this key, once its lease has ended. Other tests may have some in the same store.
+/// Waits for the key's lease to expire, and returns its record. The store may also have records of
+/// other tests.
 fn undecided(table: &IdempotencyTable, key: &str) -> Undecided {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + MAX_WAIT;
     loop {
         let mut all = table.undecided(usize::MAX).unwrap().into_iter();
         if let Some(found) = all.find(|it| it.key.key().starts_with(key.as_bytes())) {
             return found;
         }
-        assert!(Instant::now() < until, "{key} waits for no decision");
-        thread::sleep(Duration::from_millis(100)); // nothing tells when a lease has ended
+        assert!(Instant::now() < until, "{key} is not undecided");
+        thread::sleep(Duration::from_millis(100)); // A lease expires without an event.
     }
 }
 
-/// Each kind of server gets a UUID, whose record has no caller in its name.
-fn is_named(url: &str, kinds: &[&str]) {
+/// Kills a server of each kind, and checks its note. The keys are UUIDs, so the record's name
+/// doesn't reveal the caller.
+fn assert_notes(url: &str, kinds: &[&str]) {
     let key = |nth: usize| format!("{:08x}-{nth:04}-4d07-a1c4-0e5b7d28f936", process::id());
     for (nth, kind) in kinds.iter().enumerate() {
         kill(kind, url, &key(nth));
@@ -191,41 +194,43 @@ fn file(dir: &Dir) -> String {
 }
 
 #[test]
-fn each_kind_of_server_on_sqlite() {
+fn every_server_kind_leaves_a_note_in_sqlite() {
     let mut kinds = vec!["handle", "token"];
     kinds.extend(cfg!(feature = "tower").then_some("layer"));
     kinds.extend(cfg!(feature = "capi").then_some("c"));
-    is_named(&file(&Dir::new("killed")), &kinds);
+    assert_notes(&file(&Dir::new("killed")), &kinds);
 }
 
 #[test]
 #[cfg(all(feature = "postgres", feature = "mysql", feature = "redis"))]
-fn on_each_server_that_lists() {
+fn note_survives_in_every_store_that_lists_keys() {
     thread::scope(|scope| {
         for server in ["POSTGRES", "MYSQL", "REDIS", "REDIS_CLUSTER"] {
             let url = env::var(format!("ONCEFLIGHT_TEST_{server}"));
             let url = url.expect("run this under `scripts/servers.sh run`");
-            scope.spawn(move || is_named(&url, &["handle"]));
+            scope.spawn(move || assert_notes(&url, &["handle"]));
         }
     });
 }
 
 #[test]
 #[cfg(feature = "cli")]
-fn the_proxy_by_its_command() {
+fn inspect_shows_the_note_of_a_killed_proxy() {
     use std::io::Write;
     use std::net::{TcpListener, TcpStream};
 
     let (dir, backend) = (Dir::new("killed-proxy"), TcpListener::bind("127.0.0.1:0").unwrap());
-    let command = |verb| {
+    let command = |subcommand| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_onceflight"));
-        command.args([verb, "--store", &file(&dir)]);
+        command.args([subcommand, "--store", &file(&dir)]);
         command
     };
     let mut proxy = command("proxy");
     proxy.args(["--listen", "127.0.0.1:0", "--lease", &format!("{LEASE_MS}ms"), "--backend"]);
-    let (proxy, line) =
-        Mortal::start(proxy.arg(format!("http://{}", backend.local_addr().unwrap())), "listening");
+    let (proxy, line) = KillOnDrop::start(
+        proxy.arg(format!("http://{}", backend.local_addr().unwrap())),
+        "listening",
+    );
     let address = line.split_whitespace().last().unwrap().trim_start_matches("http://");
     let mut client = TcpStream::connect(address).unwrap();
     let head = format!("host: shop.example\r\nauthorization: {TOKEN}\r\nidempotency-key: order-7");
@@ -240,9 +245,10 @@ fn the_proxy_by_its_command() {
     assert!(listed.contains("\tsince 2") && listed.trim_end().ends_with(NOTE), "{listed}");
 }
 
-/// Catches two more writes for requests that may be repeated, and a user's id that stays after the order.
+/// A note costs two writes and contains a user's ID, so it must exist only while an operator may
+/// need it.
 #[test]
-fn a_note_is_there_only_while_somebody_may_have_to_decide() {
+fn note_exists_only_while_the_outcome_may_be_unknown() {
     let dir = Dir::new("killed-notes");
     let url = file(&dir);
     let open = || IdempotencyTable::open(&url).unwrap();
@@ -256,15 +262,15 @@ fn a_note_is_there_only_while_somebody_may_have_to_decide() {
         let server = Idempotency::builder().at_most_once(at_most_once).over(open());
         server.handle(order(&format!("{at_most_once}-{status}"), TOKEN), |_| {
             assert_eq!(notes(), during);
-            answer(status)
+            response_with(status)
         });
         assert_eq!(notes(), after, "{status}");
     }
 }
 
-/// Catches a list that names the user of the attempt before.
+/// The note must not name the user of the previous attempt.
 #[test]
-fn the_next_leader_has_a_note_of_its_own() {
+fn next_leader_replaces_the_note() {
     use onceflight::idempotency::Begin;
 
     let dir = Dir::new("killed-again");
@@ -276,12 +282,13 @@ fn the_next_leader_has_a_note_of_its_own() {
         assert!(matches!(server.begin(&keyed), Ok(Begin::Lead(_))));
         let found = server.table().undecided(9).unwrap().remove(0);
         assert_eq!(found.note, Some(format!("{NOTE}, user {user}")));
-        // As an earlier release does it, which knows no notes.
-        assert!(server.table().store().evict(&found.key, Instant::now() + PATIENCE).unwrap());
+        // This evicts the record as an earlier release does, which leaves its note behind.
+        assert!(server.table().store().evict(&found.key, Instant::now() + MAX_WAIT).unwrap());
     }
 }
 
-/// Catches two more writes, and a user's id, in a store that can't list what waits for a decision.
+/// Memcached can't list undecided keys, so a note would only cost two writes and expose a user's
+/// ID.
 #[test]
 #[cfg(feature = "memcached")]
 fn memcached_gets_no_notes() {
@@ -294,7 +301,7 @@ fn memcached_gets_no_notes() {
     let notes = IdempotencyTable::builder().scope(notes_of(record.scope())).open(&url).unwrap();
     let response = server.handle(order(&key, TOKEN), |_| {
         assert!(notes.look_up(record.id().0).unwrap().is_none());
-        answer(201)
+        response_with(201)
     });
     assert_eq!(response.status(), 201);
 }
