@@ -1,5 +1,5 @@
 //! Tests of the ureq middleware against a local server.
-#![allow(deprecated, reason = "`retry` stays, and keeps its tests")]
+#![allow(deprecated, reason = "`retry` is still supported")]
 
 mod edge_cases;
 mod operations;
@@ -158,8 +158,8 @@ fn different_requests_are_sent() {
     assert!(is_sent(&|| text(agent.delete(server.url("/a")).call())), "another method");
     let authorized =
         |user: &str| text(agent.get(server.url("/a")).header("authorization", user).call());
-    assert!(is_sent(&|| authorized("Ada")), "somebody else");
-    assert!(is_sent(&|| authorized("Bob")), "somebody else again");
+    assert!(is_sent(&|| authorized("Ada")), "another user");
+    assert!(is_sent(&|| authorized("Bob")), "a third user");
     assert!(!is_sent(&|| authorized("Ada")));
     let post = |body: &str| text(agent.post(server.url("/a")).send(body));
     assert!(is_sent(&|| post("1")));
@@ -179,7 +179,7 @@ fn failures_are_shared_but_not_cached() {
     assert!(received.iter().all(|it| *it == (500, "sorry".to_owned())));
     server.enqueue(http_response(200, "", b"better"));
     assert_eq!(call(), (200, "better".to_owned()));
-    assert_eq!(call(), (200, "better".to_owned()), "this one is kept");
+    assert_eq!(call(), (200, "better".to_owned()), "a success is cached");
     assert_eq!(server.requests(2).len(), 2);
     assert!(kinds(&events).contains(&EventKind::Replayed));
 }
@@ -191,7 +191,7 @@ fn connection_error_is_shared() {
     let call = || agent.post(server.url("/")).send("pay").unwrap_err();
     let errors = run_concurrently(&server, &coalesce, 4, call, Vec::new());
     assert!(errors.iter().all(|error| matches!(error, ureq::Error::Io(_))), "{errors:?}");
-    assert_eq!(server.requests(1).len(), 1, "what may have happened isn't sent again by itself");
+    assert_eq!(server.requests(1).len(), 1, "a POST that may have been executed isn't retried");
     assert!(kinds(&events).contains(&EventKind::Failed));
 }
 
@@ -290,7 +290,7 @@ fn oversized_bodies_are_not_shared() {
         }
     });
     assert_eq!(kinds(&events), [EventKind::Declined]);
-    assert_eq!(coalesce.stats().bypassed, 2, "one doesn't wait for the other");
+    assert_eq!(coalesce.stats().bypassed, 2, "the followers don't wait for each other");
     // A large request bypasses coalescing and arrives intact.
     server.enqueue(http_response(200, "", b"ok"));
     agent.post(server.url("/")).header("content-length", "12").send("twelve bytes").unwrap();
@@ -308,11 +308,11 @@ fn request_and_profile_options_override_defaults() {
     assert_eq!(text(agent.get(server.url("/")).call()).1, "1");
     enqueue_body("2");
     assert_eq!(get(Wish::new().profile("kept").key("k")), "2");
-    assert_eq!(get(Wish::new().ttl(LONG).key("k")), "2", "by its key, from the window");
+    assert_eq!(get(Wish::new().ttl(LONG).key("k")), "2", "cached under its custom key");
     assert_eq!(text(agent.delete(server.url("/x")).extension(Wish::new().key("k")).call()).1, "2");
     assert!(coalesce.forget("k").unwrap());
     enqueue_body("3");
-    assert_eq!(get(Wish::new().key("k")), "3", "and not kept, as is usual");
+    assert_eq!(get(Wish::new().key("k")), "3", "not cached by default");
     enqueue_body("4");
     assert_eq!(get(Wish::new().key("k")), "4");
     let error =
@@ -421,7 +421,7 @@ fn leader_panic_promotes_follower() {
         server.requests(2);
         server.enqueue(http_response(200, "", b"2"));
         let ended: Vec<_> = callers.into_iter().map(thread::ScopedJoinHandle::join).collect();
-        assert_eq!(ended.iter().filter(|it| it.is_err()).count(), 1, "who panicked");
+        assert_eq!(ended.iter().filter(|it| it.is_err()).count(), 1, "only the leader panics");
         assert!(ended.iter().flatten().all(|it| it.1 == "2"));
     });
 }
