@@ -260,7 +260,7 @@ def soak() -> Lane:
         step("crash", f"{crash} --skip many:: --skip histories::", "ONCEFLIGHT_KILLS"),
         step("histories", f"{crash} histories::", "ONCEFLIGHT_FAULTS"),
         step("jobs", f"{release} --all-features --test run -- --nocapture kills::", "ONCEFLIGHT_JOBS"),
-        step("stops", f"{release} --all-features --test layers -- --nocapture shop::", "ONCEFLIGHT_STOPS"),
+        step("stops", f"{release} --all-features --test layers -- --nocapture axum_example::", "ONCEFLIGHT_STOPS"),
         step("records", f"{crash} --test-threads 1 many::", "ONCEFLIGHT_RECORDS"),
         step("cluster", f"{release} --test examples -- --nocapture cluster::", "ONCEFLIGHT_SEEDS"),
         step("nodes", f"{release} --test examples -- --nocapture nodes::", "ONCEFLIGHT_CHAOS"),

@@ -1,4 +1,4 @@
-//! Futures and owned leads, on pollster and tokio.
+//! Tests the tables' futures and owned leads, on pollster and tokio.
 
 #[cfg(feature = "tokio")]
 mod blocking;
@@ -36,7 +36,7 @@ fn a_follower_is_a_future() {
 }
 
 #[test]
-fn a_dropped_future_leaves_the_queue_and_disturbs_nobody() {
+fn dropped_future_leaves_the_queue() {
     let table = Arc::new(Table::new());
     run(async {
         let Ok(OwnedBegin::Lead(lead)) = table.begin_owned("k").await else { panic!() };
@@ -45,16 +45,18 @@ fn a_dropped_future_leaves_the_queue_and_disturbs_nobody() {
         until(|| table.stats().waiting == 2).await;
         gone.abort();
         until(|| table.stats().waiting == 1).await;
-        // It is the first in line.
+        // The remaining follower is now first in the queue.
         lead.cancel().unwrap();
-        let Ok(OwnedBegin::Lead(next)) = stays.await.unwrap() else { panic!("it is its turn") };
+        let Ok(OwnedBegin::Lead(next)) = stays.await.unwrap() else {
+            panic!("the follower becomes the leader")
+        };
         next.complete(1).unwrap();
     });
     assert_eq!(table.stats().in_flight, 0);
 }
 
 #[test]
-fn an_owned_lead_goes_to_another_task_and_outlives_the_handle() {
+fn owned_lead_moves_between_tasks_and_outlives_the_table_handle() {
     run(async {
         let table = Arc::new(Table::new());
         let Ok(OwnedBegin::Lead(lead)) = table.begin_owned("k").await else { panic!() };
@@ -63,9 +65,11 @@ fn an_owned_lead_goes_to_another_task_and_outlives_the_handle() {
         drop(table);
         assert_eq!((lead.attempt(), lead.followers()), (1, 1));
         lead.set_checkpoint(b"half").unwrap();
-        // Its task ends without a word.
+        // The task drops the lead without settling it.
         spawn(async move { drop(lead) }).await.unwrap();
-        let Ok(OwnedBegin::Lead(next)) = waits.await.unwrap() else { panic!("it is its turn") };
+        let Ok(OwnedBegin::Lead(next)) = waits.await.unwrap() else {
+            panic!("the follower becomes the leader")
+        };
         assert_eq!(
             (next.attempt(), next.checkpoint().unwrap().as_deref()),
             (2, Some(&b"half"[..]))
@@ -75,7 +79,7 @@ fn an_owned_lead_goes_to_another_task_and_outlives_the_handle() {
 }
 
 #[test]
-fn a_value_that_is_too_large_comes_back_with_its_owned_lead() {
+fn oversized_value_is_returned_with_its_owned_lead() {
     let table = Table::builder().weigher(|_, value| *value as usize).max_weight(5).build();
     let table = Arc::new(table);
     run(async {
@@ -86,7 +90,7 @@ fn a_value_that_is_too_large_comes_back_with_its_owned_lead() {
     });
 }
 
-/// A table whose store the test can hold up.
+/// Returns a table whose store the test can delay.
 fn keys() -> (IdempotencyTable, Arc<Flaky>) {
     let store = Flaky::over(&MemoryStore::new());
     (IdempotencyTable::over(store.clone()).unwrap(), store)
@@ -99,9 +103,9 @@ async fn lead(table: &IdempotencyTable, key: &str) -> StoreLead {
     }
 }
 
-/// The test has one thread: if it blocked, the gate would never open.
+/// The runtime has one thread, so the gates would never open if a call blocked it.
 #[test]
-fn a_store_that_takes_its_time_blocks_no_task() {
+fn slow_store_blocks_no_task() {
     let (table, store) = keys();
     run(async {
         let gate = store.hold_next(Verb::Claim);
@@ -130,7 +134,7 @@ fn a_store_that_takes_its_time_blocks_no_task() {
 }
 
 #[test]
-fn a_settle_whose_future_is_dropped_goes_on() {
+fn settlement_continues_after_its_future_is_dropped() {
     let (table, store) = keys();
     run(async {
         let lead = lead(&table, "k").await;
@@ -146,10 +150,10 @@ fn a_settle_whose_future_is_dropped_goes_on() {
     });
 }
 
-/// Catches finished work that is executed again: `select!` drops a future that it hasn't polled yet if its other branch is
-/// ready.
+/// `select!` drops a future without polling it if another branch is ready. Finished work must not
+/// be executed again because of that.
 #[test]
-fn a_settle_goes_on_whose_future_was_never_polled() {
+fn settlement_runs_even_if_never_polled() {
     let in_memory = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
     for table in [in_memory, keys().0] {
         run(async {
@@ -157,7 +161,7 @@ fn a_settle_goes_on_whose_future_was_never_polled() {
             let first = lead(&table, "k").await;
             drop(first.set_checkpoint(b"half".to_vec()));
             drop(first.abandon());
-            // It waits until the key is free.
+            // This waits until the key is released.
             let second = lead(&table, "k").await;
             assert_eq!((second.attempt(), second.checkpoint()), (2, Some(&b"half"[..])));
             drop(second.complete(done()));
@@ -170,10 +174,11 @@ fn a_settle_goes_on_whose_future_was_never_polled() {
     }
 }
 
-/// Catches a completion that comes seconds late, and is lost if its program ends meanwhile: other connections' transactions
-/// can hold as many keys as the table has threads that claim.
+/// Claims can occupy all of the table's claim threads while they wait for other connections'
+/// transactions. A completion that queued behind them would be lost if the program exited
+/// meanwhile.
 #[test]
-fn a_completion_waits_for_no_callers_of_other_keys() {
+fn completion_does_not_queue_behind_claims() {
     let (table, store) = keys();
     run(async {
         let first = lead(&table, "k").await;
@@ -190,9 +195,10 @@ fn a_completion_waits_for_no_callers_of_other_keys() {
     });
 }
 
-/// Catches a lead that is released before its checkpoint is written, and an old checkpoint that overwrites a new one.
+/// A lead must not be released before its checkpoint is written, and an old checkpoint must not
+/// overwrite a newer one.
 #[test]
-fn what_is_called_for_a_lead_is_done_in_order() {
+fn calls_for_one_lead_run_in_order() {
     let (table, store) = keys();
     run(async {
         let first = lead(&table, "k").await;
@@ -202,7 +208,8 @@ fn what_is_called_for_a_lead_is_done_in_order() {
         gate.wait_arrived(1);
         drop(first.set_checkpoint(b"most".to_vec()));
         drop(first.abandon());
-        // The threads are free for others, and would have come to these two by then.
+        // Other leads' calls still run, so the pool would have started the two queued calls by now
+        // if it could.
         other.renew(Duration::from_secs(60)).await.unwrap();
         other.renew(Duration::from_secs(60)).await.unwrap();
         assert_eq!((1, 0), (store.begun(Verb::Checkpoint), store.begun(Verb::Release)));
@@ -212,9 +219,10 @@ fn what_is_called_for_a_lead_is_done_in_order() {
     });
 }
 
-/// Catches a program that ends properly, and leaves its keys leased: the threads that were to abandon them end with it.
+/// The pool's threads end with the program, so dropping the table must finish abandoning its leads
+/// first.
 #[test]
-fn a_table_that_is_dropped_after_its_leads_leaves_no_key_leased() {
+fn dropping_the_table_abandons_its_dropped_leads() {
     let store = MemoryStore::new();
     let flaky = Flaky::over(&store);
     let table = IdempotencyTable::over(flaky.clone()).unwrap();
@@ -226,7 +234,7 @@ fn a_table_that_is_dropped_after_its_leads_leaves_no_key_leased() {
         }
         leads
     });
-    // All threads of the table are busy with something that takes long.
+    // Slow calls occupy all of the table's threads.
     let gate = Arc::new(Gate::default());
     flaky.every(Verb::Checkpoint, Fault::Wait(Arc::clone(&gate)));
     for lead in &leads {
@@ -243,9 +251,9 @@ fn a_table_that_is_dropped_after_its_leads_leaves_no_key_leased() {
     gate.open();
 }
 
-/// With the store in memory, which is asked at once, and with one that isn't.
+/// This covers the memory store, which is called inline, and a store that is called on the pool.
 #[test]
-fn a_dropped_lead_over_a_store_abandons_and_a_dropped_future_leaves() {
+fn dropped_store_lead_abandons_and_dropped_future_stops_waiting() {
     let in_memory = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
     for table in [in_memory, keys().0] {
         run(async {
@@ -258,7 +266,9 @@ fn a_dropped_lead_over_a_store_abandons_and_a_dropped_future_leaves() {
             let waits = spawn(table.request("k").begin_async());
             until(|| table.stats().waiting == 1).await;
             drop(first);
-            let Ok(StoreBegin::Lead(second)) = waits.await.unwrap() else { panic!("its turn") };
+            let Ok(StoreBegin::Lead(second)) = waits.await.unwrap() else {
+                panic!("the follower becomes the leader")
+            };
             assert_eq!(second.attempt(), 2);
             second.cancel().await.unwrap();
         });
@@ -275,14 +285,15 @@ fn a_wait_over_a_store_ends_at_its_timeout() {
             assert_eq!(late.unwrap_err().kind(), ErrorKind::Timeout);
         }
         lead.complete_unkept(204).await.unwrap();
-        let told = table.request("k").begin_async().await.unwrap_err();
-        assert_eq!((told.kind(), told.status()), (ErrorKind::NotKept, Some(204)));
+        let error = table.request("k").begin_async().await.unwrap_err();
+        assert_eq!((error.kind(), error.status()), (ErrorKind::NotKept, Some(204)));
     });
 }
 
-/// A timeout limits the wait for other callers. The first caller has none to wait for, so the store may answer later than that.
+/// A timeout limits the wait for other callers. The first caller waits only for the store, which
+/// may take longer.
 #[test]
-fn a_short_wait_for_others_leaves_the_store_its_time() {
+fn short_timeout_does_not_limit_the_first_claim() {
     let (table, store) = keys();
     let short = |key: &str| table.request(key).timeout(Duration::from_millis(5)).begin_async();
     run(async {
@@ -291,23 +302,23 @@ fn a_short_wait_for_others_leaves_the_store_its_time() {
             let gate = store.hold_next(Verb::Claim);
             let first = spawn(short(&format!("key {key}")));
             until(|| store.begun(Verb::Claim) == key + 2).await;
-            // Its time is up later.
+            // This request's timeout ends after the first one's.
             assert_eq!(short("held").await.unwrap_err().kind(), ErrorKind::Timeout);
             gate.open();
             match first.await.unwrap() {
                 Ok(StoreBegin::Lead(_)) => return,
-                // The machine stood still for longer than the store may take.
+                // The machine stalled for longer than the store timeout, so the round is repeated.
                 Err(error) if error.kind() == ErrorKind::Store => {}
                 other => panic!("{other:?}"),
             }
         }
-        panic!("the store never had its time");
+        panic!("no claim outlasted its caller's timeout");
     });
 }
 
-/// Also if a leader has cancelled, and its follower asks the store.
+/// This also holds for a follower that claims the key after its leader has cancelled.
 #[test]
-fn a_short_wait_leaves_the_store_its_time_for_successors() {
+fn short_timeout_does_not_limit_a_successors_claim() {
     let (table, store) = keys();
     let short = |key: &str| table.request(key).timeout(Duration::from_millis(50)).begin_async();
     run(async {
@@ -323,19 +334,21 @@ fn a_short_wait_leaves_the_store_its_time_for_successors() {
             gate.open();
             match next.await.unwrap() {
                 Ok(StoreBegin::Lead(_)) => return,
-                // The machine stood still for longer than the store may take, or than the follower waits.
+                // The machine stalled for longer than the store timeout or the follower's, so the
+                // round is repeated.
                 Err(error) if error.kind() == ErrorKind::Store => {}
                 Err(_) if store.begun(Verb::Claim) == before => store.mend(),
                 other => panic!("{other:?}"),
             }
         }
-        panic!("the store never had its time");
+        panic!("no claim outlasted its caller's timeout");
     });
 }
 
-/// A follower gets the response that came within its timeout, even if no thread was free to bring it.
+/// A follower gets a response that arrived within its timeout, even if no thread was free to
+/// deliver it.
 #[test]
-fn a_response_that_came_in_time_is_replayed_however_busy_the_threads_are() {
+fn timely_response_is_shared_while_the_pool_is_busy() {
     const WAIT: Duration = Duration::from_millis(100);
     let (table, store) = keys();
     let short = |key: &str| table.request(key).timeout(WAIT).begin_async();
@@ -353,7 +366,7 @@ fn a_response_that_came_in_time_is_replayed_however_busy_the_threads_are() {
             until(|| store.begun(Verb::Claim) == before + 16).await;
             leader.complete(Response::new(1, b"done")).unwrap();
             let in_time = start.elapsed() < WAIT;
-            // The follower's time is up sooner.
+            // This request's timeout ends after the follower's.
             assert_eq!(short("held").await.unwrap_err().kind(), ErrorKind::Timeout);
             gate.open();
             store.mend();
@@ -362,19 +375,21 @@ fn a_response_that_came_in_time_is_replayed_however_busy_the_threads_are() {
             }
             match follower.await.unwrap() {
                 Ok(StoreBegin::Shared(_)) if in_time => return,
-                // The machine stood still for longer than the follower waits, or than the store may take.
+                // The machine stalled for longer than the follower's timeout or the store's, so the
+                // round is repeated.
                 Err(error) if !in_time || error.kind() == ErrorKind::Overloaded => {}
                 Ok(_) if !in_time => {}
                 other => panic!("{other:?}"),
             }
         }
-        panic!("the machine stood still each time");
+        panic!("the machine stalled in every round");
     });
 }
 
-/// A follower learns of its timeout without a thread that may hang in the store.
+/// A follower's timeout must not depend on a pool thread, because all of them may hang in the
+/// store.
 #[test]
-fn a_store_that_hangs_delays_no_follower() {
+fn hung_store_does_not_delay_a_followers_timeout() {
     let (table, store) = keys();
     run(async {
         let _held = lead(&table, "held").await;
@@ -406,7 +421,7 @@ fn a_lead_holds_its_table_open() {
 }
 
 #[test]
-fn what_couldnt_be_completed_comes_back_with_its_lead() {
+fn failed_completion_returns_the_lead_and_response() {
     let store = Flaky::over(&MemoryStore::new());
     let table = idempotency::Builder::default().store_timeout(Duration::from_millis(20));
     let table = table.max_response_len(4).over(store.clone()).unwrap();
@@ -423,9 +438,10 @@ fn what_couldnt_be_completed_comes_back_with_its_lead() {
     });
 }
 
-/// Catches callers that wait for a silent store in groups, one after the other, and are told at last that their key is in progress.
+/// Callers must not time out batch after batch, and must get a store error instead of a plain
+/// timeout.
 #[test]
-fn all_hear_of_a_store_that_hangs_in_the_time_that_one_does() {
+fn hung_store_fails_all_queued_callers_together() {
     let store = Flaky::over(&MemoryStore::new());
     let table = idempotency::Builder::default().store_timeout(Duration::from_millis(200));
     let table = table.over(store.clone()).unwrap();
@@ -436,15 +452,16 @@ fn all_hear_of_a_store_that_hangs_in_the_time_that_one_does() {
             assert_eq!(begun.await.unwrap().unwrap_err().kind(), ErrorKind::Store);
         }
     });
-    // Two groups of 16. The table itself withdraws the claims that got no answer, and no caller waits for that.
-    let asked = store.begun(Verb::Claim) + store.begun(Verb::Read);
-    assert!(asked <= 32, "{asked}");
+    // At most two batches of 16 reach the store. The table withdraws the unanswered claims in the
+    // background.
+    let store_calls = store.begun(Verb::Claim) + store.begun(Verb::Read);
+    assert!(store_calls <= 32, "{store_calls}");
 }
 
-/// As in a thread that calls the store itself.
+/// The panic reaches the task, as it would reach a thread that called the store directly.
 #[test]
 #[should_panic(expected = "told to panic")]
-fn a_panic_of_the_store_is_the_tasks() {
+fn store_panic_propagates_to_the_task() {
     let (table, store) = keys();
     run(async {
         let lead = lead(&table, "k").await;
@@ -453,9 +470,8 @@ fn a_panic_of_the_store_is_the_tasks() {
     });
 }
 
-/// A future that was never polled has done nothing.
 #[test]
-fn a_begin_begins_when_it_is_polled() {
+fn begin_async_does_nothing_until_polled() {
     let (table, store) = keys();
     let mut begin = Box::pin(table.request("k").begin_async());
     assert_eq!(store.begun(Verb::Claim), 0);
@@ -463,27 +479,27 @@ fn a_begin_begins_when_it_is_polled() {
     store.wait_ended(Verb::Claim, 1);
 }
 
-/// The waker of an executor that has gone.
-struct Gone;
+/// A waker that panics, as that of a dropped executor may.
+struct PanickingWaker;
 
-impl Wake for Gone {
+impl Wake for PanickingWaker {
     fn wake(self: Arc<Self>) {
         panic!("the executor is gone");
     }
 }
 
-/// A waker that tells.
-struct Tells(mpsc::Sender<()>);
+/// A waker that reports its calls.
+struct ReportingWaker(mpsc::Sender<()>);
 
-impl Wake for Tells {
+impl Wake for ReportingWaker {
     fn wake(self: Arc<Self>) {
         self.0.send(()).unwrap();
     }
 }
 
-/// Catches a follower that nobody wakes, since the waker of the one before it panics.
+/// The first follower's waker panics, and the second follower must still be woken.
 #[test]
-fn a_waker_that_panics_keeps_no_other_task_waiting() {
+fn panicking_waker_does_not_block_other_followers() {
     let table = DedupTable::<u32, u32>::new();
     let Ok(Begin::Lead(lead)) = table.begin(&1) else { panic!("a vacant key is led") };
     let mut followers = [(); 2].map(|()| match table.try_begin(&1) {
@@ -491,8 +507,9 @@ fn a_waker_that_panics_keeps_no_other_task_waiting() {
         _ => panic!("a key in flight is followed"),
     });
     let (woken, wakes) = mpsc::channel();
-    for (follower, waker) in
-        followers.iter_mut().zip([Waker::from(Arc::new(Gone)), Waker::from(Arc::new(Tells(woken)))])
+    for (follower, waker) in followers
+        .iter_mut()
+        .zip([Waker::from(Arc::new(PanickingWaker)), Waker::from(Arc::new(ReportingWaker(woken)))])
     {
         assert!(follower.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
     }

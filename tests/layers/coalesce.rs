@@ -1,4 +1,4 @@
-//! Identical requests at the same time: who joins whom, and how the response reaches all of them.
+//! Tests which concurrent requests `CoalesceLayer` joins, and how they get the response.
 
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -12,7 +12,8 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use crate::support::{
-    Answered, Backend, Broken, Calls, Flow, get, piece, read, request, response, run, send,
+    Backend, BackendError, Calls, ResponseResult, TestBody, get, next_chunk, read, request,
+    response, run, send,
 };
 
 pub struct Setup {
@@ -26,7 +27,7 @@ impl Setup {
         Self::of(setup(CoalesceLayer::new()))
     }
 
-    /// Not generic, so it is compiled once.
+    /// This function isn't generic, so it is compiled only once.
     fn of(layer: CoalesceLayer) -> Self {
         let (backend, calls) = Backend::new();
         let (sender, steps) = unbounded_channel();
@@ -34,29 +35,29 @@ impl Setup {
         Self { service: layer.layer(backend), calls, steps }
     }
 
-    /// Sends a request, and waits until it has done that.
-    pub async fn send(&mut self, request: Request<Flow>, step: Step) -> Sent {
-        let answered = send(&self.service, request);
+    /// Sends a request, and asserts that its first step is `step`.
+    pub async fn send(&mut self, request: Request<TestBody>, step: Step) -> Sent {
+        let pending = send(&self.service, request);
         assert_eq!(self.steps.recv().await, Some(step));
-        answered
+        pending
     }
 
     pub async fn step(&mut self) -> Step {
         self.steps.recv().await.unwrap()
     }
 
-    /// Answers one that has waited in vain.
-    pub async fn asks_for_itself(&mut self, answered: Sent) {
+    /// Asserts that a waiting request bypasses coalescing, and gets its own response.
+    pub async fn expect_bypass(&mut self, pending: Sent) {
         assert_eq!(self.step().await, Step::Alone);
-        self.calls.next().await.say(200, &[], "its own");
-        assert_eq!(read(answered).await.text, "its own");
+        self.calls.next().await.respond(200, &[], "its own");
+        assert_eq!(read(pending).await.text, "its own");
     }
 }
 
-pub type Sent = tokio::task::JoinHandle<Answered>;
+pub type Sent = tokio::task::JoinHandle<ResponseResult>;
 
-/// The same request from that many, the first of which leads.
-pub async fn crowd(setup: &mut Setup, count: usize) -> Vec<Sent> {
+/// Sends `count` identical requests, of which the first leads.
+pub async fn send_identical(setup: &mut Setup, count: usize) -> Vec<Sent> {
     let mut all = vec![setup.send(get("/a"), Step::Leads).await];
     for _ in 1..count {
         all.push(setup.send(get("/a"), Step::Waits).await);
@@ -65,14 +66,14 @@ pub async fn crowd(setup: &mut Setup, count: usize) -> Vec<Sent> {
 }
 
 #[test]
-fn identical_requests_are_one() {
+fn identical_requests_share_one_response() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
-        let all = crowd(&mut setup, 3).await;
+        let all = send_identical(&mut setup, 3).await;
         let other = setup.send(get("/b"), Step::Leads).await;
-        setup.calls.next().await.say(200, &[("x-a", "1")], "hello");
-        for (number, answered) in all.into_iter().enumerate() {
-            let response = read(answered).await;
+        setup.calls.next().await.respond(200, &[("x-a", "1")], "hello");
+        for (number, pending) in all.into_iter().enumerate() {
+            let response = read(pending).await;
             assert_eq!(
                 (&*response.text, &response.headers["x-a"]),
                 ("hello", &"1".parse().unwrap())
@@ -80,15 +81,15 @@ fn identical_requests_are_one() {
             let role = if number == 0 { Role::Led } else { Role::Shared };
             assert_eq!(response.role, Some(role));
         }
-        setup.calls.next().await.say(200, &[], "b");
+        setup.calls.next().await.respond(200, &[], "b");
         assert_eq!(read(other).await.text, "b");
-        // What is over is over.
+        // A finished response isn't cached.
         drop(setup.send(get("/a"), Step::Leads).await);
     });
 }
 
 #[test]
-fn requests_that_differ_in_what_counts_dont_join() {
+fn requests_with_different_compared_headers_do_not_join() {
     let mut identity = Identity::default();
     identity.ignore("x-trace".parse().unwrap()).unwrap();
     for counts in ["origin", "cookie", "authorization", "accept-language", "host", "if-none-match"]
@@ -113,7 +114,7 @@ fn requests_that_differ_in_what_counts_dont_join() {
 }
 
 #[test]
-fn other_methods_join_if_they_are_named() {
+fn other_methods_are_coalesced_if_configured() {
     let mut identity = Identity::default();
     identity.coalesce([Method::GET, Method::POST]);
     let mut setup = Setup::new(|layer| layer.identity(identity).max_body(5));
@@ -123,27 +124,28 @@ fn other_methods_join_if_they_are_named() {
         let same = setup.send(post("tea"), Step::Waits).await;
         drop(setup.send(post("milk"), Step::Leads).await);
         let long = setup.send(post("coffee"), Step::Alone).await;
-        setup.calls.next().await.say(200, &[], "one");
+        setup.calls.next().await.respond(200, &[], "one");
         assert_eq!((read(first).await.text, read(same).await.text), ("one".into(), "one".into()));
         let _milk = setup.calls.next().await;
         let mut call = setup.calls.next().await;
-        assert_eq!(piece(&mut call.body).await.unwrap().unwrap(), "coffee", "all of it");
+        assert_eq!(next_chunk(&mut call.body).await.unwrap().unwrap(), "coffee", "all of it");
         drop(long);
     });
 }
 
-/// Two equal orders are one order: to ask apart would be to execute the second one, too.
+/// Two equal orders are one order, so forwarding the second one would execute it twice.
 #[test]
-fn writes_that_are_coalesced_are_one_whatever_the_response_says() {
+fn coalesced_writes_share_any_response_except_a_new_session() {
     let mut identity = Identity::default();
     identity.coalesce([Method::GET, Method::POST]);
     let known = [("cookie", "consent=yes; id=1")];
-    for (asks, says, executions) in [
+    for (request_headers, response_headers, executions) in [
         (&[][..], ("cache-control", "private, no-cache, no-store"), 1),
         (&[], ("vary", "user-agent"), 1),
         (&known, ("set-cookie", "id=2"), 1),
         (&[("authorization", "ada")], ("set-cookie", "id=2"), 1),
-        // One session isn't for several people, and many have the same harmless cookie.
+        // A new session must not go to several people, who may all have sent the same harmless
+        // cookie.
         (&[], ("set-cookie", "id=2"), 2),
         (&[("cookie", "consent=yes; theme=id")], ("set-cookie", "id=2; Path=/"), 2),
     ] {
@@ -151,18 +153,22 @@ fn writes_that_are_coalesced_are_one_whatever_the_response_says() {
             Setup::new(|layer| layer.identity(identity.clone()).window(Duration::from_secs(600)));
         run(async {
             let page = setup.send(get("/a"), Step::Leads).await;
-            setup.calls.next().await.say(200, &[("cache-control", "private")], "");
+            setup.calls.next().await.respond(200, &[("cache-control", "private")], "");
             read(page).await;
-            let order = || request("POST", "/a", asks, "tea");
+            let order = || request("POST", "/a", request_headers, "tea");
             let first = setup.send(order(), Step::Leads).await;
             let second = setup.send(order(), Step::Waits).await;
             for execution in 1..=executions {
-                setup.calls.next().await.say(201, &[says], execution.to_string());
+                setup.calls.next().await.respond(201, &[response_headers], execution.to_string());
             }
             let texts = (read(first).await.text, read(second).await.text);
-            assert_eq!(texts, ("1".into(), executions.to_string()), "{asks:?} {says:?}");
-            if executions == 1 && says.0 == "cache-control" {
-                // It is for those who have waited, and isn't kept.
+            assert_eq!(
+                texts,
+                ("1".into(), executions.to_string()),
+                "{request_headers:?} {response_headers:?}"
+            );
+            if executions == 1 && response_headers.0 == "cache-control" {
+                // The response is shared with waiting requests, but not cached.
                 drop(setup.send(order(), Step::Leads).await);
             }
         });
@@ -179,23 +185,23 @@ const NOT_SHARED: [(&str, &str); 6] = [
 ];
 
 #[test]
-fn what_isnt_for_sharing_goes_to_one_and_parts_the_others() {
+fn unshareable_response_goes_to_its_sender_and_others_bypass() {
     for headers in NOT_SHARED {
         let mut setup = Setup::new(|layer| layer.apart(Duration::from_secs(600)));
         run(async {
-            let all = crowd(&mut setup, 3).await;
-            setup.calls.next().await.say(200, &[headers], "1");
+            let all = send_identical(&mut setup, 3).await;
+            setup.calls.next().await.respond(200, &[headers], "1");
             for _ in 1..3 {
                 assert_eq!(setup.step().await, Step::Alone);
-                setup.calls.next().await.say(200, &[headers], "another");
+                setup.calls.next().await.respond(200, &[headers], "another");
             }
-            for (answered, text) in all.into_iter().zip(["1", "another", "another"]) {
-                let response = read(answered).await;
+            for (pending, text) in all.into_iter().zip(["1", "another", "another"]) {
+                let response = read(pending).await;
                 assert_eq!((&*response.text, response.role), (text, Some(Role::Bypassed)));
             }
-            // Nobody waits for it from now on, until its response can be shared.
+            // Later requests bypass coalescing until a response is shareable again.
             let next = setup.send(get("/a"), Step::Alone).await;
-            setup.calls.next().await.say(200, &[], "for all");
+            setup.calls.next().await.respond(200, &[], "for all");
             read(next).await;
             drop(setup.send(get("/a"), Step::Leads).await);
         });
@@ -203,69 +209,70 @@ fn what_isnt_for_sharing_goes_to_one_and_parts_the_others() {
 }
 
 #[test]
-fn what_isnt_for_sharing_goes_to_nobody_if_its_client_has_left() {
+fn unshareable_response_is_dropped_if_its_sender_left() {
     for headers in NOT_SHARED {
         let mut setup = Setup::new(|layer| layer);
         run(async {
-            let mut all = crowd(&mut setup, 3).await;
+            let mut all = send_identical(&mut setup, 3).await;
             let call = setup.calls.next().await;
             let first = all.remove(0);
             first.abort();
             assert!(first.await.is_err());
-            call.say(200, &[headers], "another's");
+            call.respond(200, &[headers], "another's");
             for _ in &all {
                 assert_eq!(setup.step().await, Step::Alone);
-                setup.calls.next().await.say(200, &[headers], "its own");
+                setup.calls.next().await.respond(200, &[headers], "its own");
             }
-            for answered in all {
-                assert_eq!(read(answered).await.text, "its own", "{headers:?}");
+            for pending in all {
+                assert_eq!(read(pending).await.text, "its own", "{headers:?}");
             }
         });
     }
 }
 
 #[test]
-fn requests_wait_for_each_other_again_after_a_while() {
+fn coalescing_resumes_after_the_hit_for_pass_period() {
     let mut setup = Setup::new(|layer| layer.apart(Duration::from_millis(1)));
     run(async {
-        let answered = setup.send(get("/a"), Step::Leads).await;
-        setup.calls.next().await.say(200, &[("cache-control", "private")], "");
-        read(answered).await;
-        tokio::time::sleep(Duration::from_millis(3)).await; // the time itself is the subject
+        let pending = setup.send(get("/a"), Step::Leads).await;
+        setup.calls.next().await.respond(200, &[("cache-control", "private")], "");
+        read(pending).await;
+        tokio::time::sleep(Duration::from_millis(3)).await; // The expiry is under test.
         drop(setup.send(get("/a"), Step::Leads).await);
     });
 }
 
 #[test]
-fn a_members_private_page_doesnt_part_the_guests() {
+fn private_page_of_a_user_does_not_affect_guests() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
         let member = || request("GET", "/a", &[("cookie", "id=ada")], "");
         let ada = setup.send(member(), Step::Leads).await;
-        setup.calls.next().await.say(200, &[("cache-control", "private")], "");
+        setup.calls.next().await.respond(200, &[("cache-control", "private")], "");
         read(ada).await;
         drop(setup.send(member(), Step::Alone).await);
-        drop(crowd(&mut setup, 2).await);
+        drop(send_identical(&mut setup, 2).await);
     });
 }
 
-/// A server under load says `no-cache` of its error page, and needs protection just then.
+/// An overloaded server often marks its error page `no-cache`, just when it needs coalescing most.
 #[test]
-fn a_failure_parts_nobody() {
+fn unshareable_5xx_does_not_stop_coalescing() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
-        let mut all = crowd(&mut setup, 3).await;
-        setup.calls.next().await.say(503, &[("cache-control", "no-cache")], "busy");
+        let mut all = send_identical(&mut setup, 3).await;
+        setup.calls.next().await.respond(503, &[("cache-control", "no-cache")], "busy");
         assert_eq!([setup.step().await, setup.step().await], [Step::Leads, Step::Waits]);
         all.push(setup.send(get("/a"), Step::Waits).await);
-        setup.calls.next().await.say(200, &[], "hello");
-        for (answered, text) in all.into_iter().zip(["busy", "hello", "hello", "hello"]) {
-            assert_eq!(read(answered).await.text, text);
+        setup.calls.next().await.respond(200, &[], "hello");
+        for (pending, text) in all.into_iter().zip(["busy", "hello", "hello", "hello"]) {
+            assert_eq!(read(pending).await.text, text);
         }
     });
 }
 
-/// Nothing tells that the writer and the reader are one person, or that the paths belong together.
+/// The layer can't know whether the writer and the reader are one user, or whether their paths are
+/// related.
 #[test]
 fn a_request_after_a_write_joins_no_older_one() {
     let mut identity = Identity::default();
@@ -280,11 +287,11 @@ fn a_request_after_a_write_joins_no_older_one() {
         let mut setup = Setup::new(|layer| layer.identity(identity.clone()));
         run(async {
             let before = setup.send(get("/a"), Step::Leads).await;
-            let _asks = setup.calls.next().await;
+            let _call = setup.calls.next().await;
             let write = send(&setup.service, request("POST", path, &[("x-token", "ada")], ""));
             let writes = setup.calls.next().await;
             let during = setup.send(get("/a"), Step::Waits).await;
-            writes.say(status, &[], "");
+            writes.respond(status, &[], "");
             read(write).await;
             let after = setup.send(get("/a"), step).await;
             let joins = setup.send(get("/a"), Step::Waits).await;
@@ -294,7 +301,7 @@ fn a_request_after_a_write_joins_no_older_one() {
 }
 
 #[test]
-fn a_write_whose_response_is_a_stream_lasts_until_its_end() {
+fn streamed_write_counts_again_at_its_end() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
         let write = send(&setup.service, request("POST", "/chat", &[], ""));
@@ -302,64 +309,65 @@ fn a_write_whose_response_is_a_stream_lasts_until_its_end() {
         let mut body = write.await.unwrap().unwrap().into_body();
         let _during = setup.send(get("/a"), Step::Leads).await;
         drop(source);
-        assert!(piece(&mut body).await.is_none());
+        assert!(next_chunk(&mut body).await.is_none());
         drop(setup.send(get("/a"), Step::Leads).await);
     });
 }
 
 #[test]
-fn the_request_belongs_to_all_who_wait() {
+fn fetch_continues_until_its_last_reader_leaves() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
-        let mut all = crowd(&mut setup, 3).await;
+        let mut all = send_identical(&mut setup, 3).await;
         let call = setup.calls.next().await;
         let first = all.remove(0);
         first.abort();
         assert!(first.await.is_err());
-        call.say(200, &[], "hello");
-        for answered in all {
-            assert_eq!(read(answered).await.text, "hello");
+        call.respond(200, &[], "hello");
+        for pending in all {
+            assert_eq!(read(pending).await.text, "hello");
         }
         assert!(setup.calls.is_empty());
 
-        let all = crowd(&mut setup, 2).await;
+        let all = send_identical(&mut setup, 2).await;
         let mut call = setup.calls.next().await;
         all.iter().for_each(tokio::task::JoinHandle::abort);
-        call.given_up().await;
+        call.cancelled().await;
         drop(setup.send(get("/a"), Step::Leads).await);
     });
 }
 
 #[test]
-fn an_error_is_its_own_requests_and_one_of_the_others_goes_on() {
+fn error_goes_to_its_sender_and_one_follower_retries() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
-        let mut all = crowd(&mut setup, 3).await;
-        setup.calls.next().await.fail(Broken::Lost);
-        assert_eq!(all.remove(0).await.unwrap().unwrap_err(), Broken::Lost);
+        let mut all = send_identical(&mut setup, 3).await;
+        setup.calls.next().await.fail(BackendError::Lost);
+        assert_eq!(all.remove(0).await.unwrap().unwrap_err(), BackendError::Lost);
         assert_eq!([setup.step().await, setup.step().await], [Step::Leads, Step::Waits]);
-        setup.calls.next().await.fail(Broken::Lost);
+        setup.calls.next().await.fail(BackendError::Lost);
         assert_eq!(setup.step().await, Step::Leads);
     });
 }
 
-/// A server that fails under load gets one request at a time, and its first page goes to all who are left.
+/// A failing server gets one request at a time, and its first successful response goes to all
+/// remaining requests.
 #[test]
-fn after_each_failure_one_goes_on() {
+fn one_follower_retries_after_each_failure() {
     let mut setup = Setup::new(|layer| layer.patience(std::future::pending));
     run(async {
-        let all = crowd(&mut setup, 8).await;
+        let all = send_identical(&mut setup, 8).await;
         for waiting in (3..7).rev() {
-            setup.calls.next().await.say(503, &[("cache-control", "no-store")], "busy");
+            setup.calls.next().await.respond(503, &[("cache-control", "no-store")], "busy");
             assert_eq!(setup.step().await, Step::Leads);
             for _ in 0..waiting {
                 assert_eq!(setup.step().await, Step::Waits);
             }
         }
-        setup.calls.next().await.say(200, &[], "hello");
+        setup.calls.next().await.respond(200, &[], "hello");
         let mut pages = 0;
-        for answered in all {
-            pages += usize::from(read(answered).await.text == "hello");
+        for pending in all {
+            pages += usize::from(read(pending).await.text == "hello");
         }
         assert_eq!(pages, 4);
         assert!(setup.calls.is_empty());
@@ -367,30 +375,30 @@ fn after_each_failure_one_goes_on() {
 }
 
 #[test]
-fn nobody_stands_in_line_for_ever_before_a_page_that_always_fails() {
+fn followers_bypass_after_failures_outlast_the_timeout() {
     let (over, _) = tokio::sync::broadcast::channel::<()>(1);
-    let patience = {
+    let timeout_future = {
         let over = over.clone();
         move || {
             let mut over = over.subscribe();
             async move { drop(over.recv().await) }
         }
     };
-    let mut setup = Setup::new(|layer| layer.patience(patience));
+    let mut setup = Setup::new(|layer| layer.patience(timeout_future));
     run(async {
-        let _all = crowd(&mut setup, 4).await;
-        setup.calls.next().await.fail(Broken::Lost);
+        let _all = send_identical(&mut setup, 4).await;
+        setup.calls.next().await.fail(BackendError::Lost);
         for step in [Step::Leads, Step::Waits, Step::Waits] {
             assert_eq!(setup.step().await, step);
         }
-        setup.calls.next().await.fail(Broken::Lost);
+        setup.calls.next().await.fail(BackendError::Lost);
         over.send(()).unwrap();
         assert_eq!([setup.step().await, setup.step().await], [Step::Alone, Step::Alone]);
     });
 }
 
 #[test]
-fn nobody_waits_for_anothers_stream_of_events() {
+fn event_stream_requests_bypass() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
         let ask = |kinds| request("GET", "/a", &[("accept", kinds)], "");
@@ -400,32 +408,32 @@ fn nobody_waits_for_anothers_stream_of_events() {
     });
 }
 
-/// A page that the operator calls public is read to its end before it is shared.
+/// A public page is normally read to its end before it is shared.
 #[test]
-fn nobody_waits_for_the_body_of_a_private_page_on_a_public_path() {
+fn private_page_on_a_public_path_is_not_buffered() {
     let mut identity = Identity::default();
     identity.public("/a");
     let mut setup = Setup::new(|layer| layer.identity(identity));
     run(async {
-        let mut all = crowd(&mut setup, 2).await;
+        let mut all = send_identical(&mut setup, 2).await;
         let _unfinished = setup.calls.next().await.stream(&[("cache-control", "private")]);
-        setup.asks_for_itself(all.remove(1)).await;
+        setup.expect_bypass(all.remove(1)).await;
         assert_eq!(all.remove(0).await.unwrap().unwrap().status(), 200);
     });
 }
 
-/// Whether the slow response comes or the new one, all who still wait take it.
+/// All waiting requests take whichever response arrives first.
 #[test]
-fn when_a_wait_ends_one_goes_on() {
+fn one_follower_sends_after_the_timeout() {
     for slow_one_comes in [true, false] {
         let over = Arc::new(tokio::sync::Notify::new());
-        let patience = {
+        let timeout_future = {
             let over = Arc::clone(&over);
             move || Arc::clone(&over).notified_owned()
         };
-        let mut setup = Setup::new(|layer| layer.patience(patience));
+        let mut setup = Setup::new(|layer| layer.patience(timeout_future));
         run(async {
-            let mut all = crowd(&mut setup, 4).await;
+            let mut all = send_identical(&mut setup, 4).await;
             let slow = setup.calls.next().await;
             over.notify_waiters();
             for step in [Step::Leads, Step::Waits, Step::Waits] {
@@ -433,42 +441,42 @@ fn when_a_wait_ends_one_goes_on() {
             }
             let new = setup.calls.next().await;
             let (comes, mut stays) = if slow_one_comes { (slow, new) } else { (new, slow) };
-            comes.say(200, &[], "report");
-            for answered in all.split_off(1) {
-                assert_eq!(read(answered).await.text, "report");
+            comes.respond(200, &[], "report");
+            for pending in all.split_off(1) {
+                assert_eq!(read(pending).await.text, "report");
             }
             all[0].abort();
-            stays.given_up().await;
+            stays.cancelled().await;
             assert!(setup.calls.is_empty());
         });
     }
 }
 
-/// Else the request ends with it, and is sent again from the beginning.
+/// Otherwise the fetch would be cancelled with its last reader, and start again from the beginning.
 #[test]
-fn the_last_one_that_waits_stays_when_its_time_is_up() {
+fn last_reader_keeps_waiting_after_its_timeout() {
     let (over, is_over) = tokio::sync::watch::channel(false);
-    let patience = move || {
+    let timeout_future = move || {
         let mut is_over = is_over.clone();
         async move { drop(is_over.wait_for(|&it| it).await) }
     };
-    let mut setup = Setup::new(|layer| layer.patience(patience));
+    let mut setup = Setup::new(|layer| layer.patience(timeout_future));
     run(async {
-        let mut all = crowd(&mut setup, 2).await;
+        let mut all = send_identical(&mut setup, 2).await;
         let call = setup.calls.next().await;
         let first = all.remove(0);
         first.abort();
         assert!(first.await.is_err());
         over.send(true).unwrap();
         tokio::task::yield_now().await;
-        call.say(200, &[], "hello");
+        call.respond(200, &[], "hello");
         assert_eq!(read(all.remove(0)).await.text, "hello");
         assert!(setup.calls.is_empty());
     });
 }
 
 #[test]
-fn what_an_outer_layer_has_found_out_and_a_header_that_counts_make_requests_different() {
+fn custom_parts_and_counted_headers_separate_requests() {
     let mut identity = Identity::default();
     identity.count(&http::header::HeaderName::from_static("x-forwarded-for"));
     identity.add(|request| request.extensions.get::<&str>().unwrap_or(&"").as_bytes().to_vec());
@@ -491,33 +499,33 @@ fn what_an_outer_layer_has_found_out_and_a_header_that_counts_make_requests_diff
     });
 }
 
-/// It led, and then the older fetch took the newer one's place away from those who came next.
+/// The old fetch ends while a new one starts, and must not remove the new one from the table.
 #[test]
-fn who_comes_at_the_moment_of_a_response_is_joined_by_the_next() {
+fn fetch_started_as_the_previous_one_ends_can_be_joined() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
-        let all = crowd(&mut setup, 2).await;
+        let all = send_identical(&mut setup, 2).await;
         let mut service = setup.service.clone();
         let (sender, mut begun) = unbounded_channel();
-        let ended = Flow::whole("").at_last(move || {
+        let ended = TestBody::whole("").on_drop(move || {
             let mut next = service.call(get("/a"));
             assert!(next.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
             sender.send(next).unwrap_or_else(|_| panic!("the test is over"));
         });
-        setup.calls.next().await.answer(response(200, &[], ended));
-        for answered in all {
-            read(answered).await;
+        setup.calls.next().await.send_response(response(200, &[], ended));
+        for pending in all {
+            read(pending).await;
         }
         let first = tokio::spawn(begun.recv().await.unwrap());
         assert_eq!(setup.step().await, Step::Leads);
         let second = setup.send(get("/a"), Step::Waits).await;
-        setup.calls.next().await.say(200, &[], "next");
+        setup.calls.next().await.respond(200, &[], "next");
         assert_eq!([read(first).await.text, read(second).await.text], ["next", "next"]);
         assert!(setup.calls.is_empty());
     });
 }
 
-/// As in a server that has a runtime for each core.
+/// A server with a runtime per core has several services of one layer.
 #[test]
 fn services_of_one_layer_share_their_requests() {
     let (sender, mut steps) = unbounded_channel();

@@ -1,15 +1,15 @@
-//! Calls of gRPC: most come without a key, and their clients read statuses of their own.
+//! Tests gRPC calls, which usually have no key, and whose clients read `grpc-status`.
 
 use http::Request;
 use onceflight::http::{Idempotency, Problem, Requirement};
 use onceflight::layers::IdempotencyService;
 
 use crate::keys::{Rules, layered, memory};
-use crate::support::{Backend, Calls, Flow, read, request, run, send};
+use crate::support::{Backend, Calls, TestBody, read, request, run, send};
 
 const KIND: (&str, &str) = ("content-type", "application/grpc+proto");
 
-fn call(key: Option<&'static str>, message: &'static str) -> Request<Flow> {
+fn call(key: Option<&'static str>, message: &'static str) -> Request<TestBody> {
     let mut call = request("POST", "/grpc.health.v1.Health/Check", &[KIND], message);
     if let Some(key) = key {
         call.headers_mut().insert("idempotency-key", key.parse().unwrap());
@@ -17,15 +17,15 @@ fn call(key: Option<&'static str>, message: &'static str) -> Request<Flow> {
     call
 }
 
-async fn passes(service: &IdempotencyService<Backend>, calls: &mut Calls, call: Request<Flow>) {
-    let answered = send(service, call);
-    calls.next().await.say(200, &[("grpc-status", "0")], "serving");
-    assert_eq!(read(answered).await.text, "serving");
+async fn passes(service: &IdempotencyService<Backend>, calls: &mut Calls, call: Request<TestBody>) {
+    let pending = send(service, call);
+    calls.next().await.respond(200, &[("grpc-status", "0")], "serving");
+    assert_eq!(read(pending).await.text, "serving");
 }
 
-/// Catches health checks that fail, so that a server is taken for a dead one.
+/// Otherwise health checks would fail, and the server would be considered dead.
 #[test]
-fn a_call_without_a_key_is_passed_on() {
+fn call_without_a_key_is_forwarded() {
     let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer);
     let strict = Idempotency::builder().require(|_, _| Requirement::Required);
     let (strict, _calls) = layered(&memory(), strict, |layer| layer);
@@ -40,7 +40,7 @@ fn a_call_without_a_key_is_passed_on() {
 }
 
 #[test]
-fn a_refusal_is_a_status_that_clients_understand() {
+fn rejection_is_a_grpc_status() {
     let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer);
     run(async {
         passes(&service, &mut calls, call(Some("1"), "tea")).await;

@@ -1,11 +1,12 @@
-//! The tables in asynchronous programs, and the layers of `tower`, without a socket: the inner service answers when the
-//! test says so (`support`). Only the example (`shop`) has one.
+//! Tests the `tower` layers and the tables' async API. The test controls when the inner service
+//! responds (`support`). Only `axum_example` and `shutdown` use sockets.
 //!
-//! No test sleeps to put events in order. A request that joined another has said so to the layer's observer; one that waits
-//! for a key is counted by the table.
+//! No test sleeps to order events. The layer's observer reports a request that has joined another,
+//! and the table counts the requests that wait for a key.
 
-mod answers;
 mod asynchronous;
+#[cfg(feature = "postgres")]
+mod axum_example;
 mod coalesce;
 #[cfg(feature = "postgres")]
 #[path = "../support/example.rs"]
@@ -15,15 +16,14 @@ mod example;
 mod flaky;
 mod grpc;
 mod keys;
-mod nested;
+mod nested_router;
 mod pages;
 mod readers;
-#[cfg(feature = "postgres")]
-mod shop;
-mod stops;
+mod settlements;
+mod shutdown;
 mod support;
 #[cfg(feature = "telemetry")]
 mod telemetry;
-mod unknown;
+mod unknown_outcome;
 mod visitors;
 mod window;

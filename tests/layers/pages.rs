@@ -1,4 +1,4 @@
-//! A page is shared only when it is known to have no idempotency key.
+//! Tests that an HTML page is shared only if it is known to contain no idempotency key.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -8,30 +8,30 @@ use http_body_util::BodyExt;
 use onceflight::layers::{Memory, Step};
 use tokio::sync::Semaphore;
 
-use crate::coalesce::{Setup, crowd};
-use crate::support::{Flow, PATIENCE, get, piece, read, request, run, send};
+use crate::coalesce::{Setup, send_identical};
+use crate::support::{MAX_WAIT, TestBody, get, next_chunk, read, request, run, send};
 
 const HTML: (&str, &str) = ("content-type", "text/html");
 const BROTLI: (&str, &str) = ("content-encoding", "br");
 const FORM: &str = "<input name=idempotency_key value=4f2c>";
 
-/// With a window. Each permit ends one wait.
+/// Returns a layer with a window, and a semaphore whose permits each end one wait with a timeout.
 fn impatient() -> (Setup, Arc<Semaphore>) {
     let ends = Arc::new(Semaphore::new(0));
     let permits = Arc::clone(&ends);
-    let patience = move || {
+    let timeout_future = move || {
         let permits = Arc::clone(&permits);
         async move { permits.acquire().await.unwrap().forget() }
     };
-    (Setup::new(|layer| layer.window(PATIENCE).patience(patience)), ends)
+    (Setup::new(|layer| layer.window(MAX_WAIT).patience(timeout_future)), ends)
 }
 
-fn browser() -> http::Request<Flow> {
+fn browser() -> http::Request<TestBody> {
     request("GET", "/a", &[("accept-encoding", "gzip, br")], "")
 }
 
 #[test]
-fn after_a_page_in_brotli_one_asks_for_gzip() {
+fn brotli_page_is_requested_again_with_gzip() {
     for obeys in [true, false] {
         let mut setup = Setup::new(|layer| layer);
         run(async {
@@ -40,15 +40,15 @@ fn after_a_page_in_brotli_one_asks_for_gzip() {
             let eve = setup.send(browser(), Step::Waits).await;
             let call = setup.calls.next().await;
             assert_eq!(call.head.headers["accept-encoding"], "gzip, br");
-            call.say(200, &[HTML, BROTLI], "ada's");
+            call.respond(200, &[HTML, BROTLI], "ada's");
             assert_eq!(read(ada).await.text, "ada's");
             assert_eq!([setup.step().await, setup.step().await], [Step::Leads, Step::Waits]);
             let call = setup.calls.next().await;
             assert_eq!(call.head.headers["accept-encoding"], "gzip");
-            call.say(200, if obeys { &[HTML] } else { &[HTML, BROTLI] }, "tea");
+            call.respond(200, if obeys { &[HTML] } else { &[HTML, BROTLI] }, "tea");
             if !obeys {
                 assert_eq!(setup.step().await, Step::Alone);
-                setup.calls.next().await.say(200, &[], "own");
+                setup.calls.next().await.respond(200, &[], "own");
             }
             let mut texts = [read(bob).await.text, read(eve).await.text];
             texts.sort();
@@ -58,14 +58,14 @@ fn after_a_page_in_brotli_one_asks_for_gzip() {
 }
 
 #[test]
-fn a_page_in_brotli_isnt_replayed_and_the_next_one_is() {
-    let mut setup = Setup::new(|layer| layer.window(PATIENCE));
+fn brotli_page_is_not_cached_but_the_next_page_is() {
+    let mut setup = Setup::new(|layer| layer.window(MAX_WAIT));
     run(async {
-        for (asked, says) in [("gzip, br", &[HTML, BROTLI][..]), ("gzip", &[HTML])] {
+        for (asked, response_headers) in [("gzip, br", &[HTML, BROTLI][..]), ("gzip", &[HTML])] {
             let sent = setup.send(browser(), Step::Leads).await;
             let call = setup.calls.next().await;
             assert_eq!(call.head.headers["accept-encoding"], asked);
-            call.say(200, says, asked);
+            call.respond(200, response_headers, asked);
             read(sent).await;
         }
         assert_eq!(read(setup.send(browser(), Step::Replays).await).await.text, "gzip");
@@ -73,24 +73,24 @@ fn a_page_in_brotli_isnt_replayed_and_the_next_one_is() {
 }
 
 #[test]
-fn a_page_that_outlasts_the_patience_isnt_shared() {
+fn page_that_outlasts_the_timeout_is_not_shared() {
     let (mut setup, ends) = impatient();
     run(async {
-        let [ada, bob] = crowd(&mut setup, 2).await.try_into().unwrap();
+        let [ada, bob] = send_identical(&mut setup, 2).await.try_into().unwrap();
         let source = setup.calls.next().await.stream(&[HTML]);
         source.send("<html>");
         let mut ada = ada.await.unwrap().unwrap().into_body();
-        assert_eq!(piece(&mut ada).await.unwrap().unwrap(), "<html>");
+        assert_eq!(next_chunk(&mut ada).await.unwrap().unwrap(), "<html>");
         ends.add_permits(1);
-        setup.asks_for_itself(bob).await;
+        setup.expect_bypass(bob).await;
         source.send(FORM);
-        assert_eq!(piece(&mut ada).await.unwrap().unwrap(), FORM);
+        assert_eq!(next_chunk(&mut ada).await.unwrap().unwrap(), FORM);
     });
 }
 
-/// The page never ends, and the first visitor reads nothing meanwhile.
+/// The page never ends, and the first visitor reads nothing during the search.
 #[test]
-fn a_search_ends_at_a_key_or_at_a_limit_and_costs_the_first_visitor_nothing() {
+fn search_stops_at_a_key_or_limit_without_affecting_the_sender() {
     let (long, ample) = ("tea".repeat(1000), 1 << 20);
     for (text, max_body, memory) in [(FORM, ample, ample), (&long, 4000, ample), (&long, ample, 0)]
     {
@@ -98,10 +98,10 @@ fn a_search_ends_at_a_key_or_at_a_limit_and_costs_the_first_visitor_nothing() {
             layer.max_body(max_body).memory(Memory::new(memory)).patience(std::future::pending)
         });
         run(async {
-            let [ada, bob] = crowd(&mut setup, 2).await.try_into().unwrap();
+            let [ada, bob] = send_identical(&mut setup, 2).await.try_into().unwrap();
             let source = setup.calls.next().await.stream(&[HTML]);
             (0..3).for_each(|_| source.send(text.to_owned()));
-            setup.asks_for_itself(bob).await;
+            setup.expect_bypass(bob).await;
             drop(source);
             assert_eq!(read(ada).await.text, text.repeat(3));
         });
@@ -109,13 +109,13 @@ fn a_search_ends_at_a_key_or_at_a_limit_and_costs_the_first_visitor_nothing() {
 }
 
 #[test]
-fn a_failure_that_names_a_key_says_nothing_about_the_next_page() {
+fn error_page_that_names_a_key_does_not_stop_coalescing() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
-        let [_ada, bob] = crowd(&mut setup, 2).await.try_into().unwrap();
-        setup.calls.next().await.say(500, &[HTML], "KeyError: idempotency_key");
-        setup.asks_for_itself(bob).await;
-        crowd(&mut setup, 2).await;
+        let [_ada, bob] = send_identical(&mut setup, 2).await.try_into().unwrap();
+        setup.calls.next().await.respond(500, &[HTML], "KeyError: idempotency_key");
+        setup.expect_bypass(bob).await;
+        send_identical(&mut setup, 2).await;
     });
 }
 
@@ -123,21 +123,21 @@ fn a_failure_that_names_a_key_says_nothing_about_the_next_page() {
 fn a_leader_takes_its_own_response_while_it_searches_an_earlier_one() {
     let (mut setup, ends) = impatient();
     run(async {
-        let [ada, bob] = crowd(&mut setup, 2).await.try_into().unwrap();
+        let [ada, bob] = send_identical(&mut setup, 2).await.try_into().unwrap();
         let first = setup.calls.next().await;
         ends.add_permits(1);
         assert_eq!(setup.step().await, Step::Leads);
         let second = setup.calls.next().await;
         let _source = first.stream(&[HTML]);
         let _ada = ada.await.unwrap();
-        second.say(200, &[HTML], "bob's");
+        second.respond(200, &[HTML], "bob's");
         assert_eq!(read(bob).await.text, "bob's");
     });
 }
 
-/// Each page comes byte by byte, plain and in gzip, to two visitors who have joined.
+/// Two joined visitors search each page, which arrives byte by byte, with and without gzip.
 #[test]
-fn the_script_of_the_manual_is_no_key_unless_the_server_writes_one_into_it() {
+fn documented_script_is_shared_unless_it_contains_a_key() {
     let manual = include_str!("../../docs/http.md");
     let mut blocks = manual.split("```");
     let script = blocks.find(|it| it.contains("form.onsubmit")).unwrap().replace('\n', "\r\n\t");
@@ -173,19 +173,19 @@ fn the_script_of_the_manual_is_no_key_unless_the_server_writes_one_into_it() {
     }
 }
 
-/// It is kept under another key than its request had.
+/// The response is cached under a different key than its request had.
 #[test]
-fn a_kept_response_that_varies_gives_way_after_a_write() {
-    let mut setup = Setup::new(|layer| layer.window(PATIENCE * 2));
+fn write_invalidates_a_cached_variant() {
+    let mut setup = Setup::new(|layer| layer.window(MAX_WAIT * 2));
     run(async {
         let first = setup.send(get("/a"), Step::Leads).await;
-        setup.calls.next().await.say(200, &[("vary", "User-Agent")], "old");
+        setup.calls.next().await.respond(200, &[("vary", "User-Agent")], "old");
         read(first).await;
         let write = send(&setup.service, request("POST", "/b", &[], "tea"));
-        setup.calls.next().await.say(200, &[], "");
+        setup.calls.next().await.respond(200, &[], "");
         read(write).await;
         let second = send(&setup.service, get("/a"));
-        setup.calls.next().await.say(200, &[], "new");
+        setup.calls.next().await.respond(200, &[], "new");
         assert_eq!(read(second).await.text, "new");
     });
 }

@@ -1,4 +1,4 @@
-//! How the body of a shared response reaches its readers.
+//! Tests how the body of a shared response reaches its readers.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -14,49 +14,50 @@ use onceflight::layers::{Body, CoalesceLayer, Memory, Step};
 use tower_layer::Layer;
 use tower_service::Service;
 
-use crate::coalesce::{Setup, crowd};
-use crate::support::{Flow, get, piece, read, run, spawn};
+use crate::coalesce::{Setup, send_identical};
+use crate::support::{TestBody, get, next_chunk, read, run, spawn};
 
-/// The head, and so the first byte, come at once; each reads at its own pace.
+/// All readers get the head immediately, and each reads at its own pace.
 #[test]
 fn an_endless_response_is_streamed_to_all() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
-        let all = crowd(&mut setup, 3).await;
+        let all = send_identical(&mut setup, 3).await;
         let source = setup.calls.next().await.stream(&[("content-type", "application/x-ndjson")]);
         let mut bodies = Vec::new();
-        for answered in all {
-            bodies.push(answered.await.unwrap().unwrap().into_body());
+        for pending in all {
+            bodies.push(pending.await.unwrap().unwrap().into_body());
         }
         let [quick, slow, gone] = &mut bodies[..] else { unreachable!() };
         for text in ["1", "2", "3"] {
             source.send(text);
-            assert_eq!(piece(quick).await.unwrap().unwrap(), text);
+            assert_eq!(next_chunk(quick).await.unwrap().unwrap(), text);
         }
-        assert_eq!(piece(gone).await.unwrap().unwrap(), "1");
+        assert_eq!(next_chunk(gone).await.unwrap().unwrap(), "1");
         for text in ["1", "2", "3"] {
-            assert_eq!(piece(slow).await.unwrap().unwrap(), text);
+            assert_eq!(next_chunk(slow).await.unwrap().unwrap(), text);
         }
         drop(bodies);
         source.dropped().await;
     });
 }
 
-/// Whoever has read everything asks for more, also if the one that did so before has left meanwhile.
+/// A reader that has consumed all chunks polls for more, even if the previous polling reader has
+/// left.
 #[test]
 fn no_reader_depends_on_another() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
-        let mut all = crowd(&mut setup, 2).await;
+        let mut all = send_identical(&mut setup, 2).await;
         let source = setup.calls.next().await.stream(&[]);
         let mut second = all.pop().unwrap().await.unwrap().unwrap().into_body();
         let mut first = all.pop().unwrap().await.unwrap().unwrap().into_body();
-        let waits = spawn(async move { piece(&mut second).await.unwrap().unwrap() });
+        let waits = spawn(async move { next_chunk(&mut second).await.unwrap().unwrap() });
         tokio::task::yield_now().await;
-        let asks = spawn(async move { piece(&mut first).await.is_some() });
+        let polls = spawn(async move { next_chunk(&mut first).await.is_some() });
         tokio::task::yield_now().await;
-        asks.abort();
-        assert!(asks.await.is_err());
+        polls.abort();
+        assert!(polls.await.is_err());
         source.send("all the same");
         assert_eq!(waits.await.unwrap(), "all the same");
     });
@@ -64,24 +65,25 @@ fn no_reader_depends_on_another() {
 
 type Meanwhile = Box<dyn FnOnce() + Send>;
 
-/// An inner service that has its response in the midst of a poll, too late for that poll. Other things happen meanwhile.
+/// An inner service whose response becomes ready during a poll that still returns `Pending`. A
+/// callback runs at that point.
 #[derive(Clone, Default)]
 struct Late(Arc<Mutex<Option<Meanwhile>>>);
 
-impl Service<Request<Body<Flow>>> for Late {
-    type Response = Response<Flow>;
+impl Service<Request<Body<TestBody>>> for Late {
+    type Response = Response<TestBody>;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Flow>, Infallible>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<TestBody>, Infallible>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, _: Request<Body<Flow>>) -> Self::Future {
+    fn call(&mut self, _: Request<Body<TestBody>>) -> Self::Future {
         let (meanwhile, mut is_there) = (Arc::clone(&self.0), false);
         Box::pin(poll_fn(move |cx| {
             if is_there {
-                return Poll::Ready(Ok(Response::new(Flow::whole("hello"))));
+                return Poll::Ready(Ok(Response::new(TestBody::whole("hello"))));
             }
             let meanwhile = meanwhile.lock().unwrap().take();
             if let Some(meanwhile) = meanwhile {
@@ -103,10 +105,10 @@ impl Wake for Woken {
     }
 }
 
-/// The response comes while the first one polls. The second one is woken by that, and finds the inner service taken. Then the
-/// first one leaves.
+/// The response arrives while the first reader polls. The second reader is woken, but can't take
+/// the future. It must be woken again, because the first reader then leaves.
 #[test]
-fn nobody_is_woken_in_vain() {
+fn reader_woken_during_another_poll_is_woken_again() {
     let late = Late::default();
     let mut service = CoalesceLayer::new().layer(late.clone());
     let woken = Arc::<Woken>::default();
@@ -117,98 +119,100 @@ fn nobody_is_woken_in_vain() {
         let second = Arc::clone(&second);
         move || second.lock().unwrap().as_mut().poll(&mut Context::from_waker(&waker)).is_ready()
     };
-    let mut nobody = Context::from_waker(Waker::noop());
-    assert!(first.as_mut().poll(&mut nobody).is_pending());
+    let mut noop = Context::from_waker(Waker::noop());
+    assert!(first.as_mut().poll(&mut noop).is_pending());
     assert!(!poll_second());
     *late.0.lock().unwrap() = Some(Box::new({
         let (woken, poll_second) = (Arc::clone(&woken), poll_second.clone());
         move || assert!(woken.0.swap(false, SeqCst) && !poll_second())
     }));
-    assert!(first.as_mut().poll(&mut nobody).is_pending());
+    assert!(first.as_mut().poll(&mut noop).is_pending());
     drop(first);
     assert!(woken.0.load(SeqCst) && poll_second());
 }
 
 #[test]
-fn who_is_too_far_behind_is_cut_off_alone_and_delays_nobody() {
-    const PIECE: &[u8] = &[b'x'; 100_000];
+fn lagging_reader_is_disconnected_without_delaying_others() {
+    const CHUNK: &[u8] = &[b'x'; 100_000];
     let memory = Memory::new(1 << 20);
-    for (most, limit) in [(250_000 / 4, &memory), (1 << 30, &Memory::new(300_000))] {
-        let mut setup = Setup::new(|layer| layer.max_body(most).memory(limit.clone()));
+    for (max_body, limit) in [(250_000 / 4, &memory), (1 << 30, &Memory::new(300_000))] {
+        let mut setup = Setup::new(|layer| layer.max_body(max_body).memory(limit.clone()));
         run(async {
             let mut bodies = Vec::new();
-            let all = crowd(&mut setup, 3).await;
+            let all = send_identical(&mut setup, 3).await;
             let source = setup.calls.next().await.stream(&[]);
-            for answered in all {
-                bodies.push(answered.await.unwrap().unwrap().into_body());
+            for pending in all {
+                bodies.push(pending.await.unwrap().unwrap().into_body());
             }
             let [quick, behind, slow] = &mut bodies[..] else { unreachable!() };
             for number in 0..5 {
-                source.send(PIECE);
-                assert_eq!(piece(quick).await.unwrap().unwrap().len(), PIECE.len());
+                source.send(CHUNK);
+                assert_eq!(next_chunk(quick).await.unwrap().unwrap().len(), CHUNK.len());
                 assert!(limit.used() <= limit.limit());
                 if number > 0 {
-                    assert_eq!(piece(behind).await.unwrap().unwrap().len(), PIECE.len());
+                    assert_eq!(next_chunk(behind).await.unwrap().unwrap().len(), CHUNK.len());
                 }
             }
-            let error = piece(slow).await.unwrap().unwrap_err().to_string();
+            let error = next_chunk(slow).await.unwrap().unwrap_err().to_string();
             assert!(error.contains("too far behind"), "{error}");
         });
-        assert_eq!(limit.used(), 0, "all is given back");
+        assert_eq!(limit.used(), 0, "all memory is released");
     }
 }
 
-/// There is room for all of it beforehand, or it isn't shared.
+/// The declared length is reserved up front. If it doesn't fit, the response isn't shared.
 #[test]
-fn nobody_is_cut_off_from_a_response_that_says_its_length() {
+fn response_with_a_declared_length_disconnects_no_reader() {
     let memory = Memory::new(400_000);
     let mut setup = Setup::new(|layer| layer.memory(memory.clone()));
     run(async {
-        let all = crowd(&mut setup, 2).await;
-        setup.calls.next().await.say(200, &[], vec![b'x'; 200_000]);
-        for answered in all {
-            assert_eq!(read(answered).await.text.len(), 200_000);
+        let all = send_identical(&mut setup, 2).await;
+        setup.calls.next().await.respond(200, &[], vec![b'x'; 200_000]);
+        for pending in all {
+            assert_eq!(read(pending).await.text.len(), 200_000);
         }
         assert_eq!(memory.used(), 0);
-        let mut all = crowd(&mut setup, 2).await;
-        setup.calls.next().await.say(200, &[], vec![b'x'; 350_000]);
-        setup.asks_for_itself(all.pop().unwrap()).await;
+        let mut all = send_identical(&mut setup, 2).await;
+        setup.calls.next().await.respond(200, &[], vec![b'x'; 350_000]);
+        setup.expect_bypass(all.pop().unwrap()).await;
         assert_eq!(read(all.pop().unwrap()).await.text.len(), 350_000);
-        // It was short of memory, and not of what may be shared.
+        // The response was shareable, so later requests don't bypass.
         drop(setup.send(get("/a"), Step::Leads).await);
     });
 }
 
 #[test]
-fn a_body_that_breaks_off_does_so_for_all() {
+fn body_error_reaches_all_readers() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
-        let all = crowd(&mut setup, 2).await;
+        let all = send_identical(&mut setup, 2).await;
         let source = setup.calls.next().await.stream(&[]);
         source.send("half");
-        source.break_off();
-        for answered in all {
-            let mut body = answered.await.unwrap().unwrap().into_body();
-            assert_eq!(piece(&mut body).await.unwrap().unwrap(), "half");
+        source.fail();
+        for pending in all {
+            let mut body = pending.await.unwrap().unwrap().into_body();
+            assert_eq!(next_chunk(&mut body).await.unwrap().unwrap(), "half");
             assert_eq!(
-                piece(&mut body).await.unwrap().unwrap_err().to_string(),
-                "the line was cut"
+                next_chunk(&mut body).await.unwrap().unwrap_err().to_string(),
+                "the connection broke"
             );
         }
     });
 }
 
-/// One reader has the last waker of a task, and that task another reader of the same fetch.
+/// One reader holds the last waker of a task, and that task owns another reader of the same fetch.
 #[test]
-fn a_reader_that_leaves_destroys_nothing_of_others_while_the_fetch_is_locked() {
-    struct Task(#[allow(dead_code, reason = "it ends with the task")] Mutex<Option<Body<Flow>>>);
+fn leaving_reader_drops_its_waker_outside_the_lock() {
+    struct Task(
+        #[allow(dead_code, reason = "it ends with the task")] Mutex<Option<Body<TestBody>>>,
+    );
     impl Wake for Task {
         fn wake(self: Arc<Self>) {}
     }
     let mut setup = Setup::new(|layer| layer);
     run(async {
-        let mut all = crowd(&mut setup, 2).await;
-        // Its end would wake the flight, and so get stuck, too.
+        let mut all = send_identical(&mut setup, 2).await;
+        // Dropping the source would wake the fetch, and so hang too if the test fails.
         let _source = ManuallyDrop::new(setup.calls.next().await.stream(&[]));
         let mut one = all.remove(0).await.unwrap().unwrap().into_body();
         let other = all.remove(0).await.unwrap().unwrap().into_body();
@@ -221,6 +225,6 @@ fn a_reader_that_leaves_destroys_nothing_of_others_while_the_fetch_is_locked() {
             drop(one);
             done.send(()).unwrap();
         });
-        is_done.recv_timeout(crate::support::PATIENCE).expect("it isn't stuck");
+        is_done.recv_timeout(crate::support::MAX_WAIT).expect("it isn't stuck");
     });
 }

@@ -1,4 +1,4 @@
-//! An inner service whose requests the test answers, and callers that run by themselves.
+//! An inner service that the test controls, and helpers that send requests from their own tasks.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -17,16 +17,16 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tower_service::Service;
 
-/// Nothing here takes that long.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Long enough for a busy machine, so that only a hang can reach it.
+pub const MAX_WAIT: Duration = Duration::from_secs(60);
 
-/// Runs a test on one thread, so that whatever blocks it is found.
+/// Runs a test on one thread, so that any blocking call makes it hang.
 pub fn run<T>(test: impl Future<Output = T>) -> T {
-    /// Not generic, so the runtime's code is compiled once, and not for each test.
+    /// This function isn't generic, so the runtime's code is compiled only once.
     fn block_on(test: Pin<&mut dyn Future<Output = ()>>) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         runtime.block_on(async {
-            tokio::time::timeout(PATIENCE, test).await.expect("it never ended");
+            tokio::time::timeout(MAX_WAIT, test).await.expect("the test timed out");
         });
     }
     let mut result = None;
@@ -34,65 +34,65 @@ pub fn run<T>(test: impl Future<Output = T>) -> T {
     result.expect("it has ended")
 }
 
-/// Spawns a task in a box, so tokio's code is compiled once for each type of result.
+/// Spawns a boxed task, so that tokio's code is compiled only once per result type.
 pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     tokio::spawn(Box::pin(task) as Pin<Box<dyn Future<Output = T> + Send>>)
 }
 
-/// Lets others go on until it is so.
-pub async fn until(there: impl Fn() -> bool) {
-    while !there() {
+/// Yields to other tasks until the condition holds.
+pub async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
         tokio::task::yield_now().await;
     }
 }
 
-type Told = Result<Frame<Bytes>, &'static str>;
+type FrameResult = Result<Frame<Bytes>, &'static str>;
 
-/// A body whose pieces the test sends.
-pub struct Flow {
-    pieces: UnboundedReceiver<Told>,
+/// A body whose chunks the test sends.
+pub struct TestBody {
+    chunks: UnboundedReceiver<FrameResult>,
     len: Option<u64>,
     #[allow(dead_code, reason = "it is dropped with the body")]
-    last: Last,
+    callback: OnDrop,
 }
 
-/// What happens when a body is dropped.
+/// A callback that runs on drop.
 #[derive(Default)]
-struct Last(Option<Box<dyn FnOnce() + Send>>);
+struct OnDrop(Option<Box<dyn FnOnce() + Send>>);
 
-impl Drop for Last {
+impl Drop for OnDrop {
     fn drop(&mut self) {
-        if let Some(last) = self.0.take() {
-            last();
+        if let Some(callback) = self.0.take() {
+            callback();
         }
     }
 }
 
-pub struct Source(UnboundedSender<Told>);
+pub struct Source(UnboundedSender<FrameResult>);
 
-impl Flow {
+impl TestBody {
     pub fn new() -> (Source, Self) {
-        let (sender, pieces) = unbounded_channel();
-        (Source(sender), Self { pieces, len: None, last: Last::default() })
+        let (sender, chunks) = unbounded_channel();
+        (Source(sender), Self { chunks, len: None, callback: OnDrop::default() })
     }
 
-    /// It says its length.
+    /// Creates a body that declares its length.
     pub fn of_length(len: usize) -> (Source, Self) {
-        let (source, flow) = Self::new();
-        (source, Self { len: Some(len as u64), ..flow })
+        let (source, test_body) = Self::new();
+        (source, Self { len: Some(len as u64), ..test_body })
     }
 
-    /// Does that when it is dropped.
-    pub fn at_last(self, last: impl FnOnce() + Send + 'static) -> Self {
-        Self { last: Last(Some(Box::new(last))), ..self }
+    /// Sets a callback for when the body is dropped.
+    pub fn on_drop(self, callback: impl FnOnce() + Send + 'static) -> Self {
+        Self { callback: OnDrop(Some(Box::new(callback))), ..self }
     }
 
-    /// All of it is there, and its length is said.
+    /// Creates a complete body that declares its length.
     pub fn whole(text: impl Into<Bytes>) -> Self {
         let text = text.into();
-        let (source, flow) = Self::of_length(text.len());
+        let (source, test_body) = Self::of_length(text.len());
         source.send(text);
-        flow
+        test_body
     }
 }
 
@@ -108,26 +108,26 @@ impl Source {
         let _ = self.0.send(Ok(Frame::trailers(trailers)));
     }
 
-    pub fn break_off(self) {
-        let _ = self.0.send(Err("the line was cut"));
+    pub fn fail(self) {
+        let _ = self.0.send(Err("the connection broke"));
     }
 
-    /// Waits until nobody reads it any more.
+    /// Waits until the body is dropped.
     pub async fn dropped(&self) {
         self.0.closed().await;
     }
 }
 
-impl http_body::Body for Flow {
+impl http_body::Body for TestBody {
     type Data = Bytes;
     type Error = &'static str;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Told>> {
-        let told = self.pieces.poll_recv(cx);
-        if let (Poll::Ready(Some(Ok(frame))), Some(len)) = (&told, self.len) {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<FrameResult>> {
+        let frame = self.chunks.poll_recv(cx);
+        if let (Poll::Ready(Some(Ok(frame))), Some(len)) = (&frame, self.len) {
             self.len = Some(len - frame.data_ref().map_or(0, |data| data.len() as u64));
         }
-        told
+        frame
     }
 
     fn is_end_stream(&self) -> bool {
@@ -139,55 +139,55 @@ impl http_body::Body for Flow {
     }
 }
 
-/// Why an inner service has no response.
+/// The error of the inner service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Broken {
+pub enum BackendError {
     Unreachable,
     Lost,
     /// The request was executed.
     TooLate,
 }
 
-/// A request that waits for the test's answer.
+/// A request that waits for the test to respond.
 pub struct Call {
     pub head: Parts,
-    pub body: Body<Flow>,
-    answer: oneshot::Sender<Result<Response<Flow>, Broken>>,
+    pub body: Body<TestBody>,
+    answer: oneshot::Sender<Result<Response<TestBody>, BackendError>>,
 }
 
 impl Call {
-    pub fn answer(self, response: Response<Flow>) {
+    pub fn send_response(self, response: Response<TestBody>) {
         let _ = self.answer.send(Ok(response));
     }
 
-    /// A response with these headers and all of its body.
-    pub fn say(self, status: u16, headers: &[(&str, &str)], text: impl Into<Bytes>) {
-        self.answer(response(status, headers, Flow::whole(text)));
+    /// Responds with a complete body.
+    pub fn respond(self, status: u16, headers: &[(&str, &str)], text: impl Into<Bytes>) {
+        self.send_response(response(status, headers, TestBody::whole(text)));
     }
 
-    /// A response whose body the test sends.
+    /// Responds with a body whose chunks the test sends.
     pub fn stream(self, headers: &[(&str, &str)]) -> Source {
-        let (source, flow) = Flow::new();
-        self.answer(response(200, headers, flow));
+        let (source, test_body) = TestBody::new();
+        self.send_response(response(200, headers, test_body));
         source
     }
 
-    pub fn fail(self, why: Broken) {
+    pub fn fail(self, why: BackendError) {
         let _ = self.answer.send(Err(why));
     }
 
-    /// The inner service panics.
+    /// Makes the inner service panic.
     pub fn panic(self) {
         drop(self.answer);
     }
 
-    /// Waits until nobody wants the answer any more.
-    pub async fn given_up(&mut self) {
+    /// Waits until the layer has dropped the request's future.
+    pub async fn cancelled(&mut self) {
         self.answer.closed().await;
     }
 }
 
-pub fn response(status: u16, headers: &[(&str, &str)], body: Flow) -> Response<Flow> {
+pub fn response(status: u16, headers: &[(&str, &str)], body: TestBody) -> Response<TestBody> {
     let mut response = Response::builder().status(status);
     for (name, value) in headers {
         response = response.header(*name, *value);
@@ -199,7 +199,7 @@ pub fn response(status: u16, headers: &[(&str, &str)], body: Flow) -> Response<F
 #[derive(Clone)]
 pub struct Backend(UnboundedSender<Call>);
 
-/// Its requests, in their order.
+/// The requests that the inner service has received, in order.
 pub struct Calls(UnboundedReceiver<Call>);
 
 impl Backend {
@@ -214,46 +214,53 @@ impl Calls {
         self.0.recv().await.expect("a request")
     }
 
-    /// Answers all requests by this function from now on, on a thread of its own.
-    pub fn answer_by(mut self, mut answer: impl FnMut(&Parts) -> Response<Flow> + Send + 'static) {
+    /// Responds to all further requests with this function, on a new thread.
+    pub fn respond_with_fn(
+        mut self,
+        mut answer: impl FnMut(&Parts) -> Response<TestBody> + Send + 'static,
+    ) {
         std::thread::spawn(move || {
             while let Some(call) = self.0.blocking_recv() {
                 let response = answer(&call.head);
-                call.answer(response);
+                call.send_response(response);
             }
         });
     }
 
-    /// Whether none has come that wasn't taken.
+    /// Returns whether the test has taken all requests so far.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-impl Service<Request<Body<Flow>>> for Backend {
-    type Response = Response<Flow>;
-    type Error = Broken;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Flow>, Broken>> + Send>>;
+impl Service<Request<Body<TestBody>>> for Backend {
+    type Response = Response<TestBody>;
+    type Error = BackendError;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<TestBody>, BackendError>> + Send>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Broken>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BackendError>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body<Flow>>) -> Self::Future {
+    fn call(&mut self, request: Request<Body<TestBody>>) -> Self::Future {
         let (head, body) = request.into_parts();
-        let (answer, answered) = oneshot::channel();
+        let (answer, pending) = oneshot::channel();
         let _ = self.0.send(Call { head, body, answer });
-        Box::pin(async { answered.await.expect("the inner service was told to panic") })
+        Box::pin(async { pending.await.expect("the inner service was told to panic") })
     }
 }
 
-pub type Answered = Result<Response<Body<Flow>>, Broken>;
+pub type ResponseResult = Result<Response<Body<TestBody>>, BackendError>;
 
-/// Sends a request from a task of its own.
-pub fn send<S>(service: &S, request: Request<Flow>) -> JoinHandle<Answered>
+/// Sends a request from a new task.
+pub fn send<S>(service: &S, request: Request<TestBody>) -> JoinHandle<ResponseResult>
 where
-    S: Service<Request<Flow>, Response = Response<Body<Flow>>, Error = Broken, Future: Send>
-        + Clone
+    S: Service<
+            Request<TestBody>,
+            Response = Response<Body<TestBody>>,
+            Error = BackendError,
+            Future: Send,
+        > + Clone
         + Send
         + 'static,
 {
@@ -269,21 +276,21 @@ pub fn request(
     uri: &str,
     headers: &[(&str, &str)],
     body: &'static str,
-) -> Request<Flow> {
+) -> Request<TestBody> {
     let mut request = Request::builder().method(method).uri(uri);
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    request.body(Flow::whole(body)).unwrap()
+    request.body(TestBody::whole(body)).unwrap()
 }
 
-pub fn get(uri: &str) -> Request<Flow> {
+pub fn get(uri: &str) -> Request<TestBody> {
     request("GET", uri, &[], "")
 }
 
-/// All of a response.
+/// A response that has been read completely.
 #[derive(Debug)]
-pub struct Whole {
+pub struct FullResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub text: String,
@@ -293,12 +300,12 @@ pub struct Whole {
     pub error: Option<onceflight::Error>,
 }
 
-pub async fn read(answered: JoinHandle<Answered>) -> Whole {
-    let (head, body) = answered.await.expect("no panic").expect("a response").into_parts();
-    let body = body.collect().await.expect("all of it");
+pub async fn read(pending: JoinHandle<ResponseResult>) -> FullResponse {
+    let (head, body) = pending.await.expect("no panic").expect("a response").into_parts();
+    let body = body.collect().await.expect("a complete body");
     let trailers = body.trailers().cloned();
     let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
-    Whole {
+    FullResponse {
         status: head.status,
         headers: head.headers,
         text,
@@ -309,8 +316,8 @@ pub async fn read(answered: JoinHandle<Answered>) -> Whole {
     }
 }
 
-/// The next piece of a body, as text.
-pub async fn piece(body: &mut Body<Flow>) -> Option<Result<String, BoxError>> {
+/// Returns the next chunk of a body as text.
+pub async fn next_chunk(body: &mut Body<TestBody>) -> Option<Result<String, BoxError>> {
     let frame = body.frame().await?;
     Some(frame.map(|frame| String::from_utf8(frame.into_data().unwrap().to_vec()).unwrap()))
 }

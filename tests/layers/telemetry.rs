@@ -1,4 +1,4 @@
-//! What operators see of the layers, by `tracing` and `metrics`.
+//! Tests the `tracing` spans and `metrics` counters of the layers.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -17,7 +17,7 @@ use tracing_subscriber::fmt::format::FmtSpan;
 use crate::keys::{Rules, layered, memory, order};
 use crate::support::{Backend, get, read, run, send};
 
-/// Counters by their names and labels.
+/// A recorder that stores counters by name and labels.
 #[derive(Default)]
 struct Counted(Mutex<BTreeMap<String, Arc<AtomicU64>>>);
 
@@ -57,7 +57,7 @@ impl Write for Log {
 }
 
 #[test]
-fn each_answer_has_a_span_and_is_counted() {
+fn each_response_has_a_span_and_is_counted() {
     let (counted, log) = (Counted::default(), Log::default());
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt()
@@ -69,7 +69,7 @@ fn each_answer_has_a_span_and_is_counted() {
     let orders = async {
         let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer);
         let first = send(&service, order(&[], "tea"));
-        calls.next().await.say(201, &[], "brewed");
+        calls.next().await.respond(201, &[], "brewed");
         read(first).await;
         read(send(&service, order(&[], "tea"))).await;
         read(send(&service, order(&[], "coffee"))).await;
@@ -77,9 +77,9 @@ fn each_answer_has_a_span_and_is_counted() {
         let (backend, mut calls) = Backend::new();
         let mut page = get("/page");
         let whole = OriginalUri("/ada/page".parse().unwrap());
-        page.extensions_mut().insert(whole); // as axum tells a router below "/ada"
+        page.extensions_mut().insert(whole); // A router nested at "/ada" gets this from axum.
         let page = send(&CoalesceLayer::new().layer(backend), page);
-        calls.next().await.say(200, &[], "42 pages");
+        calls.next().await.respond(200, &[], "42 pages");
         read(page).await;
     };
     tracing::subscriber::with_default(subscriber, || with_local_recorder(&counted, || run(orders)));
@@ -102,13 +102,13 @@ fn each_answer_has_a_span_and_is_counted() {
     let log = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
     let spans: Vec<_> = log.lines().filter(|line| line.contains("close")).collect();
     assert_eq!(spans.len(), 4, "{log}");
-    for (span, said) in spans.iter().zip([
+    for (span, fields) in spans.iter().zip([
         r#"http.request.method=POST url.path="/orders" http.response.status_code=201 onceflight.role="led""#,
         r#"http.response.status_code=201 onceflight.role="replayed""#,
         r#"http.response.status_code=422 onceflight.role="refused" error.type="key-reused""#,
         r#"otel.name="coalesce" http.request.method=GET url.path="/ada/page""#,
     ]) {
-        assert!(span.contains(said), "{span}");
+        assert!(span.contains(fields), "{span}");
     }
-    assert!(log.contains("WARN"), "the refusal's cause is told: {log}");
+    assert!(log.contains("WARN"), "the rejection's cause is logged: {log}");
 }

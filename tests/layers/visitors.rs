@@ -1,4 +1,5 @@
-//! Visitors of a page, each with a browser and analytics of their own: these don't count, unless the response depends on them.
+//! Tests requests that differ in browser headers, analytics or ignored names. They share a response
+//! unless it depends on those parts.
 
 use std::io::Write;
 use std::sync::mpsc::{Sender, channel};
@@ -9,14 +10,14 @@ use http::Request;
 use onceflight::layers::{CoalesceLayer, Identity, Step};
 
 use crate::coalesce::{Sent, Setup};
-use crate::support::{Flow, PATIENCE, piece, read, request, run};
+use crate::support::{MAX_WAIT, TestBody, next_chunk, read, request, run};
 
-fn visit(url: &str, cookies: &str) -> Request<Flow> {
+fn visit(url: &str, cookies: &str) -> Request<TestBody> {
     request("GET", url, &[("cookie", cookies)], "")
 }
 
-/// Two visitors whose analytics differ, and these cookies; the first one leads.
-async fn two(setup: &mut Setup, cookies: [&str; 2]) -> [Sent; 2] {
+/// Sends two requests with different analytics and these extra cookies. The first one leads.
+async fn two_visitors(setup: &mut Setup, cookies: [&str; 2]) -> [Sent; 2] {
     let [of_ada, of_bob] = cookies;
     let ada = visit("/a?page=2&utm_source=mail", &format!("_ga=GA1.1.1; consent=all{of_ada}"));
     let bob = visit("/a?page=2&gclid=7", &format!("consent=all; _ga=GA1.1.2; _ga_X1=GS1{of_bob}"));
@@ -25,76 +26,77 @@ async fn two(setup: &mut Setup, cookies: [&str; 2]) -> [Sent; 2] {
 
 const VISITS: [&str; 2] = ["; visits=1", "; visits=2"];
 
-/// With a cookie that the site's operator ignores.
-fn counting_no_visits() -> Setup {
+/// Returns a layer that ignores the cookie `visits`.
+fn ignoring_visits() -> Setup {
     let mut identity = Identity::default();
     identity.ignore_cookie("visits");
     Setup::new(|layer| layer.identity(identity))
 }
 
 #[test]
-fn one_page_is_for_all_visitors() {
+fn visitors_with_different_analytics_share_a_page() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
-        let all = two(&mut setup, [""; 2]).await;
+        let all = two_visitors(&mut setup, [""; 2]).await;
         for (url, cookies) in
             [("/a?page=2", "consent=none"), ("/a?page=3", "consent=all"), ("/a", "")]
         {
             drop(setup.send(visit(url, cookies), Step::Leads).await);
         }
-        // As Django and Flask say it of each page that looks into the session.
-        setup.calls.next().await.say(200, &[("vary", "Cookie")], "hello");
-        for answered in all {
-            assert_eq!(read(answered).await.text, "hello");
+        // Django and Flask send this header with every page that reads the session.
+        setup.calls.next().await.respond(200, &[("vary", "Cookie")], "hello");
+        for pending in all {
+            assert_eq!(read(pending).await.text, "hello");
         }
     });
 }
 
-/// Who sends the same as another still shares with that one, and from then on nobody waits to find out.
+/// Requests with equal values still share a response, and later ones no longer wait for the wrong
+/// variant.
 #[test]
-fn what_depends_on_the_rest_is_for_those_who_sent_the_same() {
+fn dependent_response_is_shared_only_between_equal_requests() {
     for (status, header) in
         [(200, ("vary", "Accept, Cookie")), (302, ("location", "https://a/?utm_source=mail"))]
     {
-        let mut setup = counting_no_visits();
+        let mut setup = ignoring_visits();
         run(async {
-            let [ada, bob] = two(&mut setup, VISITS).await;
-            setup.calls.next().await.say(status, &[header], "ada's");
+            let [ada, bob] = two_visitors(&mut setup, VISITS).await;
+            setup.calls.next().await.respond(status, &[header], "ada's");
             assert_eq!(setup.step().await, Step::Leads, "{header:?}");
             let same = visit("/a?page=2&gclid=7", "consent=all; _ga=GA1.1.2; _ga_X1=GS1; visits=2");
             let same = setup.send(same, Step::Waits).await;
             let other =
                 setup.send(visit("/a?page=2&gclid=8", "consent=all; visits=3"), Step::Leads).await;
-            setup.calls.next().await.say(status, &[header], "bob's");
-            setup.calls.next().await.say(status, &[header], "another's");
-            for (answered, text) in
+            setup.calls.next().await.respond(status, &[header], "bob's");
+            setup.calls.next().await.respond(status, &[header], "another's");
+            for (pending, text) in
                 [(ada, "ada's"), (bob, "bob's"), (same, "bob's"), (other, "another's")]
             {
-                assert_eq!(read(answered).await.text, text, "{header:?}");
+                assert_eq!(read(pending).await.text, text, "{header:?}");
             }
         });
     }
 }
 
-/// Whoever is the last to wait for her page still gets his own.
+/// Bob must get his own page even if he is the only reader left.
 #[test]
-fn a_visitor_who_leaves_doesnt_leave_her_page_to_another() {
+fn dependent_response_is_not_passed_on_if_its_sender_left() {
     for header in [("vary", "Cookie"), ("location", "https://a/?utm_source=mail")] {
-        let mut setup = counting_no_visits();
+        let mut setup = ignoring_visits();
         run(async {
-            let [ada, bob] = two(&mut setup, VISITS).await;
+            let [ada, bob] = two_visitors(&mut setup, VISITS).await;
             ada.abort();
             assert!(ada.await.unwrap_err().is_cancelled());
-            setup.calls.next().await.say(302, &[header], "ada's");
+            setup.calls.next().await.respond(302, &[header], "ada's");
             assert_eq!(setup.step().await, Step::Leads, "{header:?}");
-            setup.calls.next().await.say(302, &[header], "bob's");
+            setup.calls.next().await.respond(302, &[header], "bob's");
             assert_eq!(read(bob).await.text, "bob's", "{header:?}");
         });
     }
 }
 
 #[test]
-fn a_site_says_which_names_count() {
+fn rules_override_which_names_are_compared() {
     let mut identity = Identity::default();
     identity.count_cookie("_ga*");
     identity.ignore_cookie("visits");
@@ -113,11 +115,11 @@ fn a_site_says_which_names_count() {
     });
 }
 
-/// Catches a lock that is held while the closures of earlier rules are dropped.
+/// The old rules' closures must be dropped outside the lock.
 #[test]
-fn earlier_rules_may_ask_for_todays_as_they_go() {
-    struct Last(CoalesceLayer, Sender<()>);
-    impl Drop for Last {
+fn replaced_rules_may_call_the_layer_on_drop() {
+    struct CallsLayerOnDrop(CoalesceLayer, Sender<()>);
+    impl Drop for CallsLayerOnDrop {
         fn drop(&mut self) {
             self.0.identity_now();
             self.1.send(()).unwrap();
@@ -125,7 +127,7 @@ fn earlier_rules_may_ask_for_todays_as_they_go() {
     }
     let layer = CoalesceLayer::new();
     let (sender, gone) = channel();
-    let last = Last(layer.clone(), sender);
+    let last = CallsLayerOnDrop(layer.clone(), sender);
     let mut identity = Identity::default();
     identity.add(move |_| {
         let _until_it_goes = &last;
@@ -133,64 +135,65 @@ fn earlier_rules_may_ask_for_todays_as_they_go() {
     });
     layer.replace_identity(identity);
     std::thread::spawn(move || layer.replace_identity(Identity::default()));
-    gone.recv_timeout(PATIENCE).expect("the rules are gone");
+    gone.recv_timeout(MAX_WAIT).expect("the rules are gone");
 }
 
-/// A cart that a visitor has just filled isn't answered by an older one, though analytics count each click.
+/// A visitor must see the cart that they have just filled, although their analytics cookie changes
+/// with each click.
 #[test]
-fn a_visitor_sees_what_they_have_changed() {
+fn visitor_reads_their_own_write() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
         let before = setup.send(visit("/cart", "sid=ada; _ga=1"), Step::Leads).await;
-        let _asks = setup.calls.next().await;
+        let _call = setup.calls.next().await;
         let order = request("POST", "/orders", &[("cookie", "sid=ada; _ga=2")], "");
         let ordered = crate::support::send(&setup.service, order);
-        setup.calls.next().await.say(200, &[], "");
+        setup.calls.next().await.respond(200, &[], "");
         read(ordered).await;
         drop(setup.send(visit("/cart", "sid=ada; _ga=3"), Step::Leads).await);
         drop(before);
     });
 }
 
-/// Her URL is all that counts of the other one's.
+/// Eve's URL equals Ada's apart from the analytics parameter, which the redirect contains.
 #[test]
-fn a_redirect_that_is_kept_isnt_for_a_visitor_without_its_parameters() {
+fn cached_redirect_requires_equal_parameters() {
     let mut setup = Setup::new(|layer| layer.window(Duration::from_secs(600)));
     run(async {
         let ada = setup.send(visit("/a?utm_source=ada", ""), Step::Leads).await;
         let headers = [("location", "/b?utm_source=ada"), ("cache-control", "max-age=600")];
-        setup.calls.next().await.say(302, &headers, "ada's");
+        setup.calls.next().await.respond(302, &headers, "ada's");
         read(ada).await;
         let eve = setup.send(visit("/a", ""), Step::Leads).await;
-        setup.calls.next().await.say(302, &[], "eve's");
+        setup.calls.next().await.respond(302, &[], "eve's");
         assert_eq!(read(eve).await.text, "eve's");
     });
 }
 
 type Headers<'h> = &'h [(&'h str, &'h str)];
 
-/// Whether Bob gets the response to Ada's request, for which he has waited. If he doesn't, he leads next.
+/// Returns whether Bob, who has joined Ada's request, gets her response. Otherwise he leads next.
 fn shares(
     identity: &Identity,
     [ada, bob]: [Headers; 2],
     status: u16,
-    says: Headers,
+    response_headers: Headers,
     page: &[u8],
 ) -> bool {
     let mut setup = Setup::new(|layer| layer.identity(identity.clone()));
     run(async {
         let _ada = setup.send(request("GET", "/blog/tea", ada, ""), Step::Leads).await;
         let mut bob = setup.send(request("GET", "/blog/tea", bob, ""), Step::Waits).await;
-        setup.calls.next().await.say(status, says, page.to_vec());
+        setup.calls.next().await.respond(status, response_headers, page.to_vec());
         tokio::select! {
-            answered = &mut bob => answered.unwrap().is_ok(),
+            pending = &mut bob => pending.unwrap().is_ok(),
             _ = setup.step() => false,
         }
     })
 }
 
 #[test]
-fn what_browsers_and_gateways_add_counts_if_the_response_says_so() {
+fn browser_and_gateway_headers_matter_only_for_dependent_responses() {
     let agents = ("user-agent", "Firefox", "Chrome");
     let referrers = ("referer", "https://a.example/", "https://b.example/");
     let rays = ("cf-ray", "1", "2");
@@ -222,16 +225,16 @@ fn what_browsers_and_gateways_add_counts_if_the_response_says_so() {
         (fallbacks, 200, &[("content-language", "de")], false),
         (fallbacks, 200, &[("content-language", "it")], false),
     ];
-    for ((name, ada, bob), status, says, expected) in cases {
+    for ((name, ada, bob), status, response_headers, expected) in cases {
         let visitors: [Headers; 2] = [&[(name, ada)], &[(name, bob)]];
-        let is_shared = shares(&Identity::default(), visitors, status, says, b"");
-        assert_eq!(is_shared, expected, "{name} {status} {says:?}");
+        let is_shared = shares(&Identity::default(), visitors, status, response_headers, b"");
+        assert_eq!(is_shared, expected, "{name} {status} {response_headers:?}");
     }
 }
 
-/// They stand beside headers that don't count.
+/// These names resemble those of browser and gateway headers, which are not compared.
 #[test]
-fn a_gateways_word_on_who_asks_counts() {
+fn gateway_authentication_headers_are_compared() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
         for name in
@@ -245,7 +248,7 @@ fn a_gateways_word_on_who_asks_counts() {
 }
 
 #[test]
-fn if_vary_parts_those_who_wait_one_of_each_group_goes_on() {
+fn vary_sends_one_request_per_variant() {
     const AGENTS: [&str; 6] = ["a", "a", "b", "b", "c", "c"];
     let mut setup = Setup::new(|layer| layer);
     run(async {
@@ -259,20 +262,20 @@ fn if_vary_parts_those_who_wait_one_of_each_group_goes_on() {
             let call = setup.calls.next().await;
             let agent = call.head.headers["user-agent"].as_bytes().to_vec();
             let is_first = agent == b"a";
-            call.say(200, &[("vary", "User-Agent")], agent);
+            call.respond(200, &[("vary", "User-Agent")], agent);
             for _ in 0..if is_first { 4 } else { 0 } {
                 setup.step().await;
             }
         }
-        for (answered, agent) in all.into_iter().zip(AGENTS) {
-            assert_eq!(read(answered).await.text, agent);
+        for (pending, agent) in all.into_iter().zip(AGENTS) {
+            assert_eq!(read(pending).await.text, agent);
         }
         assert!(setup.calls.is_empty());
     });
 }
 
 #[test]
-fn what_is_ignored_counts_unless_the_server_says_that_its_page_is_for_all() {
+fn ignored_names_are_compared_unless_the_response_is_public() {
     let mut identity = Identity::default();
     identity.ignore_cookie("sid");
     identity.ignore("x-auth-token".parse().unwrap()).unwrap();
@@ -284,14 +287,14 @@ fn what_is_ignored_counts_unless_the_server_says_that_its_page_is_for_all() {
         (&[("cache-control", "public")], true),
         (&[("cache-control", "max-age=0, s-maxage=60")], true),
     ];
-    for (says, expected) in cases {
+    for (response_headers, expected) in cases {
         for name in ["cookie", "x-auth-token"] {
             let (ada, bob): (Headers, Headers) = (&[(name, "sid=ada")], &[(name, "sid=bob")]);
             for visitors in [[ada, bob], [ada, &[]], [&[], bob]] {
                 assert_eq!(
-                    shares(&identity, visitors, 200, says, b""),
+                    shares(&identity, visitors, 200, response_headers, b""),
                     expected,
-                    "{visitors:?} {says:?}"
+                    "{visitors:?} {response_headers:?}"
                 );
             }
         }
@@ -299,7 +302,7 @@ fn what_is_ignored_counts_unless_the_server_says_that_its_page_is_for_all() {
 }
 
 #[test]
-fn a_public_page_is_shared_against_no_store_and_against_nothing_else() {
+fn public_path_overrides_only_no_store_and_no_cache() {
     const FORM: &[u8] = br#"<input type="hidden" name="idempotency_key" value="4f2c81">"#;
     let zipped = |page| {
         let mut zipping = GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -326,22 +329,23 @@ fn a_public_page_is_shared_against_no_store_and_against_nothing_else() {
     ];
     let visitors = ["PHPSESSID=1; OptanonConsent=a", "PHPSESSID=2; OptanonConsent=b"]
         .map(|cookies| [("cookie", cookies), ("accept-encoding", "gzip, br")]);
-    for (status, says, page, expected) in cases {
-        let is_shared = shares(&identity, [&visitors[0], &visitors[1]], status, says, page);
-        assert_eq!(is_shared, expected, "{status} {says:?} {}", page.escape_ascii());
+    for (status, response_headers, page, expected) in cases {
+        let is_shared =
+            shares(&identity, [&visitors[0], &visitors[1]], status, response_headers, page);
+        assert_eq!(is_shared, expected, "{status} {response_headers:?} {}", page.escape_ascii());
     }
 }
 
 #[test]
-fn sessions_stop_waiting_for_each_other_after_two_private_pages_and_not_after_one() {
-    let mut setup = counting_no_visits();
+fn sessions_are_separated_after_two_private_pages() {
+    let mut setup = ignoring_visits();
     run(async {
         for (member, step) in [("visits=ada", Step::Waits), ("visits=bob", Step::Leads)] {
             let sent = setup.send(visit("/a", member), Step::Leads).await;
-            setup.calls.next().await.say(200, &[("cache-control", "private")], "");
+            setup.calls.next().await.respond(200, &[("cache-control", "private")], "");
             read(sent).await;
             let first = setup.send(visit("/a", "visits=1"), Step::Leads).await;
-            let _asks = setup.calls.next().await;
+            let _call = setup.calls.next().await;
             for guest in [setup.send(visit("/a", "visits=2"), step).await, first] {
                 guest.abort();
                 assert!(guest.await.is_err());
@@ -351,7 +355,7 @@ fn sessions_stop_waiting_for_each_other_after_two_private_pages_and_not_after_on
 }
 
 #[test]
-fn a_login_counts_on_public_pages_and_a_session_on_all_others() {
+fn public_path_ignores_only_the_php_session() {
     let mut identity = Identity::default();
     identity.public("/blog/*");
     let mut setup = Setup::new(|layer| layer.identity(identity));
@@ -366,9 +370,9 @@ fn a_login_counts_on_public_pages_and_a_session_on_all_others() {
     });
 }
 
-/// The response can't part them any more: both orders would be one.
+/// Writes can't be separated after the response, because only one order would have been executed.
 #[test]
-fn orders_of_two_sessions_arent_merged_though_pages_ignore_their_cookie() {
+fn ignored_cookie_still_separates_writes() {
     let mut identity = Identity::default();
     identity.ignore_cookie("sid");
     identity.coalesce([http::Method::POST]);
@@ -382,7 +386,7 @@ fn orders_of_two_sessions_arent_merged_though_pages_ignore_their_cookie() {
     });
 }
 
-/// The second one would join the first one's flight for ever, and never get its response.
+/// Otherwise the second request would retry the first one's fetch forever.
 #[test]
 fn a_cookie_and_a_parameter_with_the_same_text_are_different() {
     let mut identity = Identity::default();
@@ -391,34 +395,35 @@ fn a_cookie_and_a_parameter_with_the_same_text_are_different() {
     let mut setup = Setup::new(|layer| layer.identity(identity).window(Duration::from_secs(3600)));
     run(async {
         let first = setup.send(visit("/a?ref=x", ""), Step::Leads).await;
-        setup.calls.next().await.say(200, &[], "by parameter");
+        setup.calls.next().await.respond(200, &[], "by parameter");
         read(first).await;
         let second = setup.send(visit("/a", "ref=x"), Step::Leads).await;
-        setup.calls.next().await.say(200, &[], "by cookie");
+        setup.calls.next().await.respond(200, &[], "by cookie");
         assert_eq!(read(second).await.text, "by cookie");
     });
 }
 
-/// The key comes late, and in two pieces. The visitor who has asked gets each piece at once.
+/// The key's name arrives late, split across two chunks. The sender still gets each chunk
+/// immediately.
 #[test]
-fn a_page_with_a_key_is_for_the_visitor_who_has_asked() {
+fn page_with_a_key_goes_only_to_its_sender() {
     let pages =
         [("ency_key value=4f2c>", false), ("ency-Key\": draw()", false), ("ent tea>", true)];
     for (rest, is_shared) in pages {
-        let mut setup = Setup::new(|layer| layer.window(PATIENCE));
+        let mut setup = Setup::new(|layer| layer.window(MAX_WAIT));
         run(async {
-            let [ada, bob] = two(&mut setup, ["", ""]).await;
+            let [ada, bob] = two_visitors(&mut setup, ["", ""]).await;
             let source =
                 setup.calls.next().await.stream(&[("content-type", "text/html; charset=utf-8")]);
             let mut ada = ada.await.unwrap().unwrap().into_body();
             for text in ["<input name=idempot", rest] {
                 source.send(text);
-                assert_eq!(piece(&mut ada).await.unwrap().unwrap(), text);
+                assert_eq!(next_chunk(&mut ada).await.unwrap().unwrap(), text);
             }
             drop(source);
             if !is_shared {
                 assert_eq!(setup.step().await, Step::Alone);
-                setup.calls.next().await.say(200, &[], "his own");
+                setup.calls.next().await.respond(200, &[], "his own");
             }
             let expected = if is_shared { "<input name=idempotent tea>" } else { "his own" };
             assert_eq!(read(bob).await.text, expected);

@@ -1,4 +1,4 @@
-//! Responses that are kept for a moment.
+//! Tests the `window` option, which caches complete responses.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use crate::support::{get, read, request, run, send};
 
 const LONG: Duration = Duration::from_secs(600);
 
-/// Whether a second request gets the response that the first one got, with these headers.
-fn replays(asks: &[(&str, &str)], status: u16, headers: &[(&str, &str)]) -> bool {
+/// Returns whether a response with this status and these headers is replayed to a second request.
+fn replays(request_headers: &[(&str, &str)], status: u16, headers: &[(&str, &str)]) -> bool {
     let mut setup = Setup::new(|layer| layer.window(LONG));
     run(async {
-        let get = || request("GET", "/a", asks, "");
+        let get = || request("GET", "/a", request_headers, "");
         let first = setup.send(get(), Step::Leads).await;
-        setup.calls.next().await.say(status, headers, "hello");
+        setup.calls.next().await.respond(status, headers, "hello");
         read(first).await;
         let second = send(&setup.service, get());
         let replays = setup.step().await == Step::Replays;
@@ -42,12 +42,12 @@ fn a_response_is_replayed_as_long_as_it_is_fresh() {
 }
 
 #[test]
-fn a_replay_says_how_old_it_is() {
+fn replay_has_an_age_header() {
     let mut setup = Setup::new(|layer| layer.window(LONG));
     run(async {
         let first = setup.send(get("/a"), Step::Leads).await;
         let headers = [("cache-control", "max-age=600"), ("age", "100")];
-        setup.calls.next().await.say(200, &headers, "hello");
+        setup.calls.next().await.respond(200, &headers, "hello");
         assert_eq!(read(first).await.headers["age"], "100");
         let replayed = read(setup.send(get("/a"), Step::Replays).await).await;
         let age: u64 = replayed.headers["age"].to_str().unwrap().parse().unwrap();
@@ -56,28 +56,28 @@ fn a_replay_says_how_old_it_is() {
 }
 
 #[test]
-fn a_window_is_over_in_time() {
+fn cached_response_expires_with_the_window() {
     let mut setup = Setup::new(|layer| layer.window(Duration::from_millis(1)));
     run(async {
         let first = setup.send(get("/a"), Step::Leads).await;
-        setup.calls.next().await.say(200, &[], "hello");
+        setup.calls.next().await.respond(200, &[], "hello");
         read(first).await;
-        tokio::time::sleep(Duration::from_millis(10)).await; // the time itself is the subject
+        tokio::time::sleep(Duration::from_millis(10)).await; // The expiry is under test.
         drop(setup.send(get("/a"), Step::Leads).await);
     });
 }
 
-/// A write elsewhere doesn't end what the server has called fresh.
+/// A write to another path doesn't invalidate a response with a declared lifetime.
 #[test]
-fn a_write_ends_what_was_kept() {
+fn write_invalidates_cached_responses() {
     let step_after_write = |headers: &[(&str, &str)], written| {
         let mut setup = Setup::new(|layer| layer.window(LONG));
         run(async {
             let first = setup.send(get("/a"), Step::Leads).await;
-            setup.calls.next().await.say(200, headers, "old");
+            setup.calls.next().await.respond(200, headers, "old");
             read(first).await;
             let write = send(&setup.service, request("DELETE", written, &[], ""));
-            setup.calls.next().await.say(204, &[], "");
+            setup.calls.next().await.respond(204, &[], "");
             read(write).await;
             let _second = send(&setup.service, get("/a"));
             setup.step().await
@@ -91,7 +91,7 @@ fn a_write_ends_what_was_kept() {
 }
 
 #[test]
-fn each_variant_is_kept_for_its_own_clients() {
+fn each_variant_is_cached_separately() {
     let mut setup = Setup::new(|layer| layer.window(LONG));
     run(async {
         for step in [Step::Leads, Step::Replays] {
@@ -99,7 +99,7 @@ fn each_variant_is_kept_for_its_own_clients() {
                 let sent =
                     setup.send(request("GET", "/a", &[("user-agent", agent)], ""), step).await;
                 if step == Step::Leads {
-                    setup.calls.next().await.say(200, &[("vary", "User-Agent")], agent);
+                    setup.calls.next().await.respond(200, &[("vary", "User-Agent")], agent);
                 }
                 assert_eq!(read(sent).await.text, agent);
             }
@@ -107,9 +107,9 @@ fn each_variant_is_kept_for_its_own_clients() {
     });
 }
 
-/// A response that grows past what there is room for goes on, and isn't kept.
+/// A response that outgrows the limit is still streamed to its client.
 #[test]
-fn what_is_too_long_isnt_kept() {
+fn oversized_response_is_not_cached() {
     let memory = Memory::new(1 << 20);
     let mut setup = Setup::new(|layer| layer.window(LONG).max_body(150_000).memory(memory.clone()));
     run(async {

@@ -4,53 +4,53 @@
 # broken NAME TEST FILE PERL: with FILE of src/layers changed by PERL, TEST must fail.
 broken() { mutation "$1" layers "$2" "src/layers/$3" "$4"; }
 
-mutation once-said layers unknown::the_inner_service_says_whether_a_request_was_executed src/http/outcome/settlement.rs \
+mutation once-said layers unknown_outcome::inner_service_reports_whether_a_request_was_executed src/http/outcome/settlement.rs \
     's/holds_unanswered && !at_most_once/holds_unanswered && false/'
-mutation once-gateway layers unknown::a_gateway_that_got_no_answer_leaves_the_outcome_unknown src/http/rules.rs \
+mutation once-gateway layers unknown_outcome::gateway_status_leaves_the_outcome_unknown src/http/rules.rs \
     's/502\.\.=504 \| 520\.\./599/'
-mutation once-broken layers unknown::work_whose_success_was_told_isnt_executed_again_if_the_response_breaks_off src/http/outcome/verdict.rs \
+mutation once-broken layers unknown_outcome::truncated_success_is_not_executed_again src/http/outcome/verdict.rs \
     's/\|\| outcome_is_at_end\(\)/|| true/'
-broken once-trailers answers::each_answer_says_what_becomes_of_the_key execution.rs 's/trailers: &trailers/trailers: \&trailers[..0]/'
-broken once-only answers::each_answer_says_what_becomes_of_the_key idempotency.rs 's/if settings\.at_most_once \{/if false {/'
-mutation once-forgotten layers keys::a_proxy_in_front_is_told_what_becomes_of_the_key src/http/outcome/settlement.rs \
+broken once-trailers settlements::each_response_settles_the_key_as_listed execution.rs 's/trailers: &trailers/trailers: \&trailers[..0]/'
+broken once-only settlements::each_response_settles_the_key_as_listed idempotency.rs 's/if settings\.at_most_once \{/if false {/'
+mutation once-forgotten layers keys::proxy_in_front_receives_the_settlement src/http/outcome/settlement.rs \
     's/request\.recipient\.is_proxy/request.path.is_empty()/'
-broken once-coalesced coalesce::writes_that_are_coalesced_are_one_whatever_the_response_says coalesce/registry.rs \
+broken once-coalesced coalesce::coalesced_writes_share_any_response_except_a_new_session coalesce/registry.rs \
     's/fits && may_share_write/false && may_share_write/'
-broken late-cut-off unknown::an_execution_goes_on_when_its_client_leaves background.rs \
+broken late-cut-off unknown_outcome::execution_continues_after_its_client_disconnects background.rs \
     's/background\.client_left\.store\(true.*?;/$& if true { return }/'
-broken late-at-the-stop unknown::a_program_can_await_one_of_its_layers background.rs 's/if state\.count == 0 \{(\s+return;)/if true {$1/'
-broken late-done-twice unknown::an_execution_that_its_runtime_cuts_off_is_held execution.rs 's/if why\.is_some\(\) \|\| /if /'
-broken nested-by-another-axum nested::nor_is_it_with_axum_0_7 mod.rs 's/current\.or_else\(previous\)/current/'
-broken nested-by-an-unknown-axum nested::a_version_of_axum_that_is_not_known_gets_no_answers_of_others mod.rs \
+broken late-at-the-stop unknown_outcome::a_program_can_await_one_of_its_layers background.rs 's/if state\.count == 0 \{(\s+return;)/if true {$1/'
+broken late-done-twice unknown_outcome::runtime_shutdown_blocks_the_key execution.rs 's/if why\.is_some\(\) \|\| /if /'
+broken nested-by-another-axum nested_router::nested_prefixes_separate_requests_in_axum_0_7 mod.rs 's/current\.or_else\(previous\)/current/'
+broken nested-by-an-unknown-axum nested_router::unsupported_axum_version_is_rejected mod.rs \
     's/!type_name::<B>\(\)\.ends_with\(BODY\)/true/'
-mutation grpc-without-a-key layers grpc::a_call_without_a_key_is_passed_on src/http/request/recipient.rs 's/self\.grpc\.is_some\(\)/self.is_proxy/'
-mutation cors-key layers keys::a_page_may_send_a_key_where_it_may_send_the_rest src/layers/allow_key.rs 's/!status\.is_success\(\)/true/'
-mutation cors-repeated layers keys::no_origin_is_granted_more_than_the_inner_service_does src/http/reply/mod.rs 's/granted == Some\(it\)/!it.is_empty()/'
-broken shared-private coalesce::what_isnt_for_sharing_goes_to_one_and_parts_the_others coalesce/sharing.rs \
+mutation grpc-without-a-key layers grpc::call_without_a_key_is_forwarded src/http/request/recipient.rs 's/self\.grpc\.is_some\(\)/self.is_proxy/'
+mutation cors-key layers keys::preflight_response_allows_the_key_header src/layers/allow_key.rs 's/!status\.is_success\(\)/true/'
+mutation cors-repeated layers keys::replay_allows_only_origins_that_the_service_allows src/http/reply/mod.rs 's/granted == Some\(it\)/!it.is_empty()/'
+broken shared-private coalesce::unshareable_response_goes_to_its_sender_and_others_bypass coalesce/sharing.rs \
     's/it\.name == "private"/it.name == "none"/'
-broken shared-cookie coalesce::what_isnt_for_sharing_goes_to_one_and_parts_the_others coalesce/sharing.rs \
+broken shared-cookie coalesce::unshareable_response_goes_to_its_sender_and_others_bypass coalesce/sharing.rs \
     's/if headers\.contains_key\(SET_COOKIE\)/if false/'
-broken shared-left coalesce::what_isnt_for_sharing_goes_to_nobody_if_its_client_has_left coalesce/reader.rs \
+broken shared-left coalesce::unshareable_response_is_dropped_if_its_sender_left coalesce/reader.rs \
     's/is_senders_only && !has_sender/is_senders_only && false/'
 broken shared-old coalesce::a_request_after_a_write_joins_no_older_one coalesce/registry.rs 's/fetch_add\(1, SeqCst\)/fetch_add(0, SeqCst)/'
-broken shared-kept window::a_write_ends_what_was_kept coalesce/hints.rs 's/fetch_add\(1, Relaxed\)/fetch_add(0, Relaxed)/'
-broken shared-varied visitors::what_browsers_and_gateways_add_counts_if_the_response_says_so coalesce/sharing.rs \
+broken shared-kept window::write_invalidates_cached_responses coalesce/hints.rs 's/fetch_add\(1, Relaxed\)/fetch_add(0, Relaxed)/'
+broken shared-varied visitors::browser_and_gateway_headers_matter_only_for_dependent_responses coalesce/sharing.rs \
     's/\(_, Relevance::As\(aspect\)\) => Some\(aspect\)/(_, Relevance::As(_)) => Some(Aspects::NONE)/'
-broken shared-ignored visitors::what_is_ignored_counts_unless_the_server_says_that_its_page_is_for_all coalesce/sharing.rs \
+broken shared-ignored visitors::ignored_names_are_compared_unless_the_response_is_public coalesce/sharing.rs \
     's/!is_declared_public\(headers\)/false/'
-broken shared-key visitors::a_public_page_is_shared_against_no_store_and_against_nothing_else coalesce/search.rs \
+broken shared-key visitors::public_path_overrides_only_no_store_and_no_cache coalesce/search.rs \
     's/self\.has_key \|= names_key/self.has_key &= names_key/'
-broken shared-form visitors::a_page_with_a_key_is_for_the_visitor_who_has_asked coalesce/dispatch.rs 's/if page == Page::WithoutKey/if true/'
-broken stream-stampede coalesce::when_a_wait_ends_one_goes_on coalesce/dispatch.rs 's/\.await else \{ continue \}/.await else { break }/'
+broken shared-form visitors::page_with_a_key_goes_only_to_its_sender coalesce/dispatch.rs 's/if page == Page::WithoutKey/if true/'
+broken stream-stampede coalesce::one_follower_sends_after_the_timeout coalesce/dispatch.rs 's/\.await else \{ continue \}/.await else { break }/'
 broken shared-stale window::a_response_is_replayed_as_long_as_it_is_fresh coalesce/sharing.rs 's/lifetime\.saturating_sub\(age\)/lifetime/'
-broken stream-last coalesce::the_last_one_that_waits_stays_when_its_time_is_up coalesce/dispatch.rs \
+broken stream-last coalesce::last_reader_keeps_waiting_after_its_timeout coalesce/dispatch.rs \
     's/if !self\.readers\.last\(\)\.is_some_and\(FetchReader::is_last\)/if true/'
-broken stream-locked readers::a_reader_that_leaves_destroys_nothing_of_others_while_the_fetch_is_locked coalesce/buffer.rs \
+broken stream-locked readers::leaving_reader_drops_its_waker_outside_the_lock coalesce/buffer.rs \
     's/self\.dropped\.waker = left\.waker\.take\(\);/drop(left.waker.take());/'
 broken stream-ended readers::no_reader_depends_on_another coalesce/reader.rs \
     's/let shared_waker = Waker::from\(Arc::clone\(&self\.fetch\)\);(\s+let guard = PanicGuard\(&self\);\s+let polled)/let shared_waker = cx.waker().clone();$1/'
-broken stream-woken readers::nobody_is_woken_in_vain coalesce/reader.rs 's/if was_woken/if false/'
-broken stream-unbounded readers::who_is_too_far_behind_is_cut_off_alone_and_delays_nobody coalesce/buffer.rs 's/while !self\.fits\(len, max_len\.saturating_mul\(MAX_LAG_FACTOR\)\)\s+&& self\.disconnect_slowest\(\)\s+\{\}//'
+broken stream-woken readers::reader_woken_during_another_poll_is_woken_again coalesce/reader.rs 's/if was_woken/if false/'
+broken stream-unbounded readers::lagging_reader_is_disconnected_without_delaying_others coalesce/buffer.rs 's/while !self\.fits\(len, max_len\.saturating_mul\(MAX_LAG_FACTOR\)\)\s+&& self\.disconnect_slowest\(\)\s+\{\}//'
 mutation stream-reset proxy connections::rejected_http_2_upload_receives_its_response \
     src/bin/onceflight/server/upload.rs 's/if !body\.is_end_stream\(\) =>/if false =>/'
 mutation lost-at-the-end proxy backend::unsafe_request_avoids_connections_that_may_be_closing \

@@ -1,4 +1,4 @@
-//! Calls that block, in tasks of tokio.
+//! Tests blocking calls inside tokio tasks.
 
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -16,22 +16,24 @@ use crate::support::spawn;
 
 type Table = DedupTable<String, u32>;
 
-/// Longer than a runtime may stand still.
-const A_WHILE: Duration = Duration::from_millis(2500);
+/// This exceeds the time after which a stalled runtime counts as deadlocked.
+const STALL_TIME: Duration = Duration::from_millis(2500);
 
 fn one_worker() -> Runtime {
     Builder::new_multi_thread().worker_threads(1).build().unwrap()
 }
 
-/// Fails if the test hangs. A timer of the runtime would hang, too.
+/// Runs a test with a timeout on another thread, because the runtime's own timers would hang with
+/// it.
 fn run<T: Send + 'static>(runtime: Runtime, test: impl Future<Output = T> + Send + 'static) -> T {
     let (done, end) = mpsc::channel();
     thread::spawn(move || done.send(runtime.block_on(runtime.spawn(test)).unwrap()));
-    end.recv_timeout(Duration::from_secs(120)).expect("it hangs, or has failed")
+    end.recv_timeout(Duration::from_secs(120)).expect("the test hung or panicked")
 }
 
-/// A task leads, and needs its runtime until `followers` other tasks wait or have ended. Returns what those got.
-async fn crowd(table: Table, followers: usize) -> Vec<Result<u32, Error>> {
+/// Leads in one task, which needs the runtime until `followers` other tasks are waiting or have
+/// finished. Returns their results.
+async fn lead_with_followers(table: Table, followers: usize) -> Vec<Result<u32, Error>> {
     let table = Arc::new(table);
     let Ok(Begin::Lead(lead)) = table.begin("k") else { panic!("a vacant key") };
     let follow = |table: Arc<Table>| async move { Ok(table.run("k", || 0)?.value) };
@@ -48,12 +50,12 @@ async fn crowd(table: Table, followers: usize) -> Vec<Result<u32, Error>> {
 }
 
 #[test]
-fn callers_that_wait_leave_the_worker_to_the_leader() {
-    assert_eq!(run(one_worker(), crowd(Table::new(), 8)), vec![Ok(7); 8]);
+fn blocking_followers_do_not_starve_the_leader() {
+    assert_eq!(run(one_worker(), lead_with_followers(Table::new(), 8)), vec![Ok(7); 8]);
 }
 
 #[test]
-fn callers_that_wait_over_a_store_leave_the_worker_to_the_leader() {
+fn blocking_store_followers_do_not_starve_the_leader() {
     let store = Arc::new(MemoryStore::new());
     let [here, elsewhere] =
         [(); 2].map(|()| Arc::new(IdempotencyTable::over(store.clone()).unwrap()));
@@ -73,9 +75,9 @@ fn callers_that_wait_over_a_store_leave_the_worker_to_the_leader() {
 }
 
 #[test]
-fn a_wait_on_the_only_thread_of_the_leaders_runtime_is_refused() {
+fn wait_on_the_leaders_only_thread_is_rejected() {
     let runtime = Builder::new_current_thread().build().unwrap();
-    for got in run(runtime, crowd(Table::new(), 8)) {
+    for got in run(runtime, lead_with_followers(Table::new(), 8)) {
         let error = got.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::WouldDeadlock);
         assert!(error.to_string().contains("run_async"), "{error}");
@@ -83,22 +85,25 @@ fn a_wait_on_the_only_thread_of_the_leaders_runtime_is_refused() {
 }
 
 #[test]
-fn a_runtime_that_has_no_more_threads_goes_on() {
+fn exhausted_blocking_pool_does_not_deadlock() {
     let runtime = Builder::new_multi_thread().worker_threads(1).max_blocking_threads(2).build();
-    let all = run(runtime.unwrap(), crowd(Table::new(), 4));
+    let all = run(runtime.unwrap(), lead_with_followers(Table::new(), 4));
     let kinds: Vec<_> = all.into_iter().map(|got| got.map_err(|error| error.kind())).collect();
     assert!(kinds.contains(&Err(ErrorKind::WouldDeadlock)), "{kinds:?}");
     assert!(kinds.iter().all(|got| matches!(got, Ok(7) | Err(ErrorKind::WouldDeadlock))));
 }
 
 #[test]
-fn a_wait_that_a_lease_ends_is_not_refused() {
+fn wait_bounded_by_a_lease_is_allowed() {
     let runtime = Builder::new_current_thread().build().unwrap();
-    assert_eq!(run(runtime, crowd(Table::builder().lease(A_WHILE).build(), 1)), [Ok(0)]);
+    assert_eq!(
+        run(runtime, lead_with_followers(Table::builder().lease(STALL_TIME).build(), 1)),
+        [Ok(0)]
+    );
 }
 
 #[test]
-fn a_wait_for_a_leader_outside_of_the_runtime_is_not_refused() {
+fn wait_for_a_leader_outside_the_runtime_is_allowed() {
     let table = Arc::new(Table::new());
     let Ok(Begin::Lead(lead)) = table.begin("k") else { panic!("a vacant key") };
     let (runtime, theirs) = (Builder::new_current_thread().build().unwrap(), Arc::clone(&table));
@@ -106,14 +111,15 @@ fn a_wait_for_a_leader_outside_of_the_runtime_is_not_refused() {
     while lead.followers() == 0 {
         thread::yield_now();
     }
-    thread::sleep(A_WHILE);
+    thread::sleep(STALL_TIME);
     lead.complete(7).unwrap();
     assert_eq!(waits.join().unwrap().unwrap().value, 7);
 }
 
-/// The thread that began the lead waits for it, and the runtime has other threads.
+/// The thread that began the lead waits for it, but the runtime's other threads can still settle
+/// it.
 #[test]
-fn a_wait_in_a_runtime_that_goes_on_is_not_refused() {
+fn wait_in_a_runtime_with_other_threads_is_allowed() {
     let got = run(one_worker(), async {
         let table = Arc::new(Table::new());
         let Ok(OwnedBegin::Lead(lead)) = table.begin_owned("k").await else {
@@ -123,7 +129,7 @@ fn a_wait_in_a_runtime_that_goes_on_is_not_refused() {
             while lead.followers() == 0 {
                 thread::yield_now();
             }
-            thread::sleep(A_WHILE);
+            thread::sleep(STALL_TIME);
             drop(lead.complete(7));
         });
         table.run("k", || 0)
@@ -131,7 +137,7 @@ fn a_wait_in_a_runtime_that_goes_on_is_not_refused() {
     assert_eq!(got.unwrap().value, 7);
 }
 
-/// `block_in_place` would panic there.
+/// `block_in_place` would panic in a `LocalSet`.
 #[test]
 fn a_task_of_a_local_set_may_wait() {
     let table = Table::new();
@@ -143,7 +149,7 @@ fn a_task_of_a_local_set_may_wait() {
                 while table.stats().waiting == 0 {
                     thread::yield_now();
                 }
-                thread::sleep(Duration::from_millis(20)); // longer than a follower yields
+                thread::sleep(Duration::from_millis(20)); // This outlasts the follower's yielding phase.
                 7
             })
         });

@@ -1,4 +1,5 @@
-//! What becomes of a key after each answer of the list that all servers are put to: `tests/http/conformance/answers.json`.
+//! Checks the layer against `tests/http/conformance/answers.json`, which lists how every server
+//! must settle a key after each response.
 
 use http::uri::Scheme;
 use http::{Request, Uri};
@@ -8,12 +9,12 @@ use onceflight::layers::IdempotencyService;
 use serde_json::Value;
 
 use crate::keys::{Rules, layered, memory};
-use crate::support::{Backend, Calls, Flow, Whole, read, run, send, until};
+use crate::support::{Backend, Calls, FullResponse, TestBody, read, run, send, until};
 
 const ANSWERS: &str = include_str!("../http/conformance/answers.json");
 
 #[test]
-fn each_answer_says_what_becomes_of_the_key() {
+fn each_response_settles_the_key_as_listed() {
     let list: Value = serde_json::from_str(ANSWERS).unwrap();
     for row in list["answers"].as_array().unwrap() {
         let request = if row["request"].is_null() { &list["request"] } else { &row["request"] };
@@ -21,14 +22,14 @@ fn each_answer_says_what_becomes_of_the_key() {
             let layer =
                 |layer: onceflight::layers::IdempotencyLayer| layer.at_most_once(at_most_once);
             let (service, mut calls) = layered(&memory(), Rules::default(), layer);
-            let became = run(becomes(&service, &mut calls, request, &row["answer"], at_most_once));
-            assert_eq!(became, row["key"], "{row}");
+            let state = run(key_state(&service, &mut calls, request, &row["answer"], at_most_once));
+            assert_eq!(state, row["key"], "{row}");
         }
     }
 }
 
-/// Has it answered so, and finds out what the next requests with its key get.
-async fn becomes(
+/// Executes a request with this response, and derives the key's state from the results of retries.
+async fn key_state(
     service: &IdempotencyService<Backend>,
     calls: &mut Calls,
     request: &Value,
@@ -48,31 +49,31 @@ async fn becomes(
             |(name, value): (&String, _)| (name.parse().unwrap(), text(value).parse().unwrap());
         source.end_with(trailers.iter().map(parsed).collect());
     } else {
-        call.say(status, &headers, body);
+        call.respond(status, &headers, body);
     }
     let first = read(first).await;
     assert_eq!((first.status.as_u16(), first.role), (status, Some(Role::Led)));
 
-    let other = match again(service, calls, order(request, "?another=payload")).await {
+    let other = match retry(service, calls, order(request, "?another=payload")).await {
         Ok(attempt) => {
             assert_eq!(attempt, 1);
             return "free";
         }
-        Err(told) => told,
+        Err(response) => response,
     };
     assert_eq!(other.problem, Some(Problem::KeyReused));
-    match again(service, calls, order(request, "")).await {
+    match retry(service, calls, order(request, "")).await {
         Ok(attempt) => {
             assert_eq!((attempt, at_most_once), (2, false));
             "unknown"
         }
-        Err(told) if told.problem == Some(Problem::OutcomeUnknown) => {
+        Err(response) if response.problem == Some(Problem::OutcomeUnknown) => {
             assert!(at_most_once);
             "unknown"
         }
-        Err(told) => {
+        Err(response) => {
             assert_eq!(
-                (told.status, told.text, told.role),
+                (response.status, response.text, response.role),
                 (first.status, first.text, Some(Role::Replayed))
             );
             "replayed"
@@ -80,33 +81,33 @@ async fn becomes(
     }
 }
 
-/// Which attempt a request is executed as, or what it is told without.
-async fn again(
+/// Sends a retry. Returns its attempt number if it is executed, and otherwise its response.
+async fn retry(
     service: &IdempotencyService<Backend>,
     calls: &mut Calls,
-    request: Request<Flow>,
-) -> Result<u32, Whole> {
-    let answered = send(service, request);
-    until(|| answered.is_finished() || !calls.is_empty()).await;
+    request: Request<TestBody>,
+) -> Result<u32, FullResponse> {
+    let pending = send(service, request);
+    until(|| pending.is_finished() || !calls.is_empty()).await;
     if calls.is_empty() {
-        return Err(read(answered).await);
+        return Err(read(pending).await);
     }
     let call = calls.next().await;
     let attempt = call.head.extensions.get::<Execution>().unwrap().attempt;
-    call.say(201, &[], "at last");
-    read(answered).await;
+    call.respond(201, &[], "at last");
+    read(pending).await;
     Ok(attempt)
 }
 
-fn order(request: &Value, query: &str) -> Request<Flow> {
+fn order(request: &Value, query: &str) -> Request<TestBody> {
     let url: Uri = text(&request["url"]).parse().unwrap();
     let mut order = Request::post(format!("{}{query}", url.path()))
         .header("host", url.host().unwrap())
         .header("idempotency-key", "k")
         .header("content-type", text(&request["type"]))
-        .body(Flow::whole(text(&request["body"]).to_owned()))
+        .body(TestBody::whole(text(&request["body"]).to_owned()))
         .unwrap();
-    // As a server says it that knows how it was asked.
+    // A server that knows the request's scheme provides it in this extension.
     order.extensions_mut().insert(url.scheme().cloned().unwrap_or(Scheme::HTTP));
     order
 }

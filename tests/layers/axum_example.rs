@@ -1,6 +1,6 @@
-//! `examples/axum.rs`, which `docs/guides/axum.md` links to: a whole service, run as a program.
+//! Runs `examples/axum.rs`, the service that `docs/guides/axum.md` describes, as a process.
 //!
-//! `ONCEFLIGHT_STOPS` says how often it is stopped under load (default: 3).
+//! `ONCEFLIGHT_STOPS` sets how often it is restarted under load (default: 3).
 
 use std::collections::HashMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -13,9 +13,9 @@ use std::{env, fs, process, thread};
 use postgres::{Client, NoTls};
 
 use crate::example;
-use crate::support::PATIENCE;
+use crate::support::MAX_WAIT;
 
-/// A schema of a test's own, dropped with what is in it.
+/// A Postgres schema for one test, which is dropped with this value.
 struct Schema(String);
 
 impl Schema {
@@ -35,7 +35,7 @@ impl Schema {
         Client::connect(&self.url(), NoTls).unwrap().batch_execute(text).unwrap();
     }
 
-    /// How often each order was taken.
+    /// Returns how often each order was inserted.
     fn orders(&self) -> HashMap<String, i64> {
         let mut server = Client::connect(&self.url(), NoTls).unwrap();
         let rows = server.query("SELECT what, count(*) FROM orders GROUP BY what", &[]).unwrap();
@@ -62,7 +62,7 @@ impl Drop for Shop {
 }
 
 impl Shop {
-    /// `cores`: as many as its machine seems to have.
+    /// Starts the example with `cores` worker threads.
     fn open(schema: &Schema, address: &str, cores: usize) -> Self {
         let mut program = Command::new(example::build("axum"));
         program.env("DATABASE_URL", schema.url()).env("ADDRESS", address).stdout(Stdio::piped());
@@ -74,28 +74,28 @@ impl Shop {
         Self { process, address }
     }
 
-    /// As an update does.
+    /// Stops the process with SIGTERM, as a deployment does.
     fn stop(mut self) -> ExitStatus {
-        let told = Command::new("kill").arg(self.process.id().to_string()).status().unwrap();
-        assert!(told.success());
+        let status = Command::new("kill").arg(self.process.id().to_string()).status().unwrap();
+        assert!(status.success());
         self.process.wait().unwrap()
     }
 }
 
-/// An order with the key that it is.
-fn send(address: &str, what: &str) -> io::Result<TcpStream> {
+/// Sends an order whose body is also its key.
+fn send(address: &str, item: &str) -> io::Result<TcpStream> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    let len = what.len();
+    stream.set_read_timeout(Some(MAX_WAIT))?;
+    let len = item.len();
     write!(
         stream,
         "POST /orders HTTP/1.1\r\nhost: shop.example\r\norigin: https://shop.example\r\nauthorization: Bearer 5e55104\r\n\
-         idempotency-key: {what}\r\nconnection: close\r\ncontent-length: {len}\r\n\r\n{what}"
+         idempotency-key: {item}\r\nconnection: close\r\ncontent-length: {len}\r\n\r\n{item}"
     )?;
     Ok(stream)
 }
 
-/// A connection that has been answered, and stays open.
+/// Returns a keep-alive connection that has received one response.
 fn idle(address: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(b"GET /orders HTTP/1.1\r\nhost: shop.example\r\n\r\n").unwrap();
@@ -103,9 +103,9 @@ fn idle(address: &str) -> TcpStream {
     stream
 }
 
-fn order(address: &str, what: &str) -> io::Result<String> {
+fn order(address: &str, item: &str) -> io::Result<String> {
     let mut response = String::new();
-    send(address, what)?.read_to_string(&mut response)?;
+    send(address, item)?.read_to_string(&mut response)?;
     Ok(response)
 }
 
@@ -128,59 +128,60 @@ fn the_example_takes_each_order_once() {
     );
 }
 
-/// Some clients lose patience, and come again later. The server is stopped in the midst of all that, and a new one takes its place.
+/// Some clients time out and retry later, while the server is repeatedly stopped and replaced.
 #[test]
-fn a_server_that_is_updated_under_load_takes_each_order_once() {
+fn restarts_under_load_take_each_order_once() {
     const CLIENTS: usize = 8;
-    const A_MOMENT: Duration = Duration::from_millis(5); // nothing tells them when a server is there
+    const POLL_INTERVAL: Duration = Duration::from_millis(5); // Clients poll for the new server.
     let stops = env::var("ONCEFLIGHT_STOPS").map_or(3, |stops| stops.parse().unwrap());
     let schema = Schema::new("load");
-    // Below those that clients are given: one that calls while no server is there could meet itself.
+    // The port is below the ephemeral range. Otherwise a client could connect to itself while no
+    // server listens.
     let mut ports = (20_000..32_000).skip(process::id() as usize % 10_000);
     let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
     let free = format!("127.0.0.1:{}", ports.find(is_free).unwrap());
     let (taken, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
-    let take = |what: &str| {
+    let take = |item: &str| {
         let start = Instant::now();
         loop {
-            assert!(start.elapsed() < PATIENCE, "nobody takes {what}");
-            let response = order(&free, what).unwrap_or_default();
+            assert!(start.elapsed() < MAX_WAIT, "no server accepted {item}");
+            let response = order(&free, item).unwrap_or_default();
             if response.starts_with("HTTP/1.1 201 ") {
                 break;
             }
-            // Nobody is there, or it goes away.
+            // No server is listening, or it is shutting down.
             assert!(response.is_empty() || response.contains("in-progress"), "{response}");
-            thread::sleep(A_MOMENT);
+            thread::sleep(POLL_INTERVAL);
         }
         taken.fetch_add(1, Relaxed);
     };
     let client = |client: usize| {
         let mut left: Option<String> = None;
         for number in 0.. {
-            let what = format!("{client}-{number}");
+            let item = format!("{client}-{number}");
             if is_over.load(Relaxed) {
-                if let Some(what) = left {
-                    take(&what);
+                if let Some(item) = left {
+                    take(&item);
                 }
                 return number;
             }
             if number % 2 == 0 {
-                if let Ok(mut stream) = send(&free, &what) {
-                    stream.set_read_timeout(Some(10 * A_MOMENT)).unwrap();
+                if let Ok(mut stream) = send(&free, &item) {
+                    stream.set_read_timeout(Some(10 * POLL_INTERVAL)).unwrap();
                     let _ = stream.read(&mut [0]);
                 }
-                left = Some(what);
+                left = Some(item);
             } else {
-                take(&what);
-                if let Some(what) = left.take() {
-                    take(&what);
+                take(&item);
+                if let Some(item) = left.take() {
+                    take(&item);
                 }
             }
         }
         unreachable!("it has no end")
     };
     let mut shop = Shop::open(&schema, &free, 1);
-    // So that many orders are in progress when a server stops.
+    // The trigger slows orders down, so that many are in progress when a server stops.
     schema.run(
         "CREATE FUNCTION pack() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(0.1); RETURN NEW; END';
          CREATE TRIGGER pack BEFORE INSERT ON orders FOR EACH ROW EXECUTE FUNCTION pack()",
@@ -190,9 +191,9 @@ fn a_server_that_is_updated_under_load_takes_each_order_once() {
         let clients: Vec<_> = (0..CLIENTS).map(|name| scope.spawn(move || client(name))).collect();
         for stop in 0..stops {
             let enough = taken.load(Relaxed) + 20 + stop % 7;
-            let all_are_well = || !clients.iter().any(thread::ScopedJoinHandle::is_finished);
-            while taken.load(Relaxed) < enough && all_are_well() {
-                thread::sleep(A_MOMENT);
+            let clients_are_running = || !clients.iter().any(thread::ScopedJoinHandle::is_finished);
+            while taken.load(Relaxed) < enough && clients_are_running() {
+                thread::sleep(POLL_INTERVAL);
             }
             let _idle = [(); 4].map(|()| idle(&free));
             codes.push(shop.stop().code());
@@ -208,16 +209,16 @@ fn a_server_that_is_updated_under_load_takes_each_order_once() {
     assert_eq!(orders.len(), sent);
 }
 
-/// The guide names the versions of the crates that the program runs with here.
+/// The guide must name the crate versions with which the example is tested.
 #[test]
 fn the_guide_has_the_dependencies_of_the_example() {
     let read = |path: &str| fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR")));
     let (guide, manifest) = (read("docs/guides/axum.md").unwrap(), read("Cargo.toml").unwrap());
     let (_, crates) = guide.split_once("```toml\n[dependencies]\n").unwrap();
     for line in crates.lines().take_while(|line| !line.starts_with("```")) {
-        let (name, said) = line.split_once(" = ").unwrap();
+        let (name, spec) = line.split_once(" = ").unwrap();
         let Some(version) =
-            said.split('"').find(|it| it.starts_with(|it: char| it.is_ascii_digit()))
+            spec.split('"').find(|it| it.starts_with(|it: char| it.is_ascii_digit()))
         else {
             assert_eq!(name, "onceflight");
             continue;

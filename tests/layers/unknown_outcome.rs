@@ -1,4 +1,4 @@
-//! Executions of which nobody knows whether they happened.
+//! Tests executions that fail, panic or lose their client, so that their outcome may be unknown.
 
 use std::task::{Context, Waker};
 
@@ -13,57 +13,58 @@ use tower_service::Service;
 use crate::flaky::{Flaky, Verb};
 use crate::keys::{Rules, layered, memory, order, waiting};
 use crate::support::{
-    Backend, Broken, Call, Calls, Flow, PATIENCE, piece, read, response, run, send, until,
+    Backend, BackendError, Call, Calls, MAX_WAIT, TestBody, next_chunk, read, response, run, send,
+    until,
 };
 
-/// What a retry meets.
+/// The result of a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Then {
-    /// It is executed, as that attempt.
+enum Retry {
+    /// The retry is executed as this attempt.
     Executed(u32),
-    /// 409 `outcome-unknown`.
-    Held,
-    /// 409 `response-not-kept`.
+    /// The retry gets 409 `outcome-unknown`.
+    Blocked,
+    /// The retry gets 409 `response-not-kept`.
     NotKept,
     Replayed,
 }
 
-async fn retry(service: &IdempotencyService<Backend>, calls: &mut Calls) -> Then {
+async fn retry(service: &IdempotencyService<Backend>, calls: &mut Calls) -> Retry {
     let retry = send(service, order(&[], "tea"));
     until(|| retry.is_finished() || !calls.is_empty()).await;
     if calls.is_empty() {
-        let told = read(retry).await;
-        if told.problem == Some(Problem::OutcomeUnknown) {
-            assert_eq!((told.status, told.role), (StatusCode::CONFLICT, None));
-            assert!(!told.headers.contains_key("idempotent-replayed"));
-            return Then::Held;
+        let response = read(retry).await;
+        if response.problem == Some(Problem::OutcomeUnknown) {
+            assert_eq!((response.status, response.role), (StatusCode::CONFLICT, None));
+            assert!(!response.headers.contains_key("idempotent-replayed"));
+            return Retry::Blocked;
         }
-        if matches!(told.problem, Some(Problem::ResponseNotKept(_))) {
-            return Then::NotKept;
+        if matches!(response.problem, Some(Problem::ResponseNotKept(_))) {
+            return Retry::NotKept;
         }
-        assert_eq!(told.role, Some(Role::Replayed));
-        return Then::Replayed;
+        assert_eq!(response.role, Some(Role::Replayed));
+        return Retry::Replayed;
     }
     let call = calls.next().await;
     let attempt = call.head.extensions.get::<Execution>().unwrap().attempt;
-    call.say(200, &[], "at last");
+    call.respond(200, &[], "at last");
     read(retry).await;
-    Then::Executed(attempt)
+    Retry::Executed(attempt)
 }
 
-/// Has one order end so, and says what a retry meets: by default, with [`hold`](IdempotencyLayer::hold), and with
-/// [`at_most_once`](IdempotencyLayer::at_most_once).
-fn ends(end: &dyn Fn(Call)) -> [Then; 3] {
+/// Ends one order with `end`, and returns the result of a retry: by default, with
+/// [`hold`](IdempotencyLayer::hold), and with [`at_most_once`](IdempotencyLayer::at_most_once).
+fn retries_after(end: &dyn Fn(Call)) -> [Retry; 3] {
     [(false, false), (true, false), (false, true)].map(|(hold, at_most_once)| {
-        let judged = |layer: IdempotencyLayer| {
-            let judge = |error: &Broken| match error {
-                Broken::Unreachable => Executed::No,
-                Broken::TooLate => Executed::Yes,
-                Broken::Lost => Executed::Unknown,
+        let configure = |layer: IdempotencyLayer| {
+            let classify = |error: &BackendError| match error {
+                BackendError::Unreachable => Executed::No,
+                BackendError::TooLate => Executed::Yes,
+                BackendError::Lost => Executed::Unknown,
             };
-            layer.hold(hold).at_most_once(at_most_once).errors(judge)
+            layer.hold(hold).at_most_once(at_most_once).errors(classify)
         };
-        let (service, mut calls) = layered(&memory(), Rules::default(), judged);
+        let (service, mut calls) = layered(&memory(), Rules::default(), configure);
         run(async {
             let first = send(&service, order(&[], "tea"));
             end(calls.next().await);
@@ -73,62 +74,77 @@ fn ends(end: &dyn Fn(Call)) -> [Then; 3] {
     })
 }
 
-fn say(call: Call, status: u16, executed: Executed) {
-    let mut response = response(status, &[], Flow::whole("x"));
+fn respond_executed(call: Call, status: u16, executed: Executed) {
+    let mut response = response(status, &[], TestBody::whole("x"));
     response.extensions_mut().insert(executed);
-    call.answer(response);
+    call.send_response(response);
 }
 
 #[test]
-fn the_inner_service_says_whether_a_request_was_executed() {
-    use Then::{Executed as Again, Held, Replayed};
-    assert_eq!(ends(&|call| say(call, 502, Executed::No)), [Again(1); 3]);
-    assert_eq!(ends(&|call| say(call, 502, Executed::Yes)), [Replayed; 3]);
-    assert_eq!(ends(&|call| say(call, 502, Executed::Unknown)), [Again(2), Held, Held]);
-    assert_eq!(ends(&|call| call.say(500, &[], "complete")), [Again(2), Again(2), Held]);
-    assert_eq!(ends(&|call| call.fail(Broken::Unreachable)), [Again(1); 3]);
-    assert_eq!(ends(&|call| call.fail(Broken::Lost)), [Again(2), Held, Held]);
-    assert_eq!(ends(&|call| call.fail(Broken::TooLate)), [Held; 3]);
-    assert_eq!(ends(&Call::panic), [Again(2), Held, Held]);
-}
-
-/// Envoy and Heroku answer 503 after the application has received a request.
-#[test]
-fn a_gateway_that_got_no_answer_leaves_the_outcome_unknown() {
-    use Then::{Executed as Again, Held, Replayed};
-    for status in [502, 503, 504, 524] {
-        let said = |keep| ends(&move |call| call.say(status, &[("onceflight-keep", keep)], ""));
-        assert_eq!(ends(&|call| call.say(status, &[], "")), [Again(2), Held, Held], "{status}");
-        assert_eq!(said("no"), [Again(1); 3], "{status}");
-        assert_eq!(said("yes"), [Replayed; 3], "{status}");
-    }
-    assert_eq!(ends(&|call| call.say(503, &[("retry-after", "1")], "")), [Again(1); 3]);
+fn inner_service_reports_whether_a_request_was_executed() {
+    use Retry::{Blocked, Executed as Again, Replayed};
+    assert_eq!(retries_after(&|call| respond_executed(call, 502, Executed::No)), [Again(1); 3]);
+    assert_eq!(retries_after(&|call| respond_executed(call, 502, Executed::Yes)), [Replayed; 3]);
     assert_eq!(
-        ends(&|call| call.say(500, &[("onceflight-keep", "unknown")], "")),
-        [Again(2), Held, Held]
+        retries_after(&|call| respond_executed(call, 502, Executed::Unknown)),
+        [Again(2), Blocked, Blocked]
+    );
+    assert_eq!(
+        retries_after(&|call| call.respond(500, &[], "complete")),
+        [Again(2), Again(2), Blocked]
+    );
+    assert_eq!(retries_after(&|call| call.fail(BackendError::Unreachable)), [Again(1); 3]);
+    assert_eq!(retries_after(&|call| call.fail(BackendError::Lost)), [Again(2), Blocked, Blocked]);
+    assert_eq!(retries_after(&|call| call.fail(BackendError::TooLate)), [Blocked; 3]);
+    assert_eq!(retries_after(&Call::panic), [Again(2), Blocked, Blocked]);
+}
+
+/// Envoy and Heroku respond with 503 even after the application has received a request.
+#[test]
+fn gateway_status_leaves_the_outcome_unknown() {
+    use Retry::{Blocked, Executed as Again, Replayed};
+    for status in [502, 503, 504, 524] {
+        let with_keep = |keep| {
+            retries_after(&move |call| call.respond(status, &[("onceflight-keep", keep)], ""))
+        };
+        assert_eq!(
+            retries_after(&|call| call.respond(status, &[], "")),
+            [Again(2), Blocked, Blocked],
+            "{status}"
+        );
+        assert_eq!(with_keep("no"), [Again(1); 3], "{status}");
+        assert_eq!(with_keep("yes"), [Replayed; 3], "{status}");
+    }
+    assert_eq!(
+        retries_after(&|call| call.respond(503, &[("retry-after", "1")], "")),
+        [Again(1); 3]
+    );
+    assert_eq!(
+        retries_after(&|call| call.respond(500, &[("onceflight-keep", "unknown")], "")),
+        [Again(2), Blocked, Blocked]
     );
 }
 
-/// Its response is 200, whatever became of it.
+/// A gRPC response has HTTP status 200 whatever its outcome is.
 #[test]
-fn a_grpc_call_is_judged_by_its_own_status() {
-    use Then::{Executed as Again, Held, Replayed};
+fn grpc_call_is_classified_by_its_own_status() {
+    use Retry::{Blocked, Executed as Again, Replayed};
     for (statuses, then) in [
         (&["0"][..], [Replayed; 3]),
         (&["3", "5", "6", "7", "8", "9", "10", "11", "12", "16"], [Again(1); 3]),
-        (&["1", "2", "13", "15", "99"], [Again(2), Again(2), Held]),
-        (&["4", "14"], [Again(2), Held, Held]),
+        (&["1", "2", "13", "15", "99"], [Again(2), Again(2), Blocked]),
+        (&["4", "14"], [Again(2), Blocked, Blocked]),
     ] {
         for status in statuses {
             let headers = [("grpc-status", *status)];
-            assert_eq!(ends(&|call| call.say(200, &headers, "")), then, "{status}");
+            assert_eq!(retries_after(&|call| call.respond(200, &headers, "")), then, "{status}");
         }
     }
     let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer);
     run(async {
-        let answered = send(&service, order(&[], "tea"));
-        calls.next().await.say(200, &[("grpc-status", "14")], "");
-        let response = read(answered).await;
+        let pending = send(&service, order(&[], "tea"));
+        calls.next().await.respond(200, &[("grpc-status", "14")], "");
+        let response = read(pending).await;
         assert_eq!(
             (response.status.as_u16(), &response.headers["grpc-status"]),
             (200, &"14".parse().unwrap())
@@ -136,41 +152,41 @@ fn a_grpc_call_is_judged_by_its_own_status() {
     });
 }
 
-/// Its head has told the client what was done.
+/// The response head has already reported the success.
 #[test]
-fn work_whose_success_was_told_isnt_executed_again_if_the_response_breaks_off() {
+fn truncated_success_is_not_executed_again() {
     let broken = |status| {
-        ends(&move |call| {
-            let (source, flow) = Flow::new();
-            call.answer(response(status, &[], flow));
+        retries_after(&move |call| {
+            let (source, test_body) = TestBody::new();
+            call.send_response(response(status, &[], test_body));
             source.send("half");
-            source.break_off();
+            source.fail();
         })
     };
-    assert_eq!(broken(201), [Then::NotKept, Then::NotKept, Then::Held]);
-    assert_eq!(broken(500), [Then::Executed(2), Then::Executed(2), Then::Held]);
-    assert_eq!(broken(504), [Then::Executed(2), Then::Held, Then::Held]);
+    assert_eq!(broken(201), [Retry::NotKept, Retry::NotKept, Retry::Blocked]);
+    assert_eq!(broken(500), [Retry::Executed(2), Retry::Executed(2), Retry::Blocked]);
+    assert_eq!(broken(504), [Retry::Executed(2), Retry::Blocked, Retry::Blocked]);
 }
 
-/// The inner service has said whose page may read the response, and this takes its place.
+/// The problem document replaces the inner service's response, and so inherits its CORS headers.
 #[test]
-fn a_response_that_breaks_off_at_once_is_a_problem_document_for_the_same_origin() {
+fn immediate_body_error_becomes_a_problem_with_cors_headers() {
     let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer);
     run(async {
         let first = send(&service, order(&[("origin", "https://a.example")], "tea"));
         let allowed = ("access-control-allow-origin", "https://a.example");
-        calls.next().await.stream(&[allowed]).break_off();
-        let told = read(first).await;
-        assert_eq!((told.status, told.role), (StatusCode::BAD_GATEWAY, Some(Role::Led)));
-        assert_eq!(told.headers["content-type"], "application/problem+json");
-        assert_eq!(told.headers[allowed.0], allowed.1);
-        assert!(told.text.contains(":no-response\""), "{}", told.text);
+        calls.next().await.stream(&[allowed]).fail();
+        let response = read(first).await;
+        assert_eq!((response.status, response.role), (StatusCode::BAD_GATEWAY, Some(Role::Led)));
+        assert_eq!(response.headers["content-type"], "application/problem+json");
+        assert_eq!(response.headers[allowed.0], allowed.1);
+        assert!(response.text.contains(":no-response\""), "{}", response.text);
     });
 }
 
-/// By itself on tokio, and by a hook.
+/// This covers tokio's runtime and a spawn hook.
 #[test]
-fn an_execution_goes_on_when_its_client_leaves() {
+fn execution_continues_after_its_client_disconnects() {
     let spawned = |layer: IdempotencyLayer| layer.spawn(|task| drop(tokio::spawn(task)));
     let usual = layered(&memory(), Rules::default(), |layer| layer);
     for (service, mut calls) in [usual, layered(&memory(), Rules::default(), spawned)] {
@@ -182,16 +198,16 @@ fn an_execution_goes_on_when_its_client_leaves() {
             // A retry waits for the late response.
             let retry = send(&service, order(&[], "tea"));
             until(|| waiting(&service) == 1).await;
-            call.say(201, &[], "late");
+            call.respond(201, &[], "late");
             assert_eq!(read(retry).await.text, "late");
             assert!(calls.is_empty());
         });
     }
 }
 
-/// Some of what a handler reads is its request's, such as a task-local value.
+/// The handler may have depended on its request's task, for example on a task-local value.
 #[test]
-fn a_panic_after_the_client_has_left_is_held() {
+fn panic_after_a_disconnect_blocks_the_key() {
     let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer);
     run(async {
         let first = send(&service, order(&[], "tea"));
@@ -199,7 +215,7 @@ fn a_panic_after_the_client_has_left_is_held() {
         first.abort();
         assert!(first.await.is_err());
         call.panic();
-        assert_eq!(retry(&service, &mut calls).await, Then::Held);
+        assert_eq!(retry(&service, &mut calls).await, Retry::Blocked);
     });
 }
 
@@ -219,15 +235,15 @@ fn a_program_can_await_one_of_its_layers() {
         first.abort();
         assert!(first.await.is_err());
         assert!(finished.as_mut().poll(&mut context).is_pending());
-        call.say(201, &[], "late");
+        call.respond(201, &[], "late");
         finished.await;
-        assert_eq!(retry(&service, &mut calls).await, Then::Replayed);
+        assert_eq!(retry(&service, &mut calls).await, Retry::Replayed);
     });
 }
 
-/// What isn't over by the runtime's end may have happened. The next server doesn't execute it again.
+/// The request may have been executed, so the next server must not repeat it.
 #[test]
-fn an_execution_that_its_runtime_cuts_off_is_held() {
+fn runtime_shutdown_blocks_the_key() {
     for leaves in [false, true] {
         let store = memory();
         let (service, mut calls) = layered(&store, Rules::default(), |layer| layer);
@@ -241,11 +257,11 @@ fn an_execution_that_its_runtime_cuts_off_is_held() {
         });
         drop(service);
         let (service, mut calls) = layered(&store, Rules::default(), |layer| layer);
-        assert_eq!(run(retry(&service, &mut calls)), Then::Held);
+        assert_eq!(run(retry(&service, &mut calls)), Retry::Blocked);
     }
 }
 
-/// The client has each piece at once; the end comes when the response is kept.
+/// The client gets each chunk immediately, and the end of the body once the response is stored.
 #[test]
 fn a_response_without_a_length_is_streamed_while_it_is_collected() {
     let spawned = |layer: IdempotencyLayer| layer.spawn(|task| drop(tokio::spawn(task)));
@@ -262,15 +278,15 @@ fn a_response_without_a_length_is_streamed_while_it_is_collected() {
             let source = calls.next().await.stream(&[]);
             let mut body = first.await.unwrap().unwrap().into_body();
             source.send("one, ");
-            assert_eq!(piece(&mut body).await.unwrap().unwrap(), "one, ");
+            assert_eq!(next_chunk(&mut body).await.unwrap().unwrap(), "one, ");
             let retry = send(&service, order());
             until(|| waiting(&service) == 1).await;
             let body = (!leaves).then_some(body);
             source.send("two");
             drop(source);
             if let Some(mut body) = body {
-                assert_eq!(piece(&mut body).await.unwrap().unwrap(), "two");
-                assert!(piece(&mut body).await.is_none());
+                assert_eq!(next_chunk(&mut body).await.unwrap().unwrap(), "two");
+                assert!(next_chunk(&mut body).await.is_none());
                 let again = read(send(&service, order())).await;
                 assert_eq!((&*again.text, again.role), ("one, two", Some(Role::Replayed)));
             }
@@ -281,7 +297,7 @@ fn a_response_without_a_length_is_streamed_while_it_is_collected() {
 }
 
 #[test]
-fn what_a_slow_client_has_still_to_read_counts() {
+fn unread_chunks_count_against_the_memory_limit() {
     let limit = Memory::new(1 << 20);
     let rules = Idempotency::new(IdempotencyTable::over(memory()).unwrap());
     let layer = IdempotencyLayer::new(rules).memory(limit.clone());
@@ -300,7 +316,7 @@ fn what_a_slow_client_has_still_to_read_counts() {
     });
 }
 
-/// As over HTTP/2, where one connection has hundreds of them.
+/// One HTTP/2 connection can carry hundreds of such requests.
 #[test]
 fn many_small_bodies_are_bounded_too() {
     let limit = Memory::new(1 << 20);
@@ -312,7 +328,7 @@ fn many_small_bodies_are_bounded_too() {
         for key in 0..20 {
             let mut order = order(&[], "");
             order.headers_mut().insert("idempotency-key", key.into());
-            *order.body_mut() = Flow::whole(vec![b'x'; 60_000]);
+            *order.body_mut() = TestBody::whole(vec![b'x'; 60_000]);
             let sent = send(&service, order);
             until(|| sent.is_finished() || !calls.is_empty()).await;
             if sent.is_finished() {
@@ -321,14 +337,14 @@ fn many_small_bodies_are_bounded_too() {
                 executed.push((calls.next().await, sent));
             }
         }
-        // Within three quarters of the limit.
+        // The bodies fill at most three quarters of the limit.
         assert_eq!((executed.len(), limit.used()), (12, 12 * 60_000));
     });
 }
 
-/// Past what is kept, the client reads by itself.
+/// Beyond the size limit, the client reads directly from the inner service.
 #[test]
-fn a_stream_that_grows_too_long_goes_on_and_isnt_kept() {
+fn oversized_stream_continues_but_is_not_stored() {
     let spawned = |layer: IdempotencyLayer| layer.spawn(|task| drop(tokio::spawn(task)));
     let (service, mut calls) = layered(&memory(), Rules::default(), spawned);
     run(async {
@@ -337,17 +353,17 @@ fn a_stream_that_grows_too_long_goes_on_and_isnt_kept() {
         let mut body = first.await.unwrap().unwrap().into_body();
         for len in [600, 600, 600] {
             source.send(vec![b'x'; len]);
-            assert_eq!(piece(&mut body).await.unwrap().unwrap().len(), len);
+            assert_eq!(next_chunk(&mut body).await.unwrap().unwrap().len(), len);
         }
         let retry = read(send(&service, order(&[], "tea"))).await;
         assert_eq!(retry.problem, Some(Problem::ResponseNotKept(StatusCode::OK)));
-        source.break_off();
-        assert!(piece(&mut body).await.unwrap().is_err());
+        source.fail();
+        assert!(next_chunk(&mut body).await.unwrap().is_err());
     });
 }
 
 #[test]
-fn a_panic_in_a_task_is_answered() {
+fn panic_in_a_spawned_task_gets_500() {
     let spawned = |layer: IdempotencyLayer| layer.spawn(|task| drop(tokio::spawn(task)));
     let (service, mut calls) = layered(&memory(), Rules::default(), spawned);
     run(async {
@@ -358,29 +374,30 @@ fn a_panic_in_a_task_is_answered() {
     });
 }
 
-/// There nobody can take it over from its client.
+/// No runtime is available to continue the execution.
 #[test]
-fn without_tokio_and_without_a_hook_an_execution_is_cut_off_with_its_client() {
+fn execution_without_a_runtime_is_cancelled_with_its_client() {
     let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer);
     let mut first = service.clone().call(order(&[], "tea"));
     assert!(first.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     let mut call = pollster::block_on(calls.next());
     drop(first);
-    pollster::block_on(call.given_up());
-    assert_eq!(run(retry(&service, &mut calls)), Then::Executed(2));
+    pollster::block_on(call.cancelled());
+    assert_eq!(run(retry(&service, &mut calls)), Retry::Executed(2));
 }
 
-/// Catches a refusal that waits for the name of its record: the store hangs, and others that ask it come first.
+/// A rejection looks up its record's name for the log. That lookup must time out if the store hangs
+/// and other requests occupy the pool.
 #[test]
-fn a_refusal_does_not_wait_for_a_store_that_hangs() {
+fn rejection_does_not_wait_for_a_hung_store() {
     let store = Flaky::over(&MemoryStore::new());
-    let table = IdempotencyTable::builder().store_timeout(2 * PATIENCE).over(store.clone());
+    let table = IdempotencyTable::builder().store_timeout(2 * MAX_WAIT).over(store.clone());
     let (backend, mut calls) = Backend::new();
-    let rules = Rules::default().wait(2 * PATIENCE).over(table.unwrap());
+    let rules = Rules::default().wait(2 * MAX_WAIT).over(table.unwrap());
     let service = IdempotencyLayer::new(rules).at_most_once(true).layer(backend);
     run(async {
         let first = send(&service, order(&[], "tea"));
-        calls.next().await.fail(Broken::Lost);
+        calls.next().await.fail(BackendError::Lost);
         let _ = first.await;
         let before = store.begun(Verb::Claim);
         let answer = store.hold_next_answer(Verb::Claim);
@@ -392,7 +409,7 @@ fn a_refusal_does_not_wait_for_a_store_that_hangs() {
             order.headers_mut().insert("idempotency-key", HeaderValue::from(key));
             drop(send(&service, order));
         }
-        until(|| store.begun(Verb::Claim) == before + 16).await; // that is all there is room for
+        until(|| store.begun(Verb::Claim) == before + 16).await; // The pool is now full.
         answer.open();
         assert_eq!(read(retry).await.problem, Some(Problem::OutcomeUnknown));
         hung.send_back();

@@ -1,4 +1,4 @@
-//! Layers within a nested router of axum, which takes the prefix from each request's URL.
+//! Tests the layers inside a nested axum router, which strips its prefix from each URL.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use tower_service::Service;
 use self::axum_core::body::{Body, Inner};
 use crate::support::run;
 
-/// Catches a user who gets another one's page, and an order that is taken for another one's.
+/// Defines a test that two users, whose URLs differ only in the prefix, share neither pages nor
+/// orders.
 macro_rules! nested {
     ($test:ident, $axum:ident, $users:literal) => {
         #[test]
@@ -51,10 +52,10 @@ macro_rules! nested {
     };
 }
 
-nested!(what_is_asked_for_below_two_prefixes_is_not_the_same, axum, "/users/{user}");
-nested!(nor_is_it_with_axum_0_7, axum_0_7, "/users/:user");
+nested!(nested_prefixes_separate_requests, axum, "/users/{user}");
+nested!(nested_prefixes_separate_requests_in_axum_0_7, axum_0_7, "/users/:user");
 
-/// As a version of axum that isn't there yet may have it.
+/// Imitates the body type of a future axum version.
 mod axum_core {
     pub mod body {
         pub type Inner = http_body_util::Empty<bytes::Bytes>;
@@ -75,12 +76,12 @@ mod axum_core {
     }
 }
 
-type Asked = Request<onceflight::layers::Body<Body>>;
+type UnknownRequest = Request<onceflight::layers::Body<Body>>;
 
-/// Its inner service.
+/// An inner service for that body type.
 #[derive(Clone)]
 struct Unknown;
-impl Service<Asked> for Unknown {
+impl Service<UnknownRequest> for Unknown {
     type Response = http::Response<Inner>;
     type Error = std::convert::Infallible;
     type Future = std::future::Ready<Result<Self::Response, Self::Error>>;
@@ -92,13 +93,13 @@ impl Service<Asked> for Unknown {
         std::task::Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, _: Asked) -> Self::Future {
+    fn call(&mut self, _: UnknownRequest) -> Self::Future {
         unreachable!("it is refused")
     }
 }
 
 #[test]
-fn a_version_of_axum_that_is_not_known_gets_no_answers_of_others() {
+fn unsupported_axum_version_is_rejected() {
     let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
     let mut service = IdempotencyLayer::new(Idempotency::new(table)).layer(Unknown);
     let request = Request::post("/orders").header("idempotency-key", "1");
