@@ -1,12 +1,12 @@
-"""What an answer says about its request, and so what becomes of the key: every row of answers.json.
+"""Checks how each response in answers.json settles its key.
 
 | the key | the next request with it |
 |-|-|
-| replayed | gets this answer again |
-| free | is executed as the first one was, with any payload |
-| unknown | is executed as another attempt; or gets 409, if things happen at most once. Another payload is refused |
+| replayed | gets this response again |
+| free | is executed as a first attempt, with any payload |
+| unknown | is executed as another attempt, or gets 409 with at_most_once. Another payload is rejected |
 
-A row without a request has that of the file's beginning. Each character of an answer's body is one byte.
+A row without a request uses the default at the top of the file. Each character of a response body is one byte.
 """
 
 import json
@@ -19,13 +19,13 @@ FILE = json.loads(Path(__file__).with_name("answers.json").read_text())
 
 
 def one_of_each_kind():
-    """Rows that differ in what a server has to pass on to the library: the request, headers, a body, trailers."""
+    """Selects rows that differ in what a server must pass to the library: request, headers, body or trailers."""
     kinds = {}
     for row in FILE["answers"]:
         answer, request = row["answer"], row.get("request", FILE["request"])
         headers = [(name, name == "Location" and value) for name, value in answer["headers"].items()]
         parts = [request["url"], request["type"], headers, bool(answer["body"]), "trailers" in answer]
-        # The first row of a call is a success, which a server that passes nothing on would replay, too.
+        # The first row of a call is a success, which even a server that passed nothing would replay.
         if row["key"] != "replayed" or "request" not in row:
             kinds.setdefault(repr([parts, "request" in row or row["key"]]), row)
     return list(kinds.values())
@@ -38,7 +38,7 @@ class Answers(Case):
 
     @needs("at_most_once")
     def test_what_becomes_of_the_key_at_most_once(self):
-        """The option changes only what is unknown. One row of each other outcome shows that."""
+        """The option affects only unknown outcomes, so one row of each other outcome is enough."""
         rows = self.rows()
         others = [next(row for row in rows if row["key"] == key) for key in ("replayed", "free")]
         # A server that never repeats skips the case above, so it gets all rows here.
@@ -90,7 +90,7 @@ class Answers(Case):
                 self.attempts(url.path, 1, 2)
 
     def refused(self, reply, status, kind):
-        """Clients of gRPC get a status of its own."""
+        """A gRPC client gets a gRPC status instead of a problem document."""
         if reply.header("grpc-status"):
             self.assertEqual((reply.status, reply.header("grpc-status")), (200, "9"), reply)  # FAILED_PRECONDITION
         else:

@@ -1,4 +1,4 @@
-"""Who reads an answer: pages of other origins (CORS), and a onceflight proxy in front."""
+"""Headers for pages of other origins (CORS), and for a onceflight proxy in front of the server."""
 
 from case import Answer, Case, needs
 from origin import PAGES
@@ -30,7 +30,7 @@ class Origins(Case):
 
 
 class Proxies(Case):
-    def test_no_client_sees_what_is_said_of_a_key(self):
+    def test_clients_never_see_the_keep_header(self):
         self.origin.answers(self.path, Answer(headers=[(b"onceflight-keep", b"yes")]))
         for reply in self.send("GET"), self.send("PUT"), self.post(), self.post():
             self.assertEqual(reply.header("onceflight-keep"), "")
@@ -43,7 +43,7 @@ class Proxies(Case):
 
         for status, headers, heard in [
             (402, [], "no"),
-            (500, [], "no"),  # the key is held here
+            (500, [], "no"),  # this server blocks the key
             (402, [(b"onceflight-keep", b"90s")], "90000ms"),
             (201, [], "yes"),
         ]:

@@ -1,4 +1,4 @@
-"""What people get who are refused something: a page in place of the problem document."""
+"""A browser whose request is rejected gets an HTML page instead of the problem document."""
 
 from case import Case, needs
 
@@ -7,7 +7,7 @@ BROWSER = ("Accept", "text/html,application/xhtml+xml,application/xml;q=0.9,imag
 
 class Pages(Case):
     def page(self, reply, status, *says):
-        """That it is a page for a customer, which says this."""
+        """Asserts that the reply is an HTML page with this text."""
         self.assertEqual((reply.status, reply.header("content-type")), (status, "text/html; charset=utf-8"), reply)
         text = reply.body.decode()
         self.assertIn("<h1>", text)
@@ -24,7 +24,7 @@ class Pages(Case):
         self.replays(self.post(headers=[BROWSER]), first)
         self.executed(1)
 
-    def test_also_while_in_progress(self):
+    def test_browser_gets_a_page_while_in_progress(self):
         server = self.server(wait_ms=20)
         with self.origin.holding(self.path):
             first = self.later(self.post, at=server)

@@ -1,4 +1,4 @@
-"""What a retry may have anew."""
+"""Fields that may differ between a request and its retry."""
 
 import json
 
@@ -33,7 +33,7 @@ class Payloads(Case):
         self.problem(self.form("tea=3&stripeToken=7Yq1"), 422, "key-reused")
         self.executed(1)
 
-    def test_a_server_names_more_that_dont(self):
+    def test_server_can_ignore_more_fields(self):
         server = self.server(ignore_fields=["sent_at"])
         first = self.json({"tea": 3, "sent_at": 1}, at=server)
         self.replays(self.json({"sent_at": {"hour": 2}, "tea": 3}, at=server), first)
@@ -45,7 +45,7 @@ class Payloads(Case):
 
     @needs("shared")
     def test_what_was_kept_with_such_a_field_is_found(self):
-        """As after an upgrade that leaves out more tokens."""
+        """This happens after an upgrade that ignores more fields."""
         first = self.form("tea=3&sent_at=1")
         self.replays(self.form("tea=3&sent_at=1", at=self.server(ignore_fields=["sent_at"])), first)
         self.executed(1)

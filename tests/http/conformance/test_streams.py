@@ -1,4 +1,4 @@
-"""Answers without a length: they arrive piece by piece, and are kept when they end."""
+"""Responses without a length are streamed, and stored when they end."""
 
 import http.client
 import threading
@@ -29,7 +29,7 @@ class Streams(Case):
         return connection, response
 
     def outcome(self, **more):
-        """What a client gets that tries again until the first request is over."""
+        """Retries until the first request has finished, and returns the reply."""
         while (reply := self.post(**more)).header("onceflight-problem") == "in-progress":
             pass
         return reply
@@ -68,7 +68,7 @@ class Streams(Case):
         response.read()
 
     @needs("streams")
-    def test_events_that_break_off_may_have_happened(self):
+    def test_truncated_event_stream_has_an_unknown_outcome(self):
         server = self.server(at_most_once=True)
         self.begin(KINDS[0], [None], server)
         self.goes_on.set()
@@ -76,7 +76,7 @@ class Streams(Case):
         self.executed(1)
 
     @needs("streams", "repeats")
-    def test_events_that_break_off_are_made_anew(self):
+    def test_truncated_event_stream_is_executed_again(self):
         self.begin(KINDS[1], [None])
         self.goes_on.set()
         self.told(self.outcome(), body=b"execution 2")

@@ -1,4 +1,4 @@
-"""A UUID names its operation. Who calls only decides who reads the answer."""
+"""A UUID identifies its operation for all callers. The caller decides only who may read the response."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ class Unique(Case):
         self.problem(self.order(ADA, body=b"another"), 422, "key-reused")
         self.executed(1)
 
-    def test_its_letters_may_be_capitals(self) -> None:
+    def test_uuid_is_case_insensitive(self) -> None:
         self.order(ADA)
         self.assertIn(self.post(key=self.key.upper(), headers=[ADA]).status, (201, 409))
         self.executed(1)
 
     @needs("any_case")
-    def test_with_capitals_it_gets_its_answer(self) -> None:
+    def test_uppercase_uuid_is_replayed(self) -> None:
         first = self.order(ADA)
         self.replays(self.post(key=self.key.upper(), headers=[ADA]), first)
 
-    def test_an_answer_is_for_the_cookies_that_ordered(self) -> None:
+    def test_response_is_replayed_only_to_the_same_cookies(self) -> None:
         first = self.order(("Cookie", "sid=ada; _ga=1"))
         self.replays(self.order(("Cookie", "_ga=2; sid=ada")), first)
         for headers in [("Cookie", "sid=next")], []:
@@ -47,7 +47,7 @@ class Unique(Case):
         self.executed(1)
 
     def test_a_guest_without_cookies_needs_the_whole_request_and_gets_no_session(self) -> None:
-        """Nothing tells such a guest from another one who sends the same bytes."""
+        """Such a guest is indistinguishable from another who sends the same bytes."""
         self.origin.answers(self.path, Answer(headers=[(b"set-cookie", b"sid=ada")], body=b"for Ada"))
         self.assertIn("sid=ada", self.order().header("set-cookie"))
         refused = self.order(body=b"a guess")
@@ -58,7 +58,7 @@ class Unique(Case):
         self.assertNotIn("sid=ada", again.header("set-cookie"))
         self.executed(1)
 
-    def test_of_many_callers_at_once_one_has_the_answer(self) -> None:
+    def test_only_one_concurrent_caller_gets_the_response(self) -> None:
         replies = self.at_once(8, lambda number: self.order(("Authorization", f"Bearer {number}")))
         self.assertEqual(sorted(reply.status for reply in replies), [201, *[409] * 7])
         self.executed(1)
