@@ -11,9 +11,9 @@ fn different_jobs_with_one_key_all_run_in_turn() {
         let waiting = [("a", "vacuum"), ("a", "reindex"), ("b", "analyze")]
             .map(|(machine, name)| (site.follower(machine, &flags, &job(name)), name));
         site.open_gate();
-        leader.end().is(0, "backup\n");
+        leader.end().assert_exit(0, "backup\n");
         for (command, name) in waiting {
-            command.end().is(0, &format!("{name}\n"));
+            command.end().assert_exit(0, &format!("{name}\n"));
         }
         assert_eq!(site.runs(), 4);
     }
@@ -25,9 +25,9 @@ fn equal_jobs_share_one_new_run() {
     let leader = site.leader("a", "--key k", GATED);
     let waiting = ["a", "b", "c"].map(|machine| site.follower(machine, "--key k --anew", GATED));
     site.open_gate();
-    leader.end().is(0, "begin 1\nend 1\n");
+    leader.end().assert_exit(0, "begin 1\nend 1\n");
     for command in waiting {
-        command.end().is(0, "begin 2\nend 2\n");
+        command.end().assert_exit(0, "begin 2\nend 2\n");
     }
 }
 
@@ -37,6 +37,6 @@ fn anew_with_wait_runs_after_the_run_in_progress() {
     let leader = site.leader("a", "--key k --anew", GATED);
     let waiting = site.follower("a", "--key k --anew --wait 1h", GATED);
     site.open_gate();
-    leader.end().is(0, "begin 1\nend 1\n");
-    waiting.end().is(0, "begin 2\nend 2\n");
+    leader.end().assert_exit(0, "begin 1\nend 1\n");
+    waiting.end().assert_exit(0, "begin 2\nend 2\n");
 }

@@ -5,14 +5,16 @@ use crate::harness::Site;
 #[test]
 fn arguments_after_the_job_name_belong_to_the_job() {
     let site = Site::new();
-    site.shell("$PROGRAM run printf '%s ' --skip -h -- -v").is(0, "--skip -h -- -v ").was_quiet();
+    site.shell("$PROGRAM run printf '%s ' --skip -h -- -v")
+        .assert_exit(0, "--skip -h -- -v ")
+        .assert_no_stderr();
 }
 
 #[test]
 fn repeated_flag_overrides_and_value_may_start_with_a_hyphen() {
     let site = Site::new();
-    site.shell("$PROGRAM run --key a --key -7 --skip --skip echo first").is(0, "first\n");
-    site.shell("$PROGRAM inspect --key -7 --response").is(0, "first\n");
+    site.shell("$PROGRAM run --key a --key -7 --skip --skip echo first").assert_exit(0, "first\n");
+    site.shell("$PROGRAM inspect --key -7 --response").assert_exit(0, "first\n");
 }
 
 #[test]
@@ -44,5 +46,7 @@ fn bash_completes_flags() {
         COMP_WORDS=(onceflight run --no-c) COMP_CWORD=2
         _onceflight onceflight --no-c run
         echo \"${COMPREPLY[@]}\"";
-    site.spawn(site.command("a", "bash").args(["-c", script])).end().is(0, "--no-capture\n");
+    site.spawn(site.command("a", "bash").args(["-c", script]))
+        .end()
+        .assert_exit(0, "--no-capture\n");
 }

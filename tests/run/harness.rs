@@ -122,7 +122,7 @@ impl Site {
     /// Starts a command, and waits until it has found the run in progress.
     pub fn follower(&self, machine: &str, flags: &str, script: &str) -> Started {
         let follower = self.start(machine, &format!("--verbose {flags}"), script);
-        follower.says("onceflight run: ");
+        follower.wait_for_stderr("onceflight run: ");
         follower
     }
 
@@ -156,18 +156,18 @@ pub struct Started {
 
 impl Started {
     #[track_caller]
-    pub fn prints(&self, text: &str) {
+    pub fn wait_for_stdout(&self, text: &str) {
         wait_until(text, || String::from_utf8_lossy(&fs::read(&self.out).unwrap()).contains(text));
     }
 
     #[track_caller]
-    pub fn says(&self, text: &str) {
+    pub fn wait_for_stderr(&self, text: &str) {
         wait_until(text, || fs::read_to_string(&self.err).unwrap().contains(text));
     }
 
     /// Signals onceflight, but not its job.
     pub fn signal(&self, signal: i32) {
-        // SAFETY: it touches no memory.
+        // SAFETY: `kill` has no memory preconditions.
         unsafe { libc::kill(self.child.id().cast_signed(), signal) };
     }
 
@@ -178,7 +178,7 @@ impl Started {
 
     #[track_caller]
     pub fn end(mut self) -> Ended {
-        wait_until("its end", || self.child.try_wait().unwrap().is_some());
+        wait_until("the exit", || self.child.try_wait().unwrap().is_some());
         let status = self.child.wait().unwrap();
         let (bytes, err) = (fs::read(&self.out).unwrap(), fs::read_to_string(&self.err).unwrap());
         Ended { status, out: str::from_utf8(&bytes).unwrap_or("(no text)").into(), bytes, err }
@@ -188,7 +188,7 @@ impl Started {
 impl Drop for Started {
     fn drop(&mut self) {
         if let Ok(None) = self.child.try_wait() {
-            // SAFETY: it touches no memory.
+            // SAFETY: `killpg` has no memory preconditions.
             unsafe { libc::killpg(self.child.id().cast_signed(), libc::SIGKILL) };
             let _ = self.child.wait();
         }
@@ -204,29 +204,29 @@ pub struct Ended {
 
 impl Ended {
     #[track_caller]
-    pub fn is(&self, code: i32, out: &str) -> &Self {
+    pub fn assert_exit(&self, code: i32, out: &str) -> &Self {
         assert_eq!((self.status.code(), &*self.out), (Some(code), out), "{}", self.err);
         self
     }
 
     #[track_caller]
-    pub fn said(&self, text: &str) -> &Self {
+    pub fn assert_stderr(&self, text: &str) -> &Self {
         assert!(self.err.contains(text), "{text}: {}", self.err);
         self
     }
 
     #[track_caller]
-    pub fn was_quiet(&self) {
+    pub fn assert_no_stderr(&self) {
         assert_eq!(self.err, "");
     }
 }
 
 /// Polls a condition with backoff, since some tests wait for seconds.
 #[track_caller]
-pub fn wait_until(what: &str, mut is_there: impl FnMut() -> bool) {
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let began = Instant::now();
-    while !is_there() {
-        assert!(began.elapsed() < MAX_WAIT, "{what}: it never came");
+    while !condition() {
+        assert!(began.elapsed() < MAX_WAIT, "timed out waiting for {what}");
         thread::sleep(
             (began.elapsed() / 4).clamp(Duration::from_millis(5), Duration::from_millis(50)),
         );

@@ -15,8 +15,8 @@ fn jobs(site: &Site) -> Value {
 #[test]
 fn jobs_are_listed_with_state_exit_code_host_and_times() {
     let site = Site::shared();
-    site.run("--key report", "true").is(0, "");
-    site.run("--key backup --no-capture", "exit 77").is(77, "");
+    site.run("--key report", "true").assert_exit(0, "");
+    site.run("--key backup --no-capture", "exit 77").assert_exit(77, "");
     let _running = site.leader("a", "--key sync", GATED);
     wait_until("the checkpoint", || jobs(&site)[2]["host"].is_string());
 
@@ -30,14 +30,17 @@ fn jobs_are_listed_with_state_exit_code_host_and_times() {
         ["sync", "in progress", "-", host.trim(), time(2, "started"), "-"],
     ];
     let expected = expected.map(|row| row.join("\t") + "\n").concat();
-    site.shell("env -u ONCEFLIGHT_STORE $PROGRAM inspect --store sqlite:jobs.db").is(0, &expected);
+    site.shell("env -u ONCEFLIGHT_STORE $PROGRAM inspect --store sqlite:jobs.db")
+        .assert_exit(0, &expected);
 
     let terminal = site.in_terminal("$PROGRAM inspect").end().out;
     assert!(terminal.starts_with("KEY     STATE        EXIT  HOST"), "{terminal}");
     let one = site.shell("$PROGRAM inspect --key report --json").out;
     assert_eq!(serde_json::from_str::<Value>(&one).unwrap(), json!([jobs[1]]));
-    site.shell("$PROGRAM inspect --key other --json").is(1, "[]\n");
-    site.shell("$PROGRAM inspect --scope shop --json").is(2, "").said("only jobs");
+    site.shell("$PROGRAM inspect --key other --json").assert_exit(1, "[]\n");
+    site.shell("$PROGRAM inspect --scope shop --json")
+        .assert_exit(2, "")
+        .assert_stderr("only jobs");
 }
 
 /// Stores a successful result in the format of the previous release, which has no end time, output
@@ -77,9 +80,11 @@ fn results_of_the_previous_release_are_listed_and_replayed() {
     let site = Site::shared();
     store_legacy_result(&site, "whole", &[(0, "report\n")]);
     let row = "whole\tcompleted\t0\tanna\t2026-01-01T00:00:00Z\t-\n";
-    site.shell("$PROGRAM inspect").is(0, row);
-    site.run("--key whole", "echo again").is(0, "report\n").was_quiet();
+    site.shell("$PROGRAM inspect").assert_exit(0, row);
+    site.run("--key whole", "echo again").assert_exit(0, "report\n").assert_no_stderr();
 
     store_legacy_result(&site, "shortened", &[(0, "first\n"), (100, "last\n")]);
-    site.run("--key shortened", "echo again").is(125, "first\nlast\n").said("truncated");
+    site.run("--key shortened", "echo again")
+        .assert_exit(125, "first\nlast\n")
+        .assert_stderr("truncated");
 }

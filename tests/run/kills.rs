@@ -28,9 +28,9 @@ fn at_most_once_prevents_takeover() {
     let (leader, follower) = (site.leader("a", flags, GATED), site.follower("b", flags, GATED));
     leader.kill();
     site.open_gate();
-    follower.end().is(122, "").said("may have taken effect");
-    site.run(flags, GATED).is(122, "");
-    site.run(&format!("{flags} --anew"), GATED).is(0, "begin 2\nend 2\n");
+    follower.end().assert_exit(122, "").assert_stderr("may have taken effect");
+    site.run(flags, GATED).assert_exit(122, "");
+    site.run(&format!("{flags} --anew"), GATED).assert_exit(0, "begin 2\nend 2\n");
 }
 
 fn at_most_once_binds(site: &Site) {
@@ -39,10 +39,10 @@ fn at_most_once_binds(site: &Site) {
         let leader = site.leader("a", "--at-most-once --anew --lease 2s", job);
         let follower = site.follower("b", "", job);
         leader.signal(signal);
-        follower.end().is(122, "").said("may have taken effect");
-        site.run("", job).is(122, "");
+        follower.end().assert_exit(122, "").assert_stderr("may have taken effect");
+        site.run("", job).assert_exit(122, "");
     }
-    site.run("--anew", job).is(0, "");
+    site.run("--anew", job).assert_exit(0, "");
     assert_eq!(site.runs(), 3);
 }
 
@@ -53,7 +53,7 @@ fn at_most_once_binds_commands_without_the_flag() {
 
 #[test]
 fn at_most_once_binds_over_every_server() {
-    // Each waits for a lease.
+    // The stores run in parallel because each waits for a lease.
     thread::scope(|scope| {
         for site in ["POSTGRES", "MYSQL", "REDIS", "MEMCACHED"].map(Site::over_server) {
             scope.spawn(move || at_most_once_binds(&site));
@@ -63,34 +63,34 @@ fn at_most_once_binds_over_every_server() {
 
 #[test]
 fn superseded_leader_stops_its_job() {
-    // No file: a process that is paused in the midst of a write would keep its lock.
+    // SQLite would not work here, because a process that is paused during a write keeps its lock.
     let site = Site::over_server("POSTGRES");
     let paused = site.leader("a", "--lease 2s", GATED);
-    paused.prints("begin 1");
+    paused.wait_for_stdout("begin 1");
     paused.signal(libc::SIGSTOP);
     let next = site.start("b", "", GATED);
-    next.prints("begin 2");
+    next.wait_for_stdout("begin 2");
     paused.signal(libc::SIGCONT);
-    paused.end().is(123, "begin 1\n").said("another command has taken over");
+    paused.end().assert_exit(123, "begin 1\n").assert_stderr("another command has taken over");
     site.open_gate();
-    next.end().is(0, "begin 2\nend 2\n");
+    next.end().assert_exit(0, "begin 2\nend 2\n");
 }
 
 #[test]
-fn an_outage_that_is_longer_than_the_lease_repeats_nothing() {
+fn outage_longer_than_the_lease_repeats_no_job() {
     let servers = Servers::start("redis", &[]);
     let site = Site::over(&servers.url);
     let (leader, follower) = (site.leader("a", "--lease 5s", GATED), site.follower("b", "", GATED));
     servers.order("redis", "kill");
-    leader.signal(libc::SIGSTOP); // so that the follower is the first to ask afterwards
-    follower.says("the store is unavailable");
+    leader.signal(libc::SIGSTOP); // the follower must reach the store first
+    follower.wait_for_stderr("the store is unavailable");
     pass(Duration::from_secs(5));
     servers.order("redis", "start");
-    follower.says("the store is available again");
+    follower.wait_for_stderr("the store is available again");
     leader.signal(libc::SIGCONT);
     site.open_gate();
-    leader.end().is(0, "begin 1\nend 1\n").was_quiet();
-    follower.end().is(0, "begin 1\nend 1\n");
+    leader.end().assert_exit(0, "begin 1\nend 1\n").assert_no_stderr();
+    follower.end().assert_exit(0, "begin 1\nend 1\n");
 }
 
 #[test]
@@ -98,21 +98,21 @@ fn only_local_followers_get_the_result_during_a_long_outage() {
     let servers = Servers::start("redis", &[]);
     let site = Site::over(&servers.url);
     let leader = site.leader("a", "--lease 4s", GATED);
-    let [near, far] = ["a", "b"].map(|machine| site.follower(machine, "--lease 2s", GATED));
+    let [local, remote] = ["a", "b"].map(|machine| site.follower(machine, "--lease 2s", GATED));
     servers.order("redis", "kill");
     site.open_gate();
-    far.end().is(121, "").said("can't be read");
-    leader.end().is(0, "begin 1\nend 1\n").said("its result could not be stored");
-    near.end().is(0, "begin 1\nend 1\n");
+    remote.end().assert_exit(121, "").assert_stderr("can't be read");
+    leader.end().assert_exit(0, "begin 1\nend 1\n").assert_stderr("its result could not be stored");
+    local.end().assert_exit(0, "begin 1\nend 1\n");
 }
 
-fn number(variable: &str, usual: u64) -> u64 {
-    env::var(variable).map_or(usual, |text| text.parse().expect("a number"))
+fn number(variable: &str, default: u64) -> u64 {
+    env::var(variable).map_or(default, |text| text.parse().expect("a number"))
 }
 
 /// Kills the store or one of four commands, leader or follower, at a random time.
 #[test]
-fn at_any_moment() {
+fn random_kills_cause_no_extra_run() {
     let seed = number("ONCEFLIGHT_SEED", 1);
     println!("ONCEFLIGHT_SEED={seed}");
     let (mut random, servers) = (Random(seed), Servers::start("postgres", &[]));

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# docs/run-once.md on two machines with one Postgres, by real cron: machines.sh PROGRAM. It needs root, and takes two minutes.
+# Tests docs/run-once.md with real cron on two machines: machines.sh PROGRAM. It needs root, and takes two minutes.
 #
-# Each machine has its own network, name, processes and home. All of it is in namespaces that end with this script.
+# Each machine has its own network, host name, processes and home, in namespaces that end with this script.
 set -euo pipefail
 [[ $# == 1 ]] || { sed -n 2p "$0" >&2 && exit 2; }
-[[ ${ONCEFLIGHT_TEST_APART:-} ]] || ONCEFLIGHT_TEST_APART=yes exec unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$@"
+[[ ${ONCEFLIGHT_TEST_UNSHARED:-} ]] || ONCEFLIGHT_TEST_UNSHARED=yes exec unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$@"
 program=$(realpath "$1")
 cd "$(dirname "$0")/../.."
 . scripts/checks.sh
@@ -18,7 +18,7 @@ await() {
     until "$@"; do ((SECONDS < end)) && sleep 0.1 || return; done
 }
 
-# The store.
+# Both machines use this Postgres server.
 mount -t tmpfs none /run
 ip link set lo up
 ip link add bridge up type bridge
@@ -31,19 +31,19 @@ echo 'host all all 10.0.0.0/24 trust' >>"$work/postgres/pg_hba.conf"
 as_nobody "$postgres/pg_ctl" start -s -D "$work/postgres" -l "$work/postgres/log" -o "-k '' -h 10.0.0.1"
 url=postgres://jobs@10.0.0.1/postgres
 
-# The page's own lines, with our URL and paths, and a job for each minute.
+# The commands come from the manual, with the test's URL and paths, and a schedule of once a minute.
 printf '#!/bin/sh\nhostname >>%s/runs\nsleep 2\necho report of $(hostname)\n' "$work" >"$work/report.sh"
 chmod +x "$work/report.sh"
 mkdir "$work/bin"
 cp "$program" "$work/bin/onceflight"
 keep_url=$(sed -n 's/^anna\$ \((umask\)/\1/p' $page | sed "s|postgres://[^']*|$url|")
 trial=$(sed -n 's/^anna\$ \(.*--key trial\)/\1/p' $page)
-line=$(sed -n "s|^0 3 \* \* \* /usr/bin/\(.*\) /opt/\(.*\)|* * * * * $work/bin/\1 $work/\2 >~/new 2>\&1; mv ~/new ~/said|p" $page)
+line=$(sed -n "s|^0 3 \* \* \* /usr/bin/\(.*\) /opt/\(.*\)|* * * * * $work/bin/\1 $work/\2 >~/new 2>\&1; mv ~/new ~/printed|p" $page)
 
 declare -A first
 on() { nsenter --all --target "${first[$1]}" env -i HOME=/root PATH="$work/bin:/usr/bin:/usr/sbin" sh -c "$2"; }
 
-# boot NAME NUMBER: its cron knows no job of this machine.
+# boot NAME NUMBER starts a machine. The host's cron jobs are hidden from it.
 boot() {
     mkdir "$work/$1"
     unshare --net --mount --uts --pid --fork --mount-proc sh -ec "
@@ -64,17 +64,17 @@ boot bert 3
 check "the trial on the first machine" prints anna on anna "$trial"
 check "the trial on the second machine" prints anna on bert "$trial"
 for machine in anna bert; do on $machine "echo '$line' | crontab - && cron"; done
-await test -e "$work/anna/said" -a -e "$work/bert/said"
+await test -e "$work/anna/printed" -a -e "$work/bert/printed"
 check "cron runs it once" prints 1 grep -c . "$work/runs"
-check "only the leader has output" prints "report of $(<"$work/runs")" cat "$work"/{anna,bert}/said
+check "only the leader has output" prints "report of $(<"$work/runs")" cat "$work"/{anna,bert}/printed
 
-# The leader's cable is pulled, and put back.
+# The leader loses its network connection, and regains it.
 job='onceflight run --store-file ~/.onceflight-store --key cable --lease 3s -- sh -c "hostname; [ \$(hostname) = bert ] || sleep 600"'
 on anna "$job >~/cable 2>&1; echo \$? >~/code" &
 await grep -qs anna "$work/anna/cable"
 ip link set anna down
 check "the other machine takes over" prints bert on bert "$job 2>~/cable"
-check "it says so" grep -q 'taking over' "$work/bert/cable"
+check "the takeover is reported" grep -q 'taking over' "$work/bert/cable"
 ip link set anna up
 await test -s "$work/anna/code"
 check "the first machine stops its job" prints 123 cat "$work/anna/code"

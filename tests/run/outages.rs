@@ -14,33 +14,39 @@ fn first_connection_is_retried_unless_anyway_is_set() {
     let site = Site::over(&servers.url);
     servers.order("redis", "kill");
     let anyway = site.run("--anyway --verbose", "echo $run");
-    assert!(!anyway.is(0, "1\n").said("running without the store").err.contains("retrying"));
+    assert!(
+        !anyway
+            .assert_exit(0, "1\n")
+            .assert_stderr("running without the store")
+            .err
+            .contains("retrying")
+    );
     let command = site.start("a", "--verbose", "echo $run");
-    command.says("retrying");
+    command.wait_for_stderr("retrying");
     servers.order("redis", "start");
-    command.end().is(0, "2\n");
+    command.end().assert_exit(0, "2\n");
 }
 
 #[test]
 fn heartbeat_reclaims_a_lost_record() {
     let site = Site::shared();
     let leader = site.leader("a", "--key k --lease 2s", GATED);
-    site.shell("$PROGRAM evict --key k").is(0, "evicted\n");
+    site.shell("$PROGRAM evict --key k").assert_exit(0, "evicted\n");
     let process = format!("(process {},", leader.child.id());
     wait_until("the new claim", || site.shell("$PROGRAM inspect --key k").out.contains(&process));
     site.open_gate();
-    leader.end().is(0, "begin 1\nend 1\n").was_quiet();
-    site.run("--key k", GATED).is(0, "begin 1\nend 1\n");
+    leader.end().assert_exit(0, "begin 1\nend 1\n").assert_no_stderr();
+    site.run("--key k", GATED).assert_exit(0, "begin 1\nend 1\n");
 }
 
 #[test]
 fn result_is_stored_if_the_record_was_lost_after_the_last_heartbeat() {
     let site = Site::shared();
     let leader = site.leader("a", "--key k --lease 1h", GATED);
-    site.shell("$PROGRAM evict --key k").is(0, "evicted\n");
+    site.shell("$PROGRAM evict --key k").assert_exit(0, "evicted\n");
     site.open_gate();
-    leader.end().is(0, "begin 1\nend 1\n").was_quiet();
-    site.run("--key k", GATED).is(0, "begin 1\nend 1\n");
+    leader.end().assert_exit(0, "begin 1\nend 1\n").assert_no_stderr();
+    site.run("--key k", GATED).assert_exit(0, "begin 1\nend 1\n");
     assert!(site.shell("$PROGRAM inspect --key k").out.contains("exit code    0"));
 }
 
@@ -52,14 +58,14 @@ fn followers_let_the_leader_restore_a_lost_record() {
     let flags = &format!("--key {key} --lease 1h");
     let leader = site.leader("a", flags, GATED);
     let followers = ["a", "b", "c", "d", "e"].map(|machine| site.follower(machine, flags, GATED));
-    site.shell(&format!("$PROGRAM evict --key {key}")).is(0, "evicted\n");
+    site.shell(&format!("$PROGRAM evict --key {key}")).assert_exit(0, "evicted\n");
     for follower in &followers {
-        follower.says("waiting for the leader to restore it");
+        follower.wait_for_stderr("waiting for the leader to restore it");
     }
     site.open_gate();
-    leader.end().is(0, "begin 1\nend 1\n").was_quiet();
+    leader.end().assert_exit(0, "begin 1\nend 1\n").assert_no_stderr();
     for follower in followers {
-        follower.end().is(0, "begin 1\nend 1\n");
+        follower.end().assert_exit(0, "begin 1\nend 1\n");
     }
     assert_eq!(site.runs(), 1);
 }
@@ -70,8 +76,8 @@ fn follower_takes_over_if_both_record_and_leader_are_lost() {
     let leader = site.leader("a", "--key k --lease 1h", GATED);
     let follower = site.follower("b", "--key k --lease 1s", "echo $run");
     leader.kill();
-    site.shell("$PROGRAM evict --key k").is(0, "evicted\n");
-    follower.end().is(0, "2\n").said("taking over");
+    site.shell("$PROGRAM evict --key k").assert_exit(0, "evicted\n");
+    follower.end().assert_exit(0, "2\n").assert_stderr("taking over");
 }
 
 #[test]
@@ -80,11 +86,11 @@ fn leader_stops_if_a_successor_has_finished_with_ttl_zero() {
     let site = Site::over_server("POSTGRES");
     let flags = format!("--key {} --ttl 0 --lease 2s", site.dir.display());
     let paused = site.leader("a", &flags, GATED);
-    paused.prints("begin 1");
+    paused.wait_for_stdout("begin 1");
     paused.signal(libc::SIGSTOP);
-    site.start("b", &flags, "echo $run").end().is(0, "2\n");
+    site.start("b", &flags, "echo $run").end().assert_exit(0, "2\n");
     paused.signal(libc::SIGCONT);
-    paused.end().is(123, "begin 1\n");
+    paused.end().assert_exit(123, "begin 1\n");
 }
 
 #[test]
@@ -109,11 +115,13 @@ fn fallback_to_plain_text_warns_with_the_tls_error() {
         }
     });
     let required = Site::over(&format!("{url}?sslmode=require")).run("--wait 0", "true");
-    assert!(!required.is(121, "").err.contains("plain text"));
+    assert!(!required.assert_exit(121, "").err.contains("plain text"));
     assert!(plain_logins.try_recv().is_err());
 
     let preferred = Site::over(&url).run("--wait 500ms", "true");
-    preferred.is(121, "").said("falls back to plain text: it refused the TLS handshake");
+    preferred
+        .assert_exit(121, "")
+        .assert_stderr("falls back to plain text: it refused the TLS handshake");
     assert_eq!(preferred.err.matches("warning:").count(), 1, "{}", preferred.err);
     assert!(plain_logins.try_recv().is_ok());
 }

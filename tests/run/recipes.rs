@@ -19,12 +19,12 @@ fn recipe(site: &Site, beginning: &str) -> String {
     let line = PAGE.lines().find_map(|line| line.trim().strip_prefix(beginning)).expect(beginning);
     site.write(".onceflight-store", "sqlite:jobs.db\n");
     site.write("report.sh", "#!/bin/sh\necho >>runs; echo report; [ ! -e broken ]\n");
-    site.shell("chmod +x report.sh").is(0, "");
+    site.shell("chmod +x report.sh").assert_exit(0, "");
     line.replace("/usr/bin/onceflight", PROGRAM).replace("/opt/", "./")
 }
 
 /// Uses a minimal environment, and a clock at noon so that the day does not change.
-fn bare(site: &Site, variables: &[&str]) -> Command {
+fn scheduler_command(site: &Site, variables: &[&str]) -> Command {
     static TO_NOON: LazyLock<String> = LazyLock::new(|| {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
         format!("+{}", 36 * 3600 - now % (24 * 3600))
@@ -54,7 +54,7 @@ fn crontab() {
     let line = recipe(&site, "0 3 * * * ");
     assert!(!line.contains('%'), "cron would end the command there");
     runs_once(&site, 1, || {
-        let mut cron = bare(&site, &[]);
+        let mut cron = scheduler_command(&site, &[]);
         cron.args(["sh", "-c", &line]).stdin(std::io::pipe().unwrap().0);
         cron
     });
@@ -67,7 +67,7 @@ fn systemd_timer() {
     assert_eq!(recipe(&site, "KillMode="), "mixed");
     site.write(credential.split(':').next().unwrap(), "sqlite:jobs.db\n");
     runs_once(&site, 1, || {
-        let mut service = bare(&site, &["CREDENTIALS_DIRECTORY=."]);
+        let mut service = scheduler_command(&site, &["CREDENTIALS_DIRECTORY=."]);
         service.args(line.split(' '));
         service
     });
@@ -79,13 +79,13 @@ fn kubernetes_cron_job() {
     let words: Vec<String> = serde_json::from_str(&recipe(&site, "command: ")).unwrap();
     let variable = format!("ONCEFLIGHT{}=sqlite:jobs.db", recipe(&site, "- name: ONCEFLIGHT"));
     let pod = || {
-        let mut pod = bare(&site, &[&variable]);
+        let mut pod = scheduler_command(&site, &[&variable]);
         pod.args(&words);
         pod
     };
     site.write("broken", "");
-    site.spawn(&mut pod()).end().is(1, "report\n");
-    site.shell("rm broken").is(0, "");
+    site.spawn(&mut pod()).end().assert_exit(1, "report\n");
+    site.shell("rm broken").assert_exit(0, "");
     runs_once(&site, 1, pod);
 }
 
@@ -96,15 +96,15 @@ fn deploy_hook() {
     let line =
         format!("{beginning}{}", recipe(&site, beginning)).replacen("onceflight", PROGRAM, 1);
     site.write("restart.sh", "#!/bin/sh\necho >>restarts\n");
-    site.shell("chmod +x restart.sh; mv report.sh migrate.sh").is(0, "");
+    site.shell("chmod +x restart.sh; mv report.sh migrate.sh").assert_exit(0, "");
     let hook = |release| {
-        let mut hook = bare(&site, &[release]);
+        let mut hook = scheduler_command(&site, &[release]);
         hook.args(["sh", "-c", &line]);
         hook
     };
     site.write("broken", "");
-    site.spawn(&mut hook("RELEASE=7")).end().is(1, "report\n");
-    site.shell("rm broken; [ ! -e restarts ]").is(0, "");
+    site.spawn(&mut hook("RELEASE=7")).end().assert_exit(1, "report\n");
+    site.shell("rm broken; [ ! -e restarts ]").assert_exit(0, "");
     runs_once(&site, 4, || hook("RELEASE=7"));
     runs_once(&site, 4, || hook("RELEASE=8"));
     assert_eq!(site.read("restarts").len(), 8);
@@ -131,9 +131,8 @@ fn documented_commands() -> Vec<(String, String)> {
     commands
 }
 
-/// A line that names a store is about several machines, and one with `--once-a` about repeated
-/// starts: both must run the job once in total. So must a transcript's command with a `--key`,
-/// which demonstrates a cached result. All others must prevent overlap and nothing more.
+/// A command with a store or with `--once-a` must run the job once in total, and so must a
+/// transcript's command with a `--key`. Any other command must only prevent overlap.
 #[test]
 fn every_documented_command_line_runs_its_job_as_often_as_promised() {
     let commands = documented_commands();
@@ -149,16 +148,21 @@ fn every_documented_command_line_runs_its_job_as_often_as_promised() {
             // Machines share only the store. Their state and working directories differ.
             let home = site.dir.join(machine);
             fs::create_dir_all(&home).unwrap();
-            let mut command = bare(&site, &[&format!("XDG_STATE_HOME={}", home.display())]);
+            let mut command =
+                scheduler_command(&site, &[&format!("XDG_STATE_HOME={}", home.display())]);
             let script = format!("exec {PROGRAM} run -v {flags} -- sh ~/job");
             site.spawn(command.current_dir(home).args(["sh", "-c", &script]))
         };
         let has_store = flags.contains("--store");
         let other = if has_store { "b" } else { "a" };
         let first = start("a");
-        first.prints("begin");
+        first.wait_for_stdout("begin");
         let second = start(other);
-        second.says(if flags.contains("--skip") { "skipping" } else { "onceflight run: " });
+        second.wait_for_stderr(if flags.contains("--skip") {
+            "skipping"
+        } else {
+            "onceflight run: "
+        });
         site.open_gate();
         assert!([first, second].map(Started::end).iter().all(|it| it.status.success()), "{line}");
         assert_eq!(site.runs(), 1, "overlapping starts: {line}");
