@@ -8,7 +8,7 @@ use hyper::Request;
 use serde_json::json;
 
 use crate::example;
-use crate::harness::{Backend, Proxy, Reply, all, ask, crowd, get, roles};
+use crate::harness::{Backend, Proxy, Reply, get, join_all, roles, send_request, spawn_clients};
 use crate::process::Node;
 
 const SAMPLE: &str = r#"{
@@ -37,7 +37,7 @@ fn started() -> Node {
 }
 
 fn post(url: &str, body: &'static str) -> Reply {
-    ask(Request::post(url).body(body).unwrap())
+    send_request(Request::post(url).body(body).unwrap())
 }
 
 #[test]
@@ -59,19 +59,19 @@ fn the_node_executes_identical_requests_once() {
 #[test]
 fn the_key_is_method_url_and_body() {
     let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &COALESCE);
+    let proxy = Proxy::for_backend(&backend, &COALESCE);
     let [a, b, c, d] = ["/a", "/b", "/c", "/d"].map(|path| proxy.url(path));
-    let mut clients = crowd(6, move |number| match number / 2 {
+    let mut clients = spawn_clients(6, move |number| match number / 2 {
         0 => post(&c, "1"),
         1 => post(&c, "2"),
         _ => post(&d, "1"),
     });
     // GETs don't join over a POST that has succeeded. None does before the backend is released.
     assert_eq!(proxy.steps(6), (3, 3, 0, 0));
-    clients.extend(crowd(4, move |number| get(if number < 2 { &a } else { &b })));
+    clients.extend(spawn_clients(4, move |number| get(if number < 2 { &a } else { &b })));
     assert_eq!(proxy.steps(4), (2, 2, 0, 0));
     backend.release();
-    let replies = all(clients);
+    let replies = join_all(clients);
     for pair in replies.chunks(2) {
         assert_eq!(pair[0].body, pair[1].body);
     }
@@ -81,14 +81,14 @@ fn the_key_is_method_url_and_body() {
 #[test]
 fn a_request_whose_key_is_in_flight_waits_and_gets_the_same_response() {
     let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &COALESCE);
+    let proxy = Proxy::for_backend(&backend, &COALESCE);
     let url = proxy.url("/hot");
-    let clients = crowd(32, move |_| post(&url, "one order"));
+    let clients = spawn_clients(32, move |_| post(&url, "one order"));
     assert_eq!(proxy.steps(32), (1, 31, 0, 0));
     backend.wait_for(1);
     assert_eq!(backend.seen(), 1);
     backend.release();
-    let replies = all(clients);
+    let replies = join_all(clients);
     assert_eq!((roles(&replies, "led"), roles(&replies, "shared")), (1, 31));
     for reply in replies {
         assert_eq!(String::from_utf8(reply.body).unwrap(), "1: POST /hot one order\n");
@@ -99,7 +99,7 @@ fn a_request_whose_key_is_in_flight_waits_and_gets_the_same_response() {
 fn after_the_response_the_key_is_free() {
     let backend = Backend::held();
     backend.release();
-    let proxy = Proxy::before(&backend, &COALESCE);
+    let proxy = Proxy::for_backend(&backend, &COALESCE);
     for number in ["1", "2"] {
         assert_eq!(get(&proxy.url("/hot")).header("x-number"), number);
     }
@@ -111,14 +111,14 @@ fn after_the_response_the_key_is_free() {
 #[test]
 fn headers_that_affect_the_response_prevent_coalescing() {
     let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &[]);
+    let proxy = Proxy::for_backend(&backend, &[]);
     let url = proxy.url("/hot");
-    let clients = crowd(4, move |number| {
+    let clients = spawn_clients(4, move |number| {
         let language = ["de", "en"][number % 2];
-        ask(Request::get(&url).header("accept-language", language).body(()).unwrap())
+        send_request(Request::get(&url).header("accept-language", language).body(()).unwrap())
     });
     assert_eq!(proxy.steps(4), (2, 2, 0, 0));
     backend.release();
-    all(clients);
+    join_all(clients);
     assert_eq!(backend.seen(), 2);
 }

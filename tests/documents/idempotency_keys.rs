@@ -9,7 +9,7 @@ use hyper::{Request, StatusCode};
 use onceflight::idempotency::Begin;
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 
-use crate::harness::{Backend, Proxy, Reply, Scratch, all, ask, crowd, run};
+use crate::harness::{Backend, Proxy, Reply, Scratch, join_all, run, send_request, spawn_clients};
 use crate::server::text;
 
 const UUID: &str = "8e03978e-40d5-43dd-bc93-6894a57f9324";
@@ -21,7 +21,7 @@ fn shop() -> Backend {
 
 /// Restores the preset's wait, which the harness overrides with several minutes.
 fn proxy(backend: &Backend, store: &str) -> Proxy {
-    Proxy::before(backend, &["--created-then-ok", "--wait-ms", "0", "--store", store])
+    Proxy::for_backend(backend, &["--created-then-ok", "--wait-ms", "0", "--store", store])
 }
 
 fn send(method: &str, url: &str, key: Option<&str>) -> Reply {
@@ -29,7 +29,7 @@ fn send(method: &str, url: &str, key: Option<&str>) -> Reply {
     if let Some(key) = key {
         request = request.header("idempotency-key", key);
     }
-    ask(request.body("tea").unwrap())
+    send_request(request.body("tea").unwrap())
 }
 
 /// Repeated execution has one effect, and parallel callers share it.
@@ -62,7 +62,8 @@ fn s3_whatever_causes_a_duplicate_it_is_executed_once() {
     let store = scratch.store();
     let instances = [proxy(&backend, &store), proxy(&backend, &store)];
     let urls = instances.each_ref().map(|proxy| proxy.url("/cart"));
-    let replies = all(crowd(16, move |number| send("POST", &urls[number % 2], Some(UUID))));
+    let replies =
+        join_all(spawn_clients(16, move |number| send("POST", &urls[number % 2], Some(UUID))));
     assert!(replies.iter().any(|reply| reply.status == 201));
     assert!(replies.iter().all(|reply| [200, 201, 409].contains(&reply.status)));
     assert_eq!(backend.seen(), 1);
@@ -76,7 +77,7 @@ fn s4_and_s7_each_step_has_its_status() {
     let url = proxy.url("/cart");
     assert_eq!(send("POST", &url, None).status, 400, "missing");
     backend.hold();
-    let first = crowd(1, {
+    let first = spawn_clients(1, {
         let url = url.clone();
         move |_| send("POST", &url, Some(UUID))
     });
@@ -84,7 +85,7 @@ fn s4_and_s7_each_step_has_its_status() {
     let pending = send("POST", &url, Some(UUID));
     assert_eq!((pending.status, pending.header("retry-after")), (409, "1"), "pending");
     backend.release();
-    let first = &all(first)[0];
+    let first = &join_all(first)[0];
     assert_eq!((first.status, &*first.body), (201, &b"order 1\n"[..]), "not found");
     let again = send("POST", &url, Some(UUID));
     assert_eq!((again.status, again.body), (200, first.body.clone()), "completed");
@@ -149,15 +150,15 @@ fn s6_requests_with_other_keys_are_not_held_up() {
     let proxy = proxy(&backend, &scratch.store());
     let url = proxy.url("/cart");
     backend.hold();
-    let held = crowd(1, {
+    let held = spawn_clients(1, {
         let url = url.clone();
         move |_| send("POST", &url, Some("first"))
     });
     backend.wait_for(1);
-    let other = crowd(1, move |_| send("POST", &url, Some("second")));
+    let other = spawn_clients(1, move |_| send("POST", &url, Some("second")));
     backend.wait_for(2);
     backend.release();
-    assert_eq!((all(held)[0].status, all(other)[0].status), (201, 201));
+    assert_eq!((join_all(held)[0].status, join_all(other)[0].status), (201, 201));
 }
 
 /// Runs over every available store. `scripts/servers.sh run` provides Redis and Memcached.
@@ -185,7 +186,7 @@ fn s9_a_key_is_for_one_operation_whose_result_is_persisted() {
     let first = proxy(&backend, &store);
     assert_eq!(send("POST", &first.url("/cart"), Some(UUID)).status, 201);
     let other = Request::post(first.url("/cart")).header("host", "shop.example");
-    let other = ask(other.header("idempotency-key", UUID).body("coffee").unwrap());
+    let other = send_request(other.header("idempotency-key", UUID).body("coffee").unwrap());
     assert_eq!(other.status, 422, "another operation");
     first.kill();
     let next = proxy(&backend, &store);

@@ -2,8 +2,8 @@
 
 use hyper::StatusCode;
 
-use crate::harness::{Backend, Dead, Proxy, all, crowd, get};
-use crate::keyed::pay;
+use crate::harness::{Backend, DeadBackend, Proxy, get, join_all, spawn_clients};
+use crate::idempotency::pay;
 use crate::server::text;
 
 /// Returns the value of a metric.
@@ -18,15 +18,15 @@ pub fn metric(proxy: &Proxy, name: &str) -> u64 {
 #[test]
 fn metrics_count_requests_by_role() {
     let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &["--admin", "127.0.0.1:0", "--window-ms", "600000"]);
+    let proxy = Proxy::for_backend(&backend, &["--admin", "127.0.0.1:0", "--window-ms", "600000"]);
     let url = proxy.url("/");
-    let clients = crowd(5, move |_| get(&url));
+    let clients = spawn_clients(5, move |_| get(&url));
     assert_eq!(proxy.steps(5), (1, 4, 0, 0));
     assert_eq!(metric(&proxy, "onceflight_in_flight{kind=\"coalesced\"}"), 1);
     assert_eq!(metric(&proxy, "onceflight_waiting{kind=\"coalesced\"}"), 4);
     assert_eq!(metric(&proxy, "onceflight_connections"), 5);
     backend.release();
-    all(clients);
+    join_all(clients);
     get(&proxy.url("/"));
     let orders = proxy.url("/orders");
     for body in ["tea", "tea", "coffee"] {
@@ -50,12 +50,12 @@ fn metrics_count_requests_by_role() {
     }
 }
 
-/// A missing metric would leave a panel of the dashboard empty.
+/// A missing metric would leave a dashboard panel empty.
 #[test]
 fn dashboard_queries_only_existing_metrics() {
     const DASHBOARD: &str = include_str!("../../docs/grafana.json");
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
-    let proxy = Proxy::before(&backend, &["--admin", "127.0.0.1:0"]);
+    let proxy = Proxy::for_backend(&backend, &["--admin", "127.0.0.1:0"]);
     for body in ["tea", "coffee"] {
         pay(&proxy.url("/orders"), "1", body);
     }
@@ -72,41 +72,41 @@ fn dashboard_queries_only_existing_metrics() {
 
 #[test]
 fn failures_are_counted_by_reason() {
-    let backend = Dead::new();
+    let backend = DeadBackend::new();
     let dead = Proxy::start(&["--backend", &backend.url, "--admin", "127.0.0.1:0"]);
     get(&dead.url("/"));
     assert_eq!(metric(&dead, "onceflight_backend_failures_total{reason=\"unreachable\"}"), 1);
     let held = Backend::held();
     let slow = ["--admin", "127.0.0.1:0", "--backend-timeout-ms", "100"];
-    let slow = Proxy::before(&held, &slow);
+    let slow = Proxy::for_backend(&held, &slow);
     get(&slow.url("/"));
     assert_eq!(metric(&slow, "onceflight_backend_failures_total{reason=\"slow\"}"), 1);
 }
 
 #[test]
-fn health_is_ok_until_it_stops() {
+fn health_is_ok_until_shutdown() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
     backend.hold();
-    let mut proxy = Proxy::before(&backend, &["--admin", "127.0.0.1:0"]);
+    let mut proxy = Proxy::for_backend(&backend, &["--admin", "127.0.0.1:0"]);
     let health = |proxy: &Proxy| get(&proxy.admin_url("/healthz")).status;
     assert_eq!(health(&proxy), 200);
     assert_eq!(get(&proxy.admin_url("/elsewhere")).status, 404);
     let url = proxy.url("/");
-    let client = crowd(1, move |_| get(&url));
+    let client = spawn_clients(1, move |_| get(&url));
     backend.wait_for(1);
     proxy.signal("TERM");
     proxy.wait_for_line("INFO: stopping: finishing the requests in flight");
     assert_eq!(health(&proxy), 503);
     backend.release();
-    assert_eq!(all(client)[0].status, 200);
+    assert_eq!(join_all(client)[0].status, 200);
     assert_eq!(proxy.exit().code(), Some(0));
 }
 
-/// `page.py` looks at the page in a browser.
+/// `page.py` tests the page in a browser.
 #[test]
 fn status_page_fetches_its_data() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
-    let proxy = Proxy::before(&backend, &["--admin", "127.0.0.1:0"]);
+    let proxy = Proxy::for_backend(&backend, &["--admin", "127.0.0.1:0"]);
     for _ in 0..3 {
         pay(&proxy.url("/orders?token=secret"), "1", "");
     }

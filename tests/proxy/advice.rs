@@ -1,14 +1,15 @@
-//! The settings that `--observe` writes, and those of recipes.
+//! The settings that `--observe` suggests, and the recipes.
 
 use std::fs;
 
 use hyper::{Request, Response};
 
-use crate::harness::{Backend, Proxy, Scratch, all, ask, crowd, get, run};
+use crate::harness::{Backend, Proxy, Scratch, get, join_all, run, send_request, spawn_clients};
 
 const OBSERVE: [&str; 3] = ["--observe", "--admin", "127.0.0.1:0"];
 
-/// Each page has a new nonce. The basket shows the session, and a list its page.
+/// Starts a backend whose pages each have a new nonce. `/basket` shows the session, and `/list`
+/// shows its query.
 fn shop() -> Backend {
     Backend::start(|nth, request| {
         let cookies = request.headers().get("cookie").map_or("", |it| it.to_str().unwrap());
@@ -34,14 +35,14 @@ fn visit(shop: &Backend, proxy: &Proxy, target: &str, cookies: &'static str) {
     let url = proxy.url(target);
     let one = move |number: usize| {
         let [url, cookies] = [&url, cookies].map(|it| it.replace("=N", &format!("={number}")));
-        ask(Request::get(url).header("cookie", cookies).body(()).unwrap())
+        send_request(Request::get(url).header("cookie", cookies).body(()).unwrap())
     };
     let before = shop.seen();
     shop.hold();
-    let visitors = crowd(6, one.clone());
+    let visitors = spawn_clients(6, one.clone());
     shop.wait_for(before + 6);
     shop.release();
-    all(visitors);
+    join_all(visitors);
     (0..6).for_each(|number| drop(one(number)));
 }
 
@@ -56,7 +57,7 @@ fn flags(settings: &str) -> Vec<&str> {
 #[test]
 fn advice_names_irrelevant_differences_and_works() {
     let shop = shop();
-    let mut proxy = Proxy::before(&shop, &OBSERVE);
+    let mut proxy = Proxy::for_backend(&shop, &OBSERVE);
     for target in ["/blog/tea", "/blog/milk?from=N", "/basket"] {
         visit(&shop, &proxy, target, "visits=N");
     }
@@ -78,24 +79,26 @@ fn advice_names_irrelevant_differences_and_works() {
 
     let scratch = Scratch::new();
     fs::write(scratch.file(), settings).unwrap();
-    let proxy = Proxy::before(&shop, &["--config", &scratch.file()]);
+    let proxy = Proxy::for_backend(&shop, &["--config", &scratch.file()]);
     let (url, before) = (proxy.url("/blog/sugar"), shop.seen());
     shop.hold();
-    let visitors = crowd(6, move |it| {
-        ask(Request::get(&url).header("cookie", format!("visits={it}")).body(()).unwrap())
+    let visitors = spawn_clients(6, move |it| {
+        send_request(Request::get(&url).header("cookie", format!("visits={it}")).body(()).unwrap())
     });
     assert_eq!(proxy.steps(6), (1, 5, 0, 0));
     shop.release();
-    all(visitors);
+    join_all(visitors);
     assert_eq!(shop.seen(), before + 1);
 }
 
 #[test]
 fn login_and_private_cookies_are_never_advised() {
     let shop = shop();
-    let proxy = Proxy::before(&shop, &OBSERVE);
-    ask(Request::post(proxy.url("/login")).body("ada").unwrap());
-    ask(Request::get(proxy.url("/account")).header("cookie", "PHPSESSID=7").body(()).unwrap());
+    let proxy = Proxy::for_backend(&shop, &OBSERVE);
+    send_request(Request::post(proxy.url("/login")).body("ada").unwrap());
+    send_request(
+        Request::get(proxy.url("/account")).header("cookie", "PHPSESSID=7").body(()).unwrap(),
+    );
     for cookies in ["member=N", "PHPSESSID=N", "OptanonAlertBoxClosed=N"] {
         visit(&shop, &proxy, "/news", cookies);
     }
@@ -104,7 +107,7 @@ fn login_and_private_cookies_are_never_advised() {
         !settings.contains("ignore-cookie") && settings.contains("a login cookie"),
         "{settings}"
     );
-    // A public page would ignore it by itself.
+    // `public` alone would ignore this cookie, so the advice must count it.
     assert!(flags(&settings).ends_with(&["public /news", "count-cookie PHPSESSID"]), "{settings}");
 }
 
@@ -117,7 +120,7 @@ fn no_page_is_advised_that_may_differ_between_visitors() {
         (&["--recipe", "express"], "/basket"),
         (&["--recipe", "express"], "/news"),
     ] {
-        let proxy = Proxy::before(&shop, &[&OBSERVE, more].concat());
+        let proxy = Proxy::for_backend(&shop, &[&OBSERVE, more].concat());
         visit(&shop, &proxy, target, "connect.sid=N");
         visit(&shop, &proxy, target, "connect.sid=1; theme=N");
         assert!(!settings(&proxy).contains("\npublic"), "{}", settings(&proxy));
@@ -125,21 +128,22 @@ fn no_page_is_advised_that_may_differ_between_visitors() {
 }
 
 #[test]
-fn the_cost_of_writes_is_shown_by_their_route() {
+fn advice_reports_the_cost_of_writes_by_route() {
     let shop = Backend::held();
-    let proxy = Proxy::before(&shop, &OBSERVE);
+    let proxy = Proxy::for_backend(&shop, &OBSERVE);
     let (write, url) = (proxy.url("/collect/7"), proxy.url("/news"));
-    let writer = crowd(1, move |_| ask(Request::post(&write).body("click").unwrap()));
+    let writer =
+        spawn_clients(1, move |_| send_request(Request::post(&write).body("click").unwrap()));
     shop.wait_for(1);
     let read = move |_| get(&url);
-    let mut readers = crowd(1, read.clone());
+    let mut readers = spawn_clients(1, read.clone());
     shop.wait_for(2);
-    shop.let_pass(1);
-    all(writer);
-    readers.extend(crowd(1, read));
+    shop.release_first(1);
+    join_all(writer);
+    readers.extend(spawn_clients(1, read));
     shop.wait_for(3);
     shop.release();
-    all(readers);
+    join_all(readers);
     let advice = "# POST /collect/* kept 1 requests from being coalesced. If it changes no page, add:\n# ignore-writes /collect/*\n";
     assert!(settings(&proxy).ends_with(advice), "{}", settings(&proxy));
 }
@@ -147,12 +151,12 @@ fn the_cost_of_writes_is_shown_by_their_route() {
 #[test]
 fn recipe_is_selected_by_name() {
     let check = |name| run(&["proxy", "--check", "--backend", "unix:/a", "--recipe", name]);
-    let said = String::from_utf8(check("joomla").stderr).unwrap();
-    let names = said.split_once("expected one of ").unwrap().1.lines().next().unwrap();
+    let printed = String::from_utf8(check("joomla").stderr).unwrap();
+    let names = printed.split_once("expected one of ").unwrap().1.lines().next().unwrap();
     assert_eq!(names, "wordpress, mediawiki, drupal, django, rails, laravel, express, php");
     for name in names.split(", ").chain(["WooCommerce"]) {
         let output = check(name);
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.success() && said.contains("the recipe sets --"), "{said}");
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.success() && printed.contains("the recipe sets --"), "{printed}");
     }
 }

@@ -8,7 +8,10 @@ use std::time::{Duration, Instant};
 use hyper::{Request, Response, StatusCode};
 use parking_lot::Mutex;
 
-use crate::harness::{Backend, Dead, LIMIT, Proxy, all, ask, crowd, get, read_head, scripted};
+use crate::harness::{
+    Backend, DeadBackend, LIMIT, Proxy, get, join_all, read_head, scripted, send_request,
+    spawn_clients,
+};
 use crate::raw::Client;
 use crate::server::text;
 
@@ -17,7 +20,7 @@ const POST: &str = "POST / HTTP/1.1\r\nhost: x\r\n\r\n";
 
 #[test]
 fn a_dead_backend_is_502_and_the_next_request_tries_again() {
-    let dead = Dead::new();
+    let dead = DeadBackend::new();
     let proxy = Proxy::start(&["--backend", &dead.url, "--window-ms", "600000"]);
     for _ in 0..2 {
         let reply = get(&proxy.url("/"));
@@ -30,13 +33,13 @@ fn a_dead_backend_is_502_and_the_next_request_tries_again() {
         stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nhalf").unwrap();
     });
     let proxy = Proxy::start(&["--backend", &url]);
-    assert!(Client::of(&proxy).say(GET).rest().ends_with("\r\n\r\nhalf"));
+    assert!(Client::connect(&proxy).send(GET).read_to_end().ends_with("\r\n\r\nhalf"));
 }
 
 #[test]
 fn a_slow_backend_is_504() {
     let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &["--backend-timeout-ms", "200"]);
+    let proxy = Proxy::for_backend(&backend, &["--backend-timeout-ms", "200"]);
     assert_eq!(get(&proxy.url("/")).status, 504);
 
     // This backend declares 100 bytes, sends 4, and stalls.
@@ -46,7 +49,7 @@ fn a_slow_backend_is_504() {
         let _ = stream.read_to_end(&mut Vec::new());
     });
     let proxy = Proxy::start(&["--backend", &url, "--backend-timeout-ms", "200"]);
-    assert!(Client::of(&proxy).say(GET).rest().ends_with("\r\n\r\nhalf"));
+    assert!(Client::connect(&proxy).send(GET).read_to_end().ends_with("\r\n\r\nhalf"));
 }
 
 /// The timer of an earlier request on the same connection must not cause an immediate 504.
@@ -59,26 +62,27 @@ fn backend_timeout_restarts_for_each_request() {
             let mut answer = format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{number}");
             if head.starts_with("POST") {
                 stream.read_exact(&mut [0; 3]).unwrap();
-                // In one write, so that the proxy doesn't wait between the two.
+                // Both responses are sent in one write, so that the proxy does not wait between
+                // them.
                 answer.insert_str(0, "HTTP/1.1 102 Processing\r\n\r\n");
             }
-            thread::sleep(Duration::from_millis(100)); // the proxy looks at the time only if it has to wait
+            thread::sleep(Duration::from_millis(100)); // the proxy checks the timer only while it waits
             stream.write_all(answer.as_bytes()).unwrap();
         }
     });
     let proxy = Proxy::start(&["--backend", &url, "--backend-timeout-ms", "2000"]);
-    // Each core has connections of its own, and a client stays on one.
-    let mut client = Client::of(&proxy);
+    // Each core has its own connection pool, and a client stays on one core.
+    let mut client = Client::connect(&proxy);
     let interim = "HTTP/1.1 102 Processing\r\n\r\n";
-    client.say("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 3\r\n\r\ntea");
-    assert_eq!(client.hear(interim.len()), interim);
+    client.send("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 3\r\n\r\ntea");
+    assert_eq!(client.read_bytes(interim.len()), interim);
     assert!(client.response().ends_with("\r\n\r\n1"));
     thread::sleep(Duration::from_secs(2));
-    let said = client.say(GET).response();
-    assert!(said.ends_with("\r\n\r\n1"), "the first connection's answer: {said}");
+    let reply_text = client.send(GET).response();
+    assert!(reply_text.ends_with("\r\n\r\n1"), "the first connection's answer: {reply_text}");
 }
 
-/// Events come when there are some.
+/// An event stream may be idle for any length of time.
 #[test]
 fn event_stream_has_no_idle_timeout() {
     let url = scripted(|_, mut stream| {
@@ -91,23 +95,23 @@ fn event_stream_has_no_idle_timeout() {
     assert_eq!(get(&proxy.url("/")).body, b"data: 1\n\n");
 }
 
-/// As hosting services need it, which tell their customers apart by it.
+/// Hosting services select the customer by the `Host` header.
 #[test]
-fn a_backend_may_have_a_host_of_its_own() {
+fn backend_host_overrides_the_host_header() {
     let backend = Backend::start(|_, request| {
         let header = |name: &str| request.headers()[name].to_str().unwrap().to_owned();
-        let said = format!("{} for {}", header("host"), header("x-forwarded-host"));
-        let mut response = text(StatusCode::OK, said);
+        let reply_text = format!("{} for {}", header("host"), header("x-forwarded-host"));
+        let mut response = text(StatusCode::OK, reply_text);
         let home = format!("https://{}/home?a", header("host"));
         response.headers_mut().insert("location", home.parse().unwrap());
         response
     });
-    let proxy = Proxy::before(&backend, &["--backend-host", "api.example.com"]);
+    let proxy = Proxy::for_backend(&backend, &["--backend-host", "api.example.com"]);
     let reply = get(&proxy.url("/"));
     assert_eq!(reply.header("location"), "/home?a");
-    let said = reply.body;
+    let reply_text = reply.body;
     assert_eq!(
-        String::from_utf8(said).unwrap(),
+        String::from_utf8(reply_text).unwrap(),
         format!("api.example.com for {}\n", proxy.address)
     );
 }
@@ -125,42 +129,42 @@ fn interim_responses_restart_the_backend_timeout() {
     });
     let proxy = Proxy::start(&["--backend", &url, "--backend-timeout-ms", "3000"]);
     let request = "GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-    let said = Client::of(&proxy).say(request).rest();
-    assert!(said.contains("HTTP/1.1 200 OK\r\n"), "{said}");
+    let reply_text = Client::connect(&proxy).send(request).read_to_end();
+    assert!(reply_text.contains("HTTP/1.1 200 OK\r\n"), "{reply_text}");
 }
 
 #[test]
-fn a_response_over_the_limit_goes_whole_to_each_caller_and_is_not_shared() {
+fn oversized_response_is_delivered_but_not_shared() {
     let long = vec![b'y'; 300_000];
     let body = long.clone();
     let backend = Backend::start(move |_, _| Response::new(body.clone().into()));
     backend.hold();
-    let proxy = Proxy::before(&backend, &["--max-body", "1000", "--window-ms", "600000"]);
+    let proxy = Proxy::for_backend(&backend, &["--max-body", "1000", "--window-ms", "600000"]);
     let url = proxy.url("/");
-    let clients = crowd(3, move |_| get(&url));
+    let clients = spawn_clients(3, move |_| get(&url));
     assert_eq!(proxy.steps(3), (1, 2, 0, 0));
-    // The leader's is the only response so far, and the others ask at once and side by side.
-    backend.let_pass(1);
+    // After the leader's response, both followers are forwarded concurrently.
+    backend.release_first(1);
     backend.wait_for(3);
     backend.release();
-    for reply in all(clients) {
+    for reply in join_all(clients) {
         assert_eq!((reply.status, reply.role(), reply.body == long), (200, "alone", true));
     }
-    // A HEAD has no body, however long the one it tells of.
-    let head = ask(Request::head(proxy.url("/other")).body("").unwrap());
+    // A HEAD response has no body, so its declared length does not count.
+    let head = send_request(Request::head(proxy.url("/other")).body("").unwrap());
     assert_eq!((head.role(), head.header("content-length")), ("led", "300000"));
 }
 
 #[test]
 fn unshareable_response_is_streamed() {
     for header in ["content-length: 9", "content-type: text/event-stream"] {
-        let (go_on, reported) = mpsc::channel();
-        let reported = Mutex::new(reported);
+        let (resume, resumed) = mpsc::channel();
+        let resumed = Mutex::new(resumed);
         let url = scripted(move |_, mut stream| {
             read_head(&mut stream);
             write!(stream, "HTTP/1.1 200 OK\r\n{header}\r\n\r\none ").unwrap();
             for part in ["two ", "3"] {
-                reported.lock().recv_timeout(LIMIT).expect("the part before has arrived");
+                resumed.lock().recv_timeout(LIMIT).expect("the part before has arrived");
                 stream.write_all(part.as_bytes()).unwrap();
             }
         });
@@ -171,7 +175,7 @@ fn unshareable_response_is_streamed() {
             let mut read = vec![0; part.len()];
             body.read_exact(&mut read).unwrap();
             assert_eq!(read, part);
-            go_on.send(()).unwrap();
+            resume.send(()).unwrap();
         }
         let mut rest = Vec::new();
         body.read_to_end(&mut rest).unwrap();
@@ -180,19 +184,19 @@ fn unshareable_response_is_streamed() {
 }
 
 /// Returns a proxy, and the bytes that its backend sends on each connection before closing.
-fn saying() -> (Proxy, Arc<Mutex<String>>) {
-    let says = Arc::<Mutex<String>>::default();
-    let answer = Arc::clone(&says);
+fn proxy_with_raw_response() -> (Proxy, Arc<Mutex<String>>) {
+    let raw_response = Arc::<Mutex<String>>::default();
+    let answer = Arc::clone(&raw_response);
     let url = scripted(move |_, mut stream| {
         read_head(&mut stream);
         stream.write_all(answer.lock().as_bytes()).unwrap();
     });
-    (Proxy::start(&["--backend", &url]), says)
+    (Proxy::start(&["--backend", &url]), raw_response)
 }
 
 #[test]
-fn every_way_to_end_a_body_is_understood() {
-    let (proxy, says) = saying();
+fn every_response_framing_is_supported() {
+    let (proxy, raw_response) = proxy_with_raw_response();
     for (response, body) in [
         ("content-length: 5\r\n\r\nhello", "hello"),
         (
@@ -203,10 +207,10 @@ fn every_way_to_end_a_body_is_understood() {
         ("content-length: 0\r\n\r\n", ""),
         ("transfer-encoding: chunked\r\n\r\n0\r\n\r\n", ""),
     ] {
-        *says.lock() = format!("HTTP/1.1 200 OK\r\n{response}");
-        // Both kinds: read as a whole, and passed on as it comes.
+        *raw_response.lock() = format!("HTTP/1.1 200 OK\r\n{response}");
+        // The GET's response is buffered, and the OPTIONS response is streamed.
         for request in [Request::get(proxy.url("/")), Request::options(proxy.url("/"))] {
-            let reply = ask(request.body("").unwrap());
+            let reply = send_request(request.body("").unwrap());
             assert_eq!((reply.status, &reply.body[..]), (200, body.as_bytes()), "{response}");
         }
     }
@@ -214,7 +218,7 @@ fn every_way_to_end_a_body_is_understood() {
 
 #[test]
 fn ambiguous_response_is_502() {
-    let (proxy, says) = saying();
+    let (proxy, raw_response) = proxy_with_raw_response();
     for response in [
         "HTTP/1.1 200 OK\r\ncontent-length: 5\r\ncontent-length: 6\r\n\r\nhello!",
         "HTTP/1.1 200 OK\r\ntransfer-encoding: gzip, chunked\r\n\r\n0\r\n\r\n",
@@ -225,7 +229,7 @@ fn ambiguous_response_is_502() {
         "HTTP/2.0 200 OK\r\n\r\n",
         "nonsense\r\n\r\n",
     ] {
-        *says.lock() = response.into();
+        *raw_response.lock() = response.into();
         assert_eq!(get(&proxy.url("/")).status, 502, "{response}");
     }
 }
@@ -245,12 +249,18 @@ fn bodyless_response_keeps_its_content_length() {
     let get = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
     // All three requests use one connection on each side, so the framing must be right without a
     // body.
-    let said = Client::of(&proxy).say([head, get, get].concat()).finish();
-    let responses: Vec<_> = said.split_terminator("\r\n\r\n").collect();
-    let [head, unchanged, empty] = responses[..] else { panic!("{said}") };
-    assert!(head.starts_with("HTTP/1.1 200 ") && head.contains("content-length: 5"), "{said}");
-    assert!(unchanged.starts_with("HTTP/1.1 304 "), "{said}");
-    assert!(empty.starts_with("HTTP/1.1 204 ") && !empty.contains("content-length"), "{said}");
+    let reply_text = Client::connect(&proxy).send([head, get, get].concat()).finish();
+    let responses: Vec<_> = reply_text.split_terminator("\r\n\r\n").collect();
+    let [head, unchanged, empty] = responses[..] else { panic!("{reply_text}") };
+    assert!(
+        head.starts_with("HTTP/1.1 200 ") && head.contains("content-length: 5"),
+        "{reply_text}"
+    );
+    assert!(unchanged.starts_with("HTTP/1.1 304 "), "{reply_text}");
+    assert!(
+        empty.starts_with("HTTP/1.1 204 ") && !empty.contains("content-length"),
+        "{reply_text}"
+    );
 }
 
 #[test]
@@ -258,7 +268,7 @@ fn safe_request_is_retried_if_a_pooled_connection_closes() {
     let url = scripted(|_, mut stream| {
         read_head(&mut stream);
         stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").unwrap();
-        // The next one on this connection is read, and not answered.
+        // The backend reads the next request on this connection, and closes without a response.
         stream.set_read_timeout(Some(LIMIT)).unwrap();
         let _ = stream.read(&mut [0; 4096]);
     });
@@ -275,11 +285,15 @@ fn http_1_0_backend_does_not_close_client_connections() {
         write!(stream, "HTTP/1.0 200 OK\r\n{end}\r\nok").unwrap();
     });
     let proxy = Proxy::start(&["--backend", &url]);
-    let mut client = Client::of(&proxy);
-    let said = client.say("GET /a HTTP/1.1\r\nhost: x\r\n\r\n").response();
-    assert!(said.starts_with("HTTP/1.1 200 "), "{said}");
-    let said = client.say("GET /b HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").rest();
-    assert!(said.starts_with("HTTP/1.1 200 ") && said.ends_with("2\r\nok\r\n0\r\n\r\n"), "{said}");
+    let mut client = Client::connect(&proxy);
+    let reply_text = client.send("GET /a HTTP/1.1\r\nhost: x\r\n\r\n").response();
+    assert!(reply_text.starts_with("HTTP/1.1 200 "), "{reply_text}");
+    let reply_text =
+        client.send("GET /b HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").read_to_end();
+    assert!(
+        reply_text.starts_with("HTTP/1.1 200 ") && reply_text.ends_with("2\r\nok\r\n0\r\n\r\n"),
+        "{reply_text}"
+    );
 }
 
 #[test]
@@ -290,15 +304,16 @@ fn authenticated_connection_is_not_pooled() {
             if head.is_empty() {
                 return;
             }
-            let asks =
+            let challenge =
                 if head.contains("/private") { "www-authenticate: Negotiate\r\n" } else { "" };
-            let response = format!("HTTP/1.1 200 OK\r\n{asks}content-length: 1\r\n\r\n{number}");
+            let response =
+                format!("HTTP/1.1 200 OK\r\n{challenge}content-length: 1\r\n\r\n{number}");
             stream.write_all(response.as_bytes()).unwrap();
         }
     });
     let proxy = Proxy::start(&["--backend", &url]);
-    // Each core has its own, and a client stays on one.
-    let mut client = Client::of(&proxy);
+    // Each core has its own connection pool, and a client stays on one core.
+    let mut client = Client::connect(&proxy);
     for (request, connection) in [
         ("GET / HTTP/1.1\r\n", "1"),
         ("GET / HTTP/1.1\r\nauthorization: Basic YTpi\r\n", "1"),
@@ -307,29 +322,34 @@ fn authenticated_connection_is_not_pooled() {
         ("GET /private HTTP/1.1\r\n", "2"),
         ("GET / HTTP/1.1\r\n", "3"),
     ] {
-        let said = client.say(format!("{request}host: x\r\n\r\n")).response();
-        assert!(said.ends_with(&format!("\r\n\r\n{connection}")), "{request}: {said}");
+        let reply_text = client.send(format!("{request}host: x\r\n\r\n")).response();
+        assert!(reply_text.ends_with(&format!("\r\n\r\n{connection}")), "{request}: {reply_text}");
     }
 }
 
-/// Returns the number of backend connections for these requests, and their statuses. The backend
-/// sends `says` with each response. This repeats if a connection became too old meanwhile.
-fn connections(says: &'static str, answers: usize, requests: [&str; 3]) -> (usize, [String; 3]) {
+/// Returns the number of backend connections that these requests use, and their statuses. The
+/// backend adds `header` to each response. The run is repeated if it was slow enough for a pooled
+/// connection to expire.
+fn connections(
+    header: &'static str,
+    responses: usize,
+    requests: [&str; 3],
+) -> (usize, [String; 3]) {
     loop {
         let (count, connections) = mpsc::channel();
         let url = scripted(move |number, mut stream| {
             count.send(number).unwrap();
-            for _ in 0..answers {
+            for _ in 0..responses {
                 read_head(&mut stream);
-                write!(stream, "HTTP/1.1 200 OK\r\n{says}content-length: 0\r\n\r\n").unwrap();
+                write!(stream, "HTTP/1.1 200 OK\r\n{header}content-length: 0\r\n\r\n").unwrap();
             }
             read_head(&mut stream);
         });
         let proxy = Proxy::start(&["--backend", &url]);
         let began = Instant::now();
-        // Each core has its own, and a client stays on one.
-        let mut client = Client::of(&proxy);
-        let statuses = requests.map(|request| client.say(request).response()[9..12].to_owned());
+        // Each core has its own connection pool, and a client stays on one core.
+        let mut client = Client::connect(&proxy);
+        let statuses = requests.map(|request| client.send(request).response()[9..12].to_owned());
         if began.elapsed() < Duration::from_secs(1) {
             return (connections.try_iter().count(), statuses);
         }
@@ -338,9 +358,9 @@ fn connections(says: &'static str, answers: usize, requests: [&str; 3]) -> (usiz
 
 #[test]
 fn pooled_connection_is_reused() {
-    let all_answered = ["200", "200", "200"].map(str::to_owned);
-    assert_eq!(connections("", 3, [GET, GET, POST]), (1, all_answered.clone()));
-    assert_eq!(connections("connection: Keep-Alive\r\n", 3, [POST; 3]), (1, all_answered));
+    let all_ok = ["200", "200", "200"].map(str::to_owned);
+    assert_eq!(connections("", 3, [GET, GET, POST]), (1, all_ok.clone()));
+    assert_eq!(connections("connection: Keep-Alive\r\n", 3, [POST; 3]), (1, all_ok));
 }
 
 /// Like uWSGI, this backend closes some time after its response, and loses a request that is sent
@@ -351,7 +371,7 @@ fn unsafe_request_avoids_connections_that_may_be_closing() {
 }
 
 #[test]
-fn a_redirect_stays_at_the_proxy() {
+fn redirect_location_is_rewritten_to_the_proxy() {
     let backend = Backend::start(|_, request| {
         let host = request.headers()["host"].to_str().unwrap();
         let target = request.headers()["x-target"].to_str().unwrap().replace("HOST", host);
@@ -362,7 +382,7 @@ fn a_redirect_stays_at_the_proxy() {
     let url = format!("{}/shop", backend.url);
     for flags in [&[][..], &["--backend-host", "api.example.com"]] {
         let proxy = Proxy::start(&[&["--backend", &url], flags].concat());
-        for (target, reported) in [
+        for (target, expected) in [
             ("http://HOST/shop/login?a", "http://HOST/login?a"),
             ("https://HOST/shop", "https://HOST/"),
             ("/shop/login", "/login"),
@@ -375,12 +395,12 @@ fn a_redirect_stays_at_the_proxy() {
             ("https://other.example/shop/a", "https://other.example/shop/a"),
         ] {
             let request = Request::get(proxy.url("/")).header("x-target", target);
-            let reply = ask(request.body(String::new()).unwrap());
-            let reported = match flags {
-                [] => reported.replace("HOST", &proxy.address),
-                _ => reported.replace("http://HOST", "").replace("https://HOST", ""),
+            let reply = send_request(request.body(String::new()).unwrap());
+            let expected = match flags {
+                [] => expected.replace("HOST", &proxy.address),
+                _ => expected.replace("http://HOST", "").replace("https://HOST", ""),
             };
-            assert_eq!(reply.header("location"), reported, "{target}");
+            assert_eq!(reply.header("location"), expected, "{target}");
         }
     }
 }

@@ -7,20 +7,21 @@ use std::sync::mpsc;
 use hyper::StatusCode;
 
 use crate::harness::{Backend, LIMIT, Proxy, get, read_head, scripted};
-use crate::keyed::{pay, problem};
+use crate::idempotency::{pay, problem};
 use crate::raw::Client;
 use crate::server::text;
 
-/// As a port does whose server is just starting behind a load balancer. Its key was held.
+/// A load balancer closes connections like this while its server is starting. The key must be
+/// released.
 #[test]
-fn a_connection_that_closes_before_the_request_is_sent_executes_nothing() {
+fn unsent_request_releases_its_key() {
     let (sender, received) = mpsc::channel();
     let url = scripted(move |_, mut stream| {
         let _ = stream.shutdown(Shutdown::Write);
         sender.send(stream.read(&mut [0]).unwrap_or(0)).unwrap();
     });
     let proxy = Proxy::start(&["--backend", &url]);
-    // Sometimes the request is quicker.
+    // The request sometimes arrives before the close, so the test retries with new keys.
     for key in (1..=1000).map(|key: u32| key.to_string()) {
         assert_eq!(pay(&proxy.url("/"), &key, "tea").status, 502);
         if received.recv_timeout(LIMIT).unwrap() == 0 {
@@ -31,7 +32,7 @@ fn a_connection_that_closes_before_the_request_is_sent_executes_nothing() {
     panic!("every request was sent");
 }
 
-/// Its client has a time limit of its own.
+/// The client timeout limits such a pause instead.
 #[test]
 fn paused_upload_does_not_trigger_the_backend_timeout() {
     let url = scripted(|_, mut stream| {
@@ -42,16 +43,16 @@ fn paused_upload_does_not_trigger_the_backend_timeout() {
         let _ = stream.read(&mut [0]);
     });
     let proxy = Proxy::start(&["--backend", &url, "--backend-timeout-ms", "100"]);
-    let mut client = Client::of(&proxy);
-    client.say("POST /upload HTTP/1.1\r\nhost: x\r\ncontent-length: 4\r\n\r\nab");
-    // Others wait longer than the backend may be silent.
+    let mut client = Client::connect(&proxy);
+    client.send("POST /upload HTTP/1.1\r\nhost: x\r\ncontent-length: 4\r\n\r\nab");
+    // These requests take longer than the backend timeout while the upload is paused.
     for _ in 0..2 {
         assert_eq!(get(&proxy.url("/silent")).status, 504);
     }
-    assert!(client.say("cd").response().ends_with("done"));
+    assert!(client.send("cd").response().ends_with("done"));
 }
 
-/// It would keep its file for ever.
+/// Otherwise the connection would hold its file descriptor forever.
 #[test]
 fn hung_execution_eventually_times_out() {
     let (left, leaves) = mpsc::channel();
@@ -67,16 +68,16 @@ fn hung_execution_eventually_times_out() {
 }
 
 #[test]
-fn idle_connections_to_the_backend_leave_files_for_clients() {
+fn idle_backend_connections_leave_descriptors_for_clients() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, "done"));
     backend.hold();
-    let proxy = Proxy::with_files(128, &["--backend", &backend.url]);
-    let ask = |client: &mut Client, number: usize| {
-        client.say(format!("GET /{number} HTTP/1.1\r\nhost: x\r\n\r\n"));
+    let proxy = Proxy::with_file_limit(128, &["--backend", &backend.url]);
+    let send_request = |client: &mut Client, number: usize| {
+        client.send(format!("GET /{number} HTTP/1.1\r\nhost: x\r\n\r\n"));
     };
-    let mut clients: Vec<_> = (0..48).map(|_| Client::of(&proxy)).collect();
+    let mut clients: Vec<_> = (0..48).map(|_| Client::connect(&proxy)).collect();
     for (number, client) in clients.iter_mut().enumerate() {
-        ask(client, number);
+        send_request(client, number);
     }
     backend.wait_for(48);
     backend.release();
@@ -84,14 +85,14 @@ fn idle_connections_to_the_backend_leave_files_for_clients() {
         assert!(client.response().starts_with("HTTP/1.1 200 "));
     }
     for number in 48..62 {
-        let mut client = Client::of(&proxy);
-        ask(&mut client, number);
+        let mut client = Client::connect(&proxy);
+        send_request(&mut client, number);
         assert!(client.response().starts_with("HTTP/1.1 200 "), "{number}");
         clients.push(client);
     }
 }
 
-/// A server may execute a request as soon as it has the head.
+/// A server may execute a request as soon as it has received the head.
 #[test]
 fn request_with_an_invalid_first_chunk_is_not_forwarded() {
     let (sender, received) = mpsc::channel();
@@ -99,8 +100,8 @@ fn request_with_an_invalid_first_chunk_is_not_forwarded() {
     let proxy = Proxy::start(&["--backend", &url]);
     for body in ["tea", "3\r\nteapot"] {
         let start = "POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n";
-        let said = Client::of(&proxy).say([start, body].concat()).rest();
-        assert!(said.starts_with("HTTP/1.1 400 "), "{said}");
+        let reply_text = Client::connect(&proxy).send([start, body].concat()).read_to_end();
+        assert!(reply_text.starts_with("HTTP/1.1 400 "), "{reply_text}");
         assert_eq!(received.recv_timeout(LIMIT), Ok(0), "{body}");
     }
 }
@@ -114,16 +115,16 @@ fn bytes_after_a_response_are_not_used_for_another_request() {
         }
     });
     let proxy = Proxy::start(&["--backend", &url]);
-    let mut client = Client::of(&proxy);
+    let mut client = Client::connect(&proxy);
     for connection in ["1", "2", "3"] {
-        let said = client.say("GET / HTTP/1.1\r\nhost: x\r\n\r\n").response();
-        assert!(said.ends_with(connection), "{said}");
+        let reply_text = client.send("GET / HTTP/1.1\r\nhost: x\r\n\r\n").response();
+        assert!(reply_text.ends_with(connection), "{reply_text}");
     }
 }
 
-/// A server that stops may wait for that.
+/// A server that is shutting down may wait for the proxy to close its side.
 #[test]
-fn an_idle_connection_that_the_backend_has_ended_is_closed() {
+fn idle_connection_is_closed_after_the_backend_half_closes() {
     let (sender, received) = mpsc::channel();
     let url = scripted(move |_, mut stream| {
         read_head(&mut stream);

@@ -23,7 +23,10 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::authority::Authority;
-use crate::harness::{Dead, LIMIT, Proxy, Scratch, all, ask, crowd, get, read_head, scripted};
+use crate::harness::{
+    DeadBackend, LIMIT, Proxy, Scratch, get, join_all, read_head, scripted, send_request,
+    spawn_clients,
+};
 
 /// Responds to each request with its first line.
 fn listen_at(socket: &str) {
@@ -38,11 +41,11 @@ fn listen_at(socket: &str) {
 }
 
 #[test]
-fn a_unix_socket_is_written_as_for_nginx() {
+fn unix_socket_url_accepts_nginx_syntax() {
     let scratch = Scratch::new();
     let socket = scratch.file();
     listen_at(&socket);
-    for (url, asked) in [
+    for (url, expected) in [
         (format!("unix:{socket}"), "/a"),
         (format!("unix://{socket}"), "/a"),
         (format!("http://unix:{socket}"), "/a"),
@@ -50,7 +53,7 @@ fn a_unix_socket_is_written_as_for_nginx() {
         (format!("http://unix:{socket}:/shop/"), "/shop/a"),
     ] {
         let reply = get(&Proxy::start(&["--backend", &url]).url("/a"));
-        assert_eq!(reply.body, format!("GET {asked} HTTP/1.1").as_bytes(), "{url}");
+        assert_eq!(reply.body, format!("GET {expected} HTTP/1.1").as_bytes(), "{url}");
     }
 }
 
@@ -61,11 +64,11 @@ fn only_gets_wait_for_a_restarting_backend() {
     let proxy =
         Proxy::start(&["--backend", &format!("unix:{socket}"), "--restart-wait-ms", "600000"]);
     let url = proxy.url("/a");
-    let visitor = crowd(1, move |_| get(&url));
+    let visitor = spawn_clients(1, move |_| get(&url));
     proxy.wait_for(|line| line.starts_with("WARN: the backend is unavailable"));
-    assert_eq!(ask(Request::post(proxy.url("/orders")).body("tea").unwrap()).status, 502);
+    assert_eq!(send_request(Request::post(proxy.url("/orders")).body("tea").unwrap()).status, 502);
     listen_at(&socket);
-    assert_eq!(all(visitor)[0].body, b"GET /a HTTP/1.1");
+    assert_eq!(join_all(visitor)[0].body, b"GET /a HTTP/1.1");
 }
 
 #[test]
@@ -83,13 +86,14 @@ fn interrupted_get_is_retried_exactly_once() {
 
 #[test]
 fn browsers_get_the_error_page_after_the_restart_wait() {
-    let (scratch, dead) = (Scratch::new(), Dead::new());
+    let (scratch, dead) = (Scratch::new(), DeadBackend::new());
     let file = scratch.file();
     fs::write(&file, "<h1>Back soon</h1>").unwrap();
     let proxy =
         Proxy::start(&["--backend", &dead.url, "--restart-wait-ms", "50", "--error-page", &file]);
-    let browse =
-        || ask(Request::get(proxy.url("/")).header("accept", "text/html").body(()).unwrap());
+    let browse = || {
+        send_request(Request::get(proxy.url("/")).header("accept", "text/html").body(()).unwrap())
+    };
     let page = browse();
     assert_eq!((page.status, page.header("content-type")), (502, "text/html; charset=utf-8"));
     assert_eq!(page.body, b"<h1>Back soon</h1>");
@@ -105,7 +109,7 @@ fn runtime() -> Runtime {
 }
 
 /// Starts an HTTP/2-only backend that echoes the request with gRPC trailers, and returns its port.
-fn only_http2(tls: Option<TlsAcceptor>) -> u16 {
+fn http_2_backend(tls: Option<TlsAcceptor>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -113,8 +117,8 @@ fn only_http2(tls: Option<TlsAcceptor>) -> u16 {
         let listener = tokio::net::TcpListener::from_std(listener).unwrap();
         while let Ok((stream, _)) = listener.accept().await {
             match &tls {
-                None => converse(stream),
-                Some(tls) => tls.accept(stream).await.into_iter().for_each(converse),
+                None => serve_connection(stream),
+                Some(tls) => tls.accept(stream).await.into_iter().for_each(serve_connection),
             }
         }
     };
@@ -122,23 +126,23 @@ fn only_http2(tls: Option<TlsAcceptor>) -> u16 {
     port
 }
 
-fn converse(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
+fn serve_connection(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
     let service = service_fn(async |request: Request<Incoming>| {
         let (head, body) = request.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
-        let said = format!("{} {} {}", head.method, head.uri, body.escape_ascii());
+        let reply_text = format!("{} {} {}", head.method, head.uri, body.escape_ascii());
         let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);
-        let body = Full::<Bytes>::from(said).with_trailers(async { Some(Ok(trailers)) });
+        let body = Full::<Bytes>::from(reply_text).with_trailers(async { Some(Ok(trailers)) });
         Ok::<_, Infallible>(Response::new(body))
     });
     let http2 = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
     tokio::spawn(http2.serve_connection(TokioIo::new(stream), service));
 }
 
-/// Its client speaks HTTP/2 without TLS, as in a cluster.
+/// The client uses cleartext HTTP/2, which is common inside a cluster.
 #[test]
-fn a_call_of_grpc_goes_through_with_its_trailers() {
-    let proxy = Proxy::start(&["--backend", &format!("http://127.0.0.1:{}", only_http2(None))]);
+fn grpc_call_is_forwarded_with_trailers() {
+    let proxy = Proxy::start(&["--backend", &format!("http://127.0.0.1:{}", http_2_backend(None))]);
     let calling = async {
         let stream = TokioIo::new(tokio::net::TcpStream::connect(&proxy.address).await.unwrap());
         let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream);
@@ -161,8 +165,8 @@ fn a_call_of_grpc_goes_through_with_its_trailers() {
 }
 
 #[test]
-fn a_backend_may_speak_only_http_2() {
-    let url = format!("http://127.0.0.1:{}/shop", only_http2(None));
+fn http_2_only_backend_is_supported() {
+    let url = format!("http://127.0.0.1:{}/shop", http_2_backend(None));
     let proxy =
         Proxy::start(&["--backend", &url, "--backend-http2", "--backend-host", "a.example"]);
     for _ in 0..2 {
@@ -171,7 +175,7 @@ fn a_backend_may_speak_only_http_2() {
 }
 
 #[test]
-fn a_backend_may_ask_for_a_certificate() {
+fn client_certificate_is_sent_to_the_backend() {
     let text = |path: &Path| path.to_str().unwrap().to_owned();
     let authority = Authority::new();
     let mut roots = RootCertStore::empty();
@@ -188,7 +192,7 @@ fn a_backend_may_ask_for_a_certificate() {
         .with_single_cert(chain, PrivateKeyDer::from_pem_file(key).unwrap())
         .unwrap();
     config.alpn_protocols = vec![b"h2".into()];
-    let url = format!("https://127.0.0.1:{}", only_http2(Some(Arc::new(config).into())));
+    let url = format!("https://127.0.0.1:{}", http_2_backend(Some(Arc::new(config).into())));
 
     let (certificate, key) = authority.issue("DNS:proxy.example");
     let [trusted, certificate, key] =

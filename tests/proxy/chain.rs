@@ -8,7 +8,7 @@ use hyper::StatusCode;
 
 use crate::admin::metric;
 use crate::harness::{Backend, Proxy, Scratch, read_head, run, scripted, wait_until};
-use crate::keyed::{HOST, pay, problem};
+use crate::idempotency::{HOST, pay, problem};
 use crate::server::text;
 
 /// Returns the outer and the inner proxy.
@@ -58,15 +58,15 @@ fn outer_proxy_does_not_store_an_inner_rejection() {
         assert_eq!(problem(&pay(&url, "1", "")), "outcome-unknown");
     }
     assert_eq!(requests.load(Relaxed), 1);
-    let asked = format!("http://{HOST}/");
-    let evicted = run(&["evict", "--store", &store, "--url", &asked, "--key", "1"]);
+    let public_url = format!("http://{HOST}/");
+    let evicted = run(&["evict", "--store", &store, "--url", &public_url, "--key", "1"]);
     assert!(evicted.status.success(), "{evicted:?}");
     assert_eq!(pay(&url, "1", "").status, 201);
     drop(inner);
     assert_eq!(pay(&url, "1", "").role(), "replayed");
 }
 
-/// Of one response, the application has said how long it is for.
+/// The application's `Onceflight-Keep` header decides whether a response is stored.
 #[test]
 fn keep_header_applies_at_both_proxies() {
     let backend = Backend::start(|nth, _| {
@@ -115,8 +115,8 @@ fn outer_proxy_does_not_store_an_inner_replay() {
     let first = pay(&inner.url("/"), "1", "tea");
     let replay = pay(&outer.url("/"), "1", "tea");
     assert_eq!((replay.header("idempotent-replayed"), &replay.body), ("true", &first.body));
-    let asked = format!("http://{HOST}/");
-    let evicted = run(&["evict", "--store", &store, "--url", &asked, "--key", "1"]);
+    let public_url = format!("http://{HOST}/");
+    let evicted = run(&["evict", "--store", &store, "--url", &public_url, "--key", "1"]);
     assert!(evicted.status.success(), "{evicted:?}");
     assert_eq!(pay(&outer.url("/"), "1", "tea").body, b"2: POST / tea\n");
 }

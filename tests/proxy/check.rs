@@ -5,11 +5,11 @@ use std::process::Stdio;
 
 use hyper::StatusCode;
 
-use crate::harness::{Backend, Dead, Proxy, command, run};
+use crate::harness::{Backend, DeadBackend, Proxy, command, run};
 use crate::server::text;
 
 /// A backend that creates something with each request.
-fn creating() -> Backend {
+fn creating_backend() -> Backend {
     Backend::start(|nth, _| text(StatusCode::CREATED, format!("order {nth}")))
 }
 
@@ -19,25 +19,25 @@ fn check(url: &str, flags: &[&str]) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-fn says(said: &str, lines: &[&str]) {
+fn assert_has_lines(printed: &str, lines: &[&str]) {
     for line in lines {
-        assert!(said.lines().any(|it| it == *line), "no {line:?} in\n{said}");
+        assert!(printed.lines().any(|it| it == *line), "no {line:?} in\n{printed}");
     }
 }
 
 #[test]
-fn a_server_that_creates_and_then_says_ok_follows_the_rules() {
-    let backend = creating();
-    let proxy = Proxy::before(&backend, &["--created-then-ok"]);
-    let (code, said) = check(&proxy.url("/orders"), &["--parallel", "20"]);
-    assert_eq!(code, Some(0), "{said}");
+fn created_then_ok_server_passes() {
+    let backend = creating_backend();
+    let proxy = Proxy::for_backend(&backend, &["--created-then-ok"]);
+    let (code, printed) = check(&proxy.url("/orders"), &["--parallel", "20"]);
+    assert_eq!(code, Some(0), "{printed}");
     assert!(
-        said.starts_with("This sends up to ")
-            && said.contains(" REAL requests to http://127.0.0.1:"),
-        "{said}"
+        printed.starts_with("This sends up to ")
+            && printed.contains(" REAL requests to http://127.0.0.1:"),
+        "{printed}"
     );
-    says(
-        &said,
+    assert_has_lines(
+        &printed,
         &[
             "first request               201 Created: order 1",
             "repeated request            200 OK: order 1 (different status, same body)",
@@ -46,30 +46,30 @@ fn a_server_that_creates_and_then_says_ok_follows_the_rules() {
             "draft standard: not followed",
         ],
     );
-    assert!(said.contains("same key, different body    422 "), "{said}");
-    assert!(said.contains("without a key               400 "), "{said}");
+    assert!(printed.contains("same key, different body    422 "), "{printed}");
+    assert!(printed.contains("without a key               400 "), "{printed}");
     assert_eq!(backend.seen(), 3);
 }
 
 #[test]
 fn a_server_that_replays_follows_the_draft_standard() {
-    let backend = creating();
-    let proxy = Proxy::before(&backend, &["--require-key"]);
+    let backend = creating_backend();
+    let proxy = Proxy::for_backend(&backend, &["--require-key"]);
     for method in ["POST", "PATCH", "PUT", "DELETE"] {
-        let (code, said) = check(&proxy.url("/orders"), &["--method", method]);
-        assert_eq!(code, Some(0), "{said}");
-        says(&said, &["draft standard: followed"]);
+        let (code, printed) = check(&proxy.url("/orders"), &["--method", method]);
+        assert_eq!(code, Some(0), "{printed}");
+        assert_has_lines(&printed, &["draft standard: followed"]);
     }
     assert_eq!(backend.seen(), 4 * 3);
 }
 
 #[test]
 fn server_that_ignores_keys_fails() {
-    let backend = creating();
-    let (code, said) = check(&backend.url, &["--parallel", "2"]);
-    assert_eq!(code, Some(1), "{said}");
-    says(
-        &said,
+    let backend = creating_backend();
+    let (code, printed) = check(&backend.url, &["--parallel", "2"]);
+    assert_eq!(code, Some(1), "{printed}");
+    assert_has_lines(
+        &printed,
         &[
             "created-then-ok: not followed",
             "draft standard: not followed",
@@ -78,24 +78,24 @@ fn server_that_ignores_keys_fails() {
             "  a request without a key returned 201, not 400",
         ],
     );
-    // It may answer always the same: then another body under the same key shows it.
+    // If all responses are equal, only a different body with the same key reveals the problem.
     let backend = Backend::start(|_, _| text(StatusCode::OK, "done"));
-    let (code, said) = check(&backend.url, &["--parallel", "2"]);
-    assert_eq!(code, Some(1), "{said}");
-    says(&said, &["  a different body with the same key returned 200, not 422"]);
+    let (code, printed) = check(&backend.url, &["--parallel", "2"]);
+    assert_eq!(code, Some(1), "{printed}");
+    assert_has_lines(&printed, &["  a different body with the same key returned 200, not 422"]);
 }
 
 #[test]
-fn a_request_that_fails_by_itself_is_sent_once() {
+fn check_stops_if_the_first_request_fails() {
     let backend = Backend::start(|_, _| text(StatusCode::NOT_FOUND, ""));
-    let (code, said) = check(&backend.url, &[]);
+    let (code, printed) = check(&backend.url, &[]);
     assert_eq!(code, Some(1));
-    assert!(said.contains("the first request must succeed"), "{said}");
+    assert!(printed.contains("the first request must succeed"), "{printed}");
     assert_eq!(backend.seen(), 1);
-    let dead = Dead::new();
-    let (code, said) = check(&dead.url, &[]);
+    let dead = DeadBackend::new();
+    let (code, printed) = check(&dead.url, &[]);
     assert_eq!(code, Some(1));
-    assert!(said.contains(&format!("{} did not respond: ", dead.url)), "{said}");
+    assert!(printed.contains(&format!("{} did not respond: ", dead.url)), "{printed}");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn a_body_comes_from_standard_input_and_headers_are_sent() {
         let right = authorized && request.headers()["content-type"] == "text/plain";
         text(if right { StatusCode::CREATED } else { StatusCode::FORBIDDEN }, "")
     });
-    let proxy = Proxy::before(&backend, &["--created-then-ok"]);
+    let proxy = Proxy::for_backend(&backend, &["--created-then-ok"]);
     let mut check = command(&[
         "check",
         &proxy.url("/"),

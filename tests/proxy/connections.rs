@@ -13,16 +13,16 @@ use hyper::StatusCode;
 use crate::admin::metric;
 use crate::authority::Authority;
 use crate::harness::{Backend, LIMIT, Proxy, Scratch, get, read_head, scripted};
-use crate::keyed::pay;
+use crate::idempotency::pay;
 use crate::raw::Client;
 use crate::server::text;
 
-/// Of a thousand clients at once, most would wait a second for their connection.
+/// With a short backlog, most of a thousand concurrent clients would wait a second to connect.
 #[cfg(target_os = "linux")]
 #[test]
 fn listen_backlog_is_the_system_maximum() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
-    let proxy = Proxy::before(&backend, &[]);
+    let proxy = Proxy::for_backend(&backend, &[]);
     let port = proxy.url("").rsplit_once(':').unwrap().1.to_owned();
     let Ok(listed) = Command::new("ss").args(["-Hltn", &format!("sport = :{port}")]).output()
     else {
@@ -43,13 +43,13 @@ fn idle_clients_are_evicted_at_the_descriptor_limit() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let flags = ["--backend", &backend.url, "--store", &store, "--admin", "127.0.0.1:0"];
-    let proxy = Proxy::with_files(160, &flags);
-    let mut working = Client::of(&proxy);
+    let proxy = Proxy::with_file_limit(160, &flags);
+    let mut working = Client::connect(&proxy);
     let request = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
-    assert!(working.say(request).response().starts_with("HTTP/1.1 200 "));
-    let _idle: Vec<_> = (0..140).map(|_| Client::of(&proxy)).collect();
+    assert!(working.send(request).response().starts_with("HTTP/1.1 200 "));
+    let _idle: Vec<_> = (0..140).map(|_| Client::connect(&proxy)).collect();
     proxy.wait_for(|line| line.contains("clients are connected") && line.contains("ulimit -n"));
-    assert!(working.say(request).response().starts_with("HTTP/1.1 200 "));
+    assert!(working.send(request).response().starts_with("HTTP/1.1 200 "));
     assert_eq!((get(&proxy.url("/")).status, pay(&proxy.url("/"), "1", "").status), (200, 200));
     assert!(metric(&proxy, "onceflight_connections") <= 96);
 }
@@ -58,32 +58,32 @@ fn idle_clients_are_evicted_at_the_descriptor_limit() {
 #[test]
 fn clients_that_become_idle_are_evicted_at_the_descriptor_limit() {
     let backend = Backend::held();
-    let proxy = Proxy::with_files(160, &["--backend", &backend.url]);
-    let ask = |client: &mut Client, path: &str| {
-        client.say(format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n"));
+    let proxy = Proxy::with_file_limit(160, &["--backend", &backend.url]);
+    let send_request = |client: &mut Client, path: &str| {
+        client.send(format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n"));
     };
     backend.release();
     let mut first = [(); 2].map(|()| {
-        let mut client = Client::of(&proxy);
-        ask(&mut client, "/");
+        let mut client = Client::connect(&proxy);
+        send_request(&mut client, "/");
         assert!(client.response().starts_with("HTTP/1.1 200 "));
         client
     });
     backend.hold();
     assert_eq!(proxy.steps(2), (2, 0, 0, 0));
-    let mut others: Vec<_> = (0..94).map(|_| Client::of(&proxy)).collect();
+    let mut others: Vec<_> = (0..94).map(|_| Client::connect(&proxy)).collect();
     for client in &mut others {
-        ask(client, "/soon");
+        send_request(client, "/soon");
     }
     assert_eq!(proxy.steps(94), (1, 93, 0, 0));
     backend.wait_for(3);
-    // Those that would be the first to go are busy for as long as the test lasts.
-    first.iter_mut().zip(["/late", "/later"]).for_each(|(client, path)| ask(client, path));
+    // The oldest clients, which would be evicted first, stay busy for the rest of the test.
+    first.iter_mut().zip(["/late", "/later"]).for_each(|(client, path)| send_request(client, path));
     assert_eq!(proxy.steps(2), (2, 0, 0, 0));
-    let mut one_more = Client::of(&proxy);
-    ask(&mut one_more, "/more");
+    let mut one_more = Client::connect(&proxy);
+    send_request(&mut one_more, "/more");
     proxy.wait_for(|line| line.contains("96 clients are connected"));
-    backend.let_pass(3);
+    backend.release_first(3);
     for client in &mut others {
         assert!(client.response().starts_with("HTTP/1.1 200 "));
     }
@@ -115,19 +115,19 @@ print('PING' if 6 in kinds else 'no ping', 'GOAWAY' if 7 in kinds else 'no goodb
 ";
 
 #[test]
-fn an_idle_client_with_http_2_is_disconnected_though_it_answers_pings() {
+fn idle_http_2_client_is_disconnected_despite_pings() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
     let flags = ["--client-timeout-ms", "2000"];
-    let proxy = Proxy::before(&backend, &flags);
+    let proxy = Proxy::for_backend(&backend, &flags);
     let client =
         Command::new("python3").args(["-Sc", HTTP_2, &proxy.address, ""]).output().unwrap();
-    let said = String::from_utf8_lossy(&client.stdout);
-    assert_eq!(said, "PING GOAWAY\n", "{}", String::from_utf8_lossy(&client.stderr));
+    let reply_text = String::from_utf8_lossy(&client.stdout);
+    assert_eq!(reply_text, "PING GOAWAY\n", "{}", String::from_utf8_lossy(&client.stderr));
 }
 
 /// Otherwise the client could hold a backend connection by acknowledging pings.
 #[test]
-fn an_upload_by_http_2_that_stalls_ends() {
+fn stalled_http_2_upload_times_out() {
     let (events, ended) = mpsc::channel();
     let url = scripted(move |_, mut stream: TcpStream| {
         read_head(&mut stream);
@@ -136,13 +136,13 @@ fn an_upload_by_http_2_that_stalls_ends() {
     });
     let flags = ["--client-timeout-ms", "1000"];
     let proxy = Proxy::start(&[&["--backend", &url][..], &flags].concat());
-    // The head of POST /, and the first four bytes of its body.
+    // These frames are the head of `POST /` and the first four bytes of its body.
     let frames = "000006010400000001838684010178 00000400000000000168616c66";
     let client = Command::new("python3").args(["-Sc", HTTP_2, &proxy.address, frames]).output();
     let client = client.unwrap();
-    let said = String::from_utf8_lossy(&client.stdout);
+    let reply_text = String::from_utf8_lossy(&client.stdout);
     let errors = String::from_utf8_lossy(&client.stderr);
-    assert_eq!(said, "timed out reading the request\n", "{errors}");
+    assert_eq!(reply_text, "timed out reading the request\n", "{errors}");
     assert_eq!(ended.recv_timeout(LIMIT), Ok(()));
 }
 
@@ -153,7 +153,7 @@ fn http_2_upload_may_be_idle_while_the_response_progresses() {
         read_head(&mut stream);
         stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n").unwrap();
         for _ in 0..6 {
-            thread::sleep(Duration::from_millis(400)); // together longer than a client may be silent
+            thread::sleep(Duration::from_millis(400)); // in total, this exceeds the client timeout
             let _ = stream.write_all(b"4\r\ntick\r\n");
         }
         let _ = stream.write_all(b"0\r\n\r\n");
@@ -163,8 +163,8 @@ fn http_2_upload_may_be_idle_while_the_response_progresses() {
     let proxy = Proxy::start(&[&["--backend", &url][..], &flags].concat());
     let frames = "000006010400000001838684010178 00000400000000000168616c66";
     let client = Command::new("python3").args(["-Sc", HTTP_2, &proxy.address, frames]).output();
-    let said = client.unwrap().stdout;
-    assert_eq!(String::from_utf8_lossy(&said).matches("tick").count(), 6);
+    let reply_text = client.unwrap().stdout;
+    assert_eq!(String::from_utf8_lossy(&reply_text).matches("tick").count(), 6);
 }
 
 /// Resetting the stream while the rejection is in flight would hide it from the client.
@@ -175,7 +175,7 @@ fn rejected_http_2_upload_receives_its_response() {
     let [certificate, key] = [&certificate, &key].map(|path| path.to_str().unwrap());
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
     let flags = ["--tls-cert", certificate, "--tls-key", key, "--max-body", "1000"];
-    let proxy = Proxy::before(&backend, &flags);
+    let proxy = Proxy::for_backend(&backend, &flags);
     let scratch = Scratch::new();
     let path = scratch.file();
     File::create(&path).unwrap().set_len(4 << 20).unwrap();
@@ -212,7 +212,7 @@ fn unread_http_2_upload_blocks_no_other_stream() {
         File::create(&path).unwrap().set_len(len).unwrap();
         path
     };
-    // Longer than what sockets keep unread.
+    // The long file exceeds the socket buffers.
     let (long, short) = (file("long", 64 << 20), file("short", SHORT));
     let mut client = Command::new("curl")
         .args(["-sSkNZ", "--max-time", "60", "--http2", "-H", "Expect:"])
@@ -221,11 +221,11 @@ fn unread_http_2_upload_blocks_no_other_stream() {
         .stdout(Stdio::piped())
         .spawn()
         .expect("curl");
-    let mut said = [0; 4];
-    let read = client.stdout.as_mut().unwrap().read_exact(&mut said);
+    let mut reply_text = [0; 4];
+    let read = client.stdout.as_mut().unwrap().read_exact(&mut reply_text);
     client.kill().unwrap();
     client.wait().unwrap();
-    assert!(read.is_ok() && said == *b"done");
+    assert!(read.is_ok() && reply_text == *b"done");
 }
 
 /// This is large enough for the other upload to stall first.
@@ -233,24 +233,24 @@ const SHORT: u64 = 24 << 20;
 
 /// Starts a backend that never responds. It reports each request with `true`, and the end of its
 /// connection with `false`.
-fn silent() -> (String, Receiver<bool>) {
-    let (events, reported) = mpsc::channel();
+fn unresponsive_backend() -> (String, Receiver<bool>) {
+    let (events, received_events) = mpsc::channel();
     let url = scripted(move |_, mut stream: TcpStream| {
         read_head(&mut stream);
         events.send(true).unwrap();
         let _ = stream.read(&mut [0]);
         let _ = events.send(false);
     });
-    (url, reported)
+    (url, received_events)
 }
 
-/// As a client without TLS: `last_client_disconnect_reaches_the_backend`.
+/// `last_client_disconnect_reaches_the_backend` covers clients without TLS.
 #[test]
 fn tls_client_disconnect_reaches_the_backend() {
     let authority = Authority::new();
     let (certificate, key) = authority.issue("DNS:localhost");
     let [certificate, key] = [&certificate, &key].map(|path| path.to_str().unwrap());
-    let (url, reported) = silent();
+    let (url, received_events) = unresponsive_backend();
     let proxy = Proxy::start(&["--backend", &url, "--tls-cert", certificate, "--tls-key", key]);
     for protocol in ["--http1.1", "--http2"] {
         let mut client = Command::new("curl")
@@ -258,10 +258,10 @@ fn tls_client_disconnect_reaches_the_backend() {
             .stderr(Stdio::null())
             .spawn()
             .expect("curl");
-        assert_eq!(reported.recv_timeout(LIMIT), Ok(true), "{protocol}");
+        assert_eq!(received_events.recv_timeout(LIMIT), Ok(true), "{protocol}");
         client.kill().unwrap();
         client.wait().unwrap();
-        assert_eq!(reported.recv_timeout(LIMIT), Ok(false), "{protocol}");
+        assert_eq!(received_events.recv_timeout(LIMIT), Ok(false), "{protocol}");
     }
 }
 
@@ -275,24 +275,27 @@ fn head_is_sent_if_the_body_fails_immediately() {
     let proxy = Proxy::start(&["--backend", &url]);
     for number in 0..20 {
         let order = format!("POST /{number} HTTP/1.1\r\nhost: x\r\ncontent-length: 0\r\n\r\n");
-        let said = Client::of(&proxy).say(order).rest();
-        assert!(said.starts_with("HTTP/1.1 201 Created\r\n"), "{number}: {said:?}");
+        let reply_text = Client::connect(&proxy).send(order).read_to_end();
+        assert!(reply_text.starts_with("HTTP/1.1 201 Created\r\n"), "{number}: {reply_text:?}");
     }
 }
 
-/// curl sends them as they are typed.
+/// curl sends these characters unencoded.
 #[test]
 fn invalid_url_character_is_rejected_with_its_encoding() {
     let backend = Backend::start(|_, request| text(StatusCode::OK, request.uri().to_string()));
-    let proxy = Proxy::before(&backend, &[]);
-    let ask = |target: &str| {
+    let proxy = Proxy::for_backend(&backend, &[]);
+    let send_request = |target: &str| {
         let request = format!("GET {target} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
-        Client::of(&proxy).say(request).rest()
+        Client::connect(&proxy).send(request).read_to_end()
     };
     for typed in ["/a<b", "/search?q=a>b"] {
-        let said = ask(typed);
-        assert!(said.starts_with("HTTP/1.1 400 ") && said.contains("write < as %3C"), "{said}");
+        let reply_text = send_request(typed);
+        assert!(
+            reply_text.starts_with("HTTP/1.1 400 ") && reply_text.contains("write < as %3C"),
+            "{reply_text}"
+        );
         let written = typed.replace('<', "%3C").replace('>', "%3E");
-        assert!(ask(&written).ends_with(&format!("{written}\n")));
+        assert!(send_request(&written).ends_with(&format!("{written}\n")));
     }
 }

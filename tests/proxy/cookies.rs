@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use hyper::{Request, StatusCode};
 
-use crate::harness::{Backend, Proxy, Reply, Scratch, ask, run};
-use crate::keyed::HOST;
+use crate::harness::{Backend, Proxy, Reply, Scratch, run, send_request};
+use crate::idempotency::HOST;
 use crate::raw::Client;
 use crate::server::text;
 
@@ -34,7 +34,7 @@ fn shop() -> Backend {
 fn send(request: hyper::http::request::Builder, [has, gets]: [&str; 2]) -> Reply {
     let headers = [("cookie", has), ("x-set", gets)].into_iter().filter(|it| !it.1.is_empty());
     let request = headers.fold(request, |it, (name, value)| it.header(name, value));
-    ask(request.header("host", HOST).body("").unwrap())
+    send_request(request.header("host", HOST).body("").unwrap())
 }
 
 /// Places an order with this key, and returns its role.
@@ -49,7 +49,7 @@ fn visit(proxy: &Proxy, path: &str, cookies: [&str; 2]) {
     send(Request::get(proxy.url(path)), cookies);
 }
 
-/// Keeps all cookies that it gets.
+/// A client with a cookie jar.
 #[derive(Clone, Default)]
 struct Browser(BTreeMap<String, String>);
 
@@ -59,7 +59,7 @@ impl Browser {
         cookies.collect::<Vec<_>>().join("; ")
     }
 
-    /// The answer sets these cookies.
+    /// Sends a request whose response sets the cookie `gets`, and returns its role.
     fn send(&mut self, request: hyper::http::request::Builder, gets: &str) -> String {
         let reply = send(request, [&self.cookies(), gets]);
         assert!(!reply.header("x-got").contains("onceflight"), "the site's cookies are its own");
@@ -98,7 +98,7 @@ impl Browser {
 fn two_customers_with_one_key_order_twice() {
     let backend = shop();
     for flags in [&BY_SID[..], &[]] {
-        let proxy = Proxy::before(&backend, flags);
+        let proxy = Proxy::for_backend(&backend, flags);
         for (cookie, role) in
             [("_ga=1; sid=ada", "led"), ("sid=ada; _ga=2", "replayed"), ("sid=bob; _ga=1", "led")]
         {
@@ -107,7 +107,7 @@ fn two_customers_with_one_key_order_twice() {
         let visits = order(&proxy, "1", ["sid=ada; visits=2", ""]);
         assert_eq!(visits, if flags.is_empty() { "led" } else { "replayed" });
     }
-    let proxy = Proxy::before(&backend, &[]);
+    let proxy = Proxy::for_backend(&backend, &[]);
     order(&proxy, "1", ["sid=ada; visits=1", ""]);
     proxy.wait_for(|line| line.contains("(sid, visits)") && line.contains("--caller-cookie"));
 }
@@ -118,7 +118,7 @@ fn reload_does_not_change_key_scopes() {
     let (file, ada) = (scratch.file(), ["sid=ada; _ga=1", ""]);
     for [at_start, later] in [["", "count-cookie _ga"], ["count-cookie _ga", ""]] {
         std::fs::write(&file, at_start).unwrap();
-        let proxy = Proxy::before(&backend, &["--config", &file]);
+        let proxy = Proxy::for_backend(&backend, &["--config", &file]);
         let keys = ["1", "3f2b8c1e-7d4a-4e6b-9a5c-0b1d2e3f4a5b"];
         assert_eq!(keys.map(|key| order(&proxy, key, ada)), ["led"; 2]);
         std::fs::write(&file, later).unwrap();
@@ -130,16 +130,16 @@ fn reload_does_not_change_key_scopes() {
     }
 }
 
-/// As Flask and Rails do, whose cookie has the session's content.
+/// Flask and Rails replace the cookie often, because it contains the session's data.
 #[test]
 fn key_is_found_after_a_response_replaces_the_cookie() {
     let backend = shop();
     let scratch = Scratch::new();
     let stored = ["--store", &scratch.store()];
     for flags in [&[][..], &BY_SID, &stored] {
-        let proxy = Proxy::before(&backend, flags);
-        // By the answer to the key, which is the first cookie for a guest; then by that to another
-        // request.
+        let proxy = Proxy::for_backend(&backend, flags);
+        // First the keyed response sets the cookie, and then a response to another request replaces
+        // it.
         assert_eq!(order(&proxy, "1", ["", "sid=a; path=/"]), "led");
         assert_eq!(order(&proxy, "1", ["sid=a", ""]), "replayed");
         assert_eq!(order(&proxy, "2", ["sid=a", "sid=b"]), "led");
@@ -157,21 +157,21 @@ fn key_is_found_after_a_response_replaces_the_cookie() {
     }
 }
 
-/// Also after a restart: that is another proxy.
+/// The second proxy also stands for a restart.
 #[test]
-fn a_browser_finds_its_keys_whatever_becomes_of_its_cookies() {
+fn browser_keeps_its_keys_when_cookies_change() {
     let backend = shop();
     for flags in [&[][..], &BY_SID] {
         let scratch = Scratch::new();
         let store = scratch.store();
         let flags = [flags, &["--store", &store]].concat();
-        let [one, other] = [(); 2].map(|()| Proxy::before(&backend, &flags));
+        let [one, other] = [(); 2].map(|()| Proxy::for_backend(&backend, &flags));
         let mut ada = Browser::default();
         assert_eq!(ada.order(&one, "1", "sid=a"), "led", "{flags:?}");
         ada.visit(&one, "/cart", "sid=b");
         assert_eq!(ada.order(&other, "1", "sid=c"), "replayed", "sent before she had a cookie");
         assert_eq!(ada.order(&other, "2", "sid=d"), "led");
-        // A page was on its way when she ordered, and its answer is the last one.
+        // A page was in flight during the order, and its response arrives last.
         let mut late = ada.clone();
         late.visit(&one, "/news", "sid=e");
         assert_eq!(ada.order(&one, "3", "sid=f"), "led");
@@ -188,20 +188,20 @@ fn a_browser_finds_its_keys_whatever_becomes_of_its_cookies() {
         assert_eq!(ada.order(&one, "3", ""), "replayed", "{flags:?}");
         bob.visit(&one, "/", "sid=guest");
         assert_eq!(bob.order(&one, "2", ""), "led");
-        late.visit(&other, "/", "sid=guest"); // it has expired, and all guests have this one
+        late.visit(&other, "/", "sid=guest"); // the login has expired, and all guests share this value
         assert_eq!(late.order(&one, "2", ""), "replayed");
         late.visit(&one, "/account/customer-logout/", "sid=next");
-        assert_eq!(late.order(&one, "2", ""), "led", "somebody else may sit there");
+        assert_eq!(late.order(&one, "2", ""), "led", "another user may be at the computer");
         late.visit(&one, "/bye", "sid=; Max-Age=0");
         assert!(late.0.is_empty(), "{:?}", late.0);
     }
 }
 
-/// A login may be another server's.
+/// A login may happen on another server, where this proxy does not see it.
 #[test]
 fn tied_client_id_is_valid_only_with_its_session() {
     let backend = shop();
-    let proxy = Proxy::before(&backend, &BY_SID);
+    let proxy = Proxy::for_backend(&backend, &BY_SID);
     let mut browser = Browser::default();
     assert_eq!(browser.order(&proxy, "1", "sid=ada"), "led");
     browser.0.insert("sid".into(), "bob".into());
@@ -214,7 +214,7 @@ fn tied_client_id_is_valid_only_with_its_session() {
 #[test]
 fn concurrent_responses_issue_the_same_client_id() {
     let backend = shop();
-    let proxy = Proxy::before(&backend, &BY_SID);
+    let proxy = Proxy::for_backend(&backend, &BY_SID);
     assert_eq!(order(&proxy, "0", ["", ""]), "led");
     let mut ada = Browser([("sid".into(), "a-session-of-before".into())].into());
     let mut late = ada.clone();
@@ -225,9 +225,9 @@ fn concurrent_responses_issue_the_same_client_id() {
 }
 
 #[test]
-fn a_caller_cookie_that_never_comes_is_named() {
+fn missing_caller_cookie_is_logged() {
     let backend = shop();
-    let proxy = Proxy::before(&backend, &["--caller-cookie", "sessionid"]);
+    let proxy = Proxy::for_backend(&backend, &["--caller-cookie", "sessionid"]);
     order(&proxy, "1", ["session=ada; _ga=1", ""]);
     proxy.wait_for(|line| {
         line.contains("the cookies session, but not the --caller-cookie sessionid")
@@ -237,7 +237,7 @@ fn a_caller_cookie_that_never_comes_is_named() {
 #[test]
 fn customers_with_the_same_key_get_their_own_responses() {
     let backend = shop();
-    let proxy = Proxy::before(&backend, &BY_SID);
+    let proxy = Proxy::for_backend(&backend, &BY_SID);
     let mut ada = Browser::default();
     assert_eq!(ada.order(&proxy, "1", "sid=ada"), "led");
     assert_eq!(ada.order(&proxy, "2", ""), "led");
@@ -249,12 +249,13 @@ fn customers_with_the_same_key_get_their_own_responses() {
 #[test]
 fn client_id_lasts_as_long_as_the_session_cookie() {
     let backend = shop();
-    let proxy = Proxy::before(&backend, &BY_SID);
+    let proxy = Proxy::for_backend(&backend, &BY_SID);
     let count = |reply: &Reply| reply.headers.get_all("set-cookie").iter().count();
     let first = send(Request::get(proxy.url("/")), ["", "sid=a"]);
     assert_eq!(count(&first), 1, "no keys are used here");
     order(&proxy, "1", ["", ""]);
-    // At the same host, another application may have such a cookie, too.
+    // The client ID copies the cookie's attributes, because another application on the host may use
+    // the same name.
     let site =
         "sid=a; Path=/shop; Max-Age=60; Secure; httponly; SameSite=None; Domain=shop.example";
     let reply = send(Request::get(proxy.url("/")), ["", site]);
@@ -283,7 +284,7 @@ fn client_id_lasts_as_long_as_the_session_cookie() {
 fn guest_orders_once_if_another_response_sets_the_first_cookie() {
     let (backend, scratch) = (shop(), Scratch::new());
     for flags in [&[][..], &BY_SID, &["--store", &scratch.store()]] {
-        let proxy = Proxy::before(&backend, flags);
+        let proxy = Proxy::for_backend(&backend, flags);
         assert_eq!(order(&proxy, "1", ["", ""]), "led");
         visit(&proxy, "/cart", ["", "sid=a"]);
         visit(&proxy, "/cart", ["sid=a", "sid=b"]);
@@ -299,7 +300,7 @@ fn guest_orders_once_if_another_response_sets_the_first_cookie() {
 #[test]
 fn only_a_login_separates_a_client_from_its_keys() {
     let backend = shop();
-    let proxy = Proxy::before(&backend, &BY_SID);
+    let proxy = Proxy::for_backend(&backend, &BY_SID);
     assert_eq!(order(&proxy, "1", ["sid=a", ""]), "led");
     visit(&proxy, "/payment/callback", ["sid=a", "sid=b"]);
     visit(&proxy, "/payment/auth", ["sid=b", "sid=c"]);
@@ -319,28 +320,28 @@ fn only_a_login_separates_a_client_from_its_keys() {
 fn a_customer_with_many_orders_takes_little_memory() {
     let backend = shop();
     let proxy = Proxy::quiet(&[&["--backend", &backend.url][..], &BY_SID].concat());
-    let mut client = Client::of(&proxy);
-    let mut till = |orders: std::ops::Range<usize>| {
+    let mut client = Client::connect(&proxy);
+    let mut place_orders = |orders: std::ops::Range<usize>| {
         for nth in orders {
             let next = nth + 1;
-            let said = client.say(format!(
+            let sent = client.send(format!(
                 "POST / HTTP/1.1\r\nhost: {HOST}\r\nidempotency-key: {nth}\r\ncookie: sid={nth}\r\nx-set: sid={next}\r\n\r\n"
             ));
-            assert!(said.response().starts_with("HTTP/1.1 201 "));
+            assert!(sent.response().starts_with("HTTP/1.1 201 "));
         }
     };
-    till(0..100);
+    place_orders(0..100);
     let before = proxy.resident();
-    till(100..2000);
+    place_orders(100..2000);
     let more = proxy.resident().saturating_sub(before);
     assert!(more < 30_000_000, "{more} bytes");
 }
 
-/// The first answer may still be on its way when the order is sent.
+/// The response that replaces the cookie may still be in flight when the order is sent.
 #[test]
-fn a_key_is_found_that_was_sent_with_a_cookie_just_replaced() {
+fn key_sent_with_a_replaced_cookie_is_found() {
     let backend = shop();
-    let proxy = Proxy::before(&backend, &BY_SID);
+    let proxy = Proxy::for_backend(&backend, &BY_SID);
     visit(&proxy, "/", ["sid=a", "sid=b"]);
     visit(&proxy, "/", ["sid=b", "sid=c"]);
     assert_eq!(order(&proxy, "1", ["sid=a", ""]), "led");
@@ -355,11 +356,11 @@ fn clients_never_find_other_clients_keys() {
     let stored = [&BY_SID[..], &["--store", &store]].concat();
     let own = [&BY_SID[..], &["--login-pages", "enter"]].concat();
     for flags in [&own[..], &stored] {
-        let proxy = Proxy::before(&backend, flags);
-        let door = if flags == own { "/enter" } else { "/account/login.php" };
+        let proxy = Proxy::for_backend(&backend, flags);
+        let login_path = if flags == own { "/enter" } else { "/account/login.php" };
         // A client that knew the cookie before the login shares no keys with the customer.
         assert_eq!(order(&proxy, "1", ["sid=guest", ""]), "led");
-        send(Request::post(proxy.url(door)), ["sid=guest", "sid=ada"]);
+        send(Request::post(proxy.url(login_path)), ["sid=guest", "sid=ada"]);
         assert_eq!(order(&proxy, "1", ["sid=ada", ""]), "led");
         assert_eq!(order(&proxy, "2", ["sid=ada", "sid=ada2"]), "led");
         assert_eq!(order(&proxy, "2", ["sid=guest", ""]), "led");
@@ -368,19 +369,19 @@ fn clients_never_find_other_clients_keys() {
         assert_eq!(order(&proxy, "2", ["sid=next", ""]), "led");
         visit(&proxy, "/", ["sid=ada2", "sid=; Max-Age=0"]);
         assert_eq!(order(&proxy, "2", ["", ""]), "led");
-        // A cookie that was Ada's is given to Bob.
+        // Bob gets a cookie value that Ada had before.
         visit(&proxy, "/", ["sid=ada2", "sid=ada3"]);
         visit(&proxy, "/", ["sid=bob", "sid=ada3"]);
         assert_eq!(order(&proxy, "2", ["sid=ada3", ""]), "led");
     }
 }
 
-/// Most begin with the same cookies, before they have a session.
+/// Most visitors have the same cookies before they get a session.
 #[test]
-fn visitors_with_a_common_past_have_keys_of_their_own() {
+fn visitors_with_equal_earlier_cookies_have_separate_keys() {
     let (backend, scratch) = (shop(), Scratch::new());
     for flags in [&[][..], &["--store", &scratch.store()]] {
-        let proxy = Proxy::before(&backend, flags);
+        let proxy = Proxy::for_backend(&backend, flags);
         for who in ["ada", "bob"] {
             visit(&proxy, "/", ["", "lang=de"]);
             visit(&proxy, "/", ["lang=de", &format!("sid={who}")]);
@@ -391,12 +392,13 @@ fn visitors_with_a_common_past_have_keys_of_their_own() {
     }
 }
 
-/// Some sites give all guests one value, and customers whose login has expired, too.
+/// Some sites give the same cookie value to all guests, including customers whose login has
+/// expired.
 #[test]
 fn a_guest_doesnt_find_the_keys_of_an_expired_customer() {
     let backend = shop();
     for flags in [&[][..], &BY_SID] {
-        let proxy = Proxy::before(&backend, flags);
+        let proxy = Proxy::for_backend(&backend, flags);
         visit(&proxy, "/", ["sid=guest", "sid=guest"]);
         assert_eq!(order(&proxy, "1", ["sid=ada", ""]), "led");
         visit(&proxy, "/", ["sid=ada", "sid=guest"]);
@@ -409,7 +411,7 @@ fn a_guest_doesnt_find_the_keys_of_an_expired_customer() {
 fn client_id_cannot_be_forged_from_a_record_key() {
     let (backend, scratch) = (shop(), Scratch::new());
     let store = scratch.store();
-    let proxy = Proxy::before(&backend, &["--store", &store]);
+    let proxy = Proxy::for_backend(&backend, &["--store", &store]);
     assert_eq!(order(&proxy, "1", ["sid=ada", ""]), "led");
     let url = format!("http://{HOST}/orders");
     let listed = run(&["inspect", "--store", &store, "--url", &url]).stdout;
@@ -429,7 +431,7 @@ fn the_key_of_a_customer_is_evicted_by_its_url() {
     let backend = shop();
     let scratch = Scratch::new();
     let store = scratch.store();
-    let proxy = Proxy::before(&backend, &["--store", &store]);
+    let proxy = Proxy::for_backend(&backend, &["--store", &store]);
     let url = format!("http://{HOST}/orders");
     let by_url = ["--url", &url, "--key", "1"];
     let operate = |subcommand: &str, flags: &[&str]| {
@@ -439,21 +441,21 @@ fn the_key_of_a_customer_is_evicted_by_its_url() {
     order(&proxy, "1", ["sid=ada", "sid=ada2"]);
     assert_eq!(operate("evict", &by_url), "evicted\n");
     assert_eq!(order(&proxy, "1", ["sid=ada2", ""]), "led");
-    // Two customers may have sent it. Then each is named.
+    // If two customers have sent the key, the command lists both record keys.
     order(&proxy, "1", ["sid=bob", ""]);
-    let said = operate("evict", &by_url);
-    let name = said.split_whitespace().find(|word| word.starts_with("1@")).expect(&said);
+    let printed = operate("evict", &by_url);
+    let name = printed.split_whitespace().find(|word| word.starts_with("1@")).expect(&printed);
     assert_eq!(operate("evict", &["--url", &url, "--key", name]), "evicted\n");
     let listed = operate("inspect", &by_url[..2]);
     assert_eq!(listed.matches("completed").count(), 1, "{listed}");
 }
 
-/// Rails and Flask give a new cookie with each page that looks into the session.
+/// Rails and Flask set a new cookie on each page that reads the session.
 #[test]
 fn viewing_the_login_page_repeats_no_order() {
     let backend = shop();
     for flags in [&["--login-pages", "my-account"][..], &BY_SID] {
-        let proxy = Proxy::before(&backend, flags);
+        let proxy = Proxy::for_backend(&backend, flags);
         let mut ada = Browser::default();
         ada.visit(&proxy, "/", "sid=a");
         assert_eq!(ada.order(&proxy, "1", "sid=b"), "led");
@@ -467,9 +469,9 @@ fn viewing_the_login_page_repeats_no_order() {
 }
 
 #[test]
-fn the_session_of_a_payment_is_no_login() {
+fn payment_session_path_is_not_a_login() {
     let backend = shop();
-    let proxy = Proxy::before(&backend, &BY_SID);
+    let proxy = Proxy::for_backend(&backend, &BY_SID);
     let mut ada = Browser::default();
     assert_eq!(ada.order(&proxy, "1", "sid=a"), "led");
     for path in ["/apple-pay/session", "/checkout/session", "/api/payment/sessions"] {
@@ -482,11 +484,11 @@ fn the_session_of_a_payment_is_no_login() {
     }
 }
 
-/// As Passport, Devise and Auth.js name the pages to which others send their users back.
+/// These are the callback paths of Passport, Devise and Auth.js.
 #[test]
 fn oauth_login_starts_a_new_key_scope() {
     let backend = shop();
-    let proxy = Proxy::before(&backend, &BY_SID);
+    let proxy = Proxy::for_backend(&backend, &BY_SID);
     let mut browser = Browser::default();
     assert_eq!(browser.order(&proxy, "1", "sid=a"), "led");
     for path in
@@ -500,8 +502,8 @@ fn oauth_login_starts_a_new_key_scope() {
 #[test]
 fn two_applications_on_one_host_keep_separate_client_ids() {
     let backend = shop();
-    let shop = Proxy::before(&backend, &BY_SID);
-    let forum = Proxy::before(&backend, &["--caller-cookie", "forum"]);
+    let shop = Proxy::for_backend(&backend, &BY_SID);
+    let forum = Proxy::for_backend(&backend, &["--caller-cookie", "forum"]);
     let mut ada = Browser::default();
     ada.order(&shop, "1", "sid=a");
     assert_eq!(ada.order(&shop, "2", ""), "led");
@@ -515,21 +517,21 @@ fn two_applications_on_one_host_keep_separate_client_ids() {
     assert_eq!(ada.order(&shop, "2", ""), "replayed");
 }
 
-/// Pages may be the same for all of them; orders aren't.
+/// Customers may share pages, but never orders.
 #[test]
-fn customers_have_their_own_keys_though_pages_ignore_their_cookie() {
+fn ignored_cookie_still_scopes_keys() {
     let backend = shop();
-    let proxy = Proxy::before(&backend, &["--ignore-cookie", "session"]);
+    let proxy = Proxy::for_backend(&backend, &["--ignore-cookie", "session"]);
     for cookie in ["session=ada; _ga=1", "session=bob; _ga=1"] {
         assert_eq!(order(&proxy, "1", [cookie, ""]), "led", "{cookie}");
     }
     assert_eq!(order(&proxy, "1", ["session=ada; _ga=2", ""]), "replayed");
 }
 
-/// That of `WordPress` ends in a hash of the site's address.
+/// The name of the `WordPress` login cookie ends in a hash of the site's URL.
 #[test]
 fn caller_cookie_may_be_a_prefix() {
-    let proxy = Proxy::before(&shop(), &["--caller-cookie", "logged_in_*"]);
+    let proxy = Proxy::for_backend(&shop(), &["--caller-cookie", "logged_in_*"]);
     for (cookies, role) in [
         ("logged_in_5c01=ada; theme=dark", "led"),
         ("logged_in_5c01=bob; theme=dark", "led"),
@@ -541,7 +543,7 @@ fn caller_cookie_may_be_a_prefix() {
 
 #[test]
 fn client_id_has_same_site_and_is_secure_over_https() {
-    let proxy = Proxy::before(&shop(), &[]);
+    let proxy = Proxy::for_backend(&shop(), &[]);
     order(&proxy, "1", ["", ""]);
     for (name, value, end) in [
         ("x-forwarded-proto", "http", "; SameSite=Lax"),
@@ -557,25 +559,25 @@ fn client_id_has_same_site_and_is_secure_over_https() {
 #[test]
 fn late_response_does_not_restore_an_old_client_id() {
     let backend = shop();
-    let proxy = Proxy::before(&backend, &[]);
+    let proxy = Proxy::for_backend(&backend, &[]);
     let mut ada = Browser::default();
     ada.order(&proxy, "1", "sid=guest");
     let before = ada.cookies();
     ada.post(&proxy, "/login", "sid=ada");
     assert_eq!(ada.order(&proxy, "2", ""), "led");
-    // This page was asked for before the login.
+    // This page was requested before the login.
     let late = send(Request::get(proxy.url("/slow")), [&before, "seen=slow"]);
     ada.keep(&late);
     assert_eq!(ada.order(&proxy, "2", ""), "replayed");
 }
 
-/// Two pages were asked for without cookies, and the slow one is answered after the order.
+/// Two pages were requested without cookies, and the slow response arrives after the order.
 #[test]
 fn slow_response_on_a_first_visit_repeats_no_order() {
     let backend = shop();
     for flags in [&[][..], &BY_SID] {
         for late in ["sid=b", "lang=de"] {
-            let proxy = Proxy::before(&backend, flags);
+            let proxy = Proxy::for_backend(&backend, flags);
             order(&proxy, "0", ["", ""]);
             let mut ada = Browser::default();
             ada.visit(&proxy, "/", "sid=a");
@@ -583,7 +585,7 @@ fn slow_response_on_a_first_visit_repeats_no_order() {
             ada.keep(&send(Request::get(proxy.url("/slow")), ["", late]));
             assert_eq!(ada.order(&proxy, "1", ""), "replayed", "{late} {flags:?}");
             ada.visit(&proxy, "/logout", "sid=next");
-            assert_eq!(ada.order(&proxy, "1", ""), "led", "somebody else may sit there");
+            assert_eq!(ada.order(&proxy, "1", ""), "led", "another user may be at the computer");
         }
     }
 }

@@ -4,10 +4,10 @@ use std::io::Write;
 
 use hyper::Request;
 
-use crate::harness::{Proxy, ask, read_head, scripted};
+use crate::harness::{Proxy, read_head, scripted, send_request};
 
 /// Starts a backend that responds only to preflights. It stalls on `/slow`, and otherwise closes.
-fn granting(allowed: &'static str) -> String {
+fn cors_backend(allowed: &'static str) -> String {
     scripted(move |_, mut stream| {
         loop {
             let head = read_head(&mut stream);
@@ -29,7 +29,8 @@ fn granting(allowed: &'static str) -> String {
 #[test]
 fn allowed_origin_can_read_proxy_errors() {
     let allowed = "https://shop.example";
-    let proxy = Proxy::start(&["--backend", &granting(allowed), "--backend-timeout-ms", "1000"]);
+    let proxy =
+        Proxy::start(&["--backend", &cors_backend(allowed), "--backend-timeout-ms", "1000"]);
     for (method, path, key, status) in [
         ("POST", "/slow", Some("1"), 504),
         ("POST", "/", Some("2"), 502),
@@ -41,10 +42,10 @@ fn allowed_origin_can_read_proxy_errors() {
             if let Some(key) = key {
                 request = request.header("idempotency-key", format!("{key}-{number}"));
             }
-            let reply = ask(request.header("origin", origin).body(()).unwrap());
-            let reads = if origin == allowed { allowed } else { "" };
+            let reply = send_request(request.header("origin", origin).body(()).unwrap());
+            let expected = if origin == allowed { allowed } else { "" };
             let granted = reply.header("access-control-allow-origin");
-            assert_eq!((reply.status, granted), (status, reads), "{method} {path} {key:?}");
+            assert_eq!((reply.status, granted), (status, expected), "{method} {path} {key:?}");
         }
     }
 }

@@ -40,7 +40,7 @@ struct GateState {
 }
 
 impl Backend {
-    /// `respond` gets the number of the request, from 1, and the request.
+    /// Starts a backend. `respond` gets each request and its number, starting at 1.
     pub fn start<F>(respond: F) -> Self
     where
         F: Fn(usize, &Request<Bytes>) -> Response<Bytes> + Send + Sync + 'static,
@@ -73,15 +73,15 @@ impl Backend {
 
     /// Holds all requests from now on.
     pub fn hold(&self) {
-        self.let_pass(0);
+        self.release_first(0);
     }
 
     pub fn release(&self) {
-        self.let_pass(usize::MAX);
+        self.release_first(usize::MAX);
     }
 
     /// Releases the first `count` requests since the backend started.
-    pub fn let_pass(&self, count: usize) {
+    pub fn release_first(&self, count: usize) {
         self.gate.state.lock().open_to = count;
         self.gate.changed.notify_all();
     }
@@ -95,36 +95,36 @@ impl Backend {
         let mut state = self.gate.state.lock();
         let waited =
             self.gate.changed.wait_while_for(&mut state, |state| state.seen < count, LIMIT);
-        assert!(!waited.timed_out(), "{} of {count} requests came", state.seen);
+        assert!(!waited.timed_out(), "{} of {count} requests arrived", state.seen);
     }
 }
 
-/// Starts a scripted backend, and returns its URL. `converse` gets each connection and its number,
+/// Starts a scripted backend, and returns its URL. `serve_connection` gets each connection and its number,
 /// starting at 1, on a new thread.
-pub fn scripted(converse: impl Fn(usize, TcpStream) + Send + Sync + 'static) -> String {
-    listen(Arc::new(converse))
+pub fn scripted(serve_connection: impl Fn(usize, TcpStream) + Send + Sync + 'static) -> String {
+    listen(Arc::new(serve_connection))
 }
 
-fn listen(converse: Arc<dyn Fn(usize, TcpStream) + Send + Sync>) -> String {
+fn listen(serve_connection: Arc<dyn Fn(usize, TcpStream) + Send + Sync>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || {
         for (number, stream) in (1..).zip(listener.incoming()) {
-            let converse = Arc::clone(&converse);
-            thread::spawn(move || converse(number, stream.unwrap()));
+            let serve_connection = Arc::clone(&serve_connection);
+            thread::spawn(move || serve_connection(number, stream.unwrap()));
         }
     });
     url
 }
 
 /// A backend that refuses all connections, because its socket is bound but not listening.
-pub struct Dead {
+pub struct DeadBackend {
     pub url: String,
-    #[allow(dead_code, reason = "it keeps the address")]
+    #[allow(dead_code, reason = "it keeps the address reserved")]
     socket: Socket,
 }
 
-impl Dead {
+impl DeadBackend {
     pub fn new() -> Self {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
@@ -163,12 +163,12 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    pub fn before(backend: &Backend, flags: &[&str]) -> Self {
-        Self::with(None, backend, flags)
+    pub fn for_backend(backend: &Backend, flags: &[&str]) -> Self {
+        Self::with_env(None, backend, flags)
     }
 
     /// Starts a proxy with an additional environment variable.
-    pub fn with(variable: Option<(&str, &str)>, backend: &Backend, flags: &[&str]) -> Self {
+    pub fn with_env(variable: Option<(&str, &str)>, backend: &Backend, flags: &[&str]) -> Self {
         Self::spawn(variable, &[&["--backend", &backend.url][..], flags].concat())
     }
 
@@ -177,7 +177,7 @@ impl Proxy {
     }
 
     /// Starts a proxy with a file descriptor limit.
-    pub fn with_files(max: u32, flags: &[&str]) -> Self {
+    pub fn with_file_limit(max: u32, flags: &[&str]) -> Self {
         let mut shell = Command::new("sh");
         let program = env!("CARGO_BIN_EXE_onceflight");
         shell.args(["-c", &format!("ulimit -n {max}; exec \"$0\" \"$@\""), program]);
@@ -209,14 +209,14 @@ impl Proxy {
         let stderr = BufReader::new(child.stderr.take().unwrap());
         let (lines, receiver) = mpsc::channel();
         thread::spawn(move || {
-            let timeless = |line: String| match line.split_once(' ') {
+            let strip_time = |line: String| match line.split_once(' ') {
                 Some((time, rest)) if time.ends_with('Z') => rest.into(),
                 _ => line,
             };
-            stderr.lines().map_while(Result::ok).map(timeless).try_for_each(|it| lines.send(it))
+            stderr.lines().map_while(Result::ok).map(strip_time).try_for_each(|it| lines.send(it))
         });
         let mut stdout = BufReader::new(child.stdout.take().unwrap());
-        let mut reported = |what: &str| {
+        let mut read_banner = |what: &str| {
             let mut line = String::new();
             stdout.read_line(&mut line).unwrap();
             if flags.contains(&"json") {
@@ -225,8 +225,8 @@ impl Proxy {
             }
             line.strip_prefix(what).expect(what).trim_end().to_owned()
         };
-        let address = reported("listening on ");
-        let admin = flags.contains(&"--admin").then(|| reported("admin on "));
+        let address = read_banner("listening on ");
+        let admin = flags.contains(&"--admin").then(|| read_banner("admin on "));
         Self { address, admin, child, stderr: receiver }
     }
 
@@ -240,14 +240,14 @@ impl Proxy {
 
     /// Waits until the proxy has logged this line.
     pub fn wait_for_line(&self, line: &str) {
-        self.wait_for(|said| said == line);
+        self.wait_for(|logged| logged == line);
     }
 
     /// Returns the next log line that matches.
-    pub fn wait_for(&self, is_one: impl Fn(&str) -> bool) -> String {
+    pub fn wait_for(&self, matches: impl Fn(&str) -> bool) -> String {
         loop {
             let line = self.stderr.recv_timeout(LIMIT).expect("another line on stderr");
-            if is_one(&line) {
+            if matches(&line) {
                 return line;
             }
         }
@@ -261,7 +261,7 @@ impl Proxy {
     }
 
     /// Waits until `count` requests with a key have queried the store.
-    pub fn wait_for_asks(&self, count: usize) {
+    pub fn wait_for_store_queries(&self, count: usize) {
         for _ in 0..count {
             while !self.step().starts_with("Asks ") {}
         }
@@ -303,15 +303,15 @@ impl Proxy {
 
     /// Waits for the exit, and returns the status and the remaining log lines.
     pub fn end(&mut self) -> (ExitStatus, Vec<String>) {
-        let mut said = Vec::new();
+        let mut log = Vec::new();
         // Stderr closes when the process exits, and unlike `wait`, its channel supports a timeout.
         loop {
             match self.stderr.recv_timeout(LIMIT) {
-                Ok(line) => said.push(line),
+                Ok(line) => log.push(line),
                 Err(mpsc::RecvTimeoutError::Disconnected) => {
-                    return (self.child.wait().unwrap(), said);
+                    return (self.child.wait().unwrap(), log);
                 }
-                Err(error) => panic!("it doesn't end: {error}"),
+                Err(error) => panic!("the proxy did not exit: {error}"),
             }
         }
     }
@@ -386,11 +386,11 @@ impl Reply {
 }
 
 pub fn get(url: &str) -> Reply {
-    ask(Request::get(url).body(()).unwrap())
+    send_request(Request::get(url).body(()).unwrap())
 }
 
-/// Sends one request on a connection of its own, with no headers but the given ones and Host.
-pub fn ask(request: Request<impl ureq::AsSendBody>) -> Reply {
+/// Sends one request on a new connection, with only the given headers and `Host`.
+pub fn send_request(request: Request<impl ureq::AsSendBody>) -> Reply {
     let agent = ureq::Agent::config_builder()
         .proxy(None)
         .http_status_as_error(false)
@@ -412,7 +412,7 @@ pub fn ask(request: Request<impl ureq::AsSendBody>) -> Reply {
     Reply { status: head.status.as_u16(), headers: head.headers, body }
 }
 
-pub fn crowd<F>(count: usize, client: F) -> Vec<JoinHandle<Reply>>
+pub fn spawn_clients<F>(count: usize, client: F) -> Vec<JoinHandle<Reply>>
 where
     F: Fn(usize) -> Reply + Clone + Send + 'static,
 {
@@ -430,16 +430,16 @@ fn in_thread(client: Box<dyn FnOnce() -> Reply + Send>) -> JoinHandle<Reply> {
 
 /// Polls a condition that has no event.
 #[track_caller]
-pub fn wait_until(what: &str, mut is_there: impl FnMut() -> bool) {
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let began = Instant::now();
-    while !is_there() {
-        assert!(began.elapsed() < LIMIT, "{what}: it never came");
+    while !condition() {
+        assert!(began.elapsed() < LIMIT, "timed out waiting for {what}");
         thread::sleep(Duration::from_millis(10).max(began.elapsed() / 4));
     }
 }
 
-pub fn all(crowd: Vec<JoinHandle<Reply>>) -> Vec<Reply> {
-    crowd.into_iter().map(|client| client.join().unwrap()).collect()
+pub fn join_all(clients: Vec<JoinHandle<Reply>>) -> Vec<Reply> {
+    clients.into_iter().map(|client| client.join().unwrap()).collect()
 }
 
 pub fn roles(replies: &[Reply], role: &str) -> usize {

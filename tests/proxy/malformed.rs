@@ -68,7 +68,7 @@ const BODIES: &[&str] = &[
 ];
 
 /// The statuses that the proxy or the backend may return.
-const STATED: [u16; 8] = [200, 100, 400, 408, 409, 413, 422, 431];
+const ALLOWED_STATUSES: [u16; 8] = [200, 100, 400, 408, 409, 413, 422, 431];
 
 /// A request generator that is fully determined by its seed.
 struct Requests(Random);
@@ -78,12 +78,12 @@ impl Requests {
         chunks[self.0.index(chunks.len())]
     }
 
-    /// The first of them, as a rule.
+    /// Usually returns the first fragment, which is the valid one.
     fn mostly<'p>(&mut self, chunks: &[&'p str]) -> &'p str {
         if self.0.one_in(4) { self.any(chunks) } else { chunks[0] }
     }
 
-    /// From the pieces; one of four has some of its bytes changed, cut out or doubled.
+    /// Builds a request from fragments. One in four then has bytes changed, removed or repeated.
     fn next(&mut self) -> Vec<u8> {
         let (method, target) = (self.any(METHODS), self.mostly(TARGETS));
         let (version, end) = (self.mostly(VERSIONS), self.mostly(ENDS));
@@ -97,13 +97,13 @@ impl Requests {
         request.extend_from_slice(self.any(BODIES).as_bytes());
         if self.0.one_in(4) {
             for _ in 0..=self.0.below(4) {
-                self.spoil(&mut request);
+                self.corrupt(&mut request);
             }
         }
         request
     }
 
-    fn spoil(&mut self, request: &mut Vec<u8>) {
+    fn corrupt(&mut self, request: &mut Vec<u8>) {
         let at = self.0.index(request.len());
         match self.0.below(3) {
             0 => request[at] = self.0.next().to_le_bytes()[0],
@@ -117,42 +117,46 @@ impl Requests {
 }
 
 #[test]
-fn nothing_that_is_sent_makes_it_panic_hang_or_fail() {
+fn random_requests_cause_no_panic_hang_or_5xx() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
-    let mut proxy = Proxy::before(&backend, &["--max-body", "1000"]);
+    let mut proxy = Proxy::for_backend(&backend, &["--max-body", "1000"]);
     let address = &proxy.address;
     let counts = thread::scope(|scope| {
         let runs: Vec<_> = SEEDS.map(|seed| scope.spawn(move || run(address, seed))).collect();
         runs.into_iter().map(|run| run.join().unwrap()).collect::<Vec<_>>()
     });
-    // Both kinds were among them.
-    for (answered, refused) in counts {
-        assert!(answered > 10 && refused > 100, "{answered} answered, {refused} refused");
+    // Each run must include both valid and invalid requests.
+    for (served, rejected) in counts {
+        assert!(served > 10 && rejected > 100, "{served} served, {rejected} rejected");
     }
     assert_eq!(get(&proxy.url("/")).status, 200);
     proxy.signal("TERM");
-    // Every connection has ended, or it would wait for it; and no line on stderr tells of a panic.
-    let (status, said) = proxy.end();
+    // A clean exit shows that no connection hangs.
+    let (status, log) = proxy.end();
     assert_eq!(status.code(), Some(0));
-    assert!(!said.iter().any(|line| line.contains("panicked")), "{said:?}");
+    assert!(!log.iter().any(|line| line.contains("panicked")), "{log:?}");
 }
 
 /// Returns how many requests the backend served, and how many were rejected.
 fn run(proxy: &str, seed: u64) -> (usize, usize) {
-    let (mut answered, mut refused) = (0, 0);
+    let (mut served, mut rejected) = (0, 0);
     let mut requests = Requests(Random(seed));
     for number in 0..REQUESTS {
         let request = requests.next();
-        // A hang is an end that doesn't come before the limit.
-        let said = Client::at(proxy).say(&request).finish();
-        let statuses =
-            said.lines().filter_map(|line| line.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok());
+        // If the proxy hangs, this read times out.
+        let reply_text = Client::connect_to(proxy).send(&request).finish();
+        let statuses = reply_text
+            .lines()
+            .filter_map(|line| line.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok());
         for status in statuses {
             let what = request.escape_ascii();
-            assert!(STATED.contains(&status), "seed {seed}, request {number}: {status} to {what}");
-            answered += usize::from(status == 200);
-            refused += usize::from(status >= 400);
+            assert!(
+                ALLOWED_STATUSES.contains(&status),
+                "seed {seed}, request {number}: {status} to {what}"
+            );
+            served += usize::from(status == 200);
+            rejected += usize::from(status >= 400);
         }
     }
-    (answered, refused)
+    (served, rejected)
 }

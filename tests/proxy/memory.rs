@@ -8,8 +8,10 @@ use hyper::{Request, Response, StatusCode};
 use parking_lot::Mutex;
 
 use crate::admin::metric;
-use crate::harness::{Backend, LIMIT, Proxy, all, ask, crowd, get, roles, wait_until};
-use crate::keyed::{HOST, pay, problem};
+use crate::harness::{
+    Backend, LIMIT, Proxy, get, join_all, roles, send_request, spawn_clients, wait_until,
+};
+use crate::idempotency::{HOST, pay, problem};
 use crate::raw::Client;
 use crate::server::text;
 
@@ -21,19 +23,19 @@ const FLAGS: [&str; 6] =
 
 /// Starts a backend that responds with as many bytes as the query specifies. `/held` waits for a
 /// signal.
-fn holding() -> (Backend, Sender<()>) {
-    let (go_on, reported) = mpsc::channel();
-    let reported = Mutex::new(reported);
+fn sized_backend() -> (Backend, Sender<()>) {
+    let (resume, resumed) = mpsc::channel();
+    let resumed = Mutex::new(resumed);
     let backend = Backend::start(move |nth, request| {
         if request.uri().path() == "/held" {
-            reported.lock().recv_timeout(LIMIT).expect("it is told to go on");
+            resumed.lock().recv_timeout(LIMIT).expect("the test sends the signal");
         }
         match request.uri().query() {
             Some(len) => Response::new(vec![b'y'; len.parse().unwrap()].into()),
             None => text(StatusCode::CREATED, nth.to_string()),
         }
     });
-    (backend, go_on)
+    (backend, resume)
 }
 
 fn used(proxy: &Proxy) -> usize {
@@ -46,61 +48,61 @@ fn wait_for_use(proxy: &Proxy, bytes: usize) {
 }
 
 /// Returns a client that has sent a keyed request of this length except for its last byte.
-fn hog(proxy: &Proxy, len: usize) -> Client {
+fn stalled_upload(proxy: &Proxy, len: usize) -> Client {
     let before = used(proxy);
-    let mut client = Client::of(proxy);
+    let mut client = Client::connect(proxy);
     let key = RandomState::new().hash_one(len);
-    client.say(format!(
+    client.send(format!(
         "POST / HTTP/1.1\r\nhost: {HOST}\r\nidempotency-key: {key}\r\ncontent-length: {len}\r\n\r\n"
     ));
-    client.say(vec![b'x'; len - 1]);
+    client.send(vec![b'x'; len - 1]);
     wait_for_use(proxy, before + len);
     client
 }
 
 #[test]
 fn at_the_limit_large_requests_are_rejected_and_large_responses_streamed() {
-    let (backend, _) = holding();
-    let proxy = Proxy::before(&backend, &FLAGS);
+    let (backend, _) = sized_backend();
+    let proxy = Proxy::for_backend(&backend, &FLAGS);
     assert_eq!(get(&proxy.url("/?800000")).role(), "led");
     wait_for_use(&proxy, 0);
-    let mut hog = hog(&proxy, MB);
+    let mut upload = stalled_upload(&proxy, MB);
 
     let long = |key: Option<&str>| {
         let request = Request::post(proxy.url("/"));
         let request = key.into_iter().fold(request, |it, key| it.header("idempotency-key", key));
-        ask(request.body(vec![b'x'; 600_000]).unwrap())
+        send_request(request.body(vec![b'x'; 600_000]).unwrap())
     };
-    let refused = long(Some("1"));
-    assert_eq!((refused.status, problem(&refused).as_str()), (503, "overloaded"));
-    assert_eq!((refused.header("retry-after"), refused.role()), ("1", "refused"));
+    let rejected = long(Some("1"));
+    assert_eq!((rejected.status, problem(&rejected).as_str()), (503, "overloaded"));
+    assert_eq!((rejected.header("retry-after"), rejected.role()), ("1", "refused"));
     assert_eq!(backend.seen(), 1);
-    // A plain proxy would have had no trouble with these, and they go through.
+    // These requests need no large buffer, so they succeed.
     assert_eq!(long(None).status, 201);
     let reply = get(&proxy.url("/?800000"));
     assert_eq!((reply.status, reply.body.len()), (200, 800_000));
     assert_eq!(get(&proxy.url("/?60000")).role(), "led");
     assert_eq!(pay(&proxy.url("/"), "2", "tea").status, 201);
 
-    assert!(hog.say("x").response().starts_with("HTTP/1.1 201 "));
+    assert!(upload.send("x").response().starts_with("HTTP/1.1 201 "));
     wait_for_use(&proxy, 0);
     assert_eq!(get(&proxy.url("/?800000")).role(), "led");
-    let large = ask(Request::post(proxy.url("/")).body(vec![b'x'; 600_000]).unwrap());
+    let large = send_request(Request::post(proxy.url("/")).body(vec![b'x'; 600_000]).unwrap());
     assert_eq!(large.status, 201);
 }
 
 #[test]
 fn followers_of_an_unbuffered_response_are_forwarded() {
-    let (backend, go_on) = holding();
-    let proxy = Proxy::before(&backend, &FLAGS);
-    let _hog = hog(&proxy, MB);
+    let (backend, resume) = sized_backend();
+    let proxy = Proxy::for_backend(&backend, &FLAGS);
+    let _upload = stalled_upload(&proxy, MB);
     let url = proxy.url("/held?800000");
-    let clients = crowd(3, move |_| get(&url));
+    let clients = spawn_clients(3, move |_| get(&url));
     assert_eq!(proxy.steps(3), (1, 2, 0, 0));
     for _ in 0..3 {
-        go_on.send(()).unwrap();
+        resume.send(()).unwrap();
     }
-    let replies = all(clients);
+    let replies = join_all(clients);
     assert!(replies.iter().all(|reply| (reply.status, reply.body.len()) == (200, 800_000)));
     assert_eq!(roles(&replies, "alone"), 2);
     assert_eq!(backend.seen(), 3);
@@ -108,10 +110,10 @@ fn followers_of_an_unbuffered_response_are_forwarded() {
 
 #[test]
 fn exhausted_budget_rejects_new_keys_and_serves_started_ones() {
-    let (backend, go_on) = holding();
-    let proxy = Proxy::before(&backend, &FLAGS);
+    let (backend, resume) = sized_backend();
+    let proxy = Proxy::for_backend(&backend, &FLAGS);
     let targets = [250_000, 250_000, 600_000].map(|len| format!("/held?{len}"));
-    let begun: Vec<_> = targets
+    let started: Vec<_> = targets
         .iter()
         .enumerate()
         .map(|(key, target)| {
@@ -120,26 +122,26 @@ fn exhausted_budget_rejects_new_keys_and_serves_started_ones() {
         })
         .collect();
     backend.wait_for(3);
-    let hogs = [hog(&proxy, MB), hog(&proxy, 480_000)];
+    let uploads = [stalled_upload(&proxy, MB), stalled_upload(&proxy, 480_000)];
 
-    let refused = pay(&proxy.url("/"), "new", "tea");
-    assert_eq!((refused.status, problem(&refused).as_str()), (503, "overloaded"));
-    assert!(String::from_utf8_lossy(&refused.body).contains("--max-body-memory"));
-    assert_eq!((refused.header("retry-after"), refused.role()), ("1", "refused"));
+    let rejected = pay(&proxy.url("/"), "new", "tea");
+    assert_eq!((rejected.status, problem(&rejected).as_str()), (503, "overloaded"));
+    assert!(String::from_utf8_lossy(&rejected.body).contains("--max-body-memory"));
+    assert_eq!((rejected.header("retry-after"), rejected.role()), ("1", "refused"));
     assert_eq!(backend.seen(), 3);
     assert_eq!(metric(&proxy, "onceflight_problems_total{type=\"overloaded\"}"), 1);
     // A request without a key is not affected.
-    assert_eq!(ask(Request::post(proxy.url("/")).body("tea").unwrap()).role(), "alone");
+    assert_eq!(send_request(Request::post(proxy.url("/")).body("tea").unwrap()).role(), "alone");
     assert_eq!(get(&proxy.url("/?60000")).role(), "led");
 
     for _ in 0..3 {
-        go_on.send(()).unwrap();
+        resume.send(()).unwrap();
     }
-    let lengths = begun.into_iter().map(|reply| reply.join().unwrap().body.len());
+    let lengths = started.into_iter().map(|reply| reply.join().unwrap().body.len());
     assert_eq!(lengths.collect::<Vec<_>>(), [250_000, 250_000, 600_000]);
-    drop(hogs);
+    drop(uploads);
     wait_for_use(&proxy, 0);
-    // Two were kept, and there was no room for the third, which was passed on as it came.
+    // Two responses were stored. The third exceeded the budget and was streamed.
     let again = |key: usize| pay(&proxy.url(&targets[key]), &key.to_string(), "tea");
     for key in [0, 1] {
         let reply = again(key);
@@ -151,14 +153,14 @@ fn exhausted_budget_rejects_new_keys_and_serves_started_ones() {
 
 #[test]
 fn replay_without_memory_is_retryable() {
-    let (backend, _) = holding();
-    let proxy = Proxy::before(&backend, &FLAGS);
+    let (backend, _) = sized_backend();
+    let proxy = Proxy::for_backend(&backend, &FLAGS);
     let url = proxy.url("/?800000");
     assert_eq!(pay(&url, "1", "tea").role(), "led");
     wait_for_use(&proxy, 0);
-    let hog = hog(&proxy, MB);
+    let upload = stalled_upload(&proxy, MB);
     assert_eq!(problem(&pay(&url, "1", "tea")), "overloaded");
-    drop(hog);
+    drop(upload);
     wait_for_use(&proxy, 0);
     let reply = pay(&url, "1", "tea");
     assert_eq!((reply.role(), reply.body.len()), ("replayed", 800_000));
@@ -166,40 +168,40 @@ fn replay_without_memory_is_retryable() {
 }
 
 #[test]
-fn clients_that_leave_midway_leave_nothing_behind() {
-    let (backend, go_on) = holding();
-    let proxy = Proxy::before(&backend, &FLAGS);
+fn disconnected_clients_release_their_memory() {
+    let (backend, resume) = sized_backend();
+    let proxy = Proxy::for_backend(&backend, &FLAGS);
     let body = vec![b'x'; MB];
     let get = format!("GET /held?900000 HTTP/1.1\r\nhost: {HOST}\r\n\r\n");
     let headers = format!("idempotency-key: 1\r\ncontent-length: {MB}");
     let post = format!("POST /held?900000 HTTP/1.1\r\nhost: {HOST}\r\n{headers}\r\n\r\n");
-    // In the midst of a request.
-    drop(hog(&proxy, MB));
+    // The client disconnects during its request.
+    drop(stalled_upload(&proxy, MB));
     wait_for_use(&proxy, 0);
 
-    // Behind a request, before its response: the work goes on.
-    let mut asker = Client::of(&proxy);
-    asker.say(&post).say(&body);
+    // The client disconnects before the response, and the execution continues.
+    let mut client = Client::connect(&proxy);
+    client.send(&post).send(&body);
     backend.wait_for(1);
-    drop(asker);
-    go_on.send(()).unwrap();
+    drop(client);
+    resume.send(()).unwrap();
     wait_until("its end", || metric(&proxy, "onceflight_in_flight{kind=\"keyed\"}") == 0);
     wait_for_use(&proxy, 0);
 
     // A leader, a follower and a replayed client each disconnect during the response.
-    let mut readers: Vec<_> = (0..3).map(|_| Client::of(&proxy)).collect();
+    let mut readers: Vec<_> = (0..3).map(|_| Client::connect(&proxy)).collect();
     for reader in &mut readers {
-        reader.say(&get);
+        reader.send(&get);
     }
     assert_eq!(steps_of_gets(&proxy), (1, 2));
-    go_on.send(()).unwrap();
+    resume.send(()).unwrap();
     for mut reader in readers {
-        assert_eq!(reader.hear(12), "HTTP/1.1 200");
+        assert_eq!(reader.read_bytes(12), "HTTP/1.1 200");
     }
     wait_for_use(&proxy, 0);
-    let mut retry = Client::of(&proxy);
-    retry.say(&post).say(&body);
-    assert_eq!(retry.hear(12), "HTTP/1.1 200");
+    let mut retry = Client::connect(&proxy);
+    retry.send(&post).send(&body);
+    assert_eq!(retry.read_bytes(12), "HTTP/1.1 200");
     drop(retry);
     wait_for_use(&proxy, 0);
 }
@@ -217,13 +219,13 @@ fn steps_of_gets(proxy: &Proxy) -> (usize, usize) {
 
 #[test]
 fn window_uses_at_most_a_quarter_of_the_budget() {
-    let (backend, _go_on) = holding();
-    let proxy = Proxy::before(&backend, &[&FLAGS[..], &["--window-ms", "600000"]].concat());
+    let (backend, _resume) = sized_backend();
+    let proxy = Proxy::for_backend(&backend, &[&FLAGS[..], &["--window-ms", "600000"]].concat());
     for page in 0..10 {
         assert_eq!(get(&proxy.url(&format!("/{page}?200000"))).role(), "led");
     }
     wait_until("a quarter at most", || (200_000..=500_000).contains(&used(&proxy)));
-    let replies = all(crowd(2, {
+    let replies = join_all(spawn_clients(2, {
         let url = proxy.url("/9?200000");
         move |_| get(&url)
     }));
@@ -233,21 +235,20 @@ fn window_uses_at_most_a_quarter_of_the_budget() {
 #[test]
 fn full_memory_store_rejects_new_keys() {
     let backend = Backend::start(|nth, _| Response::new(nth.to_string().repeat(30_000).into()));
-    let proxy = Proxy::before(&backend, &["--max-kept", "200000"]);
-    // The seventh response doesn't fit beside the six that are kept.
-    let reported: Vec<_> =
-        (0..8).map(|key| pay(&proxy.url("/"), &key.to_string(), "tea")).collect();
-    assert!(reported[..7].iter().all(|reply| reply.status == 200));
-    assert_eq!(503, reported[7].status);
+    let proxy = Proxy::for_backend(&backend, &["--max-kept", "200000"]);
+    // The seventh response does not fit beside the six stored ones.
+    let replies: Vec<_> = (0..8).map(|key| pay(&proxy.url("/"), &key.to_string(), "tea")).collect();
+    assert!(replies[..7].iter().all(|reply| reply.status == 200));
+    assert_eq!(503, replies[7].status);
     assert_eq!(
         ("overloaded", "1"),
-        (problem(&reported[7]).as_str(), reported[7].header("retry-after"))
+        (problem(&replies[7]).as_str(), replies[7].header("retry-after"))
     );
-    assert!(String::from_utf8_lossy(&reported[7].body).contains("--max-kept"));
+    assert!(String::from_utf8_lossy(&replies[7].body).contains("--max-kept"));
     proxy.wait_for(|line| line.contains("--max-kept") && line.contains("200000"));
     assert_eq!(backend.seen(), 7);
     let again = pay(&proxy.url("/"), "0", "tea");
-    assert_eq!((again.status, again.role(), &again.body), (200, "replayed", &reported[0].body));
+    assert_eq!((again.status, again.role(), &again.body), (200, "replayed", &replies[0].body));
 }
 
 /// The allocator must not retain the temporary copies or the bodies of finished requests.
@@ -257,20 +258,20 @@ fn memory_is_released_after_a_burst() {
     const COUNT: usize = 8;
     const LEN: usize = 4 * MB;
     let backend = Backend::start(|_, _| Response::new(vec![b'y'; LEN].into()));
-    let proxy = Proxy::before(&backend, &[]);
+    let proxy = Proxy::for_backend(&backend, &[]);
     let url = proxy.url("/");
-    assert_eq!(pay(&url, "first", "tea").status, 200); // the program's own pages are in memory
+    assert_eq!(pay(&url, "first", "tea").status, 200); // warms up the process
     let before = proxy.resident();
     backend.hold();
-    let clients = crowd(COUNT, move |key| pay(&url, &key.to_string(), "tea"));
+    let clients = spawn_clients(COUNT, move |key| pay(&url, &key.to_string(), "tea"));
     backend.wait_for(1 + COUNT);
     backend.release();
-    assert!(all(clients).iter().all(|reply| (reply.status, reply.body.len()) == (200, LEN)));
+    assert!(join_all(clients).iter().all(|reply| (reply.status, reply.body.len()) == (200, LEN)));
     wait_until("the memory's return", || proxy.resident() <= before + COUNT * LEN * 5 / 4);
     assert_eq!(pay(&proxy.url("/"), "0", "tea").role(), "replayed");
 }
 
-/// Of a response that finds no room, the retry is refused, and both the refusal and the log name
+/// If a response is too large to store, its retry is rejected. The problem and the log both name
 /// the limit.
 #[test]
 fn unstored_response_names_its_limit() {
@@ -279,15 +280,15 @@ fn unstored_response_names_its_limit() {
         Response::new(vec![b'y'; len].into())
     });
     let flags = ["--max-body", "1000000", "--max-kept", "500000"];
-    let proxy = Proxy::before(&backend, &flags);
+    let proxy = Proxy::for_backend(&backend, &flags);
     for (key, target, limit) in [("1", "/?1000001", "--max-body"), ("2", "/?900000", "--max-kept")]
     {
         assert_eq!(pay(&proxy.url(target), key, "tea").status, 200);
         proxy.wait_for(|line| {
             line.starts_with("WARN") && line.contains("response") && line.contains(limit)
         });
-        let refused = pay(&proxy.url(target), key, "tea");
-        assert_eq!(problem(&refused), "response-not-kept");
-        assert!(String::from_utf8_lossy(&refused.body).contains(limit));
+        let rejected = pay(&proxy.url(target), key, "tea");
+        assert_eq!(problem(&rejected), "response-not-kept");
+        assert!(String::from_utf8_lossy(&rejected.body).contains(limit));
     }
 }

@@ -8,15 +8,15 @@ use std::time::Duration;
 use hyper::{Request, Response, StatusCode};
 use onceflight::http::Idempotency;
 
-use crate::harness::{Backend, Proxy, Scratch, ask, command, get, run};
-use crate::keyed::{HOST, pay};
+use crate::harness::{Backend, Proxy, Scratch, command, get, run, send_request};
+use crate::idempotency::{HOST, pay};
 use crate::server::text;
 
 /// Runs a command on the store, and returns its exit code and output.
 fn operate(subcommand: &str, store: &str, flags: &[&str]) -> (Option<i32>, String) {
     let output = run(&[&[subcommand, "--store", store][..], flags].concat());
-    let said = [output.stdout, output.stderr].concat();
-    (output.status.code(), String::from_utf8(said).unwrap())
+    let printed = [output.stdout, output.stderr].concat();
+    (output.status.code(), String::from_utf8(printed).unwrap())
 }
 
 #[test]
@@ -24,38 +24,38 @@ fn key_is_inspected_and_evicted_by_caller_and_url() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let backend = Backend::start(|nth, _| text(StatusCode::CREATED, format!("order {nth}")));
-    let proxy = Proxy::before(&backend, &["--store", &store]);
+    let proxy = Proxy::for_backend(&backend, &["--store", &store]);
     pay(&proxy.url("/orders?now"), "k-1", "tea");
     let ada = Request::put(proxy.url("/orders")).header("idempotency-key", "\"k-2\"");
     let ada = ada.header("host", HOST);
-    ask(ada.header("authorization", "Bearer ada").body("").unwrap());
+    send_request(ada.header("authorization", "Bearer ada").body("").unwrap());
 
     let orders = format!("http://{HOST}/orders");
     let first = ["--url", &orders, "--key", "k-1"];
-    let (code, said) = operate("inspect", &store, &first);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, printed) = operate("inspect", &store, &first);
+    assert_eq!(code, Some(0), "{printed}");
     for line in
         ["key          k-1\n", "state        completed\n", "attempt      1\n", "response     201, "]
     {
-        assert!(said.contains(line), "{said}");
+        assert!(printed.contains(line), "{printed}");
     }
-    let (_, said) = operate("inspect", &store, &[&first[..], &["--response"]].concat());
+    let (_, printed) = operate("inspect", &store, &[&first[..], &["--response"]].concat());
     assert!(
-        said.starts_with("HTTP/1.1 201 Created\r\n") && said.ends_with("\r\n\r\norder 1\n"),
-        "{said}"
+        printed.starts_with("HTTP/1.1 201 Created\r\n") && printed.ends_with("\r\n\r\norder 1\n"),
+        "{printed}"
     );
     let quoted = ["--url", &orders, "--key", "\"k-1\""];
     assert!(operate("inspect", &store, &quoted).1.contains("key          k-1\n"));
     let second = ["--method", "PUT", "--url", &orders, "--principal", "Bearer ada"];
     assert_eq!(operate("inspect", &store, &second), (Some(0), "k-2\tcompleted\n".into()));
 
-    for (subcommand, nobody) in [
+    for (subcommand, missing_key) in [
         ("inspect", &second[..4]),
         ("inspect", &["--url", "http://other.example/orders", "--key", "k-1"]),
         ("evict", &["--url", &format!("http://{HOST}/other"), "--key", "k-1"]),
     ] {
-        let (code, said) = operate(subcommand, &store, nobody);
-        assert_eq!((code, said.as_str()), (Some(1), "there is no such record\n"));
+        let (code, printed) = operate(subcommand, &store, missing_key);
+        assert_eq!((code, printed.as_str()), (Some(1), "there is no such record\n"));
     }
     assert_eq!(pay(&proxy.url("/orders?now"), "k-1", "tea").role(), "replayed");
     assert_eq!(operate("evict", &store, &first), (Some(0), "evicted\n".into()));
@@ -63,7 +63,7 @@ fn key_is_inspected_and_evicted_by_caller_and_url() {
     assert_eq!(operate("evict", &store, &quoted), (Some(0), "evicted\n".into()));
 }
 
-/// Named alike, the server would wait for the proxy, which waits for the server.
+/// If both used the same record key, the server and the proxy would wait for each other.
 #[test]
 fn a_server_behind_the_proxy_may_share_its_store() {
     let scratch = Scratch::new();
@@ -81,15 +81,15 @@ fn a_server_behind_the_proxy_may_share_its_store() {
     for (flag, key, first, second) in
         [("--via", "1", "order 1", "order 2"), ("--one-host", "2", "order 3", "order 4")]
     {
-        let proxy = Proxy::before(&backend, &["--store", &store, flag]);
+        let proxy = Proxy::for_backend(&backend, &["--store", &store, flag]);
         let order = || String::from_utf8(pay(&proxy.url("/orders"), key, "tea").body).unwrap();
         assert_eq!([order(), order()], [first, first]);
         // Otherwise the server would replay the response that the proxy has evicted.
         let (url, path) = (format!("http://{HOST}/orders"), ["--path", "/orders", "--key", key]);
         let found = operate("inspect", &store, &path).1;
         assert_eq!(found.matches("state        completed").count(), 2, "{found}");
-        let asked = if flag == "--via" { ["--url", &url, "--key", key] } else { path };
-        assert_eq!(operate("evict", &store, &asked), (Some(0), "evicted\n".into()));
+        let selector = if flag == "--via" { ["--url", &url, "--key", key] } else { path };
+        assert_eq!(operate("evict", &store, &selector), (Some(0), "evicted\n".into()));
         assert_eq!([order(), order()], [second, second]);
     }
 }
@@ -111,38 +111,38 @@ fn key_is_found_by_the_result_of_name_of() {
     assert_eq!(operate("inspect", &store, &named).0, Some(1));
 }
 
-/// Frees no order of another shop.
+/// `evict` must not release the same key of another host.
 #[test]
-fn a_path_finds_a_key_at_any_host_unless_several_have_it() {
+fn path_finds_a_key_at_any_host_unless_ambiguous() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
-    let proxy = Proxy::before(&backend, &["--store", &store]);
+    let proxy = Proxy::for_backend(&backend, &["--store", &store]);
     let order = |host: &str| {
         let order = Request::post(proxy.url("/orders")).header("host", host);
-        ask(order.header("x-idempotency-key", "1").body("").unwrap());
+        send_request(order.header("x-idempotency-key", "1").body("").unwrap());
     };
     order("bakery.example");
     let path = ["--path", "/orders", "--key", "1"];
     assert!(operate("inspect", &store, &path).1.starts_with("key          1@bakery.example\n"));
     order("florist.example");
-    let (code, said) = operate("evict", &store, &path);
-    assert!(code == Some(2) && said.contains("1@florist.example"), "{said}");
+    let (code, printed) = operate("evict", &store, &path);
+    assert!(code == Some(2) && printed.contains("1@florist.example"), "{printed}");
     let listed = operate("inspect", &store, &path[..2]).1;
     assert_eq!(listed.matches("completed").count(), 2, "{listed}");
     for line in listed.lines() {
         let key = line.split('\t').next().unwrap();
-        let printed = ["--path", "/orders", "--key", key];
-        assert_eq!(operate("evict", &store, &printed), (Some(0), "evicted\n".into()), "{key}");
+        let listed_key = ["--path", "/orders", "--key", key];
+        assert_eq!(operate("evict", &store, &listed_key), (Some(0), "evicted\n".into()), "{key}");
     }
 }
 
 #[test]
-fn a_key_with_quotes_of_its_own_is_found_before_one_without() {
+fn literal_quoted_key_takes_precedence() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
-    let proxy = Proxy::before(&backend, &["--store", &store, "--one-host"]);
+    let proxy = Proxy::for_backend(&backend, &["--store", &store, "--one-host"]);
     pay(&proxy.url("/"), "k", "");
     let quoted = ["--path", "/", "--key", "\"k\""];
     assert!(operate("inspect", &store, &quoted).1.contains("key          k\n"));
@@ -159,18 +159,18 @@ fn live_and_lost_executions_are_distinguished() {
         text(status, "")
     });
     backend.hold();
-    let proxy = Proxy::before(&backend, &["--store", &store, "--take-over"]);
+    let proxy = Proxy::for_backend(&backend, &["--store", &store, "--take-over"]);
     let url = proxy.url("/");
     let client = std::thread::spawn(move || pay(&url, "1", ""));
     backend.wait_for(1);
     let root = format!("http://{HOST}/");
-    let (_, said) = operate("inspect", &store, &["--url", &root]);
-    assert!(said.starts_with("1\tin progress, "), "{said}");
+    let (_, printed) = operate("inspect", &store, &["--url", &root]);
+    assert!(printed.starts_with("1\tin progress, "), "{printed}");
     backend.release();
     assert_eq!(client.join().unwrap().status, 200);
     assert_eq!(pay(&proxy.url("/"), "2", "").status, 502);
-    let (_, said) = operate("inspect", &store, &["--url", &root, "--key", "2"]);
-    assert!(said.contains("state        lost: it may have been executed\n"), "{said}");
+    let (_, printed) = operate("inspect", &store, &["--url", &root, "--key", "2"]);
+    assert!(printed.contains("state        lost: it may have been executed\n"), "{printed}");
 }
 
 /// An order with an unknown outcome must not be shown as completed, and must be evictable.
@@ -182,21 +182,24 @@ fn undecided_keys_are_listed_as_evict_flags() {
         let backend = Backend::start(|nth, _| {
             text(if nth == 1 { StatusCode::BAD_GATEWAY } else { StatusCode::CREATED }, "")
         });
-        let proxy = Proxy::before(
+        let proxy = Proxy::for_backend(
             &backend,
             &[&["--store", &store, "--admin", "127.0.0.1:0"][..], flags].concat(),
         );
         let order = || pay(&proxy.url("/orders"), "it's mine", "tea").status;
         assert_eq!((order(), order()), (502, 409));
         let url = format!("http://{HOST}/orders");
-        let (_, said) = operate("inspect", &store, &["--url", &url]);
-        assert!(said.contains("it may have been executed"), "{said}");
-        let (code, said) = operate("inspect", &store, &["--unknown"]);
-        assert_eq!(code, Some(0), "{said}");
-        assert!(said.contains("attempt 1\t") && said.contains(&format!("{HOST}/orders")), "{said}");
+        let (_, printed) = operate("inspect", &store, &["--url", &url]);
+        assert!(printed.contains("it may have been executed"), "{printed}");
+        let (code, printed) = operate("inspect", &store, &["--unknown"]);
+        assert_eq!(code, Some(0), "{printed}");
+        assert!(
+            printed.contains("attempt 1\t") && printed.contains(&format!("{HOST}/orders")),
+            "{printed}"
+        );
 
-        let options = said.split('\t').next().expect("they come first");
-        // The same stands in the log and on the page.
+        let options = printed.split('\t').next().expect("they come first");
+        // The log and the admin page show the same flags.
         proxy.wait_for(|line| line.ends_with(&format!("onceflight evict --store URL {options}")));
         let page = get(&proxy.admin_url("/unknown.json"));
         let page: serde_json::Value = serde_json::from_slice(&page.body).unwrap();
@@ -210,8 +213,8 @@ fn undecided_keys_are_listed_as_evict_flags() {
             shell.arg(evict.get_program()).args(evict.get_args()).output().expect("a shell");
         assert_eq!(String::from_utf8_lossy(&output.stdout), "evicted\n", "{options}");
         assert_eq!(order(), 201);
-        let (code, said) = operate("inspect", &store, &["--unknown"]);
-        assert_eq!((code, said.trim()), (Some(0), "no key has an unknown outcome"));
+        let (code, printed) = operate("inspect", &store, &["--unknown"]);
+        assert_eq!((code, printed.trim()), (Some(0), "no key has an unknown outcome"));
     }
 }
 
@@ -230,9 +233,10 @@ fn log_names_a_blocked_key_by_its_record_key() {
     });
     for cookie in ["sid=old", ""] {
         let flags = ["--store", &store, "--at-most-once", "--caller-cookie", "sid"];
-        let proxy = Proxy::before(&backend, &flags);
+        let proxy = Proxy::for_backend(&backend, &flags);
         let send = |request: hyper::http::request::Builder, cookie| {
-            ask(request.header("host", HOST).header("cookie", cookie).body("").unwrap()).status
+            send_request(request.header("host", HOST).header("cookie", cookie).body("").unwrap())
+                .status
         };
         let order = || Request::post(proxy.url("/orders")).header("idempotency-key", "1");
         assert_eq!(send(order(), cookie), 502);
@@ -250,23 +254,23 @@ fn expired_records_are_purged() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
-    let proxy = Proxy::before(&backend, &["--store", &store, "--ttl", "1ms"]);
+    let proxy = Proxy::for_backend(&backend, &["--store", &store, "--ttl", "1ms"]);
     pay(&proxy.url("/"), "1", "");
-    // A record is kept for some seconds after it expired, and a purge takes it then: not before.
+    // A purge keeps a record for a grace period after it has expired.
     assert_eq!(operate("purge", &store, &["--max", "10"]), (Some(0), "0 dropped\n".into()));
     let mut late = command(&["purge", "--store", &store]);
-    late.env("ONCEFLIGHT_TEST_GRACE", "0"); // a debug build's purge needn't wait for that
+    late.env("ONCEFLIGHT_TEST_GRACE", "0"); // debug builds can skip the grace period
     while late.output().unwrap().stdout != b"1 dropped\n" {
         std::thread::sleep(std::time::Duration::from_millis(200));
     }
 }
 
-/// Though it stands behind many others.
+/// The purge must find the lost record behind 70,000 others.
 #[test]
-fn all_that_was_lost_is_purged() {
+fn purge_finds_a_lost_record_in_a_large_store() {
     let scratch = Scratch::new();
     let store = scratch.store();
-    drop(onceflight::store::open(&store).unwrap()); // makes the tables
+    drop(onceflight::store::open(&store).unwrap()); // creates the tables
     let file = rusqlite::Connection::open(store.strip_prefix("sqlite:").unwrap()).unwrap();
     file.execute_batch(
         "WITH RECURSIVE numbers (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 70000)
@@ -285,7 +289,7 @@ fn a_secret_hides_callers_and_is_needed_to_find_them() {
     let store = scratch.store();
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
     let secret = ("ONCEFLIGHT_SECRET", "00112233445566778899aabbccddeeff");
-    let proxy = Proxy::with(Some(secret), &backend, &["--store", &store]);
+    let proxy = Proxy::with_env(Some(secret), &backend, &["--store", &store]);
     pay(&proxy.url("/"), "1", "");
     let root = format!("http://{HOST}/");
     let flags = ["inspect", "--store", &store, "--url", &root, "--key", "1"];
@@ -299,7 +303,7 @@ fn a_secret_hides_callers_and_is_needed_to_find_them() {
 fn missing_arguments_are_reported() {
     let scratch = Scratch::new();
     let store = scratch.store();
-    drop(onceflight::store::open(&store).unwrap()); // makes the file
+    drop(onceflight::store::open(&store).unwrap()); // creates the file
     for (subcommand, flags, missing) in [
         ("inspect", &["--path", "/"][..], "--store URL is required"),
         ("evict", &["--store", &store], "no records are selected"),
@@ -310,47 +314,47 @@ fn missing_arguments_are_reported() {
         ("purge", &["--store", "nowhere:x"], "there is no store for this URL"),
     ] {
         let output = run(&[&[subcommand][..], flags].concat());
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(2), "{subcommand} {flags:?}: {said}");
-        assert!(said.contains(missing), "{subcommand} {flags:?}: {said}");
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(2), "{subcommand} {flags:?}: {printed}");
+        assert!(printed.contains(missing), "{subcommand} {flags:?}: {printed}");
     }
 }
 
 #[test]
-fn a_mistyped_path_makes_no_file() {
+fn mistyped_store_path_creates_no_file() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let key = ["--path", "/", "--key", "1"];
     for (subcommand, flags) in [("inspect", &key[..]), ("evict", &key), ("purge", &[])] {
-        let (code, said) = operate(subcommand, &store, flags);
-        assert_eq!(code, Some(1), "{subcommand}: {said}");
-        assert!(said.contains("there is no file"), "{subcommand}: {said}");
+        let (code, printed) = operate(subcommand, &store, flags);
+        assert_eq!(code, Some(1), "{subcommand}: {printed}");
+        assert!(printed.contains("there is no file"), "{subcommand}: {printed}");
         assert!(!Path::new(store.strip_prefix("sqlite:").unwrap()).exists(), "{subcommand}");
     }
 }
 
 #[test]
-fn a_list_says_when_there_is_more() {
+fn truncated_list_is_reported() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
-    let proxy = Proxy::before(&backend, &["--store", &store, "--one-host"]);
+    let proxy = Proxy::for_backend(&backend, &["--store", &store, "--one-host"]);
     for key in ["1", "2", "3"] {
         pay(&proxy.url("/"), key, "");
     }
-    let (code, said) = operate("inspect", &store, &["--path", "/", "--max", "2"]);
-    assert_eq!((code, said.matches("completed").count()), (Some(0), 2), "{said}");
-    assert!(said.contains("only the first 2 are shown"), "{said}");
+    let (code, printed) = operate("inspect", &store, &["--path", "/", "--max", "2"]);
+    assert_eq!((code, printed.matches("completed").count()), (Some(0), 2), "{printed}");
+    assert!(printed.contains("only the first 2 are shown"), "{printed}");
     assert!(!operate("inspect", &store, &["--path", "/", "--max", "3"]).1.contains("raise --max"));
 }
 
-/// As `onceflight inspect … | head` does.
+/// This happens with `onceflight inspect … | head`.
 #[test]
 fn closed_stdout_is_no_error() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
-    let proxy = Proxy::before(&backend, &["--store", &store, "--one-host"]);
+    let proxy = Proxy::for_backend(&backend, &["--store", &store, "--one-host"]);
     pay(&proxy.url("/"), "1", "");
     let mut inspect = command(&["inspect", "--store", &store, "--path", "/"]);
     let (reader, writer) = std::io::pipe().unwrap();
@@ -362,11 +366,11 @@ fn closed_stdout_is_no_error() {
 
 /// A site must stay up if its store starts after the proxy.
 #[test]
-fn a_store_that_is_not_there_yet_stops_no_request_without_a_key() {
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+fn unavailable_store_affects_only_keyed_requests() {
+    let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let backend = Backend::start(|_, _| text(StatusCode::OK, "page"));
-    let proxy = Proxy::before(&backend, &["--store", &format!("redis://{nobody}")]);
-    let page = ask(Request::get(proxy.url("/")).header("host", HOST).body("").unwrap());
+    let proxy = Proxy::for_backend(&backend, &["--store", &format!("redis://{unused}")]);
+    let page = send_request(Request::get(proxy.url("/")).header("host", HOST).body("").unwrap());
     assert_eq!(page.status, 200);
     assert_eq!(pay(&proxy.url("/orders"), "k-1", "tea").status, 503);
 }

@@ -8,15 +8,15 @@ use std::thread;
 use hyper::{Request, StatusCode};
 
 use crate::admin::metric;
-use crate::harness::{Backend, Proxy, Scratch, ask, get, read_head, scripted};
-use crate::keyed::{HOST, pay, problem};
+use crate::harness::{Backend, Proxy, Scratch, get, read_head, scripted, send_request};
+use crate::idempotency::{HOST, pay, problem};
 use crate::raw::Client;
 use crate::server::text;
 
 #[test]
 fn late_response_is_replayed_to_a_retry() {
     let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &["--backend-timeout-ms", "100"]);
+    let proxy = Proxy::for_backend(&backend, &["--backend-timeout-ms", "100"]);
     let url = proxy.url("/orders");
     let first = pay(&url, "1", "tea");
     assert_eq!((first.status, first.role()), (504, "led"));
@@ -25,7 +25,7 @@ fn late_response_is_replayed_to_a_retry() {
         let url = url.clone();
         move || pay(&url, "1", "tea")
     });
-    proxy.wait_for_asks(2);
+    proxy.wait_for_store_queries(2);
     backend.release();
     let reply = retry.join().unwrap();
     assert_eq!((reply.status, &reply.body[..]), (200, &b"1: POST /orders tea\n"[..]));
@@ -34,17 +34,17 @@ fn late_response_is_replayed_to_a_retry() {
 }
 
 #[test]
-fn a_proxy_that_stops_waits_for_a_late_response() {
+fn shutdown_waits_for_a_late_response() {
     let (scratch, backend) = (Scratch::new(), Backend::held());
     let store = scratch.store();
     let flags = ["--backend-timeout-ms", "100", "--store", &store];
-    let mut proxy = Proxy::before(&backend, &flags);
+    let mut proxy = Proxy::for_backend(&backend, &flags);
     assert_eq!(pay(&proxy.url("/"), "1", "tea").status, 504);
     proxy.signal("TERM");
     proxy.wait_for_line("INFO: stopping: finishing the requests in flight");
     backend.release();
     assert_eq!(proxy.exit().code(), Some(0));
-    let next = Proxy::before(&backend, &flags);
+    let next = Proxy::for_backend(&backend, &flags);
     assert_eq!(pay(&next.url("/"), "1", "tea").role(), "replayed");
     assert_eq!(backend.seen(), 1);
 }
@@ -57,7 +57,7 @@ fn execution_without_a_response_is_repeated_only_with_take_over() {
             let requests = Arc::clone(&requests);
             move |_, mut stream| {
                 let head = read_head(&mut stream);
-                // The first is read, and its connection dies.
+                // The backend reads the first request and closes the connection.
                 if requests.fetch_add(1, Relaxed) > 0 {
                     let attempt =
                         head.lines().find_map(|it| it.strip_prefix("onceflight-attempt: "));
@@ -74,8 +74,11 @@ fn execution_without_a_response_is_repeated_only_with_take_over() {
             assert_eq!((retry.status, &retry.body[..]), (200, attempt.as_bytes()));
         } else {
             assert_eq!((retry.status, problem(&retry).as_str()), (409, "outcome-unknown"));
-            let said = String::from_utf8_lossy(&retry.body);
-            assert!(said.contains("onceflight evict") && said.contains("--take-over"), "{said}");
+            let reply_text = String::from_utf8_lossy(&retry.body);
+            assert!(
+                reply_text.contains("onceflight evict") && reply_text.contains("--take-over"),
+                "{reply_text}"
+            );
             proxy.wait_for(|it| it.starts_with("WARN: POST / ") && it.contains("onceflight evict"));
         }
         assert_eq!(requests.load(Relaxed), 1 + usize::from(second.is_some()));
@@ -99,7 +102,7 @@ fn flags_configure_how_responses_are_classified() {
         (&[], login, 1),
         (&["--login-pages", "signin, enter"], login, 2),
     ] {
-        let proxy = Proxy::before(&backend, flags);
+        let proxy = Proxy::for_backend(&backend, flags);
         let before = backend.seen();
         let [first, again] = [(); 2].map(|()| pay(&proxy.url(target), "1", "tea"));
         assert_eq!((backend.seen() - before, first.status), (executions, again.status), "{target}");
@@ -113,13 +116,13 @@ fn execution_of_a_killed_proxy_is_repeated_only_with_take_over() {
         let (scratch, backend) = (Scratch::new(), Backend::held());
         let store = scratch.store();
         let flags = ["--store", &store, "--lease", "300ms", flag];
-        let first = Proxy::before(&backend, &flags);
-        Client::of(&first)
-            .say(format!("POST / HTTP/1.1\r\nhost: {HOST}\r\nidempotency-key: \"1\"\r\n\r\n"));
+        let first = Proxy::for_backend(&backend, &flags);
+        Client::connect(&first)
+            .send(format!("POST / HTTP/1.1\r\nhost: {HOST}\r\nidempotency-key: \"1\"\r\n\r\n"));
         backend.wait_for(1);
         first.kill();
         backend.release();
-        let second = Proxy::before(&backend, &flags);
+        let second = Proxy::for_backend(&backend, &flags);
         assert_eq!(pay(&second.url("/"), "1", "").status, status, "{flag}");
         assert_eq!(backend.seen(), if status == 409 { 1 } else { 2 });
     }
@@ -128,12 +131,12 @@ fn execution_of_a_killed_proxy_is_repeated_only_with_take_over() {
 #[test]
 fn observe_forwards_everything_and_counts_savings() {
     let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &["--observe", "--admin", "127.0.0.1:0"]);
+    let proxy = Proxy::for_backend(&backend, &["--observe", "--admin", "127.0.0.1:0"]);
     let url = proxy.url("/report/17");
-    let clients = crate::harness::crowd(3, move |_| get(&url));
+    let clients = crate::harness::spawn_clients(3, move |_| get(&url));
     backend.wait_for(3);
     backend.release();
-    assert_eq!(crate::harness::roles(&crate::harness::all(clients), "alone"), 3);
+    assert_eq!(crate::harness::roles(&crate::harness::join_all(clients), "alone"), 3);
     for number in 4..=5 {
         let reply = pay(&proxy.url("/orders"), "1", "tea");
         assert_eq!(reply.body, format!("{number}: POST /orders tea\n").as_bytes());
@@ -154,7 +157,7 @@ fn observe_does_not_count_unshareable_responses() {
         response
     });
     let flags = ["--observe", "--window-ms", "600000", "--admin", "127.0.0.1:0"];
-    let proxy = Proxy::before(&backend, &flags);
+    let proxy = Proxy::for_backend(&backend, &flags);
     for _ in 0..3 {
         get(&proxy.url("/me"));
     }
@@ -162,8 +165,8 @@ fn observe_does_not_count_unshareable_responses() {
     assert!(!String::from_utf8_lossy(&page).contains("GET /me"));
 }
 
-/// Each case: requests one after the other, all answered so; and how many the proxy would have
-/// replayed.
+/// Each case has the backend's status, a sequence of requests, and the number of replays that the
+/// proxy would have made.
 #[test]
 fn observe_matches_the_behaviour_of_the_proxy() {
     const KEYED: &str = "idempotency-key";
@@ -182,13 +185,13 @@ fn observe_matches_the_behaviour_of_the_proxy() {
         let status = StatusCode::from_u16(status).unwrap();
         let backend = Backend::start(move |_, _| text(status, ""));
         let flags = ["--observe", "--window-ms", "600000", "--admin", "127.0.0.1:0"];
-        let proxy = Proxy::before(&backend, &flags);
+        let proxy = Proxy::for_backend(&backend, &flags);
         for (line, host, key) in requests {
             let (method, path) = line.split_once(' ').unwrap();
             let request = Request::builder().method(method).uri(proxy.url(path));
             let request = request.header("host", *host);
             let request = if key.is_empty() { request } else { request.header(KEYED, *key) };
-            assert_eq!(ask(request.body(()).unwrap()).status, status.as_u16());
+            assert_eq!(send_request(request.body(()).unwrap()).status, status.as_u16());
         }
         let page = String::from_utf8(get(&proxy.admin_url("/metrics")).body).unwrap();
         let lines = page.lines().filter(|line| line.contains("would=\"replay\""));
@@ -200,12 +203,12 @@ fn observe_matches_the_behaviour_of_the_proxy() {
 #[test]
 fn the_log_has_a_time_a_status_and_a_duration() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
-    let proxy = Proxy::before(&backend, &[]);
+    let proxy = Proxy::for_backend(&backend, &[]);
     get(&proxy.url("/a?b"));
     let line = proxy.wait_for(|line| line.starts_with("DEBUG: GET /a?b "));
     assert!(line.ends_with(" status=200") && line.contains(" ms="), "{line}");
 
-    let proxy = Proxy::before(&backend, &["--log", "json"]);
+    let proxy = Proxy::for_backend(&backend, &["--log", "json"]);
     get(&proxy.url("/\"a\""));
     let line = proxy.wait_for(|line| line.contains("\"status\""));
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The admin page in headless Chromium: page.py target/debug/onceflight"""
+"""Tests the admin page in headless Chromium: page.py target/debug/onceflight"""
 
 import http.client
 import http.server
@@ -37,13 +37,13 @@ def main():
         address, admin = (proxy.stdout.readline().split()[-1] for _ in range(2))
         for _ in range(3):
             client = http.client.HTTPConnection(address)
-            # Where text is taken for HTML, the first part becomes a tag.
+            # If the page treated this path as HTML, its first part would become a tag.
             client.request("POST", '/&lt;b&gt;"x"', headers={"Idempotency-Key": "1"})
             assert client.getresponse().status == 201
         with tempfile.TemporaryDirectory() as profile:
             # The sandbox needs a user that isn't root, and test machines have none.
             browser = ["chromium", "--headless", "--no-sandbox", "--disable-gpu", f"--user-data-dir={profile}"]
-            # It talks to this machine alone.
+            # The browser must not connect to other hosts.
             browser += ["--disable-background-networking", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
             shown = subprocess.run(
                 [*browser, "--virtual-time-budget=3000", "--dump-dom", f"http://{admin}/"],

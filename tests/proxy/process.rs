@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use hyper::StatusCode;
 
 use crate::admin::metric;
-use crate::harness::{Backend, Dead, LIMIT, Proxy, all, crowd, get, run};
-use crate::keyed::pay;
+use crate::harness::{Backend, DeadBackend, LIMIT, Proxy, get, join_all, run, spawn_clients};
+use crate::idempotency::pay;
 use crate::raw::Client;
 use crate::server::text;
 
@@ -16,11 +16,11 @@ const STOPPING: &str = "INFO: stopping: finishing the requests in flight";
 #[test]
 fn sigterm_finishes_requests_in_flight() {
     let backend = Backend::held();
-    let mut proxy = Proxy::before(&backend, &[]);
+    let mut proxy = Proxy::for_backend(&backend, &[]);
     let mut idle = TcpStream::connect(&proxy.address).unwrap();
     idle.set_read_timeout(Some(LIMIT)).unwrap();
     let url = proxy.url("/");
-    let clients = crowd(4, move |_| get(&url));
+    let clients = spawn_clients(4, move |_| get(&url));
     assert_eq!(proxy.steps(4), (1, 3, 0, 0));
     backend.wait_for(1);
     proxy.signal("TERM");
@@ -29,29 +29,29 @@ fn sigterm_finishes_requests_in_flight() {
     assert_eq!(idle.read(&mut [0]).unwrap(), 0, "an idle connection is closed");
 
     backend.release();
-    for reply in all(clients) {
+    for reply in join_all(clients) {
         assert_eq!((reply.status, reply.header("connection")), (200, "close"));
     }
     assert_eq!(proxy.exit().code(), Some(0));
 }
 
 #[test]
-fn a_request_that_is_being_sent_is_waited_for_and_one_that_takes_too_long_is_not() {
+fn shutdown_waits_for_requests_until_the_drain_timeout() {
     let backend = Backend::held();
-    let mut proxy = Proxy::before(&backend, &[]);
-    let mut sender = Client::of(&proxy);
-    sender.say("POST / HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 2\r\n\r\n");
-    assert_eq!(sender.hear(12), "HTTP/1.1 100");
+    let mut proxy = Proxy::for_backend(&backend, &[]);
+    let mut sender = Client::connect(&proxy);
+    sender.send("POST / HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 2\r\n\r\n");
+    assert_eq!(sender.read_bytes(12), "HTTP/1.1 100");
     proxy.signal("TERM");
     proxy.wait_for_line(STOPPING);
     backend.release();
-    assert!(sender.say("ab").rest().ends_with("\r\n\r\n1: POST / ab\n"));
+    assert!(sender.send("ab").read_to_end().ends_with("\r\n\r\n1: POST / ab\n"));
     assert_eq!(proxy.exit().code(), Some(0));
 
     backend.hold();
-    let mut proxy = Proxy::before(&backend, &["--drain-ms", "50"]);
-    let mut client = Client::of(&proxy);
-    client.say("GET / HTTP/1.1\r\nhost: x\r\n\r\n");
+    let mut proxy = Proxy::for_backend(&backend, &["--drain-ms", "50"]);
+    let mut client = Client::connect(&proxy);
+    client.send("GET / HTTP/1.1\r\nhost: x\r\n\r\n");
     backend.wait_for(2);
     proxy.signal("TERM");
     assert_eq!(proxy.exit().code(), Some(0));
@@ -59,49 +59,49 @@ fn a_request_that_is_being_sent_is_waited_for_and_one_that_takes_too_long_is_not
 }
 
 #[test]
-fn one_connection_more_than_the_limit_waits() {
+fn connection_over_the_limit_waits() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
-    let proxy = Proxy::before(&backend, &["--max-connections", "2", "--admin", "127.0.0.1:0"]);
+    let proxy = Proxy::for_backend(&backend, &["--max-connections", "2", "--admin", "127.0.0.1:0"]);
     let request = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
-    let mut open = [(); 2].map(|()| Client::of(&proxy));
+    let mut open = [(); 2].map(|()| Client::connect(&proxy));
     for client in &mut open {
-        assert_eq!(client.say(request).hear(12), "HTTP/1.1 200");
+        assert_eq!(client.send(request).read_bytes(12), "HTTP/1.1 200");
     }
-    let mut third = Client::of(&proxy);
-    third.say(request);
-    // It is accepted by the kernel, and not yet served.
+    let mut third = Client::connect(&proxy);
+    third.send(request);
+    // The kernel accepts the third connection, but the proxy does not serve it yet.
     assert_eq!(metric(&proxy, "onceflight_connections"), 2);
     assert_eq!(backend.seen(), 2);
     let [first, _second] = open;
     drop(first);
-    assert_eq!(third.hear(12), "HTTP/1.1 200");
+    assert_eq!(third.read_bytes(12), "HTTP/1.1 200");
 }
 
 #[test]
-fn one_key_more_than_the_limit_is_503() {
+fn key_over_the_in_flight_limit_is_503() {
     let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &["--max-in-flight", "1"]);
-    // Without a key, one that finds no room goes for itself.
+    let proxy = Proxy::for_backend(&backend, &["--max-in-flight", "1"]);
+    // At the limit, a request without a key is forwarded without coalescing.
     let (a, b) = (proxy.url("/a"), proxy.url("/b"));
-    let first = crowd(2, move |number| get([&a, &b][number]));
+    let first = spawn_clients(2, move |number| get([&a, &b][number]));
     backend.wait_for(2);
-    // A key is counted by itself.
+    // Keyed requests have their own count.
     let url = proxy.url("/");
-    let second = crowd(1, move |_| pay(&url, "1", ""));
+    let second = spawn_clients(1, move |_| pay(&url, "1", ""));
     backend.wait_for(3);
-    let refused = pay(&proxy.url("/"), "2", "");
+    let rejected = pay(&proxy.url("/"), "2", "");
     assert_eq!(
-        (refused.status, refused.role(), refused.header("retry-after")),
+        (rejected.status, rejected.role(), rejected.header("retry-after")),
         (503, "refused", "1")
     );
     backend.release();
-    assert_eq!((all(first)[0].status, all(second)[0].status), (200, 200));
+    assert_eq!((join_all(first)[0].status, join_all(second)[0].status), (200, 200));
 }
 
 #[test]
-fn a_second_signal_ends_it_at_once() {
+fn second_signal_exits_immediately() {
     let backend = Backend::held();
-    let mut proxy = Proxy::before(&backend, &[]);
+    let mut proxy = Proxy::for_backend(&backend, &[]);
     let mut client = TcpStream::connect(&proxy.address).unwrap();
     write!(client, "GET / HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
     backend.wait_for(1);
@@ -113,32 +113,32 @@ fn a_second_signal_ends_it_at_once() {
 
 #[test]
 fn sigint_ends_an_idle_proxy() {
-    let backend = Dead::new();
+    let backend = DeadBackend::new();
     let mut proxy = Proxy::start(&["--backend", &backend.url]);
     proxy.signal("INT");
     assert_eq!(proxy.exit().code(), Some(0));
 }
 
 #[test]
-fn the_demonstration_counts_one_of_sixty_four_and_ends() {
+fn demo_prints_its_counts_and_exits() {
     let output = run(&["proxy", "--demo-exit"]);
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(output.status.code(), Some(0), "{said}");
-    assert!(said.starts_with("listening on 127.0.0.1:"), "{said}");
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(0), "{printed}");
+    assert!(printed.starts_with("listening on 127.0.0.1:"), "{printed}");
     for line in [
         "64 arrived, 63 waited; 1 of 64 reached the backend; 64 answered",
         "60 arrived, 57 waited; 3 of 60 reached the backend; 60 answered",
         "waited; 2 of 64 reached the backend; 64 answered",
         "64 arrived, 0 waited; 0 of 64 reached the backend; 64 answered",
     ] {
-        assert!(said.contains(line), "{said}");
+        assert!(printed.contains(line), "{printed}");
     }
-    assert!(!said.contains('\x1b'), "not a terminal: {said}");
+    assert!(!printed.contains('\x1b'), "not a terminal: {printed}");
 }
 
 #[test]
 fn a_wrong_command_line_is_explained() {
-    for (wrong, explained) in [
+    for (wrong, expected) in [
         (&["proxy", "--nonsense"][..], "unexpected argument '--nonsense'"),
         (&["proxy", "--bakend", "x"], "a similar argument exists: '--backend'"),
         (&["proxy", "--backend", "ftp://127.0.0.1"], "--backend: expected http://"),
@@ -188,12 +188,12 @@ fn a_wrong_command_line_is_explained() {
     ] {
         let output = run(wrong);
         assert_eq!(output.status.code(), Some(2), "{wrong:?}");
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(said.contains(explained) && said.contains("--help"), "{wrong:?}: {said}");
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert!(printed.contains(expected) && printed.contains("--help"), "{wrong:?}: {printed}");
     }
     let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let backend = Dead::new();
+    let backend = DeadBackend::new();
     let output = run(&["proxy", "--backend", &backend.url, "--listen", &address]);
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8(output.stderr).unwrap().contains(&address));
@@ -202,7 +202,7 @@ fn a_wrong_command_line_is_explained() {
 /// Only the cores of one proxy may share an address.
 #[test]
 fn a_second_proxy_at_the_same_address_doesnt_start() {
-    let backend = Dead::new();
+    let backend = DeadBackend::new();
     let proxy = Proxy::start(&["--backend", &backend.url]);
     let output = run(&["proxy", "--backend", &backend.url, "--listen", &proxy.address]);
     assert_eq!(output.status.code(), Some(1));
@@ -210,7 +210,7 @@ fn a_second_proxy_at_the_same_address_doesnt_start() {
 
 #[test]
 fn help_and_version_are_printed() {
-    for (asked, said) in [
+    for (arguments, expected) in [
         (&["--help"][..], "Usage: onceflight <COMMAND>"),
         (&["--version"], concat!("onceflight ", env!("CARGO_PKG_VERSION"))),
         (&["proxy", "--help"], "Usage: onceflight proxy"),
@@ -221,8 +221,8 @@ fn help_and_version_are_printed() {
         (&["evict", "-h"], "Usage: onceflight evict"),
         (&["purge", "--help"], "Usage: onceflight purge"),
     ] {
-        let output = run(asked);
-        assert_eq!(output.status.code(), Some(0), "{asked:?}");
-        assert!(String::from_utf8(output.stdout).unwrap().contains(said), "{asked:?}");
+        let output = run(arguments);
+        assert_eq!(output.status.code(), Some(0), "{arguments:?}");
+        assert!(String::from_utf8(output.stdout).unwrap().contains(expected), "{arguments:?}");
     }
 }

@@ -26,18 +26,18 @@ use crate::server::text;
 pub struct Client(pub TcpStream);
 
 impl Client {
-    pub fn of(proxy: &Proxy) -> Self {
-        Self::at(&proxy.address)
+    pub fn connect(proxy: &Proxy) -> Self {
+        Self::connect_to(&proxy.address)
     }
 
-    pub fn at(address: &str) -> Self {
+    pub fn connect_to(address: &str) -> Self {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(LIMIT)).unwrap();
         Self(stream)
     }
 
-    /// One whose own address is 127.0.0.`last`.
-    pub fn from(last: u8, proxy: &Proxy) -> Self {
+    /// Connects from the address 127.0.0.`last`.
+    pub fn connect_from(last: u8, proxy: &Proxy) -> Self {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, last], 0)).into()).unwrap();
         socket.connect(&proxy.address.parse::<SocketAddr>().unwrap().into()).unwrap();
@@ -45,7 +45,7 @@ impl Client {
         Self(socket.into())
     }
 
-    pub fn say(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self {
+    pub fn send(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self {
         // A request that is rejected early may be closed before it is written completely.
         let _ = self.0.write_all(bytes.as_ref());
         self
@@ -54,28 +54,28 @@ impl Client {
     /// Half-closes the connection, and reads until EOF.
     pub fn finish(&mut self) -> String {
         let _ = self.0.shutdown(Shutdown::Write);
-        self.rest()
+        self.read_to_end()
     }
 
-    /// Everything until the proxy closes.
-    pub fn rest(&mut self) -> String {
-        let mut said = Vec::new();
-        self.0.read_to_end(&mut said).expect("the proxy closes");
-        String::from_utf8_lossy(&said).into_owned()
+    /// Reads until the proxy closes the connection.
+    pub fn read_to_end(&mut self) -> String {
+        let mut reply_text = Vec::new();
+        self.0.read_to_end(&mut reply_text).expect("the proxy closes");
+        String::from_utf8_lossy(&reply_text).into_owned()
     }
 
-    /// The next response, which has a length.
+    /// Reads the next response, which must have a `Content-Length`.
     pub fn response(&mut self) -> String {
-        let mut said = String::new();
-        while !said.ends_with("\r\n\r\n") {
-            said += &self.hear(1);
+        let mut reply_text = String::new();
+        while !reply_text.ends_with("\r\n\r\n") {
+            reply_text += &self.read_bytes(1);
         }
-        let length = said.lines().find_map(|line| line.strip_prefix("content-length: "));
+        let length = reply_text.lines().find_map(|line| line.strip_prefix("content-length: "));
         let length = length.expect("a length").parse().unwrap();
-        said + &self.hear(length)
+        reply_text + &self.read_bytes(length)
     }
 
-    /// The same, or `None` if the connection was closed before it: one that is idle may be.
+    /// Reads the next response, or returns `None` if the proxy has closed the idle connection.
     pub fn next_response(&mut self) -> Option<String> {
         let mut first = [0];
         match self.0.read(&mut first) {
@@ -84,16 +84,16 @@ impl Client {
         }
     }
 
-    /// The next so many bytes.
-    pub fn hear(&mut self, len: usize) -> String {
-        let mut said = vec![0; len];
-        self.0.read_exact(&mut said).unwrap();
-        String::from_utf8(said).unwrap()
+    /// Reads exactly `len` bytes.
+    pub fn read_bytes(&mut self, len: usize) -> String {
+        let mut reply_text = vec![0; len];
+        self.0.read_exact(&mut reply_text).unwrap();
+        String::from_utf8(reply_text).unwrap()
     }
 }
 
 /// Starts a backend that echoes each request.
-fn echoing() -> Backend {
+fn echo_backend() -> Backend {
     Backend::start(|_, request| {
         let body = String::from_utf8_lossy(request.body());
         let host = request.headers()["host"].to_str().unwrap();
@@ -103,8 +103,8 @@ fn echoing() -> Backend {
 
 #[test]
 fn ambiguous_framing_is_rejected_and_closes_the_connection() {
-    let backend = echoing();
-    let proxy = Proxy::before(&backend, &[]);
+    let backend = echo_backend();
+    let proxy = Proxy::for_backend(&backend, &[]);
     let smuggled = "GET /smuggled HTTP/1.1\r\nhost: x\r\n\r\n";
     for (what, head, body) in [
         ("two lengths", "content-length: 5\r\ncontent-length: 6", "hello"),
@@ -144,10 +144,10 @@ fn ambiguous_framing_is_rejected_and_closes_the_connection() {
         ("something behind the size", "transfer-encoding: chunked", "5 5\r\nhello\r\n0\r\n\r\n"),
     ] {
         let request = format!("POST / HTTP/1.1\r\nhost: x\r\n{head}\r\n\r\n{body}{smuggled}");
-        let said = Client::of(&proxy).say(request).finish();
-        assert!(said.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{what}: {said}");
-        assert_eq!(said.matches("\r\ndate: ").count(), 1, "{what}: {said}");
-        assert!(said.contains("connection: close\r\n"), "{what}: {said}");
+        let reply_text = Client::connect(&proxy).send(request).finish();
+        assert!(reply_text.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{what}: {reply_text}");
+        assert_eq!(reply_text.matches("\r\ndate: ").count(), 1, "{what}: {reply_text}");
+        assert!(reply_text.contains("connection: close\r\n"), "{what}: {reply_text}");
     }
     assert_eq!(backend.seen(), 0);
 }
@@ -156,28 +156,29 @@ fn ambiguous_framing_is_rejected_and_closes_the_connection() {
 /// request in the following bytes, so they must not be served.
 #[test]
 fn no_request_is_read_after_a_body_with_two_lengths() {
-    let backend = echoing();
-    let proxy = Proxy::before(&backend, &[]);
+    let backend = echo_backend();
+    let proxy = Proxy::for_backend(&backend, &[]);
     let smuggled = "GET /smuggled HTTP/1.1\r\nhost: x\r\n\r\n";
     for lengths in [
         "content-length: 5\r\ntransfer-encoding: chunked",
         "transfer-encoding: chunked\r\ncontent-length: 5",
     ] {
         let request = format!("POST / HTTP/1.1\r\nhost: x\r\n{lengths}\r\n\r\n0\r\n\r\n{smuggled}");
-        let said = Client::of(&proxy).say(request).finish();
+        let reply_text = Client::connect(&proxy).send(request).finish();
         assert!(
-            said.starts_with("HTTP/1.1 200 OK\r\n") && said.ends_with("POST / of x: \n"),
-            "{said}"
+            reply_text.starts_with("HTTP/1.1 200 OK\r\n")
+                && reply_text.ends_with("POST / of x: \n"),
+            "{reply_text}"
         );
-        assert!(said.contains("connection: close\r\n"), "{said}");
+        assert!(reply_text.contains("connection: close\r\n"), "{reply_text}");
     }
     assert_eq!(backend.seen(), 2);
 }
 
 #[test]
 fn malformed_request_is_400() {
-    let backend = echoing();
-    let proxy = Proxy::before(&backend, &[]);
+    let backend = echo_backend();
+    let proxy = Proxy::for_backend(&backend, &[]);
     for request in [
         "nonsense\r\n\r\n",
         &"\r\n".repeat(17),
@@ -196,9 +197,9 @@ fn malformed_request_is_400() {
         "GET / HTTP/1.1\r\nhost: x\r\n: no name\r\n\r\n",
         "GET / HTTP/1.0\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n",
     ] {
-        let said = Client::of(&proxy).say(request).finish();
-        assert!(said.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{request}: {said}");
-        assert!(!said.ends_with("\r\n\r\n"), "{request}: it doesn't say why");
+        let reply_text = Client::connect(&proxy).send(request).finish();
+        assert!(reply_text.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{request}: {reply_text}");
+        assert!(!reply_text.ends_with("\r\n\r\n"), "{request}: the response has no explanation");
     }
     // A client that half-closes within a request gets an error. One that sends nothing gets none.
     for cut in [
@@ -206,36 +207,39 @@ fn malformed_request_is_400() {
         "POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\nfour",
         "POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n5\r\nfour",
     ] {
-        let said = Client::of(&proxy).say(cut).finish();
-        assert!(said.starts_with("HTTP/1.1 400 "), "{cut}: {said}");
+        let reply_text = Client::connect(&proxy).send(cut).finish();
+        assert!(reply_text.starts_with("HTTP/1.1 400 "), "{cut}: {reply_text}");
     }
-    assert_eq!(Client::of(&proxy).finish(), "");
+    assert_eq!(Client::connect(&proxy).finish(), "");
     assert_eq!(backend.seen(), 0);
 }
 
 #[test]
 fn head_size_is_limited() {
-    let backend = echoing();
-    let proxy = Proxy::before(&backend, &[]);
+    let backend = echo_backend();
+    let proxy = Proxy::for_backend(&backend, &[]);
     let long = format!("GET / HTTP/1.1\r\nhost: x\r\nx-long: {}\r\n\r\n", "y".repeat(70_000));
     let many = format!("GET / HTTP/1.1\r\nhost: x\r\n{}\r\n", "x-many: y\r\n".repeat(200));
     let endless = "GET / HTTP/1.1\r\nx-endless: ".to_owned() + &"y".repeat(90_000);
     for request in [long, many, endless] {
-        let said = Client::of(&proxy).say(request).finish();
-        assert!(said.starts_with("HTTP/1.1 431 ") && said.contains("100 headers"), "{said}");
+        let reply_text = Client::connect(&proxy).send(request).finish();
+        assert!(
+            reply_text.starts_with("HTTP/1.1 431 ") && reply_text.contains("100 headers"),
+            "{reply_text}"
+        );
     }
     let line = "POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n5;".to_owned();
-    let said = Client::of(&proxy).say(line + &"y".repeat(90_000)).finish();
-    assert!(said.starts_with("HTTP/1.1 400 "), "{said}");
+    let reply_text = Client::connect(&proxy).send(line + &"y".repeat(90_000)).finish();
+    assert!(reply_text.starts_with("HTTP/1.1 400 "), "{reply_text}");
     assert_eq!(backend.seen(), 0);
 }
 
 /// Returns a proxy, and an HTTP/2 connection to it with a 1 KiB flow-control window.
-async fn by_http_2(backend: &Backend) -> (Proxy, SendRequest<Empty<Bytes>>) {
+async fn connect_http_2(backend: &Backend) -> (Proxy, SendRequest<Empty<Bytes>>) {
     let authority = Authority::new();
     let (certificate, key) = authority.issue("DNS:localhost");
     let [certificate, key] = [&certificate, &key].map(|path| path.to_str().unwrap());
-    let proxy = Proxy::before(backend, &["--tls-cert", certificate, "--tls-key", key]);
+    let proxy = Proxy::for_backend(backend, &["--tls-cert", certificate, "--tls-key", key]);
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(authority.certificate()).unwrap()).unwrap();
     #[allow(deprecated, reason = "any provider of cryptography will do")]
@@ -253,36 +257,36 @@ async fn by_http_2(backend: &Backend) -> (Proxy, SendRequest<Empty<Bytes>>) {
 
 #[test]
 fn oversized_http_2_head_fails_only_its_stream() {
-    let backend = echoing();
+    let backend = echo_backend();
     backend.hold();
     Runtime::new().unwrap().block_on(async {
-        let (_proxy, client) = by_http_2(&backend).await;
-        let ask = |len: usize| {
+        let (_proxy, client) = connect_http_2(&backend).await;
+        let send_request = |len: usize| {
             let value = "y".repeat(len - "x-long: \r\n".len());
             let request = Request::get("https://localhost/").header("x-long", value);
             let answer = client.clone().send_request(request.body(Empty::new()).unwrap());
             async { timeout(LIMIT, answer).await.expect("an answer").unwrap().status() }
         };
-        let other = ask(1 << 10);
+        let other = send_request(1 << 10);
         backend.wait_for(1);
-        assert_eq!(ask((64 << 10) + 1).await, 431);
+        assert_eq!(send_request((64 << 10) + 1).await, 431);
         backend.release();
         assert_eq!(other.await, 200);
-        assert_eq!(ask(64 << 10).await, 200);
+        assert_eq!(send_request(64 << 10).await, 200);
     });
     assert_eq!(backend.seen(), 2);
 }
 
 /// Shutdown must not truncate a download that the client has not received yet.
 #[test]
-fn a_proxy_that_stops_waits_for_a_slow_download_by_http_2() {
+fn shutdown_waits_for_a_slow_http_2_download() {
     let backend = Backend::start(|_, _| Response::new(vec![b'y'; 4 << 10].into()));
     Runtime::new().unwrap().block_on(async {
-        let (mut proxy, mut client) = by_http_2(&backend).await;
+        let (mut proxy, mut client) = connect_http_2(&backend).await;
         let request = Request::get("https://localhost/").body(Empty::new()).unwrap();
         let response = client.send_request(request).await.unwrap();
         proxy.signal("TERM");
-        // For longer than a client has that has got nothing.
+        // This exceeds the time that shutdown gives an idle client.
         sleep(Duration::from_secs(4)).await;
         let body = response.into_body().collect().await.expect("the rest").to_bytes();
         assert_eq!(body.len(), 4 << 10);
@@ -292,15 +296,15 @@ fn a_proxy_that_stops_waits_for_a_slow_download_by_http_2() {
 
 #[test]
 fn slow_client_gets_408_and_idle_client_is_closed() {
-    let backend = echoing();
-    let proxy = Proxy::before(&backend, &["--client-timeout-ms", "200"]);
-    assert_eq!(Client::of(&proxy).rest(), "");
+    let backend = echo_backend();
+    let proxy = Proxy::for_backend(&backend, &["--client-timeout-ms", "200"]);
+    assert_eq!(Client::connect(&proxy).read_to_end(), "");
     for slow in ["GET / HTT", "POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\nfour"] {
-        let said = Client::of(&proxy).say(slow).rest();
-        assert!(said.starts_with("HTTP/1.1 408 "), "{said}");
+        let reply_text = Client::connect(&proxy).send(slow).read_to_end();
+        assert!(reply_text.starts_with("HTTP/1.1 408 "), "{reply_text}");
     }
     // The client is never idle for long, but the timeout applies to the head as a whole.
-    let mut drip = Client::of(&proxy);
+    let mut drip = Client::connect(&proxy);
     let mut stream = drip.0.try_clone().unwrap();
     let dripping = std::thread::spawn(move || {
         let drops = std::iter::repeat_n(b"x", usize::MAX);
@@ -308,7 +312,7 @@ fn slow_client_gets_408_and_idle_client_is_closed() {
             std::thread::sleep(std::time::Duration::from_millis(20));
         });
     });
-    assert_eq!(drip.hear(12), "HTTP/1.1 408");
+    assert_eq!(drip.read_bytes(12), "HTTP/1.1 408");
     drop(drip);
     dripping.join().unwrap();
     assert_eq!(backend.seen(), 0);
@@ -316,31 +320,31 @@ fn slow_client_gets_408_and_idle_client_is_closed() {
 
 #[test]
 fn chunked_body_is_reassembled() {
-    let backend = echoing();
-    let proxy = Proxy::before(&backend, &[]);
-    let mut client = Client::of(&proxy);
+    let backend = echo_backend();
+    let proxy = Proxy::for_backend(&backend, &[]);
+    let mut client = Client::connect(&proxy);
     let head = "POST /a HTTP/1.1\r\nhost: x\r\ntransfer-encoding: Chunked\r\n\r\n";
-    // The connection goes on behind the last chunk.
+    // The connection stays usable after the last chunk.
     let twice = "5\r\nhello\r\n1;ext=\"a\" ;b\r\n,\r\n006\r\n world\r\n00\r\nx-trailer: 1\r\n\r\n";
-    client.say(format!("{head}{twice}{head}0\r\n\r\nGET /b HTTP/1.0\r\n\r\n"));
-    let said = client.rest();
-    assert!(said.contains("\r\n\r\nPOST /a of x: hello, world\n"), "{said}");
-    assert!(said.contains("\r\n\r\nPOST /a of x: \n"), "{said}");
-    assert!(said.contains(" of 127.0.0.1:") && said.ends_with(": \n"), "{said}");
+    client.send(format!("{head}{twice}{head}0\r\n\r\nGET /b HTTP/1.0\r\n\r\n"));
+    let reply_text = client.read_to_end();
+    assert!(reply_text.contains("\r\n\r\nPOST /a of x: hello, world\n"), "{reply_text}");
+    assert!(reply_text.contains("\r\n\r\nPOST /a of x: \n"), "{reply_text}");
+    assert!(reply_text.contains(" of 127.0.0.1:") && reply_text.ends_with(": \n"), "{reply_text}");
 }
 
 #[test]
 fn host_header_is_validated() {
-    let backend = echoing();
-    let proxy = Proxy::before(&backend, &[]);
+    let backend = echo_backend();
+    let proxy = Proxy::for_backend(&backend, &[]);
     let valid =
         ["x", "Shop.example.:8080", "my_app:", "10.0.0.1", "[::1]:80", "%C3%A4.example", ""];
     let invalid = ["a b", "x/y", "u@x", "x?y", "x#y", "x:y", "x:1:2", "[::1", "[x]", "%g", "\"x\""];
     for (hosts, status) in [(&valid[..], "200"), (&invalid[..], "400")] {
         for host in hosts {
             let request = format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n");
-            let said = Client::of(&proxy).say(request).response();
-            assert!(said.starts_with(&format!("HTTP/1.1 {status} ")), "{host}: {said}");
+            let reply_text = Client::connect(&proxy).send(request).response();
+            assert!(reply_text.starts_with(&format!("HTTP/1.1 {status} ")), "{host}: {reply_text}");
         }
     }
     assert_eq!(backend.seen(), valid.len());
@@ -353,7 +357,7 @@ async fn cleartext_http_2_accepts_and_forwards_the_https_scheme() {
         text(StatusCode::OK, request.headers()["x-forwarded-proto"].to_str().unwrap().to_owned())
     });
     // The window would give the second request the first one's response if they counted as equal.
-    let proxy = Proxy::before(&backend, &["--window-ms", "600000"]);
+    let proxy = Proxy::for_backend(&backend, &["--window-ms", "600000"]);
     let stream = tokio::net::TcpStream::connect(&proxy.address).await.unwrap();
     let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut client, connection) = handshake.await.unwrap();
@@ -368,24 +372,25 @@ async fn cleartext_http_2_accepts_and_forwards_the_https_scheme() {
 
 #[test]
 fn absolute_target_sets_the_host() {
-    let backend = echoing();
-    let proxy = Proxy::before(&backend, &[]);
+    let backend = echo_backend();
+    let proxy = Proxy::for_backend(&backend, &[]);
     let request = "GET http://y.example:81/a?b HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-    let said = Client::of(&proxy).say(request).rest();
-    assert!(said.ends_with("\r\n\r\nGET /a?b of y.example:81: \n"), "{said}");
+    let reply_text = Client::connect(&proxy).send(request).read_to_end();
+    assert!(reply_text.ends_with("\r\n\r\nGET /a?b of y.example:81: \n"), "{reply_text}");
 }
 
 #[test]
 fn http_1_0_supports_keep_alive() {
-    let backend = echoing();
-    let proxy = Proxy::before(&backend, &[]);
+    let backend = echo_backend();
+    let proxy = Proxy::for_backend(&backend, &[]);
     let once = "GET /once HTTP/1.0\r\nhost: x\r\n\r\n";
-    let said = Client::of(&proxy).say(once).rest();
-    assert!(said.ends_with("GET /once of x: \n"), "{said}");
+    let reply_text = Client::connect(&proxy).send(once).read_to_end();
+    assert!(reply_text.ends_with("GET /once of x: \n"), "{reply_text}");
     let again = "GET /again HTTP/1.0\r\nhost: x\r\nconnection: keep-alive\r\n\r\n";
-    let said = Client::of(&proxy).say([again, once].concat()).rest();
+    let reply_text = Client::connect(&proxy).send([again, once].concat()).read_to_end();
     assert!(
-        said.contains("connection: keep-alive\r\n") && said.ends_with("GET /once of x: \n"),
-        "{said}"
+        reply_text.contains("connection: keep-alive\r\n")
+            && reply_text.ends_with("GET /once of x: \n"),
+        "{reply_text}"
     );
 }

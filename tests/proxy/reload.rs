@@ -22,7 +22,7 @@ fn a_renewed_certificate_is_served_without_a_restart() {
     let (certificate, key) = authority.issue("DNS:old.example");
     let [certificate, key] = [certificate, key].map(|path| path.to_str().unwrap().to_owned());
     let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &["--tls-cert", &certificate, "--tls-key", &key]);
+    let proxy = Proxy::for_backend(&backend, &["--tls-cert", &certificate, "--tls-key", &key]);
     let served = || {
         let name = ["s_client", "-connect", &proxy.address];
         let shown = Command::new("openssl").args(name).stdin(Stdio::null()).output();
@@ -53,10 +53,10 @@ fn settings_file_is_reloaded() {
     let file = scratch.file();
     fs::write(&file, "# of the shop\nignore-cookie visits\n--window-ms=0\nforwarded\n").unwrap();
     let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &["--config", &file]);
+    let proxy = Proxy::for_backend(&backend, &["--config", &file]);
     let visit = |cookie: &str, step: &str| {
-        let mut client = Client::of(&proxy);
-        client.say(format!("GET / HTTP/1.1\r\nhost: x\r\ncookie: {cookie}\r\n\r\n"));
+        let mut client = Client::connect(&proxy);
+        client.send(format!("GET / HTTP/1.1\r\nhost: x\r\ncookie: {cookie}\r\n\r\n"));
         assert!(proxy.step().starts_with(step), "{cookie}");
         client
     };
@@ -72,37 +72,39 @@ fn settings_file_is_reloaded() {
 
     fs::write(&file, "\nttl soon\n").unwrap();
     let output = crate::harness::run(&["proxy", "--config", &file]);
-    let said = String::from_utf8(output.stderr).unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(
-        output.status.code() == Some(2) && said.contains("line 2: invalid value 'soon' for '--ttl"),
-        "{said}"
+        output.status.code() == Some(2)
+            && stderr.contains("line 2: invalid value 'soon' for '--ttl"),
+        "{stderr}"
     );
 }
 
-/// Only a request's first line is changed: neither the rest of a body that the backend didn't want
-/// to read, nor another protocol.
+/// Quotes are encoded only in the request line. Unread bodies and tunnelled protocols pass
+/// unchanged.
 #[test]
-fn quotes_elsewhere_stay_as_they_are() {
+fn quotes_in_a_tunnel_are_not_encoded() {
     let url = crate::harness::scripted(|_, mut stream| {
         crate::harness::read_head(&mut stream);
-        let agreed =
+        let switching =
             "HTTP/1.1 101 Switching Protocols\r\nupgrade: x\r\nconnection: upgrade\r\n\r\n";
-        std::io::Write::write_all(&mut stream, agreed.as_bytes()).unwrap();
+        std::io::Write::write_all(&mut stream, switching.as_bytes()).unwrap();
         std::io::copy(&mut stream.try_clone().unwrap(), &mut stream).unwrap();
     });
     let proxy = Proxy::start(&["--backend", &url]);
-    let mut client = Client::of(&proxy);
-    client.say("GET / HTTP/1.1\r\nhost: x\r\nupgrade: x\r\nconnection: upgrade\r\n\r\n");
+    let mut client = Client::connect(&proxy);
+    client.send("GET / HTTP/1.1\r\nhost: x\r\nupgrade: x\r\nconnection: upgrade\r\n\r\n");
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
-        head += &client.hear(1);
+        head += &client.read_bytes(1);
     }
-    for said in ["\"a\"", "b\"\"\n"] {
-        assert_eq!(client.say(said).hear(said.len()), said);
+    for message in ["\"a\"", "b\"\"\n"] {
+        assert_eq!(client.send(message).read_bytes(message.len()), message);
     }
 }
 
-/// systemd listens, and starts the next proxy when the last one has ended.
+/// Simulates systemd, which owns the socket and starts the next proxy when the previous one has
+/// exited.
 const SYSTEMD: &str = "import os, socket, subprocess, sys
 listener = socket.create_server(('127.0.0.1', 0), backlog=4096)
 os.dup2(listener.fileno(), 3)
@@ -125,33 +127,35 @@ fn systemd(flags: &[&str]) -> (Child, String, Lines<BufReader<ChildStderr>>) {
     let mut line = String::new();
     BufReader::new(systemd.stdout.take().unwrap()).read_line(&mut line).unwrap();
     let address = line.trim_end().strip_prefix("listening on ").unwrap().to_owned();
-    let said = BufReader::new(systemd.stderr.take().unwrap()).lines();
-    (systemd, address, said)
+    let lines = BufReader::new(systemd.stderr.take().unwrap()).lines();
+    (systemd, address, lines)
 }
 
 #[test]
 fn socket_activated_restart_rejects_no_request() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, "page"));
     let (mut systemd, address, mut lines) = systemd(&["--backend", &backend.url]);
-    let (ends, answers) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
+    let (stop, responses) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
     let visitors: Vec<_> = (0..4)
         .map(|_| {
-            let (address, ends, answers) =
-                (address.clone(), Arc::clone(&ends), Arc::clone(&answers));
+            let (address, stop, responses) =
+                (address.clone(), Arc::clone(&stop), Arc::clone(&responses));
             thread::spawn(move || {
-                let (mut client, mut is_new) = (Client::at(&address), true);
-                while !ends.load(Relaxed) {
-                    let said = client.say("GET / HTTP/1.1\r\nhost: x\r\n\r\n").next_response();
-                    // On a busy machine, a visitor may pause for long enough to be taken for idle.
-                    // Any client asks again then.
-                    assert!(said.is_some() || !is_new, "a new connection gets no answer");
-                    if let Some(said) = &said {
-                        assert!(said.starts_with("HTTP/1.1 200 "), "{said}");
-                        answers.fetch_add(1, Relaxed);
+                let (mut client, mut is_new) = (Client::connect_to(&address), true);
+                while !stop.load(Relaxed) {
+                    let reply_text =
+                        client.send("GET / HTTP/1.1\r\nhost: x\r\n\r\n").next_response();
+                    // On a busy machine, the proxy may close a connection as idle between two
+                    // requests. Real clients retry then.
+                    assert!(reply_text.is_some() || !is_new, "a new connection gets no answer");
+                    if let Some(reply_text) = &reply_text {
+                        assert!(reply_text.starts_with("HTTP/1.1 200 "), "{reply_text}");
+                        responses.fetch_add(1, Relaxed);
                     }
-                    is_new = said.is_none_or(|said| said.contains("connection: close\r\n"));
+                    is_new = reply_text
+                        .is_none_or(|reply_text| reply_text.contains("connection: close\r\n"));
                     if is_new {
-                        client = Client::at(&address);
+                        client = Client::connect_to(&address);
                     }
                 }
             })
@@ -159,16 +163,16 @@ fn socket_activated_restart_rejects_no_request() {
         .collect();
     for _ in 0..3 {
         while lines.next().unwrap().unwrap() != "started" {}
-        let before = answers.load(Relaxed);
-        wait_until("more answers", || answers.load(Relaxed) >= before + 20);
+        let before = responses.load(Relaxed);
+        wait_until("more answers", || responses.load(Relaxed) >= before + 20);
         std::io::Write::write_all(systemd.stdin.as_mut().unwrap(), b"next\n").unwrap();
     }
     while lines.next().unwrap().unwrap() != "started" {}
-    ends.store(true, Relaxed);
+    stop.store(true, Relaxed);
     for visitor in visitors {
         visitor.join().expect("every request is answered");
     }
-    drop(systemd.stdin.take()); // nobody is served once systemd has ended
+    drop(systemd.stdin.take()); // lets systemd exit
     systemd.wait().unwrap();
 }
 
@@ -179,17 +183,17 @@ fn clients_that_arrive_during_a_restart_are_served() {
     let flags = ["--backend", &backend.url, "--drain-ms", "4000"];
     let (mut systemd, address, mut lines) = systemd(&flags);
     let mut wait_for = |text: &str| while !lines.next().unwrap().unwrap().contains(text) {};
-    let ask = |path: &str| {
-        let mut client = Client::at(&address);
-        client.say(format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n"));
+    let send_request = |path: &str| {
+        let mut client = Client::connect_to(&address);
+        client.send(format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n"));
         client
     };
     wait_for("started");
-    let _long = ask("/long");
+    let _long = send_request("/long");
     backend.wait_for(1);
-    systemd.stdin.take(); // it needs no line to go on
+    systemd.stdin.take(); // closing stdin triggers the restart
     wait_for("INFO: stopping once ");
-    let mut newcomer = ask("/new");
+    let mut newcomer = send_request("/new");
     backend.wait_for(2);
     wait_for("INFO: stopping: ");
     backend.release();
@@ -209,11 +213,11 @@ fn secrets_can_come_from_outside_the_command_line() {
         (Some(("ONCEFLIGHT_STORE", &*scratch.store())), &[]),
         (Some(("CREDENTIALS_DIRECTORY", &*folder)), &[]),
     ] {
-        let proxy = Proxy::with(variable, &backend, flags);
-        let mut client = Client::of(&proxy);
+        let proxy = Proxy::with_env(variable, &backend, flags);
+        let mut client = Client::connect(&proxy);
         let order =
             "POST /pay HTTP/1.1\r\nhost: x\r\nidempotency-key: 7\r\ncontent-length: 3\r\n\r\ntea";
-        assert!(client.say(order).response().ends_with("paid\n"));
+        assert!(client.send(order).response().ends_with("paid\n"));
         assert_eq!(backend.seen(), 1, "{flags:?} {variable:?}");
     }
 }
@@ -225,16 +229,16 @@ fn cache_status_reports_the_role() {
         response.headers_mut().insert("cache-status", "origin; hit".parse().unwrap());
         response
     });
-    let proxy = Proxy::before(&backend, &["--window-ms", "600000"]);
+    let proxy = Proxy::for_backend(&backend, &["--window-ms", "600000"]);
     for status in ["onceflight; fwd=miss", "onceflight; hit"] {
         let reply = get(&proxy.url("/"));
-        let said: Vec<_> = reply.headers.get_all("cache-status").iter().collect();
-        assert_eq!(said, ["origin; hit", status]);
+        let reply_text: Vec<_> = reply.headers.get_all("cache-status").iter().collect();
+        assert_eq!(reply_text, ["origin; hit", status]);
     }
 }
 
 #[test]
-fn names_of_headers_and_quotes_in_urls_pass_as_they_are() {
+fn header_case_is_preserved_and_url_quotes_are_encoded() {
     let url = crate::harness::scripted(|_, mut stream| {
         let head = crate::harness::read_head(&mut stream);
         let sent = format!(
@@ -245,8 +249,8 @@ fn names_of_headers_and_quotes_in_urls_pass_as_they_are() {
     });
     let proxy = Proxy::start(&["--backend", &url]);
     let request = "GET /a?b={\"c\":1} HTTP/1.1\r\nHost: x\r\nSOAPAction: \"d\"\r\n\r\n";
-    let said = Client::of(&proxy).say(request).response();
-    assert!(said.contains("\r\nX-MyHeader: 1\r\n"), "{said}");
-    assert!(said.contains("GET /a?b={%22c%22:1} HTTP/1.1\r\n"), "{said}");
-    assert!(said.contains("\r\nSOAPAction: \"d\"\r\n"), "{said}");
+    let reply_text = Client::connect(&proxy).send(request).response();
+    assert!(reply_text.contains("\r\nX-MyHeader: 1\r\n"), "{reply_text}");
+    assert!(reply_text.contains("GET /a?b={%22c%22:1} HTTP/1.1\r\n"), "{reply_text}");
+    assert!(reply_text.contains("\r\nSOAPAction: \"d\"\r\n"), "{reply_text}");
 }

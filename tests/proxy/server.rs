@@ -26,26 +26,26 @@ pub fn serve(handler: Arc<Handler>) -> SocketAddr {
     thread::spawn(move || {
         for stream in listener.incoming() {
             let handler = Arc::clone(&handler);
-            thread::spawn(move || converse(stream.unwrap(), &*handler));
+            thread::spawn(move || serve_connection(stream.unwrap(), &*handler));
         }
     });
     address
 }
 
-fn converse(stream: TcpStream, handler: &Handler) {
+fn serve_connection(stream: TcpStream, handler: &Handler) {
     let service = service_fn(async |request: Request<Incoming>| {
         let (head, body) = request.into_parts();
         let body = body.collect().await.expect("the proxy sends whole requests").to_bytes();
         Ok::<_, Infallible>(handler(Request::from_parts(head, body)).map(Full::new))
     });
-    // Without half_close hyper would read on while a request is in flight, and that blocks here.
+    // Without `half_close`, hyper would keep reading during a request, which blocks on this socket.
     let connection =
         http1::Builder::new().half_close(true).serve_connection(Blocking(stream), service);
-    // That a connection ends is nothing to a test.
+    // Connection errors do not matter to the tests.
     let _ = pollster::block_on(connection);
 }
 
-/// A response of one line of text.
+/// Returns a response with one line of text.
 pub fn text(status: StatusCode, line: impl Into<String>) -> Response<Bytes> {
     let mut response = Response::new((line.into() + "\n").into());
     *response.status_mut() = status;

@@ -4,7 +4,7 @@ use std::fs;
 
 use hyper::StatusCode;
 
-use crate::harness::{Backend, Dead, Proxy, Scratch, command, get, run};
+use crate::harness::{Backend, DeadBackend, Proxy, Scratch, command, get, run};
 use crate::server::text;
 
 /// Runs `--check` on a settings file, and returns the exit code, stdout and stderr.
@@ -30,14 +30,14 @@ fn check_prints_the_effective_settings_as_a_valid_file() {
 
 #[test]
 fn check_prints_no_secret() {
-    let (dead, secret) = (Dead::new(), "0123456789abcdef0123456789abcdef");
+    let (dead, secret) = (DeadBackend::new(), "0123456789abcdef0123456789abcdef");
     let address = dead.url.trim_start_matches("http://");
     let mut check = command(&["proxy", "--backend", &dead.url, "--check"]);
     check.env("ONCEFLIGHT_STORE", format!("postgres://ada:sesame@{address}/shop"));
     let output = check.env("ONCEFLIGHT_SECRET", secret).output().unwrap();
-    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(said.contains(&format!("store postgres://***@{address}/shop\n")), "{said}");
-    assert!(!said.contains("sesame") && !said.contains(secret), "{said}");
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(printed.contains(&format!("store postgres://***@{address}/shop\n")), "{printed}");
+    assert!(!printed.contains("sesame") && !printed.contains(secret), "{printed}");
 }
 
 #[test]
@@ -70,10 +70,10 @@ fn commented_cookie_rule_keeps_sessions_apart() {
     let backend = Backend::start(|_, request| {
         text(StatusCode::OK, request.headers()["cookie"].to_str().unwrap().to_owned())
     });
-    let proxy = Proxy::before(&backend, &["--config", &scratch.file()]);
+    let proxy = Proxy::for_backend(&backend, &["--config", &scratch.file()]);
     for cookie in ["PHPSESSID=ada", "PHPSESSID=bob"] {
         let request = hyper::Request::get(proxy.url("/blog/1")).header("cookie", cookie);
-        let reply = crate::harness::ask(request.body(()).unwrap());
+        let reply = crate::harness::send_request(request.body(()).unwrap());
         assert_eq!(reply.body, format!("{cookie}\n").as_bytes());
     }
 }
@@ -81,7 +81,7 @@ fn commented_cookie_rule_keeps_sessions_apart() {
 #[test]
 fn google_click_parameters_are_ignored_by_default() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, "tea"));
-    let proxy = Proxy::before(&backend, &["--window-ms", "600000"]);
+    let proxy = Proxy::for_backend(&backend, &["--window-ms", "600000"]);
     for name in ["gclid", "gad_source", "gad_campaignid", "srsltid"] {
         assert_eq!(get(&proxy.url(&format!("/tea?{name}=1"))).status, 200);
         assert_eq!(backend.seen(), 1, "{name}");

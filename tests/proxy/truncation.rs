@@ -39,37 +39,38 @@ fn until(stream: &mut TcpStream, end: &[u8]) -> String {
 }
 
 #[test]
-fn a_response_without_a_length_isnt_whole_when_its_upload_breaks_off() {
+fn close_delimited_response_is_truncated_if_its_upload_fails() {
     let (proxy, streams) = scripted_proxy(&[]);
-    let mut client = Client::of(&proxy);
-    client.say("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 4\r\n\r\nab");
+    let mut client = Client::connect(&proxy);
+    client.send("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 4\r\n\r\nab");
     let _backend = answer(&streams, "HTTP/1.0 200 OK\r\n\r\nhalf");
     let head = until(&mut client.0, b"half\r\n");
     assert!(head.contains("connection: close\r\n"), "its upload may never be read: {head}");
     assert_eq!(client.finish(), "", "no last chunk");
 }
 
-/// Only the write of the upload meets the reset: the proxy doesn't read while its client doesn't.
+/// Only the upload's write sees the reset, because the proxy stops reading while its client is not
+/// reading.
 #[test]
-fn a_response_without_a_length_isnt_whole_when_its_connection_was_reset() {
+fn close_delimited_response_is_truncated_after_a_reset() {
     let (proxy, streams) = scripted_proxy(&[]);
-    let mut client = Client::of(&proxy);
-    client.say(format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {LEN}\r\n\r\nab"));
+    let mut client = Client::connect(&proxy);
+    client.send(format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {LEN}\r\n\r\nab"));
     let mut backend = answer(&streams, "HTTP/1.0 200 OK\r\n\r\n");
     backend.set_write_timeout(Some(LIMIT / 200)).unwrap();
     while backend.write_all(&vec![b'y'; 1 << 20]).is_ok() {}
-    drop(backend); // with the upload unread
-    client.say("cd");
-    let mut said = Vec::new();
-    let _ = client.0.read_to_end(&mut said);
-    assert!(said.starts_with(b"HTTP/1.1 200 ") && !said.ends_with(b"0\r\n\r\n"));
+    drop(backend); // the unread upload causes a reset
+    client.send("cd");
+    let mut reply_text = Vec::new();
+    let _ = client.0.read_to_end(&mut reply_text);
+    assert!(reply_text.starts_with(b"HTTP/1.1 200 ") && !reply_text.ends_with(b"0\r\n\r\n"));
 }
 
 #[test]
-fn a_client_with_http_1_0_is_reset_when_its_response_breaks_off() {
+fn http_1_0_client_is_reset_if_its_response_is_truncated() {
     let (proxy, streams) = scripted_proxy(&[]);
-    let mut client = Client::of(&proxy);
-    client.say("GET / HTTP/1.0\r\n\r\n");
+    let mut client = Client::connect(&proxy);
+    client.send("GET / HTTP/1.0\r\n\r\n");
     let backend =
         answer(&streams, "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\nhalf");
     until(&mut client.0, b"half");
@@ -81,10 +82,10 @@ fn a_client_with_http_1_0_is_reset_when_its_response_breaks_off() {
 }
 
 #[test]
-fn a_client_with_http_1_0_is_reset_when_the_proxy_ends_within_its_response() {
+fn http_1_0_client_is_reset_if_the_proxy_exits_mid_response() {
     let (mut proxy, streams) = scripted_proxy(&["--drain-ms", "50"]);
-    let mut client = Client::of(&proxy);
-    client.say("GET / HTTP/1.0\r\n\r\n");
+    let mut client = Client::connect(&proxy);
+    client.send("GET / HTTP/1.0\r\n\r\n");
     let _backend =
         answer(&streams, "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\nhalf");
     until(&mut client.0, b"half");
@@ -97,27 +98,27 @@ fn a_client_with_http_1_0_is_reset_when_the_proxy_ends_within_its_response() {
 #[test]
 fn rejected_upload_ends_although_the_backend_stays_connected() {
     let (proxy, streams) = scripted_proxy(&[]);
-    let mut client = Client::of(&proxy);
+    let mut client = Client::connect(&proxy);
     client.0.set_write_timeout(Some(LIMIT)).unwrap();
-    client.say(format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {LEN}\r\n\r\n"));
+    client.send(format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {LEN}\r\n\r\n"));
     let _backend =
         answer(&streams, "HTTP/1.1 413 No\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
     client.0.write_all(&vec![b'x'; LEN]).unwrap();
-    assert_eq!(client.hear(12), "HTTP/1.1 413");
+    assert_eq!(client.read_bytes(12), "HTTP/1.1 413");
 }
 
 #[test]
 fn tunnel_closes_when_its_client_stops_reading() {
     let (proxy, streams) = scripted_proxy(&["--client-timeout-ms", "1000"]);
-    let mut client = Client::of(&proxy);
-    client.say("GET / HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: a\r\n\r\n");
+    let mut client = Client::connect(&proxy);
+    client.send("GET / HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: a\r\n\r\n");
     let mut backend = answer(&streams, "HTTP/1.1 101 Yes\r\nupgrade: a\r\n\r\n");
     backend.set_write_timeout(Some(LIMIT)).unwrap();
     let error = io::copy(&mut io::repeat(b'y'), &mut backend).unwrap_err();
     assert_ne!(error.kind(), io::ErrorKind::WouldBlock);
 }
 
-/// Many clients read nothing before they have sent all.
+/// Many clients do not read until they have sent the whole request.
 #[test]
 fn upload_continues_while_its_response_is_unread() {
     let url = scripted(|_, mut stream| {
@@ -130,16 +131,16 @@ fn upload_continues_while_its_response_is_unread() {
         stream.write_all(b"!").unwrap();
     });
     let proxy = Proxy::start(&["--backend", &url]);
-    let mut client = Client::of(&proxy);
+    let mut client = Client::connect(&proxy);
     client.0.set_write_timeout(Some(LIMIT)).unwrap();
-    client.say(format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {LEN}\r\n\r\n"));
+    client.send(format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {LEN}\r\n\r\n"));
     client.0.write_all(&vec![b'x'; LEN]).unwrap();
     assert!(client.response().ends_with("y!"));
 }
 
 /// With HTTP/1.0, only closing the connection delimits such a response.
 #[test]
-fn a_response_ends_though_its_upload_goes_on() {
+fn response_ends_while_its_upload_continues() {
     let url = scripted(|_, mut stream| {
         read_head(&mut stream);
         let answer =
@@ -148,13 +149,18 @@ fn a_response_ends_though_its_upload_goes_on() {
         let _ = io::copy(&mut stream, &mut io::sink());
     });
     let proxy = Proxy::start(&["--backend", &url, "--client-timeout-ms", "600000"]);
-    let said = Client::of(&proxy).say("POST / HTTP/1.0\r\ncontent-length: 4\r\n\r\nab").rest();
-    assert!(said.starts_with("HTTP/1.0 403 ") && said.ends_with("\r\n\r\nno"), "{said}");
+    let reply_text = Client::connect(&proxy)
+        .send("POST / HTTP/1.0\r\ncontent-length: 4\r\n\r\nab")
+        .read_to_end();
+    assert!(
+        reply_text.starts_with("HTTP/1.0 403 ") && reply_text.ends_with("\r\n\r\nno"),
+        "{reply_text}"
+    );
 }
 
-/// The response has said that the connection goes on, so the next request may be on its way.
+/// The response has promised keep-alive, so the next request may already be in flight.
 #[test]
-fn a_proxy_that_stops_during_a_response_answers_the_next_request() {
+fn shutdown_during_a_response_serves_the_next_request() {
     let (sender, streams) = mpsc::channel();
     let url = scripted(move |_, mut stream| {
         read_head(&mut stream);
@@ -163,19 +169,19 @@ fn a_proxy_that_stops_during_a_response_answers_the_next_request() {
         sender.send(stream).unwrap();
     });
     let proxy = Proxy::start(&["--backend", &url]);
-    let (mut client, mut idle) = (Client::of(&proxy), Client::of(&proxy));
+    let (mut client, mut idle) = (Client::connect(&proxy), Client::connect(&proxy));
     let order = "POST / HTTP/1.1\r\nhost: x\r\n\r\n";
     let end_response = || streams.recv_timeout(LIMIT).unwrap().write_all(b"b").unwrap();
-    idle.say(order);
+    idle.send(order);
     end_response();
     idle.response();
-    assert_eq!(client.say(order.repeat(2)).hear(12), "HTTP/1.1 200");
+    assert_eq!(client.send(order.repeat(2)).read_bytes(12), "HTTP/1.1 200");
     proxy.signal("TERM");
-    assert_eq!(idle.rest(), "", "all clients were dismissed");
+    assert_eq!(idle.read_to_end(), "", "all clients were dismissed");
     end_response();
     assert!(client.response().ends_with("ab"));
     end_response();
-    let last = client.rest();
+    let last = client.read_to_end();
     assert!(last.contains("connection: close\r\n") && last.ends_with("ab"), "{last}");
 }
 
@@ -191,20 +197,20 @@ const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 fn partial_http_2_body_is_not_treated_as_complete() {
     let reset = frame(3, 0, &[0; 4]);
     let (proxy, streams) = scripted_proxy(&[]);
-    let mut client = Client::of(&proxy);
-    client.say("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").say(SETTINGS);
+    let mut client = Client::connect(&proxy);
+    client.send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").send(SETTINGS);
     // POST http://x/
-    client.say(frame(1, 4, b"\x83\x86\x84\x01\x01x")).say(frame(0, 0, b"half"));
+    client.send(frame(1, 4, b"\x83\x86\x84\x01\x01x")).send(frame(0, 0, b"half"));
     let mut backend = streams.recv_timeout(LIMIT).unwrap();
     until(&mut backend, b"half\r\n");
-    client.say(&reset);
-    assert_eq!(Client(backend).rest(), "", "no last chunk");
+    client.send(&reset);
+    assert_eq!(Client(backend).read_to_end(), "", "no last chunk");
 
     let (proxy, streams) = scripted_proxy(&["--backend-http2"]);
-    let mut client = Client::of(&proxy);
-    client.say("GET / HTTP/1.1\r\nhost: x\r\n\r\n");
+    let mut client = Client::connect(&proxy);
+    client.send("GET / HTTP/1.1\r\nhost: x\r\n\r\n");
     let mut backend = streams.recv_timeout(LIMIT).unwrap();
-    // The end of the head of the request's frame.
+    // This reads to the end of the request's frame header.
     until(&mut backend, &frame(1, 5, b"")[3..]);
     let half = [&SETTINGS[..], &frame(1, 4, b"\x88"), &frame(0, 0, b"half")].concat();
     backend.write_all(&half).unwrap();

@@ -6,7 +6,7 @@ use std::io::Write;
 use flate2::write::GzEncoder;
 use hyper::{Request, Response};
 
-use crate::harness::{Backend, Proxy, Reply, all, ask, crowd};
+use crate::harness::{Backend, Proxy, Reply, join_all, send_request, spawn_clients};
 
 const VISITORS: usize = 12;
 
@@ -16,8 +16,8 @@ type Headers = Vec<(&'static str, String)>;
 /// `no-store` there.
 fn site() -> Backend {
     Backend::start(|nth, request| {
-        let said = |name| request.headers().get(name).map_or("", |it| it.to_str().unwrap());
-        let cookie = |name| said("cookie").split("; ").find_map(|it| it.strip_prefix(name));
+        let header_of = |name| request.headers().get(name).map_or("", |it| it.to_str().unwrap());
+        let cookie = |name| header_of("cookie").split("; ").find_map(|it| it.strip_prefix(name));
         let mut response = Response::builder()
             .header("content-type", "text/html; charset=UTF-8")
             .header("vary", "Accept-Encoding");
@@ -30,20 +30,20 @@ fn site() -> Backend {
                 response = response.header("set-cookie", format!("PHPSESSID={nth}; path=/"));
             }
         }
-        let language = said("accept-language").get(..2).unwrap_or("en");
+        let language = header_of("accept-language").get(..2).unwrap_or("en");
         let page = format!("{language} for {}", reader.unwrap_or("guests"));
-        if !said("accept-encoding").contains("gzip") {
+        if !header_of("accept-encoding").contains("gzip") {
             return response.body(page.into()).unwrap();
         }
-        let mut zipping = GzEncoder::new(Vec::new(), flate2::Compression::fast());
-        zipping.write_all(page.as_bytes()).unwrap();
-        response.header("content-encoding", "gzip").body(zipping.finish().unwrap().into()).unwrap()
+        let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(page.as_bytes()).unwrap();
+        response.header("content-encoding", "gzip").body(encoder.finish().unwrap().into()).unwrap()
     })
 }
 
 fn visit(url: &str, headers: Headers) -> Reply {
     let request = headers.into_iter().fold(Request::get(url), |all, it| all.header(it.0, it.1));
-    ask(request.body(()).unwrap())
+    send_request(request.body(()).unwrap())
 }
 
 /// Returns the number of backend requests for these visitors, and each visitor's page.
@@ -55,23 +55,24 @@ fn burst(
 ) -> (usize, Vec<Reply>) {
     let (before, url) = (site.seen(), proxy.url(path));
     site.hold();
-    let visitors = crowd(VISITORS, move |number| visit(&url, of(number)));
+    let visitors = spawn_clients(VISITORS, move |number| visit(&url, of(number)));
     proxy.steps(VISITORS);
     site.release();
-    let replies = all(visitors);
+    let replies = join_all(visitors);
     (site.seen() - before, replies)
 }
 
-fn reached(flags: &[&str], path: &str, of: fn(usize) -> Headers) -> usize {
+fn backend_requests(flags: &[&str], path: &str, of: fn(usize) -> Headers) -> usize {
     let site = site();
-    burst(&site, &Proxy::before(&site, flags), path, of).0
+    burst(&site, &Proxy::for_backend(&site, flags), path, of).0
 }
 
 fn with_analytics(number: usize) -> Headers {
     vec![("cookie", format!("_ga=GA1.1.{number}.7; _fbp=fb.1.{number}"))]
 }
 
-/// Three browsers in two languages, and a robot that doesn't read gzip.
+/// Returns the headers of three browsers in two languages, and of a robot that does not accept
+/// gzip.
 fn mixed(number: usize) -> Headers {
     let language = ["en-US", "de-DE"][number % 2];
     let (agent, accept, languages, codings) = match number / 2 % 3 {
@@ -107,34 +108,34 @@ fn mixed(number: usize) -> Headers {
 #[test]
 fn typical_visitors_cause_one_request_per_language_and_encoding() {
     let site = site();
-    let (reached, replies) = burst(&site, &Proxy::before(&site, &[]), "/tea/", mixed);
-    assert_eq!(reached, 3);
+    let (count, replies) = burst(&site, &Proxy::for_backend(&site, &[]), "/tea/", mixed);
+    assert_eq!(count, 3);
     for (number, reply) in replies.iter().enumerate() {
         assert_eq!(reply.body, [b"en for guests", b"de for guests"][number % 2]);
     }
 }
 
 #[test]
-fn a_cdn_in_front_changes_nothing() {
-    let behind = |number| {
+fn cdn_headers_do_not_prevent_coalescing() {
+    let via_cdn = |number| {
         let mut headers = mixed(number);
         headers[0].1 = format!("{}; __cf_bm={number}; AWSALB={number}", headers[0].1);
         let added = ["cf-ray", "cf-connecting-ip", "x-forwarded-for", "x-amz-cf-id", "x-azure-ref"];
         headers.extend(added.map(|name| (name, number.to_string())));
         headers
     };
-    assert_eq!(reached(&[], "/tea/", behind), 3);
+    assert_eq!(backend_requests(&[], "/tea/", via_cdn), 3);
 }
 
 #[test]
 fn sessions_and_consent_dont_count_on_public_pages() {
     let visitor =
         |number| vec![("cookie", format!("PHPSESSID=s{number}; OptanonConsent={number}"))];
-    assert_eq!(reached(&["--public", "/shop/*"], "/shop/tea", visitor), 1);
-    assert_eq!(reached(&["--public", "/blog/*"], "/shop/tea", visitor), VISITORS);
+    assert_eq!(backend_requests(&["--public", "/shop/*"], "/shop/tea", visitor), 1);
+    assert_eq!(backend_requests(&["--public", "/blog/*"], "/shop/tea", visitor), VISITORS);
 }
 
-/// It doesn't matter which of them comes first.
+/// The result must not depend on which visitor arrives first.
 #[test]
 fn public_page_leaks_no_session_or_member_page() {
     let visitor = |number| match number {
@@ -145,7 +146,7 @@ fn public_page_leaks_no_session_or_member_page() {
         _ => vec![("cookie", format!("PHPSESSID=s{number}"))],
     };
     let site = site();
-    let proxy = Proxy::before(&site, &["--public", "/shop/*"]);
+    let proxy = Proxy::for_backend(&site, &["--public", "/shop/*"]);
     let (_, replies) = burst(&site, &proxy, "/shop/tea", visitor);
     let sessions = replies.iter().map(|reply| reply.header("set-cookie"));
     let sessions: Vec<_> = sessions.filter(|it| !it.is_empty()).collect();
@@ -162,7 +163,7 @@ fn ignored_login_cookie_leaks_no_page_and_is_logged() {
     let shop = Backend::start(|_, request| {
         Response::new(request.headers()["cookie"].as_bytes().to_vec().into())
     });
-    let proxy = Proxy::before(&shop, &["--ignore-cookie", "connect.sid"]);
+    let proxy = Proxy::for_backend(&shop, &["--ignore-cookie", "connect.sid"]);
     proxy.wait_for(|line| {
         line.starts_with("WARN: --ignore-cookie connect.sid: this may identify the user")
     });
@@ -180,7 +181,7 @@ fn explain_logs_differing_names_without_values() {
     let site = Backend::held();
     let proxy = Proxy::quiet(&["--backend", &site.url, "--explain"]);
     let url = proxy.url("/tea");
-    let visitors = crowd(2, move |number| {
+    let visitors = spawn_clients(2, move |number| {
         let cookies = format!("_ga={number}; theme=dark; sid=secret{number}");
         visit(
             &format!("{url}?page={number}"),
@@ -191,5 +192,5 @@ fn explain_logs_differing_names_without_values() {
         "DEBUG: not joined: GET /tea: it differs from a request in flight in cookie sid, parameter page",
     );
     site.release();
-    all(visitors);
+    join_all(visitors);
 }

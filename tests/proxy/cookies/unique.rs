@@ -3,8 +3,8 @@
 use hyper::{Request, Response, StatusCode};
 
 use super::{BY_SID, Browser, send, shop};
-use crate::harness::{Backend, Proxy, Scratch, all, ask, crowd, get, run};
-use crate::keyed::HOST;
+use crate::harness::{Backend, Proxy, Scratch, get, join_all, run, send_request, spawn_clients};
+use crate::idempotency::HOST;
 use crate::server::text;
 
 const KEY: &str = "019b57a2-93be-7d07-81c4-0e5b7d28f936";
@@ -17,11 +17,11 @@ fn order(proxy: &Proxy, key: &str, cookies: &str) -> String {
 }
 
 #[test]
-fn an_order_is_executed_once_whatever_becomes_of_the_cookies() {
+fn order_is_executed_once_when_cookies_change() {
     let scratch = Scratch::new();
     for flags in [&[][..], &BY_SID, &["--store", &scratch.store()]] {
         let backend = shop();
-        let proxy = Proxy::before(&backend, flags);
+        let proxy = Proxy::for_backend(&backend, flags);
         assert_eq!(order(&proxy, KEY, "sid=ada; balancer=1"), "led");
         let moved = if flags == BY_SID { "replayed" } else { "carried-out" };
         assert_eq!(order(&proxy, KEY, "sid=ada; balancer=2"), moved);
@@ -37,12 +37,12 @@ fn an_order_is_executed_once_whatever_becomes_of_the_cookies() {
 #[test]
 fn client_id_does_not_grant_the_response_to_a_unique_key() {
     let scratch = Scratch::new();
-    let proxy = Proxy::before(&shop(), &["--store", &scratch.store()]);
+    let proxy = Proxy::for_backend(&shop(), &["--store", &scratch.store()]);
     let mut browser = Browser::default();
     browser.order(&proxy, "1", "sid=ada");
     assert_eq!(browser.order(&proxy, KEY, ""), "led");
     browser.visit(&proxy, "/leave", "sid=next");
-    assert_eq!(browser.order(&proxy, "1", ""), "replayed", "it has the badge");
+    assert_eq!(browser.order(&proxy, "1", ""), "replayed", "it has the client ID");
     assert_eq!(order(&proxy, KEY, &browser.cookies()), "carried-out");
 }
 
@@ -52,7 +52,7 @@ fn site_with_unique_keys_gets_no_client_id() {
     let store = scratch.store();
     let quoted = format!("\"{KEY}\"");
     for (key, flags) in [(&*quoted, &[][..]), ("x7Qm", &["--unique-keys"])] {
-        let proxy = Proxy::before(&backend, &[flags, &["--store", &store]].concat());
+        let proxy = Proxy::for_backend(&backend, &[flags, &["--store", &store]].concat());
         let mut ada = Browser::default();
         ada.visit(&proxy, "/", "sid=a");
         assert_eq!(ada.order(&proxy, key, "sid=b"), "led");
@@ -66,8 +66,9 @@ fn site_with_unique_keys_gets_no_client_id() {
 #[test]
 fn badges_flag_issues_client_ids_despite_unique_keys() {
     let scratch = Scratch::new();
-    let start =
-        |flags: &[&str]| Proxy::before(&shop(), &[flags, &["--store", &scratch.store()]].concat());
+    let start = |flags: &[&str]| {
+        Proxy::for_backend(&shop(), &[flags, &["--store", &scratch.store()]].concat())
+    };
     for (flags, has_client_id) in [(&["--badges"][..], true), (&[], false)] {
         let mut ada = Browser::default();
         ada.visit(&start(flags), "/", "sid=a");
@@ -75,20 +76,20 @@ fn badges_flag_issues_client_ids_despite_unique_keys() {
     }
 }
 
-/// The page comes through a proxy that has never seen a key: one that ran before the order, or one
-/// that starts after it.
+/// The page is served by a proxy that has never seen a key, and that started before or after the
+/// order.
 #[test]
 fn all_proxies_issue_client_ids_after_a_non_unique_key() {
     for flags in [&[][..], &BY_SID] {
         let (backend, scratch) = (shop(), Scratch::new());
         let store = scratch.store();
-        let start = || Proxy::before(&backend, &[flags, &["--store", &store]].concat());
-        let (first, beside) = (start(), start());
+        let start = || Proxy::for_backend(&backend, &[flags, &["--store", &store]].concat());
+        let (first, second) = (start(), start());
         let mut ada = Browser::default();
-        ada.visit(&beside, "/", "sid=a");
+        ada.visit(&second, "/", "sid=a");
         assert_eq!(ada.cookies(), "sid=a");
         assert_eq!(ada.order(&first, "order-7", ""), "led");
-        for other in [&beside, &start()] {
+        for other in [&second, &start()] {
             let mut ada = ada.clone();
             ada.visit(other, "/cart", "sid=b");
             assert_eq!(ada.order(&first, "order-7", ""), "replayed", "{flags:?}");
@@ -96,12 +97,12 @@ fn all_proxies_issue_client_ids_after_a_non_unique_key() {
     }
 }
 
-/// Another cookie may be a guest's session.
+/// Any other cookie may be a guest's session.
 #[test]
 fn all_cookies_identify_the_reader_without_the_caller_cookie() {
-    let proxy = Proxy::before(&shop(), &BY_SID);
-    let reported = ["cart=1", "cart=2", "cart=1; _ga=2"].map(|cookies| order(&proxy, KEY, cookies));
-    assert_eq!(reported, ["led", "carried-out", "replayed"]);
+    let proxy = Proxy::for_backend(&shop(), &BY_SID);
+    let results = ["cart=1", "cart=2", "cart=1; _ga=2"].map(|cookies| order(&proxy, KEY, cookies));
+    assert_eq!(results, ["led", "carried-out", "replayed"]);
 }
 
 #[test]
@@ -109,7 +110,7 @@ fn an_operator_frees_a_unique_key_without_knowing_its_caller() {
     let backend = Backend::start(|_, _| text(StatusCode::INTERNAL_SERVER_ERROR, "sorry"));
     let scratch = Scratch::new();
     let (store, url) = (scratch.store(), format!("http://{HOST}/orders"));
-    let proxy = Proxy::before(&backend, &["--store", &store, "--at-most-once"]);
+    let proxy = Proxy::for_backend(&backend, &["--store", &store, "--at-most-once"]);
     let operate = |subcommand: &str, flags: &[&str]| {
         let output = run(&[&[subcommand, "--store", &store][..], flags].concat());
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
@@ -118,11 +119,11 @@ fn an_operator_frees_a_unique_key_without_knowing_its_caller() {
         let request = Request::post(proxy.url("/orders")).header("idempotency-key", KEY);
         send(request.header("authorization", "Bearer ada"), ["", ""]).status
     };
-    let large = KEY.to_uppercase();
+    let uppercase = KEY.to_uppercase();
     for place in [["--url", &url], ["--path", "/orders"]] {
         assert_eq!([pay(), pay()], [500, 409]);
         assert_eq!(operate("inspect", &["--unknown"]).lines().count(), 1);
-        assert_eq!(operate("evict", &[&place[..], &["--key", &large]].concat()), "evicted\n");
+        assert_eq!(operate("evict", &[&place[..], &["--key", &uppercase]].concat()), "evicted\n");
         assert_eq!(order(&proxy, KEY, "sid=ada"), "led");
         assert_eq!(order(&proxy, KEY, "sid=next"), "outcome-unknown");
         assert_eq!(operate("evict", &[&place[..], &["--key", KEY]].concat()), "evicted\n");
@@ -140,20 +141,20 @@ fn visitors_who_load_a_form_at_once_place_an_order_each() {
             let key = format!("019b57a2-93be-7d07-81c4-{nth:012}");
             let form = format!("<input name=idempotency_key value={key}");
             let page = Response::builder().header("content-type", "text/html");
-            let page = cached.iter().fold(page, |page, said| page.header("cache-control", *said));
+            let page = cached.iter().fold(page, |page, value| page.header("cache-control", *value));
             page.body(form.into()).unwrap()
         });
-        let proxy = Proxy::before(&shop, flags);
+        let proxy = Proxy::for_backend(&shop, flags);
         let [form, orders] = ["/form", "/orders"].map(|path| proxy.url(path));
         shop.hold();
-        let visitors = crowd(4, move |_| {
+        let visitors = spawn_clients(4, move |_| {
             let page = String::from_utf8(get(&form).body).unwrap();
             let key = page.rsplit('=').next().unwrap();
-            ask(Request::post(&orders).header("idempotency-key", key).body("tea").unwrap())
+            send_request(Request::post(&orders).header("idempotency-key", key).body("tea").unwrap())
         });
         proxy.steps(4);
         shop.release();
-        assert!(all(visitors).iter().all(|order| order.role() == "led"), "{flags:?}");
+        assert!(join_all(visitors).iter().all(|order| order.role() == "led"), "{flags:?}");
         assert_eq!(shop.seen(), 8);
     }
 }

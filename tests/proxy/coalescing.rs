@@ -6,13 +6,15 @@ use std::net::TcpStream;
 
 use hyper::{Request, StatusCode};
 
-use crate::harness::{Backend, Proxy, all, ask, crowd, get, read_head, scripted};
+use crate::harness::{
+    Backend, Proxy, get, join_all, read_head, scripted, send_request, spawn_clients,
+};
 use crate::raw::Client;
 use crate::server::text;
 
 #[test]
-fn other_methods_are_coalesced_on_request_however_that_is_typed() {
-    let order = |url: &str| ask(Request::post(url).body("tea").unwrap());
+fn coalesce_flag_enables_other_methods_in_any_spelling() {
+    let order = |url: &str| send_request(Request::post(url).body("tea").unwrap());
     for (flags, steps, seen) in [
         (&[][..], (0, 0, 0, 4), 4),
         (&["--coalesce", "POST"], (1, 3, 0, 0), 1),
@@ -21,27 +23,27 @@ fn other_methods_are_coalesced_on_request_however_that_is_typed() {
         (&["--coalesce=put,delete"], (0, 0, 0, 4), 4),
     ] {
         let backend = Backend::held();
-        let proxy = Proxy::before(&backend, flags);
+        let proxy = Proxy::for_backend(&backend, flags);
         let url = proxy.url("/orders");
-        let crowd = crowd(4, move |_| order(&url));
+        let clients = spawn_clients(4, move |_| order(&url));
         assert_eq!(proxy.steps(4), steps, "{flags:?}");
         backend.release();
-        assert!(all(crowd).iter().all(|reply| reply.status == 200));
+        assert!(join_all(clients).iter().all(|reply| reply.status == 200));
         assert_eq!(backend.seen(), seen, "{flags:?}");
     }
 }
 
 #[test]
-fn a_thousand_at_once_are_one_execution_with_a_key_or_without() {
-    // A socket each, here and in the proxy, which raises its own limit by itself.
+fn a_thousand_at_once_cause_one_execution() {
+    // Each client needs a socket in this process. The proxy raises its own limit.
     rlimit::increase_nofile_limit(2048).unwrap();
     let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &[]);
+    let proxy = Proxy::for_backend(&backend, &[]);
     let get = "GET /report HTTP/1.1\r\nhost: x\r\n\r\n";
     let post = "POST /orders HTTP/1.1\r\nhost: x\r\nidempotency-key: \"1\"\r\ncontent-length: 3\r\n\r\ntea";
-    let mut clients: Vec<_> = (0..1000).map(|_| Client::of(&proxy)).collect();
+    let mut clients: Vec<_> = (0..1000).map(|_| Client::connect(&proxy)).collect();
     for client in &mut clients {
-        client.say(get);
+        client.send(get);
     }
     assert_eq!(proxy.steps(1000), (1, 999, 0, 0));
     backend.release();
@@ -50,9 +52,9 @@ fn a_thousand_at_once_are_one_execution_with_a_key_or_without() {
 
     backend.hold();
     for client in &mut clients {
-        client.say(post);
+        client.send(post);
     }
-    proxy.wait_for_asks(1000);
+    proxy.wait_for_store_queries(1000);
     backend.release();
     let answer = "2: POST /orders tea\n";
     assert!(clients.iter_mut().all(|client| client.response().ends_with(answer)));
@@ -68,10 +70,10 @@ fn counted_client_address_prevents_coalescing() {
         (&["--forwarded", "--count-header", "forwarded"], (2, 1, 0, 0)),
     ] {
         let backend = Backend::held();
-        let proxy = Proxy::before(&backend, flags);
-        let mut clients = [1, 2, 2].map(|last| Client::from(last, &proxy));
+        let proxy = Proxy::for_backend(&backend, flags);
+        let mut clients = [1, 2, 2].map(|last| Client::connect_from(last, &proxy));
         for client in &mut clients {
-            client.say("GET / HTTP/1.1\r\nhost: x\r\n\r\n");
+            client.send("GET / HTTP/1.1\r\nhost: x\r\n\r\n");
         }
         assert_eq!(proxy.steps(3), steps, "{flags:?}");
         backend.release();
@@ -82,14 +84,14 @@ fn counted_client_address_prevents_coalescing() {
 #[test]
 fn follower_is_forwarded_after_its_wait_timeout() {
     let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &["--wait-ms", "100"]);
+    let proxy = Proxy::for_backend(&backend, &["--wait-ms", "100"]);
     let url = proxy.url("/");
-    let clients = crowd(2, move |_| get(&url));
-    // One leads, the other joins; then, the backend still held, it is there too.
+    let clients = spawn_clients(2, move |_| get(&url));
+    // The follower times out while the backend is held, and is then forwarded too.
     backend.wait_for(2);
     assert_eq!(proxy.steps(3), (2, 1, 0, 0));
-    backend.let_pass(1);
-    assert!(all(clients).iter().all(|reply| reply.header("x-number") == "1"));
+    backend.release_first(1);
+    assert!(join_all(clients).iter().all(|reply| reply.header("x-number") == "1"));
 }
 
 #[test]
@@ -99,7 +101,7 @@ fn the_window_replays_a_response_without_a_body() {
         *response.body_mut() = hyper::body::Bytes::new();
         response
     });
-    let proxy = Proxy::before(&backend, &["--window-ms", "600000"]);
+    let proxy = Proxy::for_backend(&backend, &["--window-ms", "600000"]);
     for role in ["led", "replayed"] {
         let reply = get(&proxy.url("/"));
         assert_eq!((reply.status, reply.role()), (204, role));
@@ -114,15 +116,15 @@ fn a_5xx_is_shared_with_followers_and_not_cached() {
         text(status, nth.to_string())
     });
     backend.hold();
-    let proxy = Proxy::before(&backend, &["--window-ms", "600000"]);
+    let proxy = Proxy::for_backend(&backend, &["--window-ms", "600000"]);
     let url = proxy.url("/");
-    let clients = crowd(4, move |_| get(&url));
+    let clients = spawn_clients(4, move |_| get(&url));
     assert_eq!(proxy.steps(4), (1, 3, 0, 0));
     backend.release();
-    assert!(all(clients).iter().all(|reply| reply.status == 500));
+    assert!(join_all(clients).iter().all(|reply| reply.status == 500));
     assert_eq!(backend.seen(), 1);
 
-    // Not kept; a 404 is.
+    // The 500 was not cached, but a 404 is.
     for role in ["led", "replayed"] {
         let reply = get(&proxy.url("/"));
         assert_eq!((reply.status, reply.role(), &reply.body[..]), (404, role, &b"2\n"[..]));
@@ -137,7 +139,7 @@ fn hit_for_pass_lasts_for_the_configured_time() {
         response
     });
     for (apart, step) in [("0", "Leads "), ("600000", "Alone ")] {
-        let proxy = Proxy::before(&backend, &["--apart-ms", apart]);
+        let proxy = Proxy::for_backend(&backend, &["--apart-ms", apart]);
         get(&proxy.url("/"));
         assert!(proxy.step().starts_with("Leads "));
         get(&proxy.url("/"));
@@ -158,16 +160,16 @@ fn preflight_requests_reach_the_backend_each() {
         response
     });
     backend.hold();
-    let proxy = Proxy::before(&backend, &["--window-ms", "600000"]);
+    let proxy = Proxy::for_backend(&backend, &["--window-ms", "600000"]);
     let url = proxy.url("/orders");
     let preflight = move |_| {
         let request = Request::options(&url).header("origin", "https://shop.example");
-        ask(request.header("access-control-request-method", "POST").body(()).unwrap())
+        send_request(request.header("access-control-request-method", "POST").body(()).unwrap())
     };
-    let clients = crowd(2, preflight.clone());
+    let clients = spawn_clients(2, preflight.clone());
     backend.wait_for(2);
     backend.release();
-    for reply in all(clients).into_iter().chain([preflight(2)]) {
+    for reply in join_all(clients).into_iter().chain([preflight(2)]) {
         let allowed = reply.header("access-control-allow-origin");
         assert_eq!((reply.role(), allowed), ("alone", "https://shop.example"));
     }
@@ -201,13 +203,14 @@ fn an_ignored_header_counts_if_the_response_varies_on_it() {
             response
         });
         backend.hold();
-        let proxy = Proxy::before(&backend, &["--ignore-header", "x-colour"]);
+        let proxy = Proxy::for_backend(&backend, &["--ignore-header", "x-colour"]);
         let url = proxy.url("/");
-        let clients =
-            crowd(2, move |it| ask(Request::get(&url).header("x-colour", it).body(()).unwrap()));
+        let clients = spawn_clients(2, move |it| {
+            send_request(Request::get(&url).header("x-colour", it).body(()).unwrap())
+        });
         assert_eq!(proxy.steps(2), (1, 1, 0, 0));
         backend.release();
-        all(clients);
+        join_all(clients);
         assert_eq!(backend.seen(), reached, "{vary}");
     }
 }

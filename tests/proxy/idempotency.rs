@@ -7,7 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use hyper::{Request, StatusCode};
 
-use crate::harness::{Backend, Dead, Proxy, Reply, Scratch, all, ask, crowd, read_head, scripted};
+use crate::harness::{
+    Backend, DeadBackend, Proxy, Reply, Scratch, join_all, read_head, scripted, send_request,
+    spawn_clients,
+};
 use crate::raw::Client;
 use crate::server::text;
 
@@ -16,7 +19,7 @@ pub const HOST: &str = "shop.example";
 
 /// Sends a POST with this key in quotes.
 pub fn pay(url: &str, key: &str, body: &str) -> Reply {
-    ask(order(url, key).body(body.to_owned()).unwrap())
+    send_request(order(url, key).body(body.to_owned()).unwrap())
 }
 
 /// Builds a request with the public host, whichever proxy it goes to.
@@ -25,7 +28,7 @@ fn order(url: &str, key: &str) -> hyper::http::request::Builder {
 }
 
 /// Starts a backend that echoes the execution's number, attempt and body.
-fn counting() -> Backend {
+fn counting_backend() -> Backend {
     Backend::start(|nth, request| {
         let attempt = request.headers().get("onceflight-attempt");
         let attempt = attempt.map_or("-", |value| value.to_str().unwrap());
@@ -45,63 +48,63 @@ pub fn problem(reply: &Reply) -> String {
 
 #[test]
 fn scope_header_identifies_the_caller() {
-    let proxy = Proxy::before(&counting(), &["--scope-header", "X-Tenant"]);
+    let proxy = Proxy::for_backend(&counting_backend(), &["--scope-header", "X-Tenant"]);
     let role = |who| {
         let request = order(&proxy.url("/orders"), "1").header("x-tenant", who);
-        ask(request.body("tea").unwrap()).role().to_owned()
+        send_request(request.body("tea").unwrap()).role().to_owned()
     };
     assert_eq!(["ada", "bob", "bob"].map(role), ["led", "led", "replayed"]);
 }
 
 #[test]
-fn a_failure_that_the_backend_has_answered_is_executed_again_as_another_attempt() {
+fn server_error_is_executed_again_as_the_next_attempt() {
     let backend = Backend::start(|_, request| {
         let attempt = request.headers()["onceflight-attempt"].to_str().unwrap();
         text(StatusCode::INTERNAL_SERVER_ERROR, attempt)
     });
-    let proxy = Proxy::before(&backend, &[]);
+    let proxy = Proxy::for_backend(&backend, &[]);
     assert_eq!([(); 2].map(|()| pay(&proxy.url("/"), "1", "").body), [b"1\n", b"2\n"]);
 }
 
 #[test]
-fn the_same_key_at_another_host_is_another() {
+fn keys_are_scoped_by_host() {
     let backend = Backend::start(|nth, request| {
         let host = request.headers()["host"].to_str().unwrap();
         text(StatusCode::CREATED, format!("{nth}: {host}"))
     });
-    let proxy = Proxy::before(&backend, &[]);
+    let proxy = Proxy::for_backend(&backend, &[]);
     let at = |proxy: &Proxy, host: &str| {
-        let mut client = Client::of(proxy);
+        let mut client = Client::connect(proxy);
         let lines = "idempotency-key: \"1\"\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-        client.say(format!("POST / HTTP/1.1\r\nhost: {host}\r\n{lines}")).rest()
+        client.send(format!("POST / HTTP/1.1\r\nhost: {host}\r\n{lines}")).read_to_end()
     };
     for (host, answer) in [
         ("a.example", "1: a.example\n"),
         ("b.example", "2: b.example\n"),
         ("a.example:8080", "3: a.example:8080\n"),
         ("a.example", "1: a.example\n"),
-        // Another way to write the same.
+        // This is another spelling of the first host.
         ("A.Example:80", "1: a.example\n"),
     ] {
-        let said = at(&proxy, host);
-        assert!(said.ends_with(answer), "{host}: {said}");
+        let reply_text = at(&proxy, host);
+        assert!(reply_text.ends_with(answer), "{host}: {reply_text}");
     }
     // An absolute target overrides `Host`. Without either, the backend's host is used.
-    let say = |request: String| Client::of(&proxy).say(request).rest();
+    let send = |request: String| Client::connect(&proxy).send(request).read_to_end();
     let key = "idempotency-key: \"1\"\r\nconnection: close\r\n\r\n";
-    let said = say(format!("POST http://b.example/ HTTP/1.1\r\nhost: a.example\r\n{key}"));
-    assert!(said.ends_with("2: b.example\n"), "{said}");
-    let said = say(format!("POST / HTTP/1.0\r\n{key}"));
-    assert!(said.contains("\r\n\r\n4: 127.0.0.1:"), "{said}");
-    let authority = said.trim_end().rsplit("4: ").next().unwrap();
+    let reply_text = send(format!("POST http://b.example/ HTTP/1.1\r\nhost: a.example\r\n{key}"));
+    assert!(reply_text.ends_with("2: b.example\n"), "{reply_text}");
+    let reply_text = send(format!("POST / HTTP/1.0\r\n{key}"));
+    assert!(reply_text.contains("\r\n\r\n4: 127.0.0.1:"), "{reply_text}");
+    let authority = reply_text.trim_end().rsplit("4: ").next().unwrap();
     assert!(at(&proxy, authority).ends_with(&format!("4: {authority}\n")));
 
-    // If they are names of one server, it is one key.
-    let proxy = Proxy::before(&backend, &["--one-host"]);
+    // Aliases of one server share their keys.
+    let proxy = Proxy::for_backend(&backend, &["--one-host"]);
     for host in ["a.example", "b.example"] {
         assert!(at(&proxy, host).ends_with("5: a.example\n"));
     }
-    let proxy = Proxy::before(&backend, &["--alias", "a.example", "--alias", "b.example"]);
+    let proxy = Proxy::for_backend(&backend, &["--alias", "a.example", "--alias", "b.example"]);
     for (host, answer) in [
         ("a.example", "6: a.example\n"),
         ("b.example", "6: a.example\n"),
@@ -124,18 +127,18 @@ fn gateway_failure_is_repeated_only_with_take_over() {
         }
         response
     });
-    let (usual, takes_over) =
-        (Proxy::before(&backend, &[]), Proxy::before(&backend, &["--take-over"]));
+    let (default_proxy, take_over_proxy) =
+        (Proxy::for_backend(&backend, &[]), Proxy::for_backend(&backend, &["--take-over"]));
     for (proxy, target, executions) in [
-        (&usual, "/408", 1),
-        (&usual, "/408?retry-after=1", 2),
-        (&usual, "/502", 1),
-        (&usual, "/503", 1),
-        (&usual, "/504", 1),
-        (&usual, "/502?onceflight-keep=no", 2),
-        (&usual, "/503?retry-after=1", 2),
-        (&takes_over, "/503", 2),
-        (&takes_over, "/504", 2),
+        (&default_proxy, "/408", 1),
+        (&default_proxy, "/408?retry-after=1", 2),
+        (&default_proxy, "/502", 1),
+        (&default_proxy, "/503", 1),
+        (&default_proxy, "/504", 1),
+        (&default_proxy, "/502?onceflight-keep=no", 2),
+        (&default_proxy, "/503?retry-after=1", 2),
+        (&take_over_proxy, "/503", 2),
+        (&take_over_proxy, "/504", 2),
     ] {
         let (before, url) = (backend.seen(), proxy.url(target));
         let (first, again) = (pay(&url, target, "tea"), pay(&url, target, "tea"));
@@ -156,43 +159,43 @@ fn fence_grows_and_cannot_be_set_by_clients() {
         let status = if nth == 1 { 500 } else { 200 };
         text(StatusCode::from_u16(status).unwrap(), fences.join(","))
     });
-    let proxy = Proxy::before(&backend, &[]);
+    let proxy = Proxy::for_backend(&backend, &[]);
     let send = || {
         let forged = order(&proxy.url("/"), "1").header("onceflight-fence", "9999999999");
-        String::from_utf8(ask(forged.body("").unwrap()).body).unwrap()
+        String::from_utf8(send_request(forged.body("").unwrap()).body).unwrap()
     };
     let (first, second): (u64, u64) =
         (send().trim().parse().unwrap(), send().trim().parse().unwrap());
     assert!(first < second && second < 9_999_999_999, "{first}, {second}");
     let without = Request::post(proxy.url("/")).header("onceflight-fence", "1").body("").unwrap();
-    assert_eq!(ask(without).body, b"\n");
+    assert_eq!(send_request(without).body, b"\n");
 }
 
 #[test]
 fn invalid_keyed_request_gets_a_problem_document() {
-    let backend = counting();
-    let proxy = Proxy::before(&backend, &[]);
+    let backend = counting_backend();
+    let proxy = Proxy::for_backend(&backend, &[]);
     let without_host = "POST / HTTP/1.1\r\nidempotency-key: 1\r\ncontent-length: 0\r\n\r\n";
-    let said = Client::of(&proxy).say(without_host).finish();
+    let reply_text = Client::connect(&proxy).send(without_host).finish();
     assert!(
-        said.starts_with("HTTP/1.1 400 ") && said.contains("application/problem+json"),
-        "{said}"
+        reply_text.starts_with("HTTP/1.1 400 ") && reply_text.contains("application/problem+json"),
+        "{reply_text}"
     );
-    assert!(said.contains("urn:onceflight:problem:request-invalid\""), "{said}");
+    assert!(reply_text.contains("urn:onceflight:problem:request-invalid\""), "{reply_text}");
     assert_eq!(backend.seen(), 0);
 }
 
 #[test]
-fn a_backend_that_was_never_reached_frees_the_key() {
+fn unreachable_backend_releases_the_key() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let flags = ["--store", &store, "--hold"];
-    let backend = Dead::new();
+    let backend = DeadBackend::new();
     let dead = Proxy::start(&[&["--backend", &backend.url][..], &flags].concat());
-    let refused = pay(&dead.url("/"), "1", "tea");
-    assert_eq!((refused.status, problem(&refused).as_str()), (502, "backend-unreachable"));
-    let backend = counting();
-    let alive = Proxy::before(&backend, &flags);
+    let rejected = pay(&dead.url("/"), "1", "tea");
+    assert_eq!((rejected.status, problem(&rejected).as_str()), (502, "backend-unreachable"));
+    let backend = counting_backend();
+    let alive = Proxy::for_backend(&backend, &flags);
     assert_eq!(pay(&alive.url("/"), "1", "tea").body, b"1: attempt 1, tea\n");
 }
 
@@ -206,7 +209,8 @@ fn request_is_not_repeated_after_the_backend_disconnects() {
                 if read_head(&mut stream).is_empty() {
                     return;
                 }
-                // The first is answered, and its connection kept. The next dies: was it executed?
+                // The first request gets a response. The connection closes during the second, whose
+                // outcome is unknown.
                 if requests.fetch_add(1, Relaxed) > 0 {
                     return;
                 }
@@ -224,35 +228,35 @@ fn request_is_not_repeated_after_the_backend_disconnects() {
 
 #[test]
 fn keys_outlive_the_proxy_in_a_store() {
-    let (scratch, backend) = (Scratch::new(), counting());
+    let (scratch, backend) = (Scratch::new(), counting_backend());
     let store = scratch.store();
     let flags = ["--store", &store, "--lease", "300ms", "--take-over"];
-    let first = Proxy::before(&backend, &flags);
+    let first = Proxy::for_backend(&backend, &flags);
     assert_eq!(pay(&first.url("/"), "1", "tea").body, b"1: attempt 1, tea\n");
     // A proxy that is killed during an execution leaves the key to the next request.
     backend.hold();
-    Client::of(&first)
-        .say(format!("POST / HTTP/1.1\r\nhost: {HOST}\r\nidempotency-key: \"2\"\r\n\r\n"));
+    Client::connect(&first)
+        .send(format!("POST / HTTP/1.1\r\nhost: {HOST}\r\nidempotency-key: \"2\"\r\n\r\n"));
     backend.wait_for(2);
     first.kill();
     backend.release();
-    let second = Proxy::before(&backend, &flags);
+    let second = Proxy::for_backend(&backend, &flags);
     assert_eq!(pay(&second.url("/"), "1", "tea").role(), "replayed");
     assert_eq!(pay(&second.url("/"), "2", "").body, b"3: attempt 2, \n");
 }
 
 #[test]
 fn proxies_over_one_store_execute_a_key_once() {
-    let (scratch, backend) = (Scratch::new(), counting());
+    let (scratch, backend) = (Scratch::new(), counting_backend());
     let store = scratch.store();
     backend.hold();
-    let proxies = [(); 2].map(|()| Proxy::before(&backend, &["--store", &store]));
+    let proxies = [(); 2].map(|()| Proxy::for_backend(&backend, &["--store", &store]));
     let urls = [proxies[0].url("/"), proxies[1].url("/")];
-    let clients = crowd(4, move |number| pay(&urls[number % 2], "1", "tea"));
+    let clients = spawn_clients(4, move |number| pay(&urls[number % 2], "1", "tea"));
     for proxy in &proxies {
-        proxy.wait_for_asks(2);
+        proxy.wait_for_store_queries(2);
     }
     backend.release();
-    assert!(all(clients).iter().all(|reply| reply.body == b"1: attempt 1, tea\n"));
+    assert!(join_all(clients).iter().all(|reply| reply.body == b"1: attempt 1, tea\n"));
     assert_eq!(backend.seen(), 1);
 }

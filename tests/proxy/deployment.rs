@@ -13,14 +13,15 @@ use hyper::StatusCode;
 
 use crate::admin::metric;
 use crate::harness::{
-    Backend, Dead, LIMIT, Proxy, Scratch, all, crowd, get, read_head, run, scripted, wait_until,
+    Backend, DeadBackend, LIMIT, Proxy, Scratch, get, join_all, read_head, run, scripted,
+    spawn_clients, wait_until,
 };
-use crate::keyed::{pay, problem};
+use crate::idempotency::{pay, problem};
 use crate::raw::Client;
 use crate::server::text;
 
 /// Returns the value after the first `name` in the manual's deployment.
-fn deployed(name: &str) -> &'static str {
+fn manifest_value(name: &str) -> &'static str {
     let manual = include_str!("../../docs/guides/deploy-proxy.md");
     let deployment = manual.split_once("kind: Deployment").unwrap().1;
     deployment.split_once(name).expect(name).1.lines().next().unwrap().trim()
@@ -29,13 +30,13 @@ fn deployed(name: &str) -> &'static str {
 /// Returns the path of a probe on the admin address.
 fn probe(name: &str) -> &'static str {
     let (path, port) =
-        deployed(name).split_once("path: ").unwrap().1.split_once(", port: ").unwrap();
-    assert_eq!(deployed("--admin=:"), port.trim_end_matches('}'));
+        manifest_value(name).split_once("path: ").unwrap().1.split_once(", port: ").unwrap();
+    assert_eq!(manifest_value("--admin=:"), port.trim_end_matches('}'));
     path
 }
 
-/// Plays the kubelet, with the manual's flags and probes. Only the addresses are others, and the
-/// delay has no end.
+/// Simulates the kubelet with the manual's flags and probes. Only the addresses and the shutdown
+/// delay differ.
 #[test]
 fn rollout_rejects_no_request() {
     let scratch = Scratch::new();
@@ -49,30 +50,35 @@ fn rollout_rejects_no_request() {
         }
     });
     let seconds = |text: &str| text.parse::<u64>().unwrap();
-    let ends =
-        (seconds(deployed("--shutdown-delay-ms=")) + seconds(deployed("--drain-ms="))) / 1000;
-    assert!(ends < seconds(deployed("terminationGracePeriodSeconds:")));
+    let ends = (seconds(manifest_value("--shutdown-delay-ms="))
+        + seconds(manifest_value("--drain-ms=")))
+        / 1000;
+    assert!(ends < seconds(manifest_value("terminationGracePeriodSeconds:")));
     assert!(
-        deployed("--backend=unix:")
-            .starts_with(deployed("mountPath:").trim_end_matches(['}', ']']))
+        manifest_value("--backend=unix:")
+            .starts_with(manifest_value("mountPath:").trim_end_matches(['}', ']']))
     );
 
     let backend = format!("unix:{socket}");
-    let flags = ["--backend", &backend, "--admin", "127.0.0.1:0", "--log", deployed("--log=")];
+    let flags =
+        ["--backend", &backend, "--admin", "127.0.0.1:0", "--log", manifest_value("--log=")];
     let mut proxy = Proxy::start(&[&flags[..], &["--shutdown-delay-ms", "600000"]].concat());
     let probes = |proxy: &Proxy| {
         ["readinessProbe", "livenessProbe"].map(|it| get(&proxy.admin_url(probe(it))).status)
     };
     let request = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
-    let mut balancer = Client::of(&proxy);
-    assert!(!balancer.say(request).response().contains("connection: close"));
+    let mut balancer = Client::connect(&proxy);
+    assert!(!balancer.send(request).response().contains("connection: close"));
     assert_eq!(probes(&proxy), [200, 200]);
     proxy.signal("TERM");
     proxy.wait_for(|line| line.contains("requests are served until then"));
     assert_eq!(probes(&proxy), [503, 200]);
-    for mut client in [balancer, Client::of(&proxy)] {
-        let said = client.say(request).rest();
-        assert!(said.contains("connection: close\r\n") && said.ends_with("ok"), "{said}");
+    for mut client in [balancer, Client::connect(&proxy)] {
+        let reply_text = client.send(request).read_to_end();
+        assert!(
+            reply_text.contains("connection: close\r\n") && reply_text.ends_with("ok"),
+            "{reply_text}"
+        );
     }
     proxy.signal("TERM");
     for line in proxy.end().1 {
@@ -84,7 +90,7 @@ fn rollout_rejects_no_request() {
     assert_eq!(proxy.exit().code(), Some(0));
 }
 
-/// nginx speaks HTTP/1.0 unless it is set otherwise.
+/// nginx uses HTTP/1.0 to its upstreams by default.
 #[test]
 fn http_1_0_client_disconnect_reaches_the_backend() {
     let (sender, received) = mpsc::channel();
@@ -95,8 +101,8 @@ fn http_1_0_client_disconnect_reaches_the_backend() {
         sender.send("end").unwrap();
     });
     let proxy = Proxy::start(&["--backend", &url]);
-    let mut nginx = Client::of(&proxy);
-    nginx.say("GET /report HTTP/1.0\r\nhost: x\r\nconnection: close\r\n\r\n");
+    let mut nginx = Client::connect(&proxy);
+    nginx.send("GET /report HTTP/1.0\r\nhost: x\r\nconnection: close\r\n\r\n");
     assert_eq!(received.recv_timeout(LIMIT), Ok("request"));
     drop(nginx);
     assert_eq!(received.recv_timeout(LIMIT), Ok("end"));
@@ -105,18 +111,21 @@ fn http_1_0_client_disconnect_reaches_the_backend() {
 #[test]
 fn half_closed_http_1_0_client_gets_its_whole_response() {
     let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &[]);
-    let mut client = Client::of(&proxy);
-    client.say("GET / HTTP/1.0\r\n\r\n").0.shutdown(Shutdown::Write).unwrap();
-    assert_eq!(client.hear(1), "H");
+    let proxy = Proxy::for_backend(&backend, &[]);
+    let mut client = Client::connect(&proxy);
+    client.send("GET / HTTP/1.0\r\n\r\n").0.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(client.read_bytes(1), "H");
     backend.release();
-    let said = client.rest();
-    assert!(said.starts_with("TTP/1.0 200 OK\r\n") && said.ends_with("1: GET / \n"), "{said}");
+    let reply_text = client.read_to_end();
+    assert!(
+        reply_text.starts_with("TTP/1.0 200 OK\r\n") && reply_text.ends_with("1: GET / \n"),
+        "{reply_text}"
+    );
 }
 
 #[test]
 fn check_works_beside_a_running_proxy_and_creates_nothing() {
-    let (scratch, dead) = (Scratch::new(), Dead::new());
+    let (scratch, dead) = (Scratch::new(), DeadBackend::new());
     let running = Proxy::start(&["--backend", &dead.url]);
     let store = scratch.store();
     let right = [
@@ -131,7 +140,7 @@ fn check_works_beside_a_running_proxy_and_creates_nothing() {
     ];
     assert_eq!(run(&right).status.code(), Some(0));
     assert!(!Path::new(&scratch.file()).exists());
-    for (wrong, said) in [
+    for (wrong, expected) in [
         (&["--backend", "ftp://a"][..], "--backend: "),
         (&["--admin", "8081"], "isn't an address"),
         (&["--store", "nowhere:"], "there is no store for this URL"),
@@ -149,15 +158,15 @@ fn check_works_beside_a_running_proxy_and_creates_nothing() {
         let lines = output.stderr.lines().map(|line| serde_json::from_str(&line.unwrap()).unwrap());
         let last: serde_json::Value = lines.last().unwrap();
         assert!(
-            !output.status.success() && last["message"].as_str().unwrap().contains(said),
+            !output.status.success() && last["message"].as_str().unwrap().contains(expected),
             "{last}"
         );
     }
 }
 
 #[test]
-fn a_reload_names_what_needs_a_restart() {
-    let (scratch, dead) = (Scratch::new(), Dead::new());
+fn reload_names_flags_that_need_a_restart() {
+    let (scratch, dead) = (Scratch::new(), DeadBackend::new());
     let file = scratch.file();
     fs::write(&file, "ttl 1h\nlease 10s\nvia\npublic /a\n").unwrap();
     let proxy = Proxy::start(&["--backend", &dead.url, "--config", &file]);
@@ -167,17 +176,17 @@ fn a_reload_names_what_needs_a_restart() {
 }
 
 #[test]
-fn metrics_count_statuses_and_keys_that_wait_for_a_decision() {
+fn metrics_count_statuses_and_undecided_keys() {
     let scratch = Scratch::new();
     let backend = Backend::start(|_, _| text(StatusCode::INTERNAL_SERVER_ERROR, ""));
     let flags = ["--admin", "127.0.0.1:0", "--at-most-once", "--store", &scratch.store()];
-    let proxy = Proxy::before(&backend, &flags);
+    let proxy = Proxy::for_backend(&backend, &flags);
     get(&proxy.url("/"));
     pay(&proxy.url("/"), "1", "tea");
     assert_eq!(problem(&pay(&proxy.url("/"), "1", "tea")), "outcome-unknown");
     assert_eq!(metric(&proxy, "onceflight_responses_total{status=\"500\"}"), 2);
     assert_eq!(metric(&proxy, "onceflight_responses_total{status=\"409\"}"), 1);
-    // A store that is slow is left out.
+    // The metric is omitted while the store is slow.
     wait_until("the count", || {
         let page = String::from_utf8(get(&proxy.admin_url("/metrics")).body).unwrap();
         page.contains("\nonceflight_undecided_keys 1\n")
@@ -185,9 +194,10 @@ fn metrics_count_statuses_and_keys_that_wait_for_a_decision() {
 }
 
 #[test]
-fn ignored_fields_dont_make_a_retry_another_order() {
+fn retry_may_differ_in_ignored_fields() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
-    let proxy = Proxy::before(&backend, &["--ignore-field", "sent_at", "--ignore-field", "try"]);
+    let proxy =
+        Proxy::for_backend(&backend, &["--ignore-field", "sent_at", "--ignore-field", "try"]);
     for (body, role) in [
         (r#"{"item":"tea","sent_at":1,"try":1}"#, "led"),
         (r#"{"item":"tea","sent_at":2,"try":2}"#, "replayed"),
@@ -195,15 +205,15 @@ fn ignored_fields_dont_make_a_retry_another_order() {
     ] {
         let order = hyper::Request::post(proxy.url("/")).header("idempotency-key", "1");
         let order = order.header("content-type", "application/json").body(body).unwrap();
-        assert_eq!(crate::harness::ask(order).role(), role, "{body}");
+        assert_eq!(crate::harness::send_request(order).role(), role, "{body}");
     }
 }
 
 #[test]
-fn the_stores_files_are_for_their_user_alone() {
+fn store_files_are_private_to_their_owner() {
     let scratch = Scratch::new();
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
-    let proxy = Proxy::before(&backend, &["--store", &scratch.store()]);
+    let proxy = Proxy::for_backend(&backend, &["--store", &scratch.store()]);
     pay(&proxy.url("/"), "1", "tea");
     for end in ["", "-wal", "-shm"] {
         let mode = fs::metadata(scratch.file() + end).unwrap().permissions().mode();
@@ -212,14 +222,14 @@ fn the_stores_files_are_for_their_user_alone() {
 }
 
 /// Starts a relay to Redis that forwards nothing while `is_cut` is set, and returns its URL.
-fn redis_behind(is_cut: &Arc<AtomicBool>) -> String {
+fn redis_relay(is_cut: &Arc<AtomicBool>) -> String {
     let url = env::var("ONCEFLIGHT_TEST_REDIS").expect("run this under `scripts/servers.sh run`");
     let redis = url.rsplit(['@']).next().unwrap().trim_start_matches("redis://");
     let redis = redis.split(['/', '?']).next().unwrap().to_owned();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = url.replace(&redis, &listener.local_addr().unwrap().to_string());
     let is_cut = Arc::clone(is_cut);
-    let carry = move |mut from: TcpStream, mut to: TcpStream| -> io::Result<()> {
+    let relay = move |mut from: TcpStream, mut to: TcpStream| -> io::Result<()> {
         let mut bytes = [0; 4096];
         while let Ok(len @ 1..) = from.read(&mut bytes)
             && !is_cut.load(SeqCst)
@@ -232,9 +242,9 @@ fn redis_behind(is_cut: &Arc<AtomicBool>) -> String {
         for client in listener.incoming().map(Result::unwrap) {
             let server = TcpStream::connect(&redis).unwrap();
             for (from, to) in [(&client, &server), (&server, &client)] {
-                let (carry, from, to) =
-                    (carry.clone(), from.try_clone().unwrap(), to.try_clone().unwrap());
-                thread::spawn(move || carry(from, to));
+                let (relay, from, to) =
+                    (relay.clone(), from.try_clone().unwrap(), to.try_clone().unwrap());
+                thread::spawn(move || relay(from, to));
             }
         }
     });
@@ -244,20 +254,20 @@ fn redis_behind(is_cut: &Arc<AtomicBool>) -> String {
 #[test]
 fn shutdown_waits_for_redis_to_store_a_delivered_response() {
     let is_cut = Arc::<AtomicBool>::default();
-    let store = redis_behind(&is_cut);
+    let store = redis_relay(&is_cut);
     let backend = Backend::held();
     let flags = ["--store", &store, "--at-most-once", "--lease", "10m", "--drain-ms", "600000"];
-    let mut old = Proxy::before(&backend, &flags);
+    let mut old = Proxy::for_backend(&backend, &flags);
     let key = format!("{:?}-{store}", std::time::SystemTime::now()).replace(' ', "");
     let (url, first) = (old.url("/"), key.clone());
-    let customer = crowd(1, move |_| pay(&url, &first, "tea"));
+    let customer = spawn_clients(1, move |_| pay(&url, &first, "tea"));
     backend.wait_for(1);
     is_cut.store(true, SeqCst);
     backend.release();
-    assert_eq!(all(customer)[0].status, 200);
+    assert_eq!(join_all(customer)[0].status, 200);
     old.signal("TERM");
     old.wait_for(|line| line.starts_with("INFO: waiting for the store"));
     is_cut.store(false, SeqCst);
     assert_eq!(old.exit().code(), Some(0));
-    assert_eq!(pay(&Proxy::before(&backend, &flags).url("/"), &key, "tea").role(), "replayed");
+    assert_eq!(pay(&Proxy::for_backend(&backend, &flags).url("/"), &key, "tea").role(), "replayed");
 }
