@@ -49,7 +49,7 @@ fn rejection_is_a_grpc_status() {
         assert_eq!(refused.headers["content-type"], KIND.1);
         assert_eq!(refused.headers["grpc-status"], "9"); // FAILED_PRECONDITION
         let message = refused.headers["grpc-message"].to_str().unwrap();
-        assert!(message.contains("another payload"), "{message}");
+        assert!(message.contains("a different payload"), "{message}");
         assert_eq!(
             read(send(&service, call(Some("a,b"), "tea"))).await.headers["grpc-status"],
             "3"
