@@ -70,7 +70,7 @@ fn failure_message_names_the_verified_user() {
     let response = Response::builder().status(500).body(Vec::new()).expect("a response");
     idempotency.settle_for(&keyed, lead, &response).expect("a store");
     let found = idempotency.table().undecided(1).expect("a list").remove(0);
-    assert!(found.last_failure.expect("a note").ends_with("/payments, user 5"));
+    assert!(found.last_failure.expect("a note").ends_with("/payments is unknown, user 5"));
 }
 
 /// The generic note must not overwrite the application's own failure message.

@@ -102,7 +102,7 @@ fn write_note(out: &mut impl fmt::Write, host: &[u8], path: &[u8], user: &[u8]) 
     };
     let user_label = if user.is_empty() { "" } else { ", user " };
     let (url, user) = (truncate(&[host, path].concat(), 512), truncate(user, 200));
-    write!(out, "the outcome of the request to {url}{user_label}{user} is unknown")
+    write!(out, "the outcome of the request to {url} is unknown{user_label}{user}")
 }
 
 /// Formats the note for operators.
