@@ -257,7 +257,7 @@ fn container_respects_the_leases_of_another() {
         .output()
         .expect("a process");
     let report = String::from_utf8_lossy(&output.stdout);
-    assert!(report.contains("says: waits 00000000-1111"), "{report}");
+    assert!(report.contains("report: waits 00000000-1111"), "{report}");
 }
 
 /// With `docker run -v keys.db:/data/keys.db`, each container would have its own WAL.
@@ -294,7 +294,7 @@ fn bind_mounted_file_is_rejected() {
     };
     assert!(alone.contains("mount the directory"), "{alone}");
     let whole = report(&folder, &folder).expect("what could be mounted");
-    assert!(whole.contains("says: opened"), "{whole}");
+    assert!(whole.contains("report: opened"), "{whole}");
     fs::remove_dir_all(folder).expect("it is there");
 }
 
