@@ -3,14 +3,13 @@
 
     scripts/check_docs.py [--lib-dir DIR] [PAGE...]
 
-An example's expected output is the code block after it, if that block has the language `output`. Otherwise it is in
-the example's own comments, one "prints: ..." for each line. Rust and shell blocks run here only if an `output` block
-follows them; src/lib.rs runs the other Rust blocks as documentation tests.
+Every C, C++ and Python block is an example, and the code block after it, with the language `output`, has what it must
+print. A Rust block is an example if such a block follows it; src/lib.rs runs the others as documentation tests.
 
 scripts/check_transcripts.py runs the `console` blocks, and the files that they use: blocks whose first line is a
 comment with only a file name, such as `# shop.py`.
 
-DIR (target/release) must contain libonceflight.a, libonceflight.so, libonceflight.rlib and the program onceflight.
+DIR (target/release) must contain libonceflight.a, libonceflight.so and libonceflight.rlib.
 """
 
 from __future__ import annotations
@@ -30,12 +29,11 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = [
     *(ROOT / name for name in ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "python/README.md")),
-    *sorted((ROOT / "examples").glob("README.md")),
+    *sorted((ROOT / "examples").rglob("README.md")),
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
 PYTHON = ROOT / "target" / "tools" / "bin" / "python"  # has the libraries that examples import
 
-PRINTS = re.compile(r"^(?://|#|/\*) prints: (.*?)(?: \*/)?$", re.MULTILINE)
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(f"{BLOCK.pattern}|`[^`\n]*`", BLOCK.flags)
 LINK = re.compile(r"\]\(([^)\s]+)\)")
@@ -72,7 +70,7 @@ def examples(page: Path) -> Iterator[Example]:
         if following and following[1] == "output":
             yield Example(where, language, code, following[2].splitlines())
         elif language in ALWAYS_RUN:
-            yield Example(where, language, code, PRINTS.findall(code))
+            yield Example(where, language, code, [])
 
 
 def dependencies(code: str, lib_dir: Path) -> Iterator[str]:
@@ -101,27 +99,20 @@ def commands(language: str, source: Path, lib_dir: Path) -> list[list[str]]:
         return [["rustc", "--edition=2024", "-Dwarnings", *crate, str(source), "-o", program], [program]]
     if language == "python":
         return [[str(PYTHON if PYTHON.exists() else sys.executable), str(source)]]
-    if language == "sh":
-        return [["bash", "-e", str(source)]]
     return []
 
 
 def fault_of(example: Example, lib_dir: Path) -> str | None:
     """Builds and runs the example in an empty directory. Returns what is wrong with it."""
     if not example.expected:
-        return 'neither an `output` block nor a comment ("prints: ...") says what it prints'
+        return "no `output` block says what it prints"
     environment = os.environ | {
-        "PATH": os.pathsep.join([str(lib_dir), os.environ["PATH"]]),
         "PYTHONPATH": f"{ROOT}/python",
         "ONCEFLIGHT_LIBRARY": f"{lib_dir}/libonceflight.so",
     }
     with tempfile.TemporaryDirectory() as work:
         source = Path(work, f"example.{example.language}")
         source.write_text(example.text, encoding="utf-8")
-        Path(work, "target").mkdir()
-        Path(work, "target", "release").symlink_to(lib_dir)  # where programs on the pages find the library
-        if example.language == "sh":
-            environment["HOME"] = work  # The program's default store is in the home directory.
         printed = ""
         for command in commands(example.language, source, lib_dir):
             try:
@@ -152,6 +143,8 @@ def broken_links(page: Path) -> Iterator[str]:
         target = (page.parent / file).resolve() if file else page
         if not target.exists() or (anchor and anchor not in anchors(target)):
             yield f"{place(page, text, found.start())}: {found[1]} leads nowhere"
+        elif target.is_dir():
+            yield f"{place(page, text, found.start())}: {found[1]} is a directory, which has no page on the site"
 
 
 def unpublished(page: Path) -> Iterator[str]:
