@@ -1,9 +1,9 @@
 # make help      this list
-# make lib       the C libraries, shared and static, in target/release; FEATURES selects their contents (docs/c-install.md)
+# make lib       the C libraries, shared and static, in target/release; FEATURES selects their contents (docs/reference/c-install.md)
 # make install   headers, libraries, pkg-config and CMake files into PREFIX (/usr/local); takes FEATURES, LIBDIR and DESTDIR
 # make notices   the licence notices of the crates in the C libraries, in target/release; takes FEATURES
 # make header    regenerates the C headers in include/ from src/ffi
-# make docs      the manual and the API references as a searchable site, in target/book/site; scripts/build_site.py names the tools
+# make docs      the manual and the API references as a searchable site, in target/book/site; installs its tools
 # make bench     measures onceflight and its peers, and regenerates docs/benchmarks.md; needs a quiet machine (bench/README.md)
 # make wheel     the Python wheel, in python/dist
 # make package   a Debian package of the program, the libraries and the headers, in target/release
@@ -44,8 +44,9 @@ header:
 	ONCEFLIGHT_HEADER_DIR='$(CURDIR)/include' $(CARGO) check --locked --no-default-features --features header
 
 docs:
+	scripts/site_tools.sh
 	$(CARGO) build --locked --package onceflight --package onceflight-c --all-features --lib --bins
-	$(CARGO) doc --locked --package onceflight --all-features --lib --no-deps
+	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --package onceflight --all-features --lib --no-deps
 	scripts/build_site.py '$(TARGET)'
 
 bench:

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Builds the manual and the API references as one site in TARGET/book/site: build_site.py TARGET
 
-`make docs` runs this after it has built the program, the C library and the Rust documentation in TARGET. The tools are
-mdbook, mdbook-mermaid and doxygen (conda-forge has all three), and pdoc (`pip install pdoc typing_extensions`).
+`make docs` runs this after it has built the program, the C library and the Rust documentation in TARGET. It uses the
+tools that scripts/site_tools.sh has installed there.
 """
 
 from __future__ import annotations
@@ -16,10 +16,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-TOOLS = ["mdbook", "mdbook-mermaid", "doxygen", "pdoc"]
 LINK = re.compile(r"\]\(([^)#\s]+)")
-# pdoc imports what it documents, so the adapters that need a framework or an HTTP library are left out.
-PYTHON_MODULES = ["onceflight", "onceflight.aio", "onceflight.wsgi", "onceflight.asgi"]
 
 GENERATED_PAGES = """\
 - [Commands](docs/commands.md)
@@ -29,17 +26,21 @@ API_PAGE = """\
 # API reference
 
 - [Rust](../api/rust/onceflight/index.html), with all features
-- [C and C++](../api/c/topics.html)
+- [C](../api/c/{topics}), and [its conventions](../api/c/onceflight_8h.html#details)
+- [C++](../api/cpp/{topics}), and [its conventions](../api/cpp/onceflight_8hpp.html#details)
 - [Python](../api/python/onceflight.html)
 """
 DOXYFILE = """\
 PROJECT_NAME = onceflight
-INPUT = include/onceflight.h include/onceflight.hpp
+INPUT = include/{header}
 HTML_OUTPUT = "{output}"
+# Without these macros, the C++ header appears empty.
+PREDEFINED = __cplusplus=201703L __cpp_exceptions
 EXTRACT_ALL = YES
 EXCLUDE_SYMBOLS = *::detail
 JAVADOC_AUTOBRIEF = YES
 GENERATE_LATEX = NO
+GENERATE_TREEVIEW = NO
 HAVE_DOT = NO
 QUIET = YES
 """
@@ -81,17 +82,21 @@ def command_reference(program: Path) -> str:
 
 def build_api_references(target: Path, api: Path) -> None:
     shutil.copytree(target / "doc", api / "rust")
-    subprocess.run(["doxygen", "-"], input=DOXYFILE.format(output=api / "c"), text=True, check=True, cwd=ROOT)
+    for language, header in [("c", "onceflight.h"), ("cpp", "onceflight.hpp")]:
+        doxyfile = DOXYFILE.format(header=header, output=api / language)
+        subprocess.run(["doxygen", "-"], input=doxyfile, text=True, check=True, cwd=ROOT)
     package = {"PYTHONPATH": f"{ROOT}/python", "ONCEFLIGHT_LIBRARY": f"{target}/debug/libonceflight.so"}
-    subprocess.run(["pdoc", "-o", api / "python", *PYTHON_MODULES], check=True, env=os.environ | package)
+    python = target / "site-tools" / "python" / "bin" / "python"
+    subprocess.run(
+        [python, ROOT / "scripts" / "python_reference.py", api / "python"], check=True, env=os.environ | package
+    )
 
 
 def main() -> None:
     if len(sys.argv) != 2:
         sys.exit(__doc__)
-    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
-        sys.exit(f"not on the PATH: {', '.join(missing)}\n\n{__doc__}")
     target = Path(sys.argv[1]).resolve()
+    os.environ["PATH"] = os.pathsep.join([f"{target}/site-tools/native/bin", os.environ["PATH"]])
     book = target / "book"
     pages = book / "pages"
     shutil.rmtree(book, ignore_errors=True)
@@ -99,13 +104,21 @@ def main() -> None:
     contents = summary()
     copy_pages(contents, pages)
     shutil.copy(ROOT / "book.toml", book)
+    shutil.copy(ROOT / "docs" / "site.css", book)
     (pages / "SUMMARY.md").write_text(contents, encoding="utf-8")
-    (pages / "docs" / "api.md").write_text(API_PAGE, encoding="utf-8")
     (pages / "docs" / "commands.md").write_text(command_reference(target / "debug" / "onceflight"), encoding="utf-8")
+
+    build_api_references(target, book / "api")
+    # Doxygen's list of groups was called modules.html before version 1.9.8.
+    topics = "topics.html" if (book / "api" / "c" / "topics.html").exists() else "modules.html"
+    (pages / "docs" / "api.md").write_text(API_PAGE.format(topics=topics), encoding="utf-8")
 
     subprocess.run(["mdbook-mermaid", "install", book], check=True)
     subprocess.run(["mdbook", "build", book], check=True)
-    build_api_references(target, book / "site" / "api")
+    shutil.move(book / "api", book / "site" / "api")
+    for link in LINK.findall(API_PAGE.format(topics=topics)):
+        if not (book / "site" / "docs" / link).exists():
+            sys.exit(f"the API reference lacks {link}")
     print(f"open {book}/site/index.html")
 
 

@@ -16,16 +16,21 @@ programs() {
     for program; do need "${program#*=}" command -v "${program%=*}"; done
 }
 
-programs gcc g++ make cmake pkg-config nm=binutils ld.lld=lld curl git faketime openssl unshare=util-linux python3 psql=postgresql-client \
-    redis-server redis-cli=redis-tools memcached mariadb=mariadb-client-core pgrep=procps
-need libmicrohttpd-dev pkg-config --exists libmicrohttpd
+programs gcc python3
 need libc6-dev test -e /usr/include/stdlib.h
 need python3-venv python3 -c 'import ensurepip, venv'
-need postgresql sh -c 'command -v initdb || ls /usr/lib/postgresql/*/bin/initdb'
-need pgbouncer test -x /usr/sbin/pgbouncer
-need libmariadb-dev pkg-config --exists libmariadb
-need mariadb-server-core test -x /usr/sbin/mariadbd # the whole package brings a service
-[[ $suite == test ]] || programs valgrind llvm-symbolizer=llvm
+if [[ $suite == docs ]]; then
+    command -v micromamba >/dev/null || programs doxygen # Otherwise site_tools.sh installs it.
+else
+    programs g++ make cmake pkg-config nm=binutils ld.lld=lld curl git faketime openssl unshare=util-linux psql=postgresql-client \
+        redis-server redis-cli=redis-tools memcached mariadb=mariadb-client-core pgrep=procps
+    need libmicrohttpd-dev pkg-config --exists libmicrohttpd
+    need postgresql sh -c 'command -v initdb || ls /usr/lib/postgresql/*/bin/initdb'
+    need pgbouncer test -x /usr/sbin/pgbouncer
+    need libmariadb-dev pkg-config --exists libmariadb
+    need mariadb-server-core test -x /usr/sbin/mariadbd # the whole package brings a service
+    [[ $suite == test ]] || programs valgrind llvm-symbolizer=llvm
+fi
 if [[ $suite == nightly ]]; then
     # A browser, the languages of examples/, and other platforms.
     programs chromium node=nodejs npm go=golang-go ruby javac=default-jdk-headless php=php-cli mcs=mono-mcs mono=mono-runtime luajit \
@@ -63,6 +68,7 @@ fi
 
 # Cargo itself says if it is too old.
 command -v cargo >/dev/null || { echo "setup: cargo isn't here: install Rust (https://rustup.rs)" >&2 && exit 1; }
+[[ $suite != docs ]] || exit 0
 cargo fmt --version >/dev/null 2>&1 || rustup component add rustfmt
 cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
 command -v cargo-nextest >/dev/null || cargo install --locked cargo-nextest

@@ -369,6 +369,9 @@ NIGHTLY: Sequence[Stage] = [
             *(Step(f"clippy-{feature}", f"{CLIPPY} --lib --features {feature} -- -D warnings") for feature in FEATURES),
             Step("clippy-plain", f"{CLIPPY} --all-targets -- -D warnings"),
             Step("docs-plain", DOCS),
+            Step("site", "make docs"),
+            Step("setup", "scripts/check_setup.py $TARGET/debug"),
+            Step("installed", "scripts/check_transcripts.py --installed docs/*/{c-install,other-languages}.md"),
         ],
     ],
     [
