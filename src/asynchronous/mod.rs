@@ -29,7 +29,7 @@
 //! let answer = async move {
 //!     match table.begin_owned("answer").await? {
 //!         OwnedBegin::Lead(lead) => {
-//!             let answer = 42; // awaits what it needs
+//!             let answer = 42; // await the work here
 //!             lead.complete(answer)?;
 //!             Ok(answer)
 //!         }
@@ -38,7 +38,7 @@
 //!     }
 //! };
 //! # let answer: std::pin::Pin<Box<dyn Future<Output = Result<u64, onceflight::Error>> + Send>> = Box::pin(answer);
-//! // tokio::spawn(answer), or as here
+//! // Any runtime can run it, for example with tokio::spawn(answer).
 //! assert_eq!(pollster::block_on(answer)?, 42);
 //! # Ok::<(), onceflight::Error>(())
 //! ```

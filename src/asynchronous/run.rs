@@ -1,4 +1,5 @@
-//! `run` for asynchronous work, over a store: `begin_async`, and work that all callers in this process poll (`table/work.rs`).
+//! `run_async` over a store. It combines `begin_async` with work that all local callers poll (see
+//! `table/work.rs`).
 
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -7,7 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::store::{Hold, begin};
+use super::store::{TableHandle, begin};
 use super::{StoreBegin, StoreLead};
 use crate::error::{Error, RunError};
 use crate::idempotency::internal::{ClaimRequest, WorkOfKey};
@@ -18,12 +19,14 @@ use crate::table::internal::{Refresh, Runtime, Share, SharedWork};
 use crate::table::{Outcome, Role};
 
 impl IdempotencyTable {
-    /// Awaits `work`, or the work of the caller that came first, in any process. It blocks no thread, and needs no particular
-    /// runtime. The future holds the table open, and can go to another task.
+    /// Awaits `work`, or waits for the caller that is already running the key's work in any
+    /// process. It blocks no thread, and runs on any runtime. The future keeps the table open, and
+    /// can move to another task.
     ///
-    /// The work belongs to all callers of `run_async` in this process that wait for it, as [in memory](crate::DedupTable::run_async).
-    /// When the last of them is dropped, so is the work, and its key is abandoned. If it must not stop halfway, as a payment
-    /// mustn't, spawn this future as a task.
+    /// As [in memory](crate::DedupTable::run_async), the work is shared by all local callers of
+    /// `run_async` that wait for it. When the last of their futures is dropped, the work is
+    /// cancelled and its key is abandoned. To keep work such as a payment from being cancelled,
+    /// spawn this future as a task.
     ///
     /// ```
     /// # pollster::block_on(async {
@@ -39,7 +42,7 @@ impl IdempotencyTable {
     /// ```
     ///
     /// # Errors
-    /// Those of [`Request::begin`].
+    /// The errors of [`Request::begin`].
     pub fn run_async<Q, W>(
         &self,
         key: &Q,
@@ -52,12 +55,14 @@ impl IdempotencyTable {
         self.request(key).run_async(work)
     }
 
-    /// [`run_async`](Self::run_async) for work that may fail. The callers that wait in this process share its error, which needn't
-    /// be `Clone`.
+    /// Like [`run_async`](Self::run_async), for work that can fail. The callers that wait in this
+    /// process share its error, which need not be `Clone`.
     ///
-    /// The key is abandoned, and the error's text becomes its [`last_failure`](Self::last_failure). So any other caller does the
-    /// work again, or with [`at_most_once`](crate::idempotency::Builder::at_most_once) gets
-    /// [`Unknown`](crate::ErrorKind::Unknown). To keep a refusal, return it as a response.
+    /// After an error, the key is abandoned, and the error's text becomes its
+    /// [`last_failure`](Self::last_failure). Any other caller then runs the work again or, with
+    /// [`at_most_once`](crate::idempotency::Builder::at_most_once), gets
+    /// [`Unknown`](crate::ErrorKind::Unknown). To store a definite rejection, return it as a
+    /// response.
     pub fn try_run_async<Q, W, E>(
         &self,
         key: &Q,
@@ -73,8 +78,8 @@ impl IdempotencyTable {
 }
 
 impl Request<'_, '_> {
-    /// See [`IdempotencyTable::run_async`]. The [`timeout`](Self::timeout) limits the wait for another caller's work, and not this
-    /// one's.
+    /// See [`IdempotencyTable::run_async`]. The [`timeout`](Self::timeout) limits only the wait for
+    /// another caller's work.
     pub fn run_async<W>(
         self,
         work: W,
@@ -95,9 +100,9 @@ impl Request<'_, '_> {
         W: Future<Output = Result<Response, E>> + Send + 'static,
         E: Display + Send + Sync + 'static,
     {
-        let (hold, request) = (Hold::on(self.shared()), self.claim_request());
+        let (table, request) = (TableHandle::new(self.shared()), self.claim_request());
         async move {
-            let (shared, refresher) = (&hold.0, &hold.0.refresher);
+            let (shared, refresher) = (&table.0, &table.0.refresher);
             // Without a runtime the refresh is in the foreground, where the limit does not apply.
             let refresh = Runtime::current().map_or(Refresh::BackOff, |_| refresher.policy());
             let request = ClaimRequest { refresh, ..request? };
@@ -109,7 +114,7 @@ impl Request<'_, '_> {
                 Ok(begun) => begun?,
                 Err((error, begun)) => {
                     if let Some(Ok(StoreBegin::Lead(unused))) = begun {
-                        unused.pass();
+                        unused.release_unused();
                     }
                     return Err(RunError::Work(error));
                 }
@@ -121,15 +126,16 @@ impl Request<'_, '_> {
                     {
                         // Other tasks may have reached the limit while this one awaited the store.
                         if refresher.policy() == Refresh::Never {
-                            lead.pass();
+                            lead.release_unused();
                         } else {
                             let share = Share::new(of_key.work(), Duration::ZERO)?;
-                            let refresh = attempt(lead, of_key.work(), work);
+                            let refresh = run_work(lead, of_key.work(), work);
                             refresher.spawn_task(&runtime, share, refresh, of_key);
                         }
                         return Ok(Outcome { value: old, role: Role::Replayed });
                     }
-                    // No timeout limits a leader, so from now on this wait may be a part of a ring.
+                    // The timeout doesn't apply to a leader, so this wait can now be part of a
+                    // deadlock.
                     let as_leader;
                     let share = if timeout == FOREVER {
                         &share
@@ -137,12 +143,13 @@ impl Request<'_, '_> {
                         as_leader = Share::new(of_key.work(), FOREVER)?;
                         &as_leader
                     };
-                    share.lead(attempt(lead, Arc::clone(share.work()), work)).await?
+                    share.lead(run_work(lead, Arc::clone(share.work()), work)).await?
                 }
                 StoreBegin::Shared(response) => (response, Role::Shared),
                 StoreBegin::Replayed(response) => (response, Role::Replayed),
                 StoreBegin::Bypass => {
-                    drop(share); // it waits for nobody's work
+                    // A bypassed caller no longer waits for the shared work.
+                    drop(share);
                     (work.await.map_err(RunError::of_work)?, Role::Bypassed)
                 }
             };
@@ -151,8 +158,8 @@ impl Request<'_, '_> {
     }
 }
 
-/// Does the work, and settles its lead.
-async fn attempt<E: Display + Send + Sync + 'static>(
+/// Awaits the work, and settles the lead with its result.
+async fn run_work<E: Display + Send + Sync + 'static>(
     lead: StoreLead,
     callers: Arc<SharedWork>,
     work: impl Future<Output = Result<Response, E>>,
@@ -161,13 +168,13 @@ async fn attempt<E: Display + Send + Sync + 'static>(
         Ok(response) => Ok((response.clone(), lead.publish(response).await)),
         Err(error) => {
             let (text, error) = (format!("{error:#}"), Arc::new(error));
-            // It is refused if the lead is another caller's by now. Then the others wait for that one.
-            // The error of a refresh isn't shared, because the other callers may be about to
-            // receive the stale response.
-            if lead.show(|lead| lead.set_failure(&text)).is_ok() && lead.stale().is_none() {
+            // After a takeover this fails, and the followers wait for the new leader. The error of
+            // a refresh isn't shared, because the other callers may be about to receive the stale
+            // response.
+            if lead.with_lead(|lead| lead.set_failure(&text)).is_ok() && lead.stale().is_none() {
                 callers.fail(&error);
             }
-            // If the store is away, this process tells it later.
+            // If the store is unavailable, the table retries in the background.
             let _ = lead.abandon().await;
             Err(RunError::Work(error))
         }

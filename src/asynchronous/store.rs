@@ -1,7 +1,7 @@
-//! Keys that outlive the process, without blocking a thread that polls.
+//! Async support for the store-backed table: `begin_async`, and leads that own their table.
 //!
-//! What blocks is the synchronous call itself, on a thread of the table. A store in memory doesn't block, and is
-//! asked at once: two switches of threads would cost many times what it does.
+//! Blocking store calls run on the table's worker threads. An in-memory store never blocks and is
+//! called directly, because two thread switches would cost far more than the call.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -21,21 +21,21 @@ use crate::store::Response;
 use crate::table::internal::Waker;
 use crate::table::{Outcome, Role};
 
-/// Holds a table open: the last hold that goes closes it.
-pub(super) struct Hold(pub Arc<StoreTable>);
+/// Keeps a table open. Dropping the last handle shuts the table down.
+pub(super) struct TableHandle(pub Arc<StoreTable>);
 
-impl Hold {
-    pub fn on(shared: &Arc<StoreTable>) -> Self {
+impl TableHandle {
+    pub fn new(shared: &Arc<StoreTable>) -> Self {
         shared.acquire_handle();
         Self(Arc::clone(shared))
     }
 }
 
-impl Drop for Hold {
+impl Drop for TableHandle {
     fn drop(&mut self) {
         if self.0.release_handle() {
             let shared = Arc::clone(&self.0);
-            // It waits for the table's threads, and so isn't one of them.
+            // Shutdown waits for the table's workers, so it needs a thread of its own.
             if signals::spawn("onceflight-close", move || shared.shutdown()).is_err() {
                 self.0.shutdown();
             }
@@ -44,9 +44,10 @@ impl Drop for Hold {
 }
 
 impl Request<'_, '_> {
-    /// [`run`](Self::run) for work that owns what it uses. A thread of its own renews a [stale](Self::stale_for) response, so this caller
-    /// gets the old one at once, too. That thread holds the table open. While 64 refreshes of the table
-    /// are running in the background, callers receive the stale response without starting another.
+    /// Like [`run`](Self::run), but refreshes a [stale](Self::stale_for) response on a new thread,
+    /// so this caller also gets the stale response immediately. That thread keeps the table open.
+    /// While 64 refreshes of the table are running in the background, callers receive the stale
+    /// response without starting another.
     pub fn run_detached(
         self,
         work: impl FnOnce() -> Response + Send + 'static,
@@ -68,14 +69,14 @@ impl Request<'_, '_> {
         })
     }
 
-    /// Leads, or waits for the outcome, without blocking the thread. The future holds the table open, and can go to another
-    /// task. [`same_thread`](Self::same_thread) says nothing here.
+    /// Leads, or waits for the response without blocking the thread. The future keeps the table
+    /// open, and can move to another task. [`same_thread`](Self::same_thread) has no effect here.
     ///
     /// # Errors
-    /// As [`begin`](Self::begin).
+    /// The errors of [`begin`](Self::begin).
     pub fn begin_async(self) -> impl Future<Output = Result<StoreBegin, Error>> + Send + use<> {
-        let (hold, request) = (Hold::on(self.shared()), self.claim_request());
-        async move { begin(&hold.0, request?).await }
+        let (table, request) = (TableHandle::new(self.shared()), self.claim_request());
+        async move { begin(&table.0, request?).await }
     }
 }
 
@@ -85,9 +86,9 @@ pub(super) async fn begin(
     request: ClaimRequest,
 ) -> Result<StoreBegin, Error> {
     let request = ClaimRequest { thread: 0, ..request };
-    let begun = match at_once(shared, &request) {
+    let begun = match begin_inline(shared, &request) {
         Some(begun) => begun,
-        None => by_threads(shared, request)?.await,
+        None => begin_on_worker(shared, request)?.await,
     };
     Ok(match begun? {
         Begun::Lead(granted) => StoreBegin::Lead(StoreLead::new(shared, granted)),
@@ -97,8 +98,9 @@ pub(super) async fn begin(
     })
 }
 
-/// The outcome, if nobody has to be waited for, neither a store nor another caller.
-fn at_once(shared: &Arc<StoreTable>, request: &ClaimRequest) -> Option<Result<Begun, Error>> {
+/// Begins on the calling thread. Returns `None` if that would block on the store or on another
+/// caller.
+fn begin_inline(shared: &Arc<StoreTable>, request: &ClaimRequest) -> Option<Result<Begun, Error>> {
     if !shared.is_in_memory() {
         return None;
     }
@@ -112,16 +114,17 @@ fn at_once(shared: &Arc<StoreTable>, request: &ClaimRequest) -> Option<Result<Be
     Some(begun)
 }
 
-/// A begin that the threads of the table make.
-fn by_threads(
+/// Begins on one of the table's worker threads.
+fn begin_on_worker(
     shared: &Arc<StoreTable>,
     request: ClaimRequest,
 ) -> Result<impl Future<Output = Result<Begun, Error>> + use<>, Error> {
     let task = Arc::new(WaitingTask::default());
     let mut pending = PendingBegin::begin(shared, request, Arc::clone(&task) as Arc<dyn Waker>)?;
     Ok(poll_fn(move |cx| {
-        let before = task.0.lock().replace(cx.waker().clone());
-        drop(before); // a user's, and so with nothing locked
+        let previous = task.0.lock().replace(cx.waker().clone());
+        // A waker's destructor is user code, so it runs after the lock is released.
+        drop(previous);
         pending.poll().map_or(Poll::Pending, Poll::Ready)
     }))
 }
@@ -136,7 +139,7 @@ impl Waker for WaitingTask {
     }
 }
 
-/// What [`begin_async`](Request::begin_async) returns.
+/// The result of [`begin_async`](Request::begin_async).
 ///
 /// ```
 /// # pollster::block_on(async {
@@ -148,7 +151,7 @@ impl Waker for WaitingTask {
 /// let table = IdempotencyTable::over(Arc::new(MemoryStore::new()))?;
 /// let receipt = match table.request("order 7").begin_async().await? {
 ///     StoreBegin::Lead(lead) => {
-///         let receipt = Response::new(201, b"paid"); // await what you need here
+///         let receipt = Response::new(201, b"paid"); // await the work here
 ///         lead.complete(receipt.clone()).await?;
 ///         receipt
 ///     }
@@ -166,16 +169,18 @@ pub enum StoreBegin {
     Lead(StoreLead),
     /// The response of the leader that this caller waited for, in this process or in another one.
     Shared(Response),
-    /// A response that was kept.
+    /// A stored response.
     Replayed(Response),
     /// The leader declined to share its response. Do the work yourself; there is nothing to settle.
     Bypass,
 }
 
-/// A [`Lead`] for asynchronous programs. It holds its table open, can go to another task, and its methods don't block.
+/// A [`Lead`] for async code. It keeps its table open and can move to another task. None of its
+/// methods blocks.
 ///
-/// What you call is done in the order of the calls, and a future only tells how it ended: whoever drops it, even before the
-/// first poll, stops nothing. If you drop the lead, a thread of the table abandons it.
+/// Each operation starts when its method is called, and operations run in call order. The returned
+/// future only reports the result, so dropping it cancels nothing. If the lead is dropped, a worker
+/// thread abandons it.
 ///
 /// ```
 /// use onceflight::asynchronous::StoreBegin;
@@ -195,12 +200,12 @@ pub enum StoreBegin {
 /// ```
 #[must_use = "a dropped lead abandons its key"]
 pub struct StoreLead {
-    hold: Hold,
-    /// `None` once it is settled.
+    table: TableHandle,
+    /// `None` once the lead is settled.
     granted: Option<GrantedLead>,
 }
 
-/// A completion that failed. It gives back the response.
+/// The error of a failed completion, which returns the response to the caller.
 ///
 /// ```
 /// use onceflight::Response;
@@ -214,7 +219,7 @@ pub struct StoreLead {
 /// ```
 #[derive(Debug)]
 pub struct StoreRefused {
-    /// Why it failed.
+    /// The reason for the failure.
     pub error: Error,
     /// The response that wasn't stored.
     pub response: Response,
@@ -222,10 +227,10 @@ pub struct StoreRefused {
     pub lead: Option<StoreLead>,
 }
 
-#[allow(clippy::redundant_closure_for_method_calls)] // a method itself is one lifetime's
+#[allow(clippy::redundant_closure_for_method_calls)] // A method path would fix one lifetime.
 impl StoreLead {
     fn new(shared: &Arc<StoreTable>, granted: GrantedLead) -> Self {
-        Self { hold: Hold::on(shared), granted: Some(granted) }
+        Self { table: TableHandle::new(shared), granted: Some(granted) }
     }
 
     /// See [`Lead::fence`].
@@ -240,7 +245,7 @@ impl StoreLead {
 
     /// See [`Lead::stale`].
     pub fn stale(&self) -> Option<Response> {
-        self.hold.0.driver.outdated_response(self.granted().id)
+        self.table.0.driver.outdated_response(self.granted().id)
     }
 
     /// See [`Lead::checkpoint`].
@@ -273,7 +278,7 @@ impl StoreLead {
 
     /// See [`Lead::renew`].
     pub fn renew(&self, lease: Duration) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        self.alter(move |shared, id| shared.driver.renew(id, Some(lease)))
+        self.update(move |shared, id| shared.driver.renew(id, Some(lease)))
     }
 
     /// See [`Lead::set_checkpoint`].
@@ -281,65 +286,67 @@ impl StoreLead {
         &self,
         data: Vec<u8>,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        self.alter(move |shared, id| shared.driver.checkpoint(id, &data))
+        self.update(move |shared, id| shared.driver.checkpoint(id, &data))
     }
 
-    /// Shows the synchronous lead, of which nothing may block.
-    pub(crate) fn show<T>(&self, look: impl FnOnce(&Lead<'_>) -> T) -> T {
-        let lead = Lead::new(&self.hold.0, self.granted().clone());
-        let seen = look(&lead);
+    /// Calls `inspect` with the synchronous lead. It must not use a method that blocks.
+    pub(crate) fn with_lead<T>(&self, inspect: impl FnOnce(&Lead<'_>) -> T) -> T {
+        let lead = Lead::new(&self.table.0, self.granted().clone());
+        let result = inspect(&lead);
         drop(lead.into_granted());
-        seen
+        result
     }
 
-    /// The longest response that its table keeps.
+    /// Returns the table's maximum response length.
     pub(crate) fn max_response_len(&self) -> usize {
-        self.hold.0.config().max_response_len
+        self.table.0.config().max_response_len
     }
 
     fn granted(&self) -> &GrantedLead {
         self.granted.as_ref().expect("a lead that was settled is gone")
     }
 
-    fn alter(
+    fn update(
         &self,
-        verb: impl FnOnce(&StoreTable, u64) -> Result<(), Error> + Send + 'static,
+        operation: impl FnOnce(&StoreTable, u64) -> Result<(), Error> + Send + 'static,
     ) -> BlockingTask<Result<(), Error>> {
-        let (shared, id) = (Arc::clone(&self.hold.0), self.granted().id);
-        spawn_blocking(&self.hold.0, id, move || verb(&shared, id))
+        let (shared, id) = (Arc::clone(&self.table.0), self.granted().id);
+        spawn_blocking(&self.table.0, id, move || operation(&shared, id))
     }
 
-    /// Has the synchronous lead settled as `verb` does it, after what was called before. It goes on if the future is dropped.
+    /// Settles the lead with `operation` on a worker thread, after all earlier operations. Dropping
+    /// the future doesn't cancel it.
     pub(crate) fn settle<T: Send + 'static>(
         mut self,
-        verb: impl FnOnce(Lead<'_>) -> T + Send + 'static,
+        operation: impl FnOnce(Lead<'_>) -> T + Send + 'static,
     ) -> BlockingTask<T> {
         let granted = self.granted.take().expect("a lead is settled once");
-        let shared = Arc::clone(&self.hold.0);
-        spawn_blocking(&shared, granted.id, move || verb(Lead::new(&self.hold.0, granted)))
+        let shared = Arc::clone(&self.table.0);
+        spawn_blocking(&shared, granted.id, move || operation(Lead::new(&self.table.0, granted)))
     }
 
-    /// Stores and shares what `run_async` has made.
+    /// Stores and shares the result of `run_async`.
     pub(super) fn publish(self, response: Response) -> BlockingTask<Role> {
-        self.note_result(&response, None);
+        self.queue_response(&response, None);
         self.settle(move |lead| publish(lead, response))
     }
 
     /// Like [`publish`](Self::publish), but calls the store on this thread.
     fn publish_blocking(mut self, response: Response) {
         let granted = self.granted.take().expect("a lead is settled once");
-        publish(Lead::new(&self.hold.0, granted), response);
+        publish(Lead::new(&self.table.0, granted), response);
     }
 
-    /// Passes the lead on, as if it had never been taken.
-    pub(super) fn pass(self) {
-        let shared = Arc::clone(&self.hold.0);
+    /// Releases a lead whose work never started, so that the next caller leads.
+    pub(super) fn release_unused(self) {
+        let shared = Arc::clone(&self.table.0);
         drop(self.settle(move |lead| shared.driver.release_unused(lead.into_granted().id)));
     }
 
-    /// The work was executed, even if the table is gone before its thread completes. An error will come from there, too.
-    fn note_result(&self, response: &Response, ttl: Option<Duration>) {
-        let shared = &self.hold.0;
+    /// Saves the response, so that it is stored even if the table shuts down before a worker
+    /// completes the lead. That completion reports any error.
+    fn queue_response(&self, response: &Response, ttl: Option<Duration>) {
+        let shared = &self.table.0;
         if !shared.is_in_memory() && shared.driver.check_response_len(response).is_ok() {
             shared.driver.queue_response(self.granted().id, response.clone(), ttl);
         }
@@ -350,8 +357,8 @@ impl StoreLead {
         response: Response,
         ttl: Option<Duration>,
     ) -> BlockingTask<Result<(), StoreRefused>> {
-        let shared = Arc::clone(&self.hold.0);
-        self.note_result(&response, ttl);
+        let shared = Arc::clone(&self.table.0);
+        self.queue_response(&response, ttl);
         self.settle(move |lead| {
             let completed = match ttl {
                 Some(ttl) => lead.complete_for(response, ttl),
@@ -368,9 +375,10 @@ impl StoreLead {
 impl Drop for StoreLead {
     fn drop(&mut self) {
         if let Some(granted) = self.granted.take() {
-            // It doesn't hold the table open. Whoever closes that meanwhile abandons the lead, and waits until it is done.
-            let shared = Arc::clone(&self.hold.0);
-            drop(spawn_blocking(&self.hold.0, granted.id, move || {
+            // This task doesn't keep the table open. A concurrent shutdown abandons the lead
+            // itself, and waits for that.
+            let shared = Arc::clone(&self.table.0);
+            drop(spawn_blocking(&self.table.0, granted.id, move || {
                 drop(Lead::new(&shared, granted));
             }));
         }

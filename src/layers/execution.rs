@@ -57,7 +57,7 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
 ) -> Result<StartedResponse<S::Reply>, S::Error> {
     let StartedExecution { lead, keyed, mut request, warning } = started;
     let method = request.method().clone();
-    let execution = lead.show(|lead| Execution::of(&keyed.key, lead));
+    let execution = lead.with_lead(|lead| Execution::of(&keyed.key, lead));
     request.extensions_mut().insert(execution);
     // A retry may come from a client that doesn't accept the same encodings.
     request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
