@@ -25,7 +25,8 @@ impl AuxRecord {
         RecordKey::new(self.scope_of(record.scope()), record.id().0).expect("the scope is short")
     }
 
-    /// All kinds but failures have one auxiliary scope per scope, so that they can be evicted with it.
+    /// All kinds but failures have one auxiliary scope per scope, so that they can be evicted with
+    /// it.
     pub fn scope_of(self, scope: &[u8]) -> Vec<u8> {
         let scoped = |kind: &[u8]| [kind, Fingerprint::of([scope]).as_bytes()].concat();
         match self {

@@ -164,12 +164,12 @@ impl Builder {
         self.config.check()?;
         if self.config.lease.is_zero() {
             return invalid(
-                "a lease of 0 would be over at once; use a longer one, or Duration::MAX for no end",
+                "a lease of 0 would expire immediately; use a longer one, or Duration::MAX for no expiry",
             );
         }
         if self.config.store_timeout.is_zero() {
             return invalid(
-                "with a store_timeout of 0 no answer could arrive in time; use a longer one",
+                "with a store_timeout of 0, every store call would time out; use a longer one",
             );
         }
         Ok(self.config)

@@ -9,8 +9,8 @@
 //! before it was sent, because a later caller may have begun after a `forget`, in any process. Such
 //! a caller queries the store again.
 //!
-//! A store gives a forgotten response to any claim that follows its lead. A caller that begins after
-//! a `forget` on this table therefore ignores every [`SeenLead`] from before that `forget`. A
+//! A store gives a forgotten response to any claim that follows its lead. A caller that begins
+//! after a `forget` on this table therefore ignores every [`SeenLead`] from before that `forget`. A
 //! `forget` in another process is noticed only by the group's next claim, because followers don't
 //! query the store.
 

@@ -149,7 +149,7 @@ impl Listener {
         }
         if state.phase == ListenerPhase::Off {
             let thread = Arc::clone(shared);
-            shared.pool.spawn("onceflight-news", move || thread.listen()).map_err(|error| {
+            shared.pool.spawn("onceflight-listener", move || thread.listen()).map_err(|error| {
                 let detail = format!("the table can't start a thread for the store's notifications: {error}; try again later");
                 Error::new(ErrorKind::Overloaded, detail)
             })?;

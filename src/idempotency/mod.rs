@@ -12,6 +12,7 @@
 // | `listener.rs` | notifications about records that other processes settle |
 // | `hook.rs` | the extension point for protocols that need more than one record per request |
 // | `stale.rs`, `aux_keys.rs` | copies of outdated responses, and the keys of auxiliary records |
+// | `replace.rs` | replaces a stored response atomically, for the C ABI |
 // | `pool.rs`, `notify.rs` | worker threads, timers and wake-ups |
 // | `blocking.rs`, `shared_work.rs` | support for asynchronous callers |
 
@@ -129,9 +130,9 @@ impl IdempotencyTable {
     /// process. Returns whether there was anything to invalidate.
     ///
     /// A leader that is working continues, and no other caller leads meanwhile. Its response goes
-    /// to the callers that already wait, and isn't stored. Later callers wait, and then lead. (A
-    /// later caller that joins earlier callers of its process may still share that response, if the
-    /// leader or the `forget` was in another process, or the leader's lease had expired.)
+    /// to the callers that already wait, and isn't stored. Later callers wait, and then lead. In
+    /// another process, a later caller may still share that response by joining a local leader or
+    /// follower, because only one caller per process queries the store.
     pub fn forget(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         self.shared.forget(&self.record_key(key.as_ref())?)
     }

@@ -388,7 +388,7 @@ impl Shared {
     fn start_timer_thread(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
         if !state.has_timer_thread {
             let shared = Arc::clone(self);
-            self.thread(state, "onceflight-times", move || shared.run_timers())?;
+            self.thread(state, "onceflight-timer", move || shared.run_timers())?;
             (state.has_timer_thread, state.wakes_at) = (true, Some(clock::now()));
         }
         Ok(())

@@ -7,7 +7,8 @@
 //! A `forget` during the computation must win, because the new response may be based on outdated
 //! data. The caller therefore leads the key's *guard*, an auxiliary record, while it computes.
 //! `forget` evicts the guard before it changes the key's own record, and the guard is checked after
-//! the claim. A concurrent `forget` thus either fails that check, or finds the lead or its response.
+//! the claim. A concurrent `forget` thus either fails that check, or finds the lead or its
+//! response.
 
 use std::sync::Arc;
 

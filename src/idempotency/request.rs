@@ -401,7 +401,8 @@ impl ClaimRequest {
         }
     }
 
-    /// Returns the lead for a granted claim that has the number `claimed_at` and was sent at `sent`.
+    /// Returns the lead for a granted claim that has the number `claimed_at` and was sent at
+    /// `sent`.
     pub(super) fn to_lead(
         &self,
         config: &TableConfig,

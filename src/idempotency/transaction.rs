@@ -43,7 +43,7 @@ use crate::store::{Claimed, Held, RecordKey, Release, Response, Settled, Transac
 ///     }
 /// }
 /// ```
-#[must_use = "a dropped claim passes to the next in line"]
+#[must_use = "a dropped claim passes to the next follower"]
 #[derive(Debug)]
 pub enum BeginIn<'t> {
     /// This caller does the work, inside its transaction.
@@ -66,7 +66,7 @@ pub enum BeginIn<'t> {
 ///     format!("Fence: {}", lead.fence())
 /// }
 /// ```
-#[must_use = "a dropped lead passes to the next in line"]
+#[must_use = "a dropped lead passes to the next follower"]
 pub struct LeadIn<'t> {
     claimed: Box<TransactionLead<'t>>,
     attempt: u32,

@@ -136,21 +136,21 @@ broken fence-begins-anew-on-a-replica-postgres store postgres_epochs::epochs_inc
     $postgres/fences.rs 's/if known <= generated && !is_new/if true/'
 
 leads='s/(let claimed = shared\.store\.claim\(.*?);/$1.or_else(|_: Error| {\nOk::<_, Error>(Claimed::Lead(crate::store::Grant { epoch: 1, attempt: 1, checkpoint: None, taken_over: false }))\n});/'
-broken fail-closed-leads crash files::sqlite::foreign_write_lock_blocks_only_writes src/idempotency/claim/attempt.rs "$leads"
-broken fail-closed-leads-postgres crash outages::postgres::tables_recover_from_outages src/idempotency/claim/attempt.rs "$leads"
-broken fail-closed-leads-redis crash outages::redis::tables_recover_from_outages src/idempotency/claim/attempt.rs "$leads"
+broken fail-closed-leads crash files::sqlite::foreign_write_lock_blocks_only_writes src/idempotency/claim/attempt/query.rs "$leads"
+broken fail-closed-leads-postgres crash outages::postgres::tables_recover_from_outages src/idempotency/claim/attempt/query.rs "$leads"
+broken fail-closed-leads-redis crash outages::redis::tables_recover_from_outages src/idempotency/claim/attempt/query.rs "$leads"
 
 is_done='s/(call\(deadline\)\s+\}\));/$1.or(Ok::<_, Error>(Settled::Done));/'
-broken fail-closed-unacknowledged-is-done crash files::sqlite::moved_file_fails_until_restored src/idempotency/leases/driver.rs "$is_done"
-broken fail-closed-unacknowledged-is-done-postgres crash outages::postgres::tables_recover_from_outages src/idempotency/leases/driver.rs "$is_done"
-broken stale-is-told-that-it-is-done crash superseded::sqlite::superseded_leaders_change_nothing src/idempotency/leases/driver.rs \
+broken fail-closed-unacknowledged-is-done crash files::sqlite::moved_file_fails_until_restored src/idempotency/leases/driver/write.rs "$is_done"
+broken fail-closed-unacknowledged-is-done-postgres crash outages::postgres::tables_recover_from_outages src/idempotency/leases/driver/write.rs "$is_done"
+broken stale-is-told-that-it-is-done crash superseded::sqlite::superseded_leaders_change_nothing src/idempotency/leases/driver/write.rs \
     's/Ok\(Settled::Done\) => \{/Ok(Settled::Done | Settled::Stale) => {/; s/ +Ok\(Settled::Stale\) => \{[^}]*\}\n//'
 broken stale-is-told-of-the-store idempotency causes::a_replaced_leader_hears_of_it_though_the_store_takes_nothing \
-    src/idempotency/leases/driver.rs 's/if result\.is_err\(\)/if false/'
+    src/idempotency/leases/driver/write.rs 's/if result\.is_err\(\)/if false/'
 broken forgotten-here-told-elsewhere idempotency forget::a_replay_on_its_way_is_not_told_to_who_came_since \
-    src/idempotency/claim/attempt.rs 's/found\.sequence > self\.began_after/true/' src/idempotency/group.rs 's/if self\.is_first/if false/'
+    src/idempotency/claim/attempt/follow.rs 's/found\.sequence > self\.began_after/true/' src/idempotency/group.rs 's/if self\.is_first/if false/'
 broken forgotten-while-completed idempotency forget::a_completion_on_its_way_is_not_told_to_who_came_since \
-    src/idempotency/claim/attempt.rs 's/found\.sequence > self\.began_after/true/'
+    src/idempotency/claim/attempt/follow.rs 's/found\.sequence > self\.began_after/true/'
 broken forgotten-but-in-memory idempotency forget::a_response_that_a_leader_could_not_confirm_is_forgotten_too \
     src/idempotency/leases/driver/invalidate.rs 's/if was_stored \{/if false {/'
 broken corrupt-state-is-in-progress crash corrupt::sqlite::corrupt_records_are_detected src/store/sql/rows.rs \
@@ -175,9 +175,9 @@ broken full-refuses-heartbeats-memcached store memcached_servers::full_server_ac
     's/is_heartbeat, \.\.write/is_heartbeat: false, ..write/'
 broken unheard-undoes-a-completion store redis_records::completes_without_publish_permission \
     $redis/lua/complete.lua 's/redis\.pcall/redis.call/'
-broken full-refuses-texts idempotency texts::a_store_without_room_for_a_text_takes_the_rest src/idempotency/leases/driver.rs \
+broken full-refuses-texts idempotency texts::a_store_without_room_for_a_text_takes_the_rest src/idempotency/leases/driver/write.rs \
     's/&& error\.kind\(\) == ErrorKind::Store\n//'
-broken waits-in-line idempotency unrecorded::who_waits_for_a_store_that_hangs_waits_once src/idempotency/claim/attempt.rs \
+broken waits-in-line idempotency unrecorded::who_waits_for_a_store_that_hangs_waits_once src/idempotency/claim/attempt/query.rs \
     's/permit\.resolve\(/permit.resolve_or_pass_on(/'
 broken waits-for-others-tasks layers asynchronous::completion_does_not_queue_behind_claims src/idempotency/pool.rs \
     's/state\.push\(Lane::Settle, Job\(lead/state.push(Lane::Claim, Job(lead/'
@@ -247,7 +247,7 @@ broken forgets-anothers-lead idempotency forget::a_forget_leaves_another_process
 broken hung-server-takes-others-along idempotency leases::a_server_that_hangs_costs_those_on_others_no_lease \
     src/idempotency/leases/heartbeat.rs 's/self\.store\.server_of\(&key\)/{ let _ = key; 0 }/; s/Lane::Renew\(part\.server\)/Lane::Renew(0)/'
 broken all-wait-for-transactions store postgres_transaction::transaction_waiters_leave_connections_free \
-    src/idempotency/claim/attempt.rs 's/MAX: usize = 4/MAX: usize = 99/'
+    src/idempotency/claim/attempt/query.rs 's/MAX: usize = 4/MAX: usize = 99/'
 broken response-lost-at-the-end idempotency close::a_response_that_the_store_has_not_taken_is_sent_until_the_end \
     src/idempotency/leases/driver/finalize.rs 's/if self\.registry\.count\(\) == 0 \|\|/if true ||/'
 

@@ -225,7 +225,8 @@ impl SharedBegin {
         };
         if clock::passed(late_from) && self.shared.health.is_unavailable_for(Duration::ZERO) {
             state.phase = BeginPhase::Waiting(attempt);
-            let detail = "others have waited for the store until their deadlines; check the store, or try again later";
+            let detail =
+                "earlier calls to the store have timed out; check the store, or try again later";
             return self.fail(state, Error::store(detail));
         }
         state.phase = BeginPhase::Stepping {
@@ -288,7 +289,7 @@ impl SharedBegin {
         } else if !mem::replace(&mut state.has_extra_time, true) {
             return self.fire_at(&mut state, from_now(2 * MIN_STORE_TIMEOUT));
         } else if is_in_store_call {
-            Error::store("the store hasn't answered in time; check it, or try again later")
+            Error::store("the store hasn't responded in time; check it, or try again later")
         } else {
             let detail = "all threads of the table wait for the store; try again later";
             Error::new(ErrorKind::Overloaded, detail)
@@ -324,8 +325,7 @@ impl OnTimer for SharedBegin {
         let is_late = clock::passed(self.deadline);
         match &state.phase {
             BeginPhase::Ready(Ok(Begun::Lead(_))) if is_late || self.request.timeout.is_zero() => {
-                let detail =
-                    "the lead was offered to this caller, who didn't take it in time; begin again";
+                let detail = "this caller didn't accept the offered lead in time; begin again";
                 self.fail(state, Error::new(ErrorKind::Timeout, detail));
             }
             // The caller goes to the back of the queue, behind waiting callers in any process.

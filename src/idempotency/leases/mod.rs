@@ -11,6 +11,7 @@
 //!
 //! Start at `state.rs`.
 
+mod counters;
 mod driver;
 mod failure;
 mod heartbeat;

@@ -30,8 +30,8 @@ pub(crate) struct RefreshClaim<'a> {
     pub fingerprint: Option<&'a [u8]>,
     pub held: Held,
     pub lease: Option<Duration>,
-    /// The end of the new response's TTL, which has passed if its write was delayed. It is `None` if
-    /// the requested TTL is zero.
+    /// The end of the new response's TTL, which has passed if its write was delayed. It is `None`
+    /// if the requested TTL is zero.
     pub cached_until: Option<Timestamp>,
 }
 

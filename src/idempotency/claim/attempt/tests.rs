@@ -2,6 +2,7 @@ use std::thread;
 
 use super::*;
 use crate::idempotency::IdempotencyTable;
+use crate::idempotency::group::GroupOutcome;
 use crate::store::{MemoryStore, Response};
 
 /// Otherwise it would get the forgotten response from a request that was sent before the `forget`.

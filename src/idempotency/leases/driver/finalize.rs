@@ -124,7 +124,8 @@ impl LeadDriver {
     /// Carries out [`Action::Drop`].
     pub(super) fn drop_and_report(&self, id: u64) -> Result<(), Error> {
         self.drop_lead(id, self.cleanup_deadline());
-        let detail = "the store hasn't taken the response; this process goes on sending it";
+        let detail =
+            "the store hasn't accepted the response; this process keeps retrying the write";
         if self.registry.get(id).is_some() { Err(Error::store(detail)) } else { Ok(()) }
     }
 
@@ -174,7 +175,7 @@ impl LeadDriver {
             return;
         }
         if has_response {
-            log::warn!(target: "onceflight", "a table was closed before the store had taken the response of a leader; the work may run again");
+            log::warn!(target: "onceflight", "a table was closed before the store had accepted a leader's response; the work may run again");
         }
         self.housekeeper.release_lead(lead);
         if !has_response {

@@ -117,7 +117,7 @@ impl LeadDriver {
     /// Stores a checkpoint for the next attempt.
     pub fn checkpoint(&self, id: u64, data: &[u8]) -> Result<(), Error> {
         let limit = ("max_response_len", self.config.max_response_len);
-        check_len("checkpoint", data.len(), limit, "leave a shorter one")?;
+        check_len("checkpoint", data.len(), limit, "use a shorter one")?;
         let lead = self.live_or_stale(id)?;
         let encoded = lead.hook.as_ref().map_or(data.into(), |hook| hook.encode_checkpoint(data));
         match self.send(&lead, |deadline| {

@@ -1,6 +1,7 @@
 use super::*;
+use crate::idempotency::leases::state::Intent;
 use crate::idempotency::{Begin, IdempotencyTable};
-use crate::store::MemoryStore;
+use crate::store::{MemoryStore, Release};
 
 fn lead(table: &IdempotencyTable) -> GrantedLead {
     let Ok(Begin::Lead(lead)) = table.begin("k") else { panic!("the key is vacant") };

@@ -1,0 +1,101 @@
+//! The states `Joining` and `Following`: a caller joins its local group, and waits for the group's
+//! outcome or its permit.
+
+use std::mem;
+
+use super::{ClaimAttempt, ClaimState, ClaimStep, GroupFollower, Transition, done};
+use crate::error::ErrorKind;
+use crate::idempotency::group::{ClaimPermit, SequencedOutcome};
+use crate::idempotency::request::Begun;
+use crate::platform::clock::NEVER;
+use crate::table::internal::{
+    BeginOutcome, BytesQuery, Follow, Granted, LeadOptions, MemoryBegun, MemoryRequest, Waiter,
+};
+
+impl ClaimAttempt {
+    pub(super) fn join(&mut self) -> Transition {
+        if let Err(error) = self.shared.driver.check_fork() {
+            return done(Err(error));
+        }
+        if mem::take(&mut self.may_skip_refresh) && self.skips_refresh() {
+            // Without an outdated response, the second pass leads or follows as usual.
+            self.deferred_timeout.get_or_insert((self.request.timeout, self.deadline));
+            return (ClaimState::Peeking, ClaimStep::Continue);
+        }
+        let options = self.join_options();
+        let query = BytesQuery { key: &self.group_key, hash: self.hash };
+        match self.shared.groups.flights.begin(query, &options, self.waker.as_ref()) {
+            Ok(MemoryBegun::Lead(granted)) => self.on_permit(granted),
+            Ok(MemoryBegun::Follow(joined)) => {
+                let waiter = Waiter::new(joined, self.hash, &options, self.waker.clone());
+                (ClaimState::Following(Box::new(waiter)), ClaimStep::Continue)
+            }
+            Ok(MemoryBegun::Replayed(_)) => unreachable!("a group's outcome is never cached"),
+            Err(error) if error.kind() == ErrorKind::Timeout => {
+                (ClaimState::Peeking, ClaimStep::Continue)
+            }
+            Err(error) => done(Err(error)),
+        }
+    }
+
+    fn join_options(&self) -> MemoryRequest<'static> {
+        let follow = match (self.may_wait(), self.blocks()) {
+            (false, _) => Follow::No,
+            (true, true) => Follow::Blocking,
+            (true, false) => Follow::Later,
+        };
+        let terms =
+            LeadOptions { thread: self.request.thread, ..self.shared.groups.flights.defaults };
+        let deadline = if follow == Follow::Later { self.deadline } else { NEVER };
+        MemoryRequest { terms, fingerprint: None, follow, deadline }
+    }
+
+    pub(super) fn follow(&mut self, mut waiter: Box<GroupFollower>) -> Transition {
+        let arrived = if self.blocks() {
+            waiter.wait(self.deadline, true)
+        } else {
+            match waiter.poll() {
+                Some(arrived) => arrived,
+                None => return (ClaimState::Following(waiter), ClaimStep::Wait),
+            }
+        };
+        match arrived {
+            Ok(BeginOutcome::Lead(granted)) => self.on_permit(granted),
+            // Only the permit is of use to a caller that replaces the response.
+            Ok(_) if self.request.replaces => (ClaimState::Joining, ClaimStep::Continue),
+            Ok(BeginOutcome::Bypass) => done(Ok(Begun::Bypass)),
+            Ok(BeginOutcome::Shared(found) | BeginOutcome::Replayed(found)) => {
+                if self.accepts(&found) {
+                    return done(found.outcome.to_begun());
+                }
+                self.awaited = found.lead.filter(|lead| lead.seen_at > self.forgotten_at);
+                self.has_rejoined = true;
+                (ClaimState::Joining, ClaimStep::Continue)
+            }
+            Err(error) => done(Err(error)),
+        }
+    }
+
+    /// Returns whether the group's outcome is valid for this caller. It must be from a request that
+    /// was sent after the caller began, and not from a lead that was forgotten before. `Unknown`
+    /// isn't valid for a caller that may recover.
+    pub(super) fn accepts(&self, found: &SequencedOutcome) -> bool {
+        found.sequence > self.began_after
+            && found.lead.is_none_or(|lead| lead.seen_at > self.forgotten_at)
+            && !(self.request.recover && found.outcome.is_unknown())
+    }
+
+    fn on_permit(&self, granted: Granted) -> Transition {
+        let permit =
+            ClaimPermit::new(&self.shared.groups, granted, self.has_rejoined, self.forgotten_at);
+        match permit.and_then(|permit| self.shared.driver.ensure_started().map(|()| permit)) {
+            Ok(mut permit) => {
+                if let Some(lead) = self.awaited {
+                    permit.follow(lead);
+                }
+                (ClaimState::Claiming(permit), ClaimStep::Continue)
+            }
+            Err(error) => done(Err(error)),
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Serves an outdated response in place of a wait or a refresh. See `stale.rs`.
+
+use super::{ClaimAttempt, ClaimState};
+use crate::error::{Error, ErrorKind};
+use crate::idempotency::group::require_body;
+use crate::idempotency::request::Begun;
+use crate::idempotency::stale::copies::Outdated;
+
+impl ClaimAttempt {
+    /// Returns whether [`conclude`](Self::conclude) needs the stale copy for this outcome.
+    pub(super) fn needs_copy(&self, outcome: &Result<Begun, Error>) -> bool {
+        self.request.renewal.is_some()
+            && match outcome {
+                Ok(begun) => matches!(begun, Begun::Lead(_)),
+                Err(error) => error.kind() == ErrorKind::Timeout && self.request.accepts_outdated(),
+            }
+    }
+
+    /// Replaces `Timeout` with an outdated response, if the caller accepts one. Its first pass
+    /// doesn't wait, so `Timeout` means that another caller leads, or that it skips the refresh.
+    ///
+    /// Returns `None` if there is no such response, and a second pass begins.
+    pub(super) fn conclude(
+        &mut self,
+        outcome: Result<Begun, Error>,
+        copy: Result<Option<Outdated>, Error>,
+    ) -> Option<Result<Begun, Error>> {
+        let Some(renewal) = &self.request.renewal else { return Some(outcome) };
+        match &outcome {
+            // The caller leads even if the copy can't be read.
+            Ok(Begun::Lead(_)) => renewal.set_outdated(copy.unwrap_or_default()),
+            Ok(Begun::Replayed(_)) => renewal.reset_backoff(),
+            Err(error) if error.kind() == ErrorKind::Timeout => {
+                if let Some(copy) = copy.transpose() {
+                    return Some(
+                        copy.and_then(|it| require_body(&it.response)).map(Begun::Replayed),
+                    );
+                }
+                if let Some(timeout) = self.deferred_timeout.take() {
+                    (self.request.timeout, self.deadline) = timeout;
+                    self.state = ClaimState::Joining;
+                    return None;
+                }
+            }
+            _ => {}
+        }
+        Some(outcome)
+    }
+
+    pub(super) fn skips_refresh(&self) -> bool {
+        let Self { shared, request, .. } = self;
+        request.renewal.as_ref().is_some_and(|renewal| renewal.skips(request.refresh))
+            && !shared.driver.registry.is_closed()
+    }
+}

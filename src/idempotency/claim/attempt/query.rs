@@ -1,0 +1,296 @@
+//! The states `Claiming` and `Peeking`: the store requests of one caller, and their results.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use super::{ClaimAttempt, ClaimState, ClaimStep, MIN_STORE_TIMEOUT, Transition, done};
+use crate::error::{Error, ErrorKind};
+use crate::idempotency::claim::suspension::wait_for_heartbeat;
+use crate::idempotency::group::{ClaimPermit, GroupOutcome, Sequence, require_body};
+use crate::idempotency::hook::{LeadHook, Review, StoreWriter};
+use crate::idempotency::leases::{Lease, Reservation};
+use crate::idempotency::request::{Begun, PERMANENT_TTL};
+use crate::platform::clock::{self, NEVER, Timestamp};
+use crate::store::{Claimed, Grant, Record, RecordState, Token};
+
+/// Minimum timeout for a store request once another leader is known.
+const MIN_POLL_TIMEOUT: Duration = Duration::from_millis(250);
+
+impl ClaimAttempt {
+    pub(super) fn claim(&mut self, mut permit: ClaimPermit) -> Transition {
+        let shared = &Arc::clone(&self.shared);
+        if let Some(until) = shared.pool.grace_after_suspension(self.request.lease) {
+            wait_for_heartbeat(&*shared.store, &self.request.key, permit.awaited.is_some(), until);
+        }
+        let (started, deadline) = (clock::now(), self.deadline_for(&permit));
+        if let Err(error) = self.request.before_claim(shared, deadline) {
+            return self.on_store_error(permit, started, error);
+        }
+        let may_wait = self.may_wait();
+        let slot = permit.is_locked.then(|| LockWaitSlot::acquire(&shared.lock_waiters));
+        if matches!(slot, Some(None)) && may_wait && !clock::passed(self.deadline) {
+            return self.retry_locked(permit);
+        }
+        let sequence = shared.groups.next_sequence(&self.sequence_key);
+        let unrecorded =
+            self.request.serve_unrecorded(shared, permit.awaited, self.deadline_for(&permit));
+        if let Some((sequence, outcome)) = unrecorded {
+            let begun = outcome.to_begun();
+            // If only this caller's deadline caused the error, the next follower tries again.
+            if sequence != Sequence::FOR_ALL || !may_wait || !clock::passed(self.deadline) {
+                permit.resolve(sequence, outcome);
+            }
+            return done(begun);
+        }
+
+        // The probe, the claim and the hook's review share this deadline.
+        let deadline = self.deadline_for(&permit);
+        if permit.failing_since.is_some() || shared.health.is_unavailable_for(Duration::ZERO) {
+            // A read probes the store, because each failed claim would have to be queued for
+            // release.
+            let sent = clock::now();
+            if let Err(error) = shared.store.read(&self.request.key, deadline) {
+                return self.on_store_error(permit, sent, error);
+            }
+        }
+        let Some(reservation) = shared.driver.registry.reserve(shared.config.max_in_flight) else {
+            // A caller that can't lead can still get a stored response.
+            return match self.peek() {
+                Err(error) if error.kind() == ErrorKind::Timeout => {
+                    done(Err(overloaded(shared.config.max_in_flight)))
+                }
+                outcome => done(outcome),
+            };
+        };
+        let (sent, claim) = (clock::now(), self.request.claim(&permit, may_wait));
+        let claimed = shared.store.claim(&self.request.key, &claim, deadline);
+        shared.health.record(&claimed);
+        self.warn_of_reused_key(&claimed);
+
+        let writer = &mut StoreWriter { store: &*shared.store, deadline };
+        let review = claimed.and_then(|claimed| {
+            self.request.after_claim(shared, writer, &permit, may_wait, claimed, deadline)
+        });
+        let (claimed, hook) = match review {
+            Ok(Review::Accept(claimed, hook)) => (Ok(claimed), hook),
+            Ok(Review::Retry) => return (ClaimState::Claiming(permit), ClaimStep::Continue),
+            Ok(Review::Redirect(target)) => {
+                self.request.retarget(target);
+                (permit.awaited, permit.subscription) = (None, None);
+                return (ClaimState::Claiming(permit), ClaimStep::Continue);
+            }
+            Err(error) => (Err(error), None),
+        };
+        self.on_claim_result(permit, reservation, (sequence, sent), claimed, hook)
+    }
+
+    /// Handles the result of the claim that has the number `sequence` and was sent at `sent`.
+    pub(super) fn on_claim_result(
+        &mut self,
+        mut permit: ClaimPermit,
+        reservation: Reservation<'_>,
+        (sequence, sent): (Sequence, Timestamp),
+        claimed: Result<Claimed, Error>,
+        hook: Option<Arc<dyn LeadHook>>,
+    ) -> Transition {
+        permit.is_locked = false;
+        if claimed.is_ok() {
+            permit.failing_since = None;
+        }
+        match claimed {
+            Ok(Claimed::Lead(grant)) => {
+                self.on_grant(permit, reservation, (sequence, sent), grant, hook)
+            }
+            Ok(Claimed::Completed(response)) => {
+                let outcome = if permit.awaited.is_some() {
+                    GroupOutcome::Shared(response)
+                } else {
+                    GroupOutcome::Replayed(response)
+                };
+                let begun = outcome.to_begun();
+                permit.resolve_or_pass_on(sequence, outcome);
+                done(begun)
+            }
+            Ok(Claimed::InProgress { epoch, lease_left }) => {
+                if clock::passed(self.deadline) {
+                    return done(Err(ErrorKind::Timeout.into()));
+                }
+                permit.observe_leader(epoch, sequence, self.began_after);
+                self.subscribe(permit, lease_left)
+            }
+            Ok(Claimed::Mismatch) => {
+                let deadline = self.deadline_for(&permit);
+                match self.request.on_mismatch(&self.shared, deadline) {
+                    Ok(true) => (ClaimState::Claiming(permit), ClaimStep::Continue),
+                    Ok(false) => fail(permit, sequence, ErrorKind::Mismatch.into()),
+                    Err(error) => fail(permit, Sequence::FOR_ALL, error),
+                }
+            }
+            Ok(Claimed::Unknown) => fail(permit, sequence, ErrorKind::Unknown.into()),
+            Err(error) => self.on_claim_error(permit, sent, error),
+        }
+    }
+
+    /// Hands a granted lead, and with it the group, to the driver.
+    fn on_grant(
+        &self,
+        permit: ClaimPermit,
+        reservation: Reservation<'_>,
+        (sequence, sent): (Sequence, Timestamp),
+        grant: Grant,
+        hook: Option<Arc<dyn LeadHook>>,
+    ) -> Transition {
+        let Self { shared, request, .. } = self;
+        let has_hook = hook.is_some();
+        let lead = request.to_lead(&shared.config, &permit, grant, (sequence, sent), hook);
+        let Some(granted) = shared.driver.register(reservation, lead) else {
+            // The table has closed, and the program may exit soon, so this thread tries the
+            // release.
+            let cleanup = request.cleanup(permit.token);
+            if cleanup.send(&*shared.store, &request.key, self.deadline_for(&permit)).is_err() {
+                self.release_claim_later(permit.token, sent);
+            }
+            return done(Err(ErrorKind::Closed.into()));
+        };
+        permit.mark_leading();
+        permit.disarm();
+        if has_hook && !shared.driver.prepare(granted.id) {
+            // The table has closed, or the key was evicted. Starting over finds out which.
+            return (ClaimState::Joining, ClaimStep::Continue);
+        }
+        done(Ok(Begun::Lead(granted)))
+    }
+
+    fn on_claim_error(&self, mut permit: ClaimPermit, sent: Timestamp, error: Error) -> Transition {
+        // `Timeout` means that the store has waited for another connection's transaction.
+        let is_locked = error.kind() == ErrorKind::Timeout;
+        let is_closed = self.shared.driver.registry.is_closed();
+        if is_locked && !is_closed && self.may_wait() && !clock::passed(self.deadline) {
+            permit.is_locked = true;
+            return self.retry_locked(permit);
+        }
+        self.release_claim_later(permit.token, sent);
+        match is_locked {
+            true if is_closed => done(Err(ErrorKind::Closed.into())),
+            true => done(Err(ErrorKind::Timeout.into())),
+            false => self.on_store_error(permit, sent, error),
+        }
+    }
+
+    /// Queues the release of a claim that the store may have granted although no caller holds it.
+    fn release_claim_later(&self, token: Token, sent: Timestamp) {
+        let Self { shared, request, .. } = self;
+        let (cleanup, expiry) = (request.cleanup(token), Lease::expiry(sent, request.lease));
+        shared.housekeeper.release_claim(&request.key, cleanup, request.at_most_once, expiry);
+    }
+
+    /// Handles a failed store request. The store may be restarting, so a caller that follows
+    /// another process keeps waiting until the store has been unavailable for its timeout.
+    pub(super) fn on_store_error(
+        &self,
+        mut permit: ClaimPermit,
+        sent: Timestamp,
+        error: Error,
+    ) -> Transition {
+        if self.may_wait() && clock::passed(self.deadline) {
+            // This caller's deadline may have caused the error, so the next follower tries again.
+            return done(Err(error));
+        }
+        let failing_since = *permit.failing_since.get_or_insert(sent);
+        let give_up_at =
+            failing_since.saturating_add(clock::span(self.shared.config.store_timeout));
+        let is_transient = matches!(error.kind(), ErrorKind::Store | ErrorKind::Timeout);
+        if permit.awaited.is_none() || !is_transient || clock::passed(give_up_at) {
+            return fail(permit, Sequence::FOR_ALL, error);
+        }
+        // The old token is queued for release, so the next claim needs a new one.
+        match Token::draw() {
+            Ok(token) => permit.token = token,
+            Err(error) => return done(Err(error)),
+        }
+        self.subscribe(permit, None)
+    }
+
+    /// Reads the record without claiming it, for a caller that can neither wait for its group nor
+    /// lead.
+    pub(super) fn peek(&self) -> Result<Begun, Error> {
+        if self.request.replaces {
+            return Err(ErrorKind::Timeout.into());
+        }
+        self.on_record(self.shared.store.read(&self.request.key, self.store_deadline(false))?)
+    }
+
+    /// Returns the outcome of [`peek`](Self::peek) for the record that it has read.
+    pub(super) fn on_record(&self, record: Option<Record>) -> Result<Begun, Error> {
+        let (request, record) = (&self.request, record.ok_or(ErrorKind::Timeout)?);
+        let stored = record.fingerprint.as_deref();
+        if record.binds_key() && stored != request.fingerprint.as_deref() {
+            let is_certain =
+                request.hook.as_ref().is_none_or(|hook| hook.confirms_mismatch(request, stored));
+            return Err(if is_certain { ErrorKind::Mismatch } else { ErrorKind::Timeout }.into());
+        }
+        let is_lost =
+            record.state == RecordState::InProgress && record.lease_left == Some(Duration::ZERO);
+        match record.response {
+            Some(response) => require_body(&response).map(Begun::Replayed),
+            None if is_lost && !request.may_take_over() => Err(ErrorKind::Unknown.into()),
+            None => Err(ErrorKind::Timeout.into()),
+        }
+    }
+
+    pub(super) fn warn_of_reused_key(&self, claimed: &Result<Claimed, Error>) {
+        let Self { shared, request, .. } = self;
+        if let (Ok(claimed), PERMANENT_TTL) = (claimed, request.ttl) {
+            let deadline = shared.driver.cleanup_deadline();
+            shared.reused_keys.check(&*shared.store, &request.key, claimed, request.ttl, deadline);
+        }
+    }
+
+    fn deadline_for(&self, permit: &ClaimPermit) -> Instant {
+        self.store_deadline(permit.subscription.is_some())
+    }
+
+    /// Returns the deadline of the next store request: the store timeout, shortened to about the
+    /// caller's own deadline.
+    pub(super) fn store_deadline(&self, others_lead: bool) -> Instant {
+        let max = self.shared.config.store_timeout;
+        if !self.may_wait() || self.deadline == NEVER {
+            return clock::instant_after(max);
+        }
+        let min = if others_lead { MIN_POLL_TIMEOUT } else { MIN_STORE_TIMEOUT };
+        clock::instant_after(max.min(clock::left_until(self.deadline).max(min)))
+    }
+}
+
+/// Allows one caller to claim a locked record. Each such claim occupies a connection while it
+/// waits, so their number is limited.
+struct LockWaitSlot<'a>(&'a AtomicUsize);
+
+impl<'a> LockWaitSlot<'a> {
+    const MAX: usize = 4;
+
+    fn acquire(count: &'a AtomicUsize) -> Option<Self> {
+        let slot = Self(count);
+        (count.fetch_add(1, Ordering::Relaxed) < Self::MAX).then_some(slot)
+    }
+}
+
+impl Drop for LockWaitSlot<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Fails this caller and its group.
+fn fail(permit: ClaimPermit, sequence: Sequence, error: Error) -> Transition {
+    permit.resolve_or_pass_on(sequence, GroupOutcome::Failed(error.clone()));
+    done(Err(error))
+}
+
+fn overloaded(max: usize) -> Error {
+    let detail = format!(
+        "this process leads {max} keys, as many as max_in_flight allows; raise it, or try again later"
+    );
+    Error::new(ErrorKind::Overloaded, detail)
+}

@@ -1,0 +1,63 @@
+//! The state `Watching`: the holder of a permit waits until its next claim may have another result.
+
+use std::time::Duration;
+
+use super::{ClaimAttempt, ClaimState, ClaimStep, Transition, done};
+use crate::error::ErrorKind;
+use crate::idempotency::group::ClaimPermit;
+use crate::platform::clock::{self, NEVER, Timestamp, from_now};
+use crate::platform::runtime;
+
+/// Interval between claims of a record that another connection's transaction has locked.
+const LOCKED_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+impl ClaimAttempt {
+    /// Subscribes to the record. A new subscription is woken as soon as it is active, so the caller
+    /// claims again in case the leader has settled meanwhile.
+    pub(super) fn subscribe(
+        &self,
+        mut permit: ClaimPermit,
+        lease_left: Option<Duration>,
+    ) -> Transition {
+        if permit.subscription.is_none() {
+            match self.shared.listener.subscribe(self.request.key.id(), self.waker.clone()) {
+                Ok(subscription) => permit.subscription = Some(subscription),
+                Err(error) => return done(Err(error)),
+            }
+        }
+        let until = permit.subscription.as_mut().map_or(NEVER, |it| it.next_poll(lease_left));
+        (ClaimState::Watching(permit, until.min(self.deadline)), ClaimStep::Continue)
+    }
+
+    /// Frees the connection and the thread for a while before claiming a locked record again.
+    pub(super) fn retry_locked(&self, permit: ClaimPermit) -> Transition {
+        let step = if self.blocks() { ClaimStep::Continue } else { ClaimStep::Wait };
+        (ClaimState::Watching(permit, from_now(LOCKED_RETRY_INTERVAL)), step)
+    }
+
+    pub(super) fn watch(&mut self, mut permit: ClaimPermit, until: Timestamp) -> Transition {
+        permit.mark_waiting(self.log_wait_at);
+        let Some(subscription) = &permit.subscription else {
+            // The record is locked, and stores send no notification when a transaction ends.
+            if self.blocks() {
+                runtime::block(NEVER, || None, |_| std::thread::sleep(LOCKED_RETRY_INTERVAL));
+            }
+            if self.blocks() || clock::passed(until) {
+                return (ClaimState::Claiming(permit), ClaimStep::Continue);
+            }
+            return (ClaimState::Watching(permit, until), ClaimStep::Wait);
+        };
+        if self.blocks() {
+            runtime::block(until, || None, |until| subscription.wait(until));
+        } else if !subscription.take_notification() && !clock::passed(until) {
+            return (ClaimState::Watching(permit, until), ClaimStep::Wait);
+        }
+        if subscription.is_closed() {
+            return done(Err(ErrorKind::Closed.into()));
+        }
+        if clock::passed(self.deadline) {
+            return done(Err(ErrorKind::Timeout.into()));
+        }
+        (ClaimState::Claiming(permit), ClaimStep::Continue)
+    }
+}

@@ -1,0 +1,188 @@
+//! Settles a lead for its leader: completion, cancellation and abandonment.
+
+use std::time::Duration;
+
+use super::LeadDriver;
+use crate::error::{Error, ErrorKind};
+use crate::idempotency::group::{GroupOutcome, Sequence, SequencedOutcome};
+use crate::idempotency::hook::{SettledLead, Settlement};
+use crate::idempotency::leases::counters::increment;
+use crate::idempotency::leases::housekeeper;
+use crate::idempotency::leases::notes::Timing;
+use crate::idempotency::leases::registry::ActiveLead;
+use crate::idempotency::leases::state::{Action, Effects, Event, Followers, Intent, Phase};
+use crate::platform::clock;
+use crate::store::{Release, Response};
+use crate::table::OnCancel;
+use crate::table::internal::Settle;
+
+impl LeadDriver {
+    /// Stores the response, and then shares it with the local followers.
+    ///
+    /// An oversized response leaves the lead live. Unless the leader supplies a smaller one, the
+    /// store then records that the work was executed.
+    pub fn complete(
+        &self,
+        id: u64,
+        response: &Response,
+        ttl: Option<Duration>,
+    ) -> Result<(), Error> {
+        let (lead, effects) = self.apply_for_leader(id, Event::Complete(response.clone(), ttl))?;
+        let Action::Complete { ttl } = effects.action else { unreachable!("{effects:?}") };
+        let result = self.write_response(&lead, ttl);
+        if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::TooLarge) {
+            self.stage_response(id, Response::unkept(response.status()), Some(ttl))?;
+        }
+        result
+    }
+
+    /// Ends a lead without storing a new response.
+    pub fn settle(&self, id: u64, how: Settle<Response>) -> Result<(), Error> {
+        let intent = match &how {
+            Settle::Refuse(response) if self.can_store_rejection(id, response)? => {
+                return self.complete(id, response, Some(Duration::ZERO));
+            }
+            Settle::Cancel | Settle::CancelWith(_) | Settle::Refuse(_) => Intent::Cancel,
+            Settle::Decline => Intent::Decline,
+            Settle::Abandon => Intent::Abandon,
+            Settle::AbandonWith(_) => Intent::AbandonWith,
+        };
+        let (lead, effects) = self.apply_for_leader(id, Event::Settle(intent))?;
+        let promotes = matches!(how, Settle::Cancel) && self.config.on_cancel == OnCancel::Promote;
+        let settled = match effects.action {
+            Action::None => return Ok(()),
+            Action::Complete { ttl } => return self.write_response(&lead, ttl),
+            Action::Drop => return self.drop_and_report(id),
+            Action::WriteStaged => self
+                .write(&lead, Event::Settled, false, |deadline| self.store_staged(&lead, deadline)),
+            Action::Abandon => self.write(&lead, Event::Settled, true, |deadline| {
+                self.store_release(&lead, Release::Abandon, deadline)
+            }),
+            Action::Cancel => self.write(&lead, Event::Settled, false, |deadline| {
+                self.store_release(&lead, self.cancellation(&lead, promotes), deadline)
+            }),
+            action => unreachable!("{action:?}"),
+        }?;
+        if intent == Intent::Cancel {
+            increment(&self.counters.cancels);
+        }
+        if settled.is_some_and(|(_, effects)| effects.followers == Followers::Share) {
+            let share = |outcome| self.groups.resolve(id, SequencedOutcome::for_all(outcome));
+            match how {
+                Settle::Cancel if !promotes => {
+                    share(GroupOutcome::Failed(ErrorKind::Cancelled.into()));
+                }
+                Settle::Cancel | Settle::Abandon => self.groups.pass_on(id, lead.as_seen()),
+                Settle::CancelWith(response)
+                | Settle::Refuse(response)
+                | Settle::AbandonWith(response) => share(GroupOutcome::Shared(response)),
+                Settle::Decline => self.groups.bypass(id),
+            }
+        }
+        Ok(())
+    }
+
+    /// Saves the response that the store gets if the leader doesn't complete.
+    pub fn stage_response(
+        &self,
+        id: u64,
+        response: Response,
+        ttl: Option<Duration>,
+    ) -> Result<(), Error> {
+        self.apply_for_leader(id, Event::Stage(response, ttl)).map(drop)
+    }
+
+    /// Saves the response of a lead that a worker thread is about to complete. That call reports
+    /// any error.
+    pub fn queue_response(&self, id: u64, response: Response, ttl: Option<Duration>) {
+        self.apply(id, Event::Queue(response, ttl));
+    }
+
+    /// Returns a queued lead to its leader, because no worker thread will complete it.
+    pub fn unqueue_response(&self, id: u64) {
+        self.apply(id, Event::Unqueue);
+    }
+
+    /// Carries out [`Action::Complete`].
+    fn write_response(&self, lead: &ActiveLead, ttl: Duration) -> Result<(), Error> {
+        let response = &lead.state.phase.result().expect("the response is staged").response;
+        let sequence = self.groups.next_sequence(&lead.key);
+        let completed = self.write(lead, Event::Completed, false, |deadline| {
+            self.check_response_len(response)?;
+            self.store_response(lead, response, ttl, deadline)
+        })?;
+        self.after_complete(completed, response, ttl, sequence);
+        Ok(())
+    }
+
+    /// Wakes the local followers after the store has accepted `response`. `sequence` was taken
+    /// before the write was sent.
+    pub(super) fn after_complete(
+        &self,
+        transition: Option<(ActiveLead, Effects)>,
+        response: &Response,
+        ttl: Duration,
+        sequence: Sequence,
+    ) {
+        if ttl < housekeeper::MAX_PURGE_INTERVAL {
+            self.housekeeper.count_short_lived(ttl);
+        }
+        let Some((lead, effects)) = transition else { return };
+        match effects.followers {
+            Followers::Unchanged => {}
+            Followers::QueryStore => self.groups.pass_on(lead.id, lead.as_seen()),
+            Followers::Share => {
+                let outcome = GroupOutcome::Shared(response.clone());
+                let outcome = SequencedOutcome { outcome, sequence, lead: Some(lead.as_seen()) };
+                self.groups.resolve(lead.id, outcome);
+            }
+        }
+    }
+
+    /// Lets the hook, or a recovery, clean up after a lead that the store has settled.
+    pub(super) fn after_settle(&self, lead: &ActiveLead, timing: Timing) {
+        if lead.hook.is_none() && !lead.has_recovered {
+            return;
+        }
+        let settlement = match (&lead.state.phase, lead.state.phase.result()) {
+            (_, Some(result)) => {
+                Settlement::Completed(&result.response, result.ttl_left(clock::now()))
+            }
+            (Phase::Cancelled, _) if !lead.taken_over => Settlement::Cancelled,
+            _ => Settlement::Abandoned,
+        };
+        self.after_settle_as(lead, settlement, timing);
+    }
+
+    pub(super) fn after_settle_as(
+        &self,
+        lead: &ActiveLead,
+        settlement: Settlement<'_>,
+        timing: Timing,
+    ) {
+        let ActiveLead { key, held, has_recovered, .. } = lead;
+        let settled =
+            SettledLead { key, held: *held, settlement, has_recovered: *has_recovered, timing };
+        match &lead.hook {
+            Some(hook) => hook.after_settle(&self.notes, &settled),
+            None => self.notes.clear_if_recovered(&settled),
+        }
+    }
+
+    /// Returns whether a rejection can be stored with a TTL of zero, so that followers in other
+    /// processes get it too. That must not overwrite anything that earlier attempts left.
+    fn can_store_rejection(&self, id: u64, response: &Response) -> Result<bool, Error> {
+        let lead = self.live_or_stale(id)?;
+        let fits = response.data().len() <= self.config.max_response_len;
+        Ok(!lead.taken_over && lead.checkpoint.is_none() && fits)
+    }
+
+    /// Returns the release for [`Action::Cancel`]. `promotes` says that a local follower may lead
+    /// next.
+    fn cancellation(&self, lead: &ActiveLead, promotes: bool) -> Release {
+        let successor = promotes && lead.state.has_group && self.groups.followers(lead.id) > 0;
+        // The record must outlast the successor's claim, however short the TTL is.
+        let min_keep = if successor { self.config.store_timeout } else { Duration::ZERO };
+        Release::Cancel { successor, keep: lead.retention.max(min_keep) }
+    }
+}

@@ -1,0 +1,203 @@
+//! Sends a lead's writes to the store, retries them, and applies their results to the lead.
+
+use std::cell::Cell;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::{LeadDriver, PROBE_TIMEOUT};
+use crate::error::{Error, ErrorKind};
+use crate::idempotency::hook::StoreWriter;
+use crate::idempotency::leases::failure;
+use crate::idempotency::leases::notes::Timing;
+use crate::idempotency::leases::registry::ActiveLead;
+use crate::idempotency::leases::state::{Action, Effects, Event};
+use crate::platform::clock;
+use crate::store::{Record, Release, Response, Settled};
+
+/// Number of attempts to write the failure message before settling without it.
+const MAX_MESSAGE_ATTEMPTS: u32 = 3;
+
+/// Reports a write as failed if the store panics during it, so that dropping the lead can settle
+/// it.
+struct WriteGuard<'a>(&'a LeadDriver, u64);
+
+impl Drop for WriteGuard<'_> {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            self.0.write_failed(self.1, true);
+        }
+    }
+}
+
+impl LeadDriver {
+    /// Sends a settling write, and applies `on_success` or the failure to the lead. `is_abandoning`
+    /// says that the write leaves the outcome of the work unknown.
+    ///
+    /// Returns the final transition, or `None` if the lead was removed during the write.
+    pub(super) fn write(
+        &self,
+        lead: &ActiveLead,
+        on_success: Event,
+        is_abandoning: bool,
+        call: impl Fn(Instant) -> Result<Settled, Error>,
+    ) -> Result<Option<(ActiveLead, Effects)>, Error> {
+        let _guard = WriteGuard(self, lead.id);
+        let attempts = Cell::new(0);
+        let result = self.send(lead, |deadline| {
+            // Settling matters more than the message, which the store may keep rejecting.
+            if Self::affects_failure_message(lead)
+                && let Err(error) = failure::write(&*self.store, lead, is_abandoning, deadline)
+                && error.kind() == ErrorKind::Store
+                && attempts.replace(attempts.get() + 1) < MAX_MESSAGE_ATTEMPTS
+            {
+                return Err(error);
+            }
+            call(deadline)
+        });
+        match result {
+            Ok(Settled::Done) => {
+                let transition = self.registry.apply(lead.id, on_success);
+                self.after_settle(lead, Timing::Now);
+                Ok(transition)
+            }
+            Ok(Settled::Stale) => {
+                self.apply(lead.id, Event::Remove);
+                Err(self.stale_error())
+            }
+            Err(error) => {
+                self.write_failed(lead.id, error.kind() == ErrorKind::Store);
+                Err(error)
+            }
+        }
+    }
+
+    fn write_failed(&self, id: u64, in_doubt: bool) {
+        let transition = self.apply(id, Event::WriteFailed { in_doubt });
+        if transition.is_some_and(|(_, effects)| effects.action == Action::Reclaim) {
+            self.reclaim(id, self.cleanup_deadline());
+        }
+    }
+
+    /// Returns whether settling the lead writes a failure message, or ends an earlier attempt's.
+    pub(super) fn affects_failure_message(lead: &ActiveLead) -> bool {
+        lead.failure.is_some() || lead.at_most_once && lead.attempt > 1
+    }
+
+    pub(super) fn store_response(
+        &self,
+        lead: &ActiveLead,
+        response: &Response,
+        ttl: Duration,
+        deadline: Instant,
+    ) -> Result<Settled, Error> {
+        let (store, key, held) = (&*self.store, &*lead.key, lead.held);
+        let ttl = match &lead.renewal {
+            Some(renewal) => {
+                renewal.before_complete(store, lead.refresh_claim(), response, ttl, deadline)?
+            }
+            None => ttl,
+        };
+        match &lead.hook {
+            Some(hook) => {
+                hook.complete(&mut StoreWriter { store, deadline }, key, held, response, ttl)
+            }
+            None => store.complete(key, held, response, ttl, deadline),
+        }
+    }
+
+    /// Writes the staged response, or only its status if the store can't hold it.
+    pub(super) fn store_staged(
+        &self,
+        lead: &ActiveLead,
+        deadline: Instant,
+    ) -> Result<Settled, Error> {
+        let Some(result) = lead.state.phase.result() else { return Ok(Settled::Stale) };
+        let ttl = result.ttl_left(clock::now());
+        match self.store_response(lead, &result.response, ttl, deadline) {
+            Err(error) if error.kind() == ErrorKind::TooLarge => self.store_response(
+                lead,
+                &Response::unkept(result.response.status()),
+                ttl,
+                deadline,
+            ),
+            settled => settled,
+        }
+    }
+
+    pub(super) fn store_release(
+        &self,
+        lead: &ActiveLead,
+        release: Release,
+        deadline: Instant,
+    ) -> Result<Settled, Error> {
+        let (store, key, held) = (&*self.store, &*lead.key, lead.held);
+        match &lead.hook {
+            Some(hook) => hook.release(&mut StoreWriter { store, deadline }, key, held, release),
+            None => store.release(key, held, release, deadline),
+        }
+    }
+
+    /// Sends a write for a lead, with retries.
+    ///
+    /// A store that rejects writes may still show that another leader has taken over. That is
+    /// reported as `Stale`, because after any other error the caller would continue as the leader.
+    pub(super) fn send(
+        &self,
+        lead: &ActiveLead,
+        call: impl Fn(Instant) -> Result<Settled, Error>,
+    ) -> Result<Settled, Error> {
+        self.with_retries(|deadline| {
+            let result = call(deadline);
+            if result.is_err() && (!self.is_live(lead.id) || self.has_successor(lead, deadline)) {
+                return Ok(Settled::Stale);
+            }
+            result
+        })
+    }
+
+    fn has_successor(&self, lead: &ActiveLead, deadline: Instant) -> bool {
+        let is_later = |record: Record| record.epoch > lead.held.epoch;
+        Instant::now() < deadline
+            && self.store.read(&lead.key, deadline).is_ok_and(|record| record.is_some_and(is_later))
+    }
+
+    /// Retries a store call with backoff until the store timeout, so that a server restart loses no
+    /// response.
+    ///
+    /// If the store has been unavailable for longer than that, there is only one short attempt.
+    /// Otherwise every leader would wait for the full timeout in turn.
+    pub(in crate::idempotency) fn with_retries<T>(
+        &self,
+        call: impl Fn(Instant) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let timeout = self.config.store_timeout;
+        let is_down = self.health.is_unavailable_for(timeout);
+        let deadline =
+            clock::instant_after(if is_down { timeout.min(PROBE_TIMEOUT) } else { timeout });
+        let mut backoff = Duration::from_millis(10);
+        let mut previous = None;
+        loop {
+            let result = call(deadline);
+            self.health.record(&result);
+            match result {
+                Err(error)
+                    if error.kind() == ErrorKind::Store && Instant::now() + backoff < deadline =>
+                {
+                    previous = Some(error);
+                    thread::sleep(backoff);
+                    backoff = (backoff * 2).min(Duration::from_millis(250));
+                }
+                // The deadline cut the last attempt short, so the previous error has the real
+                // cause.
+                Err(error) if error.kind() == ErrorKind::Store && Instant::now() >= deadline => {
+                    return Err(previous.unwrap_or(error));
+                }
+                // Another transaction has locked the record. For a leader, that is a store failure.
+                Err(error) if error.kind() == ErrorKind::Timeout => {
+                    return Err(Error::store(error.to_string()).with_source_of(&error));
+                }
+                result => return result,
+            }
+        }
+    }
+}
