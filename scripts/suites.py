@@ -252,7 +252,7 @@ def soak() -> Lane:
         step("stress", f"{release} --test table -- stress::", "ONCEFLIGHT_STRESS"),
         step(
             "stress-store",
-            f"{release} --features store --test idempotency -- storm::",
+            f"{release} --features store --test idempotency -- stress::",
             "ONCEFLIGHT_STRESS",
             CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS="true",  # This enables the lease registry's assertions.
         ),

@@ -1,4 +1,4 @@
-//! The C ABI over a store: settles that don't block, and work whose response isn't kept.
+//! The C ABI over a store: non-blocking settlement, and work whose response isn't stored.
 #![allow(unsafe_code)]
 
 use std::ffi::CString;
@@ -8,7 +8,7 @@ use std::ptr::{null, null_mut};
 use onceflight::ffi::*;
 use onceflight::{IdempotencyTable, Response};
 
-/// A table, and a queue to hear from.
+/// A table and its event queue.
 struct Caller {
     table: *mut onceflight_table,
     queue: *mut onceflight_queue,
@@ -34,7 +34,7 @@ impl Caller {
         Self { table, queue }
     }
 
-    /// What a begin comes to; and the attempt or the status.
+    /// Returns the code of a begin, the attempt number or status, and the lead.
     fn begin(&self, key: &str) -> (i32, i64, onceflight_lead) {
         let (mut lead, mut response) = (0, null_mut());
         // SAFETY: live pointers; the response is freed once.
@@ -42,7 +42,7 @@ impl Caller {
             let (key, len) = (key.as_ptr(), key.len());
             let code =
                 onceflight_begin(self.table, key, len, 60_000, &raw mut lead, &raw mut response);
-            let told = if code == ONCEFLIGHT_LEAD {
+            let detail = if code == ONCEFLIGHT_LEAD {
                 let mut info = onceflight_lead_info {
                     struct_size: size_of::<onceflight_lead_info>(),
                     fence: 0,
@@ -55,7 +55,7 @@ impl Caller {
                 onceflight_response_status(response).into()
             };
             onceflight_response_free(response);
-            (code, told, lead)
+            (code, detail, lead)
         }
     }
 
@@ -65,7 +65,7 @@ impl Caller {
         lead
     }
 
-    /// What a settle comes to, at once or by an event.
+    /// Returns the result of a settlement, after waiting for its event if it is pending.
     fn settled(&self, code: i32) -> i32 {
         if code != ONCEFLIGHT_PENDING {
             return code;
@@ -83,7 +83,7 @@ impl Caller {
         event.outcome
     }
 
-    /// Begins to complete with one byte.
+    /// Starts an asynchronous completion with a one-byte response.
     fn complete(&self, lead: onceflight_lead) -> i32 {
         let (data, ttl) = (b"x".as_ptr(), ONCEFLIGHT_DEFAULT);
         // SAFETY: live pointers.
@@ -93,7 +93,7 @@ impl Caller {
 
 impl Drop for Caller {
     fn drop(&mut self) {
-        // SAFETY: freed once, and nobody uses them any more.
+        // SAFETY: the handles are freed once, and are no longer in use.
         unsafe {
             onceflight_table_free(self.table);
             onceflight_queue_free(self.queue);
@@ -101,7 +101,7 @@ impl Drop for Caller {
     }
 }
 
-/// A database file that goes with it.
+/// A database file that is deleted on drop.
 struct File(PathBuf);
 
 impl File {
@@ -124,7 +124,7 @@ impl Drop for File {
 }
 
 #[test]
-fn settles_arrive_on_the_queue() {
+fn async_settlements_are_reported_on_the_queue() {
     let file = File::new("settles");
     for url in ["memory:", &file.url()] {
         let caller = Caller::open(url);
@@ -155,10 +155,9 @@ fn settles_arrive_on_the_queue() {
     }
 }
 
-/// Catches a response that waits for a thread, and is abandoned with its table.
-/// As a destructor does that knows nothing of the completion.
+/// A destructor that doesn't know of the completion makes this call.
 #[test]
-fn who_abandons_a_lead_after_its_completion_changes_nothing() {
+fn abandon_after_async_completion_has_no_effect() {
     let file = File::new("abandons");
     let caller = Caller::open(&file.url());
     for number in 0..50 {
@@ -171,9 +170,9 @@ fn who_abandons_a_lead_after_its_completion_changes_nothing() {
     }
 }
 
-/// Catches a key that is blocked for a minute, since everybody took the lead for settled.
+/// No caller owns the lead any more, so the key would otherwise stay blocked for a minute.
 #[test]
-fn a_completion_that_fails_after_its_lead_was_abandoned_is_made_good() {
+fn failed_async_completion_is_retried_after_abandon() {
     let file = File::new("made-good");
     let caller = Caller::open_with(&file.url(), 200);
     let lead = caller.lead("k");
@@ -191,7 +190,7 @@ fn a_completion_that_fails_after_its_lead_was_abandoned_is_made_good() {
 }
 
 #[test]
-fn a_completion_outlives_its_table() {
+fn async_completion_is_stored_when_the_table_is_freed() {
     let file = File::new("outlives");
     for key in 0..20 {
         let caller = Caller::open(&file.url());
@@ -204,9 +203,9 @@ fn a_completion_outlives_its_table() {
     }
 }
 
-/// In memory and over a store: with another payload it is still a mismatch, and once it is forgotten the key is free.
+/// This holds in memory and over a store. After `forget`, the key is vacant.
 #[test]
-fn unkept_work_is_told_apart_from_another_payload() {
+fn mismatch_takes_precedence_over_not_kept() {
     let file = File::new("unkept");
     for url in ["memory:", &file.url()] {
         let caller = Caller::open(url);
@@ -245,9 +244,9 @@ fn unkept_work_is_told_apart_from_another_payload() {
     }
 }
 
-/// Catches an order that is paid again, because two operators have evicted a key that its own begins with.
+/// The other key is a suffix of the evicted one, after what could be an HTTP scope.
 #[test]
-fn the_second_evict_of_a_key_frees_no_other() {
+fn repeated_evict_deletes_no_other_key() {
     let file = File::new("evicts");
     let (scope, key) = ("shop.example.com", "7@shop.example"); // 16 bytes, as an HTTP server's scope has
     let shop = IdempotencyTable::builder().scope(scope).open(&file.url()).unwrap();

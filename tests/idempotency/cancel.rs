@@ -1,4 +1,4 @@
-//! Cancel: nothing happened. Who leads then, by policy.
+//! Which caller leads after a cancellation, under each policy.
 
 use std::thread;
 
@@ -7,10 +7,9 @@ use onceflight::{ErrorKind, OnCancel};
 
 use crate::support::*;
 
-/// Catches a lead that is handed out of turn, or to two at once.
 #[test]
-fn followers_here_lead_in_the_order_of_their_arrival() {
-    let [one] = processes(usual);
+fn local_followers_are_promoted_in_arrival_order() {
+    let [one] = processes(default_options);
     let mut lead = one.begin("k").lead();
     thread::scope(|scope| {
         let line: Vec<_> = (0..4).map(|_| follow(scope, &one, "k")).collect();
@@ -20,17 +19,16 @@ fn followers_here_lead_in_the_order_of_their_arrival() {
             lead = follower.join().unwrap().lead();
             assert_eq!(number + 2, lead.attempt() as usize);
             assert!(lead.fence() > fence);
-            in_line(&one, 3 - number as u64);
+            wait_for_followers(&one, 3 - number as u64);
         }
         lead.complete(response(1)).unwrap();
     });
-    assert_eq!(5, one.wire.begun(Verb::Claim));
+    assert_eq!(5, one.flaky.begun(Operation::Claim));
 }
 
-/// Catches a process that keeps a cancelled key to itself though nobody there wants it.
 #[test]
-fn a_watcher_elsewhere_leads_if_nobody_waits_here() {
-    let [one, two] = processes(usual);
+fn remote_watcher_leads_without_local_followers() {
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let watcher = watch(scope, &two, "k");
@@ -43,11 +41,9 @@ fn a_watcher_elsewhere_leads_if_nobody_waits_here() {
     });
 }
 
-/// Catches a watcher that misses that it could lead, with followers on both sides: they all end with
-/// what one of them made.
 #[test]
-fn with_followers_on_both_sides_one_leads() {
-    let [one, two] = processes(usual);
+fn one_of_local_and_remote_followers_leads() {
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let waiting = [follow(scope, &one, "k"), follow(scope, &one, "k"), watch(scope, &two, "k")];
@@ -67,9 +63,8 @@ fn with_followers_on_both_sides_one_leads() {
     });
 }
 
-/// Catches a policy that fails nobody, fails only the first, or fails another process's callers.
 #[test]
-fn fail_all_fails_all_followers_here() {
+fn fail_all_fails_only_local_followers() {
     let [one, two] = processes(|table| table.on_cancel(OnCancel::FailAll));
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
@@ -84,9 +79,8 @@ fn fail_all_fails_all_followers_here() {
     assert_eq!(2, one.begin("k").replayed());
 }
 
-/// Catches a policy that also fails those whose leader was lost.
 #[test]
-fn fail_all_is_for_cancels_only() {
+fn fail_all_applies_only_to_cancellations() {
     let [one] = processes(|table| table.on_cancel(OnCancel::FailAll));
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
@@ -96,19 +90,18 @@ fn fail_all_is_for_cancels_only() {
     });
 }
 
-/// Catches a follower that times out when it is promoted and takes the lead with it.
 #[test]
-fn a_promoted_follower_whose_time_is_up_passes_the_lead_on() {
+fn timed_out_follower_passes_the_lead_on() {
     for _ in 0..30 {
-        let [one] = processes(usual);
+        let [one] = processes(default_options);
         let lead = one.begin("k").lead();
         thread::scope(|scope| {
-            let hasty = scope.spawn(|| one.begin_timeout("k", SHORT));
-            wait_until("it has come", || one.stats().waiting == 1 || hasty.is_finished());
-            let patient = scope.spawn(|| one.begin_patiently("k"));
+            let short_timeout = scope.spawn(|| one.begin_timeout("k", SHORT));
+            wait_until("it has come", || one.stats().waiting == 1 || short_timeout.is_finished());
+            let patient = scope.spawn(|| one.begin_waiting("k"));
             pass(SHORT);
             lead.cancel().unwrap();
-            match hasty.join().unwrap() {
+            match short_timeout.join().unwrap() {
                 Ok(begun) => Ok(begun).lead().cancel().unwrap(),
                 Err(error) => assert_eq!(ErrorKind::Timeout, error.kind()),
             }

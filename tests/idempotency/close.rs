@@ -1,4 +1,4 @@
-//! Closing a table, and dropping it.
+//! Closing and dropping a table.
 
 use std::sync::Arc;
 use std::thread;
@@ -9,26 +9,24 @@ use onceflight::{ErrorKind, IdempotencyTable};
 
 use crate::support::*;
 
-/// Catches a closed table that still begins, or asks the store for it.
 #[test]
-fn a_closed_table_begins_nothing() {
-    let [one] = processes(usual);
+fn closed_table_rejects_new_callers() {
+    let [one] = processes(default_options);
     one.begin("done").lead().complete(response(1)).unwrap();
     one.close();
     one.close();
-    let calls = one.wire.all_begun();
+    let calls = one.flaky.all_begun();
     for key in ["done", "new"] {
         assert_eq!(ErrorKind::Closed, kind(one.begin(key)));
-        assert_eq!(ErrorKind::Closed, kind(one.look(key)));
+        assert_eq!(ErrorKind::Closed, kind(one.begin_now(key)));
         assert_eq!(ErrorKind::Closed, kind(one.run(key, || unreachable!())));
     }
-    assert_eq!(calls, one.wire.all_begun());
+    assert_eq!(calls, one.flaky.all_begun());
 }
 
-/// Catches a waiter that sleeps on: a follower, a watcher, a follower of a watcher.
 #[test]
 fn close_wakes_every_waiter() {
-    let [one, two] = processes(usual);
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     let elsewhere = two.begin("l").lead();
     thread::scope(|scope| {
@@ -48,19 +46,18 @@ fn close_wakes_every_waiter() {
     elsewhere.complete(response(2)).unwrap();
 }
 
-/// Catches finished work that runs again because its program ended while a completion that it didn't await was on its way.
 #[test]
-fn a_dropped_table_has_stored_what_was_completed() {
+fn drop_waits_for_pending_completions() {
     use std::task::{Context, Waker};
 
     use onceflight::asynchronous::StoreBegin;
 
     let store = MemoryStore::new();
-    let [one, two] = [(); 2].map(|()| Process::new(&store, usual));
+    let [one, two] = [(); 2].map(|()| Process::new(&store, default_options));
     let Ok(StoreBegin::Lead(lead)) = pollster::block_on(one.request("k").begin_async()) else {
         panic!("the key is new");
     };
-    let gate = one.wire.hold_next(Verb::Complete);
+    let gate = one.flaky.hold_next(Operation::Complete);
     let mut completion = Box::pin(lead.complete(response(1)));
     assert!(completion.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     drop(completion);
@@ -71,14 +68,13 @@ fn a_dropped_table_has_stored_what_was_completed() {
             gate.open();
         });
         drop(one);
-        assert_eq!(1, two.look("k").replayed());
+        assert_eq!(1, two.begin_now("k").replayed());
     });
 }
 
-/// Catches a lead that is lost by a close: others still want what it makes.
 #[test]
-fn leads_still_settle() {
-    let [one, two] = processes(usual);
+fn leads_can_settle_after_close() {
+    let [one, two] = processes(default_options);
     let leads = ["a", "b", "c", "d", "e"].map(|key| one.begin(key).lead());
     thread::scope(|scope| {
         let watcher = watch(scope, &two, "a");
@@ -93,39 +89,37 @@ fn leads_still_settle() {
         drop(fifth);
         assert_eq!(1, watcher.join().unwrap().shared());
     });
-    assert_eq!(1, two.look("a").replayed());
+    assert_eq!(1, two.begin_now("a").replayed());
     for (key, attempt) in [("b", 1), ("c", 1), ("d", 2), ("e", 2)] {
-        assert_eq!(attempt, two.look(key).lead().attempt(), "{key}");
+        assert_eq!(attempt, two.begin_now(key).lead().attempt(), "{key}");
     }
     assert_eq!(0, one.stats().in_flight);
 }
 
-/// Catches a heartbeat that ends with the close, and so costs a lead that still works its lease.
 #[test]
-fn the_heart_beats_on_for_leads_of_a_closed_table() {
-    let [one, two] = processes(|table| table.lease(BEAT));
+fn heartbeats_continue_after_close() {
+    let [one, two] = processes(|table| table.lease(HEARTBEAT_LEASE));
     let lead = one.begin("k").lead();
     one.close();
-    one.wire.wait_ended(Verb::Renew, 3);
-    assert_eq!(ErrorKind::Timeout, kind(two.look("k")));
+    one.flaky.wait_ended(Operation::Renew, 3);
+    assert_eq!(ErrorKind::Timeout, kind(two.begin_now("k")));
     lead.complete(response(1)).unwrap();
 }
 
-/// Catches a lead that is granted while the table closes and that nobody cares for.
 #[test]
-fn a_lead_that_is_granted_during_a_close_is_cared_for_or_given_back() {
-    let [one, two] = processes(|table| table.lease(BEAT));
-    let gate = one.wire.hold_next(Verb::Claim);
+fn lead_granted_during_close_is_renewed_or_released() {
+    let [one, two] = processes(|table| table.lease(HEARTBEAT_LEASE));
+    let gate = one.flaky.hold_next(Operation::Claim);
     thread::scope(|scope| {
-        let begun = scope.spawn(|| one.begin_patiently("k"));
+        let begun = scope.spawn(|| one.begin_waiting("k"));
         gate.wait_arrived(1);
         one.close();
         gate.open();
         match begun.join().unwrap() {
             Ok(begun) => {
                 let lead = Ok(begun).lead();
-                one.wire.wait_ended(Verb::Renew, 3);
-                assert_eq!(ErrorKind::Timeout, kind(two.look("k")));
+                one.flaky.wait_ended(Operation::Renew, 3);
+                assert_eq!(ErrorKind::Timeout, kind(two.begin_now("k")));
                 lead.complete(response(1)).unwrap();
             }
             Err(error) => {
@@ -136,13 +130,12 @@ fn a_lead_that_is_granted_during_a_close_is_cared_for_or_given_back() {
     });
 }
 
-/// Catches a table that leaves its leads to their leases.
 #[test]
-fn dropping_a_table_abandons_what_it_leads() {
+fn drop_abandons_remaining_leads() {
     let store = MemoryStore::new();
     let two = Process::new(&store, |table| table.lease(LONG));
     let one = Process::new(&store, |table| table.lease(LONG));
-    let wire = Arc::clone(&one.wire);
+    let flaky = Arc::clone(&one.flaky);
     for key in ["k", "l"] {
         std::mem::forget(one.begin(key).lead());
     }
@@ -150,37 +143,35 @@ fn dropping_a_table_abandons_what_it_leads() {
     thread::scope(|scope| {
         let watcher = watch(scope, &two, "k");
         drop(one);
-        assert_eq!(2, wire.ended(Verb::Release));
+        assert_eq!(2, flaky.ended(Operation::Release));
         assert_eq!(2, watcher.join().unwrap().lead().attempt());
     });
-    assert_eq!(2, two.look("l").lead().attempt());
+    assert_eq!(2, two.begin_now("l").lead().attempt());
 }
 
-/// Catches threads, and through them connections, that outlive their table.
 #[test]
-fn a_dropped_table_lets_go_of_its_store() {
+fn drop_releases_the_store() {
     let store = MemoryStore::new();
-    let other = Process::new(&store, usual);
+    let other = Process::new(&store, default_options);
     let _lead = other.begin("k").lead();
     for round in 0..3 {
-        let wire = Flaky::over(&store);
-        let table = IdempotencyTable::over(wire.clone()).unwrap();
+        let flaky = Flaky::over(&store);
+        let table = IdempotencyTable::over(flaky.clone()).unwrap();
         drop(table.begin(format!("mine{round}")));
-        // A watcher, so that there is a listener.
+        // A watcher starts the listener.
         assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", SHORT)));
         drop(table);
         wait_until("the store is let go", || {
             thread::sleep(Duration::from_millis(1));
-            Arc::strong_count(&wire) == 1
+            Arc::strong_count(&flaky) == 1
         });
     }
 }
 
-/// Catches a caller that slips through a close and waits for ever, or leads and is forgotten.
 #[test]
-fn close_races_with_begins() {
+fn close_strands_no_concurrent_caller() {
     for _ in 0..50 {
-        let [one, two] = processes(usual);
+        let [one, two] = processes(default_options);
         thread::scope(|scope| {
             for process in [&one, &one, &one, &two] {
                 scope.spawn(|| {
@@ -204,45 +195,44 @@ fn close_races_with_begins() {
     }
 }
 
-/// Catches finished work that runs again, because its process ended while the store was away for a moment.
 #[test]
-fn a_response_that_the_store_has_not_taken_is_sent_until_the_end() {
+fn drop_retries_unrecorded_responses() {
     let store = MemoryStore::new();
     let one = Process::new(&store, |table| table.store_timeout(Duration::from_secs(1)));
-    let wire = Arc::clone(&one.wire);
+    let flaky = Arc::clone(&one.flaky);
     let lead = one.begin("k").lead();
-    wire.every(Verb::Complete, Fault::Fail);
+    flaky.every(Operation::Complete, Fault::Fail);
     drop(lead.complete(response(1)).unwrap_err());
-    let before = wire.begun(Verb::Complete);
+    let before = flaky.begun(Operation::Complete);
     thread::scope(|scope| {
         scope.spawn(|| drop(one));
-        wait_until("several tries", || wire.begun(Verb::Complete) > before + 4);
-        wire.mend();
+        wait_until("several tries", || flaky.begun(Operation::Complete) > before + 4);
+        flaky.clear_faults();
     });
-    let two = Process::new(&store, usual);
+    let two = Process::new(&store, default_options);
     assert_eq!(1, two.begin("k").replayed());
 }
 
-/// Catches an order that stays locked on a distant store, because a dropped table gave its claim one short try.
+/// A distant store may need more than the short timeout of the first attempt.
 #[test]
-fn a_claim_whose_first_try_fails_at_the_end_is_given_back_later() {
+fn drop_retries_a_release_whose_first_attempt_fails() {
     let store = MemoryStore::new();
-    let [one, two] = [(); 2].map(|()| Process::new(&store, usual));
-    let wire = Arc::clone(&one.wire);
+    let [one, two] = [(); 2].map(|()| Process::new(&store, default_options));
+    let flaky = Arc::clone(&one.flaky);
     let lose = |key| {
-        wire.next(Verb::Claim, Fault::LoseAnswer);
+        flaky.next(Operation::Claim, Fault::LoseReply);
         assert_eq!(ErrorKind::Store, kind(one.request(key).at_most_once().begin()));
     };
-    // The table's thread hangs in its second try of another claim.
-    wire.next(Verb::Release, Fault::Fail);
-    let retry = wire.hold_next(Verb::Release);
+    // The housekeeper hangs while it retries the release of another claim.
+    flaky.next(Operation::Release, Fault::Fail);
+    let retry = flaky.hold_next(Operation::Release);
     lose("first");
     retry.wait_arrived(1);
     lose("second");
-    wire.next(Verb::Release, Fault::Fail);
+    flaky.next(Operation::Release, Fault::Fail);
     thread::scope(|scope| {
         scope.spawn(|| drop(one));
-        wire.wait_ended(Verb::Release, 2);
+        flaky.wait_ended(Operation::Release, 2);
         retry.open();
     });
     wait_until("the claim's end", || two.look_up("second").unwrap().is_none());

@@ -1,13 +1,12 @@
-//! Decline: not to be shared.
+//! A leader that declines to share its response.
 
 use std::thread;
 
 use crate::support::*;
 
-/// Catches a follower that waits on for what it won't be given, or goes to the store for it.
 #[test]
-fn all_followers_here_are_sent_away_at_once() {
-    let [one] = processes(usual);
+fn all_local_followers_bypass() {
+    let [one] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let followers: Vec<_> = (0..8).map(|_| follow(scope, &one, "k")).collect();
@@ -16,14 +15,13 @@ fn all_followers_here_are_sent_away_at_once() {
             follower.join().unwrap().bypassed();
         }
     });
-    assert_eq!(1, one.wire.begun(Verb::Claim));
+    assert_eq!(1, one.flaky.begun(Operation::Claim));
     assert!(one.look_up("k").unwrap().is_none());
 }
 
-/// Catches a decline that bypasses other processes, or loses one of them: each leads in its turn.
 #[test]
-fn others_lead_one_by_one() {
-    let [one, two, three] = processes(usual);
+fn remote_watchers_lead_one_at_a_time() {
+    let [one, two, three] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let watchers = [watch(scope, &two, "k"), watch(scope, &three, "k")];
@@ -41,14 +39,12 @@ fn others_lead_one_by_one() {
     });
 }
 
-/// Catches a decline that a store's failure makes stick half-way: followers go only once the store
-/// knows that the key is free.
 #[test]
-fn a_decline_is_the_stores_first() {
-    let [one] = processes(usual);
+fn followers_bypass_only_after_the_store_has_released_the_key() {
+    let [one] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
-        let gate = one.wire.hold_next(Verb::Release);
+        let gate = one.flaky.hold_next(Operation::Release);
         let follower = follow(scope, &one, "k");
         let declining = scope.spawn(|| lead.decline());
         gate.wait_arrived(1);

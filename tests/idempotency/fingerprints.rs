@@ -1,5 +1,5 @@
-//! The same key with another payload is refused, always and before anything else; and it is the
-//! store's first payload that counts.
+//! Reusing a key with another payload fails with `Mismatch`, before any other error. The
+//! fingerprint that reaches the store first counts.
 
 use std::sync::Barrier;
 use std::thread;
@@ -15,27 +15,25 @@ fn begin<'t>(process: &'t Process, fingerprint: &str) -> Result<Begin<'t>, Error
     process.request("k").fingerprint(fingerprint).timeout(MAX_WAIT).begin()
 }
 
-fn look<'t>(process: &'t Process, fingerprint: &str) -> Result<Begin<'t>, Error> {
+fn begin_now<'t>(process: &'t Process, fingerprint: &str) -> Result<Begin<'t>, Error> {
     process.request("k").fingerprint(fingerprint).timeout(Duration::ZERO).begin()
 }
 
-/// Catches a mismatch that is told as a timeout, or waits.
 #[test]
-fn mismatch_comes_before_timeout() {
-    let [one, two] = processes(usual);
+fn mismatch_takes_precedence_over_timeout() {
+    let [one, two] = processes(default_options);
     let lead = begin(&one, "a").lead();
     for process in [&one, &two] {
-        assert_eq!(ErrorKind::Mismatch, kind(look(process, "b")));
+        assert_eq!(ErrorKind::Mismatch, kind(begin_now(process, "b")));
         assert_eq!(ErrorKind::Mismatch, kind(begin(process, "b")));
-        assert_eq!(ErrorKind::Timeout, kind(look(process, "a")));
+        assert_eq!(ErrorKind::Timeout, kind(begin_now(process, "a")));
     }
     lead.complete(response(1)).unwrap();
 }
 
-/// Catches a fingerprint that is dropped on completion.
 #[test]
-fn the_fingerprint_survives_completion() {
-    let [one, two] = processes(usual);
+fn fingerprint_survives_completion() {
+    let [one, two] = processes(default_options);
     begin(&one, "a").lead().complete(response(1)).unwrap();
     for process in [&one, &two] {
         assert_eq!(ErrorKind::Mismatch, kind(begin(process, "b")));
@@ -43,14 +41,13 @@ fn the_fingerprint_survives_completion() {
     }
 }
 
-/// Catches a refused duplicate that changes what it was refused by.
 #[test]
-fn a_refused_duplicate_leaves_the_record_as_it_was() {
-    let [one, two] = processes(usual);
+fn mismatch_leaves_the_record_unchanged() {
+    let [one, two] = processes(default_options);
     let lead = begin(&one, "a").lead();
     let before = one.record("k");
     assert_eq!(ErrorKind::Mismatch, kind(begin(&one, "b")));
-    assert_eq!(ErrorKind::Mismatch, kind(look(&two, "b")));
+    assert_eq!(ErrorKind::Mismatch, kind(begin_now(&two, "b")));
     let after = one.record("k");
     assert_eq!((before.epoch, before.attempt), (after.epoch, after.attempt));
     assert_eq!((RecordState::InProgress, before.fingerprint), (after.state, after.fingerprint));
@@ -58,9 +55,8 @@ fn a_refused_duplicate_leaves_the_record_as_it_was() {
     assert_eq!(1, begin(&two, "a").replayed());
 }
 
-/// Catches an absent fingerprint that equals an empty one, in the process or in the store.
 #[test]
-fn an_absent_fingerprint_equals_only_an_absent_one() {
+fn absent_fingerprint_differs_from_an_empty_one() {
     fn ask<'t>(
         process: &'t Process,
         fingerprint: Option<&str>,
@@ -73,7 +69,7 @@ fn an_absent_fingerprint_equals_only_an_absent_one() {
         }
     }
     for (mine, other) in [(None, Some("")), (Some(""), None)] {
-        let [one, two] = processes(usual);
+        let [one, two] = processes(default_options);
         let lead = ask(&one, mine, MAX_WAIT).lead();
         for process in [&one, &two] {
             assert_eq!(ErrorKind::Mismatch, kind(ask(process, other, MAX_WAIT)));
@@ -87,32 +83,30 @@ fn an_absent_fingerprint_equals_only_an_absent_one() {
     }
 }
 
-/// Catches a process that decides by who came first here: the store does, by whose claim it took.
 #[test]
-fn of_two_fingerprints_at_once_the_one_that_the_store_took_wins() {
-    let [one] = processes(usual);
-    let gate = one.wire.hold_next(Verb::Claim);
+fn store_decides_between_concurrent_fingerprints() {
+    let [one] = processes(default_options);
+    let gate = one.flaky.hold_next(Operation::Claim);
     thread::scope(|scope| {
         let slow = scope.spawn(|| begin(&one, "a"));
         gate.wait_arrived(1);
         let follower = scope.spawn(|| begin(&one, "a"));
-        in_line(&one, 1);
+        wait_for_followers(&one, 1);
         let lead = begin(&one, "b").lead();
         gate.open();
         assert_eq!(ErrorKind::Mismatch, kind(slow.join().unwrap()));
         assert_eq!(ErrorKind::Mismatch, kind(follower.join().unwrap()));
         lead.complete(response(2)).unwrap();
     });
-    // The follower came after the slow one had asked, and asks for itself.
-    assert_eq!(3, one.wire.begun(Verb::Claim));
+    // The follower began after the slow claim was sent, so it claims again.
+    assert_eq!(3, one.flaky.begun(Operation::Claim));
     assert_eq!(2, begin(&one, "b").replayed());
 }
 
-/// Catches a race in which both lead, or both are refused.
 #[test]
-fn of_two_fingerprints_at_once_exactly_one_leads() {
+fn exactly_one_of_two_concurrent_fingerprints_leads() {
     for round in 0..100 {
-        let [one, two] = processes(usual);
+        let [one, two] = processes(default_options);
         let (one, two) = if round % 2 == 0 { (&one, &one) } else { (&one, &two) };
         let both = Barrier::new(2);
         thread::scope(|scope| {
@@ -123,7 +117,7 @@ fn of_two_fingerprints_at_once_exactly_one_leads() {
                     begin(process, fingerprint)
                 })
             });
-            // Kept until both have an outcome: a lead that is dropped wouldn't free the fingerprint.
+            // The lead is kept until both callers have an outcome.
             let outcomes = callers.map(|caller| caller.join().unwrap());
             for outcome in outcomes {
                 match outcome {
@@ -139,15 +133,14 @@ fn of_two_fingerprints_at_once_exactly_one_leads() {
     }
 }
 
-/// Catches a passed lease that lets another payload in, and a mismatch that is told as unknown.
 #[test]
-fn a_passed_lease_does_not_free_the_fingerprint() {
+fn expired_lease_retains_the_fingerprint() {
     for policy in [OnLeaseExpired::TakeOver, OnLeaseExpired::Hold] {
-        let [one, two] = processes(|table| fleeting(table).on_lease_expired(policy));
+        let [one, two] = processes(|table| short_lease(table).on_lease_expired(policy));
         let late = begin(&one, "a").lead();
         pass(SHORT);
         for process in [&one, &two] {
-            assert_eq!(ErrorKind::Mismatch, kind(look(process, "b")));
+            assert_eq!(ErrorKind::Mismatch, kind(begin_now(process, "b")));
             let recovering = process.request("k").fingerprint("b").recover().begin();
             assert_eq!(ErrorKind::Mismatch, kind(recovering));
         }
@@ -155,28 +148,26 @@ fn a_passed_lease_does_not_free_the_fingerprint() {
     }
 }
 
-/// Catches the same, for a record that isn't kept: with a ttl of 0 too, a lead that was lost is.
 #[test]
-fn a_passed_lease_does_not_free_the_fingerprint_of_what_is_not_kept() {
-    let [one, two] = processes(|table| fleeting(table).lease(SHORT * 10).ttl(Duration::ZERO));
+fn expired_lease_retains_the_fingerprint_with_zero_ttl() {
+    let [one, two] = processes(|table| short_lease(table).lease(SHORT * 10).ttl(Duration::ZERO));
     let late = begin(&one, "a").lead();
     pass(SHORT * 10);
-    assert_eq!(ErrorKind::Mismatch, kind(look(&two, "b")));
+    assert_eq!(ErrorKind::Mismatch, kind(begin_now(&two, "b")));
     drop(late);
 }
 
-/// Catches a cancelled payload that still binds: nothing happened, so another may be tried.
 #[test]
-fn a_cancelled_lead_frees_the_fingerprint() {
-    let [one, two] = processes(usual);
+fn cancel_frees_the_fingerprint() {
+    let [one, two] = processes(default_options);
     begin(&one, "a").lead().cancel().unwrap();
     begin(&two, "b").lead().cancel().unwrap();
     let first = begin(&one, "a").lead();
     thread::scope(|scope| {
         let follower = scope.spawn(|| begin(&one, "a"));
-        in_line(&one, 1);
-        // What is left for the follower binds nobody until that has claimed it.
-        let gate = one.wire.hold_next(Verb::Claim);
+        wait_for_followers(&one, 1);
+        // The released record doesn't bind the fingerprint until the follower has claimed it.
+        let gate = one.flaky.hold_next(Operation::Claim);
         first.cancel().unwrap();
         gate.wait_arrived(1);
         let other = begin(&two, "b").lead();

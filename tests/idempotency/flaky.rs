@@ -1,7 +1,7 @@
-//! A store that fails as it is told: calls are refused, lose their answers, or wait at a gate.
+//! A store with injected faults: calls fail, lose their replies, or wait at a gate.
 //!
-//! It also counts: a call has *begun* once the table has made it, and has *ended* once its answer is
-//! on its way back. That is what tests wait for, instead of waiting for time to pass.
+//! It also counts calls. A call has *begun* once the table has made it, and has *ended* once it
+//! returns. Tests wait for these counts instead of sleeping.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -12,13 +12,14 @@ use onceflight::store::{
     Claim, Claimed, Heard, Held, MemoryStore, News, Record, RecordId, RecordKey, Release, Response,
     Settled, Store, Token,
 };
-use parking_lot::{Condvar, Mutex, MutexGuard}; // ThreadSanitizer can't see into std's
+use parking_lot::{Condvar, Mutex, MutexGuard}; // ThreadSanitizer doesn't instrument std's locks.
 
-use crate::support::MAX_WAIT;
+/// The limit on every wait for a call. Several test crates include this file, so it has its own.
+const MAX_WAIT: Duration = Duration::from_secs(120);
 
 /// A method of [`Store`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Verb {
+pub enum Operation {
     Claim,
     Renew,
     Checkpoint,
@@ -33,177 +34,188 @@ pub enum Verb {
     Listen,
 }
 
-/// What becomes of a call.
+/// A fault for one call.
 #[derive(Clone, Debug)]
 pub enum Fault {
-    /// It isn't done.
+    /// The call fails without reaching the store.
     Fail,
-    /// It is done, and the caller isn't told.
-    LoseAnswer,
-    /// It is done once the gate opens, or never if its deadline comes first.
-    Wait(Arc<Gate>),
-    /// It is done, and its answer waits for the gate.
-    Answer(Arc<Gate>),
-    /// The driver has a bug.
+    /// The store applies the call, but the caller gets an error.
+    LoseReply,
+    /// The call reaches the store when the gate opens, unless its deadline passes first.
+    DelayRequest(Arc<Gate>),
+    /// The store applies the call, and the reply waits at the gate.
+    DelayReply(Arc<Gate>),
+    /// The call panics.
     Panic,
 }
 
-/// How the store tells news.
+/// The behaviour of the store's listeners.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Line {
+pub enum ListenerMode {
     #[default]
-    Open,
-    /// Nothing gets through, and nobody notices.
-    Mute,
-    /// It is cut: who listens is told, and can't listen anew.
-    Cut,
-    /// It is cut again each time that somebody listens.
-    Fragile,
+    Normal,
+    /// Notifications are dropped without an error.
+    DropsNotifications,
+    /// Listeners fail, and can't reconnect.
+    Disconnected,
+    /// Listeners can connect, but fail immediately.
+    Flapping,
 }
 
-/// A store as one process reaches it.
+/// One process's connection to a store.
 #[derive(Debug)]
 pub struct Flaky {
     store: Arc<dyn Store>,
     state: Mutex<State>,
     changed: Condvar,
-    line: Arc<Mutex<Line>>,
-    /// Renewals of keys that begin so reach a server that hangs.
+    mode: Arc<Mutex<ListenerMode>>,
+    /// Renewals of keys with this prefix hang.
     hung: Mutex<Option<&'static str>>,
     commit: Mutex<Commit>,
 }
 
-/// What becomes of the next claim.
+/// How the next claim commits.
 #[derive(Debug, Default)]
 enum Commit {
     #[default]
-    AtOnce,
-    /// Its answer is lost with the connection, and the driver sends it again.
+    Immediate,
+    /// It is sent twice, as after a lost connection.
     Twice,
-    /// Its caller gives up while it is still being committed.
+    /// It times out while it is still being committed.
     Late,
-    /// It is: a withdrawal waits for it.
-    UnderWay(RecordKey, Claim<'static>),
+    /// It is still being committed, and a withdrawal waits for it.
+    Pending(RecordKey, Claim<'static>),
 }
 
 #[derive(Debug, Default)]
 struct State {
-    begun: HashMap<Verb, usize>,
-    ended: HashMap<Verb, usize>,
-    deadlines: HashMap<Verb, Vec<Instant>>,
-    /// For the next calls, one each.
-    next: HashMap<Verb, VecDeque<Fault>>,
-    /// For all others.
-    every: HashMap<Verb, Fault>,
+    begun: HashMap<Operation, usize>,
+    ended: HashMap<Operation, usize>,
+    deadlines: HashMap<Operation, Vec<Instant>>,
+    /// The faults for the next calls, one each.
+    next: HashMap<Operation, VecDeque<Fault>>,
+    /// The fault for all later calls.
+    every: HashMap<Operation, Fault>,
 }
 
 impl Flaky {
     pub fn over(store: &MemoryStore) -> Arc<Self> {
-        Self::before(Arc::new(store.clone()))
+        Self::wrap(Arc::new(store.clone()))
     }
 
-    /// The same over any store.
-    pub fn before(store: Arc<dyn Store>) -> Arc<Self> {
-        let (state, changed, line) = (Mutex::default(), Condvar::new(), Arc::default());
+    /// Wraps any store.
+    pub fn wrap(store: Arc<dyn Store>) -> Arc<Self> {
+        let (state, changed, mode) = (Mutex::default(), Condvar::new(), Arc::default());
         let (hung, commit) = Default::default();
-        Arc::new(Self { store, state, changed, line, hung, commit })
+        Arc::new(Self { store, state, changed, mode, hung, commit })
     }
 
-    /// How many calls were made.
-    pub fn begun(&self, verb: Verb) -> usize {
-        self.state().begun.get(&verb).copied().unwrap_or(0)
+    /// Returns the number of calls that have begun.
+    pub fn begun(&self, operation: Operation) -> usize {
+        self.state().begun.get(&operation).copied().unwrap_or(0)
     }
 
-    /// How many of them were answered.
-    pub fn ended(&self, verb: Verb) -> usize {
-        self.state().ended.get(&verb).copied().unwrap_or(0)
+    /// Returns the number of calls that have ended.
+    pub fn ended(&self, operation: Operation) -> usize {
+        self.state().ended.get(&operation).copied().unwrap_or(0)
     }
 
-    /// When the calls had to be answered.
-    pub fn deadlines(&self, verb: Verb) -> Vec<Instant> {
-        self.state().deadlines.get(&verb).cloned().unwrap_or_default()
+    /// Returns the deadlines of all calls so far.
+    pub fn deadlines(&self, operation: Operation) -> Vec<Instant> {
+        self.state().deadlines.get(&operation).cloned().unwrap_or_default()
     }
 
-    /// How many calls were made of all verbs, but for those by which a table listens and purges.
+    /// Returns the number of calls of all operations except `Listen` and `Purge`.
     pub fn all_begun(&self) -> usize {
-        let own = |verb: &Verb| !matches!(verb, Verb::Listen | Verb::Purge);
-        self.state().begun.iter().filter(|(verb, _)| own(verb)).map(|(_, calls)| calls).sum()
+        let own =
+            |operation: &Operation| !matches!(operation, Operation::Listen | Operation::Purge);
+        self.state()
+            .begun
+            .iter()
+            .filter(|(operation, _)| own(operation))
+            .map(|(_, calls)| calls)
+            .sum()
     }
 
-    /// Waits until that many calls have been answered.
+    /// Waits until `count` calls have ended.
     #[track_caller]
-    pub fn wait_ended(&self, verb: Verb, count: usize) {
-        self.wait_for(|state| state.ended.get(&verb).copied().unwrap_or(0) >= count, verb);
+    pub fn wait_ended(&self, operation: Operation, count: usize) {
+        self.wait_for(
+            |state| state.ended.get(&operation).copied().unwrap_or(0) >= count,
+            operation,
+        );
     }
 
     #[track_caller]
-    fn wait_for(&self, there: impl Fn(&State) -> bool, verb: Verb) {
+    fn wait_for(&self, condition: impl Fn(&State) -> bool, operation: Operation) {
         let mut state = self.state();
-        let late =
-            self.changed.wait_while_for(&mut state, |state| !there(state), MAX_WAIT).timed_out();
-        // Let go first: what unwinds calls the store.
+        let late = self
+            .changed
+            .wait_while_for(&mut state, |state| !condition(state), MAX_WAIT)
+            .timed_out();
+        // The lock is released before the assertion, because unwinding calls the store.
         drop(state);
-        assert!(!late, "{verb:?}: it never came");
+        assert!(!late, "{operation:?}: timed out");
     }
 
-    /// The next call that has no fault yet has this one.
-    pub fn next(&self, verb: Verb, fault: Fault) {
-        self.state().next.entry(verb).or_default().push_back(fault);
+    /// Queues a fault for one call.
+    pub fn next(&self, operation: Operation, fault: Fault) {
+        self.state().next.entry(operation).or_default().push_back(fault);
     }
 
-    /// All calls from now on have this fault.
-    pub fn every(&self, verb: Verb, fault: Fault) {
-        self.state().every.insert(verb, fault);
+    /// Sets the fault for all later calls.
+    pub fn every(&self, operation: Operation, fault: Fault) {
+        self.state().every.insert(operation, fault);
     }
 
-    /// No call waits for a fault any more.
-    pub fn mend(&self) {
+    /// Removes all faults.
+    pub fn clear_faults(&self) {
         let mut state = self.state();
         state.next.clear();
         state.every.clear();
     }
 
-    /// The next call waits at a gate.
-    pub fn hold_next(&self, verb: Verb) -> Arc<Gate> {
+    /// Delays the next call until the returned gate opens.
+    pub fn hold_next(&self, operation: Operation) -> Arc<Gate> {
         let gate = Arc::new(Gate::default());
-        self.next(verb, Fault::Wait(Arc::clone(&gate)));
+        self.next(operation, Fault::DelayRequest(Arc::clone(&gate)));
         gate
     }
 
-    /// The next call is done, and its answer waits at a gate.
-    pub fn hold_next_answer(&self, verb: Verb) -> Arc<Gate> {
+    /// Delays the reply to the next call until the returned gate opens.
+    pub fn hold_next_reply(&self, operation: Operation) -> Arc<Gate> {
         let gate = Arc::new(Gate::default());
-        self.next(verb, Fault::Answer(Arc::clone(&gate)));
+        self.next(operation, Fault::DelayReply(Arc::clone(&gate)));
         gate
     }
 
-    /// All calls of a table wait at a gate from now on, like those to a server that is frozen.
+    /// Delays all later calls until the returned gate opens, like a frozen server.
     pub fn freeze(&self) -> Arc<Gate> {
-        use Verb::{Checkpoint, Claim, Complete, Listen, Read, Release, Renew, Withdraw};
+        use Operation::{Checkpoint, Claim, Complete, Listen, Read, Release, Renew, Withdraw};
         let gate = Arc::new(Gate::default());
-        for verb in [Claim, Renew, Checkpoint, Complete, Release, Withdraw, Read, Listen] {
-            self.every(verb, Fault::Wait(Arc::clone(&gate)));
+        for operation in [Claim, Renew, Checkpoint, Complete, Release, Withdraw, Read, Listen] {
+            self.every(operation, Fault::DelayRequest(Arc::clone(&gate)));
         }
         gate
     }
 
-    /// One of the store's servers hangs: that of the keys which begin so.
-    pub fn hang(&self, begin: &'static str) {
-        *self.hung.lock() = Some(begin);
+    /// Makes renewals of keys with this prefix hang, as if their server did.
+    pub fn hang(&self, prefix: &'static str) {
+        *self.hung.lock() = Some(prefix);
     }
 
-    /// The next claim, of a key without a fingerprint, is still being committed as its caller gives up.
+    /// Makes the next claim time out and commit later. It must have no fingerprint.
     pub fn commit_late(&self) {
         *self.commit.lock() = Commit::Late;
     }
 
-    /// The next claim is sent twice.
+    /// Sends the next claim twice.
     pub fn claim_twice(&self) {
         *self.commit.lock() = Commit::Twice;
     }
 
-    pub fn news(&self, line: Line) {
-        *self.line.lock() = line;
+    pub fn set_listener_mode(&self, mode: ListenerMode) {
+        *self.mode.lock() = mode;
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -212,127 +224,123 @@ impl Flaky {
 
     fn call<T>(
         &self,
-        verb: Verb,
+        operation: Operation,
         deadline: Instant,
         act: impl FnOnce(&dyn Store) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let answer = match self.begin(verb, deadline) {
+        let reply = match self.begin(operation, deadline) {
             None => act(&*self.store),
-            Some(Fault::Fail) => Err(Error::store("told to fail")),
-            Some(Fault::Panic) => panic!("told to panic"),
-            Some(Fault::LoseAnswer) => {
-                act(&*self.store).and(Err(Error::store("told to lose the answer")))
+            Some(Fault::Fail) => Err(Error::store("injected failure")),
+            Some(Fault::Panic) => panic!("injected panic"),
+            Some(Fault::LoseReply) => {
+                act(&*self.store).and(Err(Error::store("injected loss of the reply")))
             }
-            Some(Fault::Wait(gate)) if gate.pass(deadline) => act(&*self.store),
-            Some(Fault::Answer(gate)) => {
-                let answer = act(&*self.store);
-                if gate.pass(deadline) {
-                    answer
-                } else {
-                    Err(Error::store("told to wait, in vain"))
-                }
+            Some(Fault::DelayRequest(gate)) if gate.pass(deadline) => act(&*self.store),
+            Some(Fault::DelayReply(gate)) => {
+                let reply = act(&*self.store);
+                if gate.pass(deadline) { reply } else { Err(Error::store("injected timeout")) }
             }
-            Some(Fault::Wait(_)) => Err(Error::store("told to wait, in vain")),
+            Some(Fault::DelayRequest(_)) => Err(Error::store("injected timeout")),
         };
-        *self.state().ended.entry(verb).or_default() += 1;
+        *self.state().ended.entry(operation).or_default() += 1;
         self.changed.notify_all();
-        answer
+        reply
     }
 
-    fn begin(&self, verb: Verb, deadline: Instant) -> Option<Fault> {
+    fn begin(&self, operation: Operation, deadline: Instant) -> Option<Fault> {
         let mut state = self.state();
-        *state.begun.entry(verb).or_default() += 1;
-        state.deadlines.entry(verb).or_default().push(deadline);
+        *state.begun.entry(operation).or_default() += 1;
+        state.deadlines.entry(operation).or_default().push(deadline);
         self.changed.notify_all();
-        let next = state.next.get_mut(&verb).and_then(VecDeque::pop_front);
-        next.or_else(|| state.every.get(&verb).cloned())
+        let next = state.next.get_mut(&operation).and_then(VecDeque::pop_front);
+        next.or_else(|| state.every.get(&operation).cloned())
     }
 }
 
-/// Where calls wait.
+/// A point at which calls wait until the test releases them.
 #[derive(Debug, Default)]
 pub struct Gate {
-    state: Mutex<Pass>,
+    state: Mutex<GateState>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Pass {
+struct GateState {
     arrived: usize,
-    /// Of those, how many have gone on, or back.
-    gone: usize,
-    /// `None`: closed.
-    open: Option<Way>,
+    /// The number of calls that have left the gate.
+    departed: usize,
+    /// `None` while the gate is closed.
+    open: Option<Opening>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
-    In,
-    Back,
+enum Opening {
+    Proceed,
+    Fail,
 }
 
 impl Gate {
-    /// Lets all pass, from now on.
+    /// Lets all waiting and later calls proceed.
     pub fn open(&self) {
-        self.let_go(Way::In);
+        self.release(Opening::Proceed);
     }
 
-    /// Sends all back: their calls fail.
-    pub fn send_back(&self) {
-        self.let_go(Way::Back);
+    /// Fails all waiting and later calls.
+    pub fn fail_all(&self) {
+        self.release(Opening::Fail);
     }
 
-    fn let_go(&self, way: Way) {
-        self.state.lock().open = Some(way);
+    fn release(&self, how: Opening) {
+        self.state.lock().open = Some(how);
         self.changed.notify_all();
     }
 
-    /// Waits until so many calls have come here.
+    /// Waits until `count` calls have reached the gate.
     #[track_caller]
     pub fn wait_arrived(&self, count: usize) {
         self.wait_while(|pass| pass.arrived < count);
     }
 
-    /// Waits until so many calls wait here at once.
+    /// Waits until `count` calls are at the gate at the same time.
     #[track_caller]
     pub fn wait_together(&self, count: usize) {
-        self.wait_while(|pass| pass.arrived - pass.gone < count);
+        self.wait_while(|pass| pass.arrived - pass.departed < count);
     }
 
     #[track_caller]
-    fn wait_while(&self, lacking: impl Fn(&Pass) -> bool) {
+    fn wait_while(&self, is_waiting: impl Fn(&GateState) -> bool) {
         let mut state = self.state.lock();
-        let waited = self.changed.wait_while_for(&mut state, |pass| lacking(pass), MAX_WAIT);
-        assert!(!waited.timed_out(), "nobody came to the gate");
+        let waited = self.changed.wait_while_for(&mut state, |pass| is_waiting(pass), MAX_WAIT);
+        assert!(!waited.timed_out(), "no call reached the gate");
     }
 
-    /// False: it was sent back, or the gate didn't open in time.
+    /// Waits at the gate. Returns `false` if the call was failed or has timed out.
     fn pass(&self, deadline: Instant) -> bool {
         let mut state = self.state.lock();
         state.arrived += 1;
         self.changed.notify_all();
         let left = deadline.saturating_duration_since(Instant::now());
         self.changed.wait_while_for(&mut state, |state| state.open.is_none(), left);
-        state.gone += 1;
-        state.open == Some(Way::In)
+        state.departed += 1;
+        state.open == Some(Opening::Proceed)
     }
 }
 
-/// The news of a store, told as the line is.
-struct Told {
-    news: Box<dyn News>,
-    line: Arc<Mutex<Line>>,
+/// A store's listener that follows the current [`ListenerMode`].
+struct FlakyListener {
+    inner: Box<dyn News>,
+    mode: Arc<Mutex<ListenerMode>>,
 }
 
-impl News for Told {
-    fn wait(&mut self, until: Instant, heard: &mut dyn FnMut(Heard)) -> Result<(), Error> {
-        let line = || *self.line.lock();
-        if matches!(line(), Line::Cut | Line::Fragile) {
-            return Err(Error::store("told to cut the line"));
+impl News for FlakyListener {
+    fn wait(&mut self, until: Instant, notify: &mut dyn FnMut(Heard)) -> Result<(), Error> {
+        let mode = || *self.mode.lock();
+        if matches!(mode(), ListenerMode::Disconnected | ListenerMode::Flapping) {
+            return Err(Error::store("injected disconnect"));
         }
-        self.news.wait(until, &mut |news| {
-            if line() == Line::Open {
-                heard(news);
+        self.inner.wait(until, &mut |notification| {
+            if mode() == ListenerMode::Normal {
+                notify(notification);
             }
         })
     }
@@ -340,9 +348,9 @@ impl News for Told {
 
 impl Store for Flaky {
     fn claim(&self, key: &RecordKey, claim: &Claim<'_>, at: Instant) -> Result<Claimed, Error> {
-        self.call(Verb::Claim, at, |store| {
+        self.call(Operation::Claim, at, |store| {
             if matches!(*self.commit.lock(), Commit::Twice) {
-                *self.commit.lock() = Commit::AtOnce;
+                *self.commit.lock() = Commit::Immediate;
                 store.claim(key, claim, at)?;
             }
             if !matches!(*self.commit.lock(), Commit::Late) {
@@ -351,8 +359,8 @@ impl Store for Flaky {
             let Claim { token, lease, keep, take_over, watch, following, .. } = *claim;
             let fingerprint = None;
             let claim = Claim { token, fingerprint, lease, keep, take_over, watch, following };
-            *self.commit.lock() = Commit::UnderWay(key.clone(), claim);
-            Err(Error::store("told to commit late"))
+            *self.commit.lock() = Commit::Pending(key.clone(), claim);
+            Err(Error::store("injected late commit"))
         })
     }
 
@@ -363,11 +371,11 @@ impl Store for Flaky {
         lease: Option<Duration>,
         at: Instant,
     ) -> Result<Settled, Error> {
-        if self.hung.lock().is_some_and(|begin| key.key().starts_with(begin.as_bytes())) {
+        if self.hung.lock().is_some_and(|prefix| key.key().starts_with(prefix.as_bytes())) {
             std::thread::sleep(at.saturating_duration_since(Instant::now()));
-            return Err(Error::store("told to hang"));
+            return Err(Error::store("injected hang"));
         }
-        self.call(Verb::Renew, at, |store| store.renew(key, held, lease, at))
+        self.call(Operation::Renew, at, |store| store.renew(key, held, lease, at))
     }
 
     fn checkpoint(
@@ -377,7 +385,7 @@ impl Store for Flaky {
         data: &[u8],
         at: Instant,
     ) -> Result<Settled, Error> {
-        self.call(Verb::Checkpoint, at, |store| store.checkpoint(key, held, data, at))
+        self.call(Operation::Checkpoint, at, |store| store.checkpoint(key, held, data, at))
     }
 
     fn complete(
@@ -388,7 +396,7 @@ impl Store for Flaky {
         ttl: Duration,
         at: Instant,
     ) -> Result<Settled, Error> {
-        self.call(Verb::Complete, at, |store| store.complete(key, held, response, ttl, at))
+        self.call(Operation::Complete, at, |store| store.complete(key, held, response, ttl, at))
     }
 
     fn release(
@@ -398,12 +406,12 @@ impl Store for Flaky {
         release: Release,
         at: Instant,
     ) -> Result<Settled, Error> {
-        self.call(Verb::Release, at, |store| store.release(key, held, release, at))
+        self.call(Operation::Release, at, |store| store.release(key, held, release, at))
     }
 
     fn withdraw(&self, key: &RecordKey, token: Token, at: Instant) -> Result<(), Error> {
-        self.call(Verb::Withdraw, at, |store| {
-            if let Commit::UnderWay(key, claim) = std::mem::take(&mut *self.commit.lock()) {
+        self.call(Operation::Withdraw, at, |store| {
+            if let Commit::Pending(key, claim) = std::mem::take(&mut *self.commit.lock()) {
                 store.claim(&key, &claim, at)?;
             }
             store.withdraw(key, token, at)
@@ -411,11 +419,11 @@ impl Store for Flaky {
     }
 
     fn forget(&self, key: &RecordKey, at: Instant) -> Result<bool, Error> {
-        self.call(Verb::Forget, at, |store| store.forget(key, at))
+        self.call(Operation::Forget, at, |store| store.forget(key, at))
     }
 
     fn read(&self, key: &RecordKey, at: Instant) -> Result<Option<Record>, Error> {
-        self.call(Verb::Read, at, |store| store.read(key, at))
+        self.call(Operation::Read, at, |store| store.read(key, at))
     }
 
     fn list(
@@ -425,15 +433,15 @@ impl Store for Flaky {
         max: usize,
         at: Instant,
     ) -> Result<Vec<Record>, Error> {
-        self.call(Verb::List, at, |store| store.list(scope, after, max, at))
+        self.call(Operation::List, at, |store| store.list(scope, after, max, at))
     }
 
     fn evict(&self, key: &RecordKey, at: Instant) -> Result<bool, Error> {
-        self.call(Verb::Evict, at, |store| store.evict(key, at))
+        self.call(Operation::Evict, at, |store| store.evict(key, at))
     }
 
     fn purge(&self, max: usize, at: Instant) -> Result<usize, Error> {
-        self.call(Verb::Purge, at, |store| store.purge(max, at))
+        self.call(Operation::Purge, at, |store| store.purge(max, at))
     }
 
     fn server_of(&self, key: &RecordKey) -> u64 {
@@ -441,12 +449,12 @@ impl Store for Flaky {
     }
 
     fn listen(&self, at: Instant) -> Result<Box<dyn News>, Error> {
-        let line = Arc::clone(&self.line);
-        self.call(Verb::Listen, at, |store| {
-            if *line.lock() == Line::Cut {
-                return Err(Error::store("told to cut the line"));
+        let mode = Arc::clone(&self.mode);
+        self.call(Operation::Listen, at, |store| {
+            if *mode.lock() == ListenerMode::Disconnected {
+                return Err(Error::store("injected disconnect"));
             }
-            Ok(Box::new(Told { news: store.listen(at)?, line }) as Box<dyn News>)
+            Ok(Box::new(FlakyListener { inner: store.listen(at)?, mode }) as Box<dyn News>)
         })
     }
 }

@@ -1,4 +1,4 @@
-//! After a fork: the child's copy of a table says so, and a table of its own works.
+//! After a fork, the inherited table returns `Forked`, and the child can open its own.
 
 use std::io;
 use std::process::{Command, ExitStatus};
@@ -13,14 +13,13 @@ use crate::support::*;
 /// child inherits.
 const ALONE: &str = "ONCEFLIGHT_FORKS";
 
-/// Catches a child that hangs in a lock of the parent's, calls the parent's store, or settles what
-/// the parent leads; and a parent that is disturbed by its child.
+/// The child must not touch the parent's locks, store or leads.
 #[test]
-fn a_forked_child_is_told_and_can_open_its_own() {
+fn child_gets_forked_error_and_can_open_a_new_table() {
     if std::env::var_os(ALONE).is_some() {
         return forks();
     }
-    let this = "fork::a_forked_child_is_told_and_can_open_its_own";
+    let this = "fork::child_gets_forked_error_and_can_open_a_new_table";
     let alone = Command::new(std::env::current_exe().unwrap())
         .args([this, "--exact", "--nocapture", "--test-threads=1"])
         .env(ALONE, "1")
@@ -30,19 +29,19 @@ fn a_forked_child_is_told_and_can_open_its_own() {
 }
 
 fn forks() {
-    let [one, two, mut three] = processes(usual).map(Some);
+    let [one, two, mut three] = processes(default_options).map(Some);
     let (one, two) = (one.unwrap(), two.unwrap());
     one.begin("done").lead().complete(response(1)).unwrap();
     let mut leads = ["k", "l", "m"].map(|key| Some(one.begin(key).lead()));
-    // A watcher, so that all threads of a table are there.
+    // A watcher starts the last of the table's threads.
     let elsewhere = two.begin("n").lead();
     assert_eq!(ErrorKind::Timeout, kind(one.begin_timeout("n", SHORT)));
-    let calls = one.wire.all_begun();
+    let calls = one.flaky.all_begun();
 
     let status = in_child(|| {
         assert_eq!(ErrorKind::Forked, kind(one.begin("k")));
         assert_eq!(ErrorKind::Forked, kind(one.begin("done")));
-        assert_eq!(ErrorKind::Forked, kind(one.look("new")));
+        assert_eq!(ErrorKind::Forked, kind(one.begin_now("new")));
         assert_eq!(ErrorKind::Forked, kind(one.run("new", || unreachable!())));
         assert_eq!(ErrorKind::Forked, kind(one.forget("done")));
         assert_eq!(ErrorKind::Forked, kind(one.look_up("done")));
@@ -60,10 +59,10 @@ fn forks() {
         drop(third);
         one.close();
         drop(three.take());
-        assert_eq!(calls, one.wire.all_begun());
+        assert_eq!(calls, one.flaky.all_begun());
 
         let own = MemoryStore::new();
-        let [a, b] = [(); 2].map(|()| Process::new(&own, usual));
+        let [a, b] = [(); 2].map(|()| Process::new(&own, default_options));
         let lead = a.begin("k").lead();
         thread::scope(|scope| {
             let waiting = watch(scope, &b, "k");
@@ -80,10 +79,10 @@ fn forks() {
     elsewhere.cancel().unwrap();
 }
 
-/// Runs `work` in a forked child, with an end set to it, and waits for that.
+/// Runs `work` in a forked child with a time limit, and returns its exit status.
 fn in_child(work: impl FnOnce()) -> ExitStatus {
     use std::os::unix::process::ExitStatusExt;
-    let patience = u32::try_from(MAX_WAIT.as_secs()).unwrap();
+    let seconds = u32::try_from(MAX_WAIT.as_secs()).unwrap();
     // SAFETY: the process runs this test alone. Its other threads are the harness's, which waits, and
     // those of the tables, whose locks the child must not touch: that is what is tested. The child
     // ends without unwinding into the harness.
@@ -92,7 +91,7 @@ fn in_child(work: impl FnOnce()) -> ExitStatus {
         match libc::fork() {
             -1 => panic!("{}", io::Error::last_os_error()),
             0 => {
-                libc::alarm(patience);
+                libc::alarm(seconds);
                 let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
                 libc::_exit(i32::from(done.is_err()));
             }

@@ -1,9 +1,9 @@
-//! Events without a caller, as a program's own logger gets them.
+//! Background events reach the program's logger.
 
 use std::sync::Once;
 
 use log::{LevelFilter, Log, Metadata, Record};
-use parking_lot::Mutex; // ThreadSanitizer can't see into std's
+use parking_lot::Mutex; // ThreadSanitizer doesn't instrument std's locks.
 
 use crate::polled::Task;
 use crate::support::*;
@@ -40,26 +40,26 @@ fn wait_for_line(text: &str) {
 }
 
 #[test]
-fn a_lease_that_no_heartbeat_reached_is_logged() {
+fn lease_expiry_after_failed_heartbeats_is_logged() {
     start_logger();
     let [one] = processes(|table| table.lease(SHORT));
-    one.wire.every(Verb::Renew, Fault::Fail);
+    one.flaky.every(Operation::Renew, Fault::Fail);
     let _lead = one.begin("k").lead();
     wait_for_line("a lease has ended, because no heartbeat reached the store");
 }
 
 #[test]
-fn a_leader_that_was_replaced_is_logged() {
+fn superseded_leader_is_logged() {
     start_logger();
-    let [one, two] = processes(|table| table.lease(BEAT));
+    let [one, two] = processes(|table| table.lease(HEARTBEAT_LEASE));
     let _lead = one.begin("k").lead();
     assert!(two.evict("k").unwrap());
-    let _successor = two.look("k").lead();
+    let _successor = two.begin_now("k").lead();
     wait_for_line("another process took over from a leader in this process");
 }
 
 #[test]
-fn a_long_wait_for_another_process_is_logged() {
+fn long_wait_for_another_process_is_logged() {
     start_logger();
     let [one, two] = processes(|table| table.log_wait_after(SHORT));
     let lead = one.begin("k").lead();
@@ -71,17 +71,17 @@ fn a_long_wait_for_another_process_is_logged() {
     });
 }
 
-/// A thread of the table has claimed the key for that caller, after a wait for another process.
+/// A worker thread has claimed the key for the leader, after waiting for another process.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_long_wait_in_the_leaders_process_is_logged_with_the_thread_of_its_caller() {
+fn long_local_wait_is_logged_with_the_leaders_thread() {
     start_logger();
     let [one, two] = processes(|table| table.log_wait_after(SHORT));
     let lost = one.begin("k").lead();
     let caller = || {
         let begin = || Task::waiting(two.request("k").begin_async());
         let mut first = begin();
-        two.wire.wait_ended(Verb::Claim, 1);
+        two.flaky.wait_ended(Operation::Claim, 1);
         let _second = begin();
         lost.abandon().unwrap();
         let _lead = eventually("its lead", || first.step());
@@ -93,7 +93,7 @@ fn a_long_wait_in_the_leaders_process_is_logged_with_the_thread_of_its_caller() 
 }
 
 #[test]
-fn a_renewal_that_fails_is_logged() {
+fn failed_refresh_is_logged() {
     start_logger();
     let count = || LINES.lock().iter().filter(|line| line.contains("a renewal has ended")).count();
     let [one] = processes(|table| table.ttl(LONG).renew_before(LONG));

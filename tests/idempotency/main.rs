@@ -1,19 +1,21 @@
-//! The table over a store, on records in memory: what it adds to a store. A module a topic.
+//! Tests of the store-backed table, mostly over `MemoryStore`. Each module covers one topic.
 //!
-//! Two tables over one store stand for two processes; [`flaky`] is between each and the store. No
-//! test sleeps to put events in order: a follower is in line when `stats().waiting` says so, a watcher
-//! watches when its claim has been answered. Sleeps stand only where time itself is the subject.
+//! Two tables over one store stand for two processes, and each reaches the store through [`flaky`].
+//! A *follower* waits for a local caller, and a *watcher* for another process. Tests order events
+//! by waiting for `stats().waiting` or for a store call, and sleep only if time itself is under
+//! test.
 
-#[cfg(feature = "tls")]
-mod beside;
+mod at_most_once;
 #[cfg(all(feature = "capi", feature = "sqlite"))]
 mod c_abi;
 mod cancel;
-mod causes;
 mod checkpoints;
 mod close;
 mod decline;
-mod failures;
+#[cfg(feature = "tls")]
+mod dependencies;
+mod error_precedence;
+mod failure_messages;
 mod fingerprints;
 mod flaky;
 mod forget;
@@ -21,13 +23,12 @@ mod forget;
 mod fork;
 #[path = "../support/grace.rs"]
 mod grace;
-mod hold;
 mod leases;
 mod limits;
 mod logs;
-mod news;
 #[cfg(feature = "http")]
 mod notes;
+mod notifications;
 #[cfg(all(feature = "postgres", feature = "redis"))]
 mod opening;
 mod operators;
@@ -45,9 +46,9 @@ mod run_async;
 mod scopes;
 mod states;
 mod stats;
-mod storm;
+mod store_failures;
+mod stress;
 mod support;
-mod texts;
 mod timeouts;
 #[cfg(feature = "sqlite")]
 mod transactions;

@@ -1,4 +1,4 @@
-//! Opening a store that doesn't answer.
+//! Opening a store that doesn't respond.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
@@ -7,10 +7,9 @@ use onceflight::{ErrorKind, IdempotencyTable};
 
 use crate::support::*;
 
-/// Catches a store that takes its own time to be opened, which is five seconds or more.
 #[test]
-fn a_silent_server_has_the_store_timeout_to_answer() {
-    // The system accepts connections for it, and nobody ever answers.
+fn open_fails_after_the_store_timeout() {
+    // The kernel accepts connections to this socket, but nothing ever responds.
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = server.local_addr().unwrap();
     for url in [format!("postgres://user@{address}/database"), format!("redis://{address}")] {

@@ -1,4 +1,4 @@
-//! Forget, look up, list, evict, purge: what is done to keys from outside.
+//! The operations for operators: `forget`, `look_up`, `list`, `evict` and `purge`.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -10,9 +10,8 @@ use onceflight::store::RecordState;
 use crate::grace;
 use crate::support::*;
 
-/// Catches a record that tells less, or other, than what its leader said.
 #[test]
-fn a_record_tells_all_about_a_key() {
+fn record_reports_all_fields() {
     let [one, two] = processes(|table| table.scope("ada"));
     assert!(two.look_up("k").unwrap().is_none());
     let lead = one.request("k").fingerprint("f").begin().lead();
@@ -33,28 +32,26 @@ fn a_record_tells_all_about_a_key() {
     assert!(record.expires_in.is_some_and(|left| left > LONG / 2 && left <= LONG));
 }
 
-/// Catches a passed lease that looks like a live one.
 #[test]
-fn a_record_tells_that_its_lease_has_passed() {
-    let [one, two] = processes(fleeting);
+fn record_reports_an_expired_lease() {
+    let [one, two] = processes(short_lease);
     let late = one.begin("k").lead();
     pass(SHORT);
     assert_eq!(Some(Duration::ZERO), two.record("k").lease_left);
     drop(late);
 }
 
-/// Catches a forget that takes a key from under its leader, or leaves a response.
 #[test]
-fn forget_drops_what_is_settled_and_leaves_a_leader_its_key() {
-    let [one, two] = processes(usual);
+fn forget_deletes_settled_records_but_not_leads() {
+    let [one, two] = processes(default_options);
     assert!(!one.forget("k").unwrap());
     let lead = one.begin("k").lead();
     assert!(!one.forget("k").unwrap());
     assert!(!two.forget("k").unwrap());
-    assert_eq!(ErrorKind::Timeout, kind(two.look("k")));
+    assert_eq!(ErrorKind::Timeout, kind(two.begin_now("k")));
     lead.complete(response(1)).unwrap();
-    two.look("k").lead().complete(response(2)).unwrap();
-    assert_eq!(2, one.look("k").replayed());
+    two.begin_now("k").lead().complete(response(2)).unwrap();
+    assert_eq!(2, one.begin_now("k").replayed());
     assert!(two.forget("k").unwrap());
     assert!(!two.forget("k").unwrap());
 
@@ -66,10 +63,9 @@ fn forget_drops_what_is_settled_and_leaves_a_leader_its_key() {
     assert_eq!(1, one.begin("k").lead().attempt());
 }
 
-/// Catches a fence that begins anew with its record.
 #[test]
-fn the_fence_grows_over_forget_evict_and_ttl() {
-    let [one, two] = processes(usual);
+fn fence_increases_across_forget_evict_and_expiry() {
+    let [one, two] = processes(default_options);
     let mut last = 0;
     let mut grown = |fence| {
         assert!(fence > last, "{fence} after {last}");
@@ -90,10 +86,9 @@ fn the_fence_grows_over_forget_evict_and_ttl() {
     }
 }
 
-/// Catches an evicted lead that still writes, and followers that go with it.
 #[test]
-fn evict_makes_a_lead_stale_and_its_followers_go_on() {
-    let [one, two] = processes(usual);
+fn evict_supersedes_the_lead_and_releases_its_followers() {
+    let [one, two] = processes(default_options);
     assert!(!two.evict("k").unwrap());
     let late = one.begin("k").lead();
     thread::scope(|scope| {
@@ -109,24 +104,22 @@ fn evict_makes_a_lead_stale_and_its_followers_go_on() {
     assert!(two.look_up("k").unwrap().is_none());
 }
 
-/// Catches an operator who gets rid of a leader that hangs, and callers beside it that wait on.
 #[test]
 fn evict_frees_the_key_in_the_process_that_leads_it() {
     let [one] = processes(|table| table.lease(Duration::MAX));
     let late = one.begin("k").lead();
     thread::scope(|scope| {
-        let follower = scope.spawn(|| one.begin_timeout("k", BEAT));
-        in_line(&one, 1);
+        let follower = scope.spawn(|| one.begin_timeout("k", HEARTBEAT_LEASE));
+        wait_for_followers(&one, 1);
         assert!(one.evict("k").unwrap());
         follower.join().unwrap().lead().complete(response(2)).unwrap();
     });
-    assert_eq!(2, one.begin_timeout("k", BEAT).replayed());
+    assert_eq!(2, one.begin_timeout("k", HEARTBEAT_LEASE).replayed());
     assert_eq!(ErrorKind::Stale, kind(late.complete(response(1))));
 }
 
-/// Catches pages that overlap or miss a record, records of others, and what has expired.
 #[test]
-fn list_walks_the_records_of_a_scope() {
+fn list_pages_through_a_scope() {
     let [one] = processes(|table| table.scope("ada"));
     for number in 0..25 {
         one.begin(format!("k{number}")).lead().complete(response(number)).unwrap();
@@ -154,19 +147,17 @@ fn list_walks_the_records_of_a_scope() {
     assert!(one.list(None, 0).unwrap().is_empty());
 }
 
-/// Catches a purge that drops what is in progress or kept, is too early for those who follow, takes
-/// more than it was told, or nothing at all.
 #[test]
-fn purge_drops_what_expired_some_seconds_ago() {
+fn purge_deletes_records_after_the_grace_period() {
     grace::with_short_period(
-        "operators::purge_drops_what_expired_some_seconds_ago",
+        "operators::purge_deletes_records_after_the_grace_period",
         purge_in_batches,
     );
 }
 
 fn purge_in_batches() {
     let [one, two] = eventually("a purge in time", || {
-        let ([one, two], began) = (processes(usual), Instant::now());
+        let ([one, two], began) = (processes(default_options), Instant::now());
         for number in 0..3 {
             one.begin(format!("gone{number}")).lead().complete_for(response(1), SHORT).unwrap();
         }
@@ -188,17 +179,16 @@ fn purge_in_batches() {
     assert_eq!(0, two.purge(2).unwrap());
     lead.complete(response(1)).unwrap();
     for key in ["led", "kept"] {
-        assert_eq!(1, two.look(key).replayed());
+        assert_eq!(1, two.begin_now(key).replayed());
     }
 }
 
-/// Catches an operator's call that hides the store's failure behind an answer.
 #[test]
-fn operators_are_told_when_the_store_fails() {
-    use Verb::{Evict, Forget, List, Purge, Read};
-    let [one] = processes(usual);
-    for verb in [Forget, Read, List, Evict, Purge] {
-        one.wire.every(verb, Fault::Fail);
+fn operator_calls_report_store_errors() {
+    use Operation::{Evict, Forget, List, Purge, Read};
+    let [one] = processes(default_options);
+    for operation in [Forget, Read, List, Evict, Purge] {
+        one.flaky.every(operation, Fault::Fail);
     }
     assert_eq!(ErrorKind::Store, kind(one.forget("k")));
     assert_eq!(ErrorKind::Store, kind(one.look_up("k")));

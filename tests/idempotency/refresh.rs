@@ -93,14 +93,14 @@ fn detached_refreshes_are_bounded() {
 fn async_refreshes_are_bounded_if_all_callers_begin_together() {
     let (one, keys) = with_stale_keys(100);
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let claims = one.wire.freeze();
+    let claims = one.flaky.freeze();
     let spawn = |key| runtime.spawn(one.run_async(key, std::future::pending()));
     let callers: Vec<_> = keys.iter().map(spawn).collect();
     runtime.block_on(async {
-        while one.wire.begun(Verb::Claim) == 0 {
+        while one.flaky.begun(Operation::Claim) == 0 {
             tokio::task::yield_now().await;
         }
-        one.wire.mend();
+        one.flaky.clear_faults();
         claims.open();
         for caller in callers {
             assert_eq!(caller.await.unwrap().unwrap(), old());
@@ -129,7 +129,7 @@ fn error_of_a_refresh_does_not_replace_the_stale_response_of_other_callers() {
     thread::scope(|scope| {
         let mut other = None;
         let failed = one.try_run("0", || {
-            let read = one.wire.hold_next_answer(Verb::Read);
+            let read = one.flaky.hold_next_reply(Operation::Read);
             let caller = scope.spawn(|| one.try_run("0", || Err("unused")));
             read.wait_arrived(1);
             other = Some((caller, read));
@@ -148,7 +148,7 @@ fn promoted_follower_leads_with_its_own_options() {
         let lead = leader.begin().lead();
         thread::scope(|scope| {
             scope.spawn(|| {
-                in_line(one, 1);
+                wait_for_followers(one, 1);
                 lead.cancel().unwrap();
             });
             assert_eq!(follower.run(|| response(1)).unwrap().role, Role::Led);
@@ -176,11 +176,11 @@ fn completion_that_is_retried_in_the_background_replaces_the_stale_copy() {
     let [one] = processes(|table| always_stale(table).store_timeout(10 * SHORT));
     eventually("a stored response", || one.run("k", || response(1)).ok());
     let refresh = eventually("a lead", || one.begin("k").ok());
-    for verb in [Verb::Renew, Verb::Evict, Verb::Complete] {
-        one.wire.every(verb, Fault::Fail);
+    for operation in [Operation::Renew, Operation::Evict, Operation::Complete] {
+        one.flaky.every(operation, Fault::Fail);
     }
     assert_eq!(kind(Ok(refresh).lead().complete(response(2))), ErrorKind::Store);
-    one.wire.mend();
+    one.flaky.clear_faults();
     wait_until("the retry", || one.stats().in_flight == 0);
     assert_eq!(one.begin("k").lead().stale(), Some(response(2)));
 }
@@ -191,10 +191,10 @@ fn completion_that_is_retried_after_its_ttl_supersedes_the_stale_copy() {
         let [one] = processes(|table| always_stale(table).store_timeout(SHORT));
         one.run("k", || response(1)).unwrap();
         let refresh = one.request("k").ttl(SHORT).stale_for(stale_for).begin().lead();
-        one.wire.every(Verb::Renew, Fault::Fail);
+        one.flaky.every(Operation::Renew, Fault::Fail);
         let rejected = refresh.complete(response(2)).unwrap_err();
         pass(2 * SHORT);
-        one.wire.mend();
+        one.flaky.clear_faults();
         drop(rejected);
         wait_until("the retry", || one.stats().in_flight == 0);
         assert_eq!(one.begin("k").lead().stale(), expected);
@@ -209,7 +209,7 @@ fn oversized_refresh_does_not_restore_a_forgotten_copy() {
     one.run("k", || response(1)).unwrap();
     thread::scope(|scope| {
         // The refresh begins after `forget` has deleted the record, and before it deletes the copy.
-        let gate = two.wire.hold_next_answer(Verb::Forget);
+        let gate = two.flaky.hold_next_reply(Operation::Forget);
         let forget = scope.spawn(|| two.forget("k"));
         gate.wait_arrived(1);
         let outcome = one.run("k", || {
@@ -224,7 +224,7 @@ fn oversized_refresh_does_not_restore_a_forgotten_copy() {
 
 #[test]
 fn free_key_does_not_wait_for_busy_batches() {
-    let [one] = processes(usual);
+    let [one] = processes(default_options);
     let failing = one.begin("k").lead();
     let (source, started) = (RwLock::new(()), AtomicUsize::new(0));
     thread::scope(|scope| {
@@ -241,7 +241,7 @@ fn free_key_does_not_wait_for_busy_batches() {
         }
         wait_until("busy batches", || started.load(Ordering::Relaxed) == 3);
         failing.cancel().unwrap();
-        one.look("k").lead().complete(response(2)).unwrap();
+        one.begin_now("k").lead().complete(response(2)).unwrap();
         drop(is_slow);
     });
     assert_eq!(one.begin("k").replayed(), 2);

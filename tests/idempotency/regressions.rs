@@ -1,4 +1,4 @@
-//! What was found wrong once, each by what it broke.
+//! Regression tests that belong to no other module.
 
 use std::sync::Arc;
 use std::thread;
@@ -15,7 +15,8 @@ use crate::support::*;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// A transaction over records in memory: what it does is seen at once, and its commit is told lost.
+/// A transaction over `MemoryStore`. Its writes are visible immediately, and the reply to its
+/// commit is lost.
 struct Tx;
 
 impl Transaction for Tx {
@@ -44,7 +45,7 @@ impl Transaction for Tx {
 }
 
 #[test]
-fn a_commit_whose_answer_was_lost_is_found_though_nothing_is_kept() {
+fn commit_with_lost_reply_succeeds_with_zero_ttl() {
     let table =
         IdempotencyTable::builder().ttl(Duration::ZERO).over(Arc::new(MemoryStore::new())).unwrap();
     let BeginIn::Lead(lead) = table.request("k").claim_in(&mut Tx).unwrap() else { panic!() };
@@ -53,7 +54,7 @@ fn a_commit_whose_answer_was_lost_is_found_though_nothing_is_kept() {
 }
 
 #[test]
-fn a_held_record_committed_without_a_response_stays_unknown() {
+fn blocked_record_committed_without_a_response_stays_unknown() {
     let table = IdempotencyTable::builder()
         .ttl(20 * MS)
         .lease(20 * MS)
@@ -67,14 +68,13 @@ fn a_held_record_committed_without_a_response_stays_unknown() {
     assert_eq!(found.map_err(|error| error.kind()), Err(ErrorKind::Unknown));
 }
 
-/// A follower here waited for a lead of this process all the time.
 #[test]
-fn an_unkept_response_of_an_overdue_lead_reaches_its_followers_here() {
+fn uncached_response_of_an_expired_lead_reaches_local_followers() {
     let [one] = processes(|table| table.ttl(Duration::ZERO).lease(500 * MS).heartbeat(false));
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let follower = follow(scope, &one, "k");
-        let gate = one.wire.hold_next(Verb::Claim);
+        let gate = one.flaky.hold_next(Operation::Claim);
         gate.wait_arrived(1); // its lease has passed, and the follower asks the store
         lead.complete(response(1)).unwrap(); // nobody took over
         gate.open();
@@ -82,16 +82,15 @@ fn an_unkept_response_of_an_overdue_lead_reaches_its_followers_here() {
     });
 }
 
-/// The same, overtaken by a leader elsewhere that completes without keeping.
 #[test]
-fn an_unkept_response_of_the_successor_elsewhere_reaches_the_followers_here() {
+fn uncached_response_of_a_remote_successor_reaches_local_followers() {
     let [one, two] = processes(|table| table.ttl(Duration::ZERO).lease(500 * MS).heartbeat(false));
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let follower = follow(scope, &one, "k");
-        let gate = one.wire.hold_next(Verb::Claim);
+        let gate = one.flaky.hold_next(Operation::Claim);
         gate.wait_arrived(1);
-        let successor = two.begin_patiently("k").lead();
+        let successor = two.begin_waiting("k").lead();
         successor.complete(response(2)).unwrap();
         gate.open();
         assert_eq!(follower.join().unwrap().shared(), 2);
@@ -104,7 +103,7 @@ fn dropping_a_table_does_not_wait_for_each_of_its_leads() {
     let [one] = processes(|table| table.lease(LONG));
     let leads: Vec<_> = (0..5).map(|n| one.begin(format!("k{n}")).lead()).collect();
     leads.into_iter().for_each(std::mem::forget); // as a C program leaves them
-    let gate = one.wire.freeze();
+    let gate = one.flaky.freeze();
     let start = Instant::now();
     drop(one);
     let took = start.elapsed();
@@ -113,7 +112,7 @@ fn dropping_a_table_does_not_wait_for_each_of_its_leads() {
 }
 
 #[test]
-fn leads_that_were_lost_are_forgotten() {
+fn lost_leads_are_removed_from_the_registry() {
     let [one] =
         processes(|table| table.ttl(20 * MS).lease(20 * MS).heartbeat(false).max_in_flight(8));
     for n in 0..32 {
@@ -132,46 +131,44 @@ impl Process {
 }
 
 #[test]
-fn a_line_that_is_cut_again_and_again_is_no_storm() {
-    let [one, two] = processes(usual);
-    two.wire.news(Line::Fragile);
+fn listener_backs_off_between_reconnections() {
+    let [one, two] = processes(default_options);
+    two.flaky.set_listener_mode(ListenerMode::Flapping);
     let lead = one.begin("k").lead();
     let _ = two.begin_timeout("k", Duration::from_secs(1));
     drop(lead);
-    let (listens, claims) = (two.wire.begun(Verb::Listen), two.wire.begun(Verb::Claim));
+    let (listens, claims) = (two.flaky.begun(Operation::Listen), two.flaky.begun(Operation::Claim));
     assert!(listens < 100 && claims < 100, "{listens} listens, {claims} claims in a second");
 }
 
 #[test]
-fn a_heartbeat_survives_a_driver_that_panics() {
+fn heartbeat_survives_a_panicking_store() {
     let [one] = processes(|table| table.lease(200 * MS));
-    one.wire.next(Verb::Renew, Fault::Panic);
+    one.flaky.next(Operation::Renew, Fault::Panic);
     let lead = one.begin("k").lead();
-    one.wire.wait_ended(Verb::Renew, 3); // or no heart beats any more
+    one.flaky.wait_ended(Operation::Renew, 3); // The heartbeats must have continued.
     drop(lead);
 }
 
-/// The longest time that there is, and a heart that beats.
 #[test]
-fn a_heartbeat_bears_the_longest_store_timeout() {
+fn heartbeat_works_with_the_maximum_store_timeout() {
     let [one] = processes(|table| table.store_timeout(Duration::MAX).lease(200 * MS));
     let lead = one.begin("k").lead();
-    one.wire.wait_ended(Verb::Renew, 3); // or no heart beats any more
+    one.flaky.wait_ended(Operation::Renew, 3); // The heartbeats must have continued.
     drop(lead);
 }
 
-/// Another key, of which the table keeps what it knows of forgotten ones in the same place.
-fn neighbour(key: &str) -> String {
+/// Returns another key whose record ID selects the same shard of the table.
+fn key_in_same_shard(key: &str) -> String {
     let bucket = |key: &str| RecordKey::new([], key).unwrap().id().0[0] % 64;
     let mut others = (0..).map(|number| format!("other {number}"));
     others.find(|other| bucket(other) == bucket(key)).unwrap()
 }
 
-/// Another key was forgotten meanwhile.
 #[test]
-fn a_run_that_begins_its_own_key_is_found_after_a_forget_too() {
-    let [one] = processes(usual);
-    let other = neighbour("k");
+fn deadlock_is_detected_after_forget_of_another_key() {
+    let [one] = processes(default_options);
+    let other = key_in_same_shard("k");
     let mut found = None;
     let _ = one.run("k", || {
         let _ = one.forget(&other);
@@ -182,25 +179,23 @@ fn a_run_that_begins_its_own_key_is_found_after_a_forget_too() {
     assert_eq!(found.unwrap().map_err(|error| error.kind()), Err(ErrorKind::WouldDeadlock));
 }
 
-/// And its followers here ask the store no more than before.
 #[test]
-fn followers_here_ask_nobody_after_a_forget_of_another_key() {
-    let [one] = processes(usual);
-    let other = neighbour("k");
+fn forget_of_another_key_causes_no_extra_claims() {
+    let [one] = processes(default_options);
+    let other = key_in_same_shard("k");
     let lead = one.begin("k").lead();
-    let before = one.wire.begun(Verb::Claim);
+    let before = one.flaky.begun(Operation::Claim);
     let _ = one.forget(&other);
     thread::scope(|scope| {
         let follower = scope.spawn(|| one.begin_timeout("k", 500 * MS));
         let _ = follower.join().unwrap();
     });
     drop(lead);
-    assert_eq!(one.wire.begun(Verb::Claim), before);
+    assert_eq!(one.flaky.begun(Operation::Claim), before);
 }
 
-/// Chores and purges have time though many lead.
 #[test]
-fn a_withdrawal_gets_its_answer_though_many_lead() {
+fn withdrawal_is_not_starved_by_heartbeats() {
     let [one] = processes(|table| table.lease(600 * MS));
     let leads: Vec<_> = (0..300)
         .map(|n| {
@@ -208,21 +203,20 @@ fn a_withdrawal_gets_its_answer_though_many_lead() {
             one.begin(format!("k{n}")).lead()
         })
         .collect();
-    // The store takes 50 ms over it, and a lead needs care every few of them.
-    let gate = one.wire.hold_next(Verb::Withdraw);
-    one.wire.next(Verb::Claim, Fault::LoseAnswer);
-    let _ = one.look("lost");
+    // The withdrawal takes 50 ms, during which several heartbeats are due.
+    let gate = one.flaky.hold_next(Operation::Withdraw);
+    one.flaky.next(Operation::Claim, Fault::LoseReply);
+    let _ = one.begin_now("lost");
     gate.wait_arrived(1);
     pass(50 * MS);
     gate.open();
     wait_until("it is withdrawn", || one.look_up("lost").unwrap().is_none());
-    assert_eq!(1, one.wire.begun(Verb::Withdraw));
+    assert_eq!(1, one.flaky.begun(Operation::Withdraw));
     drop(leads);
 }
 
-/// MISMATCH before OVERLOADED.
 #[test]
-fn a_mismatch_is_told_at_the_limit_too() {
+fn mismatch_takes_precedence_over_overloaded() {
     let [one] = processes(|table| table.max_in_flight(1));
     let _lead = one.request("k").fingerprint("a").begin().lead();
     let other = one.request("k").fingerprint("b").timeout(Duration::ZERO).begin();
@@ -230,32 +224,32 @@ fn a_mismatch_is_told_at_the_limit_too() {
 }
 
 #[test]
-fn a_replay_takes_no_place_in_flight() {
+fn replay_needs_no_capacity() {
     let [one] = processes(|table| table.max_in_flight(1));
     one.begin("done").lead().complete(response(1)).unwrap();
     let _lead = one.begin("k").lead();
-    assert_eq!(one.look("done").replayed(), 1);
+    assert_eq!(one.begin_now("done").replayed(), 1);
 }
 
-/// An unsure completion, sent again with other bytes: what the store has is what all get.
+/// The first write is in doubt, and the second one has other bytes.
 #[test]
-fn a_completion_sent_again_with_other_bytes_shares_what_the_store_has() {
+fn repeated_completion_shares_the_stored_response() {
     let [one, two] = processes(|table| table.store_timeout(50 * MS));
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let follower = follow(scope, &one, "k");
-        one.wire.every(Verb::Complete, Fault::LoseAnswer);
+        one.flaky.every(Operation::Complete, Fault::LoseReply);
         let refused = lead.complete(response(1)).unwrap_err();
-        one.wire.mend();
+        one.flaky.clear_faults();
         refused.lead.unwrap().complete(response(2)).unwrap();
-        let (here, stored) = (follower.join().unwrap().shared(), two.look("k").replayed());
+        let (here, stored) = (follower.join().unwrap().shared(), two.begin_now("k").replayed());
         assert_eq!(here, stored);
     });
 }
 
-/// A lead that was just granted was counted twice for a moment, and another within the limit refused.
+/// A lead must not be counted both as reserved and as registered.
 #[test]
-fn as_many_lead_as_may_though_they_begin_at_once() {
+fn concurrent_callers_can_use_the_full_capacity() {
     let [one] = processes(|table| table.max_in_flight(4));
     for round in 0..50 {
         let leads: Vec<_> = thread::scope(|scope| {
@@ -273,12 +267,11 @@ fn as_many_lead_as_may_though_they_begin_at_once() {
     }
 }
 
-/// Many leads must not lose their leases to a store that takes its time for each.
 #[test]
-fn leads_are_renewed_side_by_side() {
+fn heartbeats_run_concurrently() {
     let [one] = processes(|table| table.lease(Duration::from_secs(2)));
     let gate = Arc::new(Gate::default());
-    one.wire.every(Verb::Renew, Fault::Wait(Arc::clone(&gate)));
+    one.flaky.every(Operation::Renew, Fault::DelayRequest(Arc::clone(&gate)));
     let leads: Vec<_> = (0..4).map(|n| one.begin(format!("k{n}")).lead()).collect();
     gate.wait_together(4);
     gate.open();
@@ -287,39 +280,37 @@ fn leads_are_renewed_side_by_side() {
     }
 }
 
-/// Catches finished work that runs again because the store's driver panicked when it was told.
 #[test]
-fn a_completion_that_panics_is_recorded_all_the_same() {
+fn completion_is_stored_after_a_store_panic() {
     let [table] = processes(|table| table.lease(LONG));
-    table.wire.next(Verb::Complete, Fault::Panic);
+    table.flaky.next(Operation::Complete, Fault::Panic);
     let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         let lead = table.begin("k").lead();
         let _ = lead.complete(response(1));
     }));
     assert!(panicked.is_err());
-    assert_eq!(1, table.begin_patiently("k").replayed());
+    assert_eq!(1, table.begin_waiting("k").replayed());
     assert_eq!(table.stats().in_flight, 0);
 }
 
-/// And of what isn't finished, that it may have happened.
 #[test]
-fn a_lead_whose_settling_panics_is_abandoned() {
+fn lead_is_abandoned_after_a_store_panic() {
     let [table] = processes(|table| table.lease(LONG));
-    table.wire.next(Verb::Release, Fault::Panic);
+    table.flaky.next(Operation::Release, Fault::Panic);
     let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         let _ = table.begin("k").lead().abandon();
     }));
     assert!(panicked.is_err());
-    assert_eq!(2, table.begin_patiently("k").lead().attempt());
+    assert_eq!(2, table.begin_waiting("k").lead().attempt());
 }
 
-/// A transaction that is seen at once, with something that happens in the middle of a call.
-struct Meanwhile<F: FnMut()> {
+/// A transaction whose writes are visible immediately, and that runs a callback during a call.
+struct InterruptedTx<F: FnMut()> {
     claimed: bool,
     then: F,
 }
 
-impl<F: FnMut()> Transaction for Meanwhile<F> {
+impl<F: FnMut()> Transaction for InterruptedTx<F> {
     type Store = MemoryStore;
     fn claim(
         &mut self,
@@ -349,7 +340,7 @@ impl<F: FnMut()> Transaction for Meanwhile<F> {
     }
 }
 
-/// Forgets the key, and has a caller come since: answers what that one is told.
+/// Forgets the key, and starts a later caller. Its thread returns whether it leads.
 fn forget_and_begin(table: &Arc<IdempotencyTable>) -> thread::JoinHandle<bool> {
     assert!(table.forget("k").unwrap());
     let late = Arc::clone(table);
@@ -361,24 +352,24 @@ fn forget_and_begin(table: &Arc<IdempotencyTable>) -> thread::JoinHandle<bool> {
 }
 
 #[test]
-fn what_a_transaction_read_before_a_forget_is_not_told_to_who_came_since() {
+fn later_caller_does_not_share_a_transactions_forgotten_replay() {
     let table = Arc::new(IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap());
     table.begin("k").lead().complete(response(1)).unwrap();
     let mut since = None;
     let then = || since = Some(forget_and_begin(&table));
-    let mut tx = Meanwhile { claimed: true, then };
+    let mut tx = InterruptedTx { claimed: true, then };
     let BeginIn::Replayed(_) = table.request("k").claim_in(&mut tx).unwrap() else { panic!() };
-    assert!(since.unwrap().join().unwrap(), "it was told what had been forgotten");
+    assert!(since.unwrap().join().unwrap(), "it got the forgotten response");
 }
 
 #[test]
-fn what_a_transaction_committed_before_a_forget_is_not_told_to_who_came_since() {
+fn later_caller_does_not_share_a_transactions_forgotten_commit() {
     let table = Arc::new(IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap());
     let mut since = None;
     let then = || since = Some(forget_and_begin(&table));
-    let mut tx = Meanwhile { claimed: false, then };
+    let mut tx = InterruptedTx { claimed: false, then };
     let BeginIn::Lead(lead) = table.request("k").claim_in(&mut tx).unwrap() else { panic!() };
     let done = lead.complete_in(&mut tx, response(1)).unwrap();
     done.commit(tx).unwrap();
-    assert!(since.unwrap().join().unwrap(), "it was told what had been forgotten");
+    assert!(since.unwrap().join().unwrap(), "it got the forgotten response");
 }

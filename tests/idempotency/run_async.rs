@@ -1,4 +1,4 @@
-//! Asynchronous work belongs to all who wait for it in its process.
+//! `run_async`: the work is shared by all local callers that wait for it.
 
 use std::io;
 use std::sync::Arc;
@@ -24,14 +24,14 @@ fn ends<E: std::fmt::Debug>(mut task: Task<'_, Result<Outcome<Response>, E>>) ->
 }
 
 #[test]
-fn the_work_goes_on_for_all_processes_when_its_own_caller_is_dropped() {
+fn work_continues_when_its_first_caller_is_dropped() {
     let [one, two] = processes(onceflight::idempotency::Builder::at_most_once);
     let (remote, work) = work();
     let leader = leading(one.run_async("k", work), &remote);
     let here = Task::waiting(one.run_async("k", unused()));
-    in_line(&one, 1);
+    wait_for_followers(&one, 1);
     let elsewhere = Task::waiting(two.run_async("k", unused()));
-    two.wire.wait_ended(Verb::Claim, 1);
+    two.flaky.wait_ended(Operation::Claim, 1);
     drop(leader);
     remote.end(response(201));
     assert_eq!((ends(here), ends(elsewhere)), ((201, Role::Shared), (201, Role::Shared)));
@@ -39,19 +39,19 @@ fn the_work_goes_on_for_all_processes_when_its_own_caller_is_dropped() {
 }
 
 #[test]
-fn work_that_nobody_waits_for_ends_and_its_key_is_abandoned() {
-    let [one, two] = processes(usual);
+fn work_is_abandoned_with_its_last_caller() {
+    let [one, two] = processes(default_options);
     let (remote, work) = work();
     let leader = leading(one.run_async("k", work), &remote);
     drop(Task::waiting(one.run_async("k", unused())));
     assert!(!remote.is_dropped());
     drop(leader);
     assert!(remote.is_dropped());
-    assert!(two.begin_patiently("k").lead().attempt() > 1);
+    assert!(two.begin_waiting("k").lead().attempt() > 1);
 }
 
 #[test]
-fn callers_share_an_error_and_operators_read_it() {
+fn error_is_shared_and_stored_as_the_last_failure() {
     for at_most_once in [false, true] {
         let [one, two] = processes(|table| if at_most_once { table.at_most_once() } else { table });
         let (remote, work) = work();
@@ -60,7 +60,7 @@ fn callers_share_an_error_and_operators_read_it() {
         remote.end(Err(io::Error::other("no answer from the bank")));
         let errors = callers.iter_mut().map(|caller| match eventually("it", || caller.step()) {
             Err(RunError::Work(error)) => error,
-            other => panic!("the error of the work was due: {other:?}"),
+            other => panic!("the error of the work was expected: {other:?}"),
         });
         let errors: Vec<_> = errors.collect();
         assert!(errors.iter().all(|error| Arc::ptr_eq(error, &errors[0])));
@@ -73,8 +73,8 @@ fn callers_share_an_error_and_operators_read_it() {
 }
 
 #[test]
-fn a_caller_with_another_payload_shares_nothing() {
-    let [one] = processes(usual);
+fn caller_with_another_fingerprint_does_not_share_the_work() {
+    let [one] = processes(default_options);
     let (remote, work) = work();
     let leader = leading(one.request("k").fingerprint("3 teas").run_async(work), &remote);
     let mut other = Task::new(one.request("k").fingerprint("9 teas").run_async(unused()));
@@ -85,27 +85,26 @@ fn a_caller_with_another_payload_shares_nothing() {
 }
 
 #[test]
-fn a_response_that_is_too_large_is_its_callers_alone() {
+fn oversized_response_reaches_only_its_own_caller() {
     let [one] = processes(|table| table.max_response_len(1));
     assert_eq!(ends(Task::new(one.run_async("k", async { response(201) }))), (201, Role::NotKept));
     assert_eq!(kind(block_on(one.run_async("k", unused()))), ErrorKind::NotKept);
 }
 
 #[test]
-fn work_that_needs_its_own_key_gets_an_error() {
-    let [one] = processes(usual);
+fn recursive_work_returns_would_deadlock() {
+    let [one] = processes(default_options);
     let inner = one.run_async("k", unused());
     match block_on(one.try_run_async("k", async { Ok::<_, onceflight::Error>(inner.await?.value) }))
     {
         Err(RunError::Work(error)) => assert_eq!(error.kind(), ErrorKind::WouldDeadlock),
-        other => panic!("the error of the work was due: {other:?}"),
+        other => panic!("the error of the work was expected: {other:?}"),
     }
 }
 
-/// A timeout doesn't limit a leader, so it doesn't end this ring.
 #[test]
-fn a_ring_through_a_leader_with_a_timeout_gets_an_error() {
-    let [one] = processes(usual);
+fn cycle_through_a_leader_with_a_timeout_is_detected() {
+    let [one] = processes(default_options);
     let back = one.run_async("a", unused());
     let b = async { Ok::<_, onceflight::Error>(back.await?.value) };
     let inner = one.request("b").timeout(Duration::from_secs(3600)).try_run_async(b);

@@ -1,4 +1,4 @@
-//! A scope is part of the key: whose it is.
+//! A scope is the namespace of a key.
 
 use std::time::Duration;
 
@@ -7,10 +7,9 @@ use onceflight::store::MemoryStore;
 
 use crate::support::*;
 
-/// Catches a replay across principals.
 #[test]
-fn the_same_key_in_two_scopes_is_two_keys() {
-    let [one, two] = processes(usual);
+fn scopes_separate_equal_keys() {
+    let [one, two] = processes(default_options);
     let ada = one.request("k").scope("ada").fingerprint("a").begin().lead();
     let bob = two.request("k").scope("bob").fingerprint("b").begin().lead();
     let nobody = one.begin("k").lead();
@@ -26,11 +25,9 @@ fn the_same_key_in_two_scopes_is_two_keys() {
     }
 }
 
-/// Catches scope and key that are run together: in the store's name of a record, and in this
-/// process's of a flight.
 #[test]
-fn where_a_scope_ends_and_its_key_begins_is_told_apart() {
-    let [one, two] = processes(usual);
+fn boundary_between_scope_and_key_is_unambiguous() {
+    let [one, two] = processes(default_options);
     let names =
         [("ab", "c", ""), ("a", "bc", ""), ("", "abc", ""), ("abc", "", ""), ("a", "b", "c")];
     let leads = names.map(|(scope, key, fingerprint)| {
@@ -45,9 +42,8 @@ fn where_a_scope_ends_and_its_key_begins_is_told_apart() {
     }
 }
 
-/// Catches a table's scope that is the default of its requests only, or of its operators only.
 #[test]
-fn a_tables_scope_is_that_of_its_requests_and_its_operators() {
+fn tables_scope_applies_to_requests_and_operator_calls() {
     let store = MemoryStore::new();
     let ada = Process::new(&store, |table| table.scope("ada"));
     let bob = Process::new(&store, |table| table.scope("bob"));
@@ -62,27 +58,25 @@ fn a_tables_scope_is_that_of_its_requests_and_its_operators() {
     ada.begin("k").lead().cancel().unwrap();
 }
 
-/// Catches an order that is paid again, because somebody has evicted a key that its own begins with. (A scope of 16 bytes might be an
-/// HTTP server's.)
+/// A scope of 16 bytes could be mistaken for that of an HTTP server.
 #[test]
-fn operators_mean_the_very_key_in_any_scope() {
+fn operator_calls_match_the_exact_key_in_any_scope() {
     let [one] = processes(|table| table.scope("shop.example.com"));
     one.begin("ann@mail.example").lead().complete(response(1)).unwrap();
     assert!(one.look_up("ann").unwrap().is_none());
     assert!(!one.evict("ann").unwrap());
     assert_eq!(1, one.begin("ann@mail.example").replayed());
-    assert_eq!(0, one.wire.begun(Verb::List), "a miss costs no list");
+    assert_eq!(0, one.flaky.begun(Operation::List), "a miss costs no list");
 }
 
-/// Catches a scope that is cut short instead of refused.
 #[test]
-fn a_scope_that_is_too_long_is_refused() {
-    let [one] = processes(usual);
-    let (most, more) = ([7; 1024], [7; 1025]);
-    one.request("k").scope(&most).begin().lead().cancel().unwrap();
-    let refused = error(one.request("k").scope(&more).timeout(Duration::ZERO).begin());
+fn oversized_scope_is_rejected() {
+    let [one] = processes(default_options);
+    let (longest, too_long) = ([7; 1024], [7; 1025]);
+    one.request("k").scope(&longest).begin().lead().cancel().unwrap();
+    let refused = error(one.request("k").scope(&too_long).timeout(Duration::ZERO).begin());
     assert_eq!(ErrorKind::TooLarge, refused.kind());
     assert!(refused.to_string().contains("1025") && refused.to_string().contains("1024"));
-    let table = onceflight::IdempotencyTable::builder().scope(more);
-    assert_eq!(ErrorKind::TooLarge, kind(table.over(one.wire.clone())));
+    let table = onceflight::IdempotencyTable::builder().scope(too_long);
+    assert_eq!(ErrorKind::TooLarge, kind(table.over(one.flaky.clone())));
 }

@@ -1,4 +1,4 @@
-//! Processes over one store, waiting for events, and taking outcomes apart.
+//! Simulated processes over one store, waits for events, and assertions on outcomes.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -9,39 +9,39 @@ use onceflight::idempotency::{Begin, Builder, Lead};
 use onceflight::store::{MemoryStore, Record, Response};
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 
-pub use crate::flaky::{Fault, Flaky, Line, Verb};
+pub use crate::flaky::{Fault, Flaky, ListenerMode, Operation};
 
 #[path = "../support/polling.rs"]
 #[allow(dead_code, reason = "shared")]
 mod polling;
 pub use polling::{MAX_WAIT, eventually, pass, wait_until, within};
 
-/// A lease or a ttl that never passes during a test.
+/// A lease or TTL that never expires during a test.
 pub const LONG: Duration = Duration::from_secs(3600);
-/// One that a test waits for.
+/// A lease or TTL whose expiry a test waits for.
 pub const SHORT: Duration = Duration::from_millis(20);
-/// A lease that a heartbeat keeps up even on a machine that stalls for a while.
-pub const BEAT: Duration = Duration::from_millis(1200);
+/// A lease that heartbeats can maintain even on a loaded machine.
+pub const HEARTBEAT_LEASE: Duration = Duration::from_millis(1200);
 
-/// A table, and the store as it reaches it. Two of them over one store stand for two processes.
+/// A table and its connection to the store.
 pub struct Process {
     table: IdempotencyTable,
-    pub wire: Arc<Flaky>,
+    pub flaky: Arc<Flaky>,
 }
 
 impl Process {
     pub fn new(store: &MemoryStore, setup: impl FnOnce(Builder) -> Builder) -> Self {
-        let wire = Flaky::over(store);
-        let table = setup(IdempotencyTable::builder()).over(wire.clone()).unwrap();
-        Self { table, wire }
+        let flaky = Flaky::over(store);
+        let table = setup(IdempotencyTable::builder()).over(flaky.clone()).unwrap();
+        Self { table, flaky }
     }
 
-    /// The one look that a caller has who doesn't wait.
-    pub fn look(&self, key: &str) -> Result<Begin<'_>, Error> {
+    /// Begins with a timeout of zero.
+    pub fn begin_now(&self, key: &str) -> Result<Begin<'_>, Error> {
         self.begin_timeout(key, Duration::ZERO)
     }
 
-    pub fn begin_patiently(&self, key: &str) -> Result<Begin<'_>, Error> {
+    pub fn begin_waiting(&self, key: &str) -> Result<Begin<'_>, Error> {
         self.begin_timeout(key, MAX_WAIT)
     }
 
@@ -57,19 +57,18 @@ impl Deref for Process {
     }
 }
 
-/// Processes that share a store, each set up in the same way.
+/// Returns processes that share a store and have the same options.
 pub fn processes<const N: usize>(setup: impl Fn(Builder) -> Builder) -> [Process; N] {
     let store = MemoryStore::new();
     std::array::from_fn(|_| Process::new(&store, &setup))
 }
 
-/// The table's defaults.
-pub fn usual(table: Builder) -> Builder {
+pub fn default_options(table: Builder) -> Builder {
     table
 }
 
-/// Leads are lost as soon as their short lease has passed.
-pub fn fleeting(table: Builder) -> Builder {
+/// Sets a short lease without heartbeats.
+pub fn short_lease(table: Builder) -> Builder {
     table.lease(SHORT).heartbeat(false)
 }
 
@@ -77,37 +76,36 @@ pub fn response(status: i32) -> Response {
     Response::new(status, format!("response {status}").as_bytes())
 }
 
-/// Waits until so many followers are in line in this process.
+/// Waits until the process has exactly `count` followers.
 #[track_caller]
-pub fn in_line(process: &Process, count: u64) {
+pub fn wait_for_followers(process: &Process, count: u64) {
     wait_until("followers in line", || process.stats().waiting == count);
 }
 
-/// A caller that waits, in a thread of its own.
+/// A caller that waits on its own thread.
 pub type Waiting<'scope, 't> = ScopedJoinHandle<'scope, Result<Begin<'t>, Error>>;
 
-/// Begins in a process where the key is led or asked for, and returns once it is in line.
+/// Starts a follower of a local caller, and returns once it has joined the queue.
 pub fn follow<'scope, 'env, 't: 'scope>(
     scope: &'scope Scope<'scope, 'env>,
     process: &'t Process,
     key: &'t str,
 ) -> Waiting<'scope, 't> {
     let before = process.stats().waiting;
-    let waiting = scope.spawn(move || process.begin_patiently(key));
-    in_line(process, before + 1);
+    let waiting = scope.spawn(move || process.begin_waiting(key));
+    wait_for_followers(process, before + 1);
     waiting
 }
 
-/// Begins in a process where nobody has begun, while the key is in progress elsewhere, and returns
-/// once the store has said so.
+/// Starts a watcher of a key that another process leads, and returns after its first claim.
 pub fn watch<'scope, 'env, 't: 'scope>(
     scope: &'scope Scope<'scope, 'env>,
     process: &'t Process,
     key: &'t str,
 ) -> Waiting<'scope, 't> {
-    let before = process.wire.ended(Verb::Claim);
-    let waiting = scope.spawn(move || process.begin_patiently(key));
-    process.wire.wait_ended(Verb::Claim, before + 1);
+    let before = process.flaky.ended(Operation::Claim);
+    let waiting = scope.spawn(move || process.begin_waiting(key));
+    process.flaky.wait_ended(Operation::Claim, before + 1);
     waiting
 }
 
@@ -119,27 +117,27 @@ pub fn kind<T>(result: Result<T, impl Into<Error>>) -> ErrorKind {
 #[track_caller]
 pub fn error<T>(result: Result<T, impl Into<Error>>) -> Error {
     match result {
-        Ok(_) => panic!("an error was due"),
+        Ok(_) => panic!("an error was expected"),
         Err(error) => error.into(),
     }
 }
 
-/// Takes outcomes apart, and says what came instead.
-pub trait Taken<'t> {
+/// Unwraps an expected outcome, and panics with any other.
+pub trait ExpectOutcome<'t> {
     fn lead(self) -> Lead<'t>;
     fn shared(self) -> i32;
     fn replayed(self) -> i32;
-    /// Either.
+    /// Accepts a shared or a replayed response.
     fn status(self) -> i32;
     fn bypassed(self);
 }
 
-impl<'t> Taken<'t> for Result<Begin<'t>, Error> {
+impl<'t> ExpectOutcome<'t> for Result<Begin<'t>, Error> {
     #[track_caller]
     fn lead(self) -> Lead<'t> {
         match self {
             Ok(Begin::Lead(lead)) => lead,
-            other => panic!("a lead was due: {other:?}"),
+            other => panic!("a lead was expected: {other:?}"),
         }
     }
 
@@ -147,7 +145,7 @@ impl<'t> Taken<'t> for Result<Begin<'t>, Error> {
     fn shared(self) -> i32 {
         match self {
             Ok(Begin::Shared(response)) => checked(&response),
-            other => panic!("a shared response was due: {other:?}"),
+            other => panic!("a shared response was expected: {other:?}"),
         }
     }
 
@@ -155,7 +153,7 @@ impl<'t> Taken<'t> for Result<Begin<'t>, Error> {
     fn replayed(self) -> i32 {
         match self {
             Ok(Begin::Replayed(response)) => checked(&response),
-            other => panic!("a replay was due: {other:?}"),
+            other => panic!("a replay was expected: {other:?}"),
         }
     }
 
@@ -163,17 +161,17 @@ impl<'t> Taken<'t> for Result<Begin<'t>, Error> {
     fn status(self) -> i32 {
         match self {
             Ok(Begin::Shared(response) | Begin::Replayed(response)) => checked(&response),
-            other => panic!("a response was due: {other:?}"),
+            other => panic!("a response was expected: {other:?}"),
         }
     }
 
     #[track_caller]
     fn bypassed(self) {
-        assert!(matches!(self, Ok(Begin::Bypass)), "a bypass was due: {self:?}");
+        assert!(matches!(self, Ok(Begin::Bypass)), "a bypass was expected: {self:?}");
     }
 }
 
-/// The status of one of [`response`]'s, whole.
+/// Checks the body of a [`response`], and returns its status.
 #[track_caller]
 fn checked(found: &Response) -> i32 {
     assert_eq!(response(found.status()).data(), found.data());

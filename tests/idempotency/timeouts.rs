@@ -1,4 +1,4 @@
-//! Every caller has its own deadline, and what is over for one goes on for the others.
+//! Each caller has its own deadline, and its timeout doesn't affect the others.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -7,71 +7,67 @@ use onceflight::ErrorKind;
 
 use crate::support::*;
 
-/// Catches a caller without time that doesn't ask the store, asks twice, or waits.
 #[test]
-fn no_time_is_one_look() {
-    let [one, two] = processes(usual);
-    let lead = one.look("k").lead();
-    assert_eq!((1, 1), (one.wire.begun(Verb::Claim), one.wire.all_begun()));
-    assert_eq!(ErrorKind::Timeout, kind(two.look("k")));
+fn zero_timeout_queries_the_store_once() {
+    let [one, two] = processes(default_options);
+    let lead = one.begin_now("k").lead();
+    assert_eq!((1, 1), (one.flaky.begun(Operation::Claim), one.flaky.all_begun()));
+    assert_eq!(ErrorKind::Timeout, kind(two.begin_now("k")));
     lead.complete(response(1)).unwrap();
-    assert_eq!(1, two.look("k").replayed());
-    assert_eq!((2, 2), (two.wire.begun(Verb::Claim), two.wire.all_begun()));
-    assert_eq!(0, two.wire.begun(Verb::Listen));
+    assert_eq!(1, two.begin_now("k").replayed());
+    assert_eq!((2, 2), (two.flaky.begun(Operation::Claim), two.flaky.all_begun()));
+    assert_eq!(0, two.flaky.begun(Operation::Listen));
 }
 
-/// Catches a caller without time that takes a place in line, or disturbs the leader.
 #[test]
-fn no_time_takes_no_place_in_line() {
-    let [one, two] = processes(usual);
+fn zero_timeout_does_not_join_the_queue() {
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     for _ in 0..3 {
-        assert_eq!(ErrorKind::Timeout, kind(two.look("k")));
-        assert_eq!(ErrorKind::Timeout, kind(one.look("k")));
+        assert_eq!(ErrorKind::Timeout, kind(two.begin_now("k")));
+        assert_eq!(ErrorKind::Timeout, kind(one.begin_now("k")));
     }
     assert_eq!((3, 0), (one.stats().timeouts, one.stats().waiting));
     lead.complete(response(1)).unwrap();
 }
 
-/// Catches a caller without time that joins a claim of its process and waits for that.
 #[test]
-fn no_time_does_not_wait_for_a_claim_of_this_process() {
-    let [one, two] = processes(usual);
+fn zero_timeout_does_not_wait_for_a_local_claim() {
+    let [one, two] = processes(default_options);
     two.begin("done").lead().complete(response(1)).unwrap();
     for key in ["done", "new"] {
-        let gate = one.wire.hold_next(Verb::Claim);
+        let gate = one.flaky.hold_next(Operation::Claim);
         thread::scope(|scope| {
-            let asking = scope.spawn(|| one.begin_patiently(key).map(drop));
+            let claiming = scope.spawn(|| one.begin_waiting(key).map(drop));
             gate.wait_arrived(1);
             if key == "done" {
-                assert_eq!(1, one.look(key).replayed());
+                assert_eq!(1, one.begin_now(key).replayed());
             } else {
-                assert_eq!(ErrorKind::Timeout, kind(one.look(key)));
+                assert_eq!(ErrorKind::Timeout, kind(one.begin_now(key)));
             }
             gate.open();
-            asking.join().unwrap().unwrap();
+            claiming.join().unwrap().unwrap();
         });
     }
 }
 
-/// Catches a follower that leaves early, or late by another's deadline, or disturbs who stays.
 #[test]
-fn each_follower_leaves_at_its_own_deadline() {
-    let [one, two] = processes(usual);
+fn each_follower_times_out_at_its_own_deadline() {
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         for process in [&one, &two] {
-            let hasty = scope.spawn(|| {
+            let short_timeout = scope.spawn(|| {
                 let start = Instant::now();
                 let left = kind(process.begin_timeout("k", SHORT));
                 (left, start.elapsed())
             });
-            let (left, after) = hasty.join().unwrap();
+            let (left, after) = short_timeout.join().unwrap();
             assert_eq!(ErrorKind::Timeout, left);
             assert!(after >= SHORT);
         }
         let here = follow(scope, &one, "k");
-        let there = scope.spawn(|| two.begin_patiently("k"));
+        let there = scope.spawn(|| two.begin_waiting("k"));
         assert_eq!(ErrorKind::Timeout, kind(one.begin_timeout("k", SHORT)));
         lead.complete(response(1)).unwrap();
         assert_eq!(1, here.join().unwrap().shared());
@@ -79,69 +75,66 @@ fn each_follower_leaves_at_its_own_deadline() {
     });
 }
 
-/// Catches a wait that goes on past its deadline because its flight changes hands.
 #[test]
-fn a_deadline_holds_over_successions() {
-    let [one, two] = processes(usual);
+fn deadline_applies_across_changes_of_leader() {
+    let [one, two] = processes(default_options);
     let mut lead = one.begin("k").lead();
     thread::scope(|scope| {
-        let hasty = scope.spawn(|| two.begin_timeout("k", SHORT * 5).map(drop));
-        while !hasty.is_finished() {
-            // Handed from one leader here to the next.
+        let short_timeout = scope.spawn(|| two.begin_timeout("k", SHORT * 5).map(drop));
+        while !short_timeout.is_finished() {
+            // The lead passes from one local leader to the next.
             let next = follow(scope, &one, "k");
             lead.abandon().unwrap();
             lead = next.join().unwrap().lead();
         }
-        // It may have led for a moment; either way it is back.
-        if let Err(error) = hasty.join().unwrap() {
+        // It may have led briefly, but it has returned in either case.
+        if let Err(error) = short_timeout.join().unwrap() {
             assert_eq!(ErrorKind::Timeout, error.kind());
         }
     });
 }
 
-/// Catches a timeout so long that it overflows into none.
 #[test]
-fn an_endless_timeout_is_endless() {
-    let [one, two] = processes(usual);
+fn maximum_timeout_does_not_overflow() {
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let waiting = scope.spawn(|| two.begin_timeout("k", Duration::MAX));
-        two.wire.wait_ended(Verb::Claim, 1);
+        two.flaky.wait_ended(Operation::Claim, 1);
         let behind = scope.spawn(|| two.begin_timeout("k", Duration::from_nanos(u64::MAX)));
-        in_line(&two, 1);
+        wait_for_followers(&two, 1);
         lead.complete(response(1)).unwrap();
         assert_eq!(1, waiting.join().unwrap().shared());
         assert_eq!(1, behind.join().unwrap().shared());
     });
 }
 
-/// Catches callers that get the error of the one before them, who was in a hurry while the store was slow.
 #[test]
-fn who_is_in_a_hurry_leaves_the_others_their_time() {
-    let [one] = processes(usual);
-    one.wire.every(Verb::Withdraw, Fault::Fail);
-    one.wire.next(Verb::Claim, Fault::Fail);
-    assert_eq!(ErrorKind::Store, kind(one.begin("k"))); // from now on callers look before they claim
-    let gate = one.wire.hold_next(Verb::Read);
+fn short_timeout_does_not_fail_other_callers() {
+    let [one] = processes(default_options);
+    one.flaky.every(Operation::Withdraw, Fault::Fail);
+    one.flaky.next(Operation::Claim, Fault::Fail);
+    assert_eq!(ErrorKind::Store, kind(one.begin("k"))); // Callers now read before they claim.
+    let gate = one.flaky.hold_next(Operation::Read);
     thread::scope(|scope| {
         let hurried = scope.spawn(|| one.begin_timeout("k", SHORT));
         gate.wait_arrived(1);
         let patient = follow(scope, &one, "k");
         pass(SHORT);
-        gate.send_back();
+        gate.fail_all();
         assert_eq!(ErrorKind::Store, kind(hurried.join().unwrap()));
         patient.join().unwrap().lead().complete(response(1)).unwrap();
     });
 }
 
-/// Catches a caller that waits for the store twice as long as it may, because it looks before it claims while the store seems away.
+/// While the store is failing, a caller reads before it claims. That must not double its wait.
 #[test]
-fn a_look_and_its_claim_have_one_deadline() {
-    let [one] = processes(usual);
-    one.wire.every(Verb::Withdraw, Fault::Fail);
-    one.wire.next(Verb::Claim, Fault::Fail);
-    assert_eq!(ErrorKind::Store, kind(one.look("k")));
-    let _lead = one.look("k").lead();
-    let claims = one.wire.deadlines(Verb::Claim);
-    assert!(one.wire.deadlines(Verb::Read).contains(&claims[1]));
+fn probe_and_claim_share_one_deadline() {
+    let [one] = processes(default_options);
+    one.flaky.every(Operation::Withdraw, Fault::Fail);
+    one.flaky.next(Operation::Claim, Fault::Fail);
+    assert_eq!(ErrorKind::Store, kind(one.begin_now("k")));
+    let _lead = one.begin_now("k").lead();
+    let claims = one.flaky.deadlines(Operation::Claim);
+    assert!(one.flaky.deadlines(Operation::Read).contains(&claims[1]));
 }

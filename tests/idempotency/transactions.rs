@@ -1,4 +1,4 @@
-//! The record and the caller's own rows: both, or neither.
+//! A record commits or rolls back together with the caller's own rows.
 
 use rusqlite::{Connection, TransactionBehavior};
 
@@ -45,7 +45,7 @@ impl Ledger {
     }
 }
 
-/// One request of a payment. Answers whether it led.
+/// Makes one payment request, and returns whether it led.
 fn pay(ledger: &Ledger, table: &IdempotencyTable, key: &str) -> bool {
     let mut connection = ledger.connect();
     let mut tx = connection.transaction_with_behavior(TransactionBehavior::Deferred).unwrap();
@@ -65,7 +65,7 @@ fn pay(ledger: &Ledger, table: &IdempotencyTable, key: &str) -> bool {
 }
 
 #[test]
-fn of_many_at_once_one_pays() {
+fn one_of_many_concurrent_transactions_leads() {
     let ledger = Ledger::new("many");
     let tables = [ledger.table(), ledger.table()];
     let led: usize = std::thread::scope(|scope| {
@@ -81,7 +81,7 @@ fn of_many_at_once_one_pays() {
 }
 
 #[test]
-fn a_rollback_leaves_neither_record_nor_row() {
+fn rollback_leaves_neither_record_nor_row() {
     let ledger = Ledger::new("rollback");
     let table = ledger.table();
     let mut connection = ledger.connect();
@@ -99,7 +99,7 @@ fn a_rollback_leaves_neither_record_nor_row() {
 }
 
 #[test]
-fn a_key_in_progress_under_a_lease_is_no_transactions() {
+fn transaction_cannot_claim_a_leased_key() {
     let ledger = Ledger::new("mixed");
     let table = ledger.table();
     let other = ledger.table();
@@ -112,7 +112,7 @@ fn a_key_in_progress_under_a_lease_is_no_transactions() {
 }
 
 #[test]
-fn a_transaction_of_another_store_is_refused() {
+fn transaction_of_another_store_is_rejected() {
     let ledger = Ledger::new("other");
     let store = std::sync::Arc::new(onceflight::store::MemoryStore::new());
     let table = IdempotencyTable::over(store).unwrap();

@@ -77,9 +77,9 @@ fn outcome(begun: Result<Begin<'_>, Error>) -> Gets {
 
 fn enter<'t>(state: State, lead: Lead<'t>, here: &Process, elsewhere: &Process) -> Lead<'t> {
     let fail_once = |lead: Lead<'t>, fault| {
-        here.wire.every(Verb::Complete, fault);
+        here.flaky.every(Operation::Complete, fault);
         let rejected = lead.complete(response(STAGED)).unwrap_err();
-        here.wire.mend();
+        here.flaky.clear_faults();
         rejected.lead.unwrap()
     };
     match state {
@@ -89,7 +89,7 @@ fn enter<'t>(state: State, lead: Lead<'t>, here: &Process, elsewhere: &Process) 
             lead.complete(oversized).unwrap_err().lead.unwrap()
         }
         State::WriteFailed => fail_once(lead, Fault::Fail),
-        State::AckLost => fail_once(lead, Fault::LoseAnswer),
+        State::AckLost => fail_once(lead, Fault::LoseReply),
         State::Expired => {
             lead.renew(SHORT).unwrap();
             lead
@@ -134,7 +134,7 @@ fn observe(state: State, ending: Ending) -> (Option<ErrorKind>, Gets, Gets) {
         }
         let error = end(lead, ending).err().map(|error| error.kind());
         let follower = outcome(follower.join().unwrap());
-        (error, follower, outcome(elsewhere.begin_patiently("k")))
+        (error, follower, outcome(elsewhere.begin_waiting("k")))
     })
 }
 
@@ -266,7 +266,7 @@ fn superseded_lead_changes_nothing() {
 fn complete_across_expiry(meanwhile: impl FnOnce(&Process)) -> (Option<ErrorKind>, Gets) {
     let [here, elsewhere] = processes(|table| table.heartbeat(false).store_timeout(MAX_WAIT));
     let lead = here.request("k").lease(SHORT).begin().lead();
-    let gate = here.wire.hold_next(Verb::Complete);
+    let gate = here.flaky.hold_next(Operation::Complete);
     let error = thread::scope(|scope| {
         let leader = scope.spawn(|| end(lead, Ending::Complete));
         gate.wait_arrived(1);
@@ -275,7 +275,7 @@ fn complete_across_expiry(meanwhile: impl FnOnce(&Process)) -> (Option<ErrorKind
         gate.open();
         leader.join().unwrap().err().map(|error| error.kind())
     });
-    (error, outcome(here.begin_patiently("k")))
+    (error, outcome(here.begin_waiting("k")))
 }
 
 #[test]

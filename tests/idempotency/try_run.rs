@@ -16,7 +16,7 @@ fn fail_with_followers(process: &Process) {
         let mut followers = Vec::new();
         let failed = process.try_run("k", || {
             followers.extend((0..FOLLOWERS).map(|_| scope.spawn(follow)));
-            in_line(process, FOLLOWERS);
+            wait_for_followers(process, FOLLOWERS);
             Err(io::Error::other("backend is down"))
         });
         let Err(RunError::Work(error)) = failed else { panic!("{failed:?}") };
@@ -29,7 +29,7 @@ fn fail_with_followers(process: &Process) {
 
 #[test]
 fn followers_share_one_error_that_is_not_stored() {
-    let [here, there] = processes(usual);
+    let [here, there] = processes(default_options);
     fail_with_followers(&here);
     assert_eq!(here.stats().in_flight, 0);
     assert_eq!(there.last_failure("k").unwrap().as_deref(), Some("backend is down"));
@@ -54,7 +54,7 @@ fn stale_response_survives_an_error() {
 
 #[test]
 fn cache_operations_name_their_alternative() {
-    let [here] = processes(usual);
+    let [here] = processes(default_options);
     let errors =
         [error(here.get("k")), error(here.insert("k", response(200))), error(here.clear())];
     for (error, alternative) in errors.iter().zip(["look_up", "run", "evict_scope"]) {

@@ -1,4 +1,4 @@
-//! How long responses are replayed, and that those who waited have them however short that is.
+//! How long responses are replayed. Followers get a response however short its TTL is.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -7,9 +7,8 @@ use onceflight::ErrorKind;
 
 use crate::support::*;
 
-/// Catches a response that expires before those who waited for it have looked.
 #[test]
-fn what_is_not_kept_is_shared_all_the_same() {
+fn zero_ttl_response_is_shared() {
     for ttl in [Duration::ZERO, Duration::from_millis(1)] {
         let [one, two] = processes(|table| table.ttl(ttl));
         let lead = one.begin("k").lead();
@@ -23,19 +22,18 @@ fn what_is_not_kept_is_shared_all_the_same() {
                 assert_eq!(1, waiting.join().unwrap().shared());
             }
         });
-        assert_eq!(1, two.look("k").lead().attempt());
+        assert_eq!(1, two.begin_now("k").lead().attempt());
     }
 }
 
-/// Catches a follower that does the work again, since a response that isn't kept looks like a forgotten one: of several clicks in
-/// another process, one hears that the card was declined, and the others charge it.
+/// Such a response looks like a forgotten one, but repeating the work could charge a declined card.
 #[test]
-fn who_came_last_has_what_is_not_kept() {
-    let [one, two] = processes(usual);
+fn last_remote_follower_shares_a_zero_ttl_response() {
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let first = watch(scope, &two, "k");
-        two.wire.wait_ended(Verb::Claim, 2);
+        two.flaky.wait_ended(Operation::Claim, 2);
         let last = follow(scope, &two, "k");
         lead.complete_for(response(1), Duration::ZERO).unwrap();
         for waiting in [first, last] {
@@ -44,15 +42,14 @@ fn who_came_last_has_what_is_not_kept() {
     });
 }
 
-/// Catches the same for a watcher that is late: its look comes long after the response expired.
 #[test]
-fn a_late_watcher_has_what_has_expired() {
-    let [one, two] = processes(usual);
+fn slow_watcher_gets_an_expired_response() {
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
-        two.wire.news(Line::Cut);
+        two.flaky.set_listener_mode(ListenerMode::Disconnected);
         let watcher = watch(scope, &two, "k");
-        let gate = two.wire.hold_next(Verb::Claim);
+        let gate = two.flaky.hold_next(Operation::Claim);
         gate.wait_arrived(1);
         lead.complete_for(response(1), Duration::ZERO).unwrap();
         pass(SHORT);
@@ -63,9 +60,8 @@ fn a_late_watcher_has_what_has_expired() {
     });
 }
 
-/// Catches a ttl that isn't the settling leader's: its own first, then its request's, then its table's.
 #[test]
-fn the_ttl_is_the_settling_leaders() {
+fn completing_leader_decides_the_ttl() {
     let [one, two] = processes(|table| table.ttl(LONG));
     let left = |key| two.record(key).expires_in.unwrap();
     one.begin("table").lead().complete(response(1)).unwrap();
@@ -87,9 +83,8 @@ fn the_ttl_is_the_settling_leaders() {
     assert_eq!(2, two.begin("promoted").replayed());
 }
 
-/// Catches a ttl that counts from the begin instead of the completion.
 #[test]
-fn the_ttl_starts_at_completion() {
+fn ttl_starts_at_completion() {
     let [one, two] = processes(|table| table.ttl(LONG));
     let lead = one.begin("k").lead();
     pass(SHORT);
@@ -99,10 +94,9 @@ fn the_ttl_starts_at_completion() {
     assert!(left + completed.elapsed() >= LONG);
 }
 
-/// Catches a lost lead that is remembered for ever, though its table takes over.
 #[test]
-fn a_lost_lead_is_forgotten_after_its_ttl() {
-    let [one, two] = processes(|table| fleeting(table).ttl(SHORT));
+fn lost_lead_expires_after_its_ttl() {
+    let [one, two] = processes(|table| short_lease(table).ttl(SHORT));
     let late = one.request("k").fingerprint("a").begin().lead();
     late.set_checkpoint(b"half").unwrap();
     pass(SHORT * 2);

@@ -1,4 +1,4 @@
-//! Work whose response can't be kept: the store knows that it was executed, and nobody executes it again.
+//! Work whose response can't be stored is recorded as executed, and isn't repeated.
 
 use std::thread;
 
@@ -10,11 +10,11 @@ use crate::support::*;
 
 const LARGE: &[u8] = b"12345";
 
-/// Every later caller is told so, here and elsewhere, whether it waits or not.
+/// Asserts that later callers in all processes get `NotKept`, with and without a timeout.
 #[track_caller]
-fn is_unkept(processes: &[Process]) {
+fn assert_not_kept(processes: &[Process]) {
     for process in processes {
-        for refused in [process.begin("k"), process.look("k")] {
+        for refused in [process.begin("k"), process.begin_now("k")] {
             let refused = error(refused);
             assert_eq!(ErrorKind::NotKept, refused.kind());
             assert_eq!(Some(7), refused.status());
@@ -24,8 +24,8 @@ fn is_unkept(processes: &[Process]) {
 }
 
 #[test]
-fn followers_and_later_callers_are_told() {
-    let processes: [_; 2] = processes(usual);
+fn followers_and_later_callers_get_not_kept() {
+    let processes: [_; 2] = processes(default_options);
     let [one, two] = &processes;
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
@@ -35,12 +35,11 @@ fn followers_and_later_callers_are_told() {
             assert_eq!(ErrorKind::NotKept, kind(other.join().unwrap()));
         }
     });
-    is_unkept(&processes);
+    assert_not_kept(&processes);
 }
 
-/// Whatever a caller does who was refused, but for a response that is short enough.
 #[test]
-fn a_lead_whose_response_was_too_large_has_done_its_work() {
+fn oversized_completion_is_recorded_as_executed() {
     let settles: [fn(Lead<'_>); 4] = [
         |lead| drop(lead),
         |lead| lead.abandon().unwrap(),
@@ -52,23 +51,22 @@ fn a_lead_whose_response_was_too_large_has_done_its_work() {
         let refused = processes[0].begin("k").lead().complete(Response::new(7, LARGE)).unwrap_err();
         assert_eq!(ErrorKind::TooLarge, refused.error.kind());
         settle(refused.lead.unwrap());
-        is_unkept(&processes);
+        assert_not_kept(&processes);
     }
 }
 
 #[test]
-fn a_run_whose_response_is_too_large_runs_once() {
+fn run_with_an_oversized_response_executes_once() {
     let processes: [_; 2] = processes(|table| table.max_response_len(4));
     let outcome = processes[0].run("k", || Response::new(7, LARGE)).unwrap();
     assert_eq!((LARGE, Role::NotKept), (outcome.value.data(), outcome.role));
     assert_eq!(ErrorKind::NotKept, kind(processes[1].run("k", || unreachable!("again"))));
-    is_unkept(&processes);
+    assert_not_kept(&processes);
 }
 
-/// It goes as a response would.
 #[test]
-fn it_is_forgotten_like_a_response() {
-    let [one] = processes(usual);
+fn unkept_record_is_forgotten_like_a_response() {
+    let [one] = processes(default_options);
     one.begin("k").lead().complete_unkept(7).unwrap();
     assert!(one.forget("k").unwrap());
     assert_eq!(1, one.begin("k").lead().attempt());

@@ -1,5 +1,5 @@
-//! Responses that the store doesn't take: their process goes on sending them, and answers for them while nobody else can
-//! lead.
+//! Responses that the store hasn't accepted. Their process retries the write, and serves them from
+//! memory while their lease lasts.
 
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -11,82 +11,77 @@ use onceflight::{ErrorKind, Response, Role};
 use crate::flaky::Gate;
 use crate::support::*;
 
-/// A leader gives up soon.
-fn hasty(table: Builder) -> Builder {
+/// Makes a failing completion time out quickly.
+fn short_timeout(table: Builder) -> Builder {
     table.store_timeout(SHORT)
 }
 
-/// The lease has passed before a leader gives up, and isn't renewed.
-fn fleeting_and_hasty(table: Builder) -> Builder {
-    fleeting(hasty(table))
+/// Sets a lease that isn't renewed, and that expires before a failing completion times out.
+fn short_lease_and_timeout(table: Builder) -> Builder {
+    short_lease(short_timeout(table))
 }
 
-/// Does the work of a key in a process whose completions fail from now on.
-fn execute_in_vain(process: &Process, key: &str) {
-    process.wire.every(Verb::Complete, Fault::Fail);
+/// Does a key's work, and makes all completions of the process fail.
+fn execute_unrecorded(process: &Process, key: &str) {
+    process.flaky.every(Operation::Complete, Fault::Fail);
     let outcome = process.run(key, || response(1)).unwrap();
     assert_eq!((response(1), Role::Unrecorded), (outcome.value, outcome.role));
 }
 
-/// Catches work that runs again though the process that has its response still keeps others out.
 #[test]
-fn a_retry_gets_the_response_while_the_lease_lasts() {
-    let [one, two] = processes(hasty);
-    execute_in_vain(&one, "k");
+fn retry_gets_the_response_while_the_lease_lasts() {
+    let [one, two] = processes(short_timeout);
+    execute_unrecorded(&one, "k");
     assert_eq!(1, one.begin("k").replayed());
-    assert_eq!(1, one.look("k").replayed());
+    assert_eq!(1, one.begin_now("k").replayed());
     assert_eq!(ErrorKind::Mismatch, kind(one.request("k").fingerprint("other").begin()));
-    assert_eq!(ErrorKind::Timeout, kind(two.look("k")));
+    assert_eq!(ErrorKind::Timeout, kind(two.begin_now("k")));
     thread::scope(|scope| {
         let elsewhere = watch(scope, &two, "k");
-        one.wire.mend();
+        one.flaky.clear_faults();
         assert_eq!(1, elsewhere.join().unwrap().shared());
     });
     assert_eq!(1, one.begin("k").replayed());
     assert_eq!(0, one.stats().in_flight);
 }
 
-/// Catches a heart that stops with the leader's caller: another process would lead once the lease has passed.
 #[test]
-fn its_lease_is_renewed() {
-    let [one] = processes(|table| hasty(table).lease(SHORT * 10));
-    execute_in_vain(&one, "k");
-    one.wire.wait_ended(Verb::Renew, one.wire.ended(Verb::Renew) + 3);
-    wait_until("a moment with a lease", || one.look("k").is_ok());
+fn lease_of_an_unrecorded_response_is_renewed() {
+    let [one] = processes(|table| short_timeout(table).lease(SHORT * 10));
+    execute_unrecorded(&one, "k");
+    one.flaky.wait_ended(Operation::Renew, one.flaky.ended(Operation::Renew) + 3);
+    wait_until("a live lease", || one.begin_now("k").is_ok());
 }
 
-/// Catches an answer from memory that another process has replaced by executing again.
 #[test]
-fn once_another_process_may_lead_the_store_decides() {
-    let [one, two] = processes(fleeting_and_hasty);
-    execute_in_vain(&one, "k");
+fn response_is_not_served_from_memory_after_lease_expiry() {
+    let [one, two] = processes(short_lease_and_timeout);
+    execute_unrecorded(&one, "k");
     wait_until("the end of the lease", || one.record("k").lease_left == Some(Duration::ZERO));
-    // Nobody knows whether another process leads, so nobody here gets the response, or executes.
+    // Another process may be leading, so local callers neither get the response nor do the work.
     assert_eq!(ErrorKind::Store, kind(one.begin("k")));
     two.begin("k").lead().complete(response(2)).unwrap();
     assert_eq!(ErrorKind::Store, kind(one.begin("k")));
-    one.wire.mend();
+    one.flaky.clear_faults();
     assert_eq!(2, one.begin("k").replayed());
 }
 
-/// Catches a process that executes again what it has the response of, though nobody else has led.
 #[test]
-fn a_process_records_its_response_before_it_leads_again() {
-    let [one] = processes(fleeting_and_hasty);
-    execute_in_vain(&one, "k");
+fn response_is_written_before_the_next_local_claim() {
+    let [one] = processes(short_lease_and_timeout);
+    execute_unrecorded(&one, "k");
     wait_until("the end of the lease", || one.record("k").lease_left == Some(Duration::ZERO));
-    one.wire.mend();
+    one.flaky.clear_faults();
     assert_eq!(1, one.begin("k").replayed());
 }
 
-/// Catches a leader that waits for the store's timeout twice: to complete, and again to give up.
 #[test]
-fn who_gives_up_a_refused_response_does_not_wait_again() {
+fn dropping_a_failed_completion_does_not_wait_for_the_store_again() {
     // The timeout is also the margin by which a loaded machine may delay the threads.
     let timeout = Duration::from_secs(5);
     let [one] = processes(|table| table.store_timeout(timeout));
     let leads = ["abandoned", "dropped"].map(|key| (key, one.begin(key).lead()));
-    let _gate = one.wire.freeze();
+    let _gate = one.flaky.freeze();
     thread::scope(|scope| {
         for (key, lead) in leads {
             scope.spawn(move || {
@@ -99,83 +94,79 @@ fn who_gives_up_a_refused_response_does_not_wait_again() {
             });
         }
     });
-    one.wire.mend();
+    one.flaky.clear_faults();
     assert_eq!(1, one.begin("abandoned").replayed());
 }
 
-/// Catches followers that wait on for a leader that has given up.
 #[test]
-fn followers_get_the_response_of_a_lead_that_is_dropped() {
-    let [one] = processes(|table| hasty(table).ttl(Duration::ZERO));
+fn followers_get_the_response_of_a_dropped_lead() {
+    let [one] = processes(|table| short_timeout(table).ttl(Duration::ZERO));
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let follower = follow(scope, &one, "k");
-        one.wire.every(Verb::Complete, Fault::Fail);
+        one.flaky.every(Operation::Complete, Fault::Fail);
         drop(lead.complete(response(1)).unwrap_err());
         assert_eq!(1, follower.join().unwrap().shared());
     });
 }
 
-/// Catches callers that wait for a store that hangs one after the other, though this process has their answer.
 #[test]
-fn who_waits_for_a_store_that_hangs_waits_once() {
+fn followers_share_one_wait_for_a_hung_store() {
     let [one] = processes(|table| table.store_timeout(LONG).max_response_len(4));
     let lead = one.begin("k").lead();
-    one.wire.every(Verb::Complete, Fault::Fail);
-    // Too large to be kept. So what the store can't be told is that the work is done.
+    one.flaky.every(Operation::Complete, Fault::Fail);
+    // The response is too large, so the unrecorded write only says that the work was executed.
     drop(lead.complete(response(1)).unwrap_err());
     let [first, later] = [(); 2].map(|()| Arc::new(Gate::default()));
-    one.wire.every(Verb::Complete, Fault::Wait(Arc::clone(&first)));
+    one.flaky.every(Operation::Complete, Fault::DelayRequest(Arc::clone(&first)));
     thread::scope(|scope| {
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let begin = || {
-            let (one, tell) = (&one, tell.clone());
-            scope.spawn(move || tell.send(kind(one.begin("k"))));
+            let (one, sender) = (&one, sender.clone());
+            scope.spawn(move || sender.send(kind(one.begin("k"))));
         };
         begin();
         first.wait_together(2); // the caller, and the process itself
         begin();
         begin();
-        in_line(&one, 2);
-        one.wire.every(Verb::Complete, Fault::Wait(Arc::clone(&later)));
-        first.send_back();
-        let told = [(); 3].map(|()| told.recv_timeout(MAX_WAIT / 4));
-        later.send_back(); // whoever else asked
-        assert_eq!([Ok(ErrorKind::NotKept); 3], told);
+        wait_for_followers(&one, 2);
+        one.flaky.every(Operation::Complete, Fault::DelayRequest(Arc::clone(&later)));
+        first.fail_all();
+        let errors = [(); 3].map(|()| receiver.recv_timeout(MAX_WAIT / 4));
+        later.fail_all(); // Other callers may have queried the store.
+        assert_eq!([Ok(ErrorKind::NotKept); 3], errors);
     });
 }
 
-/// Catches a lead that its caller can't complete any more, because the store was away for a while.
 #[test]
-fn a_lead_that_is_kept_can_still_complete() {
-    let [one, two] = processes(hasty);
+fn retained_lead_can_complete_after_an_outage() {
+    let [one, two] = processes(short_timeout);
     let lead = one.begin("k").lead();
-    one.wire.every(Verb::Complete, Fault::Fail);
+    one.flaky.every(Operation::Complete, Fault::Fail);
     let refused = lead.complete(response(1)).unwrap_err();
-    one.wire.mend();
+    one.flaky.clear_faults();
     refused.lead.expect("a live lead").complete(response(2)).unwrap();
     assert_eq!(2, two.begin("k").replayed());
 }
 
 #[test]
-fn it_can_be_forgotten() {
-    let [one] = processes(hasty);
-    execute_in_vain(&one, "k");
+fn unrecorded_response_can_be_forgotten() {
+    let [one] = processes(short_timeout);
+    execute_unrecorded(&one, "k");
     assert!(one.forget("k").unwrap());
     assert_eq!(1, one.begin("k").lead().attempt());
 }
 
-/// Catches a lease that ends while a large response is sent again over a slow line.
 #[test]
-fn its_lease_is_renewed_while_it_is_sent_again() {
-    let [one] = processes(|table| hasty(table).lease(SHORT * 10));
-    one.wire.every(Verb::Complete, Fault::Fail);
+fn lease_is_renewed_during_a_slow_retry() {
+    let [one] = processes(|table| short_timeout(table).lease(SHORT * 10));
+    one.flaky.every(Operation::Complete, Fault::Fail);
     let large = one.run("k", || Response::new(1, &vec![0; 16 << 20])).unwrap();
     assert_eq!(Role::Unrecorded, large.role);
-    let gate = one.wire.hold_next(Verb::Complete);
+    let gate = one.flaky.hold_next(Operation::Complete);
     gate.wait_arrived(1);
-    let tries = one.wire.ended(Verb::Complete);
-    one.wire.wait_ended(Verb::Renew, one.wire.ended(Verb::Renew) + 2);
-    assert_eq!(tries, one.wire.ended(Verb::Complete), "it is still being sent");
+    let tries = one.flaky.ended(Operation::Complete);
+    one.flaky.wait_ended(Operation::Renew, one.flaky.ended(Operation::Renew) + 2);
+    assert_eq!(tries, one.flaky.ended(Operation::Complete), "it is still being sent");
     gate.open();
 }

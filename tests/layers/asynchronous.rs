@@ -13,7 +13,7 @@ use onceflight::idempotency::{self, Begin as Begun};
 use onceflight::store::{MemoryStore, Response};
 use onceflight::{Begin, DedupTable, ErrorKind, IdempotencyTable, TryBegin};
 
-use crate::flaky::{Fault, Flaky, Gate, Verb};
+use crate::flaky::{Fault, Flaky, Gate, Operation};
 use crate::support::{run, spawn, until};
 
 type Table = DedupTable<String, u32>;
@@ -108,24 +108,24 @@ async fn lead(table: &IdempotencyTable, key: &str) -> StoreLead {
 fn slow_store_blocks_no_task() {
     let (table, store) = keys();
     run(async {
-        let gate = store.hold_next(Verb::Claim);
+        let gate = store.hold_next(Operation::Claim);
         let leads = spawn(table.request("k").begin_async());
-        until(|| store.begun(Verb::Claim) == 1).await;
+        until(|| store.begun(Operation::Claim) == 1).await;
         gate.open();
         let Ok(StoreBegin::Lead(lead)) = leads.await.unwrap() else { panic!("a vacant key") };
 
-        let gate = store.hold_next(Verb::Checkpoint);
+        let gate = store.hold_next(Operation::Checkpoint);
         let leaves = spawn(async move {
             lead.set_checkpoint(b"half".to_vec()).await.unwrap();
             lead
         });
-        until(|| store.begun(Verb::Checkpoint) == 1).await;
+        until(|| store.begun(Operation::Checkpoint) == 1).await;
         gate.open();
         let lead = leaves.await.unwrap();
 
-        let gate = store.hold_next(Verb::Complete);
+        let gate = store.hold_next(Operation::Complete);
         let settles = spawn(lead.complete(Response::new(1, b"done")));
-        until(|| store.begun(Verb::Complete) == 1).await;
+        until(|| store.begun(Operation::Complete) == 1).await;
         gate.open();
         settles.await.unwrap().unwrap();
         let replayed = table.request("k").begin_async().await;
@@ -138,13 +138,13 @@ fn settlement_continues_after_its_future_is_dropped() {
     let (table, store) = keys();
     run(async {
         let lead = lead(&table, "k").await;
-        let gate = store.hold_next(Verb::Complete);
+        let gate = store.hold_next(Operation::Complete);
         let settles = spawn(lead.complete(Response::new(1, b"done")));
-        until(|| store.begun(Verb::Complete) == 1).await;
+        until(|| store.begun(Operation::Complete) == 1).await;
         settles.abort();
         assert!(settles.await.is_err());
         gate.open();
-        until(|| store.ended(Verb::Complete) == 1).await;
+        until(|| store.ended(Operation::Complete) == 1).await;
         let found = table.request("k").begin_async().await;
         assert!(matches!(found, Ok(StoreBegin::Shared(_) | StoreBegin::Replayed(_))), "{found:?}");
     });
@@ -183,10 +183,10 @@ fn completion_does_not_queue_behind_claims() {
     run(async {
         let first = lead(&table, "k").await;
         let gate = Arc::new(Gate::default());
-        store.every(Verb::Claim, Fault::Wait(Arc::clone(&gate)));
+        store.every(Operation::Claim, Fault::DelayRequest(Arc::clone(&gate)));
         let begins = (0..40).map(|n| spawn(table.request(&format!("{n}")).begin_async()));
         let begins: Vec<_> = begins.collect();
-        until(|| store.begun(Verb::Claim) == 1 + 16).await;
+        until(|| store.begun(Operation::Claim) == 1 + 16).await;
         first.complete(Response::new(1, b"done")).await.unwrap();
         gate.open();
         for begun in begins {
@@ -203,7 +203,7 @@ fn calls_for_one_lead_run_in_order() {
     run(async {
         let first = lead(&table, "k").await;
         let other = lead(&table, "other").await;
-        let gate = store.hold_next(Verb::Checkpoint);
+        let gate = store.hold_next(Operation::Checkpoint);
         drop(first.set_checkpoint(b"half".to_vec()));
         gate.wait_arrived(1);
         drop(first.set_checkpoint(b"most".to_vec()));
@@ -212,7 +212,7 @@ fn calls_for_one_lead_run_in_order() {
         // if it could.
         other.renew(Duration::from_secs(60)).await.unwrap();
         other.renew(Duration::from_secs(60)).await.unwrap();
-        assert_eq!((1, 0), (store.begun(Verb::Checkpoint), store.begun(Verb::Release)));
+        assert_eq!((1, 0), (store.begun(Operation::Checkpoint), store.begun(Operation::Release)));
         gate.open();
         let second = lead(&table, "k").await;
         assert_eq!((second.attempt(), second.checkpoint()), (2, Some(&b"most"[..])));
@@ -236,7 +236,7 @@ fn dropping_the_table_abandons_its_dropped_leads() {
     });
     // Slow calls occupy all of the table's threads.
     let gate = Arc::new(Gate::default());
-    flaky.every(Verb::Checkpoint, Fault::Wait(Arc::clone(&gate)));
+    flaky.every(Operation::Checkpoint, Fault::DelayRequest(Arc::clone(&gate)));
     for lead in &leads {
         drop(lead.set_checkpoint(b"half".to_vec()));
     }
@@ -299,9 +299,9 @@ fn short_timeout_does_not_limit_the_first_claim() {
     run(async {
         let _held = lead(&table, "held").await;
         for key in 0..50 {
-            let gate = store.hold_next(Verb::Claim);
+            let gate = store.hold_next(Operation::Claim);
             let first = spawn(short(&format!("key {key}")));
-            until(|| store.begun(Verb::Claim) == key + 2).await;
+            until(|| store.begun(Operation::Claim) == key + 2).await;
             // This request's timeout ends after the first one's.
             assert_eq!(short("held").await.unwrap_err().kind(), ErrorKind::Timeout);
             gate.open();
@@ -325,11 +325,11 @@ fn short_timeout_does_not_limit_a_successors_claim() {
         let _held = lead(&table, "held").await;
         for key in (0..50).map(|number| format!("key {number}")) {
             let leader = lead(&table, &key).await;
-            let (gate, before) = (store.hold_next(Verb::Claim), store.begun(Verb::Claim));
+            let (gate, before) = (store.hold_next(Operation::Claim), store.begun(Operation::Claim));
             let next = spawn(short(&key));
             until(|| table.stats().waiting == 1 || next.is_finished()).await;
             leader.cancel().await.unwrap();
-            until(|| store.begun(Verb::Claim) > before || next.is_finished()).await;
+            until(|| store.begun(Operation::Claim) > before || next.is_finished()).await;
             assert_eq!(short("held").await.unwrap_err().kind(), ErrorKind::Timeout);
             gate.open();
             match next.await.unwrap() {
@@ -337,7 +337,7 @@ fn short_timeout_does_not_limit_a_successors_claim() {
                 // The machine stalled for longer than the store timeout or the follower's, so the
                 // round is repeated.
                 Err(error) if error.kind() == ErrorKind::Store => {}
-                Err(_) if store.begun(Verb::Claim) == before => store.mend(),
+                Err(_) if store.begun(Operation::Claim) == before => store.clear_faults(),
                 other => panic!("{other:?}"),
             }
         }
@@ -359,17 +359,17 @@ fn timely_response_is_shared_while_the_pool_is_busy() {
             let start = Instant::now();
             let follower = spawn(short(&key));
             until(|| table.stats().waiting == 1 || follower.is_finished()).await;
-            let (gate, before) = (Arc::new(Gate::default()), store.begun(Verb::Claim));
-            store.every(Verb::Claim, Fault::Wait(Arc::clone(&gate)));
+            let (gate, before) = (Arc::new(Gate::default()), store.begun(Operation::Claim));
+            store.every(Operation::Claim, Fault::DelayRequest(Arc::clone(&gate)));
             let other = |n| spawn(table.request(&format!("{key} {n}")).begin_async());
             let others: Vec<_> = (0..16).map(other).collect();
-            until(|| store.begun(Verb::Claim) == before + 16).await;
+            until(|| store.begun(Operation::Claim) == before + 16).await;
             leader.complete(Response::new(1, b"done")).unwrap();
             let in_time = start.elapsed() < WAIT;
             // This request's timeout ends after the follower's.
             assert_eq!(short("held").await.unwrap_err().kind(), ErrorKind::Timeout);
             gate.open();
-            store.mend();
+            store.clear_faults();
             for other in others {
                 assert!(matches!(other.await.unwrap(), Ok(StoreBegin::Lead(_))));
             }
@@ -394,10 +394,10 @@ fn hung_store_does_not_delay_a_followers_timeout() {
     run(async {
         let _held = lead(&table, "held").await;
         let gate = Arc::new(Gate::default());
-        store.every(Verb::Claim, Fault::Wait(Arc::clone(&gate)));
+        store.every(Operation::Claim, Fault::DelayRequest(Arc::clone(&gate)));
         let others = (0..20).map(|n| spawn(table.request(&format!("{n}")).begin_async()));
         let others: Vec<_> = others.collect();
-        until(|| store.begun(Verb::Claim) == 17).await;
+        until(|| store.begun(Operation::Claim) == 17).await;
         let late = table.request("held").timeout(Duration::from_millis(5)).begin_async().await;
         assert_eq!(late.unwrap_err().kind(), ErrorKind::Timeout);
         gate.open();
@@ -429,11 +429,11 @@ fn failed_completion_returns_the_lead_and_response() {
         let lead = lead(&table, "k").await;
         let refused = lead.complete(Response::new(1, b"too long")).await.unwrap_err();
         assert_eq!(refused.error.kind(), ErrorKind::TooLarge);
-        store.every(Verb::Complete, Fault::Fail);
+        store.every(Operation::Complete, Fault::Fail);
         let lead = refused.lead.expect("it is live");
         let refused = lead.complete(Response::new(1, b"done")).await.unwrap_err();
         assert_eq!(refused.error.kind(), ErrorKind::Store);
-        store.mend();
+        store.clear_faults();
         refused.lead.expect("it is live").complete(refused.response).await.unwrap();
     });
 }
@@ -454,7 +454,7 @@ fn hung_store_fails_all_queued_callers_together() {
     });
     // At most two batches of 16 reach the store. The table withdraws the unanswered claims in the
     // background.
-    let store_calls = store.begun(Verb::Claim) + store.begun(Verb::Read);
+    let store_calls = store.begun(Operation::Claim) + store.begun(Operation::Read);
     assert!(store_calls <= 32, "{store_calls}");
 }
 
@@ -465,7 +465,7 @@ fn store_panic_propagates_to_the_task() {
     let (table, store) = keys();
     run(async {
         let lead = lead(&table, "k").await;
-        store.next(Verb::Complete, Fault::Panic);
+        store.next(Operation::Complete, Fault::Panic);
         let _ = lead.complete(Response::new(1, b"done")).await;
     });
 }
@@ -474,9 +474,9 @@ fn store_panic_propagates_to_the_task() {
 fn begin_async_does_nothing_until_polled() {
     let (table, store) = keys();
     let mut begin = Box::pin(table.request("k").begin_async());
-    assert_eq!(store.begun(Verb::Claim), 0);
+    assert_eq!(store.begun(Operation::Claim), 0);
     let _ = begin.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-    store.wait_ended(Verb::Claim, 1);
+    store.wait_ended(Operation::Claim, 1);
 }
 
 /// A waker that panics, as that of a dropped executor may.

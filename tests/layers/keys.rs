@@ -14,7 +14,7 @@ use onceflight::store::{MemoryStore, Store};
 use onceflight::{ErrorKind, IdempotencyTable, Role};
 use tower_layer::Layer;
 
-use crate::flaky::{Fault, Flaky, Verb};
+use crate::flaky::{Fault, Flaky, Operation};
 use crate::support::{Backend, Calls, TestBody, next_chunk, read, request, run, send, until};
 
 type Headers<'h> = &'h [(&'h str, &'h str)];
@@ -146,7 +146,7 @@ fn retry_is_replayed_while_the_store_is_unavailable() {
     let order = || {
         let order = Request::post("/orders").header("idempotency-key", "k");
         keys.handle(order.header("host", "shop.example").body("tea").unwrap(), |_| {
-            for verb in [Verb::Claim, Verb::Read, Verb::Complete] {
+            for verb in [Operation::Claim, Operation::Read, Operation::Complete] {
                 store.every(verb, Fault::Fail);
             }
             http::Response::new(b"ordered".to_vec())

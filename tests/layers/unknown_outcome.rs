@@ -10,7 +10,7 @@ use onceflight::{IdempotencyTable, Role};
 use tower_layer::Layer;
 use tower_service::Service;
 
-use crate::flaky::{Flaky, Verb};
+use crate::flaky::{Flaky, Operation};
 use crate::keys::{Rules, layered, memory, order, waiting};
 use crate::support::{
     Backend, BackendError, Call, Calls, MAX_WAIT, TestBody, next_chunk, read, response, run, send,
@@ -399,19 +399,19 @@ fn rejection_does_not_wait_for_a_hung_store() {
         let first = send(&service, order(&[], "tea"));
         calls.next().await.fail(BackendError::Lost);
         let _ = first.await;
-        let before = store.begun(Verb::Claim);
-        let answer = store.hold_next_answer(Verb::Claim);
+        let before = store.begun(Operation::Claim);
+        let answer = store.hold_next_reply(Operation::Claim);
         let retry = send(&service, order(&[], "tea"));
-        until(|| store.begun(Verb::Claim) == before + 1).await;
+        until(|| store.begun(Operation::Claim) == before + 1).await;
         let hung = store.freeze();
         for key in 0..20 {
             let mut order = order(&[], "tea");
             order.headers_mut().insert("idempotency-key", HeaderValue::from(key));
             drop(send(&service, order));
         }
-        until(|| store.begun(Verb::Claim) == before + 16).await; // The pool is now full.
+        until(|| store.begun(Operation::Claim) == before + 16).await; // The pool is now full.
         answer.open();
         assert_eq!(read(retry).await.problem, Some(Problem::OutcomeUnknown));
-        hung.send_back();
+        hung.fail_all();
     });
 }

@@ -145,13 +145,13 @@ broken fail-closed-unacknowledged-is-done crash files::sqlite::moved_file_fails_
 broken fail-closed-unacknowledged-is-done-postgres crash outages::postgres::tables_recover_from_outages src/idempotency/leases/driver/write.rs "$is_done"
 broken stale-is-told-that-it-is-done crash superseded::sqlite::superseded_leaders_change_nothing src/idempotency/leases/driver/write.rs \
     's/Ok\(Settled::Done\) => \{/Ok(Settled::Done | Settled::Stale) => {/; s/ +Ok\(Settled::Stale\) => \{[^}]*\}\n//'
-broken stale-is-told-of-the-store idempotency causes::a_replaced_leader_hears_of_it_though_the_store_takes_nothing \
+broken stale-is-told-of-the-store idempotency error_precedence::superseded_leader_gets_stale_although_writes_fail \
     src/idempotency/leases/driver/write.rs 's/if result\.is_err\(\)/if false/'
-broken forgotten-here-told-elsewhere idempotency forget::a_replay_on_its_way_is_not_told_to_who_came_since \
+broken forgotten-here-told-elsewhere idempotency forget::later_caller_does_not_share_a_replay_in_transit \
     src/idempotency/claim/attempt/follow.rs 's/found\.sequence > self\.began_after/true/' src/idempotency/group.rs 's/if self\.is_first/if false/'
-broken forgotten-while-completed idempotency forget::a_completion_on_its_way_is_not_told_to_who_came_since \
+broken forgotten-while-completed idempotency forget::later_caller_does_not_share_a_completion_in_transit \
     src/idempotency/claim/attempt/follow.rs 's/found\.sequence > self\.began_after/true/'
-broken forgotten-but-in-memory idempotency forget::a_response_that_a_leader_could_not_confirm_is_forgotten_too \
+broken forgotten-but-in-memory idempotency forget::forget_discards_an_unacknowledged_response \
     src/idempotency/leases/driver/invalidate.rs 's/if was_stored \{/if false {/'
 broken corrupt-state-is-in-progress crash corrupt::sqlite::corrupt_records_are_detected src/store/sql/rows.rs \
     's/_ => Err\(corrupt\(self\.id\)\)/_ => Ok(RecordState::InProgress)/'
@@ -175,9 +175,9 @@ broken full-refuses-heartbeats-memcached store memcached_servers::full_server_ac
     's/is_heartbeat, \.\.write/is_heartbeat: false, ..write/'
 broken unheard-undoes-a-completion store redis_records::completes_without_publish_permission \
     $redis/lua/complete.lua 's/redis\.pcall/redis.call/'
-broken full-refuses-texts idempotency texts::a_store_without_room_for_a_text_takes_the_rest src/idempotency/leases/driver/write.rs \
+broken full-refuses-texts idempotency failure_messages::lead_settles_although_a_full_store_rejects_the_message src/idempotency/leases/driver/write.rs \
     's/&& error\.kind\(\) == ErrorKind::Store\n//'
-broken waits-in-line idempotency unrecorded::who_waits_for_a_store_that_hangs_waits_once src/idempotency/claim/attempt/query.rs \
+broken waits-in-line idempotency unrecorded::followers_share_one_wait_for_a_hung_store src/idempotency/claim/attempt/query.rs \
     's/permit\.resolve\(/permit.resolve_or_pass_on(/'
 broken waits-for-others-tasks layers asynchronous::completion_does_not_queue_behind_claims src/idempotency/pool.rs \
     's/state\.push\(Lane::Settle, Job\(lead/state.push(Lane::Claim, Job(lead/'
@@ -192,7 +192,7 @@ broken silence-is-a-leader layers asynchronous::short_timeout_does_not_limit_the
 broken told-too-late layers asynchronous::timely_response_is_shared_while_the_pool_is_busy \
     src/idempotency/claim/attempt.rs 's/!waiter\.is_notified\(\) \|\| waiter\.has_timed_out\(\)/true/' \
     src/idempotency/claim/pending.rs 's/if attempt\.has_group_outcome\(\)/if false/'
-broken told-after-questions idempotency failures::who_does_not_block_has_its_response_though_other_questions_hang \
+broken told-after-questions idempotency store_failures::async_follower_gets_its_response_while_other_claims_hang \
     src/idempotency/claim/pending.rs 's/if attempt\.has_group_outcome\(\)/if false/'
 broken waits-in-groups layers asynchronous::hung_store_fails_all_queued_callers_together src/idempotency/claim/pending.rs \
     's/if clock::passed\(late_from\)/if false/'
@@ -210,15 +210,15 @@ broken released-before-the-replica store redis_replicas::release_waits_for_the_r
     's/release: needs_replicas\(record, /release: operation(/'
 broken given-back-behind-a-retry store redis_replicas::hanging_retry_does_not_block_withdrawals_at_shutdown \
     src/idempotency/leases/housekeeper.rs 's/if state\.in_flight == Some\(Attempt::Retry\)/$& \&\& false/'
-broken given-back-once-at-the-end idempotency close::a_claim_whose_first_try_fails_at_the_end_is_given_back_later \
+broken given-back-once-at-the-end idempotency close::drop_retries_a_release_whose_first_attempt_fails \
     src/idempotency/leases/housekeeper.rs 's/if !matches!\(result, Some\(Ok\(\(\)\)\)\)/$& \&\& false/'
 broken heartbeat-waits-for-the-index store redis_topology::leader_does_not_wait_for_migrating_index $redis/script.rs \
     's/Some\(Box::new\(unindexed\)\)/Some(Box::new(unindexed.indexed()))/'
 broken note-unwritten http crash_notes::every_server_kind_leaves_a_note_in_sqlite src/http/hook/mod.rs \
     's/at_most_once && table\.supports_notes\(\)/$& \&\& false/'
-broken note-waited-for idempotency notes::a_lead_is_cared_for_while_its_note_is_written src/idempotency/leases/notes.rs \
+broken note-waited-for idempotency notes::lease_is_renewed_while_the_note_is_written src/idempotency/leases/notes.rs \
     's/Duration::from_millis\(250\)/Duration::from_secs(250)/'
-broken note-stays idempotency notes::a_note_goes_although_a_call_has_failed src/http/hook/note.rs \
+broken note-stays idempotency notes::note_is_deleted_despite_a_failed_call src/http/hook/note.rs \
     's/delete\)\.is_none\(\)/$& \&\& false/'
 
 rule late-checkpoint delayed_requests::%::late_checkpoint_does_not_replace_newer_one
@@ -240,15 +240,15 @@ at redis lua/complete.lua 's/if status < 0/if false/'
 at memcached mod.rs 's/let ttl = if item\.is_forgotten\(\)/let ttl = if false/'
 
 broken forgotten-here-while-loaded idempotency \
-    forget::a_response_that_is_forgotten_while_its_leader_works_is_for_who_came_before src/idempotency/group.rs \
+    forget::response_forgotten_in_flight_reaches_only_earlier_callers src/idempotency/group.rs \
     's/log\.recent\.push_back\(/drop(/'
-broken forgets-anothers-lead idempotency forget::a_forget_leaves_another_process_its_lead src/idempotency/leases/driver/invalidate.rs \
+broken forgets-anothers-lead idempotency forget::forget_does_not_release_another_processes_lead src/idempotency/leases/driver/invalidate.rs \
     's/self\.store\.release\(key, lead\.held, release, self\.deadline\(\)\)\?/{ let _ = release; self.evict(key)?; Settled::Done }/'
-broken hung-server-takes-others-along idempotency leases::a_server_that_hangs_costs_those_on_others_no_lease \
+broken hung-server-takes-others-along idempotency leases::hung_server_does_not_delay_heartbeats_to_other_servers \
     src/idempotency/leases/heartbeat.rs 's/self\.store\.server_of\(&key\)/{ let _ = key; 0 }/; s/Lane::Renew\(part\.server\)/Lane::Renew(0)/'
 broken all-wait-for-transactions store postgres_transaction::transaction_waiters_leave_connections_free \
     src/idempotency/claim/attempt/query.rs 's/MAX: usize = 4/MAX: usize = 99/'
-broken response-lost-at-the-end idempotency close::a_response_that_the_store_has_not_taken_is_sent_until_the_end \
+broken response-lost-at-the-end idempotency close::drop_retries_unrecorded_responses \
     src/idempotency/leases/driver/finalize.rs 's/if self\.registry\.count\(\) == 0 \|\|/if true ||/'
 
 # Stale results.
@@ -256,9 +256,9 @@ broken stale-for-nobody table stale::one_caller_renews_and_the_others_get_the_ol
     's/Self::Stale => others_lead/Self::Stale => others_lead \&\& false/'
 broken stale-for-ever table stale::a_stale_value_ends_though_its_renewal_goes_on src/table/flight.rs \
     's/ttl\.saturating_add\(self\.stale_for\)/ttl.saturating_add(self.stale_for).max(1 << 50)/'
-broken stale-for-another-payload store stale::sqlite::other_programs_and_other_payloads_never_get_a_stale_result src/idempotency/stale/copies.rs \
+broken stale-for-another-payload store stale::sqlite::stale_response_requires_staleness_and_the_same_fingerprint src/idempotency/stale/copies.rs \
     's/it\.fingerprint\.as_deref\(\) == request\.fingerprint\.as_deref\(\)/it.epoch > 0 || request.recover/'
-broken stale-after-forget store stale::sqlite::forget_drops_the_old_result_and_the_renewal src/idempotency/stale/copies.rs \
+broken stale-after-forget store stale::sqlite::forget_discards_the_stale_response_and_its_refresh src/idempotency/stale/copies.rs \
     's/if epoch == write\.lead\.held\.epoch/if epoch >= write.lead.held.epoch/'
 broken model-stale-after-forget model tables_over_memory_store_conform src/idempotency/stale/copies.rs \
     's/if epoch == write\.lead\.held\.epoch/if epoch >= write.lead.held.epoch/'
@@ -266,5 +266,5 @@ broken model-stale-for-nobody model in_memory_table_conforms src/table/flight.rs
     's/Self::Stale => others_lead/Self::Stale => others_lead \&\& false/'
 broken busy-batch-is-offered-the-permit idempotency refresh::free_key_does_not_wait_for_busy_batches src/idempotency/claim/attempt/batch.rs \
     's/self\.set_paused\(true\)/self.set_paused(false)/'
-broken stale-outlasts-its-tenant store stale::sqlite::a_tenants_old_results_go_with_its_keys src/idempotency/scopes.rs \
+broken stale-outlasts-its-tenant store stale::sqlite::evict_scope_deletes_stale_copies src/idempotency/scopes.rs \
     's/scope_of\(scope\)/scope_of(b"nobody")/'

@@ -8,7 +8,7 @@ use onceflight::idempotency::Begin;
 use onceflight::store::{Claim, RecordState, Release, Response, Settled};
 use onceflight::{Error, IdempotencyTable};
 
-use crate::flaky::{Flaky, Verb};
+use crate::flaky::{Flaky, Operation};
 use crate::harness::*;
 
 suite!(
@@ -96,7 +96,7 @@ fn later_follower_gets_new_response_after_remote_forget(world: &World) {
         table.over(store).expect("a table")
     };
     let [loads, forgets] = [(); 2].map(|()| table(world.another().0));
-    let wire = Flaky::before(world.another().0);
+    let wire = Flaky::wrap(world.another().0);
     let waits = table(Arc::clone(&wire) as Arc<_>);
     let price = |begun: Result<Begin<'_>, Error>| match begun.expect("an outcome") {
         Begin::Lead(lead) => {
@@ -110,10 +110,10 @@ fn later_follower_gets_new_response_after_remote_forget(world: &World) {
     thread::scope(|scope| {
         let caller = || price(waits.begin_timeout("price", MAX_WAIT));
         let before = scope.spawn(caller);
-        wire.wait_ended(Verb::Claim, 2); // The second claim follows the subscription.
+        wire.wait_ended(Operation::Claim, 2); // The second claim follows the subscription.
         assert!(!forgets.forget("price").expect("a reply"));
-        let next = wire.begun(Verb::Claim) + 1;
-        wire.wait_ended(Verb::Claim, next); // A long wait rechecks the record periodically.
+        let next = wire.begun(Operation::Claim) + 1;
+        wire.wait_ended(Operation::Claim, next); // A long wait rechecks the record periodically.
         let since = scope.spawn(caller);
         eventually("a caller in line", || (waits.stats().waiting == 1).then_some(()));
         old.complete(Response::new(200, b"old")).expect("it leads");

@@ -45,11 +45,6 @@ mod proxy;
 #[cfg(feature = "stores")]
 mod slow_network;
 
-/// The items that `flaky` imports from its own test crate.
-mod support {
-    pub use crate::harness::MAX_WAIT;
-}
-
 #[cfg(feature = "tls")]
 #[path = "../support/authority.rs"]
 mod authority;

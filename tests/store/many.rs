@@ -1,4 +1,4 @@
-//! Many keys in one call: each gets what it would alone, in few calls to the store.
+//! Batches: each key gets the outcome of a single call, in few store calls.
 
 use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,32 +14,32 @@ use onceflight::store::{
 };
 use onceflight::{Error, ErrorKind, IdempotencyTable, Outcome, Response, Role};
 
-use crate::flaky::{Fault, Flaky, Verb};
+use crate::flaky::{Fault, Flaky, Operation};
 use crate::harness::*;
 
 suite!(
-    each_key_gets_what_run_would,
-    keys_take_a_few_calls,
-    stale_copies_take_a_few_calls,
+    each_key_gets_the_outcome_of_run,
+    batch_takes_few_store_calls,
+    stale_copies_take_few_store_calls,
     read_many_and_evict_many_match_the_single_calls,
-    callers_that_overlap_do_each_key_once,
-    a_response_that_is_not_kept_reaches_a_batch_that_worked_meanwhile,
-    work_that_fails_abandons_its_keys,
-    answers_that_are_lost_repeat_no_work,
-    a_lead_that_was_replaced_is_not_saved,
-    a_waiter_elsewhere_hears_of_a_completion;
+    overlapping_batches_execute_each_key_once,
+    zero_ttl_response_reaches_a_busy_batch,
+    failed_work_abandons_its_keys,
+    lost_replies_repeat_no_work,
+    superseded_lead_of_a_batch_is_not_stored,
+    batch_completion_notifies_a_remote_watcher;
     alone:
     leases_are_renewed_together,
 );
 
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 mod held_up {
-    use super::a_claim_that_comes_too_late_leads_nothing;
+    use super::batch_claim_past_its_deadline_is_not_granted;
     use crate::harness::suite;
 
-    suite!(@postgres, POSTGRES, "postgres": alone: a_claim_that_comes_too_late_leads_nothing);
-    suite!(@mysql, MYSQL, "mysql": alone: a_claim_that_comes_too_late_leads_nothing);
-    suite!(@redis, REDIS, "redis": alone: a_claim_that_comes_too_late_leads_nothing);
+    suite!(@postgres, POSTGRES, "postgres": alone: batch_claim_past_its_deadline_is_not_granted);
+    suite!(@mysql, MYSQL, "mysql": alone: batch_claim_past_its_deadline_is_not_granted);
+    suite!(@redis, REDIS, "redis": alone: batch_claim_past_its_deadline_is_not_granted);
 }
 
 type Outcomes = Vec<Result<Outcome<Response>, Error>>;
@@ -56,12 +56,12 @@ fn names(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("event {number}")).collect()
 }
 
-fn answer(key: &str) -> Response {
+fn response(key: &str) -> Response {
     Response::new(200, format!("of {key}").as_bytes())
 }
 
-fn answers<Q: AsRef<str> + ?Sized>(keys: &[&Q]) -> Vec<Response> {
-    keys.iter().map(|key| answer(key.as_ref())).collect()
+fn responses<Q: AsRef<str> + ?Sized>(keys: &[&Q]) -> Vec<Response> {
+    keys.iter().map(|key| response(key.as_ref())).collect()
 }
 
 fn roles(outcomes: &Outcomes) -> Vec<Result<Role, ErrorKind>> {
@@ -69,9 +69,9 @@ fn roles(outcomes: &Outcomes) -> Vec<Result<Role, ErrorKind>> {
 }
 
 #[track_caller]
-fn all_are(outcomes: &Outcomes, keys: &[String], role: Role) {
+fn assert_roles(outcomes: &Outcomes, keys: &[String], role: Role) {
     let expected: Outcomes =
-        keys.iter().map(|key| Ok(Outcome { value: answer(key), role })).collect();
+        keys.iter().map(|key| Ok(Outcome { value: response(key), role })).collect();
     assert_eq!(*outcomes, expected);
 }
 
@@ -82,13 +82,13 @@ fn lead<'t>(table: &'t IdempotencyTable, key: &str) -> Lead<'t> {
     }
 }
 
-fn each_key_gets_what_run_would(world: &World) {
+fn each_key_gets_the_outcome_of_run(world: &World) {
     let other = table(world);
     let table =
         options(world).max_key_len(20).max_response_len(30).over(world.another().0).unwrap();
     for key in ["done", "other payload", "expired"] {
         let ttl = if key == "expired" { Duration::ZERO } else { LONG };
-        other.request(key).ttl(ttl).run(|| answer(key)).unwrap();
+        other.request(key).ttl(ttl).run(|| response(key)).unwrap();
     }
     drop(lead(&other, "lost"));
     drop(lead(&other, "held"));
@@ -126,7 +126,7 @@ fn each_key_gets_what_run_would(world: &World) {
     let value = |at: usize| outcomes[at].clone().unwrap().value;
     assert_eq!(
         [value(1), value(2), value(13)],
-        [answer("done"), value(0), Response::new(-7, &[b'\''; 39])]
+        [response("done"), value(0), Response::new(-7, &[b'\''; 39])]
     );
     let again = other.run_many(["lost", "new", "large"], |_| panic!("all were done"));
     assert_eq!(roles(&again), [Ok(Role::Replayed), Ok(Role::Replayed), Err(ErrorKind::NotKept)]);
@@ -136,51 +136,55 @@ fn each_key_gets_what_run_would(world: &World) {
     assert!(table.run_many::<str>([], |_| panic!("there are no keys")).is_empty());
 }
 
-fn keys_take_a_few_calls(world: &World) {
-    let store = Counted::before(world);
+fn batch_takes_few_store_calls(world: &World) {
+    let store = Counted::wrap(world);
     let table = options(world).lease(LONG).over(store.clone()).unwrap();
-    // More than one call takes, where a store takes many.
-    let (some, all) = if takes_many(world) { (600, 1100) } else { (6, 11) };
+    // There are more keys than fit into one batch call.
+    let (some, all) = if has_batch_operations(world) { (600, 1100) } else { (6, 11) };
     let keys = names(all);
-    all_are(&table.run_many(&keys[..some], answers), &keys[..some], Role::Led);
+    assert_roles(&table.run_many(&keys[..some], responses), &keys[..some], Role::Led);
     let mut outcomes = table.run_many(&keys, |missing| {
         assert!(missing.iter().copied().eq(&keys[some..]));
-        answers(missing)
+        responses(missing)
     });
-    all_are(&outcomes.split_off(some), &keys[some..], Role::Led);
-    all_are(&outcomes, &keys[..some], Role::Replayed);
-    if takes_many(world) {
+    assert_roles(&outcomes.split_off(some), &keys[some..], Role::Led);
+    assert_roles(&outcomes, &keys[..some], Role::Replayed);
+    if has_batch_operations(world) {
         assert!(store.singles.load(Ordering::Relaxed) < 10); // a slow server may call a claim late
     }
 }
 
-fn stale_copies_take_a_few_calls(world: &World) {
-    if !takes_many(world) {
+fn stale_copies_take_few_store_calls(world: &World) {
+    if !has_batch_operations(world) {
         return;
     }
-    let store = Counted::before(world);
+    let store = Counted::wrap(world);
     let options = options(world).lease(LONG).ttl(LONG).renew_before(LONG);
     let [one, other] = [(); 2].map(|()| options.clone().over(store.clone()).unwrap());
     let keys = names(100);
     let singles = || store.singles.swap(0, Ordering::Relaxed);
-    all_are(&one.run_many(&keys, answers), &keys, Role::Led);
+    assert_roles(&one.run_many(&keys, responses), &keys, Role::Led);
     assert!(singles() < 10);
     let refreshed = one.run_many(&keys, |missing| {
         // Postgres and MySQL claim expired records one by one.
         singles();
         for table in [&one, &other] {
-            all_are(&table.run_many(&keys, |_| panic!("all are stale")), &keys, Role::Replayed);
+            assert_roles(
+                &table.run_many(&keys, |_| panic!("all are stale")),
+                &keys,
+                Role::Replayed,
+            );
         }
         assert!(singles() < 10);
-        answers(missing)
+        responses(missing)
     });
-    all_are(&refreshed, &keys, Role::Led);
+    assert_roles(&refreshed, &keys, Role::Led);
     // MySQL keeps the row of an evicted record, so it claims the copies one by one too.
     assert!(singles() < if world.backend.name == "mysql" { 110 } else { 10 });
 }
 
 fn read_many_and_evict_many_match_the_single_calls(world: &World) {
-    if !takes_many(world) {
+    if !has_batch_operations(world) {
         return;
     }
     let store = world.store();
@@ -201,19 +205,20 @@ fn read_many_and_evict_many_match_the_single_calls(world: &World) {
 }
 
 fn leases_are_renewed_together(world: &World) {
-    let store = Counted::before(world);
+    let store = Counted::wrap(world);
     let table = options(world).lease(Duration::from_secs(4)).over(store.clone()).unwrap();
     let keys = names(100);
     let outcomes = table.run_many(&keys, |missing| {
-        let renewed = if takes_many(world) { &store.renewed } else { &store.renewed_alone };
+        let renewed =
+            if has_batch_operations(world) { &store.renewed } else { &store.renewed_alone };
         eventually("a renewal of all", || (renewed.load(Ordering::Relaxed) >= 100).then_some(()));
-        answers(missing)
+        responses(missing)
     });
-    all_are(&outcomes, &keys, Role::Led);
-    if !takes_many(world) {
+    assert_roles(&outcomes, &keys, Role::Led);
+    if !has_batch_operations(world) {
         return;
     }
-    // The store does renew them, and no others.
+    // The store renews exactly these leads.
     let store = world.store();
     let keys = ["own", "another's"].map(|name| world.key(name));
     let held = keys.each_ref().map(|key| store.lead(key, &claim()).held);
@@ -223,8 +228,8 @@ fn leases_are_renewed_together(world: &World) {
     assert_eq!(keys.map(|key| store.record(&key).lease_left.unwrap() > 2 * LONG), [true, false]);
 }
 
-/// Two threads of each of two processes, with their keys in different orders. Catches a circle, too.
-fn callers_that_overlap_do_each_key_once(world: &World) {
+/// Two threads in each of two processes list their keys in different orders, which could deadlock.
+fn overlapping_batches_execute_each_key_once(world: &World) {
     let (tables, keys, done) = ([table(world), table(world)], names(200), Mutex::new(Vec::new()));
     at_once(4, |number| {
         let mut own = keys[number * 30..number * 30 + 110].to_vec();
@@ -233,10 +238,10 @@ fn callers_that_overlap_do_each_key_once(world: &World) {
         }
         let outcomes = tables[number % 2].run_many(&own, |missing| {
             done.lock().unwrap().extend(missing.iter().map(|key| (*key).clone()));
-            answers(missing)
+            responses(missing)
         });
         for (key, outcome) in own.iter().zip(outcomes) {
-            assert_eq!(outcome.unwrap().value, answer(key));
+            assert_eq!(outcome.unwrap().value, response(key));
         }
     });
     let (mut done, mut keys) = (done.into_inner().unwrap(), keys);
@@ -245,8 +250,8 @@ fn callers_that_overlap_do_each_key_once(world: &World) {
     assert_eq!(done, keys);
 }
 
-/// Also catches a batch that waits before it has worked: the other leaders settle only then.
-fn a_response_that_is_not_kept_reaches_a_batch_that_worked_meanwhile(world: &World) {
+/// The other leaders settle only once the batch has worked, so it must not wait first.
+fn zero_ttl_response_reaches_a_busy_batch(world: &World) {
     let (other, table) = (table(world), table(world));
     let keys = ["far", "far too", "near", "own", "given up"];
     let leads = [(&other, "far"), (&other, "far too"), (&table, "near")];
@@ -255,23 +260,23 @@ fn a_response_that_is_not_kept_reaches_a_batch_that_worked_meanwhile(world: &Wor
     let outcomes = table.run_many(keys, |missing| {
         calls.push(missing.to_vec());
         for (key, lead) in &mut leads {
-            lead.complete_for(answer(key), Duration::ZERO).unwrap();
+            lead.complete_for(response(key), Duration::ZERO).unwrap();
         }
         given_up.take();
-        answers(missing)
+        responses(missing)
     });
     assert_eq!(calls, [["own"], ["given up"]]);
     let [shared, led] = [Role::Shared, Role::Led].map(Ok);
     assert_eq!(roles(&outcomes), [shared, shared, shared, led, led]);
 }
 
-fn work_that_fails_abandons_its_keys(world: &World) {
+fn failed_work_abandons_its_keys(world: &World) {
     let careful = options(world).at_most_once().over(world.another().0).unwrap();
     let keys = names(6);
     let panicked =
         catch_unwind(AssertUnwindSafe(|| careful.run_many(&keys[..2], |_| panic!("on purpose"))));
     assert!(panicked.is_err());
-    let too_few = careful.run_many(&keys[2..4], |_| vec![answer("one")]);
+    let too_few = careful.run_many(&keys[2..4], |_| vec![response("one")]);
     assert_eq!(roles(&too_few), [Err(ErrorKind::Invalid); 2]);
     let requests = keys[4..].iter().map(|key| careful.request(key));
     assert_eq!(careful.try_run_many(requests, |_| Err("no line")), Err("no line"));
@@ -283,19 +288,19 @@ fn work_that_fails_abandons_its_keys(world: &World) {
     }
     let again = careful.run_many(&keys, |_| panic!("it may have happened"));
     assert_eq!(roles(&again), [Err(ErrorKind::Unknown); 6]);
-    all_are(&table(world).run_many(&keys, answers), &keys, Role::Led);
+    assert_roles(&table(world).run_many(&keys, responses), &keys, Role::Led);
 }
 
-fn answers_that_are_lost_repeat_no_work(world: &World) {
+fn lost_replies_repeat_no_work(world: &World) {
     let store = Arc::new(Counted { store: world.another().0, loses: true, ..Counted::new() });
     let careful = options(world).at_most_once().over(store).unwrap();
     let keys = names(20);
-    all_are(&careful.run_many(&keys, answers), &keys, Role::Led);
-    all_are(&table(world).run_many(&keys, |_| panic!("all were done")), &keys, Role::Replayed);
+    assert_roles(&careful.run_many(&keys, responses), &keys, Role::Led);
+    assert_roles(&table(world).run_many(&keys, |_| panic!("all were done")), &keys, Role::Replayed);
     assert!(keys.iter().all(|key| world.store().record(&world.key(key)).attempt == 1));
 }
 
-fn a_lead_that_was_replaced_is_not_saved(world: &World) {
+fn superseded_lead_of_a_batch_is_not_stored(world: &World) {
     let (other, table) = (table(world), table(world));
     let mut successor = None;
     let outcomes = table.run_many(["replaced", "forgotten", "usual"], |missing| {
@@ -303,33 +308,32 @@ fn a_lead_that_was_replaced_is_not_saved(world: &World) {
         assert!(other.evict("replaced").unwrap());
         assert!(successor.insert(lead(&other, "replaced")).fence() > first);
         other.forget("forgotten").unwrap();
-        answers(missing)
+        responses(missing)
     });
     assert_eq!(roles(&outcomes), [Ok(Role::Overtaken), Ok(Role::Led), Ok(Role::Led)]);
-    let response = |key| other.look_up(key).unwrap().and_then(|record| record.response);
+    let stored = |key| other.look_up(key).unwrap().and_then(|record| record.response);
     assert_eq!(
-        ["replaced", "forgotten", "usual"].map(response),
-        [None, None, Some(answer("usual"))]
+        ["replaced", "forgotten", "usual"].map(stored),
+        [None, None, Some(response("usual"))]
     );
 }
 
-fn a_waiter_elsewhere_hears_of_a_completion(world: &World) {
+fn batch_completion_notifies_a_remote_watcher(world: &World) {
     let (table, store) = (table(world), world.store());
-    let (mut news, key) = (store.listen(), world.key("watched"));
+    let (mut listener, key) = (store.listen(), world.key("watched"));
     table.run_many(["watched", "other"], |missing| {
         in_progress(store.claim(&key, &Claim { fingerprint: None, watch: true, ..claim() }));
-        answers(missing)
+        responses(missing)
     });
-    eventually("the news", || {
-        let mut has_heard = false;
-        news.wait(Instant::now() + SHORT, &mut |_| has_heard = true).unwrap();
-        has_heard.then_some(())
+    eventually("the notification", || {
+        let mut is_notified = false;
+        listener.wait(Instant::now() + SHORT, &mut |_| is_notified = true).unwrap();
+        is_notified.then_some(())
     });
 }
 
-/// Catches a batch that was held up on its way, and leads for nobody.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
-fn a_claim_that_comes_too_late_leads_nothing(world: &World) {
+fn batch_claim_past_its_deadline_is_not_granted(world: &World) {
     let (proxies, url) = crate::proxy::Proxy::before_all(&world.url);
     let store = onceflight::store::open(&url).unwrap();
     let keys = ["a", "b", "c", "d"].map(|name| world.key(name));
@@ -341,9 +345,8 @@ fn a_claim_that_comes_too_late_leads_nothing(world: &World) {
     assert!(world.store().read(&keys[2]).is_none());
 }
 
-/// Catches a call that waits for the store once for each key, and responses that are lost with it.
 #[test]
-fn a_store_that_is_away_fails_a_batch_once() {
+fn outage_fails_a_batch_after_one_timeout() {
     let memory = MemoryStore::new();
     let flaky = Flaky::over(&memory);
     let table = IdempotencyTable::builder()
@@ -352,71 +355,71 @@ fn a_store_that_is_away_fails_a_batch_once() {
         .over(flaky.clone())
         .unwrap();
     let keys = names(50);
-    let gate = flaky.hold_next_answer(Verb::Claim);
+    let gate = flaky.hold_next_reply(Operation::Claim);
     let outcomes = table.run_many(&keys, |_| panic!("nothing was granted"));
     assert_eq!(roles(&outcomes), [Err(ErrorKind::Store); 50]);
-    assert_eq!(flaky.begun(Verb::Claim), 1);
+    assert_eq!(flaky.begun(Operation::Claim), 1);
     gate.open();
     let is_free = |key: &String| table.look_up(key).unwrap().is_none();
     eventually("the withdrawal", || keys.iter().all(is_free).then_some(()));
 
-    flaky.every(Verb::Complete, Fault::Fail);
-    all_are(&table.run_many(&keys, answers), &keys, Role::Unrecorded);
-    flaky.mend();
+    flaky.every(Operation::Complete, Fault::Fail);
+    assert_roles(&table.run_many(&keys, responses), &keys, Role::Unrecorded);
+    flaky.clear_faults();
     let other = IdempotencyTable::over(Arc::new(memory)).unwrap();
     assert!(other.run_many(&keys, |_| panic!("all were done")).iter().all(Result::is_ok));
 }
 
-/// Catches callers that wait for a batch's work though they want a key that another process leads.
 #[test]
-fn a_batch_that_works_holds_up_nobody_else() {
+fn busy_batch_does_not_block_callers_of_remote_keys() {
     let store = Arc::new(MemoryStore::new());
     let [other, table] = [(); 2].map(|()| IdempotencyTable::over(store.clone()).unwrap());
     let mut far = Some(lead(&other, "far"));
     let outcomes = table.run_many(["far", "own"], |missing| {
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         thread::scope(|scope| {
             scope.spawn(|| {
-                tell.send(table.request("far").timeout(MAX_WAIT).run(|| answer("again")))
+                sender.send(table.request("far").timeout(MAX_WAIT).run(|| response("again")))
             });
-            far.take().unwrap().complete(answer("far")).unwrap();
-            assert_eq!(told.recv().unwrap().unwrap().value, answer("far"));
+            far.take().unwrap().complete(response("far")).unwrap();
+            assert_eq!(receiver.recv().unwrap().unwrap().value, response("far"));
         });
         let within = table.run_many(["own"], |_| panic!("it is led"));
         assert_eq!(roles(&within), [Err(ErrorKind::WouldDeadlock)]);
-        answers(missing)
+        responses(missing)
     });
     assert_eq!(roles(&outcomes), [Ok(Role::Shared), Ok(Role::Led)]);
 }
 
-/// Catches a batch that draws its epochs without the lock of a single claim, or waits for that lock while it holds others.
+/// A batch must neither allocate an epoch without a key's lock, nor wait for it while holding
+/// others.
 #[cfg(feature = "postgres")]
 #[test]
-fn a_key_whose_lock_is_held_is_left_out() {
+fn locked_key_is_skipped_by_a_batch_claim() {
     let world = World::new(&POSTGRES);
     let keys = ["locked", "free"].map(|name| world.key(name));
     let lock = i64::from_be_bytes(*keys[0].id().0.first_chunk().unwrap());
     let mut session = ::postgres::Client::connect(&world.url, ::postgres::NoTls).unwrap();
     session.execute("SELECT pg_advisory_lock($1)", &[&lock]).unwrap();
     let claims = keys.each_ref().map(|key| (key, claim()));
-    let answers = world.store().0.claim_many(&claims, soon()).unwrap();
-    assert!(matches!(answers[..], [None, Some(Claimed::Lead(_))]), "{answers:?}");
+    let responses = world.store().0.claim_many(&claims, soon()).unwrap();
+    assert!(matches!(responses[..], [None, Some(Claimed::Lead(_))]), "{responses:?}");
 }
 
-fn takes_many(world: &World) -> bool {
+fn has_batch_operations(world: &World) -> bool {
     !matches!(world.backend.name, "memory" | "memcached")
 }
 
-/// Counts what a table asks of a store.
+/// A store that counts the calls of a table.
 #[derive(Debug)]
 struct Counted {
     store: Arc<dyn Store>,
-    /// Claims, completions, reads and evictions of one key.
+    /// The number of claims, completions, reads and evictions of a single key.
     singles: AtomicUsize,
-    /// Leases.
+    /// The number of lease renewals.
     renewed: AtomicUsize,
     renewed_alone: AtomicUsize,
-    /// Whether calls for many keys are done, and their answers lost.
+    /// Whether batch calls are applied but lose their replies.
     loses: bool,
 }
 
@@ -426,19 +429,19 @@ impl Counted {
         Self { store: Arc::new(MemoryStore::new()), singles, renewed, renewed_alone, loses: false }
     }
 
-    fn before(world: &World) -> Arc<Self> {
+    fn wrap(world: &World) -> Arc<Self> {
         Arc::new(Self { store: world.another().0, ..Self::new() })
     }
 
-    fn answer<T>(&self, answer: Result<T, Error>) -> Result<T, Error> {
-        if self.loses { Err(Error::store("the answer was lost")) } else { answer }
+    fn response<T>(&self, response: Result<T, Error>) -> Result<T, Error> {
+        if self.loses { Err(Error::store("the response was lost")) } else { response }
     }
 }
 
-/// Methods that only call those of the store.
+/// Defines methods that forward to the wrapped store.
 macro_rules! passed_on {
-    ($($name:ident($($argument:ident: $type:ty),*) -> $answer:ty $(, $count:ident)?;)+) => {$(
-        fn $name(&self, $($argument: $type,)* at: Instant) -> Result<$answer, Error> {
+    ($($name:ident($($argument:ident: $type:ty),*) -> $response:ty $(, $count:ident)?;)+) => {$(
+        fn $name(&self, $($argument: $type,)* at: Instant) -> Result<$response, Error> {
             $(self.$count.fetch_add(1, Ordering::Relaxed);)?
             self.store.$name($($argument,)* at)
         }
@@ -468,7 +471,7 @@ impl Store for Counted {
         claims: &[(&RecordKey, Claim<'_>)],
         at: Instant,
     ) -> Result<Vec<Option<Claimed>>, Error> {
-        self.answer(self.store.claim_many(claims, at))
+        self.response(self.store.claim_many(claims, at))
     }
 
     fn renew_many(
@@ -483,6 +486,6 @@ impl Store for Counted {
     }
 
     fn complete_many(&self, all: &[Completion<'_>], at: Instant) -> Result<Vec<bool>, Error> {
-        self.answer(self.store.complete_many(all, at))
+        self.response(self.store.complete_many(all, at))
     }
 }

@@ -67,14 +67,14 @@ fn unconfirmed_claims_are_withdrawn_without_delay() {
 fn hanging_retry_does_not_block_withdrawals_at_shutdown() {
     use crate::flaky::{
         Fault, Flaky,
-        Verb::{Claim, Release},
+        Operation::{Claim, Release},
     };
 
     let memory = store::MemoryStore::new();
     let flaky = Flaky::over(&memory);
     let table = IdempotencyTable::builder().at_most_once().store_timeout(Duration::from_secs(5));
     let table = table.over(flaky.clone()).expect("a table");
-    flaky.every(Claim, Fault::LoseAnswer);
+    flaky.every(Claim, Fault::LoseReply);
     flaky.next(Release, Fault::Fail);
     let _hangs = flaky.hold_next(Release);
     failed(table.begin_timeout("first", Duration::ZERO));

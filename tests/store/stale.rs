@@ -1,4 +1,4 @@
-//! Old results while new ones are made: tables of two processes, over each store.
+//! Stale responses during a refresh, between two processes over each store.
 
 use std::sync::mpsc::channel;
 use std::thread;
@@ -11,17 +11,17 @@ use onceflight::{Error, ErrorKind, IdempotencyTable, Response, Role};
 use crate::harness::*;
 
 suite!(
-    one_process_renews_and_all_others_get_the_old_result,
-    the_old_result_outlasts_every_failed_renewal,
-    a_stale_result_ends,
+    one_process_refreshes_while_others_get_the_stale_response,
+    stale_response_survives_every_kind_of_failed_refresh,
+    stale_response_expires,
     late_completion_replaces_the_stale_copy,
     oversized_refresh_leaves_the_old_result,
     batch_refreshes_stale_keys_while_other_batches_get_the_old_results,
-    of_a_crowd_one_renews_and_nobody_waits;
+    one_of_many_callers_refreshes_and_none_waits;
     alone:
-    forget_drops_the_old_result_and_the_renewal,
-    other_programs_and_other_payloads_never_get_a_stale_result,
-    a_tenants_old_results_go_with_its_keys,
+    forget_discards_the_stale_response_and_its_refresh,
+    stale_response_requires_staleness_and_the_same_fingerprint,
+    evict_scope_deletes_stale_copies,
 );
 
 fn builder(world: &World) -> Builder {
@@ -57,54 +57,54 @@ fn waits(begun: Result<Begin<'_>, Error>) -> bool {
     begun.is_err_and(|error| error.kind() == ErrorKind::Timeout)
 }
 
-fn until(what: &str, is_so: impl Fn() -> bool) {
+fn until(what: &str, condition: impl Fn() -> bool) {
     let start = Instant::now();
-    while !is_so() {
+    while !condition() {
         assert!(start.elapsed() < MAX_WAIT, "{what}");
         thread::sleep(Duration::from_millis(5));
     }
 }
 
-fn one_process_renews_and_all_others_get_the_old_result(world: &World) {
+fn one_process_refreshes_while_others_get_the_stale_response(world: &World) {
     let table = || builder(world).ttl(Duration::from_millis(1)).stale_for(LONG);
     let [one, other] = [(); 2].map(|()| table().over(world.another().0).unwrap());
     one.run("k", || number(1)).unwrap();
-    until("its ttl ends", || one.look_up("k").unwrap().is_none());
-    let renewal = lead(other.begin("k"));
-    assert_eq!(renewal.stale(), Some(number(1)));
+    until("the TTL ends", || one.look_up("k").unwrap().is_none());
+    let refresh = lead(other.begin("k"));
+    assert_eq!(refresh.stale(), Some(number(1)));
     for table in [&one, &other] {
         assert_eq!(replayed(table.begin("k")), 1);
         let in_a_task = pollster::block_on(table.request("k").begin_async());
         assert!(matches!(in_a_task, Ok(StoreBegin::Replayed(old)) if old == number(1)));
     }
-    renewal.complete_for(number(2), LONG).unwrap();
+    refresh.complete_for(number(2), LONG).unwrap();
     assert_eq!(replayed(one.begin("k")), 2);
 }
 
-fn the_old_result_outlasts_every_failed_renewal(world: &World) {
+fn stale_response_survives_every_kind_of_failed_refresh(world: &World) {
     let (one, other) = (process(world), process(world));
     one.run("k", || number(1)).unwrap();
-    let renew = || {
-        let renewal = lead(one.begin("k"));
-        assert_eq!((renewal.stale(), replayed(other.begin("k"))), (Some(number(1)), 1));
-        renewal
+    let begin_refresh = || {
+        let refresh = lead(one.begin("k"));
+        assert_eq!((refresh.stale(), replayed(other.begin("k"))), (Some(number(1)), 1));
+        refresh
     };
-    renew().cancel().unwrap();
-    renew().complete_for(number(500), Duration::ZERO).unwrap();
-    renew().abandon().unwrap();
-    renew().complete(number(2)).unwrap();
+    begin_refresh().cancel().unwrap();
+    begin_refresh().complete_for(number(500), Duration::ZERO).unwrap();
+    begin_refresh().abandon().unwrap();
+    begin_refresh().complete(number(2)).unwrap();
     assert_eq!(lead(other.begin("k")).stale(), Some(number(2)));
 }
 
-fn a_stale_result_ends(world: &World) {
+fn stale_response_expires(world: &World) {
     let (table, brief) = (process(world), Duration::from_millis(50));
     table.request("k").ttl(brief).stale_for(brief).run(|| number(1)).unwrap();
-    let renewal = lead(table.begin("k"));
+    let refresh = lead(table.begin("k"));
     until("the copy ends", || waits(table.begin_timeout("k", Duration::ZERO)));
     thread::scope(|scope| {
         let follower = scope.spawn(|| table.run("k", || unreachable!()).unwrap());
         until("it waits", || table.stats().waiting == 1);
-        renewal.complete(number(2)).unwrap();
+        refresh.complete(number(2)).unwrap();
         assert_eq!(follower.join().unwrap().value, number(2));
     });
 }
@@ -115,12 +115,12 @@ fn late_completion_replaces_the_stale_copy(world: &World) {
     let table = table.over(world.another().0).unwrap();
     let is_expired = || table.look_up("k").unwrap().is_none();
     table.run("k", || number(1)).unwrap();
-    until("its ttl ends", is_expired);
+    until("the TTL ends", is_expired);
     let late = lead(table.request("k").lease(SHORT).begin());
     until("its record expires", is_expired);
     // On a slow machine the store may have purged the record, or the lease may expire once more.
     if late.complete(number(2)).is_ok() {
-        until("its ttl ends", is_expired);
+        until("the TTL ends", is_expired);
         assert_ne!(lead(table.begin("k")).stale(), Some(number(1)));
     }
 }
@@ -159,14 +159,14 @@ fn batch_refreshes_stale_keys_while_other_batches_get_the_old_results(world: &Wo
     assert_eq!(stale, [Some(number(20)), Some(number(21)), None]);
 }
 
-/// Catches an old price that comes back as the stale one. The process that forgets knows nothing of `stale_for`.
-fn forget_drops_the_old_result_and_the_renewal(world: &World) {
+/// The forgetting table has no `stale_for`.
+fn forget_discards_the_stale_response_and_its_refresh(world: &World) {
     let (table, plain) = (process(world), builder(world).over(world.another().0).unwrap());
     table.run("k", || number(1)).unwrap();
-    let renewal = lead(table.begin("k"));
+    let refresh = lead(table.begin("k"));
     plain.forget("k").unwrap();
     assert!(waits(table.begin_timeout("k", Duration::ZERO)));
-    renewal.complete(number(2)).unwrap();
+    refresh.complete(number(2)).unwrap();
     let next = lead(table.begin("k"));
     assert_eq!(next.stale(), None);
     next.complete(number(3)).unwrap();
@@ -174,22 +174,22 @@ fn forget_drops_the_old_result_and_the_renewal(world: &World) {
     assert_eq!(lead(table.begin("k")).stale(), None);
 }
 
-fn other_programs_and_other_payloads_never_get_a_stale_result(world: &World) {
+fn stale_response_requires_staleness_and_the_same_fingerprint(world: &World) {
     let (table, plain) = (process(world), builder(world).over(world.another().0).unwrap());
     table.request("k").fingerprint("tea").run(|| number(1)).unwrap();
     assert!(plain.look_up("k").unwrap().is_none());
     let coffee = || table.request("k").fingerprint("coffee").timeout(Duration::ZERO).begin();
-    let renewal = lead(coffee());
-    assert!(renewal.stale().is_none() && waits(coffee()));
-    renewal.cancel().unwrap();
-    let renewal = lead(table.request("k").fingerprint("tea").begin());
+    let refresh = lead(coffee());
+    assert!(refresh.stale().is_none() && waits(coffee()));
+    refresh.cancel().unwrap();
+    let refresh = lead(table.request("k").fingerprint("tea").begin());
     assert!(waits(plain.request("k").fingerprint("tea").timeout(Duration::ZERO).begin()));
-    renewal.complete_for(number(2), 2 * LONG).unwrap();
+    refresh.complete_for(number(2), 2 * LONG).unwrap();
     assert_eq!(replayed(plain.request("k").fingerprint("tea").begin()), 2);
     assert!(builder(world).stale_for(LONG).at_most_once().over(world.another().0).is_err());
 }
 
-fn of_a_crowd_one_renews_and_nobody_waits(world: &World) {
+fn one_of_many_callers_refreshes_and_none_waits(world: &World) {
     let tables = [process(world), process(world)];
     tables[0].run("k", || number(1)).unwrap();
     let gates = at_once(8, |caller| {
@@ -200,14 +200,14 @@ fn of_a_crowd_one_renews_and_nobody_waits(world: &World) {
         go
     });
     assert_eq!(gates.iter().filter(|go| go.send(2).is_ok()).count(), 1);
-    until("the renewal", || tables[0].run("k", || unreachable!()).unwrap().value == number(2));
+    until("the refresh", || tables[0].run("k", || unreachable!()).unwrap().value == number(2));
 }
 
-fn a_tenants_old_results_go_with_its_keys(world: &World) {
+fn evict_scope_deletes_stale_copies(world: &World) {
     let table = builder(world).ttl(Duration::from_millis(1)).stale_for(LONG);
     let table = table.over(world.another().0).unwrap();
     table.run("k", || number(1)).unwrap();
-    until("its ttl ends", || table.look_up("k").unwrap().is_none());
+    until("the TTL ends", || table.look_up("k").unwrap().is_none());
     match table.evict_scope(&world.scope) {
         Err(error) => assert_eq!(error.kind(), ErrorKind::Unsupported),
         Ok(_) => assert_eq!(lead(table.begin("k")).stale(), None),

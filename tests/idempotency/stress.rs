@@ -1,8 +1,8 @@
-//! A storm: three processes, many threads, few keys, a store that fails now and then, and leaders that
-//! do everything a leader can do. A ledger outside of it all says what must hold.
+//! A stress test with three processes, many threads, few keys, random store failures, and every way
+//! to settle a lead. A ledger outside the tables checks the invariants.
 //!
-//! `ONCEFLIGHT_STRESS=60 cargo test --release --features store --test idempotency storm` storms for a
-//! minute.
+//! `ONCEFLIGHT_STRESS=60 cargo test --release --features store --test idempotency stress` runs it
+//! for a minute.
 
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::thread;
@@ -11,31 +11,31 @@ use std::time::{Duration, Instant};
 use onceflight::idempotency::{Begin, Lead};
 use onceflight::store::{MemoryStore, RecordState};
 use onceflight::{Error, ErrorKind, Stats};
-use parking_lot::{Mutex, RwLock}; // ThreadSanitizer can't see into std's
+use parking_lot::{Mutex, RwLock}; // ThreadSanitizer doesn't instrument std's locks.
 
 use crate::random::Random;
 use crate::support::*;
 
 const THREADS: u64 = 16;
 const KEYS: u64 = 50;
-/// Statuses of a key begin at its number times this.
+/// The statuses of a key start at its number times this value.
 const EACH: i32 = 10_000_000;
 
-/// What has been seen of a key.
+/// The observations of one key.
 #[derive(Default)]
-struct Page {
+struct KeyHistory {
     /// The highest fence that was granted.
     fence: u64,
-    /// Whether somebody works whose lead can't be lost.
+    /// Whether a leader with an infinite lease is working.
     led: bool,
-    /// What it was completed with, once anybody has seen that.
+    /// The status of its response, once any caller has seen it.
     status: Option<i32>,
 }
 
-/// A page a key, never held during a call to a table; and a lock that is held for reading during
-/// each call, so that a key is forgotten only while nobody is about to be told what it was.
+/// One history per key, whose lock is never held during a call to a table. Each call also holds its
+/// key's read lock, so that no response is in transit during a `forget`.
 struct Ledger {
-    pages: Vec<(RwLock<()>, Mutex<Page>)>,
+    pages: Vec<(RwLock<()>, Mutex<KeyHistory>)>,
     next: AtomicI32,
 }
 
@@ -45,7 +45,7 @@ impl Ledger {
         Self { pages, next: AtomicI32::new(1) }
     }
 
-    fn on<T>(&self, key: u64, act: impl FnOnce(&mut Page) -> T) -> T {
+    fn on<T>(&self, key: u64, act: impl FnOnce(&mut KeyHistory) -> T) -> T {
         act(&mut self.pages[usize::try_from(key).unwrap()].1.lock())
     }
 
@@ -53,12 +53,12 @@ impl Ledger {
         &self.pages[usize::try_from(key).unwrap()].0
     }
 
-    /// A status that no other completion has.
+    /// Returns a unique status.
     fn status(&self, key: u64) -> i32 {
         i32::try_from(key).unwrap() * EACH + self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Somebody completed, or was given that.
+    /// Records that a caller has stored or received this status.
     fn saw(&self, key: u64, status: i32) {
         assert_eq!(u64::try_from(status / EACH).unwrap(), key, "another key's response");
         self.on(key, |page| {
@@ -67,15 +67,15 @@ impl Ledger {
     }
 }
 
-struct Storm<'s> {
+struct Caller<'s> {
     process: &'s Process,
-    /// Whether its leads end by a settle alone.
+    /// Whether its leases never expire.
     safe: bool,
     ledger: &'s Ledger,
     random: Random,
 }
 
-impl Storm<'_> {
+impl Caller<'_> {
     fn step(&mut self) {
         let key = self.random.below(KEYS);
         let name = format!("k{key}");
@@ -105,7 +105,7 @@ impl Storm<'_> {
 
     fn forget(&self, key: u64, name: &str) {
         if let Some(_alone) = self.ledger.calls(key).try_write() {
-            // Callers that join a leader of their own process don't learn that another one has forgotten its key.
+            // Followers of a local leader can't notice a `forget` in another process.
             let record = self.process.look_up(name).unwrap();
             if record.is_some_and(|record| record.state == RecordState::InProgress) {
                 return;
@@ -131,8 +131,8 @@ impl Storm<'_> {
         if self.safe {
             self.ledger.on(key, |page| page.led = false);
         }
-        let verb = self.random.below(10);
-        let settled = match verb {
+        let operation = self.random.below(10);
+        let settled = match operation {
             0..4 => {
                 let status = self.ledger.status(key);
                 let completed = lead.complete(response(status)).map_err(Error::from);
@@ -152,49 +152,48 @@ impl Storm<'_> {
         };
         match settled.map_err(|error| error.kind()) {
             Ok(()) => {}
-            // A cancel or the like whose answer was lost is sent again when another may lead already.
-            Err(ErrorKind::Stale) if matches!(verb, 4..8) => {}
+            // A release whose reply was lost is retried, and another caller may lead by then.
+            Err(ErrorKind::Stale) if matches!(operation, 4..8) => {}
             Err(ErrorKind::Stale) => assert!(!self.safe, "a lead was lost"),
             Err(other) => panic!("{other:?}"),
         }
     }
 }
 
-/// Lets calls fail and answers get lost, now and then.
-fn gremlin(process: &Process, over: &AtomicBool) {
-    use Verb::{Checkpoint, Claim, Complete, Release, Withdraw};
+/// Injects failures and lost replies at random.
+fn inject_faults(process: &Process, over: &AtomicBool) {
+    use Operation::{Checkpoint, Claim, Complete, Release, Withdraw};
     let mut random = Random(0x0bad_5eed);
-    let verbs = [Claim, Claim, Checkpoint, Complete, Release, Withdraw];
+    let operations = [Claim, Claim, Checkpoint, Complete, Release, Withdraw];
     while !over.load(Ordering::Relaxed) {
-        let verb = *random.of(&verbs);
-        let fault = if random.one_in(2) { Fault::Fail } else { Fault::LoseAnswer };
-        process.wire.mend();
-        process.wire.next(verb, fault);
+        let operation = *random.of(&operations);
+        let fault = if random.one_in(2) { Fault::Fail } else { Fault::LoseReply };
+        process.flaky.clear_faults();
+        process.flaky.next(operation, fault);
         thread::sleep(Duration::from_millis(3));
     }
-    process.wire.mend();
+    process.flaky.clear_faults();
 }
 
-/// Catches two leaders at once, a fence that goes back, a lead that is lost, a response that
-/// changes, is another key's or is never told, and anybody or anything that is left behind.
+/// Each key has one leader at a time, increasing fences, and one response that all callers receive.
 #[test]
-fn nothing_is_done_twice_and_nobody_is_left_behind() {
+fn no_work_is_duplicated_and_no_caller_hangs() {
     let seconds = std::env::var("ONCEFLIGHT_STRESS").map_or(1, |text| text.parse().unwrap());
     let store = MemoryStore::new();
     let safe = [(); 2].map(|()| Process::new(&store, |table| table.lease(LONG)));
-    let hasty = Process::new(&store, |table| table.heartbeat(false).lease(SHORT / 10));
-    let processes = [&safe[0], &safe[1], &hasty];
+    let short_timeout = Process::new(&store, |table| table.heartbeat(false).lease(SHORT / 10));
+    let processes = [&safe[0], &safe[1], &short_timeout];
     let (ledger, over) = (Ledger::new(), AtomicBool::new(false));
     thread::scope(|scope| {
         let (ledger, over) = (&ledger, &over);
         for process in processes {
-            scope.spawn(move || gremlin(process, over));
+            scope.spawn(move || inject_faults(process, over));
         }
         let threads: Vec<_> = (0..THREADS)
             .map(|number| {
                 let process = processes[usize::try_from(number % 3).unwrap()];
                 let safe = number % 3 != 2;
-                let mut caller = Storm { process, safe, ledger, random: Random(number + 1) };
+                let mut caller = Caller { process, safe, ledger, random: Random(number + 1) };
                 let end = Instant::now() + Duration::from_secs(seconds);
                 scope.spawn(move || {
                     while Instant::now() < end {

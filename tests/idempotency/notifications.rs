@@ -1,4 +1,4 @@
-//! How followers learn what other processes do: by news, and without.
+//! Watchers learn of other processes' outcomes through notifications, or else by polling.
 
 use std::thread;
 use std::time::Duration;
@@ -7,36 +7,34 @@ use onceflight::ErrorKind;
 
 use crate::support::*;
 
-/// Catches a process whose followers go with the one who watched for them.
 #[test]
-fn a_watcher_whose_time_is_up_hands_on() {
-    let [one, two] = processes(usual);
+fn timed_out_watcher_passes_the_permit_on() {
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let watcher = scope.spawn(|| two.begin_timeout("k", SHORT * 5));
-        two.wire.wait_ended(Verb::Claim, 1);
-        let behind = scope.spawn(|| two.begin_patiently("k"));
+        two.flaky.wait_ended(Operation::Claim, 1);
+        let behind = scope.spawn(|| two.begin_waiting("k"));
         assert_eq!(ErrorKind::Timeout, kind(watcher.join().unwrap()));
-        // The one behind it asks now, in its own name.
-        in_line(&two, 0);
+        // The next follower now queries the store itself.
+        wait_for_followers(&two, 0);
         lead.complete(response(1)).unwrap();
         assert_eq!(1, behind.join().unwrap().status());
     });
     assert_eq!(1, two.stats().timeouts);
 }
 
-/// Catches a hand-on that goes to a follower whose own time is up, and stops there.
 #[test]
-fn watchers_hand_on_one_after_the_other() {
-    let [one, two] = processes(usual);
+fn permit_passes_through_several_timed_out_watchers() {
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let two = &two;
-        let hasty: Vec<_> =
+        let short_timeout: Vec<_> =
             (1..6).map(|n| scope.spawn(move || two.begin_timeout("k", n * SHORT))).collect();
-        two.wire.wait_ended(Verb::Claim, 1);
-        let patient = scope.spawn(|| two.begin_patiently("k"));
-        for follower in hasty {
+        two.flaky.wait_ended(Operation::Claim, 1);
+        let patient = scope.spawn(|| two.begin_waiting("k"));
+        for follower in short_timeout {
             assert_eq!(ErrorKind::Timeout, kind(follower.join().unwrap()));
         }
         lead.abandon().unwrap();
@@ -46,19 +44,17 @@ fn watchers_hand_on_one_after_the_other() {
     });
 }
 
-/// Catches a response that isn't kept, and so is lost for those who waited for it, because the one
-/// who watched for them left between its completion and the news of it.
 #[test]
-fn a_response_that_is_not_kept_reaches_those_who_are_handed_on() {
-    let [one, two] = processes(usual);
+fn next_permit_holder_gets_an_uncached_response() {
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
-        two.wire.news(Line::Cut);
+        two.flaky.set_listener_mode(ListenerMode::Disconnected);
         let watcher = scope.spawn(|| two.begin_timeout("k", SHORT * 10));
-        two.wire.wait_ended(Verb::Claim, 1);
-        let gate = two.wire.hold_next(Verb::Claim);
+        two.flaky.wait_ended(Operation::Claim, 1);
+        let gate = two.flaky.hold_next(Operation::Claim);
         let behind = follow(scope, &two, "k");
-        // The watcher's next look hangs until its time is up.
+        // The watcher's next claim hangs until its deadline.
         gate.wait_arrived(1);
         lead.complete_for(response(1), Duration::ZERO).unwrap();
         assert_eq!(ErrorKind::Store, kind(watcher.join().unwrap()));
@@ -66,60 +62,57 @@ fn a_response_that_is_not_kept_reaches_those_who_are_handed_on() {
     });
 }
 
-/// Catches a watcher that relies on being told: where the line is cut, it looks by itself.
 #[test]
-fn without_a_line_watchers_look_by_themselves() {
-    let [one, two] = processes(usual);
-    two.wire.news(Line::Cut);
+fn watchers_poll_while_the_listener_is_disconnected() {
+    let [one, two] = processes(default_options);
+    two.flaky.set_listener_mode(ListenerMode::Disconnected);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let watcher = watch(scope, &two, "k");
-        two.wire.wait_ended(Verb::Listen, 2);
+        two.flaky.wait_ended(Operation::Listen, 2);
         lead.complete(response(1)).unwrap();
         assert_eq!(1, watcher.join().unwrap().shared());
     });
 }
 
-/// Catches a watcher that trusts a line that has gone dead without a word.
 #[test]
-fn with_a_mute_line_watchers_look_now_and_then() {
-    let [one, two] = processes(usual);
-    two.wire.news(Line::Mute);
+fn watchers_poll_if_notifications_are_dropped() {
+    let [one, two] = processes(default_options);
+    two.flaky.set_listener_mode(ListenerMode::DropsNotifications);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let watcher = watch(scope, &two, "k");
-        // It has looked again since it listens; nothing but itself will have it look once more.
-        two.wire.wait_ended(Verb::Claim, 2);
+        // The watcher has claimed again since it subscribed, so only polling can cause another
+        // claim.
+        two.flaky.wait_ended(Operation::Claim, 2);
         lead.complete(response(1)).unwrap();
         assert_eq!(1, watcher.join().unwrap().shared());
     });
 }
 
-/// Catches a listener that never comes back, and news that were told while it was away.
 #[test]
-fn a_line_that_is_cut_and_mended_is_listened_to_again() {
-    let [one, two] = processes(usual);
+fn listener_reconnects() {
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let watcher = watch(scope, &two, "k");
-        two.wire.wait_ended(Verb::Listen, 1);
-        two.wire.news(Line::Cut);
-        two.wire.wait_ended(Verb::Listen, 3);
-        two.wire.news(Line::Open);
-        let tries = two.wire.ended(Verb::Listen);
-        two.wire.wait_ended(Verb::Listen, tries + 1);
+        two.flaky.wait_ended(Operation::Listen, 1);
+        two.flaky.set_listener_mode(ListenerMode::Disconnected);
+        two.flaky.wait_ended(Operation::Listen, 3);
+        two.flaky.set_listener_mode(ListenerMode::Normal);
+        let tries = two.flaky.ended(Operation::Listen);
+        two.flaky.wait_ended(Operation::Listen, tries + 1);
         lead.complete(response(1)).unwrap();
         assert_eq!(1, watcher.join().unwrap().shared());
     });
 }
 
-/// Catches a settlement between a watcher's look and its listening that nobody tells it.
 #[test]
-fn what_is_settled_while_the_listener_starts_is_seen() {
-    let [one, two] = processes(usual);
+fn settlement_during_listener_startup_is_noticed() {
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
-        let gate = two.wire.hold_next(Verb::Listen);
+        let gate = two.flaky.hold_next(Operation::Listen);
         let watcher = watch(scope, &two, "k");
         gate.wait_arrived(1);
         lead.complete(response(1)).unwrap();
@@ -128,10 +121,9 @@ fn what_is_settled_while_the_listener_starts_is_seen() {
     });
 }
 
-/// Catches a table that listens for each key, and one that can't wait for two.
 #[test]
 fn one_listener_serves_all_keys() {
-    let [one, two] = processes(usual);
+    let [one, two] = processes(default_options);
     let keys: Vec<String> = (0..32).map(|number| format!("k{number}")).collect();
     let leads: Vec<_> = keys.iter().map(|key| one.begin(key).lead()).collect();
     thread::scope(|scope| {
@@ -143,26 +135,24 @@ fn one_listener_serves_all_keys() {
             assert_eq!(status, watcher.join().unwrap().status());
         }
     });
-    assert_eq!(1, two.wire.begun(Verb::Listen));
+    assert_eq!(1, two.flaky.begun(Operation::Listen));
 }
 
-/// Catches a table that listens though nobody waits.
 #[test]
-fn a_table_without_watchers_does_not_listen() {
-    let [one] = processes(usual);
+fn table_without_watchers_does_not_listen() {
+    let [one] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let follower = follow(scope, &one, "k");
         lead.complete(response(1)).unwrap();
         assert_eq!(1, follower.join().unwrap().shared());
     });
-    assert_eq!(0, one.wire.begun(Verb::Listen));
+    assert_eq!(0, one.flaky.begun(Operation::Listen));
 }
 
-/// Catches a watcher of what an operator has dropped that isn't told.
 #[test]
-fn an_evicted_flight_is_led_by_who_watched_it() {
-    let [one, two, three] = processes(usual);
+fn watcher_leads_after_eviction() {
+    let [one, two, three] = processes(default_options);
     let late = one.begin("k").lead();
     thread::scope(|scope| {
         let watcher = watch(scope, &two, "k");

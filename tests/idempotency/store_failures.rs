@@ -1,5 +1,5 @@
-//! A store that fails: nobody executes on its word, nobody waits for it past a deadline, nothing that
-//! was done is lost, and once it is back everything goes on by itself.
+//! While the store fails, no work starts without a grant, no caller waits past its deadline, and no
+//! response is lost. The table recovers by itself afterwards.
 
 use std::array;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,10 +14,9 @@ use onceflight::{ErrorKind, Role};
 use crate::flaky::Gate;
 use crate::support::*;
 
-/// Catches a caller that leads though the store failed, and followers that are left to try one by one.
 #[test]
-fn a_claim_that_fails_fails_all_who_joined_it() {
-    let [one] = processes(usual);
+fn failed_claim_fails_all_its_followers() {
+    let [one] = processes(default_options);
     let executed = AtomicUsize::new(0);
     let run = || {
         one.request("k").timeout(MAX_WAIT).run(|| {
@@ -25,81 +24,78 @@ fn a_claim_that_fails_fails_all_who_joined_it() {
             response(1)
         })
     };
-    let gate = one.wire.hold_next(Verb::Claim);
+    let gate = one.flaky.hold_next(Operation::Claim);
     thread::scope(|scope| {
         let first = scope.spawn(run);
         gate.wait_arrived(1);
         let others: Vec<_> = (0..8).map(|_| scope.spawn(run)).collect();
-        in_line(&one, 8);
-        gate.send_back();
+        wait_for_followers(&one, 8);
+        gate.fail_all();
         assert_eq!(ErrorKind::Store, kind(first.join().unwrap()));
         for other in others {
             assert_eq!(ErrorKind::Store, kind(other.join().unwrap()));
         }
     });
-    assert_eq!((0, 1), (executed.load(Ordering::Relaxed), one.wire.begun(Verb::Claim)));
-    // Nothing is left of it: the next caller asks again.
+    assert_eq!((0, 1), (executed.load(Ordering::Relaxed), one.flaky.begun(Operation::Claim)));
+    // The error isn't cached, so the next caller claims again.
     assert_eq!(Role::Led, one.run("k", || response(1)).unwrap().role);
 }
 
-/// Catches an error that says nothing of its cause.
 #[test]
-fn the_stores_own_words_reach_the_caller() {
-    let [one] = processes(usual);
-    one.wire.next(Verb::Claim, Fault::Fail);
-    assert_eq!("told to fail", error(one.begin("k")).to_string());
+fn error_includes_the_stores_message() {
+    let [one] = processes(default_options);
+    one.flaky.next(Operation::Claim, Fault::Fail);
+    assert_eq!("injected failure", error(one.begin("k")).to_string());
 }
 
-/// Catches an error that says only that the last try came too late, though an earlier one was told the cause.
+/// The error of the last attempt would only say that the deadline has passed.
 #[test]
-fn a_response_that_is_refused_until_the_time_is_up_is_refused_with_the_cause() {
+fn timed_out_completion_reports_the_earlier_cause() {
     let [one] = processes(|table| table.store_timeout(SHORT * 2));
     let lead = one.begin("k").lead();
-    one.wire.next(Verb::Complete, Fault::Fail);
-    let _gate = one.wire.hold_next(Verb::Complete);
+    one.flaky.next(Operation::Complete, Fault::Fail);
+    let _gate = one.flaky.hold_next(Operation::Complete);
     let refused = lead.complete(response(1)).unwrap_err();
-    assert_eq!("told to fail", refused.error.to_string());
+    assert_eq!("injected failure", refused.error.to_string());
 }
 
-/// Catches a claim that was made and lost, and holds its key until its lease has passed.
 #[test]
-fn a_claim_whose_answer_is_lost_is_withdrawn() {
+fn claim_with_lost_reply_is_withdrawn() {
     let [one, two] = processes(|table| table.lease(Duration::MAX));
     for (process, key) in [(&one, "k"), (&two, "l")] {
-        one.wire.next(Verb::Claim, Fault::LoseAnswer);
+        one.flaky.next(Operation::Claim, Fault::LoseReply);
         assert_eq!(ErrorKind::Store, kind(one.begin(key)));
-        let lead = process.begin_patiently(key).lead();
+        let lead = process.begin_waiting(key).lead();
         assert_eq!(1, lead.attempt());
         lead.complete(response(1)).unwrap();
     }
 }
 
-/// Catches a withdrawal that is tried once and then given up, and one that takes another's record.
 #[test]
-fn a_withdrawal_is_tried_until_it_is_done() {
+fn withdrawal_is_retried_until_it_succeeds() {
     let [one, two] = processes(|table| table.lease(Duration::MAX));
-    one.wire.next(Verb::Claim, Fault::LoseAnswer);
-    one.wire.next(Verb::Withdraw, Fault::Fail);
-    one.wire.next(Verb::Withdraw, Fault::LoseAnswer);
+    one.flaky.next(Operation::Claim, Fault::LoseReply);
+    one.flaky.next(Operation::Withdraw, Fault::Fail);
+    one.flaky.next(Operation::Withdraw, Fault::LoseReply);
     assert_eq!(ErrorKind::Store, kind(one.begin("k")));
-    let lead = two.begin_patiently("k").lead();
-    // The second was done, and is sent again as nobody said so: to no effect on another's claim.
-    one.wire.wait_ended(Verb::Withdraw, 3);
-    assert_eq!(ErrorKind::Timeout, kind(one.look("k")));
+    let lead = two.begin_waiting("k").lead();
+    // The second withdrawal was applied but not acknowledged. Its retry must not affect another
+    // claim.
+    one.flaky.wait_ended(Operation::Withdraw, 3);
+    assert_eq!(ErrorKind::Timeout, kind(one.begin_now("k")));
     lead.complete(response(1)).unwrap();
 }
 
-/// Catches a withdrawal of a claim that was refused, which would take the key from under its leader.
 #[test]
-fn a_withdrawal_leaves_what_was_never_claimed() {
-    let [one, two] = processes(usual);
+fn withdrawal_leaves_another_leaders_record() {
+    let [one, two] = processes(default_options);
     let lead = two.begin("k").lead();
     two.begin("l").lead().complete(response(1)).unwrap();
     for key in ["k", "l"] {
-        let withdrawn = one.wire.ended(Verb::Withdraw);
-        one.wire.next(Verb::Claim, Fault::LoseAnswer);
+        let withdrawn = one.flaky.ended(Operation::Withdraw);
+        one.flaky.next(Operation::Claim, Fault::LoseReply);
         assert_eq!(ErrorKind::Store, kind(one.begin(key)));
-        one.wire.wait_ended(Verb::Withdraw, withdrawn + 1);
+        one.flaky.wait_ended(Operation::Withdraw, withdrawn + 1);
     }
     lead.complete(response(1)).unwrap();
     for key in ["k", "l"] {
@@ -107,29 +103,27 @@ fn a_withdrawal_leaves_what_was_never_claimed() {
     }
 }
 
-/// Catches a response that is lost because the store was away for a moment.
 #[test]
-fn a_complete_is_tried_again_for_a_while() {
-    let [one, two] = processes(usual);
+fn failed_completion_is_retried() {
+    let [one, two] = processes(default_options);
     let lead = one.begin("k").lead();
     for _ in 0..3 {
-        one.wire.next(Verb::Complete, Fault::Fail);
+        one.flaky.next(Operation::Complete, Fault::Fail);
     }
     lead.complete(response(1)).unwrap();
-    assert_eq!(4, one.wire.ended(Verb::Complete));
+    assert_eq!(4, one.flaky.ended(Operation::Complete));
     assert_eq!(1, two.begin("k").replayed());
 }
 
-/// Catches a settle that is done and whose answer is lost, and that then finds itself stale.
 #[test]
-fn a_settle_whose_answer_is_lost_is_done() {
-    let [one, two] = processes(usual);
-    one.wire.next(Verb::Complete, Fault::LoseAnswer);
+fn settlement_with_lost_reply_succeeds_on_retry() {
+    let [one, two] = processes(default_options);
+    one.flaky.next(Operation::Complete, Fault::LoseReply);
     let lead = one.begin("k").lead();
     lead.complete(response(1)).unwrap();
-    assert_eq!(1, two.look("k").replayed());
+    assert_eq!(1, two.begin_now("k").replayed());
     for key in ["cancel", "abandon", "decline"] {
-        one.wire.next(Verb::Release, Fault::LoseAnswer);
+        one.flaky.next(Operation::Release, Fault::LoseReply);
         let lead = one.begin(key).lead();
         match key {
             "cancel" => lead.cancel().unwrap(),
@@ -137,152 +131,143 @@ fn a_settle_whose_answer_is_lost_is_done() {
             _ => lead.decline().unwrap(),
         }
         let attempt = if key == "abandon" { 2 } else { 1 };
-        assert_eq!(attempt, two.look(key).lead().attempt(), "{key}");
+        assert_eq!(attempt, two.begin_now(key).lead().attempt(), "{key}");
     }
-    one.wire.next(Verb::Renew, Fault::LoseAnswer);
+    one.flaky.next(Operation::Renew, Fault::LoseReply);
     let lead = one.begin("renew").lead();
     lead.renew(LONG).unwrap();
     lead.cancel().unwrap();
     assert_eq!(0, one.stats().stale);
 }
 
-/// Catches a response that is dropped with the error, a lead that is lost with it, and followers
-/// that are told before the store was.
 #[test]
-fn a_complete_that_fails_leaves_response_lead_and_followers() {
+fn failed_completion_retains_response_lead_and_followers() {
     let [one, two] = processes(|table| table.store_timeout(SHORT * 5));
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let follower = follow(scope, &one, "k");
-        one.wire.every(Verb::Complete, Fault::Fail);
+        one.flaky.every(Operation::Complete, Fault::Fail);
         let refused = lead.complete(response(1)).unwrap_err();
         assert_eq!((ErrorKind::Store, response(1)), (refused.error.kind(), refused.response));
-        assert!(one.wire.ended(Verb::Complete) > 1);
+        assert!(one.flaky.ended(Operation::Complete) > 1);
         assert_eq!((1, false), (one.stats().waiting, follower.is_finished()));
-        one.wire.mend();
+        one.flaky.clear_faults();
         refused.lead.expect("it is live").complete(response(2)).unwrap();
         assert_eq!(2, follower.join().unwrap().shared());
     });
     assert_eq!(2, two.begin("k").replayed());
 }
 
-/// Catches the same for cancel, which takes the lead with it: what couldn't be told at once is told
-/// later.
 #[test]
-fn a_lead_that_could_not_settle_is_given_up_later() {
+fn failed_release_is_retried_in_the_background() {
     let [one, two] = processes(|table| table.store_timeout(SHORT * 2).lease(Duration::MAX));
     for (key, settle) in [("cancel", true), ("drop", false)] {
         let lead = one.begin(key).lead();
-        one.wire.every(Verb::Release, Fault::Fail);
+        one.flaky.every(Operation::Release, Fault::Fail);
         if settle {
             assert_eq!(ErrorKind::Store, kind(lead.cancel()));
         } else {
             drop(lead);
         }
-        assert_eq!(ErrorKind::Timeout, kind(two.look(key)));
+        assert_eq!(ErrorKind::Timeout, kind(two.begin_now(key)));
         thread::scope(|scope| {
             // A cancelled record is deleted, with its attempt number, unless a caller waits for it.
             let next = watch(scope, &two, key);
-            one.wire.mend();
+            one.flaky.clear_faults();
             assert_eq!(2, next.join().unwrap().lead().attempt(), "{key}");
         });
     }
 }
 
-/// Catches a complete that was done though nobody said so, and that, tried again by its leader, is
-/// called stale: its own heartbeat must not take the completed record for another's.
+/// The leader's own heartbeat finds a completed record, and must not treat that as a takeover.
 #[test]
-fn a_complete_that_was_done_unheard_can_be_repeated() {
-    let [one, two] = processes(|table| table.lease(BEAT).store_timeout(SHORT));
-    one.wire.every(Verb::Complete, Fault::LoseAnswer);
+fn unacknowledged_completion_can_be_repeated() {
+    let [one, two] = processes(|table| table.lease(HEARTBEAT_LEASE).store_timeout(SHORT));
+    one.flaky.every(Operation::Complete, Fault::LoseReply);
     let lead = one.begin("k").lead();
     let refused = lead.complete(response(1)).unwrap_err();
     assert_eq!(ErrorKind::Store, refused.error.kind());
     let lead = refused.lead.expect("for all it knows it is live");
-    one.wire.wait_ended(Verb::Renew, 1);
+    one.flaky.wait_ended(Operation::Renew, 1);
     pass(SHORT);
-    one.wire.mend();
+    one.flaky.clear_faults();
     lead.complete(response(1)).unwrap();
     assert_eq!(1, two.begin("k").replayed());
 }
 
-/// Catches a store that hangs and holds its callers past their deadlines.
 #[test]
-fn while_the_store_is_frozen_callers_leave_at_their_deadlines() {
+fn frozen_store_does_not_extend_deadlines() {
     let [one] = processes(|table| table.store_timeout(LONG));
-    let gate = one.wire.freeze();
+    let gate = one.flaky.freeze();
     thread::scope(|scope| {
         let callers: Vec<_> =
             (0..4).map(|_| scope.spawn(|| kind(one.begin_timeout("k", SHORT)))).collect();
         for caller in callers {
             let left = caller.join().unwrap();
-            // Whoever asked, and whoever waited for that.
+            // The permit holder gets `Store`, and its followers may time out.
             assert!(matches!(left, ErrorKind::Store | ErrorKind::Timeout), "{left:?}");
         }
         assert_eq!(ErrorKind::Store, kind(one.begin_timeout("l", SHORT)));
     });
     gate.open();
-    one.begin_patiently("k").lead().complete(response(1)).unwrap();
+    one.begin_waiting("k").lead().complete(response(1)).unwrap();
 }
 
-/// Catches a caller that has to wait until questions about other keys are answered, though its response is here.
 #[test]
-fn who_does_not_block_has_its_response_though_other_questions_hang() {
-    const PLACES: usize = 16;
+fn async_follower_gets_its_response_while_other_claims_hang() {
+    const WORKERS: usize = 16;
     let [one] = processes(|table| table.store_timeout(LONG));
     let lead = one.begin("k").lead();
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     thread::scope(|scope| {
         let one = &one;
-        scope.spawn(move || tell.send(pollster::block_on(one.request("k").begin_async())));
-        in_line(one, 1);
+        scope.spawn(move || sender.send(pollster::block_on(one.request("k").begin_async())));
+        wait_for_followers(one, 1);
         let hung = Arc::new(Gate::default());
-        one.wire.every(Verb::Claim, Fault::Wait(Arc::clone(&hung)));
-        let mut others = array::from_fn::<_, PLACES, _>(|number| {
+        one.flaky.every(Operation::Claim, Fault::DelayRequest(Arc::clone(&hung)));
+        let mut others = array::from_fn::<_, WORKERS, _>(|number| {
             Box::pin(one.request(&number.to_le_bytes()).begin_async())
         });
         for other in &mut others {
             assert!(other.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         }
-        hung.wait_together(PLACES);
+        hung.wait_together(WORKERS);
         lead.complete(response(1)).unwrap();
-        let outcome = told.recv_timeout(MAX_WAIT / 4);
-        hung.send_back();
+        let outcome = receiver.recv_timeout(MAX_WAIT / 4);
+        hung.fail_all();
         assert!(matches!(outcome, Ok(Ok(StoreBegin::Shared(_)))), "{outcome:?}");
     });
 }
 
-/// Catches a caller with time to spare that is held by the store beyond what the store is given.
 #[test]
-fn while_the_store_is_frozen_no_call_lasts_longer_than_its_timeout() {
+fn calls_to_a_frozen_store_end_at_the_store_timeout() {
     let [one] = processes(|table| table.store_timeout(SHORT * 5));
     let lead = one.begin("led").lead();
-    let _gate = one.wire.freeze();
+    let _gate = one.flaky.freeze();
     let start = Instant::now();
     assert_eq!(ErrorKind::Store, kind(one.begin("k")));
-    assert_eq!(ErrorKind::Store, kind(one.look("l")));
-    assert_eq!(ErrorKind::Store, kind(one.look("led")));
+    assert_eq!(ErrorKind::Store, kind(one.begin_now("l")));
+    assert_eq!(ErrorKind::Store, kind(one.begin_now("led")));
     let refused = lead.complete(response(1)).unwrap_err();
     assert_eq!(ErrorKind::Store, refused.error.kind());
     assert!(start.elapsed() >= SHORT * 20);
     let lead = refused.lead.unwrap();
     assert_eq!(ErrorKind::Store, kind(lead.renew(LONG)));
     assert_eq!(ErrorKind::Store, kind(lead.set_checkpoint(b"half")));
-    one.wire.mend();
+    one.flaky.clear_faults();
     lead.complete(response(2)).unwrap();
     assert_eq!(2, one.begin("led").replayed());
 }
 
-/// Catches a table that stays down: watchers, followers, heartbeats and begins go on by themselves.
 #[test]
-fn a_store_that_comes_back_is_used_again() {
-    let [one, two] = processes(|table| table.lease(BEAT).store_timeout(SHORT * 2));
+fn table_recovers_after_an_outage() {
+    let [one, two] = processes(|table| table.lease(HEARTBEAT_LEASE).store_timeout(SHORT * 2));
     let lead = one.begin("k").lead();
     for process in [&one, &two] {
-        let gate = process.wire.freeze();
+        let gate = process.flaky.freeze();
         assert_eq!(ErrorKind::Store, kind(process.begin("l")));
-        assert_eq!(ErrorKind::Store, kind(process.look("k")));
-        process.wire.mend();
+        assert_eq!(ErrorKind::Store, kind(process.begin_now("k")));
+        process.flaky.clear_faults();
         gate.open();
     }
     thread::scope(|scope| {
@@ -290,39 +275,37 @@ fn a_store_that_comes_back_is_used_again() {
         lead.complete(response(1)).unwrap();
         assert_eq!(1, watcher.join().unwrap().shared());
     });
-    two.begin_patiently("l").lead().complete(response(2)).unwrap();
+    two.begin_waiting("l").lead().complete(response(2)).unwrap();
     assert_eq!(2, one.begin("l").replayed());
 }
 
-/// Catches something that hangs behind the callers' backs, and with it the heartbeats of all leads.
 #[test]
-fn a_withdrawal_that_hangs_costs_no_lead_its_lease() {
-    let [one, two] = processes(|table| table.lease(BEAT));
+fn hung_withdrawal_does_not_delay_heartbeats() {
+    let [one, two] = processes(|table| table.lease(HEARTBEAT_LEASE));
     let lead = one.begin("k").lead();
-    let gate = one.wire.hold_next(Verb::Withdraw);
-    one.wire.next(Verb::Claim, Fault::LoseAnswer);
+    let gate = one.flaky.hold_next(Operation::Withdraw);
+    one.flaky.next(Operation::Claim, Fault::LoseReply);
     assert_eq!(ErrorKind::Store, kind(one.begin("l")));
     gate.wait_arrived(1);
-    pass(BEAT + BEAT / 4);
-    assert_eq!(ErrorKind::Timeout, kind(two.look("k")));
+    pass(HEARTBEAT_LEASE + HEARTBEAT_LEASE / 4);
+    assert_eq!(ErrorKind::Timeout, kind(two.begin_now("k")));
     lead.complete(response(1)).unwrap();
 }
 
-/// Catches callers that wait for another process, and lose their wait because the store restarts.
 #[test]
-fn who_waits_for_another_process_outwaits_a_restart_of_the_store() {
-    let [one, two, three] = processes(usual);
+fn watcher_survives_a_store_restart() {
+    let [one, two, three] = processes(default_options);
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let watcher = watch(scope, &two, "k");
         let behind = follow(scope, &two, "k");
         let later = scope.spawn(|| pollster::block_on(three.request("k").begin_async()));
-        three.wire.wait_ended(Verb::Claim, 1);
+        three.flaky.wait_ended(Operation::Claim, 1);
         for process in [&two, &three] {
-            let gate = process.wire.hold_next(Verb::Claim);
+            let gate = process.flaky.hold_next(Operation::Claim);
             gate.wait_arrived(1);
-            process.wire.next(Verb::Read, Fault::Fail);
-            gate.send_back();
+            process.flaky.next(Operation::Read, Fault::Fail);
+            gate.fail_all();
         }
         lead.complete(response(1)).unwrap();
         for waiting in [watcher, behind] {
@@ -333,20 +316,19 @@ fn who_waits_for_another_process_outwaits_a_restart_of_the_store() {
     });
 }
 
-/// Catches watchers that hide a store that is down behind a wait without end.
 #[test]
-fn a_watcher_is_told_that_the_store_is_down() {
+fn watcher_fails_after_a_long_outage() {
     let [one, two] = processes(|table| table.store_timeout(SHORT));
     let lead = one.begin("k").lead();
     thread::scope(|scope| {
         let watcher = watch(scope, &two, "k");
         let behind = follow(scope, &two, "k");
-        two.wire.every(Verb::Claim, Fault::Fail);
+        two.flaky.every(Operation::Claim, Fault::Fail);
         for waiting in [watcher, behind] {
             assert_eq!(ErrorKind::Store, kind(waiting.join().unwrap()));
         }
     });
-    two.wire.mend();
+    two.flaky.clear_faults();
     lead.complete(response(1)).unwrap();
     assert_eq!(1, two.begin("k").replayed());
 }

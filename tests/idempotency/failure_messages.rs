@@ -1,4 +1,4 @@
-//! What an attempt failed with, told to the next one.
+//! The failure message that an attempt leaves for the next one.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use crate::support::*;
 const TEXT: &str = "no answer from the bank \u{20ac}";
 
 #[test]
-fn the_next_attempt_can_ask_what_the_last_one_failed_with() {
+fn next_attempt_reads_the_last_failure() {
     for settle in ["abandon", "drop", "abandon_with", "cancel", "complete_for zero"] {
-        let [one, two] = processes(usual);
+        let [one, two] = processes(default_options);
         let lead = one.begin("k").lead();
         assert_eq!(lead.last_failure().unwrap(), None);
         lead.set_failure(TEXT).unwrap();
@@ -32,9 +32,8 @@ fn the_next_attempt_can_ask_what_the_last_one_failed_with() {
     }
 }
 
-/// Catches operators who don't learn which order waits for them, because the text was gone a day later.
 #[test]
-fn a_text_is_kept_as_long_as_its_key_waits() {
+fn message_is_retained_while_its_key_is_blocked() {
     let [one, two] = processes(|table| table.at_most_once().ttl(SHORT));
     let lead = one.begin("k").lead();
     lead.set_failure(TEXT).unwrap();
@@ -43,24 +42,23 @@ fn a_text_is_kept_as_long_as_its_key_waits() {
     at_that_time.complete(response(1)).unwrap();
     wait_until("a day later", || two.look_up("another").unwrap().is_none());
     assert_eq!(two.last_failure("k").unwrap().as_deref(), Some(TEXT));
-    // Once somebody has found out what happened, it has an end, too.
+    // Once the outcome is decided, the message expires too.
     two.request("k").recover().begin().lead().complete(response(1)).unwrap();
     wait_until("another day later", || one.last_failure("k").unwrap().is_none());
 }
 
 #[test]
-fn of_a_long_text_whole_characters_are_kept() {
-    let [one] = processes(usual);
+fn long_message_is_truncated_at_a_character_boundary() {
+    let [one] = processes(default_options);
     let lead = one.begin("k").lead();
     lead.set_failure(&"\u{20ac}".repeat(2000)).unwrap();
     lead.abandon().unwrap();
     assert_eq!(one.last_failure("k").unwrap().unwrap(), "\u{20ac}".repeat(1365));
 }
 
-/// Catches leads that can't be settled, because a store that is full has no room for their texts.
 #[test]
-fn a_store_without_room_for_a_text_takes_the_rest() {
-    let one = Process::new(&MemoryStore::bounded(16 << 10), usual);
+fn lead_settles_although_a_full_store_rejects_the_message() {
+    let one = Process::new(&MemoryStore::bounded(16 << 10), default_options);
     let [completes, abandons, cancels] = ["a", "b", "c"].map(|key| one.begin(key).lead());
     let full = (0..).find_map(|key: u32| one.run(key.to_string(), || response(1)).err());
     assert_eq!(Some(ErrorKind::Overloaded), full.map(|error| error.kind()));

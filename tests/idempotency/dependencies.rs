@@ -1,10 +1,10 @@
-//! What the library changes in the program around it.
+//! Effects of the library's dependencies on the program that links it.
 
 use std::process::Command;
 
-/// Catches a program whose own connections panic, since rustls has two providers.
+/// With two providers enabled, the program's own rustls connections would panic.
 #[test]
-fn tls_turns_on_no_provider_in_rustls() {
+fn tls_enables_no_rustls_provider() {
     let features = "--locked --package onceflight --features stores,tls,tower,ureq --edges normal";
     let mut tree = Command::new(env!("CARGO"));
     tree.current_dir(env!("CARGO_MANIFEST_DIR")).arg("tree").args(features.split(' '));
