@@ -1,6 +1,6 @@
 //! Compatibility with data that earlier releases stored or still read.
 //!
-//! The releases are named as in `docs/upgrading.md`: A is 31359f1, B is 0fa65cf, and C is d6d4f8b.
+//! The releases are named A, B and C, as in `docs/upgrading.md`.
 //!
 //! | Item | Needed for | Reason |
 //! |-|-|-|
