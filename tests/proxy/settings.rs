@@ -95,3 +95,13 @@ fn empty_name_to_ignore_is_accepted() {
         assert!(output.status.success(), "{flag}: {output:?}");
     }
 }
+
+#[test]
+fn public_warns_only_if_the_session_cookie_is_not_counted() {
+    let scratch = Scratch::new();
+    for (rule, warns) in [("", true), ("count-cookie sid", true), ("count-cookie PHPSESSID", false)]
+    {
+        let (code, _, err) = check(&scratch, format!("public /blog/*\n{rule}\n"));
+        assert_eq!((code, err.contains("regardless of PHPSESSID")), (Some(0), warns), "{err}");
+    }
+}

@@ -515,7 +515,8 @@ impl ProxyOptions {
                 );
             }
         }
-        if !self.identity_args.public.is_empty() {
+        let counts_session = self.settings.values("count-cookie").contains(&"PHPSESSID");
+        if !self.identity_args.public.is_empty() && !counts_session {
             log::warn!(
                 "--public: these pages are shared regardless of PHPSESSID. If one shows the \
                  logged-in user, send it with Cache-Control: private, or add --count-cookie \
