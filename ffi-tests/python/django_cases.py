@@ -570,18 +570,18 @@ class Settings(SimpleTestCase):
             return HttpResponse()
 
         view.actions = ["export"]  # a ViewSet has a dict there
-        self.assertFalse(policy_of(view, "GET").is_key_needed)
+        self.assertFalse(policy_of(view, "GET").requires_key)
 
     def test_each_configuration_error_names_its_remedy(self):
         ours, others = django_site.MIDDLEWARE[-1], django_site.MIDDLEWARE[:-1]
         self.assertEqual(self.faults(), "")
         self.assertIn(f'Add "{ours}"', self.faults(MIDDLEWARE=others))
         self.assertIn("precedes django.contrib.sessions", self.faults(MIDDLEWARE=[ours, *others]))
-        self.assertIn("no WAITS; there are", self.faults(ONCEFLIGHT={"WAITS": 1}))
+        self.assertIn("no option WAITS; its options are", self.faults(ONCEFLIGHT={"WAITS": 1}))
         self.assertIn("wait='1 s': pass a number", self.faults(ONCEFLIGHT={"WAIT": "1 s"}))
         self.assertIn("No module named 'shop.errors'", self.faults(ONCEFLIGHT={"DOCUMENT": "shop.errors.document"}))
         with mock.patch.object(connections["default"], "vendor", "oracle"):
-            self.assertIn('"default": records can be kept in SQLite', self.faults(ONCEFLIGHT={"WAIT": 1}))
+            self.assertIn('"default": records can be stored in SQLite', self.faults(ONCEFLIGHT={"WAIT": 1}))
 
 
 class Records(TestCase):

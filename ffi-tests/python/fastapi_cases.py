@@ -292,7 +292,7 @@ class Endpoints(Case):
         with warnings.catch_warnings():
             warnings.simplefilter("error", RuntimeWarning)
             self.assertEqual([self.post(f"/{kind}/7").json() for kind in ("order", "bill")], ["order", "bill"])
-        with self.assertWarnsRegex(RuntimeWarning, "payable.<locals>.pay, and share their keys"):
+        with self.assertWarnsRegex(RuntimeWarning, "payable.<locals>.pay, so they share their keys"):
             self.post("/invoice/7")
 
     def test_a_moved_endpoint_keeps_its_keys_and_namesakes_share_none(self):

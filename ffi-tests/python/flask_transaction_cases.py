@@ -13,7 +13,7 @@ from sqlalchemy.exc import OperationalError
 
 from onceflight._once import leases, recovery
 from onceflight._once import work as _work
-from onceflight._once.sqlalchemy import drivers, extra
+from onceflight._once.sqlalchemy import dedicated_connection, drivers
 from onceflight._once.sqlalchemy import session as _sqlalchemy_session
 from onceflight.flask import once
 from onceflight.sqlalchemy import create_tables, decide, unknown_outcomes
@@ -49,7 +49,7 @@ class TablesInPostgres(Postgres, Case):
                 self.assertEqual([answer.text for answer in self.twice("/pay")], ["paid", "paid"])
                 with self.app.app_context(), self.db.engine.begin() as connection:
                     connection.exec_driver_sql(dropped)
-                extra.extras.clear()
+                dedicated_connection.by_pool.clear()
                 self.assertEqual([answer.text for answer in self.twice("/pay")], ["paid", "paid"])
                 self.assertEqual(len(self.charged), 2 * count)
 
@@ -242,7 +242,9 @@ class SnapshotsInMysql(Mysql, Case):
     def test_a_second_click_waits_for_the_first(self):
         with self.app.app_context():
             create_tables(self.db.session)
-        with mock.patch.object(extra.Extra, "serialized", nullcontext):  # as in two processes
+        with mock.patch.object(
+            dedicated_connection.DedicatedConnection, "serialized", nullcontext
+        ):  # as in two processes
             for order in range(10):
                 clicks = [Thread(self.app.test_client().post, f"/{order}") for _ in range(2)]
                 self.assertLessEqual({click.result().status_code for click in clicks}, {200, 409})

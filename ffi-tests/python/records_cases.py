@@ -15,9 +15,9 @@ from onceflight._http.rules import KEEP, Verdict
 from onceflight._once.records import (
     BLOCKED,
     DONE,
-    FREE,
     IN_PROGRESS,
     MISMATCH,
+    RELEASED,
     UNKNOWN,
     Alias,
     ExpiredLead,
@@ -41,7 +41,7 @@ class Sqlite(unittest.TestCase):
         self.engine, self.sent = self.connect(), []
         self.addCleanup(self.engine.dispose)
         self.assertFalse(self.do("has_tables"))
-        self.do("make_tables")
+        self.do("create_tables")
         self.assertTrue(self.do("has_tables"))
 
     def do(self, verb, *arguments, engine=None):
@@ -72,7 +72,7 @@ class Sqlite(unittest.TestCase):
 
     def test_one_concurrent_claim_leads_in_any_prior_state(self):
         epochs = []
-        for verdict in FREE, PAID, FREE:
+        for verdict in RELEASED, PAID, RELEASED:
             with ThreadPoolExecutor(4) as pool:
                 claimed = list(pool.map(lambda _: self.claim(), range(4)))
             (lead,) = [it for it in claimed if it != IN_PROGRESS]
@@ -91,7 +91,7 @@ class Sqlite(unittest.TestCase):
         def claim(key, user=b""):
             return self.claim(key, alias=Alias(b"uuid", user, 600))
 
-        self.do("settle", claim(b"gone"), FREE, None)
+        self.do("settle", claim(b"gone"), RELEASED, None)
         first = claim(b"first", b"5")
         self.assertEqual(claim(b"second"), IN_PROGRESS)
         self.do("settle", first, PAID, None)
@@ -134,7 +134,7 @@ class Sqlite(unittest.TestCase):
 
     def test_operators_decide_unknown_outcomes(self):
         lead = self.claim(note="POST /tée")
-        self.assertFalse(self.do("decide", lead.epoch, FREE), "it lives")
+        self.assertFalse(self.do("decide", lead.epoch, RELEASED), "it lives")
         self.do("mark", lead)
         self.do("settle", lead, BLOCKED, None)
         self.assertEqual(self.do("recover", ExpiredLead(lead.id, lead.epoch)), UNKNOWN)
@@ -196,11 +196,11 @@ class Mysql(Server):
         self.addCleanup(engine.dispose)
         revision = f"SELECT routine_comment FROM information_schema.routines WHERE routine_schema = '{self.name}'"
         with self.assertRaisesRegex(OperationalError, "CREATE command denied"):
-            self.do("make_tables", engine=engine)
+            self.do("create_tables", engine=engine)
         self.assertEqual(self.sql(revision), [("1",)])
-        self.do("make_tables")
+        self.do("create_tables")
         self.assertGreater(int(self.sql(revision)[0][0]), 1)
-        self.do("make_tables", engine=engine)
+        self.do("create_tables", engine=engine)
 
 
 del Server

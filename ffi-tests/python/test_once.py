@@ -13,7 +13,7 @@ from unittest import mock
 from onceflight import NothingHappened, sql
 from onceflight._http.rules import Answer
 from onceflight._once import leases, recovery, responses
-from onceflight._once.bodies import of_bytes
+from onceflight._once.bodies import from_bytes
 from onceflight._once.callers import caller_of
 from onceflight._once.forms import FORM, hidden_field
 from onceflight._once.naming import Head, NamedRequest
@@ -40,11 +40,11 @@ class Works(Sqlite, unittest.TestCase):
     def setUp(self):
         super().setUp()
         self.options, self.file, self.records = Options(wait=0), self.path, Records("sqlite", self.execute)
-        self.options.has_warned_of_clients = True
+        self.options.has_warned_no_user = True
         self.connection = sqlite3.connect(self.path, isolation_level=None, timeout=0)
         self.connection.execute("PRAGMA synchronous = OFF")
         self.addCleanup(self.connection.close)
-        self.transact(Records.make_tables)
+        self.transact(Records.create_tables)
 
     def transact(self, use, **_):
         self.connection.execute("BEGIN")
@@ -61,7 +61,7 @@ class Works(Sqlite, unittest.TestCase):
         )
         head = Head("POST", "https", "shop.example", "/pay", "", headers.get)
         caller = caller_of(user, guest, headers.get, None if isinstance(key, Route) else key, guest)
-        request = NamedRequest(self.options, head, of_bytes(body, kind), caller, key, token, policy.lock)
+        request = NamedRequest(self.options, head, from_bytes(body, kind), caller, key, token, policy.lock)
         work = Work(request, policy, self)
         work.wait_for_lead()
         if work.early_response is None:
@@ -187,7 +187,7 @@ class Works(Sqlite, unittest.TestCase):
             with self.without_lease():
                 work = self.begin(key=key, only_database=True)
             if status is not None:
-                work.note_answer(Answer(status, [], b"paid"))
+                work.set_response(Answer(status, [], b"paid"))
             work.mark(self.records)
             work._lease.end()
             return self.begin(key=key, only_database=True).early_response
@@ -200,7 +200,7 @@ class Works(Sqlite, unittest.TestCase):
             work = self.begin(key, **policy)
         sent = work.provider_key()
         if status is not None:
-            work.note_answer(Answer(status, [], b"paid"))
+            work.set_response(Answer(status, [], b"paid"))
             work.mark(self.records)
         work._lease.end()
         return sent
@@ -227,7 +227,7 @@ class Works(Sqlite, unittest.TestCase):
 
     def test_provider_keys_differ_between_orders_and_between_databases(self):
         sent = {self.crash(None, lock=f"order {number}", repeatable=True) for number in (7, 8)}
-        self.records.empty()
+        self.records.clear()
         self.assertEqual(len(sent | {self.crash(None, lock="order 7", repeatable=True)}), 3)
 
     def test_a_crash_blocks_a_lock_that_isnt_repeatable(self):
@@ -274,7 +274,7 @@ class Works(Sqlite, unittest.TestCase):
 
         with mock.patch.object(leases, "scheduler"):
             work = self.begin(key="k1", only_database=True)
-            work.note_answer(PAID)
+            work.set_response(PAID)
             self.in_background = renewals.append
             work._lease._heartbeat()
             work.mark(self.records)
@@ -282,7 +282,7 @@ class Works(Sqlite, unittest.TestCase):
             self.assertEqual((len(renewals), states()), (1, [(2,)]))
 
             work = self.begin(key="k2", only_database=True)
-            work.note_answer(PAID)
+            work.set_response(PAID)
             self.in_background = lambda _: work.mark(self.records)  # while a renewal is on its way
             work._lease._heartbeat()
             self.assertEqual((work._has_mark, states()[0]), (True, (1,)))
@@ -328,7 +328,7 @@ class Works(Sqlite, unittest.TestCase):
     def test_a_response_too_large_for_mysql_keeps_the_order(self):
         answer, kept = Answer(200, [], bytes(10 << 20)), []
         for self.dialect in "sqlite", "mysql":
-            kept.append(len(self.begin(self.dialect).note_answer(answer).data) > len(answer.body))
+            kept.append(len(self.begin(self.dialect).set_response(answer).data) > len(answer.body))
         self.assertEqual(kept, [True, False])
 
     def test_dropped_tables_are_reported_on_each_request(self):
@@ -338,7 +338,7 @@ class Works(Sqlite, unittest.TestCase):
         errors = []
         for _ in range(2):
             with self.assertRaisesRegex(onceflight.StoreFailed, "run DROP VIEW onceflight_keys") as caught:
-                self.records.make_tables()
+                self.records.create_tables()
             errors.append(caught.exception)
         self.assertIsNot(*errors)
 
@@ -354,7 +354,7 @@ class Works(Sqlite, unittest.TestCase):
         with self.assertRaisesRegex(onceflight.InvalidArgument, "this database is oracle"):
             Records("oracle", self.execute)
         with self.assertRaisesRegex(onceflight.StoreFailed, "needs SQLite 3.37 or newer"):
-            Records("sqlite", lambda *_: [("3.34.1", 0, 0)]).make_tables()
+            Records("sqlite", lambda *_: [("3.34.1", 0, 0)]).create_tables()
 
 
 if __name__ == "__main__":

@@ -45,7 +45,7 @@ class TheLog(Sqlite, unittest.TestCase):
 
     def test_a_view_checkpoints_the_wal_without_a_table(self):
         log = sqlite_wal.Checkpointer()
-        with mock.patch.object(sqlite_wal, "IS_OLD", True):
+        with mock.patch.object(sqlite_wal, "HAS_WAL_RESET_BUG", True):
             log.disable_autocheckpoint(self.connection.cursor())
         self.pay()
         self.assertLess(self.size(), MEGABYTE)

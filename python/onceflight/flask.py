@@ -53,7 +53,7 @@ from ._once import bodies
 from ._once.attempts import NO_PROVIDER_KEY
 from ._once.bodies import Body
 from ._once.callers import GUEST, caller_of
-from ._once.forms import FIELD, FORM, HAS_KEY, UPLOAD, Html, has_errors, hidden_field, is_form, outgoing
+from ._once.forms import FORM, HAS_KEY, KEY_FIELD, UPLOAD, Html, adjust_headers, has_errors, hidden_field, is_form
 from ._once.naming import Head, NamedRequest
 from ._once.options import Options
 from ._once.policy import DECLARED, DEFAULT_POLICY, POLICY, Key, Policy, check_order
@@ -167,7 +167,7 @@ class Idempotency:
             return view()
         except NothingHappened as error:
             work.error = error
-            return error.response if _is_response(error.response) else _response(work.refuse(rules.NOT_EXECUTED))
+            return error.response if _is_response(error.response) else _response(work.rejection(rules.NOT_EXECUTED))
         except BaseException as error:
             work.error = error
             raise
@@ -342,8 +342,8 @@ def _key(policy: Policy) -> Optional[str]:
     """Returns the key from the header, or else from the form's hidden field."""
     header = key_of(request.headers.get)
     is_short = request.mimetype == FORM and 0 < (request.content_length or 0) <= MAX_SEARCHED_FORM_LEN
-    may_have_field = request.method == "POST" and (is_short or is_form(request.mimetype) and policy.is_key_needed)
-    return _body().fields.get(FIELD, header) if may_have_field and not header else header
+    may_have_field = request.method == "POST" and (is_short or is_form(request.mimetype) and policy.requires_key)
+    return _body().fields.get(KEY_FIELD, header) if may_have_field and not header else header
 
 
 def _body() -> Body:
@@ -358,20 +358,20 @@ def _copy() -> Body:
     environ, limit = request.environ, request.max_content_length
     if limit is not None and (request.content_length or 0) > limit:
         if key_of(request.headers.get) or not is_form(request.mimetype):
-            return bodies.of_length(request.content_length)
+            return bodies.from_length(request.content_length)
         raise RequestEntityTooLarge  # The key is inside the oversized body.
     file = environ["wsgi.input"] = bodies.copy(get_input_stream(environ, max_content_length=limit))
     try:
         if request.mimetype != UPLOAD:
-            return bodies.of_bytes(file.read(), request.headers.get("Content-Type", ""))
+            return bodies.from_bytes(file.read(), request.headers.get("Content-Type", ""))
         parser = FormDataParser(max_form_memory_size=bodies.MAX_FIELD_LEN, max_form_parts=MAX_FORM_PARTS)
         _, form, files = parser.parse(file, UPLOAD, request.content_length, request.mimetype_params)
         with ExitStack() as opened:
             for _, upload in files.items(multi=True):
                 opened.callback(upload.close)
-            return _of_form(form, files)
+            return _from_form(form, files)
     except RequestEntityTooLarge:
-        return bodies.of_length(request.content_length)
+        return bodies.from_length(request.content_length)
     finally:
         file.seek(0)
 
@@ -379,17 +379,17 @@ def _copy() -> Body:
 def _read_after_csrf() -> Body:
     """Reads a body that a CSRF check may have parsed already."""
     if request.mimetype == UPLOAD:
-        return _of_form(request.form, request.files)
+        return _from_form(request.form, request.files)
     body = request.get_data()
     if not body and request.mimetype == FORM:
-        return _of_form(request.form, request.files)
+        return _from_form(request.form, request.files)
     request.__dict__["stream"] = io.BytesIO(body)
-    return bodies.of_bytes(body, request.headers.get("Content-Type", ""))
+    return bodies.from_bytes(body, request.headers.get("Content-Type", ""))
 
 
-def _of_form(form: Any, files: Any) -> Body:
+def _from_form(form: Any, files: Any) -> Body:
     named = [(name, file.filename or "", file.stream) for name, file in files.items(multi=True)]
-    return bodies.of_form(form.items(multi=True), named)
+    return bodies.from_form(form.items(multi=True), named)
 
 
 def _session() -> CallerSession:
@@ -451,7 +451,7 @@ class _SettlingMiddleware:
 
     def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
         is_for_proxy = "HTTP_ONCEFLIGHT_ATTEMPT" in environ
-        start_response = changed(lambda head: outgoing(head, HAS_KEY in environ, is_for_proxy), start_response)
+        start_response = changed(lambda head: adjust_headers(head, HAS_KEY in environ, is_for_proxy), start_response)
         if requirement_of(environ["REQUEST_METHOD"]) == OFF:
             return self._app(environ, start_response)
         environ[WILL_SETTLE] = True
@@ -510,7 +510,7 @@ class _FlaskWork(SessionWork):
                 raise
             self.flask.logger.exception("the view's transaction can't be committed")
         with self.flask.request_context(self.environ):  # A custom page may need the request context.
-            return cors.granted(self.refuse(rules.NO_RESPONSE), answer.headers)
+            return cors.granted(self.rejection(rules.NO_RESPONSE), answer.headers)
 
 
 _DEFAULT_500_PAGE = InternalServerError().get_body().encode()

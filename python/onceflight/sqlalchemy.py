@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session, scoped_session
 
 from ._once import recovery
 from ._once.recovery import UnknownOutcome
-from ._once.sqlalchemy.database import make_tables, records_on
+from ._once.sqlalchemy.database import ensure_tables, records_on
 from ._once.sqlalchemy.drivers import file_of
 
 __all__ = ["UnknownOutcome", "create_tables", "decide", "drop_answers", "unknown_outcomes"]
@@ -56,5 +56,5 @@ def drop_answers(database: Database, user: Union[str, int]) -> int:
 
 def _connection(database: Database) -> Connection:
     connection = database if isinstance(database, Connection) else database.connection()
-    make_tables(connection)
+    ensure_tables(connection)
     return connection

@@ -1,17 +1,19 @@
-"""The framework-independent core of ``@once``. Its records are in the application's database, so it needs no table.
+"""The framework-independent core of ``@once``, the decorator that runs a view once per idempotency key.
+
+Each key has a *record* in the application's own database, so this package doesn't use a ``Table``.
 
 A framework adapter takes each request through four steps:
 
 1. The adapter reads the caller (``callers``), the payload (``bodies``) and the key. ``naming`` derives the record name.
-2. ``work`` uses ``claims`` to claim that record and the record of any ``lock=``. One request gets the *lead*. The
-   others wait, and then receive a replay or a rejection from ``responses``.
+2. ``work`` uses ``claims`` to claim that record and the record of any ``lock=``. One request gets the *lead*, the right
+   to run the view. The others wait, and then receive a replay or a rejection from ``responses``.
 3. The view runs while ``leases`` keeps its lease alive. ``work`` adds a marker row, the *mark*, to each of its commits.
 4. ``work`` *settles* the record: it stores the response, releases the key, or blocks it until an operator decides
    (``recovery``).
 
 Claiming and settling use separate short transactions, because the view may call a slow payment provider. The mark
-commits atomically with the view's rows. A lead is *expired* once its lease has run out, as after a crash, or once its
-leader has left the key blocked. The next request then reads the mark (``recover`` in
+commits atomically with the view's rows. A lead is *expired* if its lease has run out, as after a crash, or if its
+leader has left the key blocked. The next request then reads the mark (see ``recover`` in
 ``src/store/sql/caller/recovery.rs``):
 
 | The expired lead has | The next request |
@@ -25,8 +27,9 @@ To fence a leader, a request or an operator inserts that leader's mark first. Th
 every isolation level (``LeaseLost``), so it can't commit. On SQLite, a file lock replaces the heartbeat, whose write
 would make the view's transaction fail.
 
-Earlier releases may share the database. For their sake, a repeatable view completes the record in its own commit if
-the isolation level allows it, and a record's name still contains the caller. An *alias* row maps a UUID to that record.
+Earlier releases may share the database, which has two consequences. A repeatable view completes the record in its own
+commit if the isolation level allows it. A record's name contains the caller, so a UUID key needs an *alias* row to find
+its record when the caller changes.
 
 The adapters are ``onceflight.django``, ``onceflight.flask`` and the ``starlette`` subpackage, which also serves
 FastAPI. The last two reach the database through the ``sqlalchemy`` subpackage.

@@ -1,10 +1,10 @@
-"""The number of finished attempts for a lock or a key, and the provider key that is derived from it.
+"""Derives the idempotency key that a view sends to its payment provider, from the number of finished attempts.
 
-A payment provider replays its first response for each idempotency key. The key must therefore stay the same while the
-outcome of a charge is unknown, and must change once the application has seen that outcome. The count changes only in a
-transaction that is fenced by the lead: the view's final commit, or the one that settles the record.
+A provider replays its first response for each idempotency key. The key must therefore stay the same while the outcome
+of a charge is unknown, and must change once the application has seen that outcome. The count changes only in a
+transaction that a superseded leader can't commit: the view's final one, or the one that settles the record.
 
-Both kinds of row are in the scope ``ATTEMPTS``:
+The scope ``ATTEMPTS`` has two kinds of row:
 
 | key | body |
 |-|-|

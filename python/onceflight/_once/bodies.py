@@ -9,31 +9,33 @@ from tempfile import SpooledTemporaryFile
 from typing import IO, Any, Iterable, Mapping, NamedTuple, Optional, Tuple
 from urllib.parse import parse_qsl, urlencode
 
-from .forms import FIELD, FORM, WAITS, media_type
+from .forms import FORM, KEY_FIELD, POLL_FIELD, media_type
 
 CHUNK_SIZE = 1 << 16
 MAX_FIELD_LEN = 16 << 20
-"""The maximum size in bytes of a form field that is parsed. With a longer one, only the body's length is compared."""
+"""The maximum size in bytes of a parsed form field. If a field is longer, only the body's length is compared."""
 
 
 class Body(NamedTuple):
+    """The parts of a request body that identify the request."""
+
     payload: bytes = b""
     """The bytes that distinguish this request from another one with the same key."""
     content_type: Optional[str] = None
-    """If None, the payload is compared byte by byte."""
+    """The payload's media type, or None to compare the payload byte by byte."""
     fields: Mapping[str, str] = {}
     """The form's fields. Only those that onceflight itself added are guaranteed to be present."""
     has_files: bool = False
 
 
-def of_bytes(body: bytes, content_type: str) -> Body:
+def from_bytes(body: bytes, content_type: str) -> Body:
     if media_type(content_type) != FORM:
         return Body(body, content_type)
-    ours = [part for part in body.split(b"&") if part.startswith((FIELD.encode(), WAITS.encode()))]
-    return Body(body, content_type, dict(parse_qsl(b"&".join(ours).decode("latin-1"), keep_blank_values=True)))
+    own_fields = [part for part in body.split(b"&") if part.startswith((KEY_FIELD.encode(), POLL_FIELD.encode()))]
+    return Body(body, content_type, dict(parse_qsl(b"&".join(own_fields).decode("latin-1"), keep_blank_values=True)))
 
 
-def of_form(fields: Iterable[Tuple[str, str]], files: Iterable[Tuple[str, str, IO[bytes]]]) -> Body:
+def from_form(fields: Iterable[Tuple[str, str]], files: Iterable[Tuple[str, str, IO[bytes]]]) -> Body:
     """Describes a parsed form. Files are compared by name and digest, and remain readable for the view."""
     fields = list(fields)
     digests = [(field, f"{name} {_digest(file)}") for field, name, file in files]
@@ -49,8 +51,8 @@ def _digest(file: IO[bytes]) -> str:
     return digest.hexdigest()
 
 
-def of_length(length: object) -> Body:
-    """Describes a body that only the view may read."""
+def from_length(length: object) -> Body:
+    """Describes a body by its length alone, for requests whose content only the view may read."""
     return Body(str(length or "").encode())
 
 
@@ -75,7 +77,7 @@ def copy(stream: Any) -> IO[bytes]:
 def peek(stream: Any) -> Tuple[bool, IO[bytes]]:
     """Returns whether the key's field is in the first chunk of an upload, and a stream with the complete upload."""
     start = stream.read(CHUNK_SIZE)
-    return f'name="{FIELD}"'.encode() in start, io.BufferedReader(_ChainedReader(start, stream))
+    return f'name="{KEY_FIELD}"'.encode() in start, io.BufferedReader(_ChainedReader(start, stream))
 
 
 class _ChainedReader(io.RawIOBase):

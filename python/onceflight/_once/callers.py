@@ -7,7 +7,7 @@ from typing import NamedTuple, Optional, Union
 from .._http.rules import Field, no_field
 from .._http_middleware import VERIFIED
 from ..fingerprint import fingerprint
-from .forms import GUESTS_KEY
+from .forms import GUEST_KEY
 
 GUEST = "_onceflight_guest"
 """The session entry with the ID of an anonymous visitor. Some backends change the session's own ID on each request."""
@@ -21,9 +21,9 @@ class Caller(NamedTuple):
     label: str
     """A description for operators."""
     user: str = ""
-    """The logged-in user, if the principal is the guest for which the form was rendered."""
+    """The logged-in user, if the form was rendered before the login and the principal is therefore the guest."""
     may_read: bool = True
-    """False if only the key identifies the caller, because a key may have leaked through a log."""
+    """Whether the caller may read a stored response. The key alone isn't enough, as it may have leaked from a log."""
     is_weak: bool = True
     """Whether several people may share this identity, because it is only a session, a token or a display name."""
 
@@ -41,10 +41,10 @@ def caller_of(
     A guest remains the caller of a form that was rendered for it, even after a login. Some logins replace the session,
     so a session without a guest ID is accepted too. That is safe because guest IDs can't be guessed.
     """
-    found = GUESTS_KEY.fullmatch(key or "")
-    if found and guest in (found[1], ""):
+    match = GUEST_KEY.fullmatch(key or "")
+    if match and guest in (match[1], ""):
         name = "" if user is None else str(user)
-        return caller_of(None, found[1])._replace(user=name, may_read=bool(guest), is_weak=user is None)
+        return caller_of(None, match[1])._replace(user=name, may_read=bool(guest), is_weak=user is None)
     if user is not None:
         return Caller(VERIFIED + f"user {user}".encode(), f"user {user}", is_weak=False)
     if session:

@@ -1,9 +1,9 @@
-"""Claims the records of one request: that of its key, that of its lock, or both.
+"""Claims the records of one request: the record of its key, the record of its lock, or both.
 
-Both records are ordinary leads with the same token. They are marked in the same commit and settled in the same
-transaction, and after a crash each is recovered by its own mark. The lock is claimed first, so a request that dies
-while it waits for the lock leaves nothing behind. The note of the key's record then names the lock's epoch, which lets
-``recovery`` list and decide the two as one.
+Both are claimed with the same token, marked in the same commit and settled in the same transaction. After a crash, each
+is recovered from its own mark. The lock is claimed first, so a request that dies while it waits for the lock leaves
+nothing behind. The key's record stores the lock's epoch in its note, so that ``recovery`` can list and resolve the two
+together.
 """
 
 from __future__ import annotations
@@ -16,9 +16,20 @@ from . import leases
 from .attempts import Attempts
 from .database import Contention, Database
 from .naming import NamedRequest
-from .records import FREE, IN_PROGRESS, MISMATCH, UNKNOWN, Claimed, ExpiredLead, Name, Records, SqlLead, StoredResponse
+from .records import (
+    IN_PROGRESS,
+    MISMATCH,
+    RELEASED,
+    UNKNOWN,
+    Claimed,
+    ExpiredLead,
+    Name,
+    Records,
+    SqlLead,
+    StoredResponse,
+)
 
-SETTLE_WITHIN = 24 * 3600.0
+SETTLE_TIMEOUT = 24 * 3600.0
 """The number of seconds for which a process keeps trying to settle a record."""
 
 
@@ -34,11 +45,11 @@ class Granted(NamedTuple):
 
     def verdicts(self, verdict: Verdict) -> List[Tuple[SqlLead, Verdict]]:
         """Pairs each lead with its verdict. A lock stores no response, so a success releases it."""
-        return [(lead, FREE if lead is self.lock and verdict.keep == KEEP else verdict) for lead in self.leads]
+        return [(lead, RELEASED if lead is self.lock and verdict.keep == KEEP else verdict) for lead in self.leads]
 
 
 class Blocked(NamedTuple):
-    """An earlier request has an unknown outcome, and operators see it under this epoch."""
+    """The key is blocked because an earlier request has an unknown outcome. ``epoch`` identifies it for operators."""
 
     epoch: int
 
@@ -60,8 +71,8 @@ def lock_of(note: bytes) -> Optional[int]:
 class Claimant:
     """Claims and looks up the records of one request. Its methods raise Unavailable and Contention."""
 
-    is_at_lock = False
-    """Whether the latest outcome is that of the lock, rather than that of the request's own key."""
+    stopped_at_lock = False
+    """Whether the latest outcome concerns the lock rather than the request's own key."""
 
     def __init__(
         self, request: NamedRequest, database: Database, is_repeatable: bool, attempts: Optional[Attempts]
@@ -80,11 +91,11 @@ class Claimant:
 
     def find(self, records: Records) -> Optional[Claimed]:
         """Reads the record of the request's key."""
-        self.is_at_lock = False
-        return self._by_each_name(lambda name: records.find(name, self.token, self._request.alias))
+        self.stopped_at_lock = False
+        return self._try_each_name(lambda name: records.find(name, self.token, self._request.alias))
 
     def withdraw(self, records: Records) -> None:
-        """Releases whatever a failed claim may have obtained."""
+        """Releases any lead that a failed claim may have obtained."""
         for name in filter(None, (self._request.lock, self._request.name)):
             records.withdraw(name, self.token)
 
@@ -96,7 +107,7 @@ class Claimant:
         while True:
             try:
                 found = self._database.transact(step, needs_transaction=needs_transaction)
-            except Contention:  # This is usually a second click, whose record exists by now.
+            except Contention:  # The conflict is usually with a duplicate request, whose record exists by now.
                 found = self._database.transact(step, needs_transaction=needs_transaction)
             if not isinstance(found, ExpiredLead):
                 assert not isinstance(found, SqlLead), "steps return their leads as Granted"
@@ -115,37 +126,37 @@ class Claimant:
 
     def _claim_all(self, records: Records) -> Union[Granted, Claimed]:
         request, lock = self._request, None
-        lease = SETTLE_WITHIN if self._database.file == "" else leases.LEASE
-        if request.lock is not None and not request.only_waits:
+        lease = SETTLE_TIMEOUT if self._database.file == "" else leases.LEASE
+        if request.lock is not None and not request.is_poll:
             # A replay must not wait for the lock, which another request may hold or have blocked.
             if (found := self.find(records)) is not None:
                 return found
             claimed = records.claim(request.lock, self.token, lease, request.note, None, self._is_repeatable)
             if not isinstance(claimed, SqlLead):
-                self.is_at_lock = True
+                self.stopped_at_lock = True
                 return claimed
             lock = claimed
         note = request.note if lock is None else lock_note(lock.epoch)
-        key = self._by_each_name(
+        key = self._try_each_name(
             lambda name: records.claim(name, self.token, lease, note, request.alias, self._is_repeatable)
         )
         if key is not None and not isinstance(key, SqlLead):
             if lock is not None:
-                records.settle(lock, FREE, None, has_mark=False)
+                records.settle(lock, RELEASED, None, has_mark=False)
             return key
         granted = Granted(lock, key)
         if self._attempts is not None:
             self._attempts.load(records, granted.leads[0])
         return granted
 
-    def _by_each_name(self, by: Callable[[Name], Optional[Claimed]]) -> Optional[Claimed]:
+    def _try_each_name(self, operation: Callable[[Name], Optional[Claimed]]) -> Optional[Claimed]:
         request = self._request
         if request.name is None:
             return None
-        claimed = by(request.name)
+        claimed = operation(request.name)
         if claimed == MISMATCH and request.legacy_fingerprint is not None:
-            claimed = by(request.name._replace(fingerprint=request.legacy_fingerprint))
-        for name in request.spellings:
+            claimed = operation(request.name._replace(fingerprint=request.legacy_fingerprint))
+        for name in request.case_variants:
             if isinstance(claimed, StoredResponse) and claimed.is_by_alias:
-                claimed = by(name)
+                claimed = operation(name)
         return claimed

@@ -1,4 +1,4 @@
-"""The interface for onceflight's short transactions, which run on the application's driver but outside the view's."""
+"""The interface through which ``@once`` runs its own short transactions, outside the view's transaction."""
 
 from __future__ import annotations
 
@@ -24,13 +24,15 @@ class Database(Protocol):
 
     @property
     def file(self) -> Optional[str]:
-        """The path of the SQLite file, known after the first transaction. It is None for a server, and empty if no
-        other connection can see the records, as in a test."""
+        """The path of the SQLite file, which is known after the first transaction.
 
-    def transact(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
-        """Calls ``use`` outside the view's transaction, and commits. Raises Unavailable and Contention."""
+        It is None for a database server. It is empty if no other connection can see the records, as in a test.
+        """
 
-    def in_background(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
+    def transact(self, operation: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
+        """Calls ``operation`` outside the view's transaction, and commits. Raises Unavailable and Contention."""
+
+    def in_background(self, operation: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
         """Like ``transact``, but for a thread that isn't serving a request."""
 
 
@@ -55,7 +57,7 @@ def restarting_before_write(records: Records, restart: Callable[[], object]) -> 
 def is_contention(error: Optional[BaseException]) -> bool:
     """Returns whether a driver error is a lock conflict, by Postgres's SQLSTATE, MySQL's number or SQLite's message."""
     codes = codes_of(error)
-    is_locked = any(isinstance(it, str) and it.startswith("database") and "locked" in it for it in codes)
+    is_locked = any(isinstance(code, str) and code.startswith("database") and "locked" in code for code in codes)
     return is_locked or any(code in ("40001", "40P01", "55P03", 1020, 1205, 1213, 3572) for code in codes)
 
 

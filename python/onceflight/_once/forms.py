@@ -10,15 +10,15 @@ from uuid import uuid4
 
 from .._http.rules import Answer
 
-FIELD = "idempotency_key"
+KEY_FIELD = "idempotency_key"
 """The name of a form's hidden field."""
-WAITS = "onceflight_waits"
-"""The field by which a waiting page polls for a response. Its value is the payload's fingerprint."""
-GUESTS_KEY = re.compile(r"[0-9a-f-]{36}-guest-([0-9a-f-]{32,36})")
+POLL_FIELD = "onceflight_waits"
+"""The field that marks a polling request from the ``in-progress`` page. Its value is the payload's fingerprint."""
+GUEST_KEY = re.compile(r"[0-9a-f-]{36}-guest-([0-9a-f-]{32,36})")
 """The format of the keys that ``hidden_field`` generates for a guest."""
 
 HAS_KEY = "onceflight.has_key"
-"""Marks a request whose response contains a key field."""
+"""The entry in a request's environ or scope which says that its response contains a key field."""
 CDN_CACHE_HEADERS = ("cdn-cache-control", "surrogate-control", "x-accel-expires")
 """Headers that caches obey in place of ``Cache-Control``."""
 
@@ -43,42 +43,45 @@ class Html(str):
 
 def hidden_field(guest: str = "") -> Html:
     """Returns a hidden field with a new key. ``guest`` is the session's ID for an anonymous visitor."""
-    return Html(_inputs([(FIELD, f"{uuid4()}-guest-{guest}" if guest else str(uuid4()))]))
+    return Html(_inputs([(KEY_FIELD, f"{uuid4()}-guest-{guest}" if guest else str(uuid4()))]))
 
 
-def private(cache_control: str) -> str:
-    """Returns the ``Cache-Control`` value for a page with a key. If a shared cache served the page, all its visitors
-    would share one order. The browser may cache it, because the form must have the same key after "Back"."""
+def private_cache_control(cache_control: str) -> str:
+    """Returns the ``Cache-Control`` value for a page with a key.
+
+    If a shared cache served the page, all its visitors would get the same key. The browser may cache it, because the
+    form must keep its key after "Back".
+    """
     directives = [part.strip() for part in cache_control.split(",")]
     shared = ("", "public", "private", "s-maxage")
     return ", ".join(["private", *(part for part in directives if part.partition("=")[0].lower() not in shared)])
 
 
-def outgoing(head: Answer, has_key: bool, is_for_proxy: bool) -> Answer:
+def adjust_headers(head: Answer, has_key: bool, is_for_proxy: bool) -> Answer:
     """Adjusts the headers of every outgoing response. Only a onceflight proxy may see ``Onceflight-Keep``."""
     if has_key:
         directives = ",".join(value for name, value in head.headers if name.lower() == "cache-control")
         others = [pair for pair in head.headers if pair[0].lower() not in ("cache-control", *CDN_CACHE_HEADERS)]
-        head = head._replace(headers=[*others, ("Cache-Control", private(directives))])
+        head = head._replace(headers=[*others, ("Cache-Control", private_cache_control(directives))])
     return head if is_for_proxy else head.with_keep_header()
 
 
-def waiting_form(token: str, key: str, fingerprint: bytes) -> str:
+def polling_form(csrf_field: str, key: str, fingerprint: bytes) -> str:
     """Returns a form that polls for the first request's response, after two seconds or on a click."""
-    inputs = _inputs([(WAITS, fingerprint.hex()), *([(FIELD, key)] if key else [])])
-    return f"""<form method="post" id="wait">{token}{inputs}<button>Show me the answer</button></form>
+    inputs = _inputs([(POLL_FIELD, fingerprint.hex()), *([(KEY_FIELD, key)] if key else [])])
+    return f"""<form method="post" id="wait">{csrf_field}{inputs}<button>Show me the answer</button></form>
 <script>setTimeout(() => document.getElementById("wait").submit(), 2000)</script>"""
 
 
-def resubmit_form(token: str, sent: bytes) -> str:
+def resubmit_form(csrf_field: str, body: bytes) -> str:
     """Returns a form for the ``carried-out`` page that resubmits the fields with a new key and a current CSRF token."""
     try:
-        fields = parse_qsl(sent.decode(), keep_blank_values=True, errors="strict")
+        fields = parse_qsl(body.decode(), keep_blank_values=True, errors="strict")
     except ValueError:
-        return ""  # A UTF-8 page would submit different bytes.
-    replaced = {FIELD, *re.findall(r'\bname="([^"]*)"', token)}
+        return ""  # The fields aren't valid UTF-8, so the browser would resubmit different bytes.
+    replaced = {KEY_FIELD, *re.findall(r'\bname="([^"]*)"', csrf_field)}
     inputs = _inputs(field for field in fields if field[0] not in replaced) + hidden_field()
-    return f'<form method="post">{token}{inputs}<button>Send it again as a new one</button></form>'
+    return f'<form method="post">{csrf_field}{inputs}<button>Send it again as a new one</button></form>'
 
 
 def _inputs(fields: Iterable[Tuple[str, str]]) -> str:
@@ -90,5 +93,5 @@ def has_errors(context: Iterable[object]) -> bool:
     return any(
         getattr(value, "errors", None)
         for value in context
-        if any(kind.__module__.startswith("wtforms.") for kind in type(value).__mro__)
+        if any(cls.__module__.startswith("wtforms.") for cls in type(value).__mro__)
     )

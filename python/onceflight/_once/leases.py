@@ -27,12 +27,12 @@ SLOW_VIEW_WARNING = 100.0
 class Lease:
     """Sends heartbeats until ``end`` is called or ``work`` is garbage-collected."""
 
-    _is_over = _is_stopped = False
+    _has_ended = _is_stopped = False
 
     def __init__(self, work: object, note: str, database: Database, leads: List[SqlLead]) -> None:
         self._work, self._note, self._database, self._leads = weakref.ref(work), note, database, leads
         self._warn_at = time.monotonic() + SLOW_VIEW_WARNING
-        self._renewals, self._lock = 0, Lock()  # The count is that of the renewals in flight.
+        self._renewals, self._lock = 0, Lock()  # ``_renewals`` counts the renewals in flight.
         self._files: List[IO[bytes]] = []
         if database.file:
             try:
@@ -45,7 +45,7 @@ class Lease:
             scheduler.add(self._heartbeat, LEASE / 3)
 
     def _heartbeat(self) -> None:
-        if self._work() is None or self._is_over:
+        if self._work() is None or self._has_ended:
             return
         # The next heartbeat is scheduled first, because this one may hang on a dead connection.
         scheduler.add(self._heartbeat, LEASE / 3)
@@ -71,8 +71,10 @@ class Lease:
             records.renew(lead, LEASE)
 
     def stop_renewals(self) -> bool:
-        """Stops the renewals, or returns False if one is in flight. It doesn't wait for that renewal, which may need
-        the caller's event loop."""
+        """Stops the renewals, or returns False if one is in flight.
+
+        This method can't wait for that renewal, because the renewal may need the caller's event loop.
+        """
         with self._lock:
             self._is_stopped = not self._renewals
             return self._is_stopped
@@ -81,8 +83,8 @@ class Lease:
         self._is_stopped = False
 
     def end(self) -> None:
-        self._is_over = True
-        scheduler.drop(self._heartbeat)
+        self._has_ended = True
+        scheduler.cancel(self._heartbeat)
         for file in self._files:
             with suppress(OSError):  # Unlinking works even if a forked child shares the lock.
                 os.unlink(file.name)

@@ -1,9 +1,10 @@
 """Derives the name of a request's record, without any I/O.
 
 A client key is scoped to its caller, method, host and path. A route key (``key=``) is the same for all callers and
-payloads. An *alias* is a second name for a record: it lets a UUID find its record after the caller has changed, and a
-route key find its record after the view has moved to another module. A lock is a separate record that all callers and
-views share.
+payloads. A lock (``lock=``) is a separate record that all callers and views share.
+
+An *alias* is a second name for a record. It lets a UUID key find its record after the caller has changed, and a route
+key find its record after the view has moved to another module.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import NamedTuple, Optional, Tuple, Union
 from .._http.rules import Field, latin, to_request
 from .bodies import Body
 from .callers import CLIENT, Caller, caller_of
-from .forms import GUESTS_KEY, WAITS
+from .forms import GUEST_KEY, POLL_FIELD
 from .options import Options
 from .policy import Route
 from .readers import NO_SESSION, Reader, Session
@@ -51,16 +52,16 @@ class NamedRequest:
     key = ""
     """The client key, unquoted."""
     owner = ""
-    """The caller that may read the response, if the record name doesn't identify it."""
+    """The digest of the caller that may read the response. It is empty if the record's name identifies that caller."""
     is_owned_by_cookies = False
-    """Whether ``owner`` is a digest of the raw cookies. It is stored for earlier releases; ``reader`` replaces it."""
+    """Whether ``owner`` is a digest of the raw cookies. Only earlier releases check it; this one checks ``reader``."""
     name: Optional[Name] = None
-    """None if the request has only a lock."""
+    """The name of the key's record, or None if the request has only a lock."""
     alias: Optional[Alias] = None
     legacy_fingerprint: Optional[bytes] = None
     """The fingerprint that an earlier release would have stored for this payload."""
-    spellings: Tuple[Name, ...] = ()
-    """The names that the record has if this caller previously sent its UUID in lower or upper case."""
+    case_variants: Tuple[Name, ...] = ()
+    """The record's names with the UUID in lower and upper case, in case the first request used another case."""
 
     def __init__(
         self,
@@ -69,17 +70,19 @@ class NamedRequest:
         body: Body,
         caller: Caller,
         key: Union[Route, str, None],
-        token: Optional[str],
+        csrf_field: Optional[str],
         lock: Optional[str] = None,
         session: Session = NO_SESSION,
     ) -> None:
-        """Raises Refused if the key is invalid. ``token`` is the HTML of a CSRF field; if it is None, the
-        ``in-progress`` page has no polling form."""
-        self.options, self.head, self.body, self.caller, self.token = options, head, body, caller, token
+        """Raises Refused if the key is invalid.
+
+        ``csrf_field`` is the HTML of a CSRF field. If it is None, the ``in-progress`` page has no polling form.
+        """
+        self.options, self.head, self.body, self.caller, self.csrf_field = options, head, body, caller, csrf_field
         self.note = f"{head.method} {head.path}, {caller.label}"
         """The description of the request for operators and the log."""
-        self.only_waits = key is not None and WAITS in body.fields
-        """Whether the request comes from a waiting page. It only polls for the response, and must not run the view."""
+        self.is_poll = key is not None and POLL_FIELD in body.fields
+        """Whether the request only polls for a response from the ``in-progress`` page, and must not run the view."""
         self.has_route_key = isinstance(key, Route)
         self.native = to_request(
             head.method,
@@ -96,19 +99,19 @@ class NamedRequest:
         )
         self.lock = None if lock is None else Name(LOCKS, lock.encode(errors="replace"))
         if key is not None:
-            self.name = self._by_route(key) if isinstance(key, Route) else self._by_clients_key()
+            self.name = self._name_by_route_key(key) if isinstance(key, Route) else self._name_by_client_key()
         self.reader = Reader(options, head.header, session)
-        self.arrived_as = self.reader.arrived if caller.is_weak and key is not None else None
-        """The reader's digest before the view has changed the session. None if the identity suffices."""
+        self.initial_digest = self.reader.initial_digest if caller.is_weak and key is not None else None
+        """The reader's digest before the view runs, or None if the caller's identity already protects the response."""
 
     @property
     def operation(self) -> Optional[Name]:
-        """The name from which the provider key is derived. For a UUID, it survives a change of the caller's token."""
+        """The name from which the provider key is derived. For a UUID key, it survives a change of credentials."""
         if self.lock is None and self.alias is not None and not self.has_route_key:
             return Name(REQUESTS, self.alias.user + b"\n" + self.alias.key)
         return self.lock or self.name
 
-    def _by_route(self, route: Route) -> Name:
+    def _name_by_route_key(self, route: Route) -> Name:
         self.owner, modules = self.caller.owner, self.options.modules
         if route.module:
             other = modules.setdefault(route.view, route.module)
@@ -119,10 +122,10 @@ class NamedRequest:
             self.alias = Alias(f"{route.view}: {route.key}\n{self.head.path}".encode(errors="replace"), b"", None)
         return Name(ROUTES, route.text.encode())
 
-    def _by_clients_key(self) -> Name:
+    def _name_by_client_key(self) -> Name:
         options, head, caller = self.options, self.head, self.caller
-        if caller.label == CLIENT and not options.has_warned_of_clients:
-            options.has_warned_of_clients = True
+        if caller.label == CLIENT and not options.has_warned_no_user:
+            options.has_warned_no_user = True
             log.warning(NO_USER, head.method, head.path)
         keyed = options.rules.identify(self.native)
         self.key, record = keyed.key, keyed.record
@@ -130,20 +133,20 @@ class NamedRequest:
             self.owner, self.is_owned_by_cookies = keyed.reader, True
         elif caller.user:
             self.owner = caller_of(caller.user).owner
-        if keyed.is_unique or GUESTS_KEY.fullmatch(self.key):
+        if keyed.is_unique or GUEST_KEY.fullmatch(self.key):
             operation = keyed.operation or f"{self.key}\n{head.method} {head.path}".encode(errors="replace")
             user = caller.owner.encode() if caller.label.startswith("user ") else b""
             # The alias must outlive the response, whose TTL starts only when the view finishes.
             self.alias = Alias(operation, user, 2 * options.keep_for + 3600)
-        if self.only_waits:
-            payload = _unhex(self.body.fields[WAITS])
+        if self.is_poll:
+            payload = _unhex(self.body.fields[POLL_FIELD])
         else:
             payload, self.legacy_fingerprint = bytes(record.fingerprint), bytes(record.earlier_fingerprint)
         name = Name(REQUESTS, keyed.name + f"\n{self.note}".encode(errors="replace"), payload)
         # A record stores its key in the case that was sent, because earlier releases look it up that way.
         if RANDOM_UUID.fullmatch(sent := self.key.encode()):
             others = {sent.lower(), sent.upper()} - {sent}
-            self.spellings = tuple(name._replace(key=name.key.replace(sent, other, 1)) for other in others)
+            self.case_variants = tuple(name._replace(key=name.key.replace(sent, other, 1)) for other in others)
         return name
 
 

@@ -11,7 +11,7 @@ from .._http.rules import VIEW, Rules, checked_fields
 
 
 class Options:
-    has_warned_of_clients = False
+    has_warned_no_user = False
 
     def __init__(
         self,

@@ -11,13 +11,13 @@ from .._http.rules import OPTIONAL, REQUIRED
 Key = Union[str, Callable[..., Any], None]
 
 DECLARED = "_onceflight_is_declared"
-"""An attribute that marks the undecorated view. The wrapper is recognised by also having ``POLICY``."""
-POLICY = "_onceflight_terms"
+"""The attribute that marks a decorated view. The wrapper is distinguished by also having ``POLICY``."""
+POLICY = "_onceflight_policy"
 """The attribute in which the wrapper of ``@once`` stores its `Policy`."""
 
 
 class Route(NamedTuple):
-    """The value of a ``key=``. Only views with the same name share it."""
+    """A route key, which is the value of a ``key=`` together with its view. Only views with the same name share it."""
 
     view: str
     key: str
@@ -33,7 +33,7 @@ class Policy:
     key: Key = None
     atomic: Optional[bool] = None
     only_database: bool = False
-    is_key_needed: bool = True
+    requires_key: bool = True
     name: Optional[str] = None
     lock: Key = None
     repeatable: bool = False
@@ -49,25 +49,25 @@ class Policy:
 
     @property
     def requirement(self) -> int:
-        return REQUIRED if self.is_key_needed and self.lock is None else OPTIONAL
+        return REQUIRED if self.requires_key and self.lock is None else OPTIONAL
 
     def route(self, view: str, names: Mapping[str, Any], module: str = "") -> Optional[Route]:
         """Returns the route key, or None if the client has to supply a key."""
         if self.key is None:
             return None
         view, module = (self.name, "") if self.name else (view, module)
-        return Route(view, _fill("key", self.key, names), module)
+        return Route(view, _expand("key", self.key, names), module)
 
     def lock_name(self, names: Mapping[str, Any]) -> Optional[str]:
-        """Unlike a route's key, a lock doesn't include the view's name, so that several views can share it."""
-        return None if self.lock is None else _fill("lock", self.lock, names)
+        """Returns the lock's name. It doesn't include the view's name, so that several views can share a lock."""
+        return None if self.lock is None else _expand("lock", self.lock, names)
 
 
 class EmptyKey(ValueError):
     """A key or lock would be the same for unrelated requests, typically for all anonymous visitors."""
 
 
-def _fill(option: str, template: Union[str, Callable[..., Any]], names: Mapping[str, Any]) -> str:
+def _expand(option: str, template: Union[str, Callable[..., Any]], names: Mapping[str, Any]) -> str:
     if callable(template):
         values = [template(**names)]
         text = f"{values[0]}"
@@ -78,9 +78,9 @@ def _fill(option: str, template: Union[str, Callable[..., Any]], names: Mapping[
             values = [formatter.get_field(field, (), names)[0] for field in fields]
             text = template.format(**names)
         except (KeyError, IndexError) as error:
-            have = ", ".join(names) or "none"
+            available = ", ".join(names) or "none"
             raise TypeError(
-                f"@once({option}={template!r}) names {error}, and the view has these arguments: {have}"
+                f"@once({option}={template!r}) refers to {error}, but the view's arguments are: {available}"
             ) from error
     if values and all(value is None for value in values):
         raise EmptyKey(
@@ -90,7 +90,7 @@ def _fill(option: str, template: Union[str, Callable[..., Any]], names: Mapping[
     return text
 
 
-DEFAULT_POLICY = Policy(is_key_needed=False)
+DEFAULT_POLICY = Policy(requires_key=False)
 """The policy of a view without ``@once``, which honours a key but doesn't require one."""
 
 

@@ -1,7 +1,8 @@
 """Restricts access to a stored response when the framework has identified no user.
 
-Such an application may still have a login that onceflight doesn't know about. The response therefore stores digests of
-the first request's credentials and session, as they arrived and as they left, and a retry must match one of them.
+Such an application may still have a login that onceflight doesn't know about. The response is therefore stored with two
+digests of the first request's credentials and session: one from before the view ran, and one from after. A retry must
+match one of them.
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ from .options import Options
 TRANSIENT = frozenset({"_flashes", "_messages", "csrf_token", "_csrftoken", "_fresh", "_permanent"})
 """Session entries of Flask, Django and their extensions that change between pages and say nothing about the user."""
 
-_DELETES = re.compile(r";\s*(max-age=(0|-\d+)\s*(;|$)|expires=[^;]*\b1970\b)", re.IGNORECASE)
+_DELETES_COOKIE = re.compile(r";\s*(max-age=(0|-\d+)\s*(;|$)|expires=[^;]*\b1970\b)", re.IGNORECASE)
 _ANY_UUID = b"00000000-0000-4000-8000-000000000000"
 
 
 class Session(NamedTuple):
     """A framework's session. It is compared by content, because a signed cookie changes with its timestamp."""
 
-    arrived: Callable[[], Mapping[str, Any]] = dict
+    initial: Callable[[], Mapping[str, Any]] = dict
     current: Callable[[], Mapping[str, Any]] = dict
     cookies: Collection[str] = ()
     """The names of the framework's own cookies, which are ignored."""
@@ -44,16 +45,16 @@ class Reader:
         self._cookies = {name: value for name, _, value in pairs if name}
 
     @cached_property
-    def arrived(self) -> str:
-        """Must first be read before the view runs."""
-        return self._digest(self._cookies, self._session.arrived())
+    def initial_digest(self) -> str:
+        """The digest of the request as it was received. It is cached, so read it before the view runs."""
+        return self._digest(self._cookies, self._session.initial())
 
-    def left(self, response: Headers) -> str:
-        """Returns the digest of a retry from a client that has received this response."""
+    def final_digest(self, response: Headers) -> str:
+        """Returns the digest that a retry has once its client has stored this response's cookies."""
         cookies = dict(self._cookies)
         for cookie in (value for name, value in response if name.lower() == "set-cookie"):
             name, _, value = cookie.partition(";")[0].strip().partition("=")
-            if _DELETES.search(cookie):
+            if _DELETES_COOKIE.search(cookie):
                 cookies.pop(name, None)
             else:
                 cookies[name] = value
@@ -68,7 +69,7 @@ class Reader:
         return hmac.new(self._options.secret or b"", text, "sha256").hexdigest()[:32]
 
     def _cookie_digest(self, cookies: Dict[str, str]) -> str:
-        """Delegates to the C library, which has the list of analytics cookies to ignore."""
+        """Hashes the cookies through the C library, which has the list of analytics cookies to ignore."""
         header = "; ".join(f"{name}={value}" for name, value in cookies.items() if name not in self._session.cookies)
         request = to_request("POST", key=_ANY_UUID, host=b"any", path=b"/", cookie=latin(header) or None)
         return self._options.rules.identify(request).reader

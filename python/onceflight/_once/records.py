@@ -1,4 +1,4 @@
-"""Operations on the records in an application's database, executed on the application's own connections.
+"""Operations on the idempotency records in an application's database, executed on the application's own connections.
 
 The C library generates each query and interprets its rows. ``src/store/sql/caller/leads.rs`` describes the operations.
 """
@@ -22,8 +22,10 @@ MYSQL = ("mysql", "mariadb")
 REQUESTS, ROUTES, LOCKS = SCOPES = b"onceflight: requests", b"onceflight: routes", b"onceflight: locks"
 """The scopes of the records for client keys, ``key=`` and ``lock=``."""
 
-FREE = Verdict(NOTHING_HAPPENED, None, 0, b"", None)
+RELEASED = Verdict(NOTHING_HAPPENED, None, 0, b"", None)
+"""The request had no effect, so a retry may run the view."""
 BLOCKED = Verdict(MAY_HAVE_HAPPENED, None, 0, b"", None)
+"""The request may have had an effect, so retries are rejected until an operator decides."""
 DONE = Verdict(KEEP, None, 200, b"\0", None)
 """The request took effect, but has no response to replay."""
 
@@ -83,10 +85,10 @@ _POSTGRES_ISOLATION = (
 _MYSQL_ISOLATION = "SHOW VARIABLES WHERE variable_name IN ('innodb_snapshot_isolation', 'tx_isolation')"
 
 
-def checked(dialect: str) -> str:
+def check_dialect(dialect: str) -> str:
     """Validates the name that Django or SQLAlchemy gives to a database dialect."""
     if dialect not in ("sqlite", "postgresql", *MYSQL):
-        raise InvalidArgument(f"records can be kept in SQLite, Postgres and MySQL, and this database is {dialect}")
+        raise InvalidArgument(f"records can be stored in SQLite, Postgres and MySQL, but this database is {dialect}")
     return dialect
 
 
@@ -94,13 +96,13 @@ class Records:
     """The records, accessed through one connection. ``execute`` runs a query with ``:name`` parameters."""
 
     def __init__(self, dialect: str, execute: Callable[[str, Values], Reply]) -> None:
-        self.dialect, self.execute = checked(dialect), execute
+        self.dialect, self.execute = check_dialect(dialect), execute
 
     def has_tables(self) -> bool:
         """Returns whether the schema is complete. Raises StoreFailed if the tables were dropped."""
-        return self._is_done("has_tables")
+        return self._call_bool("has_tables")
 
-    def make_tables(self) -> None:
+    def create_tables(self) -> None:
         """Creates the missing parts of the schema."""
         self._call("tables")
 
@@ -108,8 +110,8 @@ class Records:
         self, name: Name, token: bytes, lease: float, note: str, alias: Optional[Alias], is_repeatable: bool
     ) -> Claimed:
         """Claims a record. ``token`` is 16 random bytes that make the claim idempotent. ``note`` is for operators."""
-        given = {"token": token, "lease": _ms(lease), "note": note, "is_repeatable": is_repeatable}
-        claimed = self._outcome("claim", name, alias, **given)
+        arguments = {"token": token, "lease": _ms(lease), "note": note, "is_repeatable": is_repeatable}
+        claimed = self._outcome("claim", name, alias, **arguments)
         assert claimed is not None, "a claim always has an outcome"
         return claimed
 
@@ -117,18 +119,18 @@ class Records:
         """Returns the outcome that a claim would have, without writing. None means that the claim would lead."""
         return self._outcome("find", name, alias, token=token)
 
-    def _outcome(self, operation: str, name: Name, alias: Optional[Alias], **given: Any) -> Optional[Claimed]:
+    def _outcome(self, operation: str, name: Name, alias: Optional[Alias], **arguments: Any) -> Optional[Claimed]:
         if alias is not None:
-            given.update({"signpost": alias.key, "signpost_user": alias.user, "signpost_ttl": _ms(alias.ttl)})
-        found = dict(self._call(operation, **name._asdict(), **given))
-        if not found:
+            arguments.update({"signpost": alias.key, "signpost_user": alias.user, "signpost_ttl": _ms(alias.ttl)})
+        results = dict(self._call(operation, **name._asdict(), **arguments))
+        if not results:
             return None
-        outcome = found.pop("outcome")
+        outcome = results.pop("outcome")
         if outcome == b"completed":
-            return StoredResponse(found["status"], found["body"], bool(found["is_by_signpost"]))
+            return StoredResponse(results["status"], results["body"], bool(results["is_by_signpost"]))
         if outcome == b"lead":
-            return SqlLead(**found)
-        return ExpiredLead(**found) if outcome == b"silent" else _REASONS[outcome]
+            return SqlLead(**results)
+        return ExpiredLead(**results) if outcome == b"silent" else _REASONS[outcome]
 
     def withdraw(self, name: Name, token: bytes) -> None:
         """Releases the lead that a claim may have obtained although its reply was lost."""
@@ -136,43 +138,52 @@ class Records:
 
     def renew(self, lead: SqlLead, lease: float) -> bool:
         """Extends the lease. Returns False if the lead has ended."""
-        return self._is_done("renew", **lead._asdict(), lease=_ms(lease))
+        return self._call_bool("renew", **lead._asdict(), lease=_ms(lease))
 
     def mark(self, lead: SqlLead, verdict: Optional[Verdict] = None, ttl: Optional[float] = None) -> bool:
-        """Writes the mark, as the last statement of a view's transaction. Returns False if the lead has been fenced, in
-        which case the transaction must not commit."""
-        return self._is_done("mark", **lead._asdict(), **({} if verdict is None else _end(verdict, ttl)))
+        """Writes the mark, as the last statement of a view's transaction.
+
+        Returns False if the lead has been fenced, in which case the transaction must not commit.
+        """
+        return self._call_bool(
+            "mark", **lead._asdict(), **({} if verdict is None else _verdict_arguments(verdict, ttl))
+        )
 
     def settle(self, lead: SqlLead, verdict: Verdict, ttl: Optional[float], *, has_mark: bool = True) -> bool:
-        """Settles the record, or returns False if the lead has ended. ``ttl`` is the response's lifetime in seconds,
-        unless the verdict has its own; None means no expiry."""
-        return self._is_done("settle", **lead._asdict(), **_end(verdict, ttl), has_mark=has_mark)
+        """Settles the record, or returns False if the lead has ended.
 
-    def sees_renewals(self) -> bool:
-        """Returns whether the view's transaction can update a record that was renewed after its first read. Call it
-        only at the end of that transaction, because it also sets Postgres's idle timeout in case the connection dies.
+        ``ttl`` is the response's lifetime in seconds, or None for no expiry. A TTL in the verdict overrides it.
+        """
+        return self._call_bool("settle", **lead._asdict(), **_verdict_arguments(verdict, ttl), has_mark=has_mark)
+
+    def can_update_renewed_record(self) -> bool:
+        """Returns whether the view's transaction can update a record that was renewed after its first read.
+
+        Call this method only at the end of that transaction. On Postgres it also sets an idle timeout, so that a dead
+        connection releases its locks.
         """
         if self.dialect == "sqlite":
             return True
         rows = self.execute(_MYSQL_ISOLATION if self.dialect in MYSQL else _POSTGRES_ISOLATION, {})
-        assert not isinstance(rows, int), "both return rows"
+        assert not isinstance(rows, int), "both queries return rows"
         settings = {str(value).upper().replace("-", " ") for row in rows for value in row}
         return "READ COMMITTED" in settings or self.dialect in MYSQL and "ON" not in settings
 
     def recover(self, expired: ExpiredLead) -> Optional[int]:
-        """Resolves an expired lead by its mark. Returns None if the claim should be retried, or IN_PROGRESS
-        or UNKNOWN."""
+        """Resolves an expired lead from its mark. Returns IN_PROGRESS, UNKNOWN, or None if the claim can be retried."""
         return _REASONS.get(dict(self._call("recover", **expired._asdict()))["outcome"])
 
-    def undecided(self, scope: bytes, quiet: float) -> List[Values]:
-        """Returns the leads that were abandoned, or whose lease expired at least ``quiet`` seconds ago. Each has five
-        values: ``epoch``, ``key``, ``note``, ``since`` and ``has_committed``."""
-        results = self._call("undecided", scope=scope, quiet=_ms(quiet))
-        return [dict(results[at : at + 5]) for at in range(0, len(results), 5)]
+    def undecided(self, scope: bytes, min_age: float) -> List[Values]:
+        """Returns the leads that were abandoned, or whose lease expired at least ``min_age`` seconds ago.
+
+        Each lead has five values: ``epoch``, ``key``, ``note``, ``since`` and ``has_committed``.
+        """
+        results = self._call("undecided", scope=scope, quiet=_ms(min_age))
+        return [dict(results[start : start + 5]) for start in range(0, len(results), 5)]
 
     def decide(self, epoch: int, verdict: Verdict) -> bool:
         """Settles an expired lead with an operator's decision. Returns False if the lead is no longer open."""
-        return self._is_done("decide", epoch=epoch, **_end(verdict, None))
+        return self._call_bool("decide", epoch=epoch, **_verdict_arguments(verdict, None))
 
     def note(self, expired: ExpiredLead) -> bytes:
         """Returns the note that the lead was claimed with."""
@@ -184,7 +195,7 @@ class Records:
 
     def release(self, name: Name) -> bool:
         """Removes a completed record, and returns whether there was one."""
-        return self._is_done("release", scope=name.scope, key=name.key)
+        return self._call_bool("release", scope=name.scope, key=name.key)
 
     def get_row(self, name: Name, place: bytes = b"") -> Optional[bytes]:
         """Returns the body of an auxiliary row, if it exists."""
@@ -194,21 +205,20 @@ class Records:
         """Inserts an auxiliary row, or replaces its body if it was written with the same token."""
         self._call("put_row", scope=name.scope, key=name.key, **lead._asdict(), body=body, ttl=_ms(ttl))
 
-    def drop_answers(self, scope: bytes, in_answer: bytes, in_key: bytes) -> int:
-        """Erases the responses that contain ``in_answer`` or whose key ends with ``in_key``, and returns
-        their count."""
-        results = self._call("drop_answers", scope=scope, in_answer=in_answer, in_key=in_key, instead=DONE.data)
+    def drop_answers(self, scope: bytes, in_body: bytes, key_suffix: bytes) -> int:
+        """Erases each response that contains ``in_body`` or whose key ends with ``key_suffix``. Returns their count."""
+        results = self._call("drop_answers", scope=scope, in_answer=in_body, in_key=key_suffix, instead=DONE.data)
         return int(dict(results)["count"])
 
     def purge(self) -> None:
         """Deletes a batch of expired records."""
         self._call("purge")
 
-    def empty(self) -> None:
+    def clear(self) -> None:
         """Deletes all records, for example between tests."""
         self._call("empty")
 
-    def _is_done(self, operation: str, **arguments: Any) -> bool:
+    def _call_bool(self, operation: str, **arguments: Any) -> bool:
         return bool(dict(self._call(operation, **arguments))["done"])
 
     def _call(self, operation: str, **arguments: Any) -> List[Tuple[str, Any]]:
@@ -231,7 +241,7 @@ class Records:
             quick.steps_free(steps)
 
 
-def _end(verdict: Verdict, ttl: Optional[float]) -> Values:
+def _verdict_arguments(verdict: Verdict, ttl: Optional[float]) -> Values:
     if verdict.keep != KEEP:
         return {"outcome": "cancelled" if verdict.keep == NOTHING_HAPPENED else "abandoned"}
     ttl = ttl if verdict.ttl is None else verdict.ttl
@@ -267,9 +277,9 @@ def _put(steps: ctypes.c_void_p, name: Optional[bytes], value: Any) -> None:
 
 def _values(steps: ctypes.c_void_p) -> List[Tuple[str, Any]]:
     """Returns the parameters of the pending query, or the results of a finished operation."""
-    found: List[Tuple[str, Any]] = []
+    results: List[Tuple[str, Any]] = []
     value = _Value()
-    while check(quick.steps_get(steps, len(found), ctypes.byref(value))):
+    while check(quick.steps_get(steps, len(results), ctypes.byref(value))):
         is_bytes = value.kind == _BYTES
-        found.append((value.name.decode(), ctypes.string_at(value.data, value.len) if is_bytes else value.number))
-    return found
+        results.append((value.name.decode(), ctypes.string_at(value.data, value.len) if is_bytes else value.number))
+    return results

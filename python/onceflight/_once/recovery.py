@@ -10,21 +10,21 @@ from . import leases
 from .attempts import Attempts
 from .callers import caller_of
 from .claims import lock_of
-from .records import DONE, FREE, LOCKS, REQUESTS, ROUTES, SCOPES, Name, Records, SqlLead, Values
+from .records import DONE, LOCKS, RELEASED, REQUESTS, ROUTES, SCOPES, Name, Records, SqlLead, Values
 from .references import reference
 
 LISTING_DELAY = 60.0
-"""The seconds after its lease expires until a request without a reported failure is listed. It may only be stalled."""
+"""The number of seconds between a lease's expiry and the listing of its request, which may only be stalled."""
 
 
-class _Listed(NamedTuple):
+class _OutcomeFields(NamedTuple):
     request: str
     """A description such as ``POST /orders/7/pay, user 5``, followed by the ``key=`` if there is one."""
     since: datetime
     number: int
 
 
-class UnknownOutcome(_Listed):
+class UnknownOutcome(_OutcomeFields):
     """A request that may or may not have taken effect. Check with the payment provider, and then call `decide`."""
 
     key: str = ""
@@ -42,14 +42,16 @@ class UnknownOutcome(_Listed):
         return reference(self.number)
 
 
-def unknown_outcomes(records: Records, file: Optional[str], quiet: Optional[float] = None) -> List[UnknownOutcome]:
-    """Lists blocked requests, newest first. One with both a lock and a client key appears once. ``file`` is the path of
-    the SQLite file, if any."""
-    quiet = LISTING_DELAY if quiet is None else quiet
+def unknown_outcomes(records: Records, file: Optional[str], min_age: Optional[float] = None) -> List[UnknownOutcome]:
+    """Lists the blocked requests, newest first. A request with both a lock and a client key appears once.
+
+    ``file`` is the path of the SQLite file, if any.
+    """
+    min_age = LISTING_DELAY if min_age is None else min_age
     found: Dict[int, UnknownOutcome] = {}
     for scope in LOCKS, ROUTES, REQUESTS:
-        for lead in records.undecided(scope, quiet):
-            outcome, lock = _listed(scope, lead), lock_of(lead["note"])
+        for lead in records.undecided(scope, min_age):
+            outcome, lock = _to_outcome(scope, lead), lock_of(lead["note"])
             if lock is not None and lock in found:
                 found[lock].client_key = outcome.key
             else:
@@ -57,7 +59,7 @@ def unknown_outcomes(records: Records, file: Optional[str], quiet: Optional[floa
     return [found[epoch] for epoch in sorted(found, reverse=True) if not leases.is_locked(file, epoch)]
 
 
-def _listed(scope: bytes, lead: Values) -> UnknownOutcome:
+def _to_outcome(scope: bytes, lead: Values) -> UnknownOutcome:
     text, note = (lead[name].decode("utf-8", "replace") for name in ("key", "note"))
     if scope == LOCKS:
         request, key = note, text
@@ -80,27 +82,30 @@ def decide(
     happened: bool,
     even_if_finished: bool = False,
 ) -> bool:
-    """Must run in a transaction. Releasing a finished key is opt-in, because a late webhook about a declined card
-    would otherwise reopen an order that a second card has paid."""
+    """Resolves a blocked request. The caller must have begun a transaction.
+
+    Releasing a finished key is opt-in, because a late webhook about a declined card would otherwise reopen an order
+    that a second card has paid.
+    """
     if even_if_finished and (happened or not isinstance(outcome, str)):
         raise InvalidArgument("even_if_finished releases a key: pass the key as a string, with happened=False")
     if isinstance(outcome, str):
         key, expired = outcome, unknown_outcomes(records, file, 0)
-        named = [it for it in expired if key and _is_named(it, key)]
-        _check_unique(key, [it.request for it in named], "Pass one of the list")
-        if not named:
+        matches = [match for match in expired if key and _matches_key(match, key)]
+        _check_unique(key, [match.request for match in matches], "Pass an item of unknown_outcomes()")
+        if not matches:
             return even_if_finished and _release(records, key)
-        outcome = named[0]
+        outcome = matches[0]
     if outcome.is_lock:
         return _decide_lock(records, outcome, happened)
-    return records.decide(outcome.number, DONE if happened else FREE)
+    return records.decide(outcome.number, DONE if happened else RELEASED)
 
 
-def _is_named(outcome: UnknownOutcome, key: str) -> bool:
-    return key in (outcome.key, outcome.client_key, outcome.reference) or _names_view(outcome.request, key)
+def _matches_key(outcome: UnknownOutcome, key: str) -> bool:
+    return key in (outcome.key, outcome.client_key, outcome.reference) or _ends_route_name(outcome.request, key)
 
 
-def _names_view(text: str, key: str) -> bool:
+def _ends_route_name(text: str, key: str) -> bool:
     """Returns whether a key such as ``pay: order 7`` is the end of a route's record name."""
     return ": " in key and f" {text}".endswith((f" {key}", f".{key}"))
 
@@ -111,12 +116,12 @@ def _check_unique(key: str, requests: List[str], remedy: str) -> None:
 
 
 def _decide_lock(records: Records, lock: UnknownOutcome, happened: bool) -> bool:
-    """Releases the lock in either case, since the view's own check decides whether the order is paid."""
-    if not records.decide(lock.number, FREE):
+    """Releases the lock whatever ``happened`` is, because the view itself checks whether the order is paid."""
+    if not records.decide(lock.number, RELEASED):
         return False
     for lead in records.undecided(REQUESTS, 0):
         if lock_of(lead["note"]) == lock.number:
-            records.decide(lead["epoch"], DONE if happened else FREE)
+            records.decide(lead["epoch"], DONE if happened else RELEASED)
     if happened:
         attempts = Attempts(Name(LOCKS, lock.key.encode()))
         attempts.stored = attempts.read(records)
@@ -126,13 +131,13 @@ def _decide_lock(records: Records, lock: UnknownOutcome, happened: bool) -> bool
 
 def _release(records: Records, key: str) -> bool:
     texts = [found.decode() for found in records.completed(ROUTES, key.encode())]
-    named = [text for text in texts if text.partition(": ")[2] == key or _names_view(text, key)]
-    _check_unique(key, named, "Pass one of these names")
-    return bool(named) and records.release(Name(ROUTES, named[0].encode()))
+    matches = [text for text in texts if text.partition(": ")[2] == key or _ends_route_name(text, key)]
+    _check_unique(key, matches, "Pass one of these names")
+    return bool(matches) and records.release(Name(ROUTES, matches[0].encode()))
 
 
 def drop_answers(records: Records, user: Union[str, int]) -> int:
     # In FastAPI, the identity of a user object is prefixed with the name of its attribute.
     callers = [caller_of(name) for name in (user, f"id {user}", f"pk {user}")]
-    signs = [(caller.owner.encode(), f", {caller.label}".encode()) for caller in callers]
-    return sum(records.drop_answers(scope, in_answer, in_key) for in_answer, in_key in signs for scope in SCOPES)
+    patterns = [(caller.owner.encode(), f", {caller.label}".encode()) for caller in callers]
+    return sum(records.drop_answers(scope, in_body, key_suffix) for in_body, key_suffix in patterns for scope in SCOPES)

@@ -1,4 +1,4 @@
-"""The short code by which a customer and an operator refer to the same blocked request."""
+"""The short reference code that identifies a blocked request to both the customer and the operator."""
 
 from __future__ import annotations
 

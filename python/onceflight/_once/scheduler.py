@@ -28,28 +28,28 @@ class Scheduler:
     def _reset_if_forked(self) -> None:
         self._changed = Condition()
         self._due: Dict[Task, float] = {}
-        self._is_watching, self._running = False, 0
+        self._has_thread, self._running = False, 0
 
-    def add(self, task: Task, after: float) -> None:
+    def add(self, task: Task, delay: float) -> None:
         with self._changed:
-            due = self._due[task] = time.monotonic() + after
-            if not self._is_watching:
-                self._is_watching, self._next_wakeup = True, due
-                Thread(target=self._watch, name="onceflight-scheduler", daemon=True).start()
+            due = self._due[task] = time.monotonic() + delay
+            if not self._has_thread:
+                self._has_thread, self._next_wakeup = True, due
+                Thread(target=self._run, name="onceflight-scheduler", daemon=True).start()
             elif due < self._next_wakeup:
                 self._changed.notify_all()
 
-    def drop(self, task: Task) -> None:
+    def cancel(self, task: Task) -> None:
         with self._changed:
             self._due.pop(task, None)
 
-    def _watch(self) -> None:
+    def _run(self) -> None:
         with self._changed:
             while self._due:
                 self._start_due_tasks()
                 self._next_wakeup = min(self._due.values(), default=0)
                 self._changed.wait(max(0, self._next_wakeup - time.monotonic()))
-            self._is_watching = False
+            self._has_thread = False
 
     def _start_due_tasks(self) -> None:
         for task in [task for task, due in self._due.items() if due <= time.monotonic()]:
@@ -71,9 +71,9 @@ class Scheduler:
         with self._changed:
             self._changed.wait_for(lambda: not self._running, SHUTDOWN_TIMEOUT / 2)
             pending, self._due = list(self._due), {}
-        until = time.monotonic() + SHUTDOWN_TIMEOUT
+        deadline = time.monotonic() + SHUTDOWN_TIMEOUT
         for task in pending:
-            if time.monotonic() < until:
+            if time.monotonic() < deadline:
                 with suppress(RuntimeError):  # A task can't reschedule itself during shutdown.
                     task()
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from ..statements import sql
 
-IS_OLD = sqlite3.sqlite_version_info < (3, 51, 3)
+HAS_WAL_RESET_BUG = sqlite3.sqlite_version_info < (3, 51, 3)
 CHECK_INTERVAL = 5.0  # seconds
 MAX_WAL_LEN = 4 << 20  # bytes
 
@@ -26,35 +26,35 @@ class Checkpointer:
 
     def __init__(self) -> None:
         self._file = ""
-        self._next = 0.0
+        self._next_check = 0.0
 
     def disable_autocheckpoint(self, cursor: Any) -> None:
         """Disables automatic checkpoints on the cursor's connection."""
-        if IS_OLD:
+        if HAS_WAL_RESET_BUG:
             cursor.execute(sql("sqlite:", "connection"))
             cursor.execute("PRAGMA database_list")
             self._file = cursor.fetchone()[2]
 
     def checkpoint_if_large(self) -> None:
         """Starts a checkpoint if the WAL is large. Call it after anything that may have written."""
-        if self._file and time.monotonic() >= self._next:
-            self._next = time.monotonic() + CHECK_INTERVAL
+        if self._file and time.monotonic() >= self._next_check:
+            self._next_check = time.monotonic() + CHECK_INTERVAL
             try:
-                is_long = os.stat(f"{self._file}-wal").st_size >= MAX_WAL_LEN
+                is_large = os.stat(f"{self._file}-wal").st_size >= MAX_WAL_LEN
             except OSError:  # There is no WAL file.
                 return
-            if is_long:
+            if is_large:
                 Thread(target=checkpoint, args=(self._file,), name="onceflight-log").start()
 
 
 def checkpoint(file: str) -> None:
     """Runs a checkpoint while holding the write lock, or skips it if another connection is writing."""
-    with closing(_connect(file)) as writer, closing(_connect(file)) as copier:
+    with closing(_connect(file)) as writer, closing(_connect(file)) as checkpointer:
         try:
             writer.execute("BEGIN IMMEDIATE")
         except sqlite3.OperationalError:
             return
-        copier.execute("PRAGMA wal_checkpoint(PASSIVE)")
+        checkpointer.execute("PRAGMA wal_checkpoint(PASSIVE)")
         writer.execute("ROLLBACK")
 
 

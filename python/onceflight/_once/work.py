@@ -6,14 +6,19 @@ own. That transaction is unchanged, except that it calls ``mark`` before each co
 | Stage | The adapter calls | The stage ends when |
 |-|-|-|
 | waiting | ``claim``, after each delay from ``backoff`` | the request has the lead or an ``early_response`` |
-| leading | ``enter``, or ``leave`` to release the key of a cancelled request | the view starts |
+| leading | ``enter``, or ``cancel`` to release the key of a cancelled request | the view starts |
 | running | the view, and ``begin`` if a stream follows | the view has returned or raised |
 | ending | ``settle``, or ``fail`` if there is no response | the transaction and then the lead have ended |
 
-``_classify`` delegates to the C library; ``_http/__init__`` lists the usual statuses. With ``atomic=True``, in a
-repeatable view, and in Django's transaction, rows are *deferred*: they commit with the response. Rows that commit
-earlier are *binding*, unless the view has ``atomic=False`` or is a Django view without a transaction. The first
-matching row applies:
+A view's writes are of two kinds:
+
+- *Deferred* rows commit together with the response. This applies with ``atomic=True``, in a repeatable view, and in
+  Django's transaction.
+- *Binding* rows have committed before the response, so a retry would write them again. Rows never count as binding if
+  the view has ``atomic=False``, or is a Django view without a transaction.
+
+The C library classifies the view's result; ``_http/__init__`` lists the usual statuses. The first matching case
+applies:
 
 | The view | Deferred rows | The key |
 |-|-|-|
@@ -30,8 +35,8 @@ matching row applies:
 A lock is blocked whenever the key would be, and is released otherwise. With a lock, error messages are ignored.
 
 If the final commit fails, the error propagates to the framework, and the mark shows the next request whether the commit
-took effect. ``LeaseLost`` means that another request has the key: the client gets 503, or that error if rows are
-binding.
+took effect. If another request has taken over the key, the client gets 503. If the view also has binding rows,
+``LeaseLost`` propagates instead.
 """
 
 from __future__ import annotations
@@ -57,23 +62,25 @@ from .._http.rules import (
 from ..errors import NothingHappened
 from . import leases, responses
 from .attempts import NO_PROVIDER_KEY, Attempts
-from .claims import SETTLE_WITHIN, Blocked, Claimant, Granted, Outcome
+from .claims import SETTLE_TIMEOUT, Blocked, Claimant, Granted, Outcome
 from .database import Contention, Database, Unavailable, codes_of
 from .naming import NamedRequest, log
 from .policy import Policy
-from .records import BLOCKED, BUSY, FREE, IN_PROGRESS, MYSQL, UNKNOWN, ExpiredLead, Records, SqlLead, StoredResponse
+from .records import BLOCKED, BUSY, IN_PROGRESS, MYSQL, RELEASED, UNKNOWN, ExpiredLead, Records, SqlLead, StoredResponse
 from .scheduler import scheduler
 
 PROVIDER_KEY_TTL = 30 * 24 * 3600.0
-"""Seconds for which the count of a client key's attempts outlives its response. Providers forget their keys sooner."""
-INVITES_RETRY = (408, 409, 425, 429)
-"""Statuses below 500 that don't finish an attempt, because a provider's charge may still be in progress behind them."""
+"""The number of seconds for which a key's attempt count outlives its response. Providers expire their keys sooner."""
+RETRYABLE_STATUSES = (408, 409, 425, 429)
+"""The statuses below 500 that don't finish an attempt, because the provider's charge may still be in progress."""
 MAX_RESPONSE_LEN, MAX_MYSQL_RESPONSE_LEN = 16 << 20, 8 << 20
-"""The maximum size in bytes of a stored response. MySQL accepts a tenth of its redo log, 10 MB. MariaDB accepts a
-packet of 16 MB, in which escaped quotes count twice."""
+"""The maximum size in bytes of a stored response.
+
+MySQL limits a value to a tenth of its redo log, or 10 MB. MariaDB limits a packet to 16 MB, and escaping can double a
+value's size.
+"""
 ER_TABLE_DEF_CHANGED = 1412
-"""MySQL's error for a transaction whose snapshot predates the creation of the table. It doesn't abort the
-transaction."""
+"""MySQL's error for a transaction whose snapshot is older than the table. The transaction remains usable."""
 
 HAS_COMMITTED = (
     "%s committed rows and then raised NothingHappened. Its key is blocked, because a retry would write them again."
@@ -91,10 +98,10 @@ class Transaction(Protocol):
         """Whether the view has made a write that wasn't rolled back."""
 
     @property
-    def is_undone(self) -> bool:
+    def is_rolled_back(self) -> bool:
         """Whether the framework rolls back the view's writes although the view returned a response."""
 
-    def end(self, *, undoes: bool, is_streaming: bool = False) -> None:
+    def end(self, *, rolls_back: bool, is_streaming: bool = False) -> None:
         """Commits or rolls back the deferred rows. ``is_streaming`` means that a streamed body follows."""
 
 
@@ -113,7 +120,7 @@ class Work:
     # The adapter reads these.
     early_response: Optional[Answer] = None
     """A replay or a rejection. If it is set, the client receives it and the view must not run."""
-    answer: Optional[Answer] = None
+    response: Optional[Answer] = None
     """The view's response, once it is known."""
     is_unknown = False
     """Whether the request ended with an unknown outcome."""
@@ -132,46 +139,47 @@ class Work:
             )
         self._claimant = Claimant(request, database, policy.is_repeatable, self.attempts)
         self._granted: Optional[Granted] = None
-        self._blocked: Optional[int] = None  # Operators see an unknown outcome under this epoch.
+        self._blocked_epoch: Optional[int] = None  # This epoch identifies an unknown outcome for operators.
         self._lease: Optional[leases.Lease] = None
-        self._lock = Lock()  # This orders a claim on a worker thread and a cancellation.
-        self._is_cancelled = self._has_entered = False  # Only the first call of ``leave`` or ``enter`` counts.
+        self._lock = Lock()  # This lock orders a claim on a worker thread with a cancellation.
+        self._is_cancelled = self._has_entered = False  # Only the first call of ``cancel`` or ``enter`` counts.
         self._has_mark = False  # ``mark`` was called, though its transaction may not have committed.
         self._has_binding_rows = False
         self._committed_unmarked = False  # A repeatable view has binding rows, but a successor would see no mark.
-        self._is_whole, self._signs = True, 0
+        self._is_complete, self._flags = True, 0
 
     @property
     def is_repeatable(self) -> bool:
         """Whether a rollback undoes everything that the view has done."""
         return self.policy.is_repeatable and not self._has_binding_rows
 
-    def refuse(self, reason: int) -> Answer:
-        has_lock, may_wait = self.policy.lock is not None, not self._claimant.is_at_lock
-        return responses.rejection(self.request, reason, has_lock=has_lock, may_wait=may_wait, blocked=self._blocked)
+    def rejection(self, reason: int) -> Answer:
+        has_lock, can_poll = self.policy.lock is not None, not self._claimant.stopped_at_lock
+        return responses.rejection(
+            self.request, reason, has_lock=has_lock, can_poll=can_poll, blocked_epoch=self._blocked_epoch
+        )
 
     # Claiming
 
     def backoff(self) -> Iterator[float]:
-        """Yields the delay before each ``claim``. Afterwards the view may run, unless there is an
-        ``early_response``."""
-        until = time.monotonic() + (0 if self.request.only_waits else self.request.options.wait)
-        for pause in itertools.chain((0, 0.05, 0.1, 0.2), itertools.repeat(0.3)):
-            yield max(0, min(pause, until - time.monotonic()))
+        """Yields the delay before each ``claim``. Afterwards the view may run, unless ``early_response`` is set."""
+        deadline = time.monotonic() + (0 if self.request.is_poll else self.request.options.wait)
+        for delay in itertools.chain((0, 0.05, 0.1, 0.2), itertools.repeat(0.3)):
+            yield max(0, min(delay, deadline - time.monotonic()))
             if self._lease is not None or self.early_response is not None:
                 return
-            if time.monotonic() >= until:
-                self.early_response = self.refuse(self._wait_reason)
+            if time.monotonic() >= deadline:
+                self.early_response = self.rejection(self._wait_reason)
                 return
 
     def wait_for_lead(self) -> None:
         """Blocks until the request has the lead or an ``early_response``."""
-        for pause in self.backoff():
-            time.sleep(pause)
+        for delay in self.backoff():
+            time.sleep(delay)
             self.claim()
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         return self._granted is not None and self.early_response is None
 
     def claim(self) -> None:
@@ -184,11 +192,10 @@ class Work:
             if not isinstance(error, Unavailable):
                 raise
             return self._reject_unavailable(error)
-        self._accept(outcome)
+        self._handle_outcome(outcome)
 
     def look_up(self) -> bool:
-        """Like ``claim``, but takes no lead. Returns False if the key has no record, so there is nothing to
-        wait for."""
+        """Like ``claim``, but never takes the lead. Returns False if the key has no record."""
         try:
             outcome = self._claimant.look_up()
         except Contention:
@@ -196,42 +203,42 @@ class Work:
         except Unavailable as error:
             self._reject_unavailable(error)
             return True
-        self._accept(outcome)
+        self._handle_outcome(outcome)
         return outcome is not None
 
     def _reject_unavailable(self, error: Unavailable) -> None:
         self.database.log.error("%s is rejected because the database is unavailable: %s", self.request.note, error)
-        self.early_response = self.refuse(BUSY)
+        self.early_response = self.rejection(BUSY)
 
-    def _accept(self, outcome: Outcome) -> None:
+    def _handle_outcome(self, outcome: Outcome) -> None:
         if isinstance(outcome, Granted):
-            self._take(outcome)
+            self._become_leader(outcome)
         elif isinstance(outcome, StoredResponse):
             self.early_response = responses.replay(self.request, outcome)
         elif isinstance(outcome, Blocked):
-            self._blocked = outcome.epoch
-            self.early_response = self.refuse(UNKNOWN)
+            self._blocked_epoch = outcome.epoch
+            self.early_response = self.rejection(UNKNOWN)
         elif outcome == IN_PROGRESS or outcome == BUSY:
             self._wait_reason = outcome
-            self.has_waited_for_lock = self.has_waited_for_lock or self._claimant.is_at_lock
+            self.has_waited_for_lock = self.has_waited_for_lock or self._claimant.stopped_at_lock
         elif outcome is not None:
-            self.early_response = self.refuse(outcome)
+            self.early_response = self.rejection(outcome)
 
-    def _take(self, granted: Granted) -> None:
+    def _become_leader(self, granted: Granted) -> None:
         lease = leases.Lease(self, self.request.note, self.database, granted.leads)
         with self._lock:
-            self._granted, self._lease, has_left = granted, lease, self._is_cancelled
-        if self.request.only_waits:  # The response that the page is polling for will never come.
-            # A repeatable view also releases its key after a failure that follows a charge.
-            self.early_response = self.refuse(NO_RESPONSE if self.policy.repeatable else NOT_EXECUTED)
-        if has_left or self.request.only_waits:
-            self._settle(FREE)
+            self._granted, self._lease, is_cancelled = granted, lease, self._is_cancelled
+        if self.request.is_poll:  # The response that the page is polling for will never come.
+            # A repeatable view releases its key even if it failed after a charge, so it may have been executed.
+            self.early_response = self.rejection(NO_RESPONSE if self.policy.repeatable else NOT_EXECUTED)
+        if is_cancelled or self.request.is_poll:
+            self._settle(RELEASED)
 
     def _withdraw(self) -> None:
-        """Releases a failed claim, twice, because it may have been granted or may still be in flight."""
+        """Releases a failed claim now and again after one lease, because its query may still be in flight."""
         if self.database.file is None:
-            for after in (0, leases.LEASE):
-                _retry_in_background(self.database, self._claimant.withdraw, after)
+            for delay in (0, leases.LEASE):
+                _retry_in_background(self.database, self._claimant.withdraw, delay)
 
     def enter(self) -> bool:
         """Records that the view is starting, or returns False if the request was cancelled."""
@@ -239,12 +246,12 @@ class Work:
             self._has_entered = not self._is_cancelled
             return self._has_entered
 
-    def leave(self) -> bool:
+    def cancel(self) -> bool:
         """Cancels the request without blocking. Returns False if the view has already started."""
         with self._lock:
             self._is_cancelled, granted = not self._has_entered, self._granted
         if self._is_cancelled and granted is not None:
-            scheduler.add(lambda: self._settle(FREE, self.database.in_background), 0)
+            scheduler.add(lambda: self._settle(RELEASED, self.database.in_background), 0)
         return self._is_cancelled
 
     # Running
@@ -259,14 +266,16 @@ class Work:
         granted = self._granted
         if granted is None:
             return
-        verdict = BLOCKED if self.answer is None else self._classify()
+        verdict = BLOCKED if self.response is None else self._classify()
         is_first, self._has_mark = not self._has_mark, True
-        is_ours = None
+        is_still_leader = None
         if is_first and self.is_repeatable and granted.lock is None and verdict.keep == KEEP:
-            is_ours = self._settle_in_view(granted.leads[0], verdict, records)
-        if is_ours is None:
-            is_ours = all(records.mark(lead, its, self._ttl) for lead, its in granted.verdicts(verdict))
-        if not is_ours:
+            is_still_leader = self._settle_in_view(granted.leads[0], verdict, records)
+        if is_still_leader is None:
+            is_still_leader = all(
+                records.mark(lead, lead_verdict, self._ttl) for lead, lead_verdict in granted.verdicts(verdict)
+            )
+        if not is_still_leader:
             raise LeaseLost(f"{self.request.note} took too long: another request took over, or an operator decided it")
         is_finished = self._finishes_attempt(verdict)
         if self.attempts is not None and (is_finished or granted.lock is not None):
@@ -278,18 +287,20 @@ class Work:
 
         A request that never asked for the key doesn't count. Otherwise an invalid form, sent after a crash, would
         discard the key of a charge that the application hasn't recorded yet."""
-        if self.attempts is None or not self.attempts.is_key_used or self.answer is None or verdict.undoes:
+        if self.attempts is None or not self.attempts.is_key_used or self.response is None or verdict.undoes:
             return False
-        if self.error is not None and self.answer.code < 400:
+        if self.error is not None and self.response.code < 400:
             return False  # An error handler has turned the exception, which may be a timeout, into a page or redirect.
         if verdict.keep == NOTHING_HAPPENED:
-            return self.answer.code < 500 and self.answer.code not in INVITES_RETRY
+            return self.response.code < 500 and self.response.code not in RETRYABLE_STATUSES
         return verdict.keep == KEEP
 
     def _settle_in_view(self, lead: SqlLead, verdict: Verdict, records: Records) -> Optional[bool]:
-        """Completes the record in the view's transaction, or returns None if that transaction can't update it. Earlier
-        releases don't read marks, and would repeat the view if its record were still open."""
-        if self._lease is None or self.database.file == "" or not records.sees_renewals():
+        """Completes the record in the view's transaction, or returns None if that transaction can't update it.
+
+        Earlier releases don't read marks, and would repeat the view if its record were still open.
+        """
+        if self._lease is None or self.database.file == "" or not records.can_update_renewed_record():
             return None
         # A renewal on another node of a cluster would abort this transaction instead of waiting for it.
         if not self._lease.stop_renewals():
@@ -307,77 +318,80 @@ class Work:
         self._committed_unmarked = self._committed_unmarked or self.is_repeatable and not self._has_mark
         self._has_binding_rows = True
 
-    def note_answer(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Verdict:
+    def set_response(self, response: Answer, *, is_complete: bool = True, flags: int = 0) -> Verdict:
         """Records the view's response for a commit that precedes ``settle``."""
-        self.answer, self._is_whole, self._signs = answer, is_whole, signs
+        self.response, self._is_complete, self._flags = response, is_complete, flags
         return self._classify()
 
     def begin(self, head: Answer) -> Answer:
         """Starts a stream. Deferred rows commit first, because any chunk may confirm the order to the client."""
-        verdict = self.note_answer(head, is_whole=False, signs=rules.HAS_BEGUN)
+        verdict = self.set_response(head, is_complete=False, flags=rules.HAS_BEGUN)
         if verdict.keep != KEEP:
             return self.settle(head, is_whole=False)
-        self.answer = None  # No commit may store a partial response.
-        self._end_transaction(undoes=False, is_streaming=True)
+        self.response = None  # No commit may store a partial response.
+        self._end_transaction(rolls_back=False, is_streaming=True)
         self.note_binding_rows()
         return head.with_keep_header(verdict.keep_header)
 
     # Settling
 
-    def settle(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Answer:
-        """Settles the record, and returns the response for the client."""
-        verdict = self.note_answer(answer, is_whole=is_whole, signs=signs)
+    def settle(self, response: Answer, *, is_whole: bool = True, signs: int = 0) -> Answer:
+        """Settles the record, and returns the response for the client.
+
+        ``is_whole`` is False if the body is incomplete. ``signs`` holds flags of ``rules``, such as ``BROKE_OFF``.
+        """
+        verdict = self.set_response(response, is_complete=is_whole, flags=signs)
         try:
-            self.conclude(verdict)
+            self.end_and_settle(verdict)
         except LeaseLost:
             if not is_whole or self._has_binding_rows:
                 raise
-            return cors.granted(self.refuse(BUSY), answer.headers)
-        return answer.with_keep_header(verdict.keep_header)
+            return cors.granted(self.rejection(BUSY), response.headers)
+        return response.with_keep_header(verdict.keep_header)
 
     def fail(self, error: BaseException) -> None:
         self.error = self.error or error
-        self.conclude(self._classify() if self._has_entered else FREE)
+        self.end_and_settle(self._classify() if self._has_entered else RELEASED)
 
     def _classify(self) -> Verdict:
-        """Classifies the view's response or exception. The C library decides, based on the flags in ``signs``."""
-        request, view, answer = self.request, self.transaction, self.answer or Answer(500, [], b"")
-        view_is_undone = view is not None and view.is_undone
-        signs = self._signs | rules.AT_MOST_ONCE | rules.ONLY_DATABASE * self.is_repeatable
-        signs |= rules.SHOWS_ERRORS * self.shows_errors
-        signs |= rules.TELLS_OF_AN_ERROR * (self.has_error_message and request.lock is None)
-        signs |= rules.HAS_FAILED * (view_is_undone or self.error is not None)
-        signs |= rules.HAS_WRITTEN * (view is None or not view_is_undone and view.has_written)
+        """Classifies the view's response or exception through the C library."""
+        request, transaction, response = self.request, self.transaction, self.response or Answer(500, [], b"")
+        is_rolled_back = transaction is not None and transaction.is_rolled_back
+        flags = self._flags | rules.AT_MOST_ONCE | rules.ONLY_DATABASE * self.is_repeatable
+        flags |= rules.SHOWS_ERRORS * self.shows_errors
+        flags |= rules.TELLS_OF_AN_ERROR * (self.has_error_message and request.lock is None)
+        flags |= rules.HAS_FAILED * (is_rolled_back or self.error is not None)
+        flags |= rules.HAS_WRITTEN * (transaction is None or not is_rolled_back and transaction.has_written)
         nothing_happened = isinstance(self.error, (NothingHappened, LeaseLost)) and not self._has_binding_rows
         if nothing_happened:
-            answer = answer._replace(headers=[(KEEP_HEADER, "no")])
+            response = response._replace(headers=[(KEEP_HEADER, "no")])
         elif isinstance(self.error, NothingHappened):
             log.warning(HAS_COMMITTED, request.note)
-            answer = answer._replace(headers=[(KEEP_HEADER, "unknown")])
-        elif self.answer is not None:
-            answer = answer._replace(headers=[*answer.headers, *responses.ownership(request, answer)])
-        is_whole = self._is_whole and len(answer.body) <= self.max_len
-        verdict = request.options.rules.classify(request.native, answer, is_whole, rules.USUAL, signs)
+            response = response._replace(headers=[(KEEP_HEADER, "unknown")])
+        elif self.response is not None:
+            response = response._replace(headers=[*response.headers, *responses.ownership(request, response)])
+        is_complete = self._is_complete and len(response.body) <= self.max_len
+        verdict = request.options.rules.classify(request.native, response, is_complete, rules.USUAL, flags)
         if not nothing_happened and not verdict.undoes:
             return verdict
-        # A rollback releases the key only if nothing has committed, which the next request learns from the mark.
+        # If a commit was attempted, only the mark shows whether it succeeded, so the next request must read it.
         return (BLOCKED if self._has_mark and self.is_repeatable else verdict)._replace(undoes=True)
 
-    def conclude(self, verdict: Verdict) -> None:
+    def end_and_settle(self, verdict: Verdict) -> None:
         """Ends the view's transaction, and then settles the record. Raises LeaseLost."""
         if self._granted is None:
             return
         if verdict.fault is not None:
             self.database.log.warning("%s: %s", self.request.note, verdict.fault)
-        self._end_transaction(undoes=verdict.undoes or not self._has_entered)
+        self._end_transaction(rolls_back=verdict.undoes or not self._has_entered)
         self._settle(verdict)
 
-    def _end_transaction(self, *, undoes: bool, is_streaming: bool = False) -> None:
+    def _end_transaction(self, *, rolls_back: bool, is_streaming: bool = False) -> None:
         try:
             if self.transaction is not None:
-                self.transaction.end(undoes=undoes, is_streaming=is_streaming)
+                self.transaction.end(rolls_back=rolls_back, is_streaming=is_streaming)
         except BaseException:
-            self._settle(BLOCKED if self._has_entered else FREE)  # The mark shows whether the commit took effect.
+            self._settle(BLOCKED if self._has_entered else RELEASED)  # The mark shows whether the commit took effect.
             raise
 
     def _settle(self, verdict: Verdict, transact: Optional[Callable[..., bool]] = None) -> None:
@@ -389,7 +403,7 @@ class Work:
         ttl, has_mark, committed_unmarked = self._ttl, self._has_mark, self._committed_unmarked
         self.is_unknown = verdict.keep == MAY_HAVE_HAPPENED and not self.is_repeatable
         if self.is_unknown:
-            self._blocked = granted.leads[0].epoch
+            self._blocked_epoch = granted.leads[0].epoch
             database.log.error("%s: the outcome is unknown", note)
         is_finished = self._finishes_attempt(verdict)
         # A view that writes without its session leaves no mark, and must still change the version of its lock.
@@ -397,20 +411,20 @@ class Work:
         attempts = self.attempts if is_finished or changes_version else None
 
         def settle(records: Records) -> bool:
-            is_ours = True
-            for lead, its in granted.verdicts(verdict):
+            is_still_leader = True
+            for lead, lead_verdict in granted.verdicts(verdict):
                 # Without a mark, the view would count as rolled back.
-                if committed_unmarked and its.keep == MAY_HAVE_HAPPENED:
+                if committed_unmarked and lead_verdict.keep == MAY_HAVE_HAPPENED:
                     records.mark(lead)
-                is_ours &= records.settle(lead, its, ttl, has_mark=has_mark)
-            if is_ours and attempts is not None:
+                is_still_leader &= records.settle(lead, lead_verdict, ttl, has_mark=has_mark)
+            if is_still_leader and attempts is not None:
                 attempts.save(records, granted.leads[0], is_finished=is_finished)
-            return is_ours
+            return is_still_leader
 
         try:
             # The next leader must not see a released record together with the old count.
-            is_ours = transact(settle, needs_transaction=self.attempts is not None)
-            if not is_ours and verdict.keep != NOTHING_HAPPENED and not has_mark:
+            is_still_leader = transact(settle, needs_transaction=self.attempts is not None)
+            if not is_still_leader and verdict.keep != NOTHING_HAPPENED and not has_mark:
                 database.log.error("%s took too long: another request took over, or an operator decided it", note)
         except Exception as error:
             database.log.error("%s: settling its key failed and will be retried: %s", note, error)
@@ -421,27 +435,26 @@ class Work:
             if verdict.keep == MAY_HAVE_HAPPENED and has_mark:
                 for lead in granted.leads:
                     self._claimant.recover(ExpiredLead(lead.id, lead.epoch))
-            # The token is sampled, not the epoch, because a server's epochs may all be odd.
+            # About 1% of requests purge. They are sampled by token, because a server's epochs may all be odd.
             if self._claimant.token[0] < 3:
                 transact(Records.purge)
 
 
 def _retry_in_background(
-    database: Database, use: Callable[[Records], object], after: float, then: Callable[[], None] = lambda: None
+    database: Database, operation: Callable[[Records], object], delay: float, on_done: Callable[[], None] = lambda: None
 ) -> None:
-    """Retries ``use`` with backoff until the database accepts it or ``SETTLE_WITHIN`` has passed, then
-    calls ``then``."""
-    since = time.monotonic()
+    """Retries ``operation`` with backoff until it succeeds or ``SETTLE_TIMEOUT`` has passed. Then calls ``on_done``."""
+    start = time.monotonic()
 
     def task() -> None:
         try:
-            database.in_background(use, needs_transaction=True)
+            database.in_background(operation, needs_transaction=True)
         except (Unavailable, Contention):
-            waited = time.monotonic() - since
-            if waited < SETTLE_WITHIN:
+            waited = time.monotonic() - start
+            if waited < SETTLE_TIMEOUT:
                 return scheduler.add(task, min(0.2 + waited / 20, 30))
         except Exception:
             database.log.exception("failed to settle a key")
-        then()
+        on_done()
 
-    scheduler.add(task, after)
+    scheduler.add(task, delay)

@@ -45,16 +45,19 @@ class UnknownOutcomeAdmin(admin.ModelAdmin):
         wanted = _searchable(term)
         epochs = [
             epoch
-            for epoch, it in _listed(request).items()
-            if any(wanted in _searchable(text) for text in (it.reference, it.key, it.client_key, it.request))
+            for epoch, outcome in _listed(request).items()
+            if any(
+                wanted in _searchable(text)
+                for text in (outcome.reference, outcome.key, outcome.client_key, outcome.request)
+            )
         ]
         return records.filter(epoch__in=epochs), False
 
     def get_changelist_instance(self, request: HttpRequest) -> Any:
-        shown = super().get_changelist_instance(request)
-        for record in shown.result_list:
+        changelist = super().get_changelist_instance(request)
+        for record in changelist.result_list:
             record.outcome = _listed(request)[record.epoch]
-        return shown
+        return changelist
 
     def changelist_view(self, request: HttpRequest, extra_context: Optional[Dict[str, Any]] = None) -> HttpResponse:
         title = "Requests with an unknown outcome"
@@ -80,17 +83,17 @@ class UnknownOutcomeAdmin(admin.ModelAdmin):
         return f"The customer may have paid. {saved}."
 
     @admin.action(description="It happened: the customer has paid", permissions=["change"])
-    def it_happened(self, request: HttpRequest, chosen: QuerySet[UnknownOutcome]) -> Optional[HttpResponse]:
-        return self._decide(request, chosen, happened=True)
+    def it_happened(self, request: HttpRequest, queryset: QuerySet[UnknownOutcome]) -> Optional[HttpResponse]:
+        return self._decide(request, queryset, happened=True)
 
     @admin.action(description="Nothing happened: the customer can try again", permissions=["change"])
-    def nothing_happened(self, request: HttpRequest, chosen: QuerySet[UnknownOutcome]) -> Optional[HttpResponse]:
-        return self._decide(request, chosen, happened=False)
+    def nothing_happened(self, request: HttpRequest, queryset: QuerySet[UnknownOutcome]) -> Optional[HttpResponse]:
+        return self._decide(request, queryset, happened=False)
 
     def _decide(
-        self, request: HttpRequest, chosen: QuerySet[UnknownOutcome], *, happened: bool
+        self, request: HttpRequest, queryset: QuerySet[UnknownOutcome], *, happened: bool
     ) -> Optional[HttpResponse]:
-        records = list(chosen)
+        records = list(queryset)
         for record in records:
             record.outcome = _listed(request)[record.epoch]
         if not records:

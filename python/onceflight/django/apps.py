@@ -13,7 +13,7 @@ from django.template.engine import Engine
 
 TAGS = "onceflight.django.templatetags.onceflight"
 MIDDLEWARE = "onceflight.django.IdempotencyMiddleware"
-BEFORE = (
+MUST_PRECEDE = (
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
@@ -33,7 +33,7 @@ class OnceflightConfig(AppConfig):
         # Like {% csrf_token %}, the tag needs no {% load %}.
         if TAGS not in Engine.default_builtins:
             Engine.default_builtins.append(TAGS)
-        failures.watch()
+        failures.patch_template_backends()
         database.manage_checkpoints()
         post_migrate.connect(after_migration, sender=self)
         register(check_settings)
@@ -42,19 +42,21 @@ class OnceflightConfig(AppConfig):
 def check_settings(**_: Any) -> List[CheckMessage]:
     from .conf import options
 
-    found: List[CheckMessage] = []
+    errors: List[CheckMessage] = []
     order = list(settings.MIDDLEWARE)
     if MIDDLEWARE not in order:
-        found.append(Error("MIDDLEWARE lacks onceflight", hint=f'Add "{MIDDLEWARE}" at its end.', id="onceflight.E001"))
+        errors.append(
+            Error("onceflight is missing from MIDDLEWARE", hint=f'Add "{MIDDLEWARE}" at its end.', id="onceflight.E001")
+        )
     else:
-        late = [name for name in BEFORE if name in order[order.index(MIDDLEWARE) :]]
-        if late:
+        misplaced = [name for name in MUST_PRECEDE if name in order[order.index(MIDDLEWARE) :]]
+        if misplaced:
             hint = f'Move "{MIDDLEWARE}" to the end.'
-            found.append(
-                Error(f"In MIDDLEWARE, onceflight precedes {', '.join(late)}", hint=hint, id="onceflight.E002")
+            errors.append(
+                Error(f"In MIDDLEWARE, onceflight precedes {', '.join(misplaced)}", hint=hint, id="onceflight.E002")
             )
     try:
         options()
     except ImproperlyConfigured as error:
-        found.append(Error(str(error), id="onceflight.E003"))
-    return found
+        errors.append(Error(str(error), id="onceflight.E003"))
+    return errors

@@ -13,7 +13,7 @@ from django.utils.module_loading import import_string
 
 from .._http.rules import VIEW_IN_WORKER
 from .._once.options import Options
-from .._once.records import checked
+from .._once.records import check_dialect
 from ..errors import InvalidArgument
 from .pages import PARTS
 
@@ -31,35 +31,37 @@ DEFAULTS: Dict[str, Any] = {
 
 
 @lru_cache(maxsize=1)
-def choices() -> Dict[str, Any]:
-    chosen = getattr(settings, "ONCEFLIGHT", {})
-    unknown = sorted(set(chosen) - set(DEFAULTS))
+def setting_values() -> Dict[str, Any]:
+    values = getattr(settings, "ONCEFLIGHT", {})
+    unknown = sorted(set(values) - set(DEFAULTS))
     if unknown:
-        raise ImproperlyConfigured(f"ONCEFLIGHT has no {', '.join(unknown)}; there are {', '.join(DEFAULTS)}")
-    return {**DEFAULTS, **chosen}
+        raise ImproperlyConfigured(
+            f"ONCEFLIGHT has no option {', '.join(unknown)}; its options are {', '.join(DEFAULTS)}"
+        )
+    return {**DEFAULTS, **values}
 
 
 def database() -> str:
     """Returns the alias of the database that holds both the application's rows and the records."""
-    return str(choices()["DATABASE"])
+    return str(setting_values()["DATABASE"])
 
 
 @lru_cache(maxsize=1)
 def options() -> Options:
-    chosen = {name.lower(): value for name, value in choices().items()}
+    values = {name.lower(): value for name, value in setting_values().items()}
     try:
-        checked(connections[chosen.pop("database")].vendor)
-        if isinstance(chosen["document"], str):
-            chosen["document"] = import_string(chosen["document"])
-        return Options(page=PARTS, **chosen)
+        check_dialect(connections[values.pop("database")].vendor)
+        if isinstance(values["document"], str):
+            values["document"] = import_string(values["document"])
+        return Options(page=PARTS, **values)
     except (InvalidArgument, TypeError, ImportError) as error:
         raise ImproperlyConfigured(f'ONCEFLIGHT, with "DATABASE": "{database()}": {error}') from error
 
 
-def _forget(*, setting: str, **_: Any) -> None:
+def _clear_caches(*, setting: str, **_: Any) -> None:
     if setting in ("ONCEFLIGHT", "DATABASES"):
-        choices.cache_clear()
+        setting_values.cache_clear()
         options.cache_clear()
 
 
-setting_changed.connect(_forget)
+setting_changed.connect(_clear_caches)

@@ -42,7 +42,7 @@ def execute(sql: str, values: Values) -> Reply:
 
 
 def sqlite_file() -> Optional[str]:
-    """Returns the path of the SQLite file, which is empty in memory, or None for a database server."""
+    """Returns the path of the SQLite file. It is empty for an in-memory database, and None for a server."""
     connection = connections[database()]
     if connection.vendor != "sqlite":
         return None
@@ -59,9 +59,9 @@ class DjangoDatabase:
         connection = connections[database()]
         self.dialect, self.file = connection.vendor, "" if connection.in_atomic_block else sqlite_file()
 
-    def transact(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
+    def transact(self, operation: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
         try:
-            return _in_short_transaction(use)
+            return _in_short_transaction(operation)
         except (DatabaseError, InterfaceError) as error:
             if is_contention(error.__cause__):
                 raise Contention(error) from error
@@ -69,24 +69,24 @@ class DjangoDatabase:
                 raise Unavailable(error) from error
             raise
 
-    def in_background(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
+    def in_background(self, operation: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
         try:
-            return self.transact(use)
+            return self.transact(operation)
         except (OperationalError, InterfaceError) as error:
             raise Unavailable(error) from error
         finally:
             connections[database()].close()  # The connection belongs to this background thread.
 
 
-def _in_short_transaction(use: Callable[[Records], T]) -> T:
+def _in_short_transaction(operation: Callable[[Records], T]) -> T:
     connection = connections[database()]
     if not connection.get_autocommit():
         with transaction.atomic(using=database()):
-            return use(records())
+            return operation(records())
     try:
         for statement in BEGIN[connection.vendor]:
             execute(statement, {})
-        result = use(restarting_before_write(records(), _restart) if connection.vendor == "sqlite" else records())
+        result = operation(restarting_before_write(records(), _restart) if connection.vendor == "sqlite" else records())
         execute("COMMIT", {})
     except BaseException:
         try:

@@ -18,7 +18,7 @@ View = TypeVar("View", bound=Callable[..., Any])
 WORK = "_onceflight_work"
 """The request attribute that holds the `DjangoWork` while the view runs."""
 KEY_ERROR = "_onceflight_key_error"
-"""The request attribute that holds an EmptyKey error. ``@once`` raises it, so that an outer login check runs first."""
+"""The request attribute that holds an EmptyKey error. ``@once`` raises it later, after any outer login check."""
 
 
 @overload
@@ -66,7 +66,7 @@ def once(
     def decorate(view: Callable[..., Any]) -> Callable[..., Any]:
         def check(arguments: Any) -> None:
             # A method's first argument is the view instance. A REST framework request wraps Django's.
-            request = next(it for it in arguments if hasattr(it, "META"))
+            request = next(argument for argument in arguments if hasattr(argument, "META"))
             request = getattr(request, "_request", request)
             # There is no resolver match if a test calls the view directly.
             if request.resolver_match is not None and getattr(request, POLICY, None) != policy:
@@ -80,19 +80,19 @@ def once(
         if iscoroutinefunction(view):
 
             @wraps(view)
-            async def awaited(*arguments: Any, **names: Any) -> Any:
+            async def async_wrapper(*arguments: Any, **names: Any) -> Any:
                 check(arguments)
                 return await view(*arguments, **names)
 
-            decorated: Callable[..., Any] = awaited
+            decorated: Callable[..., Any] = async_wrapper
         else:
 
             @wraps(view)
-            def called(*arguments: Any, **names: Any) -> Any:
+            def sync_wrapper(*arguments: Any, **names: Any) -> Any:
                 check(arguments)
                 return view(*arguments, **names)
 
-            decorated = called
+            decorated = sync_wrapper
         setattr(decorated, POLICY, policy)
         return decorated
 
@@ -115,20 +115,22 @@ def provider_key(request: HttpRequest) -> str:
 
 def policy_of(view: Callable[..., Any], method: str) -> Policy:
     """Returns the policy of a function, a class, or the method that handles this request."""
-    kind = _class_of(view)
-    handler = None if kind is None else getattr(kind, _handler(view, method), None)
+    view_class = _class_of(view)
+    handler = None if view_class is None else getattr(view_class, _handler(view, method), None)
     return getattr(view, POLICY, None) or getattr(handler, POLICY, DEFAULT_POLICY)
 
 
 def name_of(view: Callable[..., Any], method: str) -> Tuple[str, str]:
-    """Returns the view's module and name. Django gives all class-based views the same name, so their name is built from
-    the class and the method."""
-    kind = _class_of(view)
-    if kind is None:
+    """Returns the view's module and name.
+
+    Django gives all class-based views the same name, so their name is built from the class and the method.
+    """
+    view_class = _class_of(view)
+    if view_class is None:
         return view.__module__, view.__qualname__
     # REST framework wraps a function in a class, and copies only the function's ``__name__``.
-    name = kind.__name__ if kind.__qualname__ == "WrappedAPIView" else kind.__qualname__
-    return kind.__module__, f"{name}.{_handler(view, method)}"
+    name = view_class.__name__ if view_class.__qualname__ == "WrappedAPIView" else view_class.__qualname__
+    return view_class.__module__, f"{name}.{_handler(view, method)}"
 
 
 def _class_of(view: Callable[..., Any]) -> Any:

@@ -33,7 +33,7 @@ def has_error_message(request: HttpRequest) -> bool:
 SUCCESS, ERROR = 25, 40  # These are the levels of django.contrib.messages, which may not be installed.
 
 
-def watch() -> None:
+def patch_template_backends() -> None:
     """Patches the template backends so that a request's `Work` sees the context of each template that it renders.
 
     Django has no other hook that covers ``render()``. Its own test client also wraps a template method.
@@ -43,17 +43,17 @@ def watch() -> None:
             template = import_module(f"django.template.backends.{engine}").Template
         except ImportError:
             continue
-        if not getattr(template.render, "is_watched", False):
-            template.render = _watched(template.render)
+        if not getattr(template.render, "detects_errors", False):
+            template.render = _with_error_detection(template.render)
 
 
-def _watched(render: Any) -> Any:
-    def watched(self: Any, context: Any = None, request: Optional[HttpRequest] = None) -> Any:
+def _with_error_detection(render: Any) -> Any:
+    def wrapper(self: Any, context: Any = None, request: Optional[HttpRequest] = None) -> Any:
         work: Optional[DjangoWork] = getattr(request, WORK, None)
         if work is not None and request is not None:
             work.shows_errors = work.shows_errors or shows_errors(context)
             work.has_error_message = work.has_error_message or has_error_message(request)
         return render(self, context, request)
 
-    watched.is_watched = True  # type: ignore[attr-defined]
-    return watched
+    wrapper.detects_errors = True  # type: ignore[attr-defined]
+    return wrapper

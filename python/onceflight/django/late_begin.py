@@ -17,25 +17,25 @@ class LateBegin:
     """An execute wrapper that is installed for the duration of Django's ``atomic`` block."""
 
     def __init__(self) -> None:
-        self._waiting: List[str] = []
+        self._deferred: List[str] = []
         """The BEGIN and SAVEPOINT statements that haven't been sent to the database yet."""
         self._has_begun = False
 
     def __call__(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
         if self._has_begun or READS.match(sql):
             return execute(sql, params, many, context)
-        words = sql.split()
-        if words[0] in ("BEGIN", "SAVEPOINT"):
-            self._waiting.append("BEGIN IMMEDIATE" if sql == "BEGIN" else sql)
+        tokens = sql.split()
+        if tokens[0] in ("BEGIN", "SAVEPOINT"):
+            self._deferred.append("BEGIN IMMEDIATE" if sql == "BEGIN" else sql)
             return None
-        if words[0] == "RELEASE":
-            self._waiting = self._waiting[: self._waiting.index(f"SAVEPOINT {words[-1]}")]
+        if tokens[0] == "RELEASE":
+            self._deferred = self._deferred[: self._deferred.index(f"SAVEPOINT {tokens[-1]}")]
             return None
-        if words[0] == "ROLLBACK":  # Nothing has been written since that savepoint.
+        if tokens[0] == "ROLLBACK":  # Nothing has been written since that savepoint.
             return None
         connection = context["connection"]
         with connection.wrap_database_errors:
-            for statement in self._waiting:
+            for statement in self._deferred:
                 connection.connection.execute(statement)
                 self._has_begun = True
         return execute(sql, params, many, context)

@@ -15,7 +15,7 @@ from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
 from .._http.rules import ATTEMPT, KEEP_HEADER, NO_RESPONSE, NOT_EXECUTED, OFF, Refused, requirement_of, to_request
-from .._once.forms import CDN_CACHE_HEADERS, HAS_KEY, private
+from .._once.forms import CDN_CACHE_HEADERS, HAS_KEY, private_cache_control
 from .._once.policy import POLICY, EmptyKey
 from .._once.records import BUSY
 from .._once.work import LeaseLost
@@ -28,7 +28,9 @@ from .failures import has_error_message
 from .requests import name_request
 from .work import DjangoWork
 
-UNDOES = "@once with repeatable or only_database rolls a view back, so it can't have non_atomic_requests"
+NEEDS_TRANSACTION = (
+    "@once with repeatable or only_database needs a transaction, so the view can't have non_atomic_requests"
+)
 
 log = DjangoDatabase.log
 
@@ -57,7 +59,7 @@ class IdempotencyMiddleware:
 
     async def _call_async(self, request: HttpRequest) -> Any:
         if requirement_of(request.method or "") == OFF:
-            return _outgoing(request, await self.get_response(request))
+            return _adjust_headers(request, await self.get_response(request))
 
         async def respond() -> Any:
             return await self.get_response(request), contextvars.copy_context()
@@ -108,7 +110,7 @@ class IdempotencyMiddleware:
             return None
         uses_transaction = database() not in getattr(view, "_non_atomic_requests", ())
         if policy.is_repeatable and not uses_transaction:
-            raise ImproperlyConfigured(UNDOES)
+            raise ImproperlyConfigured(NEEDS_TRANSACTION)
         try:
             named = name_request(request, view, policy, names)
         except EmptyKey as error:
@@ -117,16 +119,16 @@ class IdempotencyMiddleware:
         except Refused as refused:
             hint = "Does the form have {% idempotency_key %}?"
             log.warning("%s %s has no valid key. %s", request.method, request.path, hint)
-            return pages.answer(request, refused.answer)
+            return pages.to_response(request, refused.answer)
         if named is None:
             return None
         work = DjangoWork(named, policy, DjangoDatabase())
-        is_atomic = policy.is_key_needed or connections[database()].settings_dict["ATOMIC_REQUESTS"]
+        is_atomic = policy.requires_key or connections[database()].settings_dict["ATOMIC_REQUESTS"]
         work.start(uses_transaction=uses_transaction and is_atomic)
         if work.early_response is not None:
             # The first request may have changed the session, so Django must not save this outdated copy.
             getattr(request, "session", request).__dict__.pop("_session_cache", None)
-            return pages.answer(request, work.early_response)
+            return pages.to_response(request, work.early_response)
         setattr(request, WORK, work)
         return None
 
@@ -140,7 +142,7 @@ class IdempotencyMiddleware:
         return response if isinstance(response, HttpResponseBase) else self._reject(request, NOT_EXECUTED)
 
     def _reject(self, request: HttpRequest, reason: int) -> HttpResponseBase:
-        return pages.answer(request, options().rules.reject(reason, to_request("", request.headers.get)))
+        return pages.to_response(request, options().rules.reject(reason, to_request("", request.headers.get)))
 
     def _finish(self, request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
         work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
@@ -155,13 +157,13 @@ class IdempotencyMiddleware:
                 return self._reject(request, BUSY)
             if work.is_unknown and response.status_code == 500 and not settings.DEBUG:
                 response = self._unknown_outcome_page(request, work, response)
-        return _outgoing(request, response)
+        return _adjust_headers(request, response)
 
     def _unknown_outcome_page(
         self, request: HttpRequest, work: DjangoWork, response: HttpResponseBase
     ) -> HttpResponseBase:
         """Replaces the site's 500 page, which would invite a customer who may have paid to try again."""
-        rejection = pages.answer(request, work.refuse(NO_RESPONSE))
+        rejection = pages.to_response(request, work.rejection(NO_RESPONSE))
         if not rejection.headers["Content-Type"].startswith("text/html"):
             return response
         rejection._has_been_logged = True  # Django has already logged the exception.
@@ -173,9 +175,9 @@ class IdempotencyMiddleware:
             work.fail(error)
 
 
-def _outgoing(request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
+def _adjust_headers(request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
     if HAS_KEY in request.META:
-        response.headers["Cache-Control"] = private(response.headers.get("Cache-Control", ""))
+        response.headers["Cache-Control"] = private_cache_control(response.headers.get("Cache-Control", ""))
         for name in CDN_CACHE_HEADERS:
             response.headers.pop(name, None)
     if ATTEMPT not in request.headers:

@@ -24,15 +24,15 @@ TOKEN = '<input type="hidden" name="csrfmiddlewaretoken" value="">'
 """A placeholder for the CSRF field. The token is generated only when a form is shown, because that sets a cookie."""
 
 
-def answer(request: HttpRequest, answer: Answer) -> HttpResponse:
-    headers = {name: value for name, value in answer.headers if name.lower() != "set-cookie"}
-    body = answer.body
+def to_response(request: HttpRequest, source: Answer) -> HttpResponse:
+    headers = {name: value for name, value in source.headers if name.lower() != "set-cookie"}
+    body = source.body
     if headers.get("Content-Type", "").startswith("text/html") and "Idempotent-Replayed" not in headers:
         body = _page(request, body).encode()
-    response = HttpResponse(body, status=answer.code, headers=headers)
+    response = HttpResponse(body, status=source.code, headers=headers)
     if "Location" in headers:
         response.url = headers["Location"]  # Django's redirect responses have this attribute.
-    for name, value in answer.headers:
+    for name, value in source.headers:
         if name.lower() == "set-cookie":
             response.cookies.update(SimpleCookie(value))
     return response
@@ -48,5 +48,5 @@ def _page(request: HttpRequest, parts: bytes) -> str:
     try:
         return str(render_to_string(TEMPLATE, context, request))
     except TemplateDoesNotExist:  # The project's template engines don't search application directories.
-        own = Engine(dirs=[str(Path(__file__).parent / "templates")])
-        return str(own.get_template(TEMPLATE).render(Context(context)))
+        engine = Engine(dirs=[str(Path(__file__).parent / "templates")])
+        return str(engine.get_template(TEMPLATE).render(Context(context)))

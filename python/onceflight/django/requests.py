@@ -16,7 +16,7 @@ from .._http.rules import key_of
 from .._once import bodies
 from .._once.bodies import Body
 from .._once.callers import GUEST, Caller, caller_of
-from .._once.forms import FIELD, FORM, UPLOAD, is_form
+from .._once.forms import FORM, KEY_FIELD, UPLOAD, is_form
 from .._once.naming import Head, NamedRequest
 from .._once.policy import Policy
 from .._once.readers import Session
@@ -34,68 +34,68 @@ def name_request(request: HttpRequest, view: Callable[..., Any], policy: Policy,
         module, name = name_of(view, method)
         route = policy.route(name, {**names, "request": request}, module)
     # Django doesn't parse the form of a CSRF-exempt view, which may want to stream the upload.
-    reads_itself = getattr(view, "csrf_exempt", False) and not policy.is_key_needed and not hasattr(view, "cls")
+    view_reads_body = getattr(view, "csrf_exempt", False) and not policy.requires_key and not hasattr(view, "cls")
     if route is None:
         key = key_of(header)
-        if not key and _may_have_field(request, policy, reads_itself):
-            body = _body(request, reads_itself)
-            key = body.fields.get(FIELD, key)
+        if not key and _may_have_field(request, policy, view_reads_body):
+            body = _body(request, view_reads_body)
+            key = body.fields.get(KEY_FIELD, key)
         length = request.META.get("CONTENT_LENGTH") or "" if not is_form(request.content_type) else ""
         if not options().rules.check(policy.requirement, method, key, length, header):
             if lock is None:
                 return None
             key, body = None, Body()
     if body is None:
-        body = _body(request, reads_itself) if route is None or request.content_type == FORM else Body()
+        body = _body(request, view_reads_body) if route is None or request.content_type == FORM else Body()
     caller, query = _caller(request, view, key), request.META.get("QUERY_STRING", "")
     head = Head(method, request.scheme or "", request.get_host(), request.path, query, header)
     return NamedRequest(options(), head, body, caller, route or key, pages.TOKEN, lock, _session(request))
 
 
-def _may_have_field(request: HttpRequest, policy: Policy, reads_itself: bool) -> bool:
+def _may_have_field(request: HttpRequest, policy: Policy, view_reads_body: bool) -> bool:
     if request.method != "POST" or not is_form(request.content_type):
         return False
     if hasattr(request, "_post"):
-        return FIELD in request.POST
-    if policy.is_key_needed or reads_itself:
-        return policy.is_key_needed
+        return KEY_FIELD in request.POST
+    if policy.requires_key or view_reads_body:
+        return policy.requires_key
     if request.content_type == FORM or hasattr(request, "_body"):
         return True
     has_field, request._stream = bodies.peek(request._stream)
     return has_field
 
 
-def _body(request: HttpRequest, reads_itself: bool) -> Body:
+def _body(request: HttpRequest, view_reads_body: bool) -> Body:
     """Reads the body in such a way that the view can still parse it."""
     length = request.META.get("CONTENT_LENGTH", "")
     try:
         if request.content_type != UPLOAD:
-            return bodies.of_bytes(request.body, request.META.get("CONTENT_TYPE", ""))
+            return bodies.from_bytes(request.body, request.META.get("CONTENT_TYPE", ""))
         if hasattr(request, "_post"):
-            return _of_form(request.POST, request.FILES)
-        if reads_itself:
-            return bodies.of_length(length)
-        return _of_copy(request)
+            return _from_form(request.POST, request.FILES)
+        if view_reads_body:
+            return bodies.from_length(length)
+        return _from_copy(request)
     except (RawPostDataException, SuspiciousOperation, MultiPartParserError):
-        return bodies.of_length(length)
+        return bodies.from_length(length)
 
 
-def _of_copy(request: HttpRequest) -> Body:
+def _from_copy(request: HttpRequest) -> Body:
     copy = request._stream = bodies.copy(request._stream)
     try:
         handlers = [MemoryFileUploadHandler(), TemporaryFileUploadHandler()]
         form, files = MultiPartParser(request.META, copy, handlers, request.encoding).parse()
         with ExitStack() as opened:
-            for file in (file for _, found in files.lists() for file in found):
+            for file in (file for _, uploads in files.lists() for file in uploads):
                 opened.callback(file.close)
-            return _of_form(form, files)
+            return _from_form(form, files)
     finally:
         copy.seek(0)
 
 
-def _of_form(form: Any, files: Any) -> Body:
+def _from_form(form: Any, files: Any) -> Body:
     fields = [(name, text) for name, texts in form.lists() for text in texts]
-    return bodies.of_form(fields, [(name, file.name, file) for name, found in files.lists() for file in found])
+    return bodies.from_form(fields, [(name, file.name, file) for name, uploads in files.lists() for file in uploads])
 
 
 def _caller(request: HttpRequest, view: Callable[..., Any], key: Optional[str]) -> Caller:
@@ -103,11 +103,11 @@ def _caller(request: HttpRequest, view: Callable[..., Any], key: Optional[str]) 
     user = getattr(request, "user", None)
     if not getattr(user, "is_authenticated", False):
         user = _user_of_rest_framework(request, view)
-    number = getattr(user, "pk", None) if getattr(user, "is_authenticated", False) else None
+    user_id = getattr(user, "pk", None) if getattr(user, "is_authenticated", False) else None
     session = getattr(request, "session", None)
     guest = "" if session is None else session.get(GUEST, "")
     session_name = guest or getattr(session, "session_key", None) or ""
-    return caller_of(None if number is None else str(number), session_name, request.headers.get, key, guest)
+    return caller_of(None if user_id is None else str(user_id), session_name, request.headers.get, key, guest)
 
 
 def _session(request: HttpRequest) -> Session:
@@ -115,22 +115,22 @@ def _session(request: HttpRequest) -> Session:
     if session is None:
         return Session(cookies=cookies)
 
-    def arrived() -> Any:
+    def initial() -> Any:
         # A middleware may have written a value that differs in each request, such as the time of the last visit.
         if not getattr(session, "modified", False):
             return session
         return type(session)(request.COOKIES.get(settings.SESSION_COOKIE_NAME))
 
-    return Session(arrived, lambda: session, [*cookies, settings.SESSION_COOKIE_NAME])
+    return Session(initial, lambda: session, [*cookies, settings.SESSION_COOKIE_NAME])
 
 
 def _user_of_rest_framework(request: HttpRequest, view: Callable[..., Any]) -> Any:
-    kind = getattr(view, "cls", None)
-    if not hasattr(kind, "initialize_request"):
+    view_class = getattr(view, "cls", None)
+    if not hasattr(view_class, "initialize_request"):
         return None
-    made = kind(**getattr(view, "initkwargs", {}))  # type: ignore[misc]
-    made.action_map, made.args, made.kwargs = getattr(view, "actions", None), (), {}
+    instance = view_class(**getattr(view, "initkwargs", {}))  # type: ignore[misc]
+    instance.action_map, instance.args, instance.kwargs = getattr(view, "actions", None), (), {}
     try:
-        return made.initialize_request(request).user
+        return instance.initialize_request(request).user
     except Exception:  # The view rejects such a request.
         return None

@@ -39,7 +39,7 @@ class Relay:
         if self._task is None:
             self._queue: asyncio.Queue[Optional[bytes]] = asyncio.Queue()
             self._task = asyncio.ensure_future(self._read())
-            self._time(self._task)
+            self._start_timer(self._task)
         return self._task
 
     async def chunks(self) -> AsyncIterator[bytes]:
@@ -51,14 +51,14 @@ class Relay:
                 yield chunk
         finally:
             self._is_cancelled = True
-            self._time(task)
+            self._start_timer(task)
             while not self._queue.empty():  # The task may be waiting for the queue to drain.
                 self._queue.get_nowait()
                 self._queue.task_done()
             await asyncio.wait([task])
         task.result()
 
-    def _time(self, task: asyncio.Task[None]) -> None:
+    def _start_timer(self, task: asyncio.Task[None]) -> None:
         timer = self._timer = asyncio.get_running_loop().call_later(self._finish_within, task.cancel)
         task.add_done_callback(lambda _: timer.cancel())
 

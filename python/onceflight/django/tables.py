@@ -10,17 +10,17 @@ from .conf import database
 from .database import records
 
 
-def make(alias: str) -> None:
+def create(alias: str) -> None:
     if alias == database():
-        records().make_tables()
+        records().create_tables()
 
 
 def after_migration(*, using: str, **_: Any) -> None:
     """Creates the tables if tests run without migrations, and any parts that are missing after a restore."""
     if router.allow_migrate(using, "onceflight"):
-        make(using)
+        create(using)
 
 
 def after_flush(*, using: str, **_: Any) -> None:
     if using == database() and router.allow_migrate(using, "onceflight"):
-        records().empty()
+        records().clear()

@@ -23,7 +23,7 @@ class DjangoWork(Work):
     relay: Optional[streams.Relay] = None
 
     def start(self, *, uses_transaction: bool) -> None:
-        """Waits for the lead. Afterwards the view may run, unless there is an ``early_response``."""
+        """Waits for the lead. Afterwards the view may run, unless ``early_response`` is set."""
         self.wait_for_lead()
         if self.early_response is None:
             self.transaction = view = ViewTransaction(self)
@@ -37,13 +37,13 @@ class DjangoWork(Work):
     def finish(self, response: HttpResponseBase) -> None:
         """Commits and settles the record. Raises LeaseLost if another request has taken over."""
         headers = [*response.items(), *(("Set-Cookie", cookie.OutputString()) for cookie in response.cookies.values())]
-        answer = Answer(response.status_code, headers, b"" if response.streaming else response.content)
-        verdict = self.note_answer(answer, is_whole=not response.streaming, signs=HAS_BEGUN * response.streaming)
+        captured = Answer(response.status_code, headers, b"" if response.streaming else response.content)
+        verdict = self.set_response(captured, is_complete=not response.streaming, flags=HAS_BEGUN * response.streaming)
         if response.streaming and verdict.keep == KEEP:
-            self.begin(answer)
-            self.relay = streams.record(response, answer, self)
+            self.begin(captured)
+            self.relay = streams.record(response, captured, self)
         else:
-            self.conclude(verdict)
+            self.end_and_settle(verdict)
         response.headers.pop(KEEP_HEADER, None)
         if verdict.keep_header:
             response.headers["Onceflight-Keep"] = verdict.keep_header
@@ -60,7 +60,7 @@ class ViewTransaction:
         self._atomic: Optional[transaction.Atomic] = None
         self._savepoints: Dict[str, bool] = {}  # This maps each savepoint to ``has_written`` at that point.
         self._wrappers: Tuple[Any, ...] = ()
-        self._is_rolled_back = False  # ATOMIC_REQUESTS has rolled back its block inside this transaction.
+        self._inner_block_rolled_back = False  # ATOMIC_REQUESTS has rolled back its block inside this transaction.
 
     def start(self, uses_transaction: bool) -> None:
         connection = connections[database()]
@@ -75,15 +75,17 @@ class ViewTransaction:
             self._wrap()
 
     @property
-    def is_undone(self) -> bool:
-        return self._atomic is not None and (self._is_rolled_back or transaction.get_rollback(using=database()))
+    def is_rolled_back(self) -> bool:
+        return self._atomic is not None and (
+            self._inner_block_rolled_back or transaction.get_rollback(using=database())
+        )
 
-    def end(self, *, undoes: bool, is_streaming: bool = False) -> None:
+    def end(self, *, rolls_back: bool, is_streaming: bool = False) -> None:
         error: Optional[BaseException] = self._work.error
         try:
             if self._atomic is None:
                 return
-            if undoes or error is not None or self.is_undone:
+            if rolls_back or error is not None or self.is_rolled_back:
                 return self._roll_back(error or LeaseLost())
             try:
                 self._work.mark(records())
@@ -98,20 +100,20 @@ class ViewTransaction:
 
     def _roll_back(self, error: BaseException) -> None:
         atomic, self._atomic = self._atomic, None
-        assert atomic is not None, "it has begun"
+        assert atomic is not None, "only an open transaction is rolled back"
         try:
             atomic.__exit__(type(error), error, error.__traceback__)
         except DatabaseError:
             DjangoDatabase.log.exception(
-                "%s: the connection failed, which rolls the view back", self._work.request.note
+                "%s: the connection failed, so the view's writes are rolled back", self._work.request.note
             )
 
     def _wrap(self, *wrappers: Any) -> None:
-        """Installs ``_watch`` so that it sees each of the view's statements before ``wrappers`` do."""
-        self._wrappers = (self._watch, *wrappers)
+        """Installs ``_track_writes`` so that it sees each of the view's statements before ``wrappers`` do."""
+        self._wrappers = (self._track_writes, *wrappers)
         connections[database()].execute_wrappers.extend(self._wrappers)
 
-    def _watch(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
+    def _track_writes(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
         text = sql if isinstance(sql, str) else ""  # Drivers also accept their own query types.
         if text.startswith("SAVEPOINT "):
             self._savepoints[text.split()[-1]] = self.has_written
@@ -120,7 +122,9 @@ class ViewTransaction:
             self.has_written = self._savepoints.get(savepoint, False)
             # ATOMIC_REQUESTS puts the first savepoint around the whole view.
             is_atomic = context["connection"].settings_dict["ATOMIC_REQUESTS"]
-            self._is_rolled_back = self._is_rolled_back or is_atomic and savepoint == next(iter(self._savepoints), "")
+            self._inner_block_rolled_back = (
+                self._inner_block_rolled_back or is_atomic and savepoint == next(iter(self._savepoints), "")
+            )
         elif text.lstrip()[:6].upper() in WRITES and SESSIONS not in text:
             self.has_written = True
         return execute(sql, params, many, context)

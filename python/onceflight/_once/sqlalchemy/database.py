@@ -21,9 +21,9 @@ from sqlalchemy.exc import TimeoutError as PoolTimeout
 from sqlalchemy.util import greenlet_spawn
 
 from ..database import Contention, T, Unavailable, is_contention, restarting_before_write
-from ..records import MYSQL, Records, Reply, Values, checked
+from ..records import MYSQL, Records, Reply, Values, check_dialect
+from .dedicated_connection import DedicatedConnection, by_pool, dedicated_connection_of
 from .drivers import execute_raw, file_of, in_sqlite_transaction, is_autocommit
-from .extra import Extra, extra_of, extras
 
 SET_TIMEOUTS = """SELECT set_config('lock_timeout', '1s', true),
     set_config('idle_in_transaction_session_timeout', '10s', true)"""
@@ -33,20 +33,28 @@ _text: Callable[[str], TextClause] = lru_cache(maxsize=64)(text)
 
 
 class SqlalchemyDatabase:
-    """``bind`` is a connection if a test wraps everything in one transaction. ``loop`` is the request's event loop."""
+    """Implements `Database` for an engine.
+
+    ``bind`` is a connection instead if a test wraps everything in one transaction. ``loop`` is the request's event
+    loop.
+    """
 
     log = logging.getLogger("onceflight.sqlalchemy")
     locked: Optional[Connection] = None
     """The view's connection while it holds SQLite's write lock, since no other connection could write then."""
 
     def __init__(self, bind: Union[Engine, Connection], loop: Optional[asyncio.AbstractEventLoop] = None) -> None:
-        self.bind, self.dialect, self._loop = bind, checked(bind.dialect.name), loop if bind.dialect.is_async else None
-        self._extra = None if isinstance(bind, Connection) else extra_of(bind)
+        self.bind, self.dialect, self._loop = (
+            bind,
+            check_dialect(bind.dialect.name),
+            loop if bind.dialect.is_async else None,
+        )
+        self._dedicated = None if isinstance(bind, Connection) else dedicated_connection_of(bind)
         self._has_tables = False
 
     @property
     def file(self) -> Optional[str]:
-        return "" if self._extra is None else self._extra.file
+        return "" if self._dedicated is None else self._dedicated.file
 
     def call(self, function: Callable[[], T]) -> T:
         """Calls a function that uses the driver, on the event loop if the driver is asynchronous."""
@@ -61,21 +69,21 @@ class SqlalchemyDatabase:
                 break
         return future.result()
 
-    def transact(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
-        extra, locked = self._extra, self.locked
+    def transact(self, operation: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
+        dedicated, locked = self._dedicated, self.locked
         try:
-            if extra is None:
-                return self.call(lambda: self._in_a_test(use))
+            if dedicated is None:
+                return self.call(lambda: self._on_test_connection(operation))
             if locked is not None:
-                return self.call(lambda: _on_locked_connection(extra, locked, use))
-            with extra.serialized():
+                return self.call(lambda: _on_locked_connection(dedicated, locked, operation))
+            with dedicated.serialized():
                 try:
-                    return self.call(lambda: self._on_extra(extra, use, needs_transaction))
+                    return self.call(lambda: self._on_dedicated_connection(dedicated, operation, needs_transaction))
                 except DBAPIError as error:
                     if not error.connection_invalidated:
                         raise
                 # The server restarted while the connection was idle. All queries are safe to repeat.
-                return self.call(lambda: self._on_extra(extra, use, needs_transaction))
+                return self.call(lambda: self._on_dedicated_connection(dedicated, operation, needs_transaction))
         except Exception as error:
             cause = getattr(error, "orig", error)
             if is_contention(cause):
@@ -86,29 +94,31 @@ class SqlalchemyDatabase:
 
     in_background = transact
 
-    def _in_a_test(self, use: Callable[[Records], T]) -> T:
-        assert isinstance(self.bind, Connection), "an engine has an extra connection"
+    def _on_test_connection(self, operation: Callable[[Records], T]) -> T:
+        assert isinstance(self.bind, Connection), "an engine has a dedicated connection"
         if not self._has_tables:  # The previous test's rollback may have dropped them.
-            make_tables(self.bind)
+            ensure_tables(self.bind)
             self._has_tables = True
         with _short_transaction(self.bind) as records:
-            return use(records)
+            return operation(records)
 
-    def _on_extra(self, extra: Extra, use: Callable[[Records], T], needs_transaction: bool) -> T:
+    def _on_dedicated_connection(
+        self, dedicated: DedicatedConnection, operation: Callable[[Records], T], needs_transaction: bool
+    ) -> T:
         engine = self.bind.engine
-        if not extra.has_tables:
-            if extra.pool is not None and self.dialect == "sqlite":
-                with extra.connect(engine) as connection:
-                    extra.file = file_of(connection)
-                if not extra.file:  # A second in-memory connection would open a different database.
-                    extra.pool = None
-            with extra.connect(engine) as connection:
-                make_tables(connection)
-            extra.has_tables = True
-        with extra.connect(engine) as connection:
+        if not dedicated.has_tables:
+            if dedicated.pool is not None and self.dialect == "sqlite":
+                with dedicated.connect(engine) as connection:
+                    dedicated.file = file_of(connection)
+                if not dedicated.file:  # A second in-memory connection would open a different database.
+                    dedicated.pool = None
+            with dedicated.connect(engine) as connection:
+                ensure_tables(connection)
+            dedicated.has_tables = True
+        with dedicated.connect(engine) as connection:
             # Autocommit saves the round trips of BEGIN and COMMIT.
             if self.dialect == "postgresql" and not needs_transaction:
-                return use(records_on(connection.execution_options(isolation_level="AUTOCOMMIT")))
+                return operation(records_on(connection.execution_options(isolation_level="AUTOCOMMIT")))
             if self.dialect != "sqlite":  # At a higher isolation level, concurrent claims fail.
                 connection.execution_options(isolation_level="READ COMMITTED")
             elif is_autocommit(connection):
@@ -116,15 +126,19 @@ class SqlalchemyDatabase:
             with _short_transaction(connection) as records:
                 if self.dialect == "postgresql":
                     records.execute(SET_TIMEOUTS, {})
-                return use(restarting_before_write(records, lambda: _restart(connection)) if extra.file else records)
+                return operation(
+                    restarting_before_write(records, lambda: _restart(connection)) if dedicated.file else records
+                )
 
 
-def _on_locked_connection(extra: Extra, connection: Connection, use: Callable[[Records], T]) -> T:
+def _on_locked_connection(
+    dedicated: DedicatedConnection, connection: Connection, operation: Callable[[Records], T]
+) -> T:
     records = records_on(connection)
-    if not extra.has_tables:
-        records.make_tables()
-        extra.file = file_of(connection)
-    result = use(records)
+    if not dedicated.has_tables:
+        records.create_tables()
+        dedicated.file = file_of(connection)
+    result = operation(records)
     connection.exec_driver_sql("COMMIT")
     connection.exec_driver_sql("BEGIN IMMEDIATE")
     return result
@@ -154,14 +168,14 @@ def is_unavailable(error: BaseException) -> bool:
 def _short_transaction(connection: Connection) -> Iterator[Records]:
     """Commits on exit, unless the connection is already in a transaction."""
     if not connection.in_transaction():
-        begun: Any = connection.begin()
+        transaction: Any = connection.begin()
     else:
-        begun = nullcontext() if is_autocommit(connection) else connection.begin_nested()
-    with begun:
+        transaction = nullcontext() if is_autocommit(connection) else connection.begin_nested()
+    with transaction:
         yield records_on(connection)
 
 
-def make_tables(connection: Connection) -> None:
+def ensure_tables(connection: Connection) -> None:
     """Creates the tables if they don't exist."""
     dialect = connection.dialect.name
 
@@ -173,29 +187,30 @@ def make_tables(connection: Connection) -> None:
         return
     try:
         if dialect in MYSQL and connection.in_transaction():  # In MySQL, DDL would commit that transaction.
-            with extra_of(connection.engine).connect(connection.engine) as other:
-                return make_tables(other)
+            with dedicated_connection_of(connection.engine).connect(connection.engine) as other:
+                return ensure_tables(other)
         with _short_transaction(connection) as records:
             if dialect == "postgresql":
                 records.execute("SELECT pg_advisory_xact_lock(7881299347898368)", {})
             elif dialect == "sqlite" and not in_sqlite_transaction(connection):
                 records.execute("BEGIN IMMEDIATE", {})  # Python's driver begins no transaction for CREATE TABLE.
-            records.make_tables()
+            records.create_tables()
     except DBAPIError:
         if not has_tables():  # Another process may have created them first.
             raise
 
 
 @event.listens_for(MetaData, "after_drop")
-def _drop_keys(metadata: MetaData, connection: Any, *, tables: Any = (), **_: Any) -> None:
+def _clear_records_after_drop(metadata: MetaData, connection: Any, *, tables: Any = (), **_: Any) -> None:
     """Deletes the records when a test's ``drop_all`` has removed all of the application's tables."""
-    if tables and isinstance(connection, Connection) and connection.engine.pool in extras and _is_in_test():
-        left = set(inspect(connection).get_table_names()) - {"alembic_version"}
-        if "onceflight_records" in left and all(name.startswith("onceflight_") for name in left):
-            records_on(connection).empty()
+    if tables and isinstance(connection, Connection) and connection.engine.pool in by_pool and _is_in_test():
+        remaining = set(inspect(connection).get_table_names()) - {"alembic_version"}
+        if "onceflight_records" in remaining and all(name.startswith("onceflight_") for name in remaining):
+            records_on(connection).clear()
 
 
 def _is_in_test() -> bool:
-    """A production application may also drop tables, while its orders are in another schema."""
+    """Returns whether a test is running. Records must survive ``drop_all`` in production, where it may affect only one
+    schema."""
     modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_stack(None))
     return "PYTEST_CURRENT_TEST" in os.environ or any(name in ("unittest.case", "unittest.suite") for name in modules)

@@ -13,31 +13,40 @@ from ..records import MYSQL
 from .drivers import execute_raw, has_write_lock, in_sqlite_transaction, is_autocommit
 
 GUARD = "SAVEPOINT onceflight"
-"""Detects a lost transaction. It is set at the first deferred commit. MySQL resolves a deadlock by rolling back a whole
-transaction, and the view may continue in a new one, which lacks both the deferred rows and this savepoint."""
+"""A savepoint that is set at the first deferred commit, to detect a lost transaction.
+
+MySQL resolves a deadlock by rolling back a whole transaction. If the view continues in a new one, releasing this
+savepoint fails, so no response is stored without its rows.
+"""
 
 
 class DeferredCommits:
-    """Replaces four methods of one session. The rows that the view has committed precede the current savepoint."""
+    """Replaces ``commit``, ``rollback``, ``close`` and ``begin`` of one session.
 
-    is_due = False
-    """Whether the next commit is final."""
+    Each commit sets a new savepoint, and a rollback returns to the latest one.
+    """
+
+    next_commit_is_final = False
+    """Whether the next ``commit`` reaches the database."""
 
     def __init__(self, session: Session, connect: Callable[..., Connection]) -> None:
         self._session, self._connect = session, connect
         self.has_commits = self._is_closed = self._autocommits = False
 
-    def start(self, end_changes: Callable[[bool], None], *, locks: bool, is_shared: bool) -> None:
-        """Installs the replacements. ``end_changes`` is called with whether the changes so far are kept. ``locks``
-        means that the view calls no provider and may hold SQLite's write lock. ``is_shared`` means that other
-        connections write to the same file."""
+    def start(self, end_changes: Callable[[bool], None], *, may_lock: bool, is_shared: bool) -> None:
+        """Installs the replacement methods.
+
+        ``end_changes`` is called with True after a commit, and with False after a rollback. ``may_lock`` means that the
+        view calls no provider, so it may hold SQLite's write lock. ``is_shared`` means that other connections write to
+        the same file.
+        """
         self._end_changes, session = end_changes, self._session
-        self._own = {name: getattr(session, name) for name in ("commit", "rollback", "close", "begin")}
-        self._replaced = {name: session.__dict__[name] for name in self._own if name in session.__dict__}
-        session.__dict__.update({name: getattr(self, name) for name in self._own})
+        self._originals = {name: getattr(session, name) for name in ("commit", "rollback", "close", "begin")}
+        self._replaced = {name: session.__dict__[name] for name in self._originals if name in session.__dict__}
+        session.__dict__.update({name: getattr(self, name) for name in self._originals})
         self._leave_autocommit()
         connection = self._connect()
-        if locks and connection.dialect.name == "sqlite":
+        if may_lock and connection.dialect.name == "sqlite":
             if is_shared and in_sqlite_transaction(connection) and not has_write_lock(connection):
                 execute_raw(connection, "COMMIT")  # A transaction that has read can't wait for the lock.
             if not in_sqlite_transaction(connection):
@@ -49,12 +58,12 @@ class DeferredCommits:
         connection = self._connect()
         if is_autocommit(connection):
             self._autocommits = True
-            self._without_expiry(self._own["commit"])
+            self._without_expiry(self._originals["commit"])
             self._connect(isolation_level=connection.default_isolation_level)
 
     def commit(self) -> None:
         session = self._session
-        if self.is_due:
+        if self.next_commit_is_final:
             return self._commit()
         session.flush()
         connection = self._connect()
@@ -70,7 +79,7 @@ class DeferredCommits:
 
     def rollback(self) -> None:
         if not self.has_commits:
-            self._own["rollback"]()
+            self._originals["rollback"]()
             self._leave_autocommit()
         else:
             self._roll_back_savepoints()
@@ -79,8 +88,8 @@ class DeferredCommits:
 
     def close(self) -> None:
         if not self.has_commits:
-            self._own["close"]()
-            if self._autocommits and not self.is_due:  # The view may keep using the session.
+            self._originals["close"]()
+            if self._autocommits and not self.next_commit_is_final:  # The view may keep using the session.
                 self._is_closed = True
                 self._leave_autocommit()
         else:
@@ -89,16 +98,16 @@ class DeferredCommits:
             self._is_closed = True
 
     def begin(self, nested: bool = False) -> Any:
-        return self._own["begin"](nested=True) if nested else _Block(self)
+        return self._originals["begin"](nested=True) if nested else _BeginContext(self)
 
-    def end(self, undoes: bool) -> None:
+    def end(self, rolls_back: bool) -> None:
         """Restores the session and ends its transaction. Writes that the view didn't commit are discarded, as usual."""
         session = self._session
-        for name in self._own:
+        for name in self._originals:
             del session.__dict__[name]
         session.__dict__.update(self._replaced)
         try:
-            if undoes:
+            if rolls_back:
                 session.rollback()
             elif self.has_commits:
                 self._roll_back_savepoints()
@@ -117,10 +126,10 @@ class DeferredCommits:
             self.has_commits, connection = False, self._connect()
             if connection.dialect.name in MYSQL:
                 connection.exec_driver_sql(f"RELEASE {GUARD}")
-        self._own["commit"]()
+        self._originals["commit"]()
 
     def _set_savepoint(self) -> None:
-        self._own["begin"](nested=True)
+        self._originals["begin"](nested=True)
         self.has_commits = True
 
     def _release_savepoints(self) -> None:
@@ -135,24 +144,24 @@ class DeferredCommits:
     def _without_expiry(self, commit: Callable[[], None]) -> None:
         """Commits without expiring loaded objects, which a stream or a background task may still use."""
         session = self._session
-        chosen, session.expire_on_commit = session.expire_on_commit, False
+        previous, session.expire_on_commit = session.expire_on_commit, False
         try:
             commit()
         finally:
-            session.expire_on_commit = chosen
+            session.expire_on_commit = previous
 
 
-class _Block:
+class _BeginContext:
     """The context manager that ``session.begin()`` returns while commits are deferred."""
 
     def __init__(self, deferred: DeferredCommits) -> None:
         self.commit, self.rollback = deferred.commit, deferred.rollback
 
-    def __enter__(self) -> _Block:
+    def __enter__(self) -> _BeginContext:
         return self
 
-    def __exit__(self, kind: Any, *_: Any) -> None:
-        if kind is not None:
+    def __exit__(self, error_type: Any, *_: Any) -> None:
+        if error_type is not None:
             return self.rollback()
         try:
             self.commit()

@@ -31,45 +31,48 @@ def execute_raw(connection: Connection, *statements: str) -> Any:
 
 
 def file_of(connection: Connection) -> Optional[str]:
-    """Returns the path of the SQLite file, which is empty in memory, or None for other databases."""
+    """Returns the path of the SQLite file. It is empty for an in-memory database, and None for a server."""
     return str(execute_raw(connection, "PRAGMA database_list")[0][2]) if connection.dialect.name == "sqlite" else None
 
 
 def in_sqlite_transaction(connection: Connection) -> bool:
     """Returns whether the connection has a SQLite transaction, which may block other writers."""
-    return (driver := _sqlite(connection)) is not None and bool(driver.in_transaction)
+    return (driver := _sqlite_driver(connection)) is not None and bool(driver.in_transaction)
 
 
 def rows_changed(connection: Connection) -> int:
     """Returns the rows changed since a SQLite connection was opened, even by raw cursors, or 0 for other databases."""
-    return 0 if (driver := _sqlite(connection)) is None else int(driver.total_changes)
+    return 0 if (driver := _sqlite_driver(connection)) is None else int(driver.total_changes)
 
 
-def _sqlite(connection: Connection) -> Any:
+def _sqlite_driver(connection: Connection) -> Any:
     is_open = connection.dialect.name == "sqlite" and not connection.closed and not connection.invalidated
     return connection.connection.driver_connection if is_open else None
 
 
 def has_write_lock(connection: Connection) -> bool:
-    """Returns whether the connection holds SQLite's write lock. As a side effect, its transaction reads."""
-    return in_sqlite_transaction(connection) and bool(file_of(connection)) and _writes(connection, "main")
+    """Returns whether the connection holds SQLite's write lock. The check itself is a read in the open transaction."""
+    return in_sqlite_transaction(connection) and bool(file_of(connection)) and _is_writing(connection, "main")
 
 
 def writes_to_sqlite(connection: Connection) -> bool:
     """Returns whether the connection is writing to any of its databases, including attached and temporary ones."""
-    return any(_writes(connection, name) for _, name, _ in execute_raw(connection, "PRAGMA database_list"))
+    return any(_is_writing(connection, name) for _, name, _ in execute_raw(connection, "PRAGMA database_list"))
 
 
-class _Stepped(Exception):
+class _StopBackup(Exception):
     """Ends a backup after its first step, with SQLite's status."""
 
 
-def _writes(connection: Connection, database: str) -> bool:
-    """Probes for a write transaction, which Python doesn't expose. A backup only reads, and SQLite rejects a backup
-    step from a connection that is writing: https://sqlite.org/c3ref/backup_finish.html#sqlite3backupstep."""
+def _is_writing(connection: Connection, database: str) -> bool:
+    """Returns whether the connection has a write transaction, which Python doesn't expose.
+
+    The check starts a backup, which changes nothing. SQLite rejects a backup step from a connection that is writing:
+    https://sqlite.org/c3ref/backup_finish.html#sqlite3backupstep.
+    """
 
     def stop(status: int, *_: int) -> None:
-        raise _Stepped(status)
+        raise _StopBackup(status)
 
     dialect = connection.dialect
     driver: Any = connection.connection.driver_connection
@@ -83,7 +86,7 @@ def _writes(connection: Connection, database: str) -> bool:
             backup = driver.backup(target, pages=1, progress=stop, name=database)
             if dialect.is_async:
                 await_only(backup)
-        except _Stepped as step:
+        except _StopBackup as step:
             return step.args[0] in SQLITE_LOCK_ERRORS
         except module.OperationalError:  # SQLCipher doesn't support this backup.
             pass

@@ -20,41 +20,41 @@ SAVEPOINT = re.compile(r"(SAVEPOINT|RELEASE SAVEPOINT|ROLLBACK TO SAVEPOINT) (\w
 
 
 class LateBegin:
-    """Listens to one transaction of a connection."""
+    """Restarts one transaction after each read, until that transaction writes."""
 
     is_empty = False
     """Whether the transaction has restarted, and SQLAlchemy has sent nothing but savepoints since."""
 
     def __init__(self, connection: Connection) -> None:
-        self._opening: List[str] = ["BEGIN"] if in_sqlite_transaction(connection) else []
+        self._begin_statements: List[str] = ["BEGIN"] if in_sqlite_transaction(connection) else []
         """The statements that began the transaction and its savepoints."""
-        self._stays = False
+        self._is_stopped = False
 
-    def after(self, connection: Connection, cursor: Any, sql: str, values: Any, context: Any, *_: Any) -> None:
-        if self._stays:
+    def after_execute(self, connection: Connection, cursor: Any, sql: str, values: Any, context: Any, *_: Any) -> None:
+        if self._is_stopped:
             return
         if savepoint := SAVEPOINT.match(sql):
-            return self._note(*savepoint.groups())
+            return self._track_savepoint(*savepoint.groups())
         if not in_sqlite_transaction(connection):
             return
         # SQLAlchemy reads a column default directly from the cursor, and then writes.
         is_read = context is not None and not context.is_crud and cursor.description is not None
-        if not is_read or not self._opening or writes_to_sqlite(connection):
-            return self.stay()
+        if not is_read or not self._begin_statements or writes_to_sqlite(connection):
+            return self.stop_restarting()
         # A cursor with unread rows would carry its read lock into the new transaction.
         context.cursor_fetch_strategy = FullyBufferedCursorFetchStrategy(cursor, cursor.description, cursor.fetchall())
-        execute_raw(connection, "COMMIT", *self._opening)
+        execute_raw(connection, "COMMIT", *self._begin_statements)
         self.is_empty = True
 
-    def stay(self, *_: Any) -> None:
+    def stop_restarting(self, *_: Any) -> None:
         """Stops restarting the transaction."""
-        self._stays, self.is_empty = True, False
+        self._is_stopped, self.is_empty = True, False
 
-    def _note(self, operation: str, name: str) -> None:
-        made = f"SAVEPOINT {name}"
+    def _track_savepoint(self, operation: str, name: str) -> None:
+        statement = f"SAVEPOINT {name}"
         if operation == "SAVEPOINT":
-            self._opening.append(made)
-        elif made in self._opening:
-            del self._opening[self._opening.index(made) + operation.startswith("ROLLBACK") :]
+            self._begin_statements.append(statement)
+        elif statement in self._begin_statements:
+            del self._begin_statements[self._begin_statements.index(statement) + operation.startswith("ROLLBACK") :]
         else:
-            self.stay()
+            self.stop_restarting()

@@ -26,9 +26,9 @@ from sqlalchemy.sql.expression import ReleaseSavepointClause, RollbackToSavepoin
 
 from ..work import Work
 from .database import SqlalchemyDatabase, records_on
+from .dedicated_connection import listen
 from .deferred_commits import DeferredCommits
 from .drivers import execute_raw, in_sqlite_transaction, is_autocommit, rows_changed
-from .extra import listen
 from .late_begin import LateBegin
 
 SAVEPOINTS = SavepointClause, ReleaseSavepointClause, RollbackToSavepointClause
@@ -41,8 +41,7 @@ class Changes(IntEnum):
 
 
 class LastCommit(Enum):
-    """The state of a *last commit*, which is one that starts after the response is known. The first success
-    is final."""
+    """The state of a commit that starts after the response is known. SUCCEEDED never changes again."""
 
     BEGUN, SUCCEEDED, FAILED = range(3)
 
@@ -68,7 +67,7 @@ class ViewSession:
         self._deferred = DeferredCommits(session, self._connect) if defers and not is_begun else None
         self._connection: Optional[Connection] = None
         self._late_begin: Optional[LateBegin] = None
-        self._rows_changed = 0  # This is the count at the start of the transaction.
+        self._rows_changed = 0  # This is SQLite's count of changed rows at the start of the transaction.
         self._listeners: List[Tuple[Any, str, Callable[..., None]]] = []
         self._changes = Changes.NONE  # These are the changes since the latest commit or rollback.
         self._committed: Optional[Changes] = None  # This is the maximum over all commits, or None before the first.
@@ -77,18 +76,18 @@ class ViewSession:
 
     def start(self) -> None:
         session = self._session
-        self._listen(session, "after_begin", self._watch)
+        self._listen(session, "after_begin", self._attach)
         self._listen(session, "before_commit", self._mark)
         self._listen(session, "after_commit", self._after_commit)
         self._listen(session, "after_transaction_end", self._after_transaction)
         if session.in_transaction():
-            self._watch(session, None, self._connect())
+            self._attach(session, None, self._connect())
         if self._deferred is not None:
-            locks = self._work.policy.only_database
-            self._deferred.start(self._end_changes, locks=locks, is_shared=bool(self._database.file))
+            may_lock = self._work.policy.only_database
+            self._deferred.start(self._end_changes, may_lock=may_lock, is_shared=bool(self._database.file))
 
     @property
-    def is_undone(self) -> bool:
+    def is_rolled_back(self) -> bool:
         return self.last_commit is LastCommit.FAILED
 
     @property
@@ -110,7 +109,7 @@ class ViewSession:
 
     @property
     def _has_changed_rows(self) -> bool:
-        """SQLite's counter includes writes through the driver's raw cursor."""
+        """Whether SQLite reports changed rows, which includes writes through the driver's raw cursor."""
         return self._connection is not None and rows_changed(self._connection) > self._rows_changed
 
     @property
@@ -123,22 +122,22 @@ class ViewSession:
         """Whether the view has commits that can still be rolled back."""
         return self._deferred is not None and self._deferred.has_commits
 
-    def expects_answer(self) -> None:
-        """Makes the next commit final, because the response is known."""
+    def make_next_commit_final(self) -> None:
+        """Lets the next commit reach the database, because the response is known."""
         if self._deferred is not None:
-            self._deferred.is_due = True
+            self._deferred.next_commit_is_final = True
 
-    def end(self, *, undoes: bool, is_streaming: bool = False) -> None:
-        self._database.call(lambda: self._end(undoes, is_streaming))
+    def end(self, *, rolls_back: bool, is_streaming: bool = False) -> None:
+        self._database.call(lambda: self._end(rolls_back, is_streaming))
 
-    def _end(self, undoes: bool, is_streaming: bool) -> None:
+    def _end(self, rolls_back: bool, is_streaming: bool) -> None:
         try:
             if is_streaming and self._has_uncommitted_writes:
-                self.expects_answer()
+                self.make_next_commit_final()
             elif self._deferred is not None:
                 deferred, self._deferred = self._deferred, None
-                deferred.end(undoes)
-            elif undoes and self._session.in_transaction():
+                deferred.end(rolls_back)
+            elif rolls_back and self._session.in_transaction():
                 self._session.rollback()
         finally:
             while self._listeners and not is_streaming:
@@ -151,7 +150,7 @@ class ViewSession:
     def _connect(self, **options: Any) -> Connection:
         return self._session.connection(bind_arguments={"bind": self._database.bind}, execution_options=options or None)
 
-    def _watch(self, session: Session, transaction: object, connection: Connection) -> None:
+    def _attach(self, session: Session, transaction: object, connection: Connection) -> None:
         if connection.engine is self._database.bind.engine:
             is_new, self._connection = connection is not self._connection, connection
             self._listen(connection, "after_cursor_execute", self._after_execute)
@@ -159,14 +158,14 @@ class ViewSession:
             if is_new:
                 self._rows_changed = rows_changed(connection)
             policy = self._work.policy
-            may_call_provider = policy.is_key_needed and policy.atomic is not False and not policy.only_database
+            may_call_provider = policy.requires_key and policy.atomic is not False and not policy.only_database
             if is_new and may_call_provider and policy.repeatable:
                 _begin_on_sqlite(connection)
             if is_new and may_call_provider and self._database.file:
-                self._late_begin = late = LateBegin(connection)
-                self._listen(connection, "after_cursor_execute", late.after)
-                self._listen(connection, "commit", late.stay)
-                self._listen(connection, "rollback", late.stay)
+                self._late_begin = late_begin = LateBegin(connection)
+                self._listen(connection, "after_cursor_execute", late_begin.after_execute)
+                self._listen(connection, "commit", late_begin.stop_restarting)
+                self._listen(connection, "rollback", late_begin.stop_restarting)
 
     def _after_execute(self, connection: Connection, cursor: Any, sql: str, values: Any, context: Any, *_: Any) -> None:
         """Tracks writes. Textual SQL may do anything, but if it only returns rows, it doesn't delay the response."""
@@ -186,7 +185,7 @@ class ViewSession:
     def _mark(self, session: Session) -> None:
         if session.in_nested_transaction():
             return
-        if self._work.answer is not None and self.last_commit is None:
+        if self._work.response is not None and self.last_commit is None:
             self.last_commit = LastCommit.BEGUN
         session.flush()
         connection = self._connection
@@ -205,11 +204,11 @@ class ViewSession:
         if self.last_commit is not None:
             self.last_commit = LastCommit.SUCCEEDED
         self._is_marked = False
-        self._end_changes(stay=True)
+        self._end_changes(is_committed=True)
 
-    def _end_changes(self, stay: bool) -> None:
+    def _end_changes(self, is_committed: bool) -> None:
         """Records that the view has committed or discarded its changes so far."""
-        if stay:
+        if is_committed:
             self._committed = max(self._committed or Changes.NONE, self._changes)
         self._changes = Changes.NONE
 
@@ -218,21 +217,27 @@ class ViewSession:
             if self.last_commit is LastCommit.BEGUN:
                 self.last_commit = LastCommit.FAILED
             self._connection, self._is_marked = None, False
-            self._end_changes(stay=False)
+            self._end_changes(is_committed=False)
 
 
 def _begin_on_sqlite(connection: Connection) -> None:
-    """Python's driver begins no transaction for a savepoint, so releasing the view's own savepoint would commit rows
-    that a failure has to roll back. This BEGIN takes no lock."""
+    """Begins a transaction on SQLite, without taking a lock.
+
+    Python's driver begins none for a savepoint, so releasing the view's own savepoint would commit rows that a failure
+    has to roll back.
+    """
     if connection.dialect.name == "sqlite" and not (in_sqlite_transaction(connection) or is_autocommit(connection)):
         execute_raw(connection, "BEGIN")
 
 
 def _is_read(compiled: Any, sql: str) -> bool:
-    """``is_select`` alone isn't enough: it is also true for ``text("UPDATE … RETURNING id").columns(…)``."""
+    """Returns whether a statement only reads. ``is_select`` is also true for ``text("UPDATE … RETURNING
+    id").columns(…)``."""
     statement = getattr(compiled, "statement", None)
     if not getattr(statement, "is_select", False):
         return False
     if sql.lstrip()[:6].upper() == "SELECT":
         return True
-    return all(isinstance(it, GenerativeSelect) for it in (statement, *(cte.element for cte in compiled.ctes or ())))
+    return all(
+        isinstance(part, GenerativeSelect) for part in (statement, *(cte.element for cte in compiled.ctes or ()))
+    )

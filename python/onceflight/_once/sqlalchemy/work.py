@@ -1,4 +1,7 @@
-"""The `Work` of a view with an optional session, which may already be in a transaction when the key is claimed."""
+"""Extends `Work` for a view with a SQLAlchemy session.
+
+The session may already be in a transaction when the key is claimed, because dependencies or hooks have used it.
+"""
 
 from __future__ import annotations
 
@@ -30,11 +33,11 @@ class LockVersion(NamedTuple):
 class SessionWork(Work):
     database: SqlalchemyDatabase
     transaction: Optional[ViewSession]
-    # This is SQLite's data version while the view's dependencies held the write lock.
+    # SQLite's data version from the time when the view's dependencies held the write lock.
     _version: Optional[int] = None
 
     has_early_checks = False
-    """Whether dependencies that may have checked the order ran before the lock was acquired."""
+    """Whether dependencies ran before the lock was acquired, and so may have validated data that has since changed."""
     lock_version: Optional[LockVersion] = None
     """The lock's state before those dependencies ran, if ``look_up`` was able to read it."""
 
@@ -66,7 +69,7 @@ class SessionWork(Work):
                 isinstance(error, LeaseLost) or is_unavailable(error) or is_contention(getattr(error, "orig", None))
             ):
                 raise
-            self.early_response = self.refuse(BUSY)
+            self.early_response = self.rejection(BUSY)
 
     def _start(self) -> None:
         """Raises LeaseLost if the request has read data that the previous holder of its lock may have changed."""
@@ -86,8 +89,11 @@ class SessionWork(Work):
         return self.has_early_checks and self.has_waited_for_lock
 
     def _has_outdated_snapshot(self) -> bool:
-        """Above READ COMMITTED, a transaction that began before the lock was released would still see an unpaid order.
-        Restarting it would discard its row locks and ``SET LOCAL`` settings. On SQLite, the claim has restarted it."""
+        """Returns whether the session's snapshot is older than the lock's latest commit.
+
+        Above READ COMMITTED, such a transaction would still see a paid order as unpaid. It can't be restarted, because
+        that would discard its row locks and ``SET LOCAL`` settings. On SQLite, the claim has restarted it.
+        """
         attempts, granted = self.attempts, self._granted
         if attempts is None or granted is None or attempts.stored is None or self.database.dialect == "sqlite":
             return False
@@ -107,12 +113,14 @@ class SessionWork(Work):
             return True
         if self.request.lock is not None:
             with suppress(Unavailable, Contention):  # The claim reports these.
-                self.database.transact(self._note_lock_version)
+                self.database.transact(self._read_lock_version)
         return False
 
     def _look_up_with_write_lock(self) -> bool:
-        """Returns whether the session holds SQLite's write lock. If so, waiting would block the leader, so only a
-        finished request is looked up, on the session's own connection."""
+        """Looks up the key on the session's connection if that holds SQLite's write lock, and returns whether it does.
+
+        Only a finished request counts, because waiting with the write lock would block the leader.
+        """
         connection = self._connection()
         if connection is None or not has_write_lock(connection):
             _restart_transaction(connection)
@@ -120,10 +128,10 @@ class SessionWork(Work):
         records = records_on(connection)
         found = self._claimant.find(records) if records.has_tables() else None
         if isinstance(found, StoredResponse) or found == MISMATCH:
-            self._accept(found if isinstance(found, StoredResponse) else MISMATCH)
+            self._handle_outcome(found if isinstance(found, StoredResponse) else MISMATCH)
         return True
 
-    def _note_lock_version(self, records: Records) -> None:
+    def _read_lock_version(self, records: Records) -> None:
         if self.request.lock is not None and self.attempts is not None:
             self.lock_version = LockVersion(self.request.lock, self.attempts.read(records))
 
@@ -146,7 +154,7 @@ class SessionWork(Work):
             if locked is None or database.call(lambda: _version_of(locked)) != self._version:
                 database.call(lambda: _restart_transaction(self._connection()))
                 self.fail(LeaseLost())
-                self.early_response = self.refuse(BUSY)
+                self.early_response = self.rejection(BUSY)
 
     def _prepare_for_claim(self) -> None:
         connection = self._connection()

@@ -32,24 +32,24 @@ CHECKS = "onceflight.checks"
 
 
 def decorate(
-    view: Callable[..., Any], policy: Policy, shown: inspect.Signature, user: Optional[str] = None
+    view: Callable[..., Any], policy: Policy, public_signature: inspect.Signature, user: Optional[str] = None
 ) -> Callable[..., Any]:
-    """Wraps an endpoint. ``shown`` is the signature that the framework sees."""
+    """Wraps an endpoint. ``public_signature`` is the signature that the framework sees."""
     if inspect.isgeneratorfunction(view) or inspect.isasyncgenfunction(view):
         raise TypeError(f"@once can't decorate {view.__qualname__}, which yields: return a StreamingResponse")
     variable = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
     signature = inspect.signature(view)
-    needed = [name for name, it in signature.parameters.items() if it.kind not in variable]
+    required = [name for name, each in signature.parameters.items() if each.kind not in variable]
 
     @wraps(view)
     def run(*arguments: Any, **names: Any) -> Any:
         request = names.pop(REQUEST, None)
         names = {name: value for name, value in names.items() if name not in HIDDEN}
         bound = signature.bind_partial(*arguments, **names).arguments
-        # FastAPI passes the request to only one parameter, so the endpoint's own needs a copy.
+        # FastAPI fills only one parameter with the request, so the endpoint's own request parameter is filled here.
         if request is not None:
-            own = {name: request for name in needed if name not in bound}
-            names, bound = {**names, **own}, {**bound, **own}
+            missing = {name: request for name in required if name not in bound}
+            names, bound = {**names, **missing}, {**bound, **missing}
         request = request or next((value for value in bound.values() if isinstance(value, Request)), None)
         if request is None or "app" not in request.scope:  # A test calls the endpoint directly.
             return view(*arguments, **names)
@@ -57,7 +57,7 @@ def decorate(
         return _run(view, policy, request, {**request.path_params, **bound}, caller, partial(view, *arguments, **names))
 
     request = inspect.Parameter(REQUEST, inspect.Parameter.KEYWORD_ONLY, annotation=Request)
-    setattr(run, "__signature__", with_parameter(shown, request))  # noqa: B010
+    setattr(run, "__signature__", with_parameter(public_signature, request))  # noqa: B010
     setattr(run, POLICY, policy)
     setattr(view, DECLARED, True)
     # The framework has to await the wrapper's result.
@@ -81,7 +81,7 @@ async def _run(
         return await (call() if is_async else run_in_threadpool(call))
     if exchange is None:
         raise RuntimeError("@once needs the middleware: app.add_middleware(IdempotencyMiddleware)")
-    middleware.warn_of_duplicate_name(view, f"{view.__module__}.{view.__qualname__}", policy)
+    middleware.warn_if_duplicate_name(view, f"{view.__module__}.{view.__qualname__}", policy)
     bind, session = database_of(request, names, middleware.db)
     if bind is None:
         raise RuntimeError(
@@ -99,47 +99,47 @@ async def _run(
         returned = await exchange.run(work, call, is_async=is_async)
     except NothingHappened as error:
         # FastAPI would send any other value with a success status.
-        return error.response if isinstance(error.response, Response) else response_of(work.refuse(NOT_EXECUTED))
+        return error.response if isinstance(error.response, Response) else response_of(work.rejection(NOT_EXECUTED))
     return returned if work.early_response is None else response_of(work.early_response)
 
 
 def with_parameter(signature: inspect.Signature, parameter: inspect.Parameter) -> inspect.Signature:
     """Appends a parameter, but keeps ``**names`` last."""
     parameters = list(signature.parameters.values())
-    index = len(parameters) - any(it.kind is inspect.Parameter.VAR_KEYWORD for it in parameters)
+    index = len(parameters) - any(each.kind is inspect.Parameter.VAR_KEYWORD for each in parameters)
     return signature.replace(parameters=[*parameters[:index], parameter, *parameters[index:]])
 
 
 def response_of(answer: Answer) -> Response:
     response = Response(answer.body, answer.code)
-    kept = [pair for pair in answer.headers if pair[0].lower() != "content-length"]
-    response.raw_headers = encoded([*kept, ("content-length", str(len(answer.body)))])
+    headers = [pair for pair in answer.headers if pair[0].lower() != "content-length"]
+    response.raw_headers = encoded([*headers, ("content-length", str(len(answer.body)))])
     return response
 
 
 def database_of(
     request: Request, names: Mapping[str, Any], db: Any
 ) -> Tuple[Union[Engine, Connection, None], Optional[Session]]:
-    given = [*names.values(), *getattr(request.state, "_state", {}).values()]
+    candidates = [*names.values(), *getattr(request.state, "_state", {}).values()]
     # A repository may hold the session.
-    given += [part for value in given for part in getattr(value, "__dict__", {}).values()]
-    for value in given:
+    candidates += [part for value in candidates for part in getattr(value, "__dict__", {}).values()]
+    for value in candidates:
         if isinstance(value, scoped_session):
             value = value()
-        if _is(value, "AsyncSession"):
+        if _is_asyncio_class(value, "AsyncSession"):
             value = value.sync_session
         if isinstance(value, Session):
             return value.get_bind(), value
-    return db.sync_engine if _is(db, "AsyncEngine") else db, None
+    return db.sync_engine if _is_asyncio_class(db, "AsyncEngine") else db, None
 
 
-def is_session_type(kind: Any) -> bool:
+def is_session_type(cls: Any) -> bool:
     module = sys.modules.get("sqlalchemy.ext.asyncio")
-    kinds = (Session, scoped_session, *([module.AsyncSession] if module else []))
-    return any(base in kinds for base in getattr(kind, "__mro__", ()))
+    session_types = (Session, scoped_session, *([module.AsyncSession] if module else []))
+    return any(base in session_types for base in getattr(cls, "__mro__", ()))
 
 
-def _is(value: Any, name: str) -> bool:
+def _is_asyncio_class(value: Any, name: str) -> bool:
     """Checks for a class of ``sqlalchemy.ext.asyncio`` without importing that module, which needs extra packages."""
     module = sys.modules.get("sqlalchemy.ext.asyncio")
     return module is not None and isinstance(value, getattr(module, name))

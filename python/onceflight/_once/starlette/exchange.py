@@ -1,4 +1,4 @@
-"""One Starlette or FastAPI request, from its claim to its response. A waiting request occupies no thread."""
+"""Tracks one Starlette or FastAPI request from its claim to its response. A waiting request occupies no thread."""
 
 from __future__ import annotations
 
@@ -9,14 +9,15 @@ from typing import Any, Callable, Mapping, NamedTuple, Optional
 from anyio import CancelScope, CapacityLimiter, from_thread, sleep, to_thread
 from starlette.concurrency import run_in_threadpool
 
-from ..._asgi_response import Client, Collector, Message, Receive, Scope, Send, tell
+from ..._asgi_response import Client, Collector, Message, Receive, Scope, Send
+from ..._asgi_response import tell as send_response
 from ..._http import cors
 from ..._http.rules import NO_RESPONSE, Answer
 from ..database import T
 from ..forms import has_errors
 from ..sqlalchemy.work import SessionWork
 
-GRACE = 0.5
+COMMIT_WAIT = 0.5
 """The number of seconds that a response waits for a dependency to start its commit. FastAPI runs background tasks
 first, and those must not delay the client."""
 
@@ -34,10 +35,10 @@ class Exchange:
     def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
         self._scope, self._receive, self._send = scope, receive, send
         self._active: Optional[ActiveRequest] = None
-        self._has_returned = False  # This refers to the endpoint.
-        self._late: Optional[Answer] = None  # This response waits for a dependency's commit.
-        # This task sends the response if that commit doesn't start.
-        self._early: Optional[asyncio.Task[None]] = None
+        self._endpoint_returned = False
+        self._pending_response: Optional[Answer] = None  # This response is held back until a dependency has committed.
+        # This task sends the pending response if that commit doesn't start in time.
+        self._early_send: Optional[asyncio.Task[None]] = None
         self._is_sent = False
         self._lock, self._in_thread = Lock(), False
         self._cancelled: Optional[BaseException] = None
@@ -59,49 +60,50 @@ class Exchange:
         thread that obtains the lead calls the endpoint directly, without waiting for the event loop or another thread.
         """
         client = Client(self._receive, self._send, work.finish_within)
-        it = ActiveRequest(work, client, Collector(self._scope["method"], work, _in_shielded_thread, client))
+        active = ActiveRequest(work, client, Collector(self._scope["method"], work, _in_shielded_thread, client))
 
         def claim() -> Any:
             work.claim()
-            return self._call_in_thread(it, endpoint) if work.leads and not is_async else None
+            return self._call_in_thread(active, endpoint) if work.is_leader and not is_async else None
 
         returned = None
         try:
-            for pause in work.backoff():
-                await sleep(pause)
+            for delay in work.backoff():
+                await sleep(delay)
                 returned = await run_in_threadpool(claim)
             if work.early_response is not None:
                 return None
-            if is_async and self._enter(it):
+            if is_async and self._enter(active):
                 returned = await endpoint()
         except BaseException as error:
             work.error = error
             with self._lock:
                 if self._in_thread:
                     self._cancelled, self._active = error, None
-                elif work.leave():
+                elif work.cancel():
                     self._active = None
             raise
-        self._has_returned = True
+        self._endpoint_returned = True
         context = getattr(returned, "context", None)
         work.shows_errors = isinstance(context, Mapping) and has_errors(context.values())
         return returned
 
-    def _enter(self, it: ActiveRequest) -> bool:
-        if not it.work.enter():
+    def _enter(self, active: ActiveRequest) -> bool:
+        if not active.work.enter():
             return False
-        self._active = it
+        self._active = active
         # Without these extensions, the response arrives as bytes and never as a file path.
         extensions = self._scope.get("extensions") or {}
-        kept = {name: value for name, value in extensions.items() if not name.startswith("http.response.")}
-        self._scope["extensions"] = kept
+        others = {name: value for name, value in extensions.items() if not name.startswith("http.response.")}
+        self._scope["extensions"] = others
         return True
 
-    def _call_in_thread(self, it: ActiveRequest, endpoint: Callable[[], Any]) -> Any:
-        """A thread can't be interrupted, so a cancelled request holds its key until the endpoint returns."""
+    def _call_in_thread(self, active: ActiveRequest, endpoint: Callable[[], Any]) -> Any:
+        """Calls a synchronous endpoint. A thread can't be interrupted, so even a cancelled request holds its key until
+        the endpoint returns."""
         _check_cancelled()
         with self._lock:
-            self._in_thread = self._enter(it)
+            self._in_thread = self._enter(active)
             if not self._in_thread:
                 return None
         try:
@@ -110,93 +112,105 @@ class Exchange:
             with self._lock:
                 self._in_thread, cancelled = False, self._cancelled
             if cancelled is not None:
-                it.work.fail(cancelled)
+                active.work.fail(cancelled)
 
     # Called by the middleware
 
     async def receive(self) -> Message:
         """Hides a disconnect from a streaming response, so that the stream runs to completion."""
         message = await self._receive()
-        it = self._active
-        if message["type"] != "http.disconnect" or it is None or not self._has_returned or not running_loop():
+        active = self._active
+        if message["type"] != "http.disconnect" or active is None or not self._endpoint_returned or not running_loop():
             return message
-        it.client.leave(is_closed=False)
-        return await it.client.disconnect()
+        active.client.leave(is_closed=False)
+        return await active.client.disconnect()
 
     async def send(self, message: Message) -> None:
-        it = self._active
-        if it is None:
+        active = self._active
+        if active is None:
             await self._send(message)
-        elif await it.collector.send(message):
-            await self._take(it)
+        elif await active.collector.send(message):
+            await self._on_response(active)
 
-    async def _take(self, it: ActiveRequest) -> None:
+    async def _on_response(self, active: ActiveRequest) -> None:
         """Handles a complete response."""
-        answer, view = it.collector.whole(), it.work.transaction
-        if answer is None or view is None or not view.awaits_commit or (verdict := it.work.note_answer(answer)).undoes:
-            await self._finish(it, answer)
+        response, transaction = active.collector.whole(), active.work.transaction
+        if (
+            response is None
+            or transaction is None
+            or not transaction.awaits_commit
+            or (verdict := active.work.set_response(response)).undoes
+        ):
+            await self._finish(active, response)
             return
-        view.expects_answer()
-        self._late = answer
-        if not it.collector.has_sent and not view.has_deferred_commits and running_loop():
-            self._early = asyncio.ensure_future(self._send_early(it, answer.with_keep_header(verdict.keep_header)))
+        transaction.make_next_commit_final()
+        self._pending_response = response
+        if not active.collector.has_sent and not transaction.has_deferred_commits and running_loop():
+            self._early_send = asyncio.ensure_future(
+                self._send_early(active, response.with_keep_header(verdict.keep_header))
+            )
 
     async def end(self) -> None:
         """Finishes the request after the application has returned."""
-        if self._early is not None and self._is_sent:
-            await self._early
-        elif self._early is not None:
-            self._early.cancel()
-        if self._active is not None and self._late is not None:
-            await self._finish(self._active, self._late)
+        if self._early_send is not None and self._is_sent:
+            await self._early_send
+        elif self._early_send is not None:
+            self._early_send.cancel()
+        if self._active is not None and self._pending_response is not None:
+            await self._finish(self._active, self._pending_response)
         elif self._active is not None:
-            await self.fail(RuntimeError("the application returned before its response was whole"))
+            await self.fail(RuntimeError("the application returned before its response was complete"))
 
     async def fail(self, error: BaseException) -> bool:
-        """Settles a failed request. Returns True if the error only ends a stream that was abandoned after
-        its timeout."""
-        it, self._active = self._active, None
-        if it is None:
+        """Settles a failed request.
+
+        Returns True if the error can be ignored, because it only ends a stream that timed out after its client
+        disconnected.
+        """
+        active, self._active = self._active, None
+        if active is None:
             return False
-        it.client.end()
-        if it.client.is_overdue and isinstance(error, Exception):
-            await it.collector.break_off()
+        active.client.end()
+        if active.client.is_overdue and isinstance(error, Exception):
+            await active.collector.break_off()
             return True
-        if self._early is not None and not self._is_sent:
-            self._early.cancel()
-        await _in_shielded_thread(lambda: it.work.fail(error))
+        if self._early_send is not None and not self._is_sent:
+            self._early_send.cancel()
+        await _in_shielded_thread(lambda: active.work.fail(error))
         if isinstance(error, Exception):
-            await self._send_failure(it, self._late)
+            await self._send_failure(active, self._pending_response)
         return False
 
-    async def _send_early(self, it: ActiveRequest, answer: Answer) -> None:
-        await asyncio.sleep(GRACE)
-        if it.work.transaction is not None and it.work.transaction.last_commit is None:
+    async def _send_early(self, active: ActiveRequest, response: Answer) -> None:
+        await asyncio.sleep(COMMIT_WAIT)
+        if active.work.transaction is not None and active.work.transaction.last_commit is None:
             self._is_sent = True
-            await tell(answer, self._scope["method"], it.client.send)
+            await send_response(response, self._scope["method"], active.client.send)
 
-    async def _finish(self, it: ActiveRequest, answer: Optional[Answer]) -> None:
+    async def _finish(self, active: ActiveRequest, response: Optional[Answer]) -> None:
         self._active = None
         try:
-            first = await it.collector.end(answer)
+            unsent = await active.collector.end(response)
         except Exception:
-            await self._send_failure(it, answer)
+            await self._send_failure(active, response)
             raise
         else:
-            if first is not None and not self._is_sent:
-                await tell(first, self._scope["method"], self._send)
+            if unsent is not None and not self._is_sent:
+                await send_response(unsent, self._scope["method"], self._send)
         finally:
-            it.client.end()
+            active.client.end()
 
-    async def _send_failure(self, it: ActiveRequest, answer: Optional[Answer]) -> None:
-        if not it.collector.has_sent and not self._is_sent:
-            lost = cors.granted(it.work.refuse(NO_RESPONSE), [] if answer is None else answer.headers)
-            await tell(lost, self._scope["method"], self._send)
+    async def _send_failure(self, active: ActiveRequest, response: Optional[Answer]) -> None:
+        if not active.collector.has_sent and not self._is_sent:
+            rejection = cors.granted(active.work.rejection(NO_RESPONSE), [] if response is None else response.headers)
+            await send_response(rejection, self._scope["method"], self._send)
 
 
 async def _in_shielded_thread(call: Callable[[], T]) -> T:
-    """Calls on a dedicated thread, so that a request settles even if it is cancelled, or if all of the framework's
-    threads are waiting for its connection."""
+    """Calls a function on a dedicated thread, shielded from cancellation.
+
+    A request must settle even if it is cancelled, or if all of the framework's threads are waiting for its connection.
+    """
     with CancelScope(shield=True):
         called = to_thread.run_sync(call, limiter=CapacityLimiter(1))
         result = await (asyncio.shield(called) if running_loop() else called)

@@ -80,10 +80,14 @@ def with_lookup(view: Callable[..., Any], policy: Policy, signature: Signature, 
         added.insert(0, Parameter(SESSION, Parameter.KEYWORD_ONLY, default=nested))
     # The ``self`` of a method has to stay first and positional. FastAPI passes all other parameters by name.
     parameters = list(signature.parameters.values())
-    receiver = [it for it in parameters[:1] if it.name == "self" or it == Parameter(it.name, it.POSITIONAL_OR_KEYWORD)]
-    named = {it.name: _keyword_only(it) for it in parameters[len(receiver) :]}
+    positional = [
+        each
+        for each in parameters[:1]
+        if each.name == "self" or each == Parameter(each.name, each.POSITIONAL_OR_KEYWORD)
+    ]
+    named = {each.name: _keyword_only(each) for each in parameters[len(positional) :]}
     first = [named.pop(name) for name in early]
-    return signature.replace(parameters=[*receiver, *first, *added, *named.values()])
+    return signature.replace(parameters=[*positional, *first, *added, *named.values()])
 
 
 async def _look_up(
@@ -96,7 +100,7 @@ async def _look_up(
     bind, session = database_of(request, names, middleware.db)
     if bind is None or callable(policy.key) or policy.is_repeatable and session is None:
         return
-    middleware.warn_of_duplicate_name(view, f"{view.__module__}.{view.__qualname__}", policy)
+    middleware.warn_if_duplicate_name(view, f"{view.__module__}.{view.__qualname__}", policy)
     route = _if_known(lambda: policy.route(view.__qualname__, names, view.__module__))
     if policy.key is not None and route is None:
         return
@@ -110,8 +114,8 @@ async def _look_up(
         # Anyone can guess a route's key, so a later dependency may be all that protects the stored response.
         return
     work = SessionWork(named, policy, SqlalchemyDatabase(bind, running_loop()), session)
-    for pause in work.backoff():
-        await sleep(pause)
+    for delay in work.backoff():
+        await sleep(delay)
         if not await run_in_threadpool(work.look_up):
             break
     if work.early_response is not None:
@@ -174,7 +178,7 @@ def _dependencies(call: Callable[..., Any]) -> Iterator[Dependency]:
         return
     for parameter in parameters:
         kind, *metadata = _annotation(call, parameter)
-        markers = [it for it in (*metadata, parameter.default) if isinstance(it, params.Depends)]
+        markers = [each for each in (*metadata, parameter.default) if isinstance(each, params.Depends)]
         if markers:
             yield Dependency(parameter.name, markers[-1], kind)
 

@@ -11,7 +11,7 @@ from ..._asgi_response import App, Receive, Scope, Send, changed, header_of
 from ..._common.checks import Duration
 from ..._http.pages import Document, Page
 from ..._http.rules import ATTEMPT, OFF, VIEW, requirement_of
-from ..forms import HAS_KEY, outgoing
+from ..forms import HAS_KEY, adjust_headers
 from ..options import Options
 from ..policy import Policy, check_order
 from .exchange import Exchange
@@ -59,9 +59,9 @@ class IdempotencyMiddleware:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or "headers" not in scope:
             return await self.app(scope, receive, send)
-        shown: List[bool] = scope.setdefault(HAS_KEY, [])  # Copies of the scope share this list.
+        has_key: List[bool] = scope.setdefault(HAS_KEY, [])  # Copies of the scope share this list.
         is_for_proxy = header_of(scope, ATTEMPT) is not None
-        send = changed(lambda head: outgoing(head, bool(shown), is_for_proxy), send)
+        send = changed(lambda head: adjust_headers(head, bool(has_key), is_for_proxy), send)
         if requirement_of(scope["method"]) == OFF:
             return await self.app(scope, receive, send)
         if not self._is_checked:
@@ -78,11 +78,11 @@ class IdempotencyMiddleware:
         else:
             await exchange.end()
 
-    def warn_of_duplicate_name(self, view: Callable[..., Any], name: str, policy: Policy) -> None:
+    def warn_if_duplicate_name(self, view: Callable[..., Any], name: str, policy: Policy) -> None:
         """Warns if two endpoints have the same name, as all endpoints from one factory function do."""
         if policy.key is None or policy.name is not None or getattr(policy.key, "__closure__", None):
             return
         key = policy.key if isinstance(policy.key, str) else id(getattr(policy.key, "__code__", policy.key))
         if self._views.setdefault((name, key), view) is not view:
-            text = f"two endpoints are called {name}, and share their keys, unless @once gives each a name="
+            text = f"two endpoints are named {name}, so they share their keys. Name each with @once(name=...)"
             warnings.warn(text, RuntimeWarning, stacklevel=2)

@@ -17,7 +17,7 @@ from ..._http.rules import key_of
 from .. import bodies
 from ..bodies import CHUNK_SIZE, Body
 from ..callers import GUEST, caller_of
-from ..forms import FIELD, FORM, is_form
+from ..forms import FORM, KEY_FIELD, is_form
 from ..naming import Head, NamedRequest
 from ..options import Options
 from ..policy import Policy, Route
@@ -29,7 +29,8 @@ IDENTITIES = ("id", "pk", "identity", "username", "sub", "email", "name")
 DISPLAY_NAME = "name "
 """The prefix of an identity that several users may share."""
 BODY = "onceflight.body"  # This scope entry caches the parsed body.
-SESSION = "onceflight.session"  # This scope entry is a copy from before the endpoint's own dependencies ran.
+# This scope entry holds a copy of the session from before the endpoint's dependencies ran.
+SESSION = "onceflight.session"
 MAX_BODY_LEN = 16 << 20
 
 
@@ -41,7 +42,7 @@ async def name_request(
     key, body = key_of(header), Body()
     if route is None and (policy.lock is None or key is not None or is_form(header("content-type") or "")):
         body = scope[BODY] = scope.get(BODY) or await _body(request)
-        key = key or body.fields.get(FIELD, key)
+        key = key or body.fields.get(KEY_FIELD, key)
         if not options.rules.check(policy.requirement, request.method, key, str(len(body.payload)), header):
             key = None
     if user is None and "user" in scope and request.user.is_authenticated:
@@ -68,7 +69,11 @@ def _session(request: Request) -> Session:
     if "session" not in request.scope:
         return NO_SESSION
     installed = getattr(request.scope.get("app"), "user_middleware", ())
-    names = [it.kwargs["session_cookie"] for it in installed if "session_cookie" in getattr(it, "kwargs", ())]
+    names = [
+        middleware.kwargs["session_cookie"]
+        for middleware in installed
+        if "session_cookie" in getattr(middleware, "kwargs", ())
+    ]
     if SESSION not in request.scope:
         request.scope[SESSION] = deepcopy(dict(request.session))
     return Session(lambda: request.scope[SESSION], lambda: request.session, names or ["session"])
@@ -92,7 +97,7 @@ async def _body(request: Request) -> Body:
         body = await _read(request)
     except HTTPException as error:  # An error such as a size limit is raised again if the endpoint reads the body.
         request._receive, body = partial(_raise, error), None
-    return body or bodies.of_length(request.headers.get("content-length"))
+    return body or bodies.from_length(request.headers.get("content-length"))
 
 
 async def _raise(error: Exception) -> Message:
@@ -104,11 +109,11 @@ async def _read(request: Request) -> Optional[Body]:
     content_type = request.headers.get("content-type", "")
     form = getattr(request, "_form", None)
     if form is not None and is_form(content_type):
-        return await run_in_threadpool(_of_form, form)
+        return await run_in_threadpool(_from_form, form)
     if request._stream_consumed and not hasattr(request, "_body"):  # A dependency has consumed the stream.
         return None
     if not is_form(content_type):
-        return bodies.of_bytes(await request.body(), content_type)
+        return bodies.from_bytes(await request.body(), content_type)
     if content_type.lower().startswith(FORM):
         await request.body()
     file = bodies.Spool()
@@ -120,9 +125,9 @@ async def _read(request: Request) -> Optional[Body]:
         form = await _parse(Request(request.scope, _replaying_receive(file, rest)))
     except (HTTPException, MultiPartException, AssertionError):
         # AssertionError means that no form parser is installed.
-        return bodies.of_bytes(await request.body(), content_type) if hasattr(request, "_body") else None
+        return bodies.from_bytes(await request.body(), content_type) if hasattr(request, "_body") else None
     try:
-        return await run_in_threadpool(_of_form, form)
+        return await run_in_threadpool(_from_form, form)
     finally:
         await form.close()
 
@@ -137,22 +142,22 @@ async def _parse(copy: Request) -> FormData:
 
 def _replaying_receive(file: IO[bytes], rest: Receive) -> Receive:
     """Returns a ``receive`` that yields the file from its start, and then the server's messages."""
-    position, is_over = 0, False
+    position, is_done = 0, False
 
     async def receive() -> Message:
-        nonlocal position, is_over
-        if is_over:
+        nonlocal position, is_done
+        if is_done:
             return await rest()
         file.seek(position)
         chunk = file.read(CHUNK_SIZE)
-        position, is_over = position + len(chunk), not chunk
-        return {"type": "http.request", "body": chunk, "more_body": not is_over}
+        position, is_done = position + len(chunk), not chunk
+        return {"type": "http.request", "body": chunk, "more_body": not is_done}
 
     return receive
 
 
-def _of_form(form: FormData) -> Body:
+def _from_form(form: FormData) -> Body:
     items = form.multi_items()
     fields = [(name, value) for name, value in items if isinstance(value, str)]
     files = [(name, value.filename or "", value.file) for name, value in items if isinstance(value, UploadFile)]
-    return bodies.of_form(fields, files)
+    return bodies.from_form(fields, files)

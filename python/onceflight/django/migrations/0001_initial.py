@@ -2,11 +2,11 @@ from typing import Any, List, Tuple
 
 from django.db import migrations, models
 
-from ..tables import make
+from ..tables import create
 
 
-def make_tables(_: Any, editor: Any) -> None:
-    make(editor.connection.alias)
+def create_tables(_: Any, editor: Any) -> None:
+    create(editor.connection.alias)
 
 
 class Migration(migrations.Migration):
@@ -14,8 +14,8 @@ class Migration(migrations.Migration):
     dependencies: List[Tuple[str, str]] = []
 
     operations = [
-        # Other programs may use them, so nothing drops them.
-        migrations.RunPython(make_tables, migrations.RunPython.noop),
+        # The reverse migration keeps the tables, because other programs may use them.
+        migrations.RunPython(create_tables, migrations.RunPython.noop),
         migrations.CreateModel(
             name="UnknownOutcome",
             fields=[

@@ -1,6 +1,7 @@
-"""The one extra connection per process, which the application's engine opens outside its pool.
+"""A dedicated connection for onceflight's short transactions, opened outside the application's pool.
 
-It ensures that a request that holds a pooled connection never waits for a second one.
+A request may already hold a pooled connection when it claims its key. If the claim needed a second one from the same
+pool, concurrent requests could exhaust the pool and deadlock.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ STALL_TIMEOUT = 2.0
 """The number of seconds without any finished transaction after which a replacement connection is opened."""
 
 
-class Extra:
-    """The extra connection and the cached state for the database behind one pool."""
+class DedicatedConnection:
+    """The dedicated connection of one pool in this process, and the cached state of its database."""
 
     file: Optional[str] = None
     has_tables = False
@@ -30,19 +31,19 @@ class Extra:
     def __init__(self, engine: Engine) -> None:
         # The copy has the application's driver, settings and listeners.
         self.pool: Optional[Pool] = engine.pool.recreate()
-        self._lock, self._taken, self._changing = Lock(), 0, Lock()
+        self._lock, self._acquisitions, self._replace_lock = Lock(), 0, Lock()
 
     @contextmanager
     def serialized(self) -> Iterator[None]:
         """Runs one transaction at a time, but replaces the lock if its holder has stalled."""
         while True:
-            lock, taken = self._lock, self._taken
+            lock, acquisitions = self._lock, self._acquisitions
             if lock.acquire(timeout=STALL_TIMEOUT):
                 break
-            with self._changing:
-                if self._lock is lock and self._taken == taken:
+            with self._replace_lock:
+                if self._lock is lock and self._acquisitions == acquisitions:
                     self._lock = Lock()
-        self._taken += 1
+        self._acquisitions += 1
         try:
             yield
         finally:
@@ -61,25 +62,27 @@ class Extra:
             self.pool.dispose()
 
 
-extras: WeakKeyDictionary[Pool, Extra] = WeakKeyDictionary()
+by_pool: WeakKeyDictionary[Pool, DedicatedConnection] = WeakKeyDictionary()
 # An engine already has a new pool when it reports its disposal.
-_of_engine: WeakKeyDictionary[Engine, Extra] = WeakKeyDictionary()
-_inherited: List[Extra] = []  # These are inherited from a fork. Closing them would close the parent's connections.
-_extras_lock = Lock()
+_by_engine: WeakKeyDictionary[Engine, DedicatedConnection] = WeakKeyDictionary()
+_inherited: List[
+    DedicatedConnection
+] = []  # Closing a connection that was inherited from a fork would close it for the parent too.
+_registry_lock = Lock()
 
 
-def extra_of(engine: Engine) -> Extra:
-    with _extras_lock:
-        extra = extras.get(engine.pool)
-        if extra is None:
+def dedicated_connection_of(engine: Engine) -> DedicatedConnection:
+    with _registry_lock:
+        dedicated = by_pool.get(engine.pool)
+        if dedicated is None:
             if engine.dialect.driver in ("pysqlite", "aiosqlite"):
                 listen(engine.pool, "checkout", _disable_autocheckpoint)
                 listen(engine.pool, "checkin", _checkpoint_if_large)
-            extra = extras[engine.pool] = _of_engine[engine] = Extra(engine)
+            dedicated = by_pool[engine.pool] = _by_engine[engine] = DedicatedConnection(engine)
             listen(engine, "engine_disposed", _dispose)
             if not engine.dialect.is_async:
-                finalize(engine.pool, extra.close).atexit = False
-        return extra
+                finalize(engine.pool, dedicated.close).atexit = False
+        return dedicated
 
 
 def listen(target: Any, name: str, listener: Any) -> bool:
@@ -90,15 +93,15 @@ def listen(target: Any, name: str, listener: Any) -> bool:
 
 
 def _dispose(engine: Engine) -> None:
-    if engine in _of_engine:
-        _of_engine.pop(engine).close()
+    if engine in _by_engine:
+        _by_engine.pop(engine).close()
 
 
 def _reset_if_forked() -> None:
-    global _extras_lock
-    _extras_lock = Lock()
-    _inherited.extend(extras.values())
-    extras.clear()
+    global _registry_lock
+    _registry_lock = Lock()
+    _inherited.extend(by_pool.values())
+    by_pool.clear()
 
 
 fork.in_child(_reset_if_forked)
