@@ -70,8 +70,8 @@ def c_tests(libraries: str, options: str = "") -> Lane:
 
 # These files start first, so that the run doesn't end with one of them running alone.
 SLOWEST_PYTHON_TESTS = (
-    "sqlalchemy django http_clients framework_conformance store wsgi_conformance sizes asgi_conformance stale".split()
-)
+    "sqlalchemy django http_clients framework_conformance store wsgi_conformance memory_limit asgi_conformance stale"
+).split()
 
 
 def python_tests(libraries: str, options: str = "") -> Step:

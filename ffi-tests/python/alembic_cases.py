@@ -30,7 +30,7 @@ METADATA = "Metadata-Version: 2.1\nName: onceflight\nVersion: 0\n"
 
 
 def setUpModule():
-    """Imports Alembic while the package looks as pip would have installed it. Alembic then loads its plugins."""
+    """Imports Alembic with the package's entry points visible, as after `pip install`, so that it loads the plugin."""
     global command, Config
     declared = (ROOT / "python" / "pyproject.toml").read_text()
     (group,) = re.findall(r'\[project\.entry-points\."(.+?)"\]\n(.+)', declared)
@@ -49,7 +49,7 @@ class Alembic(unittest.TestCase):
         self.addCleanup(folder.cleanup)
         self.file, self.migrations = Path(folder.name, "shop.db"), Path(folder.name, "migrations")
         command.init(Config(f"{folder.name}/alembic.ini"), str(self.migrations))
-        self.config = Config()  # that file would set up the logs of the whole process
+        self.config = Config()  # Loading alembic.ini would reconfigure logging for the whole process.
         self.config.set_main_option("script_location", str(self.migrations))
         self.config.set_main_option("sqlalchemy.url", f"sqlite:///{self.file}")
 
@@ -69,8 +69,8 @@ class Alembic(unittest.TestCase):
         command.check(self.config)
 
     def test_a_migration_can_create_the_tables(self):
-        made = Path(command.revision(self.config, "keys").path)
-        made.write_text(made.read_text() + MIGRATION)
+        migration = Path(command.revision(self.config, "keys").path)
+        migration.write_text(migration.read_text() + MIGRATION)
         command.upgrade(self.config, "head")
         self.assertIn("onceflight_records", self.tables())
 

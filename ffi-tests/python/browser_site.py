@@ -1,5 +1,7 @@
-"""A Flask shop whose customers log in, for test_browser_flask.py. Each order is a row, and each charge a line in a
-file."""
+"""A Flask shop with logins, for test_browser_flask.py.
+
+Each order is a row in the database, and each charge is a line in a file.
+"""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""The server under test of tests/http/conformance: one that does what the C header says, and no more."""
+"""A minimal WSGI server for tests/http/conformance that uses the C ABI exactly as its header describes."""
 
 import contextlib
 from ctypes import addressof, byref, c_char, c_char_p, c_size_t, c_uint32, c_uint64, c_void_p, sizeof
@@ -8,8 +8,8 @@ import wsgi_target
 import capi
 from capi import api
 
-told = wsgi_target.options()
-forward = wsgi_target.Forward(told["origin"])
+config = wsgi_target.options()
+forward = wsgi_target.Forward(config["origin"])
 AT_MOST_ONCE = 32
 
 
@@ -38,15 +38,15 @@ class Name(capi.HttpName):
 
 def open_table():
     options, table = c_void_p(api.options_new()), c_void_p()
-    api.options_set_completed_ttl_ms(options, told.get("ttl_ms", capi.FOREVER))
-    api.options_set_at_most_once(options, int(told.get("at_most_once", False)))
-    assert api.table_open(told["store"].encode(), options, byref(table)) == capi.OK
+    api.options_set_completed_ttl_ms(options, config.get("ttl_ms", capi.FOREVER))
+    api.options_set_at_most_once(options, int(config.get("at_most_once", False)))
+    assert api.table_open(config["store"].encode(), options, byref(table)) == capi.OK
     return table
 
 
 def make_rules():
     options = Options(sizeof(Options), max_request=capi.DEFAULT, retry_after_ms=capi.DEFAULT)
-    options.ignore_fields = "\n".join(told.get("ignore_fields", ())).encode()
+    options.ignore_fields = "\n".join(config.get("ignore_fields", ())).encode()
     rules = c_void_p()
     assert api.http_new(byref(options), byref(rules)) == capi.OK
     return rules
@@ -68,13 +68,13 @@ def describe(environ, body):
         "payload": body.decode("latin-1"),
         **{name: environ.get(f"HTTP_{name.upper()}") for name in ("host", "cookie", "accept", "origin")},
     }
-    asked = Request(sizeof(Request), environ["REQUEST_METHOD"].encode(), body_len=len(body))
-    asked.scheme, asked.path_is_decoded, asked.is_from_proxy = b"http", 1, "HTTP_ONCEFLIGHT_ATTEMPT" in environ
+    request = Request(sizeof(Request), environ["REQUEST_METHOD"].encode(), body_len=len(body))
+    request.scheme, request.path_is_decoded, request.is_from_proxy = b"http", 1, "HTTP_ONCEFLIGHT_ATTEMPT" in environ
     for name, text in texts.items():
         if text is not None:
-            setattr(asked, name, text.encode("latin-1"))
-            setattr(asked, f"{name}_len", len(text))
-    return asked
+            setattr(request, name, text.encode("latin-1"))
+            setattr(request, f"{name}_len", len(text))
+    return request
 
 
 @contextlib.contextmanager
@@ -90,48 +90,48 @@ def read(out):
     return status, [tuple(line.split(": ", 1)) for line in head.decode("latin-1").split("\r\n")], body
 
 
-def settle(lead, asked, status, headers, body):
-    """Returns what a proxy in front hears."""
+def settle(lead, request, status, headers, body):
+    """Settles the lead, and returns the `Onceflight-Keep` value for a proxy in front of this server."""
     head = "".join(f"{name}: {value}\r\n" for name, value in headers).encode("latin-1")
-    answer = capi.HttpAnswer(sizeof(capi.HttpAnswer), status, 0, head, len(head), body, len(body))
-    answer.signs = AT_MOST_ONCE if told.get("at_most_once") else 0
+    native = capi.HttpAnswer(sizeof(capi.HttpAnswer), status, 0, head, len(head), body, len(body))
+    native.signs = AT_MOST_ONCE if config.get("at_most_once") else 0
     verdict = capi.HttpWholeVerdict(sizeof(capi.HttpWholeVerdict))
-    api.http_settle_answer(table, lead, rules, byref(asked), byref(answer), byref(verdict))
+    api.http_settle_answer(table, lead, rules, byref(request), byref(native), byref(verdict))
     return verdict.told.decode()
 
 
-def answer(environ, body):
+def respond(environ, body):
     def execute(lead=None):
-        passed = dict(wsgi_target.headers(environ))
+        request_headers = dict(wsgi_target.headers(environ))
         status, headers, content = forward.ask(
-            None, environ["REQUEST_METHOD"], wsgi_target.target(environ), passed, body
+            None, environ["REQUEST_METHOD"], wsgi_target.target(environ), request_headers, body
         )
-        heard = lead and settle(lead, asked, status, headers, content)
+        keep_header = lead and settle(lead, request, status, headers, content)
         headers = [pair for pair in headers if pair[0].lower() != "onceflight-keep"]
-        return status, headers + [("Onceflight-Keep", heard)] * bool(heard), content
+        return status, headers + [("Onceflight-Keep", keep_header)] * bool(keep_header), content
 
-    asked, name, lead = describe(environ, body), Name(sizeof(Name)), c_uint64()
-    with response() as out, response() as kept:
-        checked = api.http_check_for(rules, 0, byref(asked), None, byref(out))
+    request, name, lead = describe(environ, body), Name(sizeof(Name)), c_uint64()
+    with response() as out, response() as stored:
+        checked = api.http_check_for(rules, 0, byref(request), None, byref(out))
         if checked == capi.BYPASS:
             return execute()
-        if checked != capi.OK or api.http_identify(rules, byref(asked), byref(name), byref(out)) != capi.OK:
+        if checked != capi.OK or api.http_identify(rules, byref(request), byref(name), byref(out)) != capi.OK:
             return read(out)
         begin = capi.Request(sizeof(capi.Request), lease_ms=capi.DEFAULT, ttl_ms=capi.DEFAULT)
-        begin.http_name, begin.timeout_ms = addressof(name), told.get("wait_ms", 30_000)
-        begun = api.begin_request(table, byref(begin), byref(lead), byref(kept))
+        begin.http_name, begin.timeout_ms = addressof(name), config.get("wait_ms", 30_000)
+        begun = api.begin_request(table, byref(begin), byref(lead), byref(stored))
         if begun == capi.LEAD:
             return execute(lead.value)
         if begun < 0:
-            api.http_refuse_for(rules, byref(asked), begun, byref(out))
+            api.http_refuse_for(rules, byref(request), begun, byref(out))
         else:
-            api.http_replay_for(rules, byref(asked), kept, byref(out))
+            api.http_replay_for(rules, byref(request), stored, byref(out))
         return read(out)
 
 
 def app(environ, start_response):
-    status, headers, body = answer(environ, environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0)))
-    start_response(f"{status} Said", headers)
+    status, headers, body = respond(environ, environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0)))
+    start_response(f"{status} Status", headers)
     return [body]
 
 

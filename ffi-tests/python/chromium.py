@@ -1,4 +1,4 @@
-"""A real browser: Chromium, driven by its own protocol through two pipes."""
+"""Drives a headless Chromium through the DevTools protocol over two pipes."""
 
 import itertools
 import json
@@ -14,24 +14,24 @@ PROGRAM = shutil.which("chromium")
 
 
 class Browser:
-    """One window. Another one with the same profile would be another tab; another profile is another person."""
+    """One browser window with its own profile, which represents one person."""
 
     def __init__(self):
         self.profile = tempfile.mkdtemp()
         to_read, self.to_write = os.pipe()
-        self.from_browser, to_us = os.pipe()
+        self.from_browser, to_test = os.pipe()
         command = [
             PROGRAM, "--headless", "--no-sandbox", "--disable-gpu", f"--user-data-dir={self.profile}",
             "--disable-background-networking", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
             "--remote-debugging-pipe",
         ]  # fmt: skip
         # The browser reads from descriptor 3 and writes to 4.
-        script = f'exec "$@" 3<&{to_read} 4>&{to_us}'
+        script = f'exec "$@" 3<&{to_read} 4>&{to_test}'
         self.process = subprocess.Popen(
-            ["bash", "-c", script, "bash", *command], pass_fds=(to_read, to_us), stderr=subprocess.DEVNULL
+            ["bash", "-c", script, "bash", *command], pass_fds=(to_read, to_test), stderr=subprocess.DEVNULL
         )
         os.close(to_read)
-        os.close(to_us)
+        os.close(to_test)
         self.replies = os.fdopen(self.from_browser, "rb")
         self.numbers, self.session, self.buffer = itertools.count(1), None, b""
         target = self.call("Target.createTarget", url="about:blank")["targetId"]
@@ -56,25 +56,25 @@ class Browser:
                 return reply["result"]
 
     def run(self, script):
-        """Runs JavaScript on the page, and returns what it comes to."""
-        found = self.call(
+        """Evaluates JavaScript on the page, and returns its value."""
+        result = self.call(
             "Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True, userGesture=True
         )
-        if "exceptionDetails" in found:
-            raise AssertionError(found["exceptionDetails"])
-        return found["result"].get("value")
+        if "exceptionDetails" in result:
+            raise AssertionError(result["exceptionDetails"])
+        return result["result"].get("value")
 
     def text(self):
         try:
             return self.run("document.readyState == 'complete' ? document.body.innerText : ''") or ""
-        except RuntimeError:  # the page is just changing
+        except RuntimeError:  # The page is navigating.
             return ""
 
     def until(self, text):
-        """Waits for a page that has this text."""
-        end = time.monotonic() + PATIENCE
+        """Waits until the page contains this text."""
+        deadline = time.monotonic() + PATIENCE
         while text not in (seen := self.text()):
-            if time.monotonic() > end:
+            if time.monotonic() > deadline:
                 raise AssertionError(f"no {text!r} in: {seen}")
             time.sleep(0.05)
         return seen
@@ -88,7 +88,7 @@ class Browser:
             self.run(f"document.querySelector('[name={name}]').value = {json.dumps(value)}")
 
     def click(self, times=1):
-        """As fast as nobody can."""
+        """Clicks the form's button, with no delay between clicks."""
         self.run(f"for (let i = 0; i < {times}; i++) document.querySelector('form button').click()")
 
     def close(self):

@@ -1,4 +1,4 @@
-"""The HTTP clients: stream fan-out, and outdated responses during a refresh."""
+"""Tests that the HTTP clients fan a stream out to all callers, and serve outdated responses during a refresh."""
 
 import queue
 import socket
@@ -13,8 +13,8 @@ from unittest import mock
 import anyio
 import httpx
 import requests
+from client_cases import PATIENCE, Case
 from client_rules import OurAsyncHttpx, OurHttpx, OurRequests
-from http_clients import PATIENCE, Case
 
 import onceflight.httpx
 import onceflight.requests
@@ -26,16 +26,17 @@ HEAD = b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding
 LONG = 3600
 
 
-def until(is_so):
-    end = time.monotonic() + PATIENCE
-    while not is_so():
-        assert time.monotonic() < end
+def until(condition):
+    deadline = time.monotonic() + PATIENCE
+    while not condition():
+        assert time.monotonic() < deadline
         time.sleep(0.001)
 
 
 class Threads(Case, unittest.TestCase):
     def openers(self, **options):
-        """For each client: what opens a response, and returns it with an iterator of its body."""
+        """Yields a function for each client that sends a request and returns the response and an iterator over its
+        body."""
         client = onceflight.httpx.Client(coalesce=Coalesce(**options), trust_env=False)
         session = onceflight.requests.Session(Coalesce(**options))
         session.trust_env = False
@@ -54,89 +55,89 @@ class Threads(Case, unittest.TestCase):
             yield from (by_httpx, by_requests)
 
     def stream(self, kind=EVENTS, cache_control="public"):
-        pieces = queue.Queue()
-        self.server.answer(200, pieces, content_type=kind, cache_control=cache_control)
-        self.server.asked.clear()
-        return pieces
+        chunks = queue.Queue()
+        self.server.respond(200, chunks, content_type=kind, cache_control=cache_control)
+        self.server.received.clear()
+        return chunks
 
     def test_late_caller_reads_the_stream_from_its_start(self):
         for method, kind in product(("GET", "POST"), (EVENTS, LINES)):
-            for ask in self.openers():
-                with self.subTest(method=method, kind=kind, ask=ask):
-                    pieces = self.stream(kind)
-                    response, first = ask(method)
-                    pieces.put(b"Tea")
+            for open_stream in self.openers():
+                with self.subTest(method=method, kind=kind, open_stream=open_stream):
+                    chunks = self.stream(kind)
+                    response, first = open_stream(method)
+                    chunks.put(b"Tea")
                     self.assertEqual(next(first), b"Tea")
-                    (head, second), (_, slow) = ask(method), ask(method)
+                    (head, second), (_, slow) = open_stream(method), open_stream(method)
                     self.assertEqual((next(second), head.headers["content-type"]), (b"Tea", kind))
                     response.close()
-                    pieces.put(b" is ready")
+                    chunks.put(b" is ready")
                     self.assertEqual(next(second), b" is ready")
-                    pieces.put(b"")
+                    chunks.put(b"")
                     self.assertEqual((list(second), b"".join(slow)), ([], b"Tea is ready"))
-                    self.assertEqual(len(self.server.asked), 1)
+                    self.assertEqual(len(self.server.received), 1)
 
-    def test_a_get_has_a_stream_of_its_own_unless_that_is_public(self):
-        for ask in self.openers():
+    def test_get_stream_is_shared_only_if_it_is_public(self):
+        for open_stream in self.openers():
             opened = []
             for session in b"one", b"two":
-                (pieces := self.stream(cache_control="no-cache")).put(session)
-                opened.append((pieces, *ask("GET")))
+                (chunks := self.stream(cache_control="no-cache")).put(session)
+                opened.append((chunks, *open_stream("GET")))
                 self.assertEqual(next(opened[-1][2]), session)
-            for pieces, response, _ in opened:
-                pieces.put(b"")
+            for chunks, response, _ in opened:
+                chunks.put(b"")
                 response.close()
 
     def test_followers_waiting_for_the_head_share_the_stream(self):
-        for ask in self.openers():
+        for open_stream in self.openers():
             with ThreadPoolExecutor(3) as pool:
-                asked = [pool.submit(ask, "POST") for _ in range(3)]
-                until(lambda ask=ask: ask.table.stats().waiting == 2)
-                pieces = self.stream()
-                pieces.put(b"Tea")
-                self.assertEqual([next(each.result()[1]) for each in asked], [b"Tea"] * 3)
-                pieces.put(b"")
+                opening = [pool.submit(open_stream, "POST") for _ in range(3)]
+                until(lambda open_stream=open_stream: open_stream.table.stats().waiting == 2)
+                chunks = self.stream()
+                chunks.put(b"Tea")
+                self.assertEqual([next(each.result()[1]) for each in opening], [b"Tea"] * 3)
+                chunks.put(b"")
 
     def test_keyed_stream_is_finished_and_cached(self):
-        for ask in self.openers(ttl=LONG):
-            pieces, named = self.stream(), {"Idempotency-Key": "7"}
-            ask("POST", headers=named)[0].close()
-            pieces.put(b"Tea")
-            pieces.put(b"")
-            until(lambda ask=ask: ask.table.stats().completed == 1)
-            self.assertEqual((b"".join(ask("POST", headers=named)[1]), len(self.server.asked)), (b"Tea", 1))
+        for open_stream in self.openers(ttl=LONG):
+            chunks, named = self.stream(), {"Idempotency-Key": "7"}
+            open_stream("POST", headers=named)[0].close()
+            chunks.put(b"Tea")
+            chunks.put(b"")
+            until(lambda open_stream=open_stream: open_stream.table.stats().completed == 1)
+            self.assertEqual((b"".join(open_stream("POST", headers=named)[1]), len(self.server.received)), (b"Tea", 1))
 
     def test_each_reader_has_its_own_timeout_and_the_last_one_closes_the_connection(self):
-        extend_wait = SharedRequest.extend_wait  # the head is in time, however slow the machine is
+        extend_wait = SharedRequest.extend_wait  # The patch keeps the headers from timing out on a slow machine.
         patched = mock.patch.object(
             SharedRequest, "extend_wait", lambda it, until: not it.is_over or extend_wait(it, until)
         )
         patched.start()
         self.addCleanup(patched.stop)
-        for ask in self.openers():
+        for open_stream in self.openers():
             with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(2) as pool:
                 url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-                hasty = pool.submit(ask, "POST", url, timeout=0.05)
+                impatient = pool.submit(open_stream, "POST", url, timeout=0.05)
                 with listener.accept()[0] as connection:
                     connection.settimeout(PATIENCE)
                     connection.sendall(HEAD)
-                    response, patient = ask("POST", url)
+                    response, patient = open_stream("POST", url)
                     with self.assertRaises((httpx.ReadTimeout, requests.RequestException)):
-                        next(hasty.result()[1])
+                        next(impatient.result()[1])
                     connection.sendall(b"3\r\nTea\r\n")
                     self.assertEqual(next(patient), b"Tea")
                     response.close()
                     while connection.recv(1000):
                         pass
 
-    def test_a_stream_that_breaks_off_is_an_error_for_all(self):
-        for ask in self.openers(ttl=LONG):
-            self.server.answer(200, b"Tea", content_type=EVENTS, content_length="10", connection="close")
-            for _, body in [ask("POST"), ask("POST")]:
+    def test_truncated_stream_is_an_error_for_all_readers(self):
+        for open_stream in self.openers(ttl=LONG):
+            self.server.respond(200, b"Tea", content_type=EVENTS, content_length="10", connection="close")
+            for _, body in [open_stream("POST"), open_stream("POST")]:
                 self.assertRaises((httpx.TransportError, requests.RequestException), list, body)
-            self.assertEqual(ask.table.stats().completed, 0)
+            self.assertEqual(open_stream.table.stats().completed, 0)
 
-    def test_a_mock_is_read_on_its_callers_thread_until_another_caller_comes(self):
+    def test_mock_is_read_on_the_callers_thread_until_a_follower_joins(self):
         def events():
             while True:
                 yield threading.current_thread().name.encode()
@@ -152,57 +153,57 @@ class Threads(Case, unittest.TestCase):
             self.assertEqual(next(first), b"onceflight-stream")
 
     def test_downloads_are_not_shared(self):
-        for ask in self.openers():
+        for open_stream in self.openers():
             both = [self.stream("application/zip") for _ in range(2)]
-            bodies = [ask("GET")[1] for _ in both]
-            for pieces, piece in product(both, (b"zip", b"")):
-                pieces.put(piece)
-            self.assertEqual(([b"".join(body) for body in bodies], len(self.server.asked)), ([b"zip"] * 2, 2))
+            bodies = [open_stream("GET")[1] for _ in both]
+            for chunks, chunk in product(both, (b"zip", b"")):
+                chunks.put(chunk)
+            self.assertEqual(([b"".join(body) for body in bodies], len(self.server.received)), ([b"zip"] * 2, 2))
 
 
 class Tasks(Case, unittest.TestCase):
     def test_stream_continues_after_the_first_task_is_cancelled(self):
-        async def main(pieces):
+        async def main(chunks):
             async with onceflight.httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client:
                 async with client.stream("POST", self.server.url) as one:
                     first = one.aiter_raw()
-                    pieces.put(b"Tea")
+                    chunks.put(b"Tea")
                     await first.__anext__()
                     other = await client.send(client.build_request("POST", self.server.url), stream=True)
                     with anyio.move_on_after(0.01):
                         await first.__anext__()
-                pieces.put(b" is ready")
-                pieces.put(b"")
+                chunks.put(b" is ready")
+                chunks.put(b"")
                 return await other.aread()
 
         for backend in ("asyncio", "trio"):
-            self.server.answer(200, pieces := queue.Queue(), content_type=EVENTS)
-            self.assertEqual(anyio.run(main, pieces, backend=backend), b"Tea is ready")
-        self.assertEqual(len(self.server.asked), 2)
+            self.server.respond(200, chunks := queue.Queue(), content_type=EVENTS)
+            self.assertEqual(anyio.run(main, chunks, backend=backend), b"Tea is ready")
+        self.assertEqual(len(self.server.received), 2)
 
 
 class Stale(Case):
     def test_reads_get_the_old_response_during_a_renewal_and_after_its_failure(self):
         ended = threading.Semaphore(0)
         client = self.client(ttl=LONG, renew_before=LONG, on_event=lambda it: it.kind == "led" and ended.release())
-        self.server.answer(200, b"old")
+        self.server.respond(200, b"old")
         client.send("GET", self.server.url)
         ended.acquire()
         with self.assertLogs("onceflight") as log:
             for count, status in ((2, 503), (3, 200)):
                 self.assertEqual([client.send("GET", self.server.url).content for _ in range(3)], [b"old"] * 3)
                 self.assertEqual(len(self.server.wait_for(count)), count)
-                self.server.answer(status, b"new")
+                self.server.respond(status, b"new")
                 self.assertTrue(ended.acquire(timeout=PATIENCE))
             until(lambda: log.output)
         self.assertIn("status 503", log.output[0])
-        self.server.answer(200, b"newer")
+        self.server.respond(200, b"newer")
         self.assertEqual(client.send("GET", self.server.url).content, b"new")
         self.assertTrue(ended.acquire(timeout=PATIENCE))
 
     def test_a_write_is_never_renewed(self):
         client = self.client(ttl=LONG, renew_before=LONG)
-        self.server.answer(201, b"paid")
+        self.server.respond(201, b"paid")
         self.assertEqual([client.send("POST", self.server.url).content for _ in range(2)], [b"paid"] * 2)
         self.assertEqual(self.stats_of(client).leads, 1)
 

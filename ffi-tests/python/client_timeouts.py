@@ -1,4 +1,4 @@
-"""A POST belongs to all of its callers: it survives one caller's timeout, and ends with the last caller."""
+"""Tests that a shared POST survives one caller's timeout, and is aborted when its last caller leaves."""
 
 import socket
 import sys
@@ -12,7 +12,7 @@ from unittest import mock
 import anyio
 import httpx
 import requests
-from http_clients import PATIENCE
+from client_cases import PATIENCE
 
 import onceflight.httpx
 import onceflight.requests
@@ -20,9 +20,10 @@ from onceflight._client.shared import SharedRequest
 from onceflight.client import Coalesce, known
 
 HEAD = b"HTTP/1.1 201 Created\r\ncontent-type: text/plain\r\ntransfer-encoding: chunked\r\n\r\n"
-WHOLE = HEAD + b"3\r\ngre\r\n2\r\nen\r\n0\r\n\r\n"
-BEGINNINGS = (0, 20, len(HEAD) + 8)  # of it, before the server is silent: nothing, a part of the head, a word
-HASTY = 0.05
+RESPONSE = HEAD + b"3\r\ngre\r\n2\r\nen\r\n0\r\n\r\n"
+# These are the numbers of bytes that the server sends before it stalls: none, part of the head, and one chunk.
+PREFIX_LENGTHS = (0, 20, len(HEAD) + 8)
+SHORT_TIMEOUT = 0.05
 
 
 class Case(unittest.TestCase):
@@ -33,17 +34,18 @@ class Case(unittest.TestCase):
         self.url = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
         self.pool = ThreadPoolExecutor(3)
         self.addCleanup(self.pool.shutdown)
-        for module in ("detached", "sockets"):  # so they soon see that nobody waits
-            self.addCleanup((patch := mock.patch(f"onceflight._client.{module}.POLL_INTERVAL", HASTY)).stop)
+        # A short interval lets the client notice quickly that no caller is left.
+        for module in ("detached", "sockets"):
+            self.addCleanup((patch := mock.patch(f"onceflight._client.{module}.POLL_INTERVAL", SHORT_TIMEOUT)).stop)
             patch.start()
 
-    def accept(self, beginning):
+    def accept(self, prefix_len):
         connection = self.listener.accept()[0]
         self.addCleanup(connection.close)
         connection.settimeout(PATIENCE / 2)
         while not connection.recv(1000).endswith(b"\r\n\r\n"):
             pass
-        connection.sendall(WHOLE[:beginning])
+        connection.sendall(RESPONSE[:prefix_len])
         return connection
 
     def assert_closed(self, connection):
@@ -52,8 +54,8 @@ class Case(unittest.TestCase):
         except ConnectionResetError:
             pass
 
-    def time_passes_with_a_follower(self):
-        """So the first caller's time isn't up before the second one waits, however slow the machine is."""
+    def timeout_waits_for_a_follower(self):
+        """Delays the leader's timeout until a follower is waiting, however slow the machine is."""
         extend_wait = SharedRequest.extend_wait
         return mock.patch.object(
             SharedRequest,
@@ -64,7 +66,7 @@ class Case(unittest.TestCase):
 
 class Threads(Case):
     def clients(self):
-        """Each with its Coalesce, and what makes a timeout for reading."""
+        """Yields each client with its `Coalesce` and a function that builds a read timeout."""
         client, coalesce = onceflight.httpx.Client(trust_env=False), Coalesce()
         session = onceflight.requests.Session(coalesce)
         session.trust_env = False
@@ -72,21 +74,21 @@ class Threads(Case):
             yield client, client.coalesce, lambda seconds: httpx.Timeout(PATIENCE, read=seconds)
             yield session, coalesce, lambda seconds: (PATIENCE, seconds)
 
-    def give_up(self, caller):
+    def assert_times_out(self, caller):
         with self.assertRaises((httpx.ReadTimeout, requests.RequestException)) as caught:
             caller.result(PATIENCE / 2)
         return caught.exception
 
     def test_timeout_affects_only_its_caller(self):
-        for beginning in BEGINNINGS:
+        for prefix_len in PREFIX_LENGTHS:
             for client, _, timeout in self.clients():
-                with self.subTest(client=client, beginning=beginning), self.time_passes_with_a_follower():
-                    hasty = self.pool.submit(client.post, self.url, timeout=timeout(HASTY))
-                    connection = self.accept(beginning)
+                with self.subTest(client=client, prefix_len=prefix_len), self.timeout_waits_for_a_follower():
+                    impatient = self.pool.submit(client.post, self.url, timeout=timeout(SHORT_TIMEOUT))
+                    connection = self.accept(prefix_len)
                     patient = self.pool.submit(client.post, self.url, timeout=timeout(PATIENCE))
-                    error = self.give_up(hasty)
-                    self.assertTrue(beginning > len(HEAD) or known(error).sent)
-                    connection.sendall(WHOLE[beginning:])
+                    error = self.assert_times_out(impatient)
+                    self.assertTrue(prefix_len > len(HEAD) or known(error).sent)
+                    connection.sendall(RESPONSE[prefix_len:])
                     self.assertEqual(patient.result().content, b"green")
 
     def error_waits_for_a_follower(self):
@@ -101,53 +103,54 @@ class Threads(Case):
         first = [True]
         return mock.patch.object(SharedRequest, "end", once_it_is_followed)
 
-    def test_after_a_timeout_in_the_handshake_the_follower_connects(self):
+    def test_follower_connects_after_the_leaders_handshake_times_out(self):
         url = self.url.replace("http:", "https:")
         for client, _, _ in self.clients():
             with self.subTest(client=client), self.error_waits_for_a_follower():
-                hasty = self.pool.submit(client.post, url, timeout=10 * HASTY)
+                impatient = self.pool.submit(client.post, url, timeout=10 * SHORT_TIMEOUT)
                 with self.listener.accept()[0]:
                     patient = self.pool.submit(client.post, url, timeout=PATIENCE)
-                    self.assertFalse(known(hasty.exception(PATIENCE)).sent)
+                    self.assertFalse(known(impatient.exception(PATIENCE)).sent)
                 self.listener.accept()[0].close()
                 self.assertNotIn("Timeout", type(patient.exception(PATIENCE)).__name__)
 
-    def test_after_a_timeout_for_the_pool_the_follower_sends(self):
+    def test_follower_sends_after_the_leaders_pool_timeout(self):
         limits = httpx.Limits(max_connections=1)
         with onceflight.httpx.Client(trust_env=False, limits=limits, timeout=PATIENCE) as client:
             other = self.pool.submit(client.post, self.url + "/other")
             busy = self.accept(0)
             with self.error_waits_for_a_follower():
-                hasty = self.pool.submit(client.post, self.url, timeout=httpx.Timeout(PATIENCE, pool=HASTY))
+                impatient = self.pool.submit(client.post, self.url, timeout=httpx.Timeout(PATIENCE, pool=SHORT_TIMEOUT))
                 while client.coalesce.table.stats().leads < 2:
                     time.sleep(0.001)
                 patient = self.pool.submit(client.post, self.url)
-                self.assertIsInstance(hasty.exception(PATIENCE), httpx.PoolTimeout)
+                self.assertIsInstance(impatient.exception(PATIENCE), httpx.PoolTimeout)
             busy.close()
             other.exception(PATIENCE)
-            self.accept(len(WHOLE))
+            self.accept(len(RESPONSE))
             self.assertEqual(patient.result().content, b"green")
 
     def test_retries_may_be_set_as_a_number(self):
         with onceflight.requests.Session() as session:
             session.trust_env = False
             session.get_adapter(self.url).max_retries = 3
-            asked = self.pool.submit(session.post, self.url, timeout=PATIENCE)
-            self.accept(len(WHOLE))
-            self.assertEqual(asked.result().content, b"green")
+            future = self.pool.submit(session.post, self.url, timeout=PATIENCE)
+            self.accept(len(RESPONSE))
+            self.assertEqual(future.result().content, b"green")
 
     def test_the_request_ends_with_its_last_caller(self):
-        for beginning, count in product(BEGINNINGS, (1, 2)):
+        for prefix_len, count in product(PREFIX_LENGTHS, (1, 2)):
             for client, _, timeout in self.clients():
-                ask = partial(self.pool.submit, client.post, self.url)
-                with self.subTest(client=client, beginning=beginning, count=count):
-                    with self.time_passes_with_a_follower() if count > 1 else mock.patch.dict({}):
-                        callers = [ask(timeout=timeout(HASTY))]
-                        connection = self.accept(beginning)
-                        while count > 1 and not callers[0].done():  # until one has waited as that time ends
-                            callers.append(ask(timeout=timeout(4 * HASTY)))
-                            self.give_up(callers[-1])
-                        self.give_up(callers[0])
+                post = partial(self.pool.submit, client.post, self.url)
+                with self.subTest(client=client, prefix_len=prefix_len, count=count):
+                    with self.timeout_waits_for_a_follower() if count > 1 else mock.patch.dict({}):
+                        callers = [post(timeout=timeout(SHORT_TIMEOUT))]
+                        connection = self.accept(prefix_len)
+                        # A follower must be waiting when the leader times out.
+                        while count > 1 and not callers[0].done():
+                            callers.append(post(timeout=timeout(4 * SHORT_TIMEOUT)))
+                            self.assert_times_out(callers[-1])
+                        self.assert_times_out(callers[0])
                     self.assert_closed(connection)
 
     def test_closed_stream_without_timeout_ends_immediately(self):
@@ -166,53 +169,53 @@ class Threads(Case):
         events = []
         with onceflight.httpx.Client(trust_env=False, timeout=PATIENCE) as client:
             extensions = {"trace": lambda event, _: events.append(event)}
-            asked = self.pool.submit(client.post, self.url, extensions=extensions)
-            self.accept(len(WHOLE))
-            self.assertIs(asked.result().request.extensions["trace"], extensions["trace"])
+            future = self.pool.submit(client.post, self.url, extensions=extensions)
+            self.accept(len(RESPONSE))
+            self.assertIs(future.result().request.extensions["trace"], extensions["trace"])
         self.assertIn("connection.connect_tcp.complete", events)
 
 
 class Tasks(Case):
     def run_each(self, main):
-        for backend, beginning in product(("asyncio", "trio"), BEGINNINGS):
+        for backend, prefix_len in product(("asyncio", "trio"), PREFIX_LENGTHS):
 
             async def with_a_client():
                 async with onceflight.httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client:
                     with anyio.fail_after(PATIENCE):
                         async with anyio.create_task_group() as tasks:
-                            await main(client, tasks, beginning)
+                            await main(client, tasks, prefix_len)
 
-            with self.subTest(backend=backend, beginning=beginning):
+            with self.subTest(backend=backend, prefix_len=prefix_len):
                 anyio.run(with_a_client, backend=backend)
 
     def start(self, client, tasks, **arguments):
-        """Returns the scope that cancels a caller, and a list that gets its outcome."""
-        scope, had = anyio.CancelScope(), []
+        """Starts a caller. Returns its cancel scope and a list that receives its outcome."""
+        scope, outcome = anyio.CancelScope(), []
 
-        async def ask():
+        async def post():
             with scope:
                 try:
-                    return had.append((await client.post(self.url, **arguments)).content)
+                    return outcome.append((await client.post(self.url, **arguments)).content)
                 except httpx.ReadTimeout:
-                    return had.append("timeout")
-            had.append("cancelled")
+                    return outcome.append("timeout")
+            outcome.append("cancelled")
 
-        tasks.start_soon(ask)
-        return scope, had
+        tasks.start_soon(post)
+        return scope, outcome
 
     async def until(self, condition):
         while not condition():
             await anyio.sleep(0.001)
 
     def test_request_continues_after_a_task_is_cancelled(self):
-        async def main(client, tasks, beginning):
+        async def main(client, tasks, prefix_len):
             scope, first = self.start(client, tasks)
-            connection = await anyio.to_thread.run_sync(self.accept, beginning)
+            connection = await anyio.to_thread.run_sync(self.accept, prefix_len)
             _, second = self.start(client, tasks)
             await self.until(lambda: client.coalesce.table.stats().waiting)
             scope.cancel()
             await self.until(lambda: first)
-            connection.sendall(WHOLE[beginning:])
+            connection.sendall(RESPONSE[prefix_len:])
             await self.until(lambda: second)
             self.assertEqual(first + second, ["cancelled", b"green"])
 
@@ -221,7 +224,7 @@ class Tasks(Case):
     def test_timeout_affects_only_its_task(self):
         extend_wait = SharedRequest.extend_wait
 
-        async def main(client, tasks, beginning):
+        async def main(client, tasks, prefix_len):
             def once_it_is_followed(shared, until):
                 while not shared.followers() and not shared.is_over:
                     time.sleep(0.001)
@@ -232,30 +235,30 @@ class Tasks(Case):
                     other._number = client._number
                     return (await other.post(self.url)).content
 
-            def serve_and_follow():  # on threads, since the loop stands still until somebody follows
-                return self.accept(beginning), self.pool.submit(anyio.run, follow)
+            def serve_and_follow():  # This runs on threads, because the event loop is blocked until a follower joins.
+                return self.accept(prefix_len), self.pool.submit(anyio.run, follow)
 
             with mock.patch.object(SharedRequest, "extend_wait", once_it_is_followed):
                 served = self.pool.submit(serve_and_follow)
-                _, first = self.start(client, tasks, timeout=httpx.Timeout(PATIENCE, read=HASTY))
+                _, first = self.start(client, tasks, timeout=httpx.Timeout(PATIENCE, read=SHORT_TIMEOUT))
                 await self.until(lambda: first and served.done())
                 connection, second = served.result()
-                connection.sendall(WHOLE[beginning:])
+                connection.sendall(RESPONSE[prefix_len:])
                 await self.until(second.done)
             self.assertEqual([*first, second.result()], ["timeout", b"green"])
 
         self.run_each(main)
 
     def test_the_request_ends_with_its_last_task(self):
-        async def main(client, tasks, beginning):
+        async def main(client, tasks, prefix_len):
             for count in (1, 2):
                 callers = [self.start(client, tasks)]
-                connection = await anyio.to_thread.run_sync(self.accept, beginning)
+                connection = await anyio.to_thread.run_sync(self.accept, prefix_len)
                 callers += [self.start(client, tasks) for _ in range(count - 1)]
                 await self.until(lambda: client.coalesce.table.stats().waiting == count - 1)
-                for scope, had in callers:
+                for scope, outcome in callers:
                     scope.cancel()
-                    await self.until(lambda: had)
+                    await self.until(lambda: outcome)
                 await anyio.to_thread.run_sync(self.assert_closed, connection)
 
         self.run_each(main)

@@ -1,4 +1,4 @@
-"""A web server shares one client among its visitors, and distinguishes a double click from another visitor."""
+"""Tests that a client shared by a web server's visitors distinguishes a double click from another visitor's request."""
 
 import asyncio
 import contextvars
@@ -17,14 +17,14 @@ from onceflight.client import Coalesce, Visitors, caller
 class Sites(unittest.TestCase):
     def setUp(self):
         numbers = count()
-        made = httpx.MockTransport(lambda request: httpx.Response(201, text=str(next(numbers))))
-        self.shop = onceflight.httpx.Client(transport=made, coalesce=Coalesce(mutation_ttl=3600))
+        transport = httpx.MockTransport(lambda request: httpx.Response(201, text=str(next(numbers))))
+        self.shop = onceflight.httpx.Client(transport=transport, coalesce=Coalesce(mutation_ttl=3600))
 
     def add_to_cart(self, *_):
         return self.shop.post("https://shop.example/carts").text
 
     def check(self, visit):
-        """``visit(headers)`` returns the cart."""
+        """Checks which visits share a cart. ``visit(headers)`` requests the page and returns the cart's number."""
         cookies = "id=1; _ga=2", "id=2; _ga_7=1", "_ga_7=2; id=2", "_ga=2", "_ga=2", "", ""
         visits = [visit({"Cookie": each} if each else {}) for each in cookies]
         self.assertEqual(visits, list("0112345"))
@@ -68,7 +68,7 @@ class Sites(unittest.TestCase):
 
         settings.configure(ALLOWED_HOSTS=["testserver"], ROOT_URLCONF=Urls)
         django.setup()
-        self.setUp()  # a client that was made before Django knows nothing of it
+        self.setUp()  # The client detects Django only if it is created after Django is set up.
         wsgi = contextvars.copy_context()
         wsgi.run(self.check, lambda headers: Client(headers=headers).get("/").content.decode())
         self.setUp()
@@ -79,7 +79,7 @@ class Sites(unittest.TestCase):
         from starlette.responses import PlainTextResponse
         from starlette.routing import Route
 
-        def view(request):  # on a thread
+        def view(request):  # Starlette runs this view on a thread.
             return PlainTextResponse(self.add_to_cart())
 
         app = Starlette(routes=[Route("/", view)])
@@ -87,7 +87,7 @@ class Sites(unittest.TestCase):
         self.visit_by_asgi(app)
 
     def test_separate_cookie_headers_are_joined(self):
-        """As HTTP/2 sends them."""
+        """HTTP/2 may send each cookie in a header of its own."""
         seen = []
 
         async def app(scope, receive, send):

@@ -10,12 +10,12 @@ import sys
 
 import pytest
 
-# The `nightly` marker is set here because several of these files must stay as they were first released.
+# The `nightly` marker is set here, because several of these files must stay as they were first released.
 NIGHTLY = re.compile(
     r"""test_wheel\.
     | test_django\.Mutations
     | test_django\.KilledWorkers\.test_on_
-    | test_(flask|fastapi)\.\w+\.test_workers_are_killed
+    | test_(flask|fastapi)\.\w+\.test_killed_workers_
     | test_framework_conformance\.(?!Frameworks\.test_flask$)
     | test_http_clients\..*test_urllib3_before_2
     | test_browser\w*\.
@@ -25,7 +25,7 @@ NIGHTLY = re.compile(
     | test_client_tracker\..*test_more_clients
     | test_[aw]sgi_servers\.(?!DjangoUnderGunicornThreadsOverPostgres|StarletteUnderUvicornOverSqlite)
     | test_store\.ProcessesOn\w+\.(?!test_a_forked_child)
-    | test_(stale|results|keys)\.\w+OnPostgres
+    | test_(stale|unshareable_results|keys)\.\w+OnPostgres
     """,
     re.VERBOSE,
 )

@@ -1,13 +1,16 @@
-"""Flask and Starlette shops that accept orders from two other origins. Prints whether each origin may send a
-key, and whether it can read a rejection, the first response and replays."""
+"""Flask and Starlette applications that accept orders from two other origins, for test_cors.py.
+
+The program prints whether each origin can read a rejection, the first response and replays, and whether its preflight
+request allows it to send a key.
+"""
 
 import asyncio
 import sys
 
-import support  # noqa: F401 # finds the package
+import support  # noqa: F401 # This puts the package on the path.
 
 PAGE, SECOND, OTHER = "https://shop.example", "https://shop.example.org", "https://other.example"
-ASKED = "content-type,idempotency-key,x-idempotency-key"
+REQUESTED_HEADERS = "content-type,idempotency-key,x-idempotency-key"
 
 
 def flask():
@@ -22,12 +25,12 @@ def flask():
     app.wsgi_app = wsgi.Idempotency(app.wsgi_app, "memory:")
     client = app.test_client()
 
-    def ask(method, **headers):
+    def send(method, **headers):
         headers = {name.replace("_", "-"): value for name, value in headers.items()}
-        answer = client.open("/orders", method=method, headers=headers, json={})
-        return answer.status_code, answer.headers
+        response = client.open("/orders", method=method, headers=headers, json={})
+        return response.status_code, response.headers
 
-    return ask
+    return send
 
 
 def starlette():
@@ -46,31 +49,31 @@ def starlette():
     app.add_middleware(CORSMiddleware, allow_origins=[PAGE, SECOND], allow_methods=["POST"])
     served = asgi.Idempotency(app, "memory:")
 
-    def ask(method, **headers):
-        async def asked():
+    def send(method, **headers):
+        async def request():
             transport = httpx.ASGITransport(served)
             async with httpx.AsyncClient(transport=transport, base_url="https://api.shop.example") as client:
-                told = {name.replace("_", "-"): value for name, value in headers.items()}
-                return await client.request(method, "/orders", headers=told, json={})
+                sent = {name.replace("_", "-"): value for name, value in headers.items()}
+                return await client.request(method, "/orders", headers=sent, json={})
 
-        answer = asyncio.run(asked())
-        return answer.status_code, answer.headers
+        response = asyncio.run(request())
+        return response.status_code, response.headers
 
-    return ask
+    return send
 
 
 def main():
     for make in (flask, starlette):
-        ask = make()  # a server that hasn't been asked anything yet
+        send = make()  # Each framework starts with a new server.
         print(make.__name__)
         for origin, key in [(PAGE, ""), (PAGE, "1"), (PAGE, "1"), (SECOND, "1"), (OTHER, "1"), (OTHER, "")]:
-            status, told = ask("POST", Origin=origin, X_Idempotency_Key=key, Sec_Fetch_Site="cross-site")
-            print(status, told.get("Idempotent-Replayed", "first"), told.get("Access-Control-Allow-Origin"))
+            status, received = send("POST", Origin=origin, X_Idempotency_Key=key, Sec_Fetch_Site="cross-site")
+            print(status, received.get("Idempotent-Replayed", "first"), received.get("Access-Control-Allow-Origin"))
         for origin in (PAGE, OTHER):
-            question = {"Access_Control_Request_Method": "POST", "Access_Control_Request_Headers": ASKED}
-            status, told = ask("OPTIONS", Origin=origin, **question)
-            allowed = {name.strip().lower() for name in told.get("Access-Control-Allow-Headers", "").split(",")}
-            print("may" if status < 300 and allowed.issuperset(ASKED.split(",")) else "may not")
+            preflight = {"Access_Control_Request_Method": "POST", "Access_Control_Request_Headers": REQUESTED_HEADERS}
+            status, received = send("OPTIONS", Origin=origin, **preflight)
+            allowed = {name.strip().lower() for name in received.get("Access-Control-Allow-Headers", "").split(",")}
+            print("may" if status < 300 and allowed.issuperset(REQUESTED_HEADERS.split(",")) else "may not")
 
 
 if __name__ == "__main__":

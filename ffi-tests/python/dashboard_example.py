@@ -1,4 +1,4 @@
-"""The dashboard of ``examples/``, and cloudpickle."""
+"""Tests the dashboard in ``examples/``, and that a decorated function survives cloudpickle."""
 
 import os
 import pickle
@@ -24,7 +24,7 @@ class Examples(unittest.TestCase):
         self.addCleanup(folder.cleanup)
         return folder.name
 
-    def test_the_dashboard_never_waits(self):
+    def test_dashboard_serves_the_cached_result_during_a_refresh(self):
         store = f"sqlite:{self.folder()}/dashboard.db"
         with mock.patch.dict(os.environ, DASHBOARD_STORE=store, DASHBOARD_FRESH_FOR="0.001"):
             import dashboard
@@ -36,15 +36,15 @@ class Examples(unittest.TestCase):
                 self.assertEqual(browser.get("/sales/north").json["sales"], 1)
             self.assertEqual([browser.get("/sales/north").json["sales"] for _ in range(5)], [1] * 5)
             self.assertEqual(query.call_count, 2)
-            for had in (2, 3):
-                rows.put(had)
+            for sales in (2, 3):
+                rows.put(sales)
                 for renewal in [each for each in threading.enumerate() if each.name == "onceflight-renew"]:
                     renewal.join()
-                if had == 2:
+                if sales == 2:
                     self.assertEqual(browser.get("/sales/north").json["sales"], 2)
 
     def test_a_decorated_function_survives_cloudpickle(self):
-        """As Dask, Ray, Spark and joblib send the functions of a script or a notebook."""
+        """Dask, Ray, Spark and joblib use cloudpickle to send the functions of a script or a notebook."""
         with Table(f"sqlite:{self.folder()}/once.db") as table:
 
             @dedupe(table, key=lambda day: day, scope="report")

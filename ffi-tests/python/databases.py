@@ -1,4 +1,4 @@
-"""Places on the servers, for applications with SQLAlchemy. The tests of one class share theirs."""
+"""Creates temporary schemas and databases on the test servers. The tests of one class share one."""
 
 import functools
 import os
@@ -11,12 +11,12 @@ from stores import ALL
 
 needs_postgres = unittest.skipUnless("ONCEFLIGHT_TEST_POSTGRES" in os.environ, "no Postgres")
 needs_mysql = unittest.skipUnless("ONCEFLIGHT_TEST_MYSQL" in os.environ, "no MariaDB")
-repetition = unittest.skipUnless(ALL, "another class has these rules; pytest --all repeats them here")
+repetition = unittest.skipUnless(ALL, "repeats the tests of another class; needs pytest --all")
 
 
 @functools.cache
 def postgres(case):
-    """The URL of a schema."""
+    """Returns the URL of a new Postgres schema for this test class."""
     url = make_url(os.environ["ONCEFLIGHT_TEST_POSTGRES"]).set(drivername="postgresql+psycopg")
     name = _make(case, url, "CREATE SCHEMA {}", "DROP SCHEMA {} CASCADE")
     return url.update_query_dict({"options": f"-csearch_path={name}"})
@@ -24,7 +24,7 @@ def postgres(case):
 
 @functools.cache
 def mysql(case):
-    """The URL of a database."""
+    """Returns the URL of a new MySQL database for this test class."""
     url = make_url(os.environ["ONCEFLIGHT_TEST_MYSQL"])
     return url.set(database=_make(case, url, "CREATE DATABASE {}", "DROP DATABASE {}"))
 

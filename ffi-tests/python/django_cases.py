@@ -1,4 +1,4 @@
-"""Cases that test_django.py runs with Django's own test runner."""
+"""Tests of onceflight.django, which test_django.py runs with Django's own test runner."""
 
 import re
 import socket
@@ -9,7 +9,7 @@ from unittest import mock, skipIf, skipUnless
 
 import django_site
 import django_views
-import pay_once
+import once_cases
 from django import urls
 from django.contrib import messages
 from django.contrib.admin.models import LogEntry
@@ -50,30 +50,30 @@ class Orders:
         fields = {"books": 1, **fields, **({"idempotency_key": key} if key else {})}
         return (client or self.client).post(path, fields, headers=headers)
 
-    def count(self, orders):
+    def assert_order_count(self, orders):
         self.assertEqual(Order.objects.count(), orders)
 
     def same_browser(self):
-        """As it is before it gets the next answer."""
+        """Returns a second client with a copy of the current cookies."""
         other = Client()
         other.cookies.load({name: cookie.value for name, cookie in self.client.cookies.items()})
         return other
 
     def twice(self, path, orders, **options):
-        """Sends a request again, and returns both answers."""
+        """Sends a request twice with one key, checks the number of orders, and returns both responses."""
         key = new_key()
-        answers = [self.post(path, key, **options) for _ in range(2)]
-        self.count(orders)
-        return answers
+        responses = [self.post(path, key, **options) for _ in range(2)]
+        self.assert_order_count(orders)
+        return responses
 
 
-@override_settings(ONCEFLIGHT={name.upper(): value for name, value in pay_once.OPTIONS.items()})
+@override_settings(ONCEFLIGHT={name.upper(): value for name, value in once_cases.OPTIONS.items()})
 class Site(Orders, TransactionTestCase):
-    undoes_after_an_exception = True
+    rolls_back_on_exception = True
     redirect, stream, charged = staticmethod(redirect), StreamingHttpResponse, django_views.charges
 
-    def serve(self, view, atomic=True, **terms):  # it always is
-        return self.serve_plain(view, onceflight.django.once(**terms))
+    def serve(self, view, atomic=True, **policy):  # A Django view with @once is always atomic.
+        return self.serve_plain(view, onceflight.django.once(**policy))
 
     def serve_plain(self, view, decorator=lambda endpoint: endpoint):
         def endpoint(request, number):
@@ -93,8 +93,8 @@ class Site(Orders, TransactionTestCase):
 
     def send(self, path, headers, fields, file):
         files = {"file": SimpleUploadedFile("a.txt", file)} if file else {}
-        answer = self.client.post(path, {**fields, **files}, headers=headers)
-        return answer.status_code, answer.headers, answer.getvalue().decode()
+        response = self.client.post(path, {**fields, **files}, headers=headers)
+        return response.status_code, response.headers, response.getvalue().decode()
 
     def show_form(self):
         page = self.client.get("/form/public/")
@@ -107,7 +107,7 @@ class Site(Orders, TransactionTestCase):
     def orders(self):
         return Order.objects.all()
 
-    def answer(self, text, status):
+    def respond(self, text, status):
         return HttpResponse(text, status=status)
 
     def provider_key(self):
@@ -119,7 +119,7 @@ class Site(Orders, TransactionTestCase):
     def deny(self):
         raise PermissionDenied
 
-    def staff(self, name, *arguments, **names):
+    def call_operator(self, name, *arguments, **names):
         return getattr(onceflight.django, name)(*arguments, **names)
 
     def sql(self, text):
@@ -128,17 +128,17 @@ class Site(Orders, TransactionTestCase):
             return cursor.fetchall()
 
 
-class Keys(pay_once.Keys, pay_once.KeysWithoutOnce, Site):
+class Keys(once_cases.Keys, once_cases.KeysWithoutOnce, Site):
     pass
 
 
-class Commits(pay_once.Commits, Site):
-    if connection.vendor == "sqlite":  # in memory, where no other process finds anything
+class Commits(once_cases.Commits, Site):
+    if connection.vendor == "sqlite":  # No other process can open an in-memory database.
         test_an_earlier_release_sees_a_commit_that_preceded_a_crash = None
 
 
-class Payments(pay_once.Payments, Site):
-    def test_an_error_message_doesnt_decide_anything_under_a_lock(self):
+class Payments(once_cases.Payments, Site):
+    def test_an_error_message_is_ignored_with_a_lock(self):
         def view(what):
             messages.error(self.request, "the mail couldn't be sent")
             self.charged.append(what)
@@ -149,34 +149,34 @@ class Payments(pay_once.Payments, Site):
         self.assertEqual(self.charged, ["tea"] * 2)
 
 
-class WeakIdentities(pay_once.WeakIdentities, Site):
+class WeakIdentities(once_cases.WeakIdentities, Site):
     pass
 
 
 class Requests(Orders, TestCase):
     def test_a_view_can_require_a_key(self):
-        answer = self.post("/database/")
-        self.assertEqual((answer.status_code, answer.json()["type"]), (400, "urn:onceflight:problem:key-missing"))
+        response = self.post("/database/")
+        self.assertEqual((response.status_code, response.json()["type"]), (400, "urn:onceflight:problem:key-missing"))
         self.assertContains(self.post("/", headers=HTML), "reload the page with the form", status_code=400)
         with self.settings(ONCEFLIGHT={"DOCUMENT": lambda problem: {"error": problem["status"]}}):
             self.assertEqual(self.post("/database/").json(), {"error": 400})
-        self.count(0)
+        self.assert_order_count(0)
 
-    def test_classes_share_no_keys_unless_they_have_one_name(self):
-        answers = [self.post(f"/{path}/7/").content for path in ("pay", "refund", "pay", "card", "transfer")]
-        self.assertEqual(answers, [b"pay", b"refund", b"pay", b"card", b"card"])
+    def test_class_based_views_share_keys_only_if_they_have_the_same_name(self):
+        responses = [self.post(f"/{path}/7/").content for path in ("pay", "refund", "pay", "card", "transfer")]
+        self.assertEqual(responses, [b"pay", b"refund", b"pay", b"card", b"card"])
 
     def test_a_checkout_that_logs_its_guest_in_orders_once(self):
-        form = self.client.get("/form/").content.decode()  # starts a session, which the login ends
+        form = self.client.get("/form/").content.decode()  # This starts a session, which the login replaces.
         key = re.search(r'name="idempotency_key" value="(.+?)"', form)[1]
         for client in (self.same_browser(), self.same_browser(), self.client):
             self.post("/checkout/", key, client)
-        self.count(1)
+        self.assert_order_count(1)
         another = Client()
         another.get("/form/")
         page = self.post("/checkout/", key, another, HTML)
         self.assertEqual((page.status_code, page.headers["Onceflight-Problem"]), (409, "carried-out"))
-        self.count(1)
+        self.assert_order_count(1)
 
     def test_after_a_logout_a_form_is_sent_again_only_by_its_button(self):
         self.client.force_login(User.objects.create(username="anna"))
@@ -186,7 +186,7 @@ class Requests(Orders, TestCase):
         stranger.get("/form/")
         token = stranger.cookies["csrftoken"].value
         page = stranger.post("/plain/", f"{form}&csrfmiddlewaretoken={token}", kind, headers=HTML)
-        self.count(1)
+        self.assert_order_count(1)
         fields = dict(re.findall(r'name="(\w+)" value="(.*?)"', page.content.decode()))
         self.assertEqual(stranger.post("/plain/", fields).status_code, 302)
         self.assertEqual([order.books for order in Order.objects.all()], [2, 2])
@@ -198,11 +198,11 @@ class Requests(Orders, TestCase):
         self.assertEqual([decide("order-7", happened=True) for _ in range(2)], [True, False])
         self.post("/account/")
         self.assertEqual((drop_answers(anna.pk), self.post("/account/").status_code), (1, 409))
-        self.count(1)
+        self.assert_order_count(1)
 
     def test_a_failure_without_an_exception_settles_the_key(self):
         for how, charged, status in (
-            ("500", 1, 409),  # it may have charged: nobody repeats it
+            ("500", 1, 409),  # The view may have charged, so it must not run again.
             ("rolled back", 1, 409),
         ):
             with self.subTest(how):
@@ -210,29 +210,29 @@ class Requests(Orders, TestCase):
                 _, second = self.twice(f"/fails/{how}/", Order.objects.count() + (how == "500"))
                 self.assertEqual((second.status_code, len(django_views.charges)), (status, charged))
 
-    def test_an_unknown_outcome_has_a_page_and_staff_decide(self):
-        staff, key = self.clerk("view", "change"), new_key()
+    def test_an_unknown_outcome_is_resolved_in_the_admin(self):
+        admin, key = self.log_in_operator("view", "change"), new_key()
         first = self.post("/fails/broken/", key, headers=HTML)
         self.assertContains(first, "know yet whether", status_code=500)
         for action, status in (("nothing_happened", 500), ("it_happened", 409)):
             page = self.post("/fails/broken/", key, headers=HTML)
             self.assertContains(page, "know yet whether", status_code=409)
             reference = re.search(r"reference <strong>(.+?)<", page.content.decode())[1]
-            self.assertNotContains(staff.get(ADMIN, {"q": "another"}), reference)
-            listed = staff.get(ADMIN, {"q": reference.lower().replace("-", " ")})
+            self.assertNotContains(admin.get(ADMIN, {"q": "another"}), reference)
+            listed = admin.get(ADMIN, {"q": reference.lower().replace("-", " ")})
             for text in reference, key, "POST /fails/broken/, client", "The customer may have paid":
                 self.assertContains(listed, text)
             chosen = re.findall(r'name="_selected_action" value="(\d+)"', listed.content.decode())
-            question = staff.post(ADMIN, {"action": action, "_selected_action": chosen}).content.decode()
+            confirmation = admin.post(ADMIN, {"action": action, "_selected_action": chosen}).content.decode()
             self.assertEqual(len(unknown_outcomes()), 1, "nothing is decided before the confirmation")
-            staff.post(ADMIN, dict(re.findall(r'type="hidden" name="(\w+)" value="(.*?)"', question)))
-            self.assertContains(staff.get(ADMIN), "0 requests with an unknown")
+            admin.post(ADMIN, dict(re.findall(r'type="hidden" name="(\w+)" value="(.*?)"', confirmation)))
+            self.assertContains(admin.get(ADMIN), "0 requests with an unknown")
             self.assertEqual(self.post("/fails/broken/", key).status_code, status)
             logged = LogEntry.objects.latest("pk")
             self.assertEqual((logged.user.username, logged.object_repr), ("clerk", f"{reference} ({key})"))
             self.assertIn(action.replace("_", " "), logged.change_message)
 
-    def clerk(self, *permissions):
+    def log_in_operator(self, *permissions):
         user, client = User.objects.create(username="clerk", is_staff=True), Client()
         user.user_permissions.set(
             Permission.objects.filter(codename__in=[f"{it}_unknownoutcome" for it in permissions])
@@ -240,32 +240,34 @@ class Requests(Orders, TestCase):
         client.force_login(user)
         return client
 
-    def test_a_clerk_who_may_only_view_cant_decide(self):
+    def test_an_operator_with_view_permission_cannot_decide(self):
         self.post("/fails/broken/", "1")
         (found,) = unknown_outcomes()
-        self.clerk("view").post(ADMIN, {"action": "it_happened", "_selected_action": found.number, "confirmed": "yes"})
+        self.log_in_operator("view").post(
+            ADMIN, {"action": "it_happened", "_selected_action": found.number, "confirmed": "yes"}
+        )
         self.assertEqual(unknown_outcomes(), [found])
 
     def test_a_key_whose_placeholders_are_all_none_is_an_error(self):
         with self.assertRaisesRegex(ValueError, "gave 'account None', which unrelated requests would share"):
             self.post("/account/open/", client=Client())
-        self.count(0)
+        self.assert_order_count(0)
 
-    def test_a_view_without_a_transaction(self):
+    def test_a_non_atomic_view_is_replayed_or_blocked(self):
         self.twice("/without/", 1)
         _, second = self.twice("/without/", 2, fail=1)
         self.assertEqual(second.status_code, 409)
 
-    def test_classes(self):
+    def test_once_can_decorate_a_method(self):
         self.twice("/twice/", 1)
         self.assertEqual(self.post("/twice/").status_code, 400)
 
     def test_a_form_with_errors_releases_the_key(self):
-        """With a key from the route, by a class and by render(); see also the shop."""
+        """This class-based view has a route key. `Shop` covers a view that calls render()."""
         self.assertContains(self.post("/book/a/", email="nobody"), "valid email")
         for email in ("anna@example.com", "other@example.com"):
             self.assertEqual(self.post("/book/a/", email=email).url, "/done/")
-        self.count(1)
+        self.assert_order_count(1)
 
     def test_an_error_message_releases_the_key(self):
         for card in ("0000", "4242", "5555"):
@@ -279,7 +281,7 @@ class Requests(Orders, TestCase):
                 self.post(f"/unmailed/{order}/", card=card, **fields)
             self.assertEqual(django_views.charges, ["4242"])
 
-    def test_a_second_click_gets_the_message_of_the_first(self):
+    def test_a_replay_includes_the_flash_message(self):
         self.client.get("/form/")
         other = self.same_browser()
         for client in self.client, other:
@@ -293,23 +295,23 @@ class Requests(Orders, TestCase):
         request = RequestFactory().post("/database/")
         self.assertEqual(django_views.database(request).content, b"ordered")
 
-    def test_uploads(self):
+    def test_uploads_are_readable_and_compared(self):
         for path in ("/upload/", "/stream/", "/stream/once/"):
             for key in (None, new_key())["once" in path :]:
                 for text in (b"a file", b"a file"):
-                    answer = self.post(path, key, file=SimpleUploadedFile("a.txt", text))
-                    self.assertEqual(answer.content, text, (path, key))
+                    response = self.post(path, key, file=SimpleUploadedFile("a.txt", text))
+                    self.assertEqual(response.content, text, (path, key))
                 if path != "/stream/" and key:
-                    answer = self.post(path, key, file=SimpleUploadedFile("a.txt", b"another"))
-                    self.assertEqual(answer.status_code, 422)
-        self.count(3)
+                    response = self.post(path, key, file=SimpleUploadedFile("a.txt", b"another"))
+                    self.assertEqual(response.status_code, 422)
+        self.assert_order_count(3)
 
     def test_a_view_can_stream_its_upload(self):
         for _ in range(2):
             file = SimpleUploadedFile("a.txt", b"a file")
-            answer = self.client.post("/stream/", {"file": file}, headers={"Idempotency-Key": "k1"})
-            self.assertEqual(answer.content, b"a file")
-        self.assertIn("Idempotent-Replayed", answer.headers)
+            response = self.client.post("/stream/", {"file": file}, headers={"Idempotency-Key": "k1"})
+            self.assertEqual(response.content, b"a file")
+        self.assertIn("Idempotent-Replayed", response.headers)
 
     def test_no_cache_shares_a_page_with_a_key(self):
         pages = [Client().get("/form/cached/") for _ in range(2)]
@@ -325,12 +327,12 @@ class Requests(Orders, TestCase):
                 self.post("/database/", client=Client())
         with self.assertRaisesRegex(Exception, "can't have non_atomic_requests"):
             self.post("/undoable/", new_key(), client=client)
-        self.count(0)
+        self.assert_order_count(0)
 
     def test_forged_requests_get_no_replay(self):
         client, key = Client(enforce_csrf_checks=True), new_key()
         self.assertEqual(self.post("/plain/", key, client).status_code, 403)
-        self.count(0)
+        self.assert_order_count(0)
 
     def test_login_and_admin_are_unaffected(self):
         User.objects.create_superuser("staff", password="staff")
@@ -340,7 +342,7 @@ class Requests(Orders, TestCase):
             added = self.client.post("/admin/shop/order/add/", {"books": 1, "email": "a@example.com"})
             self.assertEqual(added.url, "/admin/shop/order/")
             self.client.post("/admin/logout/")
-        self.count(2)
+        self.assert_order_count(2)
 
     def test_a_login_redirect_releases_the_key(self):
         anna = User.objects.create(username="anna")
@@ -348,20 +350,20 @@ class Requests(Orders, TestCase):
         self.client.force_login(anna)
         for _ in range(2):
             self.assertEqual(self.post("/account/").content, b"anna")
-        self.count(1)
+        self.assert_order_count(1)
 
 
 class Asynchronous(Orders, TestCase):
-    def test_asynchronous_views(self):
+    def test_an_async_view_is_replayed_or_blocked(self):
         first, second = self.twice("/async/", 1)
         self.assertEqual(first.content, second.content)
         _, second = self.twice("/async/", 1, fail=1)
         self.assertEqual(second.status_code, 409)
 
-    async def test_asynchronous_servers(self):
+    async def test_a_request_over_asgi_is_replayed(self):
         key = new_key()
-        answers = [await self.async_client.post("/async/", {"idempotency_key": key}) for _ in range(2)]
-        self.assertEqual(answers[0].content, answers[1].content)
+        responses = [await self.async_client.post("/async/", {"idempotency_key": key}) for _ in range(2)]
+        self.assertEqual(responses[0].content, responses[1].content)
         self.assertEqual(await Order.objects.acount(), 1)
 
     async def test_an_unread_stream_is_stored(self):
@@ -369,11 +371,11 @@ class Asynchronous(Orders, TestCase):
         unread = await self.async_client.post("/pages/async/", key)
         while (again := await self.async_client.post("/pages/async/", key)).status_code == 409:
             pass
-        self.assertEqual((again.content, [piece async for piece in unread]), (b"onetwo", [b"one", b"two"]))
+        self.assertEqual((again.content, [chunk async for chunk in unread]), (b"onetwo", [b"one", b"two"]))
 
 
 class Shop(Orders, TestCase):
-    """The example."""
+    """Tests the shop in examples/django_shop."""
 
     def setUp(self):
         super().setUp()
@@ -395,13 +397,13 @@ class Shop(Orders, TestCase):
     def pay(self, card, client=None, **options):
         return self.post(f"{self.page}pay/", client=client, card=card, **options)
 
-    def test_double_click_reload_and_a_second_card(self):
+    def test_repeated_payments_charge_once(self):
         for card in ("4242", "4242", "5555"):
             self.assertEqual(self.pay(card).url, self.page)
         self.assertEqual(len(self.charges), 1)
         self.assertContains(self.client.get(self.page), "Paid")
 
-    def test_another_card_after_a_declined_one(self):
+    def test_another_card_is_accepted_after_a_decline(self):
         self.assertContains(self.pay("0000"), "declined")
         self.assertContains(self.pay("1"), "at least 4")
         self.assertEqual(self.pay("4242").url, self.page)
@@ -420,7 +422,7 @@ class Shop(Orders, TestCase):
 
 
 class Tables(TransactionTestCase):
-    """Without a transaction around each test."""
+    """These tests run without an enclosing transaction."""
 
     def test_a_route_key_is_released_between_tests(self):
         for _ in range(2):
@@ -428,13 +430,13 @@ class Tables(TransactionTestCase):
         self.assertEqual(Order.objects.count(), 1)
 
     def test_a_transaction_begins_with_its_first_write(self):
-        """On SQLite, where others couldn't write from then on."""
-        answer = self.client.post("/late/", headers={"Idempotency-Key": "k1"})
-        self.assertEqual(answer.json(), [False, False, True, True] if connection.vendor == "sqlite" else [])
+        """On SQLite, an earlier BEGIN would block other writers for the whole view."""
+        response = self.client.post("/late/", headers={"Idempotency-Key": "k1"})
+        self.assertEqual(response.json(), [False, False, True, True] if connection.vendor == "sqlite" else [])
         self.assertEqual(Order.objects.count(), 1, "the other one was rolled back")
         self.assertEqual(connection.execute_wrappers, [])
 
-    test_and_in_the_next_one = test_a_route_key_is_released_between_tests
+    test_a_route_key_is_released_again_in_a_second_test = test_a_route_key_is_released_between_tests
 
     def test_a_view_without_once_gets_no_transaction(self):
         for _ in range(2):
@@ -451,11 +453,11 @@ class Tables(TransactionTestCase):
 class LongViews(Orders, TransactionTestCase):
     def setUp(self):
         super().setUp()
-        self.ends = django_views.ends = threading.Event()
-        self.addCleanup(self.ends.set)
+        self.release = django_views.release = threading.Event()
+        self.addCleanup(self.release.set)
 
     def request(self, key, path="/long/"):
-        """In a thread with a connection of its own."""
+        """Sends a request on a thread with its own database connection, and returns a future."""
 
         def request():
             try:
@@ -471,14 +473,14 @@ class LongViews(Orders, TransactionTestCase):
 
     def test_a_running_view_keeps_its_lease(self):
         key = new_key()
-        with pay_once.expired_leases():
+        with once_cases.expired_leases():
             first = self.request(key)
             self.assertTrue(django_views.begun.wait(30))
         django_views.begun.clear()
         until(lambda: self.request(key).result().headers["Onceflight-Problem"] == "in-progress", "a renewal")
-        self.ends.set()
+        self.release.set()
         self.assertEqual(first.result().content, self.request(key).result().content)
-        self.count(1)
+        self.assert_order_count(1)
 
     def end_other_connections(self):
         with connection.cursor() as cursor:
@@ -507,22 +509,22 @@ class LongViews(Orders, TransactionTestCase):
                 self.assertTrue(django_views.begun.wait(30))
                 django_views.begun.clear()
                 self.end_other_connections()
-                self.ends.set()
+                self.release.set()
                 self.assertEqual(first.result().status_code, 500)
                 self.assertEqual(self.post(path, key).status_code, status)
-                self.ends.clear()
+                self.release.clear()
 
 
-@skipIf(connection.vendor == "sqlite", "a file isn't away")
+@skipIf(connection.vendor == "sqlite", "a SQLite file can't be unreachable")
 class Outage(Orders, TransactionTestCase):
     def test_an_unreachable_database_is_reported_as_unavailable(self):
         connection.close()
         with socket.socket() as closed, self.assertLogs("onceflight.django"):
             closed.bind(("127.0.0.1", 0))
             with mock.patch.dict(connection.settings_dict, HOST="127.0.0.1", PORT=closed.getsockname()[1]):
-                answer = self.post("/pages/", new_key())
-        self.assertEqual((answer.status_code, answer.headers["Onceflight-Problem"]), (503, "unavailable"))
-        self.count(0)
+                response = self.post("/pages/", new_key())
+        self.assertEqual((response.status_code, response.headers["Onceflight-Problem"]), (503, "unavailable"))
+        self.assert_order_count(0)
 
 
 @skipUnless(hasattr(django_views, "api"), "no Django REST framework")
@@ -532,20 +534,20 @@ class RestFramework(Orders, TestCase):
         fields = {"books": books, "email": "a@example.com"}
         return self.client.post(path, fields, content_type="application/json", headers=headers)
 
-    def test_functions(self):
+    def test_a_function_view_is_replayed(self):
         first, second = (self.order("/api/", "k1") for _ in range(2))
         self.assertEqual(first.json(), second.json())
-        self.count(1)
+        self.assert_order_count(1)
 
     def test_a_view_has_its_own_parser(self):
         key = new_key()
-        answers = [self.post("/api/photos/", it, books=3) for it in (None, key, key)]
-        self.assertEqual([answer.json() for answer in answers], ["3"] * 3)
-        self.assertIn("Idempotent-Replayed", answers[2].headers)
+        responses = [self.post("/api/photos/", it, books=3) for it in (None, key, key)]
+        self.assertEqual([response.json() for response in responses], ["3"] * 3)
+        self.assertIn("Idempotent-Replayed", responses[2].headers)
 
     def test_functions_share_no_keys(self):
-        answers = [self.order(f"/api/{path}/7/", "k1").json() for path in ("pay", "refund", "pay")]
-        self.assertEqual(answers, ["paid", "refunded", "paid"])
+        responses = [self.order(f"/api/{path}/7/", "k1").json() for path in ("pay", "refund", "pay")]
+        self.assertEqual(responses, ["paid", "refunded", "paid"])
 
     def test_invalid_input_releases_the_key(self):
         self.assertEqual(self.order("/api/orders/", "k1", books="none").status_code, 400)
@@ -556,32 +558,34 @@ class RestFramework(Orders, TestCase):
             User.objects.create(username=name)
         for name in ("anna", "bert", "anna", "bert"):
             self.assertEqual(self.order("/api/orders/", "k1", name).status_code, 201)
-        self.count(2)
+        self.assert_order_count(2)
         self.assertEqual(self.client.post("/api/orders/").status_code, 400)
 
 
 class Settings(SimpleTestCase):
-    def faults(self, **settings):
+    def check_messages(self, **settings):
         with override_settings(**settings):
-            return "".join(f"{fault.msg} {fault.hint}" for fault in check_settings())
+            return "".join(f"{error.msg} {error.hint}" for error in check_settings())
 
     def test_a_view_may_have_attributes_of_its_own(self):
         def view(request):
             return HttpResponse()
 
-        view.actions = ["export"]  # a ViewSet has a dict there
+        view.actions = ["export"]  # A REST framework ViewSet has a dict under this name.
         self.assertFalse(policy_of(view, "GET").requires_key)
 
     def test_each_configuration_error_names_its_remedy(self):
         ours, others = django_site.MIDDLEWARE[-1], django_site.MIDDLEWARE[:-1]
-        self.assertEqual(self.faults(), "")
-        self.assertIn(f'Add "{ours}"', self.faults(MIDDLEWARE=others))
-        self.assertIn("precedes django.contrib.sessions", self.faults(MIDDLEWARE=[ours, *others]))
-        self.assertIn("no option WAITS; its options are", self.faults(ONCEFLIGHT={"WAITS": 1}))
-        self.assertIn("wait='1 s': pass a number", self.faults(ONCEFLIGHT={"WAIT": "1 s"}))
-        self.assertIn("No module named 'shop.errors'", self.faults(ONCEFLIGHT={"DOCUMENT": "shop.errors.document"}))
+        self.assertEqual(self.check_messages(), "")
+        self.assertIn(f'Add "{ours}"', self.check_messages(MIDDLEWARE=others))
+        self.assertIn("precedes django.contrib.sessions", self.check_messages(MIDDLEWARE=[ours, *others]))
+        self.assertIn("no option WAITS; its options are", self.check_messages(ONCEFLIGHT={"WAITS": 1}))
+        self.assertIn("wait='1 s': pass a number", self.check_messages(ONCEFLIGHT={"WAIT": "1 s"}))
+        self.assertIn(
+            "No module named 'shop.errors'", self.check_messages(ONCEFLIGHT={"DOCUMENT": "shop.errors.document"})
+        )
         with mock.patch.object(connections["default"], "vendor", "oracle"):
-            self.assertIn('"default": records can be stored in SQLite', self.faults(ONCEFLIGHT={"WAIT": 1}))
+            self.assertIn('"default": records can be stored in SQLite', self.check_messages(ONCEFLIGHT={"WAIT": 1}))
 
 
 class Records(TestCase):
@@ -591,7 +595,7 @@ class Records(TestCase):
             cursor.execute("SELECT state FROM onceflight_records")
             self.assertEqual(list(cursor.fetchall()), [(2,)])
 
-    def test_a_migration_that_makes_permissions_drops_no_keys(self):
+    def test_post_migrate_deletes_no_records(self):
         for _ in range(2):
             self.client.post("/plain/", headers={"Idempotency-Key": "k1"})
             emit_post_migrate_signal(0, False, "default")
@@ -599,14 +603,14 @@ class Records(TestCase):
 
 
 class AtomicRequests:
-    """With the setting ATOMIC_REQUESTS, Django puts a transaction of its own around each view."""
+    """Repeats tests with ATOMIC_REQUESTS, which makes Django wrap each view in a transaction of its own."""
 
     def run(self, result=None):
         with mock.patch.dict(connection.settings_dict, ATOMIC_REQUESTS=True):
             return super().run(result)
 
 
-class AtomicCommits(AtomicRequests, pay_once.KeysWithoutOnce, Commits):
+class AtomicCommits(AtomicRequests, once_cases.KeysWithoutOnce, Commits):
     pass
 
 

@@ -1,8 +1,7 @@
-"""Settings for the example shop with workers that crash. An order's number selects the crash point of its first
-attempt.
+"""Django settings that make the example shop's workers crash.
 
-DJANGO_SITE_BROKEN removes a guarantee. With "once", views run without onceflight. With "together", the rows commit
-before the response instead of with it.
+An order's number selects the point at which its first attempt crashes. DJANGO_SITE_BROKEN removes a guarantee: with
+"once", views run without onceflight, and with "together", the rows commit separately from the response.
 """
 
 import logging
@@ -16,8 +15,8 @@ from django_site import *  # noqa: F403
 ROOT_URLCONF = "shop.urls"
 if not os.environ.get("SHOP_BANK", "").startswith("unreliable"):  # That bank has crashes of its own.
     MIDDLEWARE = ["django_crashes.Crashes", *MIDDLEWARE]  # noqa: F405
-PLACE = Path(os.environ.get("SHOP_CHARGES", ".")).parent
-POINTS = ("never", "before the charge", "after the charge", "before the commit", "after the commit")
+FOLDER = Path(os.environ.get("SHOP_CHARGES", ".")).parent
+CRASH_POINTS = ("never", "before the charge", "after the charge", "before the commit", "after the commit")
 
 
 def shop():
@@ -26,16 +25,16 @@ def shop():
     from django.db import connections
     from shop.wsgi import application
 
-    call_command("migrate", verbosity=0, skip_checks=False)  # the checks import the views
+    call_command("migrate", verbosity=0, skip_checks=False)  # The system checks import the views.
     connections.close_all()
-    logging.getLogger("gunicorn.error").disabled = False  # which tells where it listens
+    logging.getLogger("gunicorn.error").disabled = False  # The test reads the server's address from this log.
     return application
 
 
-def die(order, point):
+def crash_at(order, point):
     """Kills the worker if this is the crash point of the order's first attempt."""
-    mark = PLACE / f"order {order} has died"
-    if POINTS[order % len(POINTS)] == point and not mark.exists():
+    mark = FOLDER / f"order {order} has died"
+    if CRASH_POINTS[order % len(CRASH_POINTS)] == point and not mark.exists():
         mark.touch()
         os.kill(os.getpid(), signal.SIGKILL)
 
@@ -48,27 +47,27 @@ class Crashes:
         from onceflight._once import work as _work
         from onceflight.django import middleware
 
-        leases.LEASE = 2  # so that customers soon hear of a dead worker
+        leases.LEASE = 2  # A short lease lets retries detect a dead worker sooner.
         self.get_response, charge, mark, settle = get_response, bank.charge, _work.Work.mark, _work.Work._settle
         broken = os.environ.get("DJANGO_SITE_BROKEN")
 
-        def charges(card, what, **key):
+        def crashing_charge(card, what, **key):
             self.order = int(what.split()[1])
-            die(self.order, "before the charge")
+            crash_at(self.order, "before the charge")
             receipt = charge(card, what, **key)
-            die(self.order, "after the charge")
+            crash_at(self.order, "after the charge")
             return receipt
 
-        def marks(work, records):
+        def crashing_mark(work, records):
             if broken != "together":
                 mark(work, records)
-            die(self.order, "before the commit")
+            crash_at(self.order, "before the commit")
 
-        def settles(work, verdict):
-            die(self.order, "after the commit")
+        def crashing_settle(work, verdict):
+            crash_at(self.order, "after the commit")
             settle(work, verdict)
 
-        bank.charge, _work.Work.mark, _work.Work._settle = charges, marks, settles
+        bank.charge, _work.Work.mark, _work.Work._settle = crashing_charge, crashing_mark, crashing_settle
         if broken == "once":
             middleware.name_request = lambda *_, **__: None
             views.provider_key = lambda request: str(uuid.uuid4())
@@ -77,5 +76,5 @@ class Crashes:
         self.order = 0
         response = self.get_response(request)
         if self.order:
-            die(self.order, "after the commit")
+            crash_at(self.order, "after the commit")
         return response

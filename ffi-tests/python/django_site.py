@@ -1,4 +1,4 @@
-"""The settings of a site for the tests of onceflight.django: the shop of examples/django_shop, and django_views.py."""
+"""Django settings for the tests of onceflight.django. The site serves examples/django_shop and django_views.py."""
 
 import gc
 import os
@@ -9,26 +9,26 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples" / "djang
 
 from shop.settings import *  # noqa: E402
 
-gc.set_threshold(100_000)  # Django's classes are no garbage
+gc.set_threshold(100_000)  # Fewer collections speed up Django's imports.
 
 ROOT_URLCONF = "django_views"
 DEBUG = False
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
-# Django's own tables are made at once, and not by twenty migrations.
+# Creating Django's own tables directly is faster than running their migrations.
 MIGRATION_MODULES = dict.fromkeys(("admin", "auth", "contenttypes", "sessions")) if "test" in sys.argv else {}
 LOGIN_URL = "/admin/login/"
 LOGGING = {"version": 1, "handlers": {"none": {"class": "logging.NullHandler"}}, "root": {"handlers": ["none"]}}
 if url := os.environ.get("DJANGO_SITE_POSTGRES") or os.environ.get("DJANGO_SITE_MYSQL"):
     from urllib.parse import unquote, urlsplit
 
-    found = urlsplit(url)
+    parts = urlsplit(url)
     DATABASES = {
         "default": {
-            "ENGINE": f"django.db.backends.{'mysql' if found.scheme == 'mysql' else 'postgresql'}",
-            "NAME": found.path[1:] or "postgres",
-            "USER": unquote(found.username or "postgres"),
-            "PASSWORD": unquote(found.password or ""),
-            "HOST": found.hostname or "",
-            "PORT": found.port or "",
+            "ENGINE": f"django.db.backends.{'mysql' if parts.scheme == 'mysql' else 'postgresql'}",
+            "NAME": parts.path[1:] or "postgres",
+            "USER": unquote(parts.username or "postgres"),
+            "PASSWORD": unquote(parts.password or ""),
+            "HOST": parts.hostname or "",
+            "PORT": parts.port or "",
         }
     }

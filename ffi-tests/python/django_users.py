@@ -1,5 +1,6 @@
-"""A Django application with two users. Both send the same payment twice, the first user from two sessions. Then the
-site gets a new secret key, and the first user pays once more. Prints each answer, under WSGI and under ASGI.
+"""Sends duplicate payments to a Django application with two users, and prints each response under WSGI and ASGI.
+
+The first user pays from two sessions, and pays once more after the site's secret key has been rotated.
 """
 
 import asyncio
@@ -11,9 +12,9 @@ from wsgiref.util import setup_testing_defaults
 import django
 from django.conf import settings
 
-import support  # noqa: F401 # finds the package
+import support  # noqa: F401 # This puts the package on the path.
 
-# A database in a file: under ASGI, Django asks it on another thread.
+# The database must be a file, because Django queries it on another thread under ASGI.
 directory = tempfile.TemporaryDirectory()
 settings.configure(
     SECRET_KEY="of a test",
@@ -52,7 +53,7 @@ def pay(app, session, key="order-1"):
     environ.update({"HTTP_COOKIE": f"sessionid={session}", "wsgi.input": io.BytesIO(b"7")})
     setup_testing_defaults(environ)
     head = []
-    body = b"".join(app(environ, lambda *told: head.extend(told))).decode()
+    body = b"".join(app(environ, lambda *arguments: head.extend(arguments))).decode()
     print(body, "again" if ("Idempotent-Replayed", "true") in head[1] else "")
 
 
@@ -60,17 +61,17 @@ async def pay_over_asgi(app, sessions, key="order-1"):
     for session in sessions:
         headers = [(b"idempotency-key", key.encode()), (b"cookie", f"sessionid={session}".encode())]
         scope = {"type": "http", "method": "POST", "path": "/pay", "query_string": b"", "headers": headers}
-        asked, told = [{"type": "http.request", "body": b"7"}], []
+        incoming, sent = [{"type": "http.request", "body": b"7"}], []
 
-        async def receive(asked=asked):
-            return asked.pop() if asked else await asyncio.Event().wait()
+        async def receive(incoming=incoming):
+            return incoming.pop() if incoming else await asyncio.Event().wait()
 
-        async def send(message, told=told):
-            told.append(message)
+        async def send(message, sent=sent):
+            sent.append(message)
 
         await app(scope, receive, send)
-        body = b"".join(message.get("body", b"") for message in told).decode()
-        print(body, "again" if b"idempotent-replayed" in dict(told[0]["headers"]) else "")
+        body = b"".join(message.get("body", b"") for message in sent).decode()
+        print(body, "again" if b"idempotent-replayed" in dict(sent[0]["headers"]) else "")
 
 
 def main():

@@ -1,4 +1,4 @@
-"""Views that fail in various ways."""
+"""The views of the Django test site. Many of them fail on request."""
 
 import threading
 
@@ -37,7 +37,7 @@ def plain(request):
 
 @once
 def fails(request, how):
-    """Charges, orders and then fails."""
+    """Charges, writes an order, and then fails in the way that ``how`` names."""
     charges.append(how)
     create(request)
     if how == "broken":
@@ -70,14 +70,14 @@ async def asynchronous(request):
     return HttpResponse(f"order {order.pk}")
 
 
-class Twice(View):
+class DecoratedMethod(View):
     @method_decorator(once)
     def post(self, request):
         return plain(request)
 
 
 def operation(text, **named):
-    """A class-based view that pays or refunds an order."""
+    """Returns a class-based view that pays or refunds an order."""
 
     @method_decorator(once(key="order {order}", **named), name="dispatch")
     class Operation(View):
@@ -97,13 +97,13 @@ class Book(FormView):
         return super().form_valid(form)
 
 
-begun, ends = threading.Event(), threading.Event()
+begun, release = threading.Event(), threading.Event()
 
 
 def long(request):
     order = create(request)
     begun.set()
-    ends.wait(30)
+    release.wait(30)
     return HttpResponse(f"order {order.pk}")
 
 
@@ -135,7 +135,7 @@ def late(request):
 
 @once(key="order {order}")
 def message(request, order):
-    """Declines a card by a message on the next page."""
+    """Reports a declined card through a message on the next page."""
     if request.POST["card"].startswith("0"):
         messages.error(request, "declined")
     else:
@@ -176,7 +176,7 @@ def expire(request):
 
 @once
 def checkout(request):
-    """Gives a guest an account."""
+    """Creates an account for a guest and logs it in."""
     create(request)
     login(request, User.objects.create(username=f"user {User.objects.count()}"))
     return HttpResponse("welcome")
@@ -200,11 +200,11 @@ def durable(request):
 
 
 async def async_pages(request):
-    async def pieces():
+    async def chunks():
         yield b"one"
         yield b"two"
 
-    return StreamingHttpResponse(pieces())
+    return StreamingHttpResponse(chunks())
 
 
 def pages(request):
@@ -236,7 +236,7 @@ urlpatterns = [
     path("database/", database),
     path("without/", without_transaction),
     path("async/", asynchronous),
-    path("twice/", Twice.as_view()),
+    path("twice/", DecoratedMethod.as_view()),
     path("pay/<int:order>/", operation("pay")),
     path("refund/<int:order>/", operation("refund")),
     path("card/<int:order>/", operation("card", name="pay")),
@@ -309,12 +309,12 @@ else:
     def refund(request, order):
         return Response("refunded")
 
-    class Capitals(MultiPartParser):
+    class UppercaseParser(MultiPartParser):
         def parse(self, *arguments, **names):
             return {name.upper(): text for name, text in super().parse(*arguments, **names).data.items()}
 
     @api_view(["POST"])
-    @parser_classes([Capitals])
+    @parser_classes([UppercaseParser])
     def photos(request):
         return Response(request.data["BOOKS"])
 

@@ -13,7 +13,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from onceflight.fastapi import IdempotencyMiddleware
 
-import support  # noqa: F401 # finds the package
+import support  # noqa: F401 # This puts the package on the path.
 
 
 class Base(DeclarativeBase):
@@ -62,7 +62,7 @@ class Case(unittest.TestCase):
         self.engine = create_engine(postgres(type(self)), **options)
         self.addCleanup(self.engine.dispose)
         Base.metadata.create_all(self.engine)
-        self.addCleanup(Base.metadata.drop_all, self.engine)  # and so the keys
+        self.addCleanup(Base.metadata.drop_all, self.engine)  # Dropping all tables also deletes the records.
 
     def get_session(self):
         with Session(self.engine) as session:

@@ -1,4 +1,4 @@
-"""How @once reads requests and responds in FastAPI and Starlette. test_sqlalchemy.py runs this file."""
+"""Tests how @once reads requests and responds in FastAPI and Starlette. test_sqlalchemy.py runs this file."""
 
 import asyncio
 import contextvars
@@ -13,7 +13,7 @@ from unittest import mock
 import anyio
 import httpx
 import jinja2
-import pay_once
+import once_cases
 import wtforms
 from fastapi import BackgroundTasks, Depends, FastAPI, File, Form, HTTPException, Request, UploadFile
 from fastapi.responses import HTMLResponse, RedirectResponse, StreamingResponse
@@ -33,12 +33,12 @@ import onceflight.sqlalchemy
 from onceflight._once.work import Work
 from onceflight.fastapi import IdempotencyMiddleware, idempotency_key, once, provider_key
 
-import support  # noqa: F401 # finds the package
+import support  # noqa: F401 # This puts the package on the path.
 
 
 class Site(Case):
-    undoes_after_an_exception = False
-    answer, stream, options = PlainTextResponse, StreamingResponse, pay_once.OPTIONS
+    rolls_back_on_exception = False
+    respond, stream, options = PlainTextResponse, StreamingResponse, once_cases.OPTIONS
 
     def setUp(self):
         super().setUp()
@@ -54,7 +54,7 @@ class Site(Case):
         client.get("/")
         return client
 
-    def serve(self, view, **terms):
+    def serve(self, view, **policy):
         def endpoint(
             request: Request,
             number: int,
@@ -67,12 +67,12 @@ class Site(Case):
             return view(file.file.read().decode() if file else what)
 
         name = uuid.uuid4().hex
-        self.app.post(f"/{name}/{{number}}")(once(**terms)(endpoint))
+        self.app.post(f"/{name}/{{number}}")(once(**policy)(endpoint))
         return f"/{name}/7"
 
     def send(self, path, headers, fields, file):
-        answer = self.client.post(path, data=fields, files=file and {"file": ("a.txt", file)}, headers=headers)
-        return answer.status_code, answer.headers, answer.text
+        response = self.client.post(path, data=fields, files=file and {"file": ("a.txt", file)}, headers=headers)
+        return response.status_code, response.headers, response.text
 
     def show_form(self):
         page = self.client.get("/")
@@ -94,7 +94,7 @@ class Site(Case):
     def deny(self):
         raise HTTPException(403)
 
-    def staff(self, name, *arguments, **names):
+    def call_operator(self, name, *arguments, **names):
         with Session(self.engine) as session, session.begin():
             return getattr(onceflight.sqlalchemy, name)(session, *arguments, **names)
 
@@ -103,11 +103,11 @@ class Site(Case):
             return connection.execute(text(query)).all()
 
 
-class Shared(pay_once.Keys, pay_once.Commits, pay_once.Payments, Site):
+class Shared(once_cases.Keys, once_cases.Commits, once_cases.Payments, Site):
     pass
 
 
-class WeakIdentities(pay_once.WeakIdentities, Site):
+class WeakIdentities(once_cases.WeakIdentities, Site):
     def test_two_users_with_one_display_name_dont_share_a_response(self):
         @self.app.post("/named")
         @once
@@ -160,23 +160,23 @@ class Endpoints(Case):
             self.assertEqual(second.headers["idempotent-replayed"], "true")
             self.assertEqual(self.post(path, json={"what": "another"}).status_code, 422)
         self.assertEqual(self.orders(), ["/", "/async"])
-        self.assertEqual(self.mailed, [["/"]])  # tasks find the order, and run once
+        self.assertEqual(self.mailed, [["/"]])  # The background task sees the order, and runs once.
 
     def test_concurrent_duplicates_execute_once(self):
         self.add_routes()
-        entered, go = threading.Event(), threading.Event()
+        entered, release = threading.Event(), threading.Event()
 
         @self.app.post("/slow")
         @once
         def slow(session: Annotated[Session, Depends(self.get_session)]):
             entered.set()
-            go.wait(60)
+            release.wait(60)
             session.add(self.charge())
             session.commit()
             return "ordered"
 
         self.post("/plain")
-        self.post()  # makes the tables
+        self.post()  # This creates the tables.
 
         async def both():
             transport = httpx.ASGITransport(self.app)
@@ -185,21 +185,21 @@ class Endpoints(Case):
                     asyncio.ensure_future(client.post("/slow", headers={"Idempotency-Key": "1"})) for _ in range(60)
                 ]
                 await asyncio.to_thread(entered.wait, 60)
-                # More than there are threads: those that wait hold none.
+                # There are more requests than threads, so this succeeds only if waiting requests hold no thread.
                 self.assertEqual((await client.get("/form")).status_code, 200)
-                await asyncio.to_thread(go.set)
-                return [answer.json() for answer in await asyncio.gather(*sent)]
+                await asyncio.to_thread(release.set)
+                return [response.json() for response in await asyncio.gather(*sent)]
 
         self.assertEqual(asyncio.run(both()), ["ordered"] * 60)
         self.assertEqual(self.orders(), ["tea"] * 3)
 
     def test_the_claiming_thread_calls_the_endpoint(self):
-        """A worker that dies in between leaves an unknown outcome. A time limit that has passed leaves none."""
+        """A crash between the claim and the call leaves an unknown outcome. A cancellation there must leave none."""
         claim, claimed, limits = Work.claim, contextvars.ContextVar("claimed"), []
 
         def claims(work):
             claim(work)
-            claimed.set(True)  # each call in a thread has a copy of the request's context
+            claimed.set(True)  # Each call on a thread has its own copy of the request's context.
             if self.key == "late":
                 anyio.from_thread.run_sync(limits[-1].cancel)
 
@@ -230,16 +230,16 @@ class Endpoints(Case):
             except HTTPException as error:
                 return error.status_code
 
-        async def refuse():
+        async def reject():
             raise HTTPException(413)
 
         async def limited(scope, receive, send):
-            await self.app(scope, refuse, send)
+            await self.app(scope, reject, send)
 
         self.client = TestClient(limited)
         self.assertEqual(self.post("/limit").json(), 413)
 
-    def test_the_documentation_has_the_header(self):
+    def test_openapi_lists_the_key_header(self):
         self.add_routes()
 
         @self.app.post("/orders/{number}/pay")
@@ -257,8 +257,8 @@ class Endpoints(Case):
         with socket.socket() as closed, self.assertLogs("onceflight.sqlalchemy"):
             closed.bind(("127.0.0.1", 0))
             self.engine = create_engine(f"postgresql+psycopg://shop@127.0.0.1:{closed.getsockname()[1]}/shop")
-            answer = self.post()
-        self.assertEqual((answer.status_code, answer.headers["Onceflight-Problem"]), (503, "unavailable"))
+            response = self.post()
+        self.assertEqual((response.status_code, response.headers["Onceflight-Problem"]), (503, "unavailable"))
         self.assertEqual(self.charged, [])
 
     def test_an_endpoint_can_be_called_directly(self):
@@ -278,7 +278,7 @@ class Endpoints(Case):
         def path(request: Request, session: Annotated[Session, Depends(self.get_session)]):
             return request.url.path
 
-        self.assertEqual([answer.json() for answer in self.twice("/path")], ["/path"] * 2)
+        self.assertEqual([response.json() for response in self.twice("/path")], ["/path"] * 2)
 
     def test_endpoints_from_one_factory_warn_about_shared_keys(self):
         def payable(kind, name=None):
@@ -295,11 +295,11 @@ class Endpoints(Case):
         with self.assertWarnsRegex(RuntimeWarning, "payable.<locals>.pay, so they share their keys"):
             self.post("/invoice/7")
 
-    def test_a_moved_endpoint_keeps_its_keys_and_namesakes_share_none(self):
-        def deploy(*places):
+    def test_a_moved_endpoint_keeps_its_keys_and_equal_names_share_none(self):
+        def deploy(*routes):
             app = FastAPI()
             app.add_middleware(IdempotencyMiddleware, db=self.engine)
-            for module, path in places:
+            for module, path in routes:
 
                 def pay(number: int, module=module):
                     return self.charge(module).what
@@ -315,8 +315,8 @@ class Endpoints(Case):
         self.assertIn("name=", logged.output[0])
         self.assertEqual(self.charged, ["shop", "bar"])
 
-    def test_an_endpoint_reads_its_body_in_its_own_way(self):
-        length = (1 << 20) + 1  # over Starlette's own limit for a field
+    def test_an_endpoint_can_read_its_body_with_its_own_limits(self):
+        length = (1 << 20) + 1  # This exceeds Starlette's default limit for a field.
 
         @self.app.post("/reads/{how}")
         @once
@@ -336,25 +336,25 @@ class Endpoints(Case):
         above = FastAPI()
         above.add_middleware(IdempotencyMiddleware)
         once(above.post("/")(lambda: "ordered"))
-        nowhere = FastAPI()
-        nowhere.add_middleware(IdempotencyMiddleware)
-        nowhere.post("/")(once(lambda: "ordered"))
+        without_database = FastAPI()
+        without_database.add_middleware(IdempotencyMiddleware)
+        without_database.post("/")(once(lambda: "ordered"))
         for app, error in (
             (bare, r"add_middleware\(IdempotencyMiddleware\)"),
             (above, "below the decorator with the route"),
-            (nowhere, "Give the endpoint its session"),
+            (without_database, "Give the endpoint its session"),
         ):
             with self.assertRaisesRegex(RuntimeError, error):
                 TestClient(app).post("/", headers={"Idempotency-Key": "1"})
 
 
-class Anybody(AuthenticationBackend):
+class HeaderBackend(AuthenticationBackend):
     async def authenticate(self, connection):
         name = connection.headers.get("x-user")
         return (AuthCredentials(), SimpleUser(name)) if name else None
 
 
-class OfStarlette(Case):
+class PlainStarlette(Case):
     def setUp(self):
         super().setUp()
 
@@ -370,7 +370,7 @@ class OfStarlette(Case):
 
         app = Starlette(routes=[Route("/", order, methods=["POST"]), Route("/form", form)])
         app.add_middleware(IdempotencyMiddleware, db=self.engine)
-        app.add_middleware(AuthenticationMiddleware, backend=Anybody())
+        app.add_middleware(AuthenticationMiddleware, backend=HeaderBackend())
         app.add_middleware(SessionMiddleware, secret_key="of a test")
         self.starlette = app
 

@@ -1,4 +1,4 @@
-"""How @once interacts with the dependencies of a FastAPI endpoint. test_sqlalchemy.py runs this file."""
+"""Tests how @once interacts with the dependencies of a FastAPI endpoint. test_sqlalchemy.py runs this file."""
 
 import functools
 import unittest
@@ -33,12 +33,12 @@ class Clinic(Case):
         self.after_check()
         return slot
 
-    def serve(self, above=lambda endpoint: endpoint, dependencies=(), **terms):
+    def serve(self, above=lambda endpoint: endpoint, dependencies=(), **policy):
         router = APIRouter(dependencies=dependencies)
 
         @router.post("/slots/{slot}", status_code=201)
         @above
-        @once(**terms)
+        @once(**policy)
         def book(free: Annotated[int, Depends(self.free_slot)], item: Item, session: self.Database, user: User):
             session.add(self.charge())
             session.commit()

@@ -1,4 +1,4 @@
-"""How @once treats the sessions that FastAPI dependencies provide. test_sqlalchemy.py runs this file."""
+"""Tests how @once treats the sessions that FastAPI dependencies provide. test_sqlalchemy.py runs this file."""
 
 import asyncio
 import sqlite3
@@ -22,12 +22,12 @@ from starlette.responses import PlainTextResponse
 
 from onceflight.fastapi import IdempotencyMiddleware, once
 
-import support  # noqa: F401 # finds the package
+import support  # noqa: F401 # This puts the package on the path.
 from capi import until
 
 
 class Sessions(Case):
-    """However an application makes its sessions, an order is there once, with its answer."""
+    """Each way of providing a session must result in one order and one stored response."""
 
     def check(self, get_session):
         @self.app.post("/")
@@ -43,7 +43,7 @@ class Sessions(Case):
         self.assertEqual((first.json(), second.json()), ("order 1", "order 1"))
         self.assertEqual(self.orders(), ["tea"])
 
-    def test_a_dependency_commits(self):
+    def test_a_dependency_may_commit_the_session(self):
         def get_session():
             session = Session(self.engine)
             try:
@@ -54,7 +54,7 @@ class Sessions(Case):
 
         self.check(get_session)
 
-    def test_a_dependency_begins(self):
+    def test_a_dependency_may_begin_the_transaction(self):
         def get_session():
             with Session(self.engine) as session, session.begin():
                 session.scalar(select(func.count(Order.id)))
@@ -81,18 +81,18 @@ class Sessions(Case):
             return "ordered"
 
         for how in ("together", "alone"):
-            self.assertEqual([answer.json() for answer in self.twice(f"/{how}")], ["ordered"] * 2)
+            self.assertEqual([response.json() for response in self.twice(f"/{how}")], ["ordered"] * 2)
         self.assertEqual(self.orders(), ["together", "a gift", "alone"])
 
-    def test_background_tasks_find_the_order(self):
-        """Also behind a function of ``@app.middleware``, which holds an answer back until they are done."""
+    def test_background_tasks_see_the_committed_order(self):
+        """``@app.middleware`` delays the response until the background tasks have finished."""
         app, found = FastAPI(), []
 
         @app.middleware("http")
-        async def hurry(request, call_next):
-            answer = await call_next(request)
-            answer.headers["x-hurry"] = "yes"
-            return answer
+        async def add_header(request, call_next):
+            response = await call_next(request)
+            response.headers["x-hurry"] = "yes"
+            return response
 
         app.add_middleware(IdempotencyMiddleware)
 
@@ -105,12 +105,12 @@ class Sessions(Case):
             return "ordered"
 
         for _ in range(2):
-            answer = TestClient(app).post("/", headers={"Idempotency-Key": "1"})
-            self.assertEqual((answer.json(), answer.headers["x-hurry"]), ("ordered", "yes"))
+            response = TestClient(app).post("/", headers={"Idempotency-Key": "1"})
+            self.assertEqual((response.json(), response.headers["x-hurry"]), ("ordered", "yes"))
         self.assertEqual(found, [["tea"]])
 
     def test_a_response_doesnt_wait_for_a_background_task(self):
-        has_answer = threading.Event()
+        has_response = threading.Event()
 
         def get_session():
             with Session(self.engine) as session, session.begin():
@@ -120,14 +120,14 @@ class Sessions(Case):
         @once
         def order(session: Annotated[Session, Depends(get_session)], tasks: BackgroundTasks):
             session.add(self.charge())
-            tasks.add_task(lambda: self.assertTrue(has_answer.wait(60)))
+            tasks.add_task(lambda: self.assertTrue(has_response.wait(60)))
             return "ordered"
 
         async def app(scope, receive, send):
-            await self.app(scope, receive, lambda message: has_answer.set() or send(message))
+            await self.app(scope, receive, lambda message: has_response.set() or send(message))
 
         self.client = TestClient(app)
-        self.assertEqual(([answer.json() for answer in self.twice()], self.orders()), (["ordered"] * 2, ["tea"]))
+        self.assertEqual(([response.json() for response in self.twice()], self.orders()), (["ordered"] * 2, ["tea"]))
 
     def test_a_response_isnt_stored_if_a_dependency_cant_commit(self):
         def get_session(how: str):
@@ -158,10 +158,10 @@ class Sessions(Case):
                 tasks.add_task(lambda: 1 / 0)
                 return session.scalar(text("SELECT 'ordered'"))
 
-            self.assertEqual([answer.json() for answer in self.twice(f"/{only_database}")], ["ordered"] * 2)
+            self.assertEqual([response.json() for response in self.twice(f"/{only_database}")], ["ordered"] * 2)
         self.assertEqual(self.orders(), ["tea"] * 2)
 
-    def test_a_dependency_keeps_the_lock_of_sqlite(self):
+    def test_a_dependency_keeps_the_sqlite_write_lock(self):
         def is_locked():
             with closing(sqlite3.connect(self.engine.url.database, timeout=0)) as other:
                 try:
@@ -178,7 +178,7 @@ class Sessions(Case):
             self.charge()
             return is_locked()
 
-        self.assertEqual([answer.json() for answer in self.twice()], [True, True])
+        self.assertEqual([response.json() for response in self.twice()], [True, True])
 
         others = ["INSERT INTO orders (what) VALUES ('in between')"]
 
@@ -188,9 +188,9 @@ class Sessions(Case):
                 with closing(sqlite3.connect(self.engine.url.database)) as other, other:
                     other.execute(others.pop())
 
-        self.assertEqual(([answer.status_code for answer in self.twice()], len(self.charged)), ([503, 200], 2))
+        self.assertEqual(([response.status_code for response in self.twice()], len(self.charged)), ([503, 200], 2))
 
-    def test_in_memory_and_with_a_pool_of_one(self):
+    def test_an_in_memory_database_and_a_pool_of_one_work(self):
         in_memory = create_engine("sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False})
         Base.metadata.create_all(in_memory)
 
@@ -200,13 +200,13 @@ class Sessions(Case):
         @self.app.post("/")
         @once
         def order(user: Annotated[int, Depends(get_user)], session: Annotated[Session, Depends(self.get_session)]):
-            session.add(made := self.charge())
+            session.add(new_order := self.charge())
             session.commit()
-            return made.what
+            return new_order.what
 
         for engine in in_memory, create_engine(self.url, pool_size=1, max_overflow=0, pool_timeout=1):
             self.engine = engine
-            self.assertEqual(([answer.json() for answer in self.twice()], self.orders()), (["tea"] * 2, ["tea"]))
+            self.assertEqual(([response.json() for response in self.twice()], self.orders()), (["tea"] * 2, ["tea"]))
 
     def test_only_database_works_with_each_session_style(self):
         def commits():
@@ -248,7 +248,7 @@ class Sessions(Case):
                 self.assertEqual([self.post(f"/{style}").status_code for _ in range(4)], [500, 503, 200, 200])
                 self.assertEqual(self.orders().count(style), 1)
 
-    def test_a_repository_has_the_session(self):
+    def test_the_session_is_found_in_a_repository(self):
         class Orders:
             def __init__(self, session: Annotated[Session, Depends(self.get_session)]):
                 self.session = session
@@ -260,11 +260,11 @@ class Sessions(Case):
             orders.session.commit()
             return "ordered"
 
-        self.assertEqual([answer.json() for answer in self.twice()], ["ordered"] * 2)
+        self.assertEqual([response.json() for response in self.twice()], ["ordered"] * 2)
         self.assertEqual(self.orders(), ["tea"])
 
     def test_a_tests_rollback_removes_the_records(self):
-        """The usual recipe for tests: one transaction around everything."""
+        """Applications commonly wrap each test in one transaction, and roll it back."""
         with self.engine.connect() as connection:
             connection.begin()
             connection.exec_driver_sql("INSERT INTO orders (what) VALUES ('before')")
@@ -281,14 +281,14 @@ class Sessions(Case):
                 session.commit()
                 return "ordered"
 
-            self.assertEqual([answer.json() for answer in self.twice()], ["ordered"] * 2)
+            self.assertEqual([response.json() for response in self.twice()], ["ordered"] * 2)
             connection.rollback()
         self.assertEqual((self.orders(), self.charged), ([], ["tea"]))
 
-    def test_asynchronous_sessions(self):
+    def test_async_sessions_work_on_sqlite(self):
         self.check_async(create_async_engine(self.url.replace("sqlite:", "sqlite+aiosqlite:")))
 
-    def test_an_asynchronous_session_that_says_begin_has_the_lock_from_its_first_write(self):
+    def test_an_async_session_with_explicit_begin_locks_at_its_first_write(self):
         engine = create_async_engine(self.url.replace("sqlite:", "sqlite+aiosqlite:"), poolclass=NullPool)
         event.listen(engine.sync_engine, "connect", lambda driver, _: setattr(driver, "isolation_level", None))
         event.listen(engine.sync_engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
@@ -311,7 +311,7 @@ class Sessions(Case):
         self.assertEqual([self.post().json(), self.orders()], [["another", "a third"]] * 2)
 
     @needs_postgres
-    def test_asynchronous_sessions_over_postgres(self):
+    def test_async_sessions_work_on_postgres(self):
         self.use_postgres()
         self.check_async(create_async_engine(self.engine.url))
 
@@ -344,7 +344,7 @@ class Sessions(Case):
             return 1 / (len(self.charged) - 2)
 
         with self.client:
-            self.assertEqual([answer.json() for answer in self.twice()], ["ordered"] * 2)
+            self.assertEqual([response.json() for response in self.twice()], ["ordered"] * 2)
             self.assertEqual([self.post("/database").status_code for _ in range(3)], [500, 200, 200])
             self.client.portal.call(engine.dispose)
         self.assertEqual(self.orders(), ["a customer", "a customer", "tea"])
@@ -356,7 +356,7 @@ class SessionsOnPostgres(Case):
         super().setUp()
         self.use_postgres(isolation_level="REPEATABLE READ")
 
-    def all_at_once(self, count):
+    def send_concurrently(self, count):
         async def send():
             async with httpx.AsyncClient(transport=httpx.ASGITransport(self.app), base_url="http://test") as client:
                 keys = [{"Idempotency-Key": str(uuid.uuid4())} for _ in range(count)]
@@ -382,9 +382,9 @@ class SessionsOnPostgres(Case):
                 session.commit()
                 return is_the_same
 
-            self.assertEqual([answer.json() for answer in self.twice(f"/{only_database}")], [True, True])
+            self.assertEqual([response.json() for response in self.twice(f"/{only_database}")], [True, True])
 
-    def test_requests_that_hold_the_whole_pool_get_their_keys(self):
+    def test_claims_succeed_while_the_pool_is_exhausted(self):
         whole_pool = threading.Barrier(15)
 
         def get_user(session: Annotated[Session, Depends(self.get_session)]):
@@ -399,7 +399,7 @@ class SessionsOnPostgres(Case):
             session.commit()
             return "ordered"
 
-        self.assertEqual(self.all_at_once(30), ["ordered"] * 30)
+        self.assertEqual(self.send_concurrently(30), ["ordered"] * 30)
 
     def test_waiting_for_the_provider_holds_no_connection(self):
         at_the_bank = threading.Barrier(20)
@@ -410,28 +410,28 @@ class SessionsOnPostgres(Case):
             at_the_bank.wait(60)
             return self.engine.pool.checkedout()
 
-        self.assertEqual(self.all_at_once(20), [0] * 20)
+        self.assertEqual(self.send_concurrently(20), [0] * 20)
 
-    def test_a_request_that_is_cancelled(self):
-        began, go = threading.Event(), threading.Event()
+    def test_a_cancelled_request_blocks_its_key_only_if_the_endpoint_started(self):
+        began, release = threading.Event(), threading.Event()
 
         @self.app.post("/")
         @once
         def order(session: Annotated[Session, Depends(self.get_session)]):
             self.charged.append("tea")
             began.set()
-            return go.wait(60)
+            return release.wait(60)
 
-        def waits():
+        def is_waiting_for_lock():
             with self.engine.connect() as other:
                 return other.scalar(text("SELECT count(*) FROM pg_locks WHERE NOT granted"))
 
-        async def cancel(has_come):
+        async def cancel(is_ready):
             async with httpx.AsyncClient(
                 transport=httpx.ASGITransport(self.app), base_url="http://testserver"
             ) as client:
                 sent = asyncio.ensure_future(client.post("/", headers={"Idempotency-Key": self.key}, json={}))
-                await asyncio.to_thread(until, has_come, "the request")
+                await asyncio.to_thread(until, is_ready, "the request")
                 sent.cancel()
                 await asyncio.wait([sent])
 
@@ -440,14 +440,14 @@ class SessionsOnPostgres(Case):
 
         self.app.user_middleware[0].kwargs["wait"] = 0
         asyncio.run(cancel(began.is_set))
-        self.assertEqual(problem(), "in-progress", "its thread goes on")
-        go.set()
-        until(lambda: problem() == "outcome-unknown", "its end")
+        self.assertEqual(problem(), "in-progress", "the endpoint's thread is still running")
+        release.set()
+        until(lambda: problem() == "outcome-unknown", "the end of the endpoint")
         self.key = "2"
         with self.engine.begin() as migration:
             migration.execute(text("LOCK TABLE onceflight_records"))
-            asyncio.run(cancel(waits))
-        until(lambda: problem() is None, "that a key is free whose endpoint never began")
+            asyncio.run(cancel(is_waiting_for_lock))
+        until(lambda: problem() is None, "the release of the key")
         self.assertEqual(len(self.charged), 2)
 
 
@@ -462,17 +462,17 @@ class Streams(Case):
         @self.app.post("/")
         @once
         async def order(session: Annotated[AsyncSession, Depends(sessions)]):
-            session.add(made := self.charge())
+            session.add(new_order := self.charge())
             await session.commit()
-            await session.refresh(made)
+            await session.refresh(new_order)
 
-            async def pieces():
+            async def chunks():
                 for _ in range(2):
-                    yield made.what
+                    yield new_order.what
 
-            return StreamingResponse(pieces())
+            return StreamingResponse(chunks())
 
-        self.assertEqual([answer.text for answer in self.twice()], ["teatea"] * 2)
+        self.assertEqual([response.text for response in self.twice()], ["teatea"] * 2)
 
     def test_a_streams_writes_commit_before_its_response(self):
         def sessions():
@@ -483,15 +483,15 @@ class Streams(Case):
         @self.app.post("/")
         @once
         def order(session: Annotated[Session, Depends(sessions)]):
-            def pieces():
+            def chunks():
                 yield "one"
                 session.add(self.charge())
                 session.flush()
                 yield "two"
 
-            return StreamingResponse(pieces())
+            return StreamingResponse(chunks())
 
-        self.assertEqual(([answer.text for answer in self.twice()], self.orders()), (["onetwo"] * 2, ["tea"]))
+        self.assertEqual(([response.text for response in self.twice()], self.orders()), (["onetwo"] * 2, ["tea"]))
 
     def test_a_generator_endpoint_is_rejected_when_decorated(self):
         with self.assertRaisesRegex(TypeError, "StreamingResponse"):

@@ -6,7 +6,7 @@ import tempfile
 import unittest
 import uuid
 
-import pay_once
+import once_cases
 from databases import mysql, needs_mysql, needs_postgres, postgres, repetition
 from flask import (
     Flask,
@@ -24,7 +24,7 @@ from jinja2 import DictLoader
 import onceflight.sqlalchemy
 from onceflight.flask import Idempotency, once, provider_key
 
-import support  # noqa: F401 # finds the package
+import support  # noqa: F401 # This puts the package on the path.
 from capi import PATIENCE
 
 HTML = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"
@@ -40,14 +40,14 @@ class User(UserMixin):
 
 
 class Case(unittest.TestCase):
-    """An app whose orders are rows, and whose bank keeps a list."""
+    """A Flask app that stores orders in the database and records charges in a list."""
 
-    options = pay_once.OPTIONS
+    options = once_cases.OPTIONS
     engine_options = {}
     server = None
 
     def url(self):
-        if self.server:  # where dropping the orders' table after each test drops the keys
+        if self.server:  # Dropping the tables after each test also deletes the records.
             return self.server()
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
@@ -117,16 +117,16 @@ class Mysql:
 
 
 class Site(Case):
-    undoes_after_an_exception = False
-    answer, redirect, stream = staticmethod(Response), staticmethod(redirect), staticmethod(Response)
+    rolls_back_on_exception = False
+    respond, redirect, stream = staticmethod(Response), staticmethod(redirect), staticmethod(Response)
 
     def views(self, app):
         public = {"Cache-Control": "public, max-age=60, s-maxage=600", "Surrogate-Control": "max-age=600"}
         app.get("/")(lambda: (render_template("form.html"), public))
         app.get("/login/<name>", endpoint="login")(lambda name: str(login_user(User(name))))
 
-    def serve(self, view, **terms):
-        return self.serve_plain(view, once(**terms))
+    def serve(self, view, **policy):
+        return self.serve_plain(view, once(**policy))
 
     def serve_plain(self, view, decorator=lambda endpoint: endpoint):
         def endpoint(number):
@@ -143,8 +143,8 @@ class Site(Case):
 
     def send(self, path, headers, fields, file):
         files = {"file": (io.BytesIO(file), "a.txt")} if file else {}
-        answer = self.client.post(path, data={**fields, **files}, headers=headers)
-        return answer.status_code, answer.headers, answer.text
+        response = self.client.post(path, data={**fields, **files}, headers=headers)
+        return response.status_code, response.headers, response.text
 
     def show_form(self):
         page = self.client.get("/")
@@ -159,7 +159,7 @@ class Site(Case):
     def deny(self):
         abort(403)
 
-    def staff(self, name, *arguments, **names):
+    def call_operator(self, name, *arguments, **names):
         with self.app.app_context():
             result = getattr(onceflight.sqlalchemy, name)(self.db.session, *arguments, **names)
             self.db.session.commit()
@@ -171,8 +171,8 @@ class Site(Case):
 
 
 def on(server, base, level=None, options=None, *, repeats=False):
-    """Adds the tests of a class on a server."""
+    """Adds a copy of a test class that runs on a database server."""
     name = f"{base.__name__}On{server.__name__}{(level or '').title().replace(' ', '')}"
     options = {**(options or {}), **({"isolation_level": level} if level else {})}
-    made = type(name, (server, base), {"engine_options": options})
-    setattr(sys.modules[base.__module__], name, repetition(made) if repeats else made)
+    cls = type(name, (server, base), {"engine_options": options})
+    setattr(sys.modules[base.__module__], name, repetition(cls) if repeats else cls)

@@ -1,4 +1,4 @@
-"""How @once reads requests and responds in Flask. test_sqlalchemy.py runs this file."""
+"""Tests how @once reads requests and responds in Flask. test_sqlalchemy.py runs this file."""
 
 import io
 import os
@@ -11,7 +11,7 @@ import uuid
 from html import unescape
 from unittest import mock
 
-import pay_once
+import once_cases
 from flask import (
     Flask,
     flash,
@@ -34,7 +34,7 @@ from wtforms.validators import ValidationError
 from onceflight.flask import Idempotency, NothingHappened, once
 from onceflight.sqlalchemy import drop_answers
 
-import support  # noqa: F401 # finds the package
+import support  # noqa: F401 # This puts the package on the path.
 from capi import Thread, until
 
 
@@ -47,11 +47,11 @@ class Address(FlaskForm):
     email = StringField(validators=[has_at])
 
 
-class Keys(pay_once.Keys, pay_once.KeysWithoutOnce, Site):
+class Keys(once_cases.Keys, once_cases.KeysWithoutOnce, Site):
     pass
 
 
-class WeakIdentities(pay_once.WeakIdentities, Site):
+class WeakIdentities(once_cases.WeakIdentities, Site):
     def test_a_value_that_a_hook_changes_in_every_request_doesnt_prevent_a_replay(self):
         self.app.before_request_funcs[None] = [lambda: session.update(last_seen=str(uuid.uuid4()))]
         self.assertEqual([self.pay(self.path).text for _ in range(2)], ["tea 1"] * 2)
@@ -93,8 +93,8 @@ class Requests(Case):
                 self.add(how)
             raise NothingHappened if how in ("plain", "stays") else ValueError
 
-        for how, terms in {"plain": {}, "stays": {"atomic": False}, "closes": DATABASE, "past": DATABASE}.items():
-            app.post(f"/final/{how}", endpoint=f"final {how}")(once(**terms)(final))
+        for how, policy in {"plain": {}, "stays": {"atomic": False}, "closes": DATABASE, "past": DATABASE}.items():
+            app.post(f"/final/{how}", endpoint=f"final {how}")(once(**policy)(final))
 
         @app.post("/drawing")
         @once
@@ -105,12 +105,12 @@ class Requests(Case):
         @app.post("/stream/breaks")
         @once(only_database=True)
         def breaks():
-            def pieces():
+            def chunks():
                 yield "one"
-                raise NothingHappened("the model is away")
+                raise NothingHappened("the model is unavailable")
 
             self.add()
-            return pieces()
+            return chunks()
 
         @app.post("/stream")
         @once
@@ -174,13 +174,17 @@ class Requests(Case):
         key = re.search(r'name="idempotency_key" value="(.+?)"', self.client.get("/form").text)[1]
         another = self.app.test_client()
         another.get("/form")
-        answers = [
+        responses = [
             self.post("/checkout", key, it) for it in (self.client, self.client, self.app.test_client(), another)
         ]
-        self.assertEqual([answer.status_code for answer in answers], [200, 200, 409, 409], "a key may be from a log")
+        self.assertEqual(
+            [response.status_code for response in responses],
+            [200, 200, 409, 409],
+            "a key alone may have leaked from a log",
+        )
         self.assertEqual(len(self.orders()), 1)
 
-    def test_rows_that_are_final_are_never_written_twice(self):
+    def test_committed_rows_are_never_written_twice(self):
         for how, statuses, rows in (
             ("plain", [503, 409], 1),
             ("stays", [503, 503], 2),
@@ -188,10 +192,10 @@ class Requests(Case):
             ("past", [500, 409], 1),
         ):
             with self.subTest(how):
-                self.assertEqual([answer.status_code for answer in self.twice(f"/final/{how}")], statuses)
+                self.assertEqual([response.status_code for response in self.twice(f"/final/{how}")], statuses)
                 self.assertEqual(self.orders().count(how), rows)
 
-    def test_only_a_test_drops_keys_with_its_tables(self):
+    def test_drop_all_keeps_the_records_outside_a_test(self):
         self.post()
         with self.app.app_context(), mock.patch.dict(os.environ):
             os.environ.pop("PYTEST_CURRENT_TEST", None)
@@ -199,24 +203,25 @@ class Requests(Case):
             self.db.create_all()
         self.assertIn("Idempotent-Replayed", self.post().headers)
 
-    def test_callers_that_send_one_uuid_at_once_order_once(self):
+    def test_concurrent_callers_with_one_uuid_order_once(self):
         def send(headers):
             while (status := self.app.test_client().post("/", headers=headers).status_code) == 503:
                 pass  # The database was busy, which a client retries.
             return status
 
-        self.post()  # makes the tables
+        self.post()  # This creates the tables.
         for _ in range(5):
             key = {"Idempotency-Key": str(uuid.uuid4())}
             sent = [Thread(send, {**key, "Authorization": it}) for it in "abcd"]
             self.assertEqual(sorted(it.result() for it in sent), [200, 409, 409, 409])
         self.assertEqual(len(self.orders()), 6)
 
-    def test_sixty_visitors_have_sixty_orders(self):
+    def test_visitors_of_a_cacheable_form_get_distinct_keys(self):
         def visit():
             client = self.app.test_client()
             key = re.search(r'name="idempotency_key" value="(.+?)"', client.get("/form/cached").text)[1]
-            while (status := self.post("/", key, client).status_code) == 503:  # SQLite was busy
+            # The database was busy, which a client retries.
+            while (status := self.post("/", key, client).status_code) == 503:
                 pass
             return status
 
@@ -234,7 +239,7 @@ class Requests(Case):
         self.client.get("/login/ada")
         self.assertEqual((self.post("/account").status_code, len(self.orders())), (409, 2))
 
-    def test_no_key_stays_when_a_test_drops_all_tables(self):
+    def test_drop_all_deletes_the_records_in_a_test(self):
         for _ in range(2):
             self.assertNotIn("Idempotent-Replayed", self.post().headers)
             with self.app.app_context():
@@ -250,20 +255,20 @@ class Requests(Case):
     def test_an_order_commits_before_its_stream(self):
         self.key += "1"
         first = self.post("/stream")
-        self.assertEqual(len(self.orders()), 1, "a stream may tell of the order")
+        self.assertEqual(len(self.orders()), 1, "any chunk may confirm the order")
         self.assertEqual((first.text, self.post("/stream").text, len(self.orders())), ("onetwo", "onetwo", 1))
 
     def test_a_stream_keeps_its_key_for_longer_than_a_lease(self):
         def is_in_progress():
             return self.post("/stream").headers["Onceflight-Problem"] == "in-progress"
 
-        with pay_once.expired_leases():
+        with once_cases.expired_leases():
             first = self.post("/stream")
-        until(is_in_progress, "a sign of life")
+        until(is_in_progress, "a heartbeat")
         first.close()
         self.assertEqual(self.post("/stream").text, "onetwo")
 
-    def test_no_rollback_undoes_what_has_committed_before_a_stream(self):
+    def test_a_failed_stream_blocks_its_key_after_a_commit(self):
         first = self.post("/stream/breaks")
         self.assertRaises(NothingHappened, first.get_data)
         self.assertEqual(self.post("/stream/breaks").headers["Onceflight-Problem"], "outcome-unknown")
@@ -291,9 +296,9 @@ class Requests(Case):
         self.assertEqual(self.client.get("/basket").text, "empty")
 
     def test_a_waiting_browser_gets_a_polling_page(self):
-        """So no worker is kept by a second click."""
-        entered, go = threading.Event(), threading.Event()
-        self.paying = lambda: entered.set() or go.wait(60)
+        """Polling ensures that a duplicate request doesn't occupy a worker."""
+        entered, release = threading.Event(), threading.Event()
+        self.paying = lambda: entered.set() or release.wait(60)
         first = threading.Thread(target=self.post, args=("/slow",))
         first.start()
         entered.wait(60)
@@ -307,10 +312,10 @@ class Requests(Case):
             return self.client.post("/slow", data={**fields, **other}, headers={"Accept": HTML})
 
         self.assertEqual(wait().status_code, 409)
-        go.set()
+        release.set()
         first.join()
         self.assertEqual((wait().text, wait(onceflight_waits="x").status_code), ("ordered", 422))
-        # Where there is nothing to wait for, it orders nothing.
+        # A poll for an unknown key must not place an order.
         self.assertIn("You haven’t been charged", wait(idempotency_key="another").text)
         self.assertEqual(self.orders(), ["tea"])
 
@@ -322,7 +327,7 @@ for server in Postgres, Mysql:
 
 
 class Forms(Case):
-    """With a key from the route, which stays the same."""
+    """These views have a route key, which is the same for every submission."""
 
     def views(self, app):
         @app.route("/order/<int:order>", methods=["GET", "POST"])
@@ -374,24 +379,24 @@ class Forms(Case):
             self.assertEqual(self.client.post("/order/7", data={"email": email}).location, "/done")
         self.assertEqual(self.orders(), ["ada@example.org"])
 
-    def test_after_a_declined_card_another_one_is_taken(self):
-        answers = [self.client.post("/card/7", data={"card": card}).location for card in ("empty", "visa", "other")]
-        self.assertEqual(answers, ["/form", "/done", "/done"])
+    def test_another_card_is_accepted_after_a_decline(self):
+        responses = [self.client.post("/card/7", data={"card": card}).location for card in ("empty", "visa", "other")]
+        self.assertEqual(responses, ["/form", "/done", "/done"])
         self.assertEqual(self.orders(), ["visa"])
 
     def test_an_error_message_releases_the_key(self):
-        answers = [self.client.post("/flash/7", data={"card": card}).location for card in ("empty", "visa", "other")]
-        self.assertEqual(answers, ["/form", "/done", "/done"])
-        self.assertEqual(self.orders(), ["visa"])  # whose mail couldn't be sent
+        responses = [self.client.post("/flash/7", data={"card": card}).location for card in ("empty", "visa", "other")]
+        self.assertEqual(responses, ["/form", "/done", "/done"])
+        self.assertEqual(self.orders(), ["visa"])  # The order stays although its email failed.
 
-    def test_after_a_declined_card_that_is_noted_another_one_is_taken(self):
+    def test_an_error_message_after_a_write_releases_the_key_after_ten_seconds(self):
         self.client.post("/flash/7", data={"card": "visa"})
         with self.app.app_context(), self.db.engine.begin() as connection:
             connection.exec_driver_sql("UPDATE onceflight_records SET expires = expires - 11000, lease_until = NULL")
         self.client.post("/flash/7", data={"card": "other"})
         self.assertEqual(self.orders(), ["visa", "other"])
 
-    def test_two_forms_pay_by_the_method_of_a_class_once(self):
+    def test_a_route_key_works_on_a_method_view(self):
         self.assertEqual([self.post("/bill/7", key).text for key in ("1", "2")], ["paid", "paid"])
         self.assertEqual(self.orders(), ["bill 7"])
 
@@ -403,7 +408,7 @@ class Forms(Case):
 class ForgedRequests(Case):
     def views(self, app):
         CSRFProtect(app)
-        self.entered, self.go = threading.Event(), threading.Event()
+        self.entered, self.release = threading.Event(), threading.Event()
 
         @app.get("/form")
         def form():
@@ -413,7 +418,7 @@ class ForgedRequests(Case):
         @once
         def order():
             self.entered.set()
-            self.go.wait(60)
+            self.release.wait(60)
             self.add()
             return "ordered"
 
@@ -426,7 +431,7 @@ class ForgedRequests(Case):
         first = Thread(self.post, csrf_token=token)
         self.entered.wait(60)
         page = self.post(client=other, accept=HTML, csrf_token=token).text
-        self.go.set()
+        self.release.set()
         self.assertEqual(first.result().text, "ordered")
         fields = dict(re.findall(r'name="(\w+)" value="(.*?)"', page))
         self.assertEqual(other.post("/", data=fields).text, "ordered")
@@ -434,13 +439,13 @@ class ForgedRequests(Case):
 
     def test_a_changed_form_is_rejected_after_the_csrf_check_has_read_it(self):
         self.app.config["WTF_CSRF_ENABLED"] = True
-        self.go.set()
+        self.release.set()
         token = self.client.get("/form").text
         statuses = [self.post(csrf_token=token, tickets=tickets).status_code for tickets in (1, 1, 2)]
         self.assertEqual(statuses, [200, 200, 422])
 
 
-class Mistakes(Case):
+class ConfigurationErrors(Case):
     def test_once_above_the_route_has_no_effect(self):
         @once
         @self.app.post("/")
@@ -465,17 +470,17 @@ class Mistakes(Case):
                 app.test_client().post("/", headers={"Idempotency-Key": "1"})
 
     def test_only_database_requires_a_session_that_can_roll_back(self):
-        """Else an order would stay after an error, and its key would be free for another one."""
+        """Otherwise a failed view would keep its order and release its key, allowing a second order."""
         engine = create_engine("sqlite://")
-        for db, terms in ((engine, {}), (scoped_session(sessionmaker(engine)), {"atomic": False})):
+        for db, policy in ((engine, {}), (scoped_session(sessionmaker(engine)), {"atomic": False})):
             app = Flask("other")
             app.testing = True
             Idempotency(app, db)
-            app.post("/")(once(only_database=True, **terms)(lambda: "ordered"))
+            app.post("/")(once(only_database=True, **policy)(lambda: "ordered"))
             with self.assertRaisesRegex(RuntimeError, "rolls back a view that fails"):
                 app.test_client().post("/", headers={"Idempotency-Key": "1"})
 
-    def test_an_app_without_sqlalchemy_names_a_file(self):
+    def test_an_app_without_sqlalchemy_can_use_a_database_url(self):
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
         app, calls = Flask("other"), []
@@ -487,8 +492,8 @@ class Mistakes(Case):
             calls.append(1)
             return "ordered"
 
-        answers = [app.test_client().post("/", headers={"Idempotency-Key": "1"}).text for _ in range(2)]
-        self.assertEqual((answers, calls), (["ordered", "ordered"], [1]))
+        responses = [app.test_client().post("/", headers={"Idempotency-Key": "1"}).text for _ in range(2)]
+        self.assertEqual((responses, calls), (["ordered", "ordered"], [1]))
 
 
 class Outage(unittest.TestCase):
@@ -499,11 +504,11 @@ class Outage(unittest.TestCase):
             Idempotency(app, f"postgresql+psycopg://shop@127.0.0.1:{closed.getsockname()[1]}/shop")
             app.post("/")(once(lambda: self.fail("it ran")))
             with self.assertLogs("onceflight.sqlalchemy"):
-                answer = app.test_client().post("/", headers={"Idempotency-Key": "1"})
-        self.assertEqual((answer.status_code, answer.headers["Onceflight-Problem"]), (503, "unavailable"))
+                response = app.test_client().post("/", headers={"Idempotency-Key": "1"})
+        self.assertEqual((response.status_code, response.headers["Onceflight-Problem"]), (503, "unavailable"))
 
 
-class OwnPage(Case):
+class CustomPage(Case):
     options = {
         "page": lambda problem: render_template_string("{{ problem.name }}: {{ problem.payment }}", problem=problem),
         "document": lambda problem: {"error": problem["status"]},
@@ -515,10 +520,10 @@ class OwnPage(Case):
         def order():
             raise ValueError
 
-    def test_a_page_is_a_template_of_the_app(self):
-        answers = [self.client.post("/", headers={"Accept": HTML}).text, *(it.text for it in self.twice(accept=HTML))]
+    def test_a_custom_page_can_render_a_template_of_the_app(self):
+        responses = [self.client.post("/", headers={"Accept": HTML}).text, *(it.text for it in self.twice(accept=HTML))]
         self.assertEqual(
-            [answer.split(":")[0] for answer in answers], ["key-missing", "no-response", "outcome-unknown"]
+            [response.split(":")[0] for response in responses], ["key-missing", "no-response", "outcome-unknown"]
         )
         self.assertEqual(self.client.post("/").json, {"error": 400})
 

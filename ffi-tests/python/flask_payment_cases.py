@@ -1,9 +1,9 @@
-"""`lock=` and `repeatable=True` with a SQLAlchemy session, in each database. test_sqlalchemy.py runs this file."""
+"""Tests `lock=` and `repeatable=True` with a SQLAlchemy session in each database. test_sqlalchemy.py runs this file."""
 
 import sqlite3
 from contextlib import closing
 
-import pay_once
+import once_cases
 from flask import flash, g, redirect, request
 from flask_app import Case, Mysql, Postgres, Site, on
 from sqlalchemy.orm import Session
@@ -13,7 +13,7 @@ from onceflight.flask import once, provider_key
 from capi import Thread
 
 
-class Payments(pay_once.Payments, Site):
+class Payments(once_cases.Payments, Site):
     pass
 
 

@@ -1,4 +1,4 @@
-"""How @once treats a Flask view's commits in each database. test_sqlalchemy.py runs this file."""
+"""Tests how @once treats a Flask view's commits in each database. test_sqlalchemy.py runs this file."""
 
 import sqlite3
 import sys
@@ -6,7 +6,7 @@ import unittest
 from contextlib import closing, nullcontext
 from unittest import mock
 
-import pay_once
+import once_cases
 from flask_app import DATABASE, HTML, Case, Mysql, Postgres, Site, on
 from sqlalchemy import event
 from sqlalchemy.exc import OperationalError
@@ -18,16 +18,16 @@ from onceflight._once.sqlalchemy import session as _sqlalchemy_session
 from onceflight.flask import once
 from onceflight.sqlalchemy import create_tables, decide, unknown_outcomes
 
-import support  # noqa: F401 # finds the package
+import support  # noqa: F401 # This puts the package on the path.
 from capi import Thread, until
 
 
-class Commits(pay_once.Commits, Site):
+class Commits(once_cases.Commits, Site):
     pass
 
 
 class TablesInPostgres(Postgres, Case):
-    """What is missing is made when the next process begins."""
+    """The next process recreates any missing part of the schema."""
 
     def views(self, app):
         @app.post("/pay")
@@ -46,16 +46,16 @@ class TablesInPostgres(Postgres, Case):
             start=1,
         ):
             with self.subTest(dropped):
-                self.assertEqual([answer.text for answer in self.twice("/pay")], ["paid", "paid"])
+                self.assertEqual([response.text for response in self.twice("/pay")], ["paid", "paid"])
                 with self.app.app_context(), self.db.engine.begin() as connection:
                     connection.exec_driver_sql(dropped)
                 dedicated_connection.by_pool.clear()
-                self.assertEqual([answer.text for answer in self.twice("/pay")], ["paid", "paid"])
+                self.assertEqual([response.text for response in self.twice("/pay")], ["paid", "paid"])
                 self.assertEqual(len(self.charged), 2 * count)
 
 
 class LateWorkers(Case):
-    """A worker stands still for longer than its lease, in a transaction that began before its claim."""
+    """A worker stalls for longer than its lease, in a transaction that began before its claim."""
 
     def views(self, app):
         @app.before_request
@@ -84,7 +84,7 @@ class LateWorkers(Case):
 
     def late(self, path, meanwhile):
         if "note" in path and type(self) is LateWorkers:
-            self.skipTest("it has SQLite's lock, so nobody overtakes it")
+            self.skipTest("the view holds SQLite's write lock, so no request can overtake it")
         self.meanwhile = lambda: Thread(meanwhile).result()
         return self.client.post(path).status_code
 
@@ -94,7 +94,7 @@ class LateWorkers(Case):
 
     def test_an_unfenced_late_leader_orders_twice(self):
         if "SERIALIZABLE" in self.engine_options.values():
-            self.skipTest("the server bars it")
+            self.skipTest("the server aborts the late transaction")
         with mock.patch.object(_work.Work, "mark"):
             self.late("/note/late", lambda: self.app.test_client().post("/note/next"))
         self.assertEqual(self.orders(), ["next", "late"])
@@ -139,7 +139,8 @@ on(Postgres, Commits)
 on(Postgres, Commits, "AUTOCOMMIT")
 on(Postgres, LateWorkers, "READ COMMITTED")
 on(Postgres, LateWorkers, "REPEATABLE READ")
-on(Postgres, LateWorkers, "SERIALIZABLE", repeats=True)  # in MySQL a read locks then, so that nobody overtakes it
+# At this level MySQL locks rows on reads, so no request could overtake.
+on(Postgres, LateWorkers, "SERIALIZABLE", repeats=True)
 on(Mysql, Commits, None, NO_SNAPSHOTS)
 on(Mysql, Commits, "AUTOCOMMIT", NO_SNAPSHOTS, repeats=True)
 on(Mysql, LateWorkers, "READ COMMITTED", SNAPSHOTS, repeats=True)
@@ -154,17 +155,17 @@ class LevelsInMysql(Mysql, Case):
         self.assertEqual(self.post().text, "READ-COMMITTED")
 
 
-class OlderThanTheTablesInMysql(Mysql, Case):
+class SnapshotOlderThanTablesInMysql(Mysql, Case):
     engine_options = NO_SNAPSHOTS
 
     def test_a_transaction_that_has_read_before_the_first_claim_commits(self):
         self.app.before_request(lambda: [self.db.session.query(self.Order).count(), None][1])
         self.app.post("/")(once(only_database=True)(lambda: self.add() or "ordered"))
-        self.assertEqual(([answer.text for answer in self.twice()], self.orders()), (["ordered"] * 2, ["tea"]))
+        self.assertEqual(([response.text for response in self.twice()], self.orders()), (["ordered"] * 2, ["tea"]))
 
 
 class DeadlocksInMysql(Mysql, Case):
-    """The server ends one by dropping a whole transaction, with what a view has committed to a savepoint there."""
+    """MySQL resolves a deadlock by rolling back a whole transaction, including the view's deferred commits."""
 
     def views(self, app):
         @app.post("/<when>")
@@ -180,8 +181,8 @@ class DeadlocksInMysql(Mysql, Case):
             for _ in range(2):
                 try:
                     self.rename(1)
-                    if not self.others:  # the second time, nobody is in its way
-                        self.meet()
+                    if not self.others:  # Only the first try deadlocks.
+                        self.cause_deadlock()
                     self.rename(2)
                     self.db.session.commit()
                     break
@@ -195,8 +196,11 @@ class DeadlocksInMysql(Mysql, Case):
         self.db.session.get(self.Order, number).what += "!"
         self.db.session.flush()
 
-    def meet(self):
-        """Another transaction has the second row, and wants the first. It has written more, so the view gives way."""
+    def cause_deadlock(self):
+        """Starts a transaction that holds the second row and requests the first.
+
+        It has written more rows than the view, so MySQL chooses the view as the victim.
+        """
         other = self.db.engine.connect()
 
         def lock(number):
@@ -205,18 +209,18 @@ class DeadlocksInMysql(Mysql, Case):
         lock(2)
         other.exec_driver_sql("INSERT INTO `order` (what) SELECT 'other' FROM seq_1_to_100")
 
-        def want():
-            with other:  # which rolls back
+        def lock_first_row():
+            with other:  # Closing the connection rolls back.
                 lock(1)
 
-        self.others.append(Thread(want))
+        self.others.append(Thread(lock_first_row))
 
     def check(self, when, statuses, orders):
         self.others = []
         with self.app.app_context():
             self.db.session.add_all([self.Order(id=1, what="one"), self.Order(id=2, what="two")])
             self.db.session.commit()
-        self.assertEqual(tuple(answer.status_code for answer in self.twice(f"/{when}")), statuses)
+        self.assertEqual(tuple(response.status_code for response in self.twice(f"/{when}")), statuses)
         self.others[0].result()
         self.assertEqual(self.orders(), orders)
 
@@ -224,30 +228,30 @@ class DeadlocksInMysql(Mysql, Case):
         self.check("after", (500, 409), ["one", "two"])
 
     def test_a_view_has_savepoints_of_its_own(self):
-        self.assertEqual([answer.text for answer in self.twice("/savepoint")], ["ordered"] * 2)
+        self.assertEqual([response.text for response in self.twice("/savepoint")], ["ordered"] * 2)
         self.assertEqual(self.orders(), ["gift", "tea"])
 
-    def test_a_view_can_try_again(self):
+    def test_a_view_can_retry_after_a_deadlock(self):
         self.check("before", (200, 200), ["one!", "two!", "tea"])
 
 
 class SnapshotsInMysql(Mysql, Case):
-    """As MariaDB has them since 11.6.2: a transaction can't change what others have changed since its first read."""
+    """Snapshot isolation, MariaDB's default since 11.6.2, rejects writes to rows that changed after the first read."""
 
     engine_options, options = SNAPSHOTS, {"wait": 1}
 
     def views(self, app):
         app.post("/<order>")(once(key="{order}")(lambda order: self.add(order) or "paid"))
 
-    def test_a_second_click_waits_for_the_first(self):
+    def test_a_concurrent_duplicate_waits_instead_of_failing(self):
         with self.app.app_context():
             create_tables(self.db.session)
         with mock.patch.object(
             dedicated_connection.DedicatedConnection, "serialized", nullcontext
-        ):  # as in two processes
+        ):  # The claims now run concurrently, as in two processes.
             for order in range(10):
-                clicks = [Thread(self.app.test_client().post, f"/{order}") for _ in range(2)]
-                self.assertLessEqual({click.result().status_code for click in clicks}, {200, 409})
+                requests = [Thread(self.app.test_client().post, f"/{order}") for _ in range(2)]
+                self.assertLessEqual({click.result().status_code for click in requests}, {200, 409})
         self.assertEqual(len(self.orders()), 10)
 
 
@@ -297,7 +301,7 @@ class Transactions(Case):
                     inner.rollback()
 
     def seen(self):
-        """How many orders other connections see."""
+        """Returns the number of orders that another connection sees."""
         with self.db.engine.connect() as other:
             return other.execute(self.db.text("SELECT count(*) FROM 'order'")).scalar()
 
@@ -351,12 +355,12 @@ class Transactions(Case):
 
         self.assertEqual(self.post("/tickets").text, "77")
 
-    def test_commits_are_final_at_once_unless_told_otherwise(self):
-        self.assertEqual([answer.text for answer in self.twice("/seen")], ["1", "1"])
-        self.assertEqual([answer.text for answer in self.twice("/atomic/seen")], ["1", "1"])
+    def test_commits_are_immediate_unless_the_view_is_atomic(self):
+        self.assertEqual([response.text for response in self.twice("/seen")], ["1", "1"])
+        self.assertEqual([response.text for response in self.twice("/atomic/seen")], ["1", "1"])
         self.assertEqual(self.orders(), ["seen", "seen"])
 
-    def test_a_session_works_as_before(self):
+    def test_deferred_commits_preserve_flush_and_rollback(self):
         for how in ("dropped", "rolled back"):
             self.twice(f"/atomic/{how}")
         self.assertEqual(self.orders(), ["dropped", "rolled back", "after it"])
@@ -373,21 +377,21 @@ class Transactions(Case):
         self.assertEqual((first.status_code, second.status_code, self.orders()), (500, 409, []))
         self.assertIn("You may have been charged", first.text)
 
-    def test_a_view_that_never_began_can_run_later(self):
+    def test_a_failure_before_the_view_releases_the_key(self):
         with mock.patch.object(_sqlalchemy_session.ViewSession, "start", side_effect=ConnectionError("none is left")):
             self.assertEqual(self.post("/atomic/tea").status_code, 503)
         self.assertEqual(self.post("/atomic/tea").text, "ordered")
 
-    def test_a_key_is_settled_when_the_database_is_back(self):
+    def test_a_key_is_settled_once_the_database_recovers(self):
         settle, failures = _work.Work._settle, []
 
-        def away(use, **_):
+        def unavailable(use, **_):
             failures.append(use)
             raise _work.Unavailable
 
-        with mock.patch.object(_work.Work, "_settle", lambda work, verdict: settle(work, verdict, away)):
+        with mock.patch.object(_work.Work, "_settle", lambda work, verdict: settle(work, verdict, unavailable)):
             self.assertEqual((self.post("/tea").text, len(failures)), ("ordered", 1))
-        until(lambda: self.post("/tea").text == "ordered", "its answer")
+        until(lambda: self.post("/tea").text == "ordered", "the replay")
         self.assertEqual(self.orders(), ["tea"])
 
 
@@ -395,8 +399,8 @@ class TransactionsInAutocommit(Transactions):
     engine_options = {"isolation_level": "AUTOCOMMIT"}
 
 
-class TransactionsThatTheAppBegins(Transactions):
-    """As SQLAlchemy's documentation has it for savepoints in SQLite."""
+class TransactionsWithExplicitBegin(Transactions):
+    """The application sends BEGIN itself, as SQLAlchemy's documentation recommends for savepoints in SQLite."""
 
     begin = "BEGIN"
 
@@ -448,7 +452,7 @@ class TransactionsThatTheAppBegins(Transactions):
             self.addCleanup(other.close)
             other.execute("BEGIN IMMEDIATE")
             connection.begin()
-            # The other writer ends just as the question is asked.
+            # The other writer finishes exactly during the probe.
             connection.connection.set_trace_callback(lambda sql: "_version" in sql and other.rollback())
             self.assertFalse(drivers.has_write_lock(connection))
             other.execute("BEGIN IMMEDIATE")
@@ -456,7 +460,7 @@ class TransactionsThatTheAppBegins(Transactions):
             connection.exec_driver_sql("DELETE FROM 'order'")
             self.assertTrue(drivers.has_write_lock(connection))
 
-    def test_with_the_lock_no_balance_is_spent_twice(self):
+    def test_the_write_lock_is_held_between_a_check_and_its_write(self):
         def spend():
             if not self.db.session.query(self.Order).count():
                 with closing(sqlite3.connect(self.db.engine.url.database, timeout=0)) as other:
@@ -464,16 +468,16 @@ class TransactionsThatTheAppBegins(Transactions):
                 self.add()
             return "spent"
 
-        ways = {"BEGIN": DATABASE, "BEGIN IMMEDIATE": {}}
-        for number, policy in enumerate(ways.values()):
+        policies = {"BEGIN": DATABASE, "BEGIN IMMEDIATE": {}}
+        for number, policy in enumerate(policies.values()):
             self.app.post(f"/spend/{number}", endpoint=str(number))(once(**policy)(spend))
-        for number, begin in enumerate(ways):
+        for number, begin in enumerate(policies):
             self.begin = begin
             self.assertEqual((self.post(f"/spend/{number}", str(number)).text, self.orders()), ("spent", ["tea"]))
             with self.app.app_context(), self.db.engine.begin() as connection:
                 connection.exec_driver_sql("DELETE FROM 'order'")
 
-    def test_a_lock_that_the_view_has_asked_for_stays(self):
+    def test_an_explicit_write_lock_is_not_released(self):
         def write():
             with closing(sqlite3.connect(self.db.engine.url.database, timeout=0)) as other:
                 self.assertRaisesRegex(sqlite3.OperationalError, "locked", other.execute, "BEGIN IMMEDIATE")
@@ -485,9 +489,9 @@ class TransactionsThatTheAppBegins(Transactions):
         self.assertEqual(self.post("/slow").text, "ordered")
 
 
-@unittest.skipIf(sys.version_info < (3, 12), "Python has no such attribute")
-class TransactionsOfPython(Transactions):
-    """As SQLAlchemy's documentation has it for newer versions of Python."""
+@unittest.skipIf(sys.version_info < (3, 12), "sqlite3 has no autocommit attribute")
+class TransactionsWithoutDriverAutocommit(Transactions):
+    """The driver has ``autocommit=False``, as SQLAlchemy's documentation recommends from Python 3.12."""
 
     engine_options = {"connect_args": {"autocommit": False}}
 

@@ -1,9 +1,9 @@
-"""The server under test of tests/http/conformance: a view in a web framework that asks the suite's origin.
+"""A server for tests/http/conformance, whose view forwards each request to the suite's origin.
 
     python3 framework_target.py (django | django-async | flask | fastapi) (once | plain)
 
-`plain`: the view has no @once. Then Django's and Flask's middlewares honour a key by themselves, and FastAPI has
-`onceflight.asgi`. Options are those of wsgi_target.py, as far as @once has them.
+With `plain`, the view has no @once. Django's middleware and Flask's extension then honour a key by themselves, and
+FastAPI uses `onceflight.asgi`. The options are those of wsgi_target.py that @once supports.
 """
 
 import socket
@@ -13,34 +13,34 @@ from urllib.parse import quote
 import asgi_target
 import wsgi_target
 
-PAGES = ["https://shop.example", "https://shop.example.org"]
+ALLOWED_ORIGINS = ["https://shop.example", "https://shop.example.org"]
 METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"]
-# The framework decides which pages may read an answer, and not the origin.
-LEFT_OUT = {*wsgi_target.HOPS, "origin", "onceflight-attempt"}
+# The framework applies the CORS policy, so the origin must not see these headers.
+NOT_FORWARDED = {*wsgi_target.HOPS, "origin", "onceflight-attempt"}
 
-told = wsgi_target.options()
-forward = asgi_target.Forward(told["origin"])
-chosen = {
-    **({"wait": told["wait_ms"] / 1000} if "wait_ms" in told else {"wait": 30}),
-    **({"keep_for": told["ttl_ms"] / 1000} if "ttl_ms" in told else {}),
-    "ignore_fields": told.get("ignore_fields", ()),
+config = wsgi_target.options()
+forward = asgi_target.Forward(config["origin"])
+options = {
+    **({"wait": config["wait_ms"] / 1000} if "wait_ms" in config else {"wait": 30}),
+    **({"keep_for": config["ttl_ms"] / 1000} if "ttl_ms" in config else {}),
+    "ignore_fields": config.get("ignore_fields", ()),
 }
 
 
-def ask(method, path, query, headers, body):
-    passed = {name: value.encode("latin-1") for name, value in headers if name.lower() not in LEFT_OUT}
+def call_origin(method, path, query, headers, body):
+    passed = {name: value.encode("latin-1") for name, value in headers if name.lower() not in NOT_FORWARDED}
     return forward.ask(None, method, quote(path) + (f"?{query}" if query else ""), passed, body)
 
 
 def is_upload(content_type):
-    """The framework has read it as a form, and its bytes are gone."""
+    """Returns whether the body is a multipart form, whose raw bytes the framework has already consumed."""
     return content_type.startswith("multipart/")
 
 
 def engine():
     from sqlalchemy import create_engine
 
-    kind, _, rest = told["store"].partition(":")
+    kind, _, rest = config["store"].partition(":")
     schemes = {"sqlite": "sqlite:///", "postgres": "postgresql+psycopg:", "mysql": "mysql+mysqldb:"}
     return create_engine(schemes[kind] + rest, pool_size=8, max_overflow=64)
 
@@ -63,14 +63,14 @@ def flask(has_once):
 
     def view(path):
         query, body = request.query_string.decode(), request.get_data()
-        status, headers, content = ask(request.method, request.path, query, request.headers.items(), body)
+        status, headers, content = call_origin(request.method, request.path, query, request.headers.items(), body)
         return Bare(content, status, headers)
 
     app, session = Flask("shop"), scoped_session(sessionmaker(engine()))
     app.teardown_appcontext(lambda error: session.remove())
     app.add_url_rule("/<path:path>", "view", once(view) if has_once else view, methods=METHODS)
-    CORS(app, origins=PAGES, always_send=False, vary_header=False)
-    Idempotency(app, session, **chosen)
+    CORS(app, origins=ALLOWED_ORIGINS, always_send=False, vary_header=False)
+    Idempotency(app, session, **options)
     wsgi_target.by_wsgiref(app)
 
 
@@ -85,10 +85,12 @@ def fastapi(has_once):
 
     async def view(request, path, session):
         body = b"" if is_upload(request.headers.get("content-type", "")) else await request.body()
-        asked = request.method, request.scope["path"], request.url.query, request.headers.items(), body
-        status, headers, content = await asgi_target.asyncio.wrap_future(forward.threads.submit(ask, *asked))
-        is_whole = isinstance(content, bytes)
-        response = Response(content, status) if is_whole else StreamingResponse(forward.pieces(content), status)
+        arguments = request.method, request.scope["path"], request.url.query, request.headers.items(), body
+        status, headers, content = await asgi_target.asyncio.wrap_future(
+            forward.threads.submit(call_origin, *arguments)
+        )
+        is_buffered = isinstance(content, bytes)
+        response = Response(content, status) if is_buffered else StreamingResponse(forward.pieces(content), status)
         response.raw_headers += [(name.lower().encode(), value.encode("latin-1")) for name, value in headers]
         return response
 
@@ -100,21 +102,21 @@ def fastapi(has_once):
     view.__annotations__ = {"request": Request, "path": str, "session": Session}
     view.__defaults__ = (Depends(sessions),)
     app.add_api_route("/{path:path}", once(view) if has_once else view, methods=METHODS)
-    app.add_middleware(CORSMiddleware, allow_origins=PAGES, allow_methods=METHODS)
+    app.add_middleware(CORSMiddleware, allow_origins=ALLOWED_ORIGINS, allow_methods=METHODS)
     if has_once:
-        app.add_middleware(IdempotencyMiddleware, **chosen)
-    by_uvicorn(app if has_once else wsgi_target.idempotency(asgi.Idempotency, told, app))
+        app.add_middleware(IdempotencyMiddleware, **options)
+    by_uvicorn(app if has_once else wsgi_target.idempotency(asgi.Idempotency, config, app))
 
 
 urlpatterns = []
 
 
 def cors(get_response):
-    """As django-cors-headers does it."""
+    """A minimal equivalent of django-cors-headers."""
 
     def allow(request):
         response = get_response(request)
-        if request.headers.get("Origin") in PAGES:
+        if request.headers.get("Origin") in ALLOWED_ORIGINS:
             response["Access-Control-Allow-Origin"] = request.headers["Origin"]
         return response
 
@@ -130,7 +132,7 @@ def django(has_once, is_async=False):
         ROOT_URLCONF="__main__",
         INSTALLED_APPS=["onceflight.django"],
         MIDDLEWARE=["__main__.cors", "onceflight.django.IdempotencyMiddleware"][is_async:],
-        ONCEFLIGHT={name.upper(): value for name, value in chosen.items()},
+        ONCEFLIGHT={name.upper(): value for name, value in options.items()},
         DATABASES={
             "default": {
                 "ENGINE": f"django.db.backends.{url.get_backend_name()}".replace("sqlite", "sqlite3"),
@@ -155,7 +157,7 @@ def django(has_once, is_async=False):
     def view(request):
         body = b"" if is_upload(request.content_type) else request.body
         query = request.META["QUERY_STRING"]
-        status, headers, content = ask(request.method, request.path, query, request.headers.items(), body)
+        status, headers, content = call_origin(request.method, request.path, query, request.headers.items(), body)
         if isinstance(content, bytes):
             response = HttpResponse(content, status=status, content_type="text/plain")
         else:

@@ -21,8 +21,9 @@ trap 'rm -rf "$venv"' EXIT
 "$python" -m venv "$venv"
 "$venv/bin/pip" install -q --disable-pip-version-check pytest
 
-(($#)) || set -- aio cache copies dedupe default_key durations events foreground generators locks many nothing_happened process \
-    quick_path refresh results run sessions settling stale store store_aio table typed_json waits
+(($#)) || set -- aio cache copies dedupe default_key durations event_log fast_path foreground_generators generators locks \
+    nothing_happened process refresh run run_many sessions settling stale store store_aio table typed_json \
+    unshareable_results waits
 status=0
 for name in "$@"; do
     "$venv/bin/pytest" -q "ffi-tests/python/test_$name.py" || status=1

@@ -1,4 +1,4 @@
-"""The AI gateway of ``examples/``, and the ``openai`` package over our client."""
+"""Tests the AI gateway in ``examples/``, and the ``openai`` package with the deduplicating httpx client."""
 
 import asyncio
 import os
@@ -29,43 +29,43 @@ class Gateway(unittest.TestCase):
         return f"http://127.0.0.1:{listener.getsockname()[1]}/v1"
 
     def model(self):
-        """Returns its URL, and what lets it go on after a word."""
+        """Starts the fake model. Returns its URL and a function that lets it produce more words."""
         import model
 
-        thoughts = threading.Semaphore(0)
-        thinking = mock.patch.object(
-            model, "wait_for_next_word", lambda: asyncio.to_thread(thoughts.acquire, timeout=PATIENCE)
+        permits = threading.Semaphore(0)
+        patch = mock.patch.object(
+            model, "wait_for_next_word", lambda: asyncio.to_thread(permits.acquire, timeout=PATIENCE)
         )
-        thinking.start()
-        self.addCleanup(thinking.stop)
-        return self.serve(model.app), thoughts.release
+        patch.start()
+        self.addCleanup(patch.stop)
+        return self.serve(model.app), permits.release
 
-    def two_people_ask(self, client, go_on):
+    def assert_stream_is_shared(self, client, allow_words):
         def ask(text):
             return client.chat.completions.create(model="m", messages=[{"role": "user", "content": text}], stream=True)
 
         ada = ask("tea or coffee")
         first = next(ada)
         bob = ask("tea or coffee")
-        self.assertEqual(next(bob), first)  # the model is still thinking
+        self.assertEqual(next(bob), first)  # The model hasn't produced its second word yet.
         ada.close()
-        go_on(4)
+        allow_words(4)
         self.assertEqual(
             [(it.id, it.choices[0].delta.content) for it in bob], [(first.id, "or "), (first.id, "coffee ")]
         )
         self.assertNotEqual([it.id for it in ask("milk")], [first.id])
 
     def test_the_gateway_streams_one_response_to_all_clients(self):
-        url, go_on = self.model()
+        url, allow_words = self.model()
         with mock.patch.dict(os.environ, OPENAI_BASE_URL=url, OPENAI_API_KEY="none"):
             import gateway
         with openai.OpenAI(base_url=self.serve(gateway.app), api_key="none", timeout=PATIENCE) as client:
-            self.two_people_ask(client, go_on)
+            self.assert_stream_is_shared(client, allow_words)
 
     def test_openai_over_our_client_sends_one_request(self):
-        url, go_on = self.model()
+        url, allow_words = self.model()
         with openai.OpenAI(base_url=url, api_key="none", http_client=onceflight.httpx.Client()) as client:
-            self.two_people_ask(client, go_on)
+            self.assert_stream_is_shared(client, allow_words)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Values of frameworks as keys. test_keys.py runs this where Django, Werkzeug and Pydantic are."""
+"""Tests values of Django, Werkzeug and Pydantic as keys. test_keys.py runs this file."""
 
 import unittest
 from functools import cached_property
@@ -30,17 +30,18 @@ class Keys(unittest.TestCase):
             lambda ids: ImmutableMultiDict([("id", each) for each in ids]),
             lambda ids: CombinedMultiDict([ImmutableMultiDict({"id": each}) for each in ids]),
         ):
-            for place in (lambda it: it, lambda it: ("ann", it)):
-                names = {to_name(place(form(ids))) for ids in ("1", "12", "13", "23", "21", "12")}
+            for wrap in (lambda it: it, lambda it: ("ann", it)):
+                names = {to_name(wrap(form(ids))) for ids in ("1", "12", "13", "23", "21", "12")}
                 self.assertEqual(len(names), 5)
-            self.assertEqual(to_name(form("1")), b"\xffdict:14:\xfftuple:2:id1:1")  # as in earlier releases
+            # Earlier releases stored these bytes.
+            self.assertEqual(to_name(form("1")), b"\xffdict:14:\xfftuple:2:id1:1")
 
     def test_equal_models_are_one_key(self):
         used, private = Prompt(text="a b"), Prompt(text="a b")
         self.assertEqual(used.words, ["a", "b"])
         private._user = "ann"
         self.assertEqual(to_name(used), to_name(Prompt(text="a b")))
-        # A PATCH leaves alone what wasn't passed.
+        # An explicit default differs from an omitted field, because a PATCH changes only the fields that it sets.
         others = [used, private, Prompt(text="a b", temperature=1), Prompt(text="a b", temperature=0.0)]
         self.assertEqual(len(set(map(to_name, others))), 4)
 

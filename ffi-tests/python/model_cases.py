@@ -1,4 +1,4 @@
-"""Pydantic models and numpy arrays as stored results. test_libraries.py runs this where these packages are."""
+"""Tests Pydantic models and numpy arrays as stored results. test_libraries.py runs this file."""
 
 import enum
 import functools
@@ -65,8 +65,8 @@ class Login(BaseModel):
 
 
 class Stored(Sqlite, unittest.TestCase):
-    def shared(self, value):
-        """What a caller in another process gets."""
+    def round_trip(self, value):
+        """Stores a value, and returns it as a caller in another process reads it."""
         key = self.key()
         with warnings.catch_warnings():
             warnings.simplefilter("error", RuntimeWarning)
@@ -80,26 +80,26 @@ class Stored(Sqlite, unittest.TestCase):
         order._seen = 2
         for model in (order, Page[Line](items=[Line(cents=1)]), Tags(["a"])):
             with self.subTest(model):
-                read = self.shared(model)
+                read = self.round_trip(model)
                 self.assertEqual((read, repr(read)), (model, repr(model)))
                 self.assertEqual(read.model_dump_json(exclude_unset=True), model.model_dump_json(exclude_unset=True))
 
     def test_cached_property_is_not_stored(self):
         order = Order(lines=[])
-        self.assertIsNot(order.connection, self.shared(order).connection)
+        self.assertIsNot(order.connection, self.round_trip(order).connection)
 
-    def test_openai_response(self):
+    def test_openai_response_round_trips(self):
         choice = {"index": 0, "finish_reason": "stop", "message": {"role": "assistant", "content": "Tea"}}
         response = ChatCompletion.construct(id="1", choices=[choice], model="m", unknown_field=1)
         response._request_id = "request 1"
-        read = self.shared(response)
+        read = self.round_trip(response)
         self.assertEqual((read, read.to_json(), read._request_id), (response, response.to_json(), "request 1"))
         self.assertEqual(read.choices[0].message.content, "Tea")
 
     def test_secret_is_not_written(self):
         self.assertRaisesRegex(TypeError, "SecretStr", typed_json.dumps, Login(password="hunter2"))
 
-    def test_model_that_has_changed(self):
+    def test_changed_model_is_migrated_or_outdated(self):
         text = typed_json.dumps(Line(cents=1))
         changed = functools.partial(pydantic.create_model, "Line", __module__=__name__)
         with mock.patch.dict(globals(), Line=changed(notes=(list, Field(default_factory=list)))):
@@ -122,7 +122,7 @@ class Stored(Sqlite, unittest.TestCase):
             ragged,
         ):
             with self.subTest(array):
-                read = self.shared({"array": array})["array"]
+                read = self.round_trip({"array": array})["array"]
                 self.assertEqual((read.dtype, read.shape, read.tolist()), (array.dtype, array.shape, array.tolist()))
                 self.assertTrue(read.flags.writeable)
 

@@ -1,6 +1,6 @@
-"""A script whose decorated functions and classes go to worker processes: pool_script.py joblib|dask|distributed URL
+"""Sends decorated functions and classes of a script to worker processes, and prints the name of each execution.
 
-It prints the name of each execution.
+Usage: pool_script.py joblib|dask|distributed URL
 """
 
 import dataclasses

@@ -1,5 +1,4 @@
-"""The operations of onceflight/_once/records.py in each database, through SQLAlchemy. test_sqlalchemy.py runs
-this file."""
+"""Tests the operations of onceflight/_once/records.py in each database. test_sqlalchemy.py runs this file."""
 
 import os
 import re
@@ -40,12 +39,12 @@ class Sqlite(unittest.TestCase):
     def setUp(self):
         self.engine, self.sent = self.connect(), []
         self.addCleanup(self.engine.dispose)
-        self.assertFalse(self.do("has_tables"))
-        self.do("create_tables")
-        self.assertTrue(self.do("has_tables"))
+        self.assertFalse(self.call("has_tables"))
+        self.call("create_tables")
+        self.assertTrue(self.call("has_tables"))
 
-    def do(self, verb, *arguments, engine=None):
-        """In a transaction of its own."""
+    def call(self, operation, *arguments, engine=None):
+        """Calls a method of `Records` in a transaction of its own."""
 
         def execute(sql, values):
             self.sent.append(sql)
@@ -53,21 +52,23 @@ class Sqlite(unittest.TestCase):
             return result.all() if result.returns_rows else result.rowcount
 
         with (engine or self.engine).begin() as connection:
-            return getattr(Records(self.engine.dialect.name, execute), verb)(*arguments)
+            return getattr(Records(self.engine.dialect.name, execute), operation)(*arguments)
 
     def claim(self, key=b"k", lease=600, payload=None, token=None, note="", alias=None, is_repeatable=False):
-        return self.do("claim", Name(SCOPE, key, payload), token or os.urandom(16), lease, note, alias, is_repeatable)
+        return self.call("claim", Name(SCOPE, key, payload), token or os.urandom(16), lease, note, alias, is_repeatable)
 
     def test_a_settled_lead_is_replayed(self):
         lead = self.claim()
         self.assertEqual([self.claim(token=lead.token), self.claim()], [lead, IN_PROGRESS])
         self.assertEqual(self.claim(payload=b"other"), MISMATCH)
-        self.assertTrue(self.do("renew", lead, 900) and self.do("mark", lead) and self.do("settle", lead, PAID, 600))
+        self.assertTrue(
+            self.call("renew", lead, 900) and self.call("mark", lead) and self.call("settle", lead, PAID, 600)
+        )
         self.assertEqual(self.claim(), StoredResponse(201, PAID.data))
-        self.assertEqual([self.do("drop_answers", scope, b"by 5", b"nobody") for scope in (b"other", SCOPE)], [0, 1])
-        self.do("settle", self.claim(b"second"), PAID, 600)
-        self.assertEqual(self.do("drop_answers", SCOPE, b"nobody", b"ond"), 1)
-        self.do("purge")
+        self.assertEqual([self.call("drop_answers", scope, b"by 5", b"nobody") for scope in (b"other", SCOPE)], [0, 1])
+        self.call("settle", self.claim(b"second"), PAID, 600)
+        self.assertEqual(self.call("drop_answers", SCOPE, b"nobody", b"ond"), 1)
+        self.call("purge")
         self.assertEqual([self.claim(), self.claim(b"second")], [StoredResponse(201, DONE.data)] * 2)
 
     def test_one_concurrent_claim_leads_in_any_prior_state(self):
@@ -76,25 +77,25 @@ class Sqlite(unittest.TestCase):
             with ThreadPoolExecutor(4) as pool:
                 claimed = list(pool.map(lambda _: self.claim(), range(4)))
             (lead,) = [it for it in claimed if it != IN_PROGRESS]
-            self.assertTrue(self.do("settle", lead, verdict, 0))
+            self.assertTrue(self.call("settle", lead, verdict, 0))
             epochs.append(lead.epoch)
         self.assertEqual(epochs, sorted(set(epochs)))
 
     def test_a_claim_is_withdrawn_by_its_token(self):
         lead = self.claim()
-        self.do("withdraw", Name(SCOPE, b"k"), os.urandom(16))
+        self.call("withdraw", Name(SCOPE, b"k"), os.urandom(16))
         self.assertEqual(self.claim(), IN_PROGRESS)
-        self.do("withdraw", Name(SCOPE, b"k"), lead.token)
+        self.call("withdraw", Name(SCOPE, b"k"), lead.token)
         self.assertIsInstance(self.claim(), SqlLead)
 
     def test_an_alias_resolves_to_the_same_users_first_record(self):
         def claim(key, user=b""):
             return self.claim(key, alias=Alias(b"uuid", user, 600))
 
-        self.do("settle", claim(b"gone"), RELEASED, None)
+        self.call("settle", claim(b"gone"), RELEASED, None)
         first = claim(b"first", b"5")
         self.assertEqual(claim(b"second"), IN_PROGRESS)
-        self.do("settle", first, PAID, None)
+        self.call("settle", first, PAID, None)
         self.assertEqual(claim(b"second", b"5"), StoredResponse(201, PAID.data, is_by_alias=True))
         self.assertIsInstance(claim(b"second", b"6"), SqlLead)
 
@@ -103,46 +104,46 @@ class Sqlite(unittest.TestCase):
 
         def find(key=b"k", payload=None, token=None):
             self.sent.clear()
-            found = self.do("find", Name(SCOPE, key, payload), token or os.urandom(16), alias)
+            found = self.call("find", Name(SCOPE, key, payload), token or os.urandom(16), alias)
             self.assertEqual([sql for sql in self.sent if re.search("INSERT|UPDATE|DELETE", sql)], [])
             return found
 
         self.assertIsNone(find())
         lead = self.claim(alias=alias)
         self.assertEqual([find(), find(payload=b"other"), find(token=lead.token)], [IN_PROGRESS, MISMATCH, None])
-        self.do("settle", lead, PAID, 600)
+        self.call("settle", lead, PAID, 600)
         self.assertEqual(
             [find(), find(b"second")],
             [StoredResponse(201, PAID.data), StoredResponse(201, PAID.data, is_by_alias=True)],
         )
 
     def test_a_completed_record_is_found_by_its_suffix_and_released(self):
-        self.do("settle", self.claim(b"pay: order 7"), PAID, None)
+        self.call("settle", self.claim(b"pay: order 7"), PAID, None)
         self.claim(b"refund: order 7")
-        self.assertEqual(self.do("completed", SCOPE, b"order 7"), [b"pay: order 7"])
-        released = [self.do("release", Name(SCOPE, key)) for key in (b"pay: order 7", b"refund: order 7")]
+        self.assertEqual(self.call("completed", SCOPE, b"order 7"), [b"pay: order 7"])
+        released = [self.call("release", Name(SCOPE, key)) for key in (b"pay: order 7", b"refund: order 7")]
         self.assertEqual(released, [True, False])
         self.assertIsInstance(self.claim(b"pay: order 7"), SqlLead)
 
     def test_an_expired_lead_is_recovered_by_its_mark(self):
         late = self.claim(lease=0, is_repeatable=True)
-        self.assertIsNone(self.do("recover", self.claim()))
-        self.assertFalse(self.do("mark", late))
-        self.assertTrue(self.do("mark", self.claim(lease=0), PAID, 600))
-        self.assertIsNone(self.do("recover", self.claim()))
+        self.assertIsNone(self.call("recover", self.claim()))
+        self.assertFalse(self.call("mark", late))
+        self.assertTrue(self.call("mark", self.claim(lease=0), PAID, 600))
+        self.assertIsNone(self.call("recover", self.claim()))
         self.assertEqual(self.claim(), StoredResponse(201, PAID.data))
 
     def test_operators_decide_unknown_outcomes(self):
         lead = self.claim(note="POST /tée")
-        self.assertFalse(self.do("decide", lead.epoch, RELEASED), "it lives")
-        self.do("mark", lead)
-        self.do("settle", lead, BLOCKED, None)
-        self.assertEqual(self.do("recover", ExpiredLead(lead.id, lead.epoch)), UNKNOWN)
-        (found,) = self.do("undecided", SCOPE, 60)
-        told = [found[name] for name in ("epoch", "key", "note", "has_committed")]
-        self.assertEqual(told, [lead.epoch, b"k", "POST /tée".encode(), 1])
-        self.assertTrue(self.do("decide", lead.epoch, PAID))
-        self.assertEqual([self.do("mark", lead), self.claim()], [False, StoredResponse(201, PAID.data)])
+        self.assertFalse(self.call("decide", lead.epoch, RELEASED), "the lease has not expired")
+        self.call("mark", lead)
+        self.call("settle", lead, BLOCKED, None)
+        self.assertEqual(self.call("recover", ExpiredLead(lead.id, lead.epoch)), UNKNOWN)
+        (found,) = self.call("undecided", SCOPE, 60)
+        values = [found[name] for name in ("epoch", "key", "note", "has_committed")]
+        self.assertEqual(values, [lead.epoch, b"k", "POST /tée".encode(), 1])
+        self.assertTrue(self.call("decide", lead.epoch, PAID))
+        self.assertEqual([self.call("mark", lead), self.claim()], [False, StoredResponse(201, PAID.data)])
 
 
 class Server(Sqlite):
@@ -163,7 +164,7 @@ class Postgres(Server):
     variable, driver = "ONCEFLIGHT_TEST_POSTGRES", "postgresql+psycopg"
 
     def connect(self):
-        schema = f'"{self.name}?%\\:a\'"'  # with all that a driver may take for something else
+        schema = f'"{self.name}?%\\:a\'"'  # The name has characters that drivers treat as placeholders or escapes.
         self.sql(f"CREATE SCHEMA {schema}")
         self.addCleanup(self.sql, f"DROP SCHEMA {schema} CASCADE")
         options = {"options": f"-csearch_path={schema}"}
@@ -174,7 +175,7 @@ class Postgres(Server):
         self.sent.clear()
         lead = self.claim(note="POST /pay", alias=alias)
         self.assertEqual(len(self.sent), 1)
-        self.assertTrue(self.do("settle", lead, PAID, None, engine=self.root), "with another search_path")
+        self.assertTrue(self.call("settle", lead, PAID, None, engine=self.root), "with another search_path")
         self.sent.clear()
         self.assertEqual((self.claim(alias=alias), len(self.sent)), (StoredResponse(201, PAID.data), 1))
 
@@ -187,7 +188,7 @@ class Mysql(Server):
         self.addCleanup(self.sql, f"DROP DATABASE {self.name}")
         return create_engine(self.url.set(database=self.name), isolation_level="READ COMMITTED")
 
-    def test_a_user_that_may_make_no_tables_leaves_the_old_procedure(self):
+    def test_a_user_without_create_privilege_keeps_the_old_procedure(self):
         self.sql(f"ALTER PROCEDURE {self.name}.onceflight_claim COMMENT '1'")
         self.sql(f"CREATE USER {self.name}")
         self.addCleanup(self.sql, f"DROP USER {self.name}")
@@ -196,11 +197,11 @@ class Mysql(Server):
         self.addCleanup(engine.dispose)
         revision = f"SELECT routine_comment FROM information_schema.routines WHERE routine_schema = '{self.name}'"
         with self.assertRaisesRegex(OperationalError, "CREATE command denied"):
-            self.do("create_tables", engine=engine)
+            self.call("create_tables", engine=engine)
         self.assertEqual(self.sql(revision), [("1",)])
-        self.do("create_tables")
+        self.call("create_tables")
         self.assertGreater(int(self.sql(revision)[0][0]), 1)
-        self.do("create_tables", engine=engine)
+        self.call("create_tables", engine=engine)
 
 
 del Server

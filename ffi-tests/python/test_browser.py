@@ -1,4 +1,4 @@
-"""What customers do with a real browser, in the shop of examples/django_shop. For `make nightly`."""
+"""Tests the shop in examples/django_shop with a real browser. `make nightly` runs this file."""
 
 import unittest
 from pathlib import Path
@@ -12,28 +12,28 @@ from support import until
 
 
 class Shop(Sqlite):
-    settings = "django_bank"
+    settings = "django_gated_bank"
 
     def setUp(self):
         super().setUp()
         self.charges = Path(self.path).with_name("charges.txt")
         self.charges.touch()
-        self.answers = self.charges.with_name("the bank answers")
-        self.answers.touch()
+        self.gate = self.charges.with_name("bank-may-respond")
+        self.gate.touch()
         settings = {
             "DJANGO_SETTINGS_MODULE": self.settings,
             "SHOP_DATABASE": self.path,
             "SHOP_CHARGES": str(self.charges),
         }
-        made = django("migrate", "-v0", **settings)
-        self.assertEqual(made.returncode, 0, made.stdout)
+        process = django("migrate", "-v0", **settings)
+        self.assertEqual(process.returncode, 0, process.stdout)
         self.environment = settings
         self.server = wsgi_servers.Server(COMMAND, **settings, PYTHONPATH=PATH)
         self.addCleanup(self.server.close)
         self.url = f"http://{self.server.address}"
-        self.browser = self.person()
+        self.browser = self.new_browser()
 
-    def person(self):
+    def new_browser(self):
         browser = chromium.Browser()
         self.addCleanup(browser.close)
         return browser
@@ -52,10 +52,10 @@ class Customers(Shop, unittest.TestCase):
         browser.fill(card=card)
         browser.click(clicks)
 
-    def charged(self, times):
+    def assert_charged(self, times):
         self.assertEqual(len(self.charges.read_text().splitlines()), times)
 
-    def test_clicks_reload_and_back(self):
+    def test_clicks_reload_and_back_charge_once(self):
         self.order(clicks=3)
         self.pay(clicks=3)
         self.browser.until("Paid")
@@ -63,42 +63,42 @@ class Customers(Shop, unittest.TestCase):
         self.browser.until("Paid")
         self.browser.run("history.back()")
         self.browser.until("Paid")
-        self.charged(1)
+        self.assert_charged(1)
 
-    def test_a_reload_while_the_bank_is_working(self):
-        self.answers.unlink()
+    def test_resubmitting_during_a_charge_polls_for_its_response(self):
+        self.gate.unlink()
         self.order()
         self.pay()
-        until(self.charges.read_text, "the bank's turn")
-        self.browser.call("Page.stopLoading")  # the customer is impatient
+        until(self.charges.read_text, "the charge")
+        self.browser.call("Page.stopLoading")  # The customer gives up waiting and submits again.
         self.pay()
         self.browser.until("still working on it")
-        self.answers.touch()
-        self.browser.until("Paid")  # the page asks by itself
-        self.charged(1)
+        self.gate.touch()
+        self.browser.until("Paid")  # The page polls by itself.
+        self.assert_charged(1)
 
-    def test_a_declined_card_and_another_one(self):
+    def test_another_card_is_accepted_after_a_decline(self):
         self.order()
         self.pay("0000")
         self.browser.until("has declined")
         self.pay("4242")
         self.browser.until("Paid")
-        self.charged(1)
+        self.assert_charged(1)
 
-    def test_two_people_pay_one_order(self):
+    def test_two_people_pay_one_order_once(self):
         self.order()
-        other = self.person()
+        other = self.new_browser()
         other.open(f"{self.url}/orders/1/", "Order 1")
         self.pay()
         self.pay(browser=other)
         self.browser.until("Paid")
         other.until("Paid")
-        self.charged(1)
+        self.assert_charged(1)
 
 
 @unittest.skipUnless(chromium.PROGRAM, "no Chromium")
 class Members(Shop, unittest.TestCase):
-    """With a login, which the shop lacks."""
+    """Tests a view that requires a login, which the example shop doesn't have."""
 
     settings = "django_site"
 
@@ -106,8 +106,8 @@ class Members(Shop, unittest.TestCase):
         super().setUp()
         for name in "anna", "bert":
             options = ("--noinput", "--username", name, "--email", "a@example.com")
-            made = django("createsuperuser", *options, **self.environment, DJANGO_SUPERUSER_PASSWORD="secret")
-            self.assertEqual(made.returncode, 0, made.stdout)
+            process = django("createsuperuser", *options, **self.environment, DJANGO_SUPERUSER_PASSWORD="secret")
+            self.assertEqual(process.returncode, 0, process.stdout)
 
     def log_in(self, name):
         self.browser.until("Password")
@@ -119,16 +119,16 @@ class Members(Shop, unittest.TestCase):
         self.browser.fill(books="1", email="a@example.com")
         self.browser.click()
 
-    def test_a_login_that_has_expired(self):
+    def test_an_order_succeeds_after_an_expired_login_is_renewed(self):
         self.browser.open(f"{self.url}/member/", "Password")
         self.log_in("anna")
         self.browser.run("fetch('/expire/')")
         self.order()
-        self.log_in("anna")  # which is what the click has led to
+        self.log_in("anna")  # The click has redirected to the login page.
         self.order()
         self.browser.until("anna has order 1")
 
-    def test_two_people_at_one_computer(self):
+    def test_the_next_user_of_a_cached_form_gets_a_new_order(self):
         key = "document.querySelector('[name=idempotency_key]').value"
         self.browser.open(f"{self.url}/member/", "Password")
         self.log_in("anna")
@@ -138,7 +138,7 @@ class Members(Shop, unittest.TestCase):
         self.browser.open(f"{self.url}/expire/", "expired")
         self.browser.open(f"{self.url}/member/", "Password")
         self.log_in("bert")
-        self.browser.run(f"{key} = '{annas}'")  # as if the browser had kept her form
+        self.browser.run(f"{key} = '{annas}'")  # This simulates a form that the browser has cached.
         self.order()
         self.browser.until("bert has order 2")
 

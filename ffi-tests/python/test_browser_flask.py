@@ -1,32 +1,32 @@
-"""What customers with accounts do with a real browser, in the shop of browser_site.py. For `make nightly`."""
+"""Tests the shop in browser_site.py, which has logins, with a real browser. `make nightly` runs this file."""
 
 import socket
 import threading
 import unittest
 
 import chromium
-import killed
-from test_servers import HERE, Place
+import crash_harness
+from test_servers import HERE, ProcessCase
 
 from capi import Thread
 
-SECONDS = "0.5"  # that the bank takes
+BANK_SECONDS = "0.5"
 
 
 @unittest.skipUnless(chromium.PROGRAM, "no Chromium")
-class Customers(Place):
+class Customers(ProcessCase):
     def setUp(self):
         super().setUp()
         self.charges = self.folder / "charges.txt"
         self.charges.touch()
-        port = killed.free_port()
+        port = crash_harness.free_port()
         command = f"python -m gunicorn --chdir {HERE} --bind 127.0.0.1:{port} --workers 1 --threads 4 browser_site:app"
         site = {"SHOP_DATABASE": f"sqlite:///{self.folder}/shop.db", "SHOP_CHARGES": str(self.charges)}
-        self.start(*command.split(), SHOP_BANK_SECONDS=SECONDS, **site)
-        self.assertEqual(killed.ask(port, "GET", "/login", {})[0], 200)
-        self.line = Line(port)
-        self.addCleanup(self.line.close)
-        self.url = f"http://127.0.0.1:{self.line.port}"
+        self.start(*command.split(), SHOP_BANK_SECONDS=BANK_SECONDS, **site)
+        self.assertEqual(crash_harness.send(port, "GET", "/login", {})[0], 200)
+        self.proxy = Proxy(port)
+        self.addCleanup(self.proxy.close)
+        self.url = f"http://127.0.0.1:{self.proxy.port}"
         self.browser = chromium.Browser()
         self.addCleanup(self.browser.close)
 
@@ -40,10 +40,10 @@ class Customers(Place):
         self.browser.fill(card=card)
         self.browser.click(clicks)
 
-    def charged(self, *whom):
-        self.assertEqual([line.split()[0] for line in self.charges.read_text().splitlines()], list(whom))
+    def assert_charged(self, *customers):
+        self.assertEqual([line.split()[0] for line in self.charges.read_text().splitlines()], list(customers))
 
-    def test_clicks_reload_and_back(self):
+    def test_clicks_reload_and_back_charge_once(self):
         self.log_in("ada")
         self.pay(clicks=3)
         self.browser.until("Order 1 of ada")
@@ -51,43 +51,43 @@ class Customers(Place):
         self.browser.until("Order 1 of ada")
         self.browser.run("history.back()")
         self.browser.until("Your card?")
-        self.charged("ada")
+        self.assert_charged("ada")
 
-    def test_a_connection_breaks_after_the_charge(self):
+    def test_a_reload_after_a_broken_connection_charges_once(self):
         self.log_in("ada")
         self.pay()
-        killed.until_grown(self.charges, 0)
-        self.line.cut()
-        self.browser.until("")  # whatever the browser says
-        self.browser.run("location.reload()")  # which sends the form again
+        crash_harness.wait_for_charge(self.charges, 0)
+        self.proxy.cut()
+        self.browser.until("")  # Any error page will do.
+        self.browser.run("location.reload()")  # Reloading resubmits the form.
         self.browser.until("Order 1 of ada")
-        self.charged("ada")
+        self.assert_charged("ada")
 
-    def test_a_declined_card_and_another_one(self):
+    def test_another_card_is_accepted_after_a_decline(self):
         self.log_in("ada")
         self.pay("0000")
         self.browser.until("was declined")
         self.pay()
         self.browser.until("Order 1 of ada")
-        self.charged("ada")
+        self.assert_charged("ada")
 
-    def test_a_login_that_has_expired(self):
+    def test_an_order_succeeds_after_an_expired_login_is_renewed(self):
         self.log_in("ada")
         self.browser.call("Network.clearBrowserCookies")
         self.pay()
         self.browser.until("Who are you?")
-        self.charged()
+        self.assert_charged()
         self.log_in("ada")
         self.pay()
         self.browser.until("Order 1 of ada")
-        self.charged("ada")
+        self.assert_charged("ada")
 
-    def test_two_people_at_one_computer(self):
+    def test_two_users_of_one_browser_get_separate_orders(self):
         self.log_in("ada")
         self.pay()
         self.browser.until("Order 1 of ada")
         self.browser.open(f"{self.url}/logout", "Who are you?")
-        # Back to Ada's form, which is sent once more, by nobody and then by Bob.
+        # Ada's form is resubmitted without a login. Bob then submits a form of his own.
         for steps, then in ((2, "Who are you?"), (0, "Order 2 of bob")):
             if steps == 0:
                 self.log_in("bob")
@@ -96,11 +96,11 @@ class Customers(Place):
                 self.browser.until("Your card?")
             self.pay()
             self.browser.until(then)
-        self.charged("ada", "bob")
+        self.assert_charged("ada", "bob")
 
 
-class Line:
-    """A connection to the shop that can be cut."""
+class Proxy:
+    """A TCP proxy whose connections can be cut."""
 
     def __init__(self, port):
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -116,9 +116,9 @@ class Line:
             server = socket.create_connection(("127.0.0.1", self.backend))
             self.open |= {client, server}
             for source, target in ((client, server), (server, client)):
-                threading.Thread(target=self.pass_on, args=(source, target), daemon=True).start()
+                threading.Thread(target=self.forward, args=(source, target), daemon=True).start()
 
-    def pass_on(self, source, target):
+    def forward(self, source, target):
         try:
             while data := source.recv(1 << 16):
                 target.sendall(data)

@@ -1,4 +1,4 @@
-"""The script for forms in docs/http.md, in a real browser. For `make nightly`."""
+"""Tests the manual's JavaScript for forms in a real browser. `make nightly` runs this file."""
 
 import re
 import threading
@@ -12,38 +12,39 @@ from support import ROOT
 
 GUIDE = (ROOT / "docs" / "http.md").read_text(encoding="utf-8")
 SCRIPT = re.search(r"^```js\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)[1]
-FIELDS = '<input type="hidden" name="action" value="order"><button>Pay</button>'  # as WordPress has them
+# WordPress forms have a field that shadows `form.action`.
+FIELDS = '<input type="hidden" name="action" value="order"><button>Pay</button>'
 
 
-def form(says):
-    return f'<form id="form" action="/orders">{says} {FIELDS}</form><script>{SCRIPT}</script>'
+def form(text):
+    return f'<form id="form" action="/orders">{text} {FIELDS}</form><script>{SCRIPT}</script>'
 
 
 class Shop(BaseHTTPRequestHandler):
     def do_GET(self):
         if self.path == "/":
             self.server.shown += 1
-            self.answer(200, form(f"Form {self.server.shown}"))
+            self.respond(200, form(f"Form {self.server.shown}"))
         else:
-            self.answer(200, "Thank you")
+            self.respond(200, "Thank you")
 
     def do_POST(self):
         self.rfile.read(int(self.headers["Content-Length"]))
         self.server.keys.append(self.headers["Idempotency-Key"])
-        if self.server.says == "declined":
-            self.answer(422, form("This card was declined"))
-        elif isinstance(self.server.says, tuple):
-            status, page, headers = self.server.says
-            self.answer(status, page, **headers)
-        elif self.server.says == "reused":
-            self.answer(422, "This form was sent before", **{"Onceflight-Problem": "key-reused"})
-        elif self.server.says == "carried out" and len(set(self.server.keys)) == 1:
-            self.answer(409, "This was carried out", **{"Onceflight-Problem": "carried-out"})
-        elif self.server.says in ("paid", "carried out") and self.path == "/orders":
-            self.answer(303, "", Location="/thanks")
-        # Otherwise the answer is lost.
+        if self.server.behaviour == "declined":
+            self.respond(422, form("This card was declined"))
+        elif isinstance(self.server.behaviour, tuple):
+            status, page, headers = self.server.behaviour
+            self.respond(status, page, **headers)
+        elif self.server.behaviour == "reused":
+            self.respond(422, "This form was sent before", **{"Onceflight-Problem": "key-reused"})
+        elif self.server.behaviour == "carried out" and len(set(self.server.keys)) == 1:
+            self.respond(409, "This was carried out", **{"Onceflight-Problem": "carried-out"})
+        elif self.server.behaviour in ("paid", "carried out") and self.path == "/orders":
+            self.respond(303, "", Location="/thanks")
+        # In any other case the response is lost.
 
-    def answer(self, status, page, **headers):
+    def respond(self, status, page, **headers):
         self.send_response(status)
         for name, value in {"Content-Type": "text/html", **headers}.items():
             self.send_header(name, value)
@@ -65,15 +66,15 @@ class Customers(unittest.TestCase):
         self.browser = chromium.Browser()
         self.addCleanup(self.browser.close)
 
-    def pay(self, says, sees):
-        """Clicks, and returns the keys that the shop has got."""
-        self.shop.says, self.shop.keys = says, []
+    def pay(self, behaviour, expected_text):
+        """Submits the form, waits for a text, and returns the keys that the shop received."""
+        self.shop.behaviour, self.shop.keys = behaviour, []
         self.browser.click()
-        self.browser.until(sees)
+        self.browser.until(expected_text)
         return set(self.shop.keys)
 
     def test_an_order_keeps_its_key_until_its_outcome_is_shown(self):
-        """Catches a customer who sees nothing after a click, reloads the page, and orders twice."""
+        """A customer who gets no response and reloads the page must not order twice."""
         url = f"http://127.0.0.1:{self.shop.server_port}/"
         self.browser.open(url, "Form 1")
         keys = self.pay("nothing", "There is no answer yet")
@@ -102,12 +103,12 @@ class Customers(unittest.TestCase):
         text = '{"detail": "<b>taken</b> &amp;"}'
         self.assertEqual(len(self.pay((409, text, {"Content-Type": "application/json"}), text)), 1)
 
-    def test_another_payload_costs_a_question(self):
+    def test_a_changed_payload_gets_a_new_key_only_after_confirmation(self):
         self.browser.open(f"http://127.0.0.1:{self.shop.server_port}/", "Form 1")
         self.browser.run("replies = [true, false]; confirm = () => replies.shift()")
         self.assertEqual(len(self.pay("reused", "This form was sent before")), 2, "a new key only after a yes")
 
-    def test_what_was_carried_out_can_be_sent_as_a_new_order(self):
+    def test_an_executed_request_can_be_sent_as_a_new_order(self):
         self.browser.open(f"http://127.0.0.1:{self.shop.server_port}/", "Form 1")
         self.browser.run("confirm = question => question.includes('carried out')")
         self.assertEqual(len(self.pay("carried out", "Thank you")), 2)

@@ -1,4 +1,4 @@
-"""``get``, ``insert`` and ``clear``, and the limits of an in-memory table."""
+"""Tests ``get``, ``insert`` and ``clear``, and the limits of an in-memory table."""
 
 import asyncio
 import sys
@@ -41,7 +41,7 @@ class DirectAccess(Sqlite, unittest.TestCase):
         table.begin("bytes").complete(b"paid", status=200)
         self.assertEqual(table.get("bytes").data, b"paid")
 
-    def test_running_flight_answers_followers_without_overwriting(self):
+    def test_running_flight_serves_followers_without_overwriting(self):
         for write, cached in ((lambda table: table.insert("k", "inserted"), "inserted"), (Table.clear, None)):
             table, followers = Table(completed_ttl=LONG), []
 
@@ -133,7 +133,7 @@ class DirectAccess(Sqlite, unittest.TestCase):
         table.insert("k", 1)
         self.assertEqual(in_child(lambda: (table.insert("j", 2), table.get("j"), table.get("k"))), "(None, 2, None)")
 
-    def test_store_names_the_alternative(self):
+    def test_store_rejects_direct_access_and_names_an_alternative(self):
         table = self.table()
         self.assertRaisesRegex(Unsupported, "look_up", table.get, "k")
         self.assertRaisesRegex(Unsupported, "forget.*run", table.insert, "k", 1)

@@ -1,6 +1,6 @@
-"""The rules for `Idempotency-Key` through the C ABI, as a server in any language would ask for them.
+"""Tests the `Idempotency-Key` rules through the C ABI, as a server in any language calls them.
 
-What a client sees is the HTTP suite's to test; here is what an adapter gets.
+This file checks the values that an adapter receives. tests/http/conformance checks the responses that a client sees.
 """
 
 import contextlib
@@ -21,8 +21,8 @@ USUAL, OFF, OPTIONAL, REQUIRED, KEEP, NOTHING_HAPPENED, MAY_HAVE_HAPPENED = (
 TOO_LARGE = SIZE_MAX
 
 
-class Answer:
-    """A response as HTTP/1.1 sends it."""
+class ParsedResponse:
+    """A response from the library, parsed from its HTTP/1.1 form."""
 
     def __init__(self, response):
         self.status, text = read(response)
@@ -32,23 +32,23 @@ class Answer:
 
     @property
     def problem(self):
-        told = json.loads(self.body)
-        assert (told["status"], dict(self.headers)["Content-Type"]) == (self.status, "application/problem+json")
-        return told["type"].rpartition(":")[2]
+        document = json.loads(self.body)
+        assert (document["status"], dict(self.headers)["Content-Type"]) == (self.status, "application/problem+json")
+        return document["type"].rpartition(":")[2]
 
 
 class Rules:
     def __init__(self, pointer):
         self.pointer = pointer
 
-    def answer(self, name, *arguments):
-        """What a call says, and its answer, if it has one."""
+    def call(self, name, *arguments):
+        """Calls ``onceflight_http_NAME``, and returns its result code and its response, if any."""
         out = c_void_p(7)
         code = getattr(api, f"http_{name}")(self.pointer, *arguments, byref(out))
-        return code, Answer(out.value) if out.value else None
+        return code, ParsedResponse(out.value) if out.value else None
 
     def check(self, method=b"POST", key=b'"k"', length=b"3", requirement=USUAL):
-        return self.answer("check", requirement, method, key, len(key or b""), length)
+        return self.call("check", requirement, method, key, len(key or b""), length)
 
     def identify(self, key=b'"k"', principal=b"ada", path=b"/pay", payload=b"tea", **more):
         texts = {"key": key, "principal": principal, "path": path, "payload": payload, **more}
@@ -57,24 +57,24 @@ class Rules:
             setattr(request, name, text)
             setattr(request, f"{name}_len", len(text))
         name = HttpName(sizeof(HttpName))
-        code, answer = self.answer("identify", byref(request), byref(name))
+        code, reply = self.call("identify", byref(request), byref(name))
         name.text = bytes(name.key)[: name.key_len]
-        return name if code == OK else answer
+        return name if code == OK else reply
 
     def settle(self, t, lead, status=201, head=b"", body=b"", keep=USUAL, size=None):
         size = len(body) if size is None else size
         return api.http_settle(t, lead, self.pointer, keep, status, head, len(head), body, size)
 
     def replay(self, t, key, method=b"POST"):
-        """What the next caller is answered; None if it leads."""
+        """Returns the replay that the next caller receives, or None if that caller leads."""
         lead, response = c_uint64(), c_void_p()
         code = api.begin(t, key, len(key), 0, byref(lead), byref(response))
         if code == LEAD:
             api.cancel(t, lead)
             return None
-        self_answer = self.answer("replay", method, response)
+        replayed = self.call("replay", method, response)
         api.response_free(response)
-        return self_answer[1]
+        return replayed[1]
 
 
 @contextlib.contextmanager
@@ -89,7 +89,7 @@ def rules(**options):
 
 
 class Requests(unittest.TestCase):
-    def test_what_needs_a_key(self):
+    def test_method_and_requirement_decide_whether_a_key_is_needed(self):
         for method, requirement in [
             (b"POST", REQUIRED),
             (b"PATCH", REQUIRED),
@@ -109,23 +109,23 @@ class Requests(unittest.TestCase):
             self.assertEqual(http.check(key=None)[1].problem, "key-missing")
             self.assertEqual(http.check(b"GET", None), (BYPASS, None))
 
-    def test_what_is_refused_before_its_body_is_read(self):
+    def test_invalid_key_or_length_is_rejected_before_the_body_is_read(self):
         with rules(max_request=10) as http:
-            for asked, problem in [
+            for arguments, problem in [
                 ({"key": b""}, "key-invalid"),
                 ({"key": b'"a", "b"'}, "key-invalid"),
                 ({"length": b"11"}, "request-too-large"),
                 ({"length": b"9" * 99}, "request-too-large"),
                 ({"length": b"ten"}, "request-incomplete"),
             ]:
-                self.assertEqual(http.check(**asked)[1].problem, problem)
+                self.assertEqual(http.check(**arguments)[1].problem, problem)
             for length in (None, b"", b"10"):
                 self.assertEqual(http.check(length=length), (OK, None))
             self.assertEqual(http.identify(payload=b"x" * 11).problem, "request-too-large")
         with rules(strict_keys=1) as http:
             self.assertEqual(http.check(key=b"bare")[1].problem, "key-invalid")
 
-    def test_what_the_released_middlewares_have_stored_keeps_its_name(self):
+    def test_record_names_match_the_released_middlewares(self):
         with rules() as http:
             known = http.identify(key=b"k", principal=b"Bearer ada", path=b"/orders", query=b"a=1")
             self.assertEqual(known.text, b"f4c062cebd957d46837a48c7aacdfbf1k")
@@ -144,28 +144,28 @@ class Requests(unittest.TestCase):
             self.assertEqual((bytes(one.fingerprint), one.has_earlier), (bytes(other.fingerprint), 1))
             self.assertEqual(bytes(one.earlier_fingerprint), bytes(upload(b"1").fingerprint))
 
-    def test_one_request_of_two_callers(self):
+    def test_same_request_from_another_caller_is_flagged(self):
         with rules() as http:
             callers = [b"ada", b"ada", b"bob"]
             self.assertEqual([http.identify(principal=caller).is_from_another for caller in callers], [0, 0, 1])
 
 
 class Responses(unittest.TestCase):
-    def test_they_come_back_as_they_were(self):
+    def test_replay_preserves_the_response_except_for_stripped_headers(self):
         with rules(strip=b"Via X-SECRET") as http, a_table(completed_ttl_ms=FOREVER) as t:
             head = b"X-A: 1\r\nDate: then\r\nX-Secret: 1\r\nX-A:2\r\nOnceflight-Keep: 1h"
             self.assertEqual(http.settle(t, begin(t, b"k").lead, 404, head, b"\r\n\r\n"), OK)
-            told = http.replay(t, b"k")
-            self.assertEqual((told.status, told.body), (404, b"\r\n\r\n"))
-            self.assertEqual(told.headers, [("X-A", "1"), ("X-A", "2"), ("Idempotent-Replayed", "true")])
+            reply = http.replay(t, b"k")
+            self.assertEqual((reply.status, reply.body), (404, b"\r\n\r\n"))
+            self.assertEqual(reply.headers, [("X-A", "1"), ("X-A", "2"), ("Idempotent-Replayed", "true")])
 
-    def test_the_record_is_the_released_one(self):
+    def test_record_format_matches_the_release(self):
         with rules() as http, a_table(completed_ttl_ms=FOREVER) as t:
             http.settle(t, begin(t, b"k").lead, 201, b"X-A: \xffb\r\n", b"the body")
             self.assertEqual(begin(t, b"k").data, b"\x01\x01\x00\x03\x00X-A\x02\x00\x00\x00\xffbthe body")
 
-    def test_what_becomes_of_the_key(self):
-        for status, head, keep, kept in [
+    def test_status_and_headers_decide_whether_a_response_is_stored(self):
+        for status, head, keep, is_stored in [
             (201, b"", USUAL, True),
             (429, b"", USUAL, False),
             (409, b"Retry-After: 1", USUAL, False),
@@ -177,12 +177,12 @@ class Responses(unittest.TestCase):
         ]:
             with rules() as http, a_table(completed_ttl_ms=FOREVER) as t:
                 self.assertEqual(http.settle(t, begin(t, b"k").lead, status, head, keep=keep), OK)
-                self.assertEqual(http.replay(t, b"k") is not None, kept, (status, head, keep))
+                self.assertEqual(http.replay(t, b"k") is not None, is_stored, (status, head, keep))
         self.assertEqual(
             [api.http_keep(status) for status in (200, 404, 500)], [KEEP, NOTHING_HAPPENED, MAY_HAVE_HAPPENED]
         )
 
-    def test_those_who_wait_share_what_isnt_kept(self):
+    def test_followers_share_a_response_that_is_not_stored(self):
         with rules() as http, a_table() as t:
             lead = begin(t, b"k").lead
             waiting = Thread(begin, t, b"k")
@@ -190,7 +190,7 @@ class Responses(unittest.TestCase):
             http.settle(t, lead, 429, b"X-A: 1")
             self.assertEqual(waiting.result().status, 429)
 
-    def test_too_large_to_keep(self):
+    def test_oversized_response_is_not_replayed(self):
         with rules() as http, a_table(completed_ttl_ms=FOREVER, max_response_len=50) as t:
             for key, body, size in [
                 (b"read", b"x" * 51, None),
@@ -198,10 +198,10 @@ class Responses(unittest.TestCase):
                 (b"with its head", b"x" * 50, None),
             ]:
                 self.assertEqual(http.settle(t, begin(t, key).lead, 202, b"X-A: 1", body, size=size), OK)
-                told = http.replay(t, key)
-                self.assertEqual((told.status, told.problem), (409, "response-not-kept"))
-                self.assertIn(b"status 202", told.body)
-            for status in (429, 500):  # whoever waits leads, and isn't told that it was executed
+                reply = http.replay(t, key)
+                self.assertEqual((reply.status, reply.problem), (409, "response-not-kept"))
+                self.assertIn(b"status 202", reply.body)
+            for status in (429, 500):  # The follower takes over, instead of being told that the request was executed.
                 lead = begin(t, b"k").lead
                 waiting = Thread(begin, t, b"k")
                 until_waiting(t, 1)
@@ -209,7 +209,7 @@ class Responses(unittest.TestCase):
                 self.assertEqual(waiting.result().code, LEAD)
                 api.cancel(t, waiting.result().lead)
 
-    def test_whatever_is_wrong_with_a_response_it_was_executed(self):
+    def test_invalid_response_still_counts_as_executed(self):
         with rules() as http, a_table(completed_ttl_ms=FOREVER) as t:
             for head, status, problem in [
                 (b"X-A: 1\r\ninjected", 201, "response-not-kept"),
@@ -222,29 +222,29 @@ class Responses(unittest.TestCase):
             self.assertEqual(http.settle(t, begin(t, b"kept").lead, 201, b"Onceflight-Keep: maybe"), E_INVALID)
             self.assertEqual(http.replay(t, b"kept").status, 201)
 
-    def test_created_then_ok(self):
+    def test_first_and_repeated_statuses_can_be_overridden(self):
         with rules(first_status=201, repeated_status=200) as http, a_table(completed_ttl_ms=FOREVER) as t:
             for method, status, first in [(b"POST", 204, 201), (b"POST", 404, 404), (b"PUT", 204, 204)]:
                 self.assertEqual(api.http_first_status(http.pointer, method, status), first)
             http.settle(t, begin(t, b"k").lead, 204)
             self.assertEqual([http.replay(t, b"k", method).status for method in (b"PATCH", b"DELETE")], [200, 204])
 
-    def test_corrupt_records_are_no_answer(self):
+    def test_corrupt_records_are_not_replayed(self):
         with rules() as http, a_table(completed_ttl_ms=FOREVER) as t:
-            whole = b"\x01\x01\x00\x01\x00a\x01\x00\x00\x00b"
+            record = b"\x01\x01\x00\x01\x00a\x01\x00\x00\x00b"
             for data in [
-                *(whole[:length] for length in range(len(whole))),
+                *(record[:length] for length in range(len(record))),
                 b"\x02",
                 b"\0\0",
-                whole.replace(b"b", b"\n"),
+                record.replace(b"b", b"\n"),
             ]:
                 complete(t, begin(t, b"k").lead, data, 200)
                 self.assertEqual(http.replay(t, b"k").problem, "record-corrupt", data)
                 api.forget(t, b"k", 1)
 
-    def test_refusals(self):
+    def test_each_rejection_has_its_status_and_problem_type(self):
         with rules(problems=b"urn:a:", docs=b"https://example.org/keys", retry_after_ms=2001) as http:
-            for reason, status, problem, passes in [
+            for reason, status, problem, is_retryable in [
                 (E_MISMATCH, 422, "key-reused", False),
                 (E_TIMEOUT, 409, "in-progress", True),
                 (BYPASS, 409, "in-progress", True),
@@ -255,17 +255,17 @@ class Responses(unittest.TestCase):
                 (MACROS["HTTP_INCOMPLETE"], 400, "request-incomplete", False),
                 (MACROS["HTTP_LENGTH_REQUIRED"], 411, "length-required", False),
             ]:
-                code, told = http.answer("refuse", reason)
-                headers = dict(told.headers)
-                self.assertEqual((code, told.status, told.problem), (OK, status, problem))
-                self.assertEqual(json.loads(told.body)["type"], f"urn:a:{problem}")
-                self.assertEqual(headers.get("Retry-After"), "3" if passes else None)
+                code, reply = http.call("refuse", reason)
+                headers = dict(reply.headers)
+                self.assertEqual((code, reply.status, reply.problem), (OK, status, problem))
+                self.assertEqual(json.loads(reply.body)["type"], f"urn:a:{problem}")
+                self.assertEqual(headers.get("Retry-After"), "3" if is_retryable else None)
                 self.assertEqual(headers["Link"], '<https://example.org/keys>; rel="help"')
-            self.assertEqual(http.answer("refuse", 7), (E_INVALID, None))
+            self.assertEqual(http.call("refuse", 7), (E_INVALID, None))
 
 
 class Stored(unittest.TestCase):
-    def test_a_store_knows_a_key_in_every_state(self):
+    def test_stored_reports_a_key_in_any_state(self):
         with tempfile.TemporaryDirectory() as directory:
             out = c_void_p()
             self.assertEqual(api.table_open(f"sqlite:{directory}/a.db".encode(), None, byref(out)), OK)
@@ -283,22 +283,24 @@ class Stored(unittest.TestCase):
 
 
 class Pages(unittest.TestCase):
-    def test_people_get_a_page(self):
+    def test_browsers_get_html_and_other_clients_json(self):
         with rules() as http:
             for accept, kind in (
                 (b"text/html,*/*;q=0.8", "text/html; charset=utf-8"),
                 (b"*/*", "application/problem+json"),
             ):
-                asked = HttpRequest(sizeof(HttpRequest), b"POST", accept=accept, accept_len=len(accept))
-                checked, refused = c_void_p(), c_void_p()
-                self.assertEqual(api.http_check_for(http.pointer, USUAL, byref(asked), None, byref(checked)), REFUSED)
-                self.assertEqual(api.http_refuse_for(http.pointer, byref(asked), E_TIMEOUT, byref(refused)), OK)
-                for answer, status in ((Answer(checked.value), 400), (Answer(refused.value), 409)):
-                    self.assertEqual((answer.status, dict(answer.headers)["Content-Type"]), (status, kind))
+                http_request = HttpRequest(sizeof(HttpRequest), b"POST", accept=accept, accept_len=len(accept))
+                checked, rejected = c_void_p(), c_void_p()
+                self.assertEqual(
+                    api.http_check_for(http.pointer, USUAL, byref(http_request), None, byref(checked)), REFUSED
+                )
+                self.assertEqual(api.http_refuse_for(http.pointer, byref(http_request), E_TIMEOUT, byref(rejected)), OK)
+                for reply, status in ((ParsedResponse(checked.value), 400), (ParsedResponse(rejected.value), 409)):
+                    self.assertEqual((reply.status, dict(reply.headers)["Content-Type"]), (status, kind))
 
 
 class Misuse(unittest.TestCase):
-    def test_what_cant_be(self):
+    def test_invalid_arguments_return_errors(self):
         out = c_void_p(7)
         self.assertEqual(api.http_new(None, None), E_NULL)
         for options in [{"strip": b"a,b"}, {"docs": b"\xff"}, {"first_status": 1}, {"first_status": 201}]:
@@ -312,7 +314,7 @@ class Misuse(unittest.TestCase):
             lead = begin(t, b"k").lead
             self.assertEqual(api.http_settle(t, lead, None, 0, 200, None, 0, None, 0), E_NULL)
             with rules() as http:
-                for keep in 99, USUAL:  # the lead is over, whatever was wrong: nobody waits for it
+                for keep in 99, USUAL:  # Even an invalid call ends the lead, so that no follower hangs.
                     lead = begin(t, b"k").lead
                     self.assertNotEqual(lead, 0)
                     self.assertEqual(http.settle(t, lead, keep=keep), E_INVALID if keep == 99 else OK)

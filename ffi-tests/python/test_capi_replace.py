@@ -1,4 +1,4 @@
-"""``onceflight_replace`` and ``ONCEFLIGHT_GUARD``, through ctypes."""
+"""Tests ``onceflight_replace`` and ``ONCEFLIGHT_GUARD`` through the C ABI."""
 
 import tempfile
 import unittest

@@ -1,4 +1,4 @@
-"""Work without a response to keep, and settles that don't block. In memory they are done at once: no event comes."""
+"""Tests completion without a stored response, and the non-blocking settle calls, on an in-memory table."""
 
 import unittest
 
@@ -7,14 +7,14 @@ from capi import E_NOT_KEPT
 
 
 class Settling(unittest.TestCase):
-    def test_what_is_not_kept_is_not_done_again(self):
+    def test_work_without_a_stored_response_is_not_repeated(self):
         with a_table(completed_ttl_ms=FOREVER) as t, a_queue() as q:
             self.assertEqual(api.complete_unkept(t, begin(t, b"a").lead, 7), OK)
             self.assertEqual(api.complete_unkept_async(t, begin(t, b"b").lead, 7, q, 1), OK)
             for key in (b"a", b"b"):
                 self.assertEqual(begin(t, key).code, E_NOT_KEPT)
 
-    def test_in_memory_a_settle_is_done_at_once(self):
+    def test_in_memory_settle_finishes_without_an_event(self):
         with a_table(completed_ttl_ms=FOREVER) as t, a_queue() as q:
             self.assertEqual(api.complete_async(t, begin(t, b"a").lead, 7, b"x", 1, DEFAULT, q, 1), OK)
             self.assertEqual((begin(t, b"a").status, begin(t, b"a").data), (7, b"x"))

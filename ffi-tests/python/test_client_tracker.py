@@ -1,4 +1,4 @@
-"""The example client_tracker.py, as somebody uses it who knows only the exercise."""
+"""Tests examples/python/client_tracker.py against the interface of the exercise that it solves."""
 
 import inspect
 import threading
@@ -32,9 +32,9 @@ class Tracker(unittest.TestCase):
                 "handle_request": "(self, client_id, seq, operation)",
             },
         }
-        for of, methods in expected.items():
+        for cls, methods in expected.items():
             for name, signature in methods.items():
-                self.assertEqual(str(inspect.signature(getattr(of, name))), signature, name)
+                self.assertEqual(str(inspect.signature(getattr(cls, name))), signature, name)
 
     def test_a_number_up_to_the_latest_gets_a_cached_response(self):
         tracker = example.ClientTracker()
@@ -44,12 +44,12 @@ class Tracker(unittest.TestCase):
         for seq, cached in {11: 11, 10: 10, 5: 11, 0: 11}.items():
             self.assertEqual(tracker.register_request("c1", seq, None), (True, {"seq": cached}))
         self.assertEqual(tracker.register_request("c2", 0, None), (False, None))
-        # Falsy responses are responses.
+        # A falsy response is cached like any other.
         for seq, response in enumerate([None, 0, ""]):
             tracker.record_response("c2", seq, response)
             self.assertEqual(tracker.register_request("c2", seq, None), (True, response))
 
-    def test_any_response_is_repeated_or_its_loss_is_told(self):
+    def test_any_response_is_replayed_or_reported_as_lost(self):
         tracker = example.ClientTracker()
         for seq, response in enumerate([{1: "a"}, {1, 2}, b"x", (1, 2)]):
             tracker.record_response("c1", seq, response)
@@ -58,7 +58,7 @@ class Tracker(unittest.TestCase):
         with self.assertRaisesRegex(ValueError, "was executed.*object"):
             tracker.register_request("c2", 1, None)
 
-    def test_more_clients_than_a_table_has_by_default(self):
+    def test_more_clients_than_the_default_capacity_are_tracked(self):
         tracker = example.ClientTracker()
         for client in range(70_000):
             tracker.record_response(client, 1, client)
@@ -79,7 +79,7 @@ class Store(unittest.TestCase):
     def setUp(self):
         self.store = example.DedupKVStore({}, example.ClientTracker())
 
-    def test_threads_share_it(self):
+    def test_concurrent_duplicates_execute_once(self):
         start = threading.Barrier(8)
 
         def client(number):
@@ -91,7 +91,7 @@ class Store(unittest.TestCase):
         # Two threads send the same requests.
         self.assertEqual((self.store.executed, self.store.kv), (200, {"x": "x" * 200}))
 
-    def test_one_bad_request_blocks_nobody(self):
+    def test_invalid_request_blocks_no_other_request(self):
         for bad in (None, {}, {"type": "append"}, {"type": "none", "key": "x"}, append(7), append(b"")):
             with self.subTest(bad), self.assertRaises((TypeError, KeyError, ValueError)):
                 self.store.handle_request("c1", 1, bad)

@@ -1,4 +1,4 @@
-"""Results that a caller may mutate are copied for the other callers."""
+"""Tests that a result which a caller may mutate is copied for the other callers."""
 
 import threading
 import unittest
@@ -10,7 +10,7 @@ from support import Thread, until_waiting
 
 
 class Response:
-    """As Starlette's: what it has is changed after the view."""
+    """Imitates Starlette's response, which middleware mutates after the view has returned."""
 
     __module__ = "starlette.responses"
 
@@ -33,7 +33,7 @@ class StreamingResponse(Response):
 
 
 def shared(table, make, callers=3, **options):
-    """What each caller gets; the first has changed its own by then."""
+    """Runs one key from concurrent callers, and returns each caller's result."""
 
     def work():
         until_waiting(table, callers - 1)
@@ -53,14 +53,16 @@ class Copies(unittest.TestCase):
     def test_responses_of_frameworks_are_copied(self):
         for make in (lambda: Response(b"page"), lambda: (Response(b"page"), 201)):
             with Table(completed_ttl=60) as table:
-                got = [each[0] if type(each) is tuple else each for each in shared(table, make)]
-                for number, response in enumerate(got):
+                results = [each[0] if type(each) is tuple else each for each in shared(table, make)]
+                for number, response in enumerate(results):
                     response.headers.append((b"set-cookie", b"%d" % number))
-                got.append(table.run("k", self.fail))
-                got[3] = got[3][0] if type(got[3]) is tuple else got[3]
-                self.assertEqual([len(response.raw_headers) for response in got], [2, 2, 2, 1])
-                self.assertEqual({response.body for response in got}, {b"page"})
-                self.assertEqual(sum(response.background is print for response in got), 1, "it is done once")
+                results.append(table.run("k", self.fail))
+                results[3] = results[3][0] if type(results[3]) is tuple else results[3]
+                self.assertEqual([len(response.raw_headers) for response in results], [2, 2, 2, 1])
+                self.assertEqual({response.body for response in results}, {b"page"})
+                self.assertEqual(
+                    sum(response.background is print for response in results), 1, "the background task runs once"
+                )
 
     def test_streamed_response_is_not_shared(self):
         with Table(completed_ttl=60) as table:

@@ -1,4 +1,4 @@
-"""CORS behaviour of the WSGI and ASGI middlewares."""
+"""Tests the CORS behaviour of the WSGI and ASGI middlewares."""
 
 import asyncio
 import subprocess
@@ -17,14 +17,16 @@ PAGE = "https://shop.example"
 
 class Frameworks(unittest.TestCase):
     def test_the_application_decides_the_cors_policy(self):
-        """Flask-CORS and Starlette's CORSMiddleware stand inside of the middleware."""
-        found = wsgi_servers.python()
-        if found is None:
+        """Flask-CORS and Starlette's CORSMiddleware run inside the idempotency middleware."""
+        interpreter = wsgi_servers.python()
+        if interpreter is None:
             self.skipTest("no Flask and Starlette")
         program = Path(__file__).with_name("cors_apps.py")
-        told = subprocess.run([found, str(program)], stdout=subprocess.PIPE, text=True, timeout=PATIENCE, check=True)
-        each = [
-            "400 first https://shop.example",  # without a key
+        process = subprocess.run(
+            [interpreter, str(program)], stdout=subprocess.PIPE, text=True, timeout=PATIENCE, check=True
+        )
+        expected = [
+            "400 first https://shop.example",  # This request has no key.
             "201 first https://shop.example",
             "201 true https://shop.example",
             "201 true https://shop.example.org",
@@ -33,35 +35,38 @@ class Frameworks(unittest.TestCase):
             "may",
             "may not",
         ]
-        self.assertEqual(told.stdout.splitlines(), ["flask", *each, "starlette", *each])
+        self.assertEqual(process.stdout.splitlines(), ["flask", *expected, "starlette", *expected])
 
 
-class NobodyIsAsked(test_wsgi.Case):
-    """An application without CORS may call a view by any method, as Django does. A question would be another order."""
+class WsgiProbes(test_wsgi.Case):
+    """The middleware learns the CORS policy by sending OPTIONS requests to the application.
 
-    def test_before_it_has_answered_a_page(self):
-        """Some have CORS for a part of their paths."""
+    Django calls a view for any method, so a probe to an application without CORS could place a second order.
+    """
+
+    def test_path_is_probed_only_after_the_application_has_shown_cors_support(self):
+        """Some applications enable CORS for only some of their paths."""
 
         def app(environ, start_response):
-            asked.append((environ["REQUEST_METHOD"], environ["PATH_INFO"]))
+            calls.append((environ["REQUEST_METHOD"], environ["PATH_INFO"]))
             allows = environ["PATH_INFO"] == "/pay"
             start_response("204 No Content", [("Access-Control-Allow-Origin", PAGE)] if allows else [])
             return [b""]
 
-        asked, served = [], self.idempotency(app)
-        question = {
+        calls, served = [], self.idempotency(app)
+        preflight = {
             "HTTP_ACCESS_CONTROL_REQUEST_HEADERS": "idempotency-key",
             "HTTP_ORIGIN": PAGE,
             "HTTP_SEC_FETCH_SITE": "cross-site",
         }
         seen = []
         for method in ("POST", "OPTIONS", "POST"):
-            told = self.ask(served, method, key=None, body=b"", **question)
-            seen.append((told.code, told.header("Access-Control-Allow-Origin")))
+            response = self.ask(served, method, key=None, body=b"", **preflight)
+            seen.append((response.code, response.header("Access-Control-Allow-Origin")))
         self.assertEqual(seen, [(400, None), (204, PAGE), (400, PAGE)])
-        self.assertEqual(asked, [("OPTIONS", "*"), ("OPTIONS", "/pay"), ("OPTIONS", "/pay")])
+        self.assertEqual(calls, [("OPTIONS", "*"), ("OPTIONS", "/pay"), ("OPTIONS", "/pay")])
 
-    def test_by_wsgi(self):
+    def test_application_without_cors_is_not_probed(self):
         def app(environ, start_response):
             if environ["PATH_INFO"] != "/pay":
                 start_response("404 Not Found", [])
@@ -75,8 +80,8 @@ class NobodyIsAsked(test_wsgi.Case):
         self.assertEqual(self.ask(served, key=None, HTTP_ORIGIN=PAGE).problem, "key-missing")
         self.assertEqual(len(pay.executions), 1)
 
-    def test_about_its_own_pages(self):
-        """Even if a proxy has changed the server's name."""
+    def test_same_origin_request_causes_no_probe(self):
+        """This also holds if a proxy has rewritten the Host header."""
         pay = test_wsgi.App(headers=[("Access-Control-Allow-Origin", PAGE)])
         served = self.idempotency(pay)
         for own in (
@@ -88,9 +93,9 @@ class NobodyIsAsked(test_wsgi.Case):
         self.assertEqual(len(pay.executions), 2)
 
 
-class NobodyIsAskedByAsgi(test_asgi.Case):
+class AsgiProbes(test_asgi.Case):
     @bounded
-    async def test_by_asgi(self):
+    async def test_application_without_cors_is_not_probed(self):
         async def app(scope, receive, send):
             await (pay(scope, receive, send) if scope["path"] == "/pay" else test_asgi.respond(send, b"", 404))
 
@@ -102,21 +107,21 @@ class NobodyIsAskedByAsgi(test_asgi.Case):
         self.assertEqual(len(pay.executions), 1)
 
     @bounded
-    async def test_the_one_that_asks_stays_until_it_is_answered(self):
-        """Django stops a view whose client leaves."""
+    async def test_probe_stays_connected_until_its_response(self):
+        """Django cancels a view when its client disconnects."""
 
         async def app(scope, receive, send):
             await receive()
-            leaving = asyncio.ensure_future(receive())
+            disconnect = asyncio.ensure_future(receive())
             await test_asgi.turns()
-            if not leaving.done():
+            if not disconnect.done():
                 await test_asgi.respond(send, b"", 200, [(b"access-control-allow-origin", PAGE.encode())])
-                self.assertEqual(await leaving, {"type": "http.disconnect"})
+                self.assertEqual(await disconnect, {"type": "http.disconnect"})
 
-        told = await self.ask(
+        response = await self.ask(
             self.idempotency(app), key=None, headers=[(b"origin", PAGE.encode()), (b"sec-fetch-site", b"cross-site")]
         )
-        self.assertEqual((told.problem, told.header("access-control-allow-origin")), ("key-missing", PAGE))
+        self.assertEqual((response.problem, response.header("access-control-allow-origin")), ("key-missing", PAGE))
 
 
 if __name__ == "__main__":

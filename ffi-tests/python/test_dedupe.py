@@ -1,4 +1,4 @@
-"""``@dedupe`` never returns the result of another function or another call."""
+"""Tests that ``@dedupe`` never returns the result of another function or another call."""
 
 import asyncio
 import functools
@@ -41,7 +41,7 @@ def by_default(tenant):
     return invoice
 
 
-def logged(function):  # without functools.wraps
+def logged(function):  # This decorator deliberately omits functools.wraps.
     def call(*arguments):
         return function(*arguments)
 
@@ -115,7 +115,7 @@ ambiguous = {
     "underscores": (_, functools.wraps(_)(lambda number: f"another {number}")),
 }
 
-# By the names under which stores have their results.
+# These functions are keyed by the scope under which a store has their results.
 unambiguous = {
     f"{__name__}.plain": plain,
     f"{__name__}.inner.<locals>.work": inner(),
@@ -253,7 +253,7 @@ class Methods(unittest.TestCase):
 
     def test_concurrent_threads_agree_on_an_instance_id(self):
         interval = sys.getswitchinterval()
-        sys.setswitchinterval(1e-6)  # each step has its turn, as without the GIL
+        sys.setswitchinterval(1e-6)  # Frequent switches approximate free-threaded Python.
         self.addCleanup(sys.setswitchinterval, interval)
         start = threading.Barrier(4)
 
@@ -266,7 +266,7 @@ class Methods(unittest.TestCase):
             self.assertEqual(len({thread.result() for thread in [Thread(number) for _ in range(4)]}), 1)
 
 
-class Terms(unittest.TestCase):
+class Options(unittest.TestCase):
     def test_other_fingerprint_is_rejected(self):
         with Table(completed_ttl=60) as table:
             refund = dedupe(table, key=lambda name, cents: name, fingerprint=lambda name, cents: cents)(
@@ -276,21 +276,21 @@ class Terms(unittest.TestCase):
             with self.assertRaises(Mismatch):
                 refund("7", 10_000)
 
-    def test_code_that_has_changed_has_its_own_results(self):
+    def test_version_separates_the_results_of_changed_code(self):
         with Table(completed_ttl=60) as table:
-            for version, told in ((None, [1, 1]), (True, [1, 2])):
+            for version, expected in ((None, [1, 1]), (True, [1, 2])):
                 got = []
                 for number in (1, 2):
                     names = {}
                     exec(f"def cell(key): return {number}", {"__name__": "notebook"}, names)
                     got += [dedupe(table, key=str, version=version)(names["cell"])(str(version)) for _ in range(2)]
-                self.assertEqual(got[::2], told)
-                self.assertEqual(got[1::2], told)
+                self.assertEqual(got[::2], expected)
+                self.assertEqual(got[1::2], expected)
             self.assertEqual(dedupe(table, key=str, version=2, scope="math")(math.sqrt)(4), 2)
             self.assertEqual(table.run("math@2\x004", self.fail), 2)
 
 
-class Corrections(Sqlite, unittest.TestCase):
+class ForgetAndRenew(Sqlite, unittest.TestCase):
     def tables(self):
         return Table(completed_ttl=60), self.table()
 
@@ -317,7 +317,7 @@ class Corrections(Sqlite, unittest.TestCase):
         for table in self.tables():
             self.assertEqual(asyncio.run(main(table)), [0, 0, None, 1, 2, 2])
 
-    def test_a_renewal_gets_no_result_of_work_that_began_before(self):
+    def test_renew_does_not_join_work_that_started_earlier(self):
         table, began, results = self.table(), threading.Event(), iter(["old", "corrected"])
 
         @once(table, scope="load")
@@ -347,7 +347,7 @@ class Corrections(Sqlite, unittest.TestCase):
             table.run("7", list)
             with warnings.catch_warnings():
                 warnings.simplefilter("error")
-                table.forget("7")  # the table's own
+                table.forget("7")  # This key belongs to the table, not to a decorated function.
                 table.forget("8")
 
 
@@ -368,12 +368,12 @@ class OverAStore(Sqlite, unittest.TestCase):
                 once(table, scope="load")(names["load"])
             self.assertEqual([f"scope='{module}.load'" in str(each.message) for each in caught], [True] * count)
 
-    def test_the_log_names_the_scope_that_keeps_the_results_of_a_function_that_has_moved(self):
+    def test_moved_function_logs_the_scope_of_its_earlier_results(self):
         def deploy(module, kind="", table=None, **options):
-            space = {"__name__": module}
-            exec(f"{kind}def load(day): return __name__", space)
-            with table or self.table() as table:  # whose end waits for the check
-                called = once(table, **options)(space["load"])("monday")
+            namespace = {"__name__": module}
+            exec(f"{kind}def load(day): return __name__", namespace)
+            with table or self.table() as table:  # Closing the table waits for the check.
+                called = once(table, **options)(namespace["load"])("monday")
                 return asyncio.run(called) if kind else called
 
         with self.assertLogs("onceflight") as logged:
@@ -381,22 +381,25 @@ class OverAStore(Sqlite, unittest.TestCase):
             self.assertEqual(deploy("tasks", "async "), "tasks")
             self.assertEqual(deploy("shop", table=self.table(scope="another program")), "shop")
             self.assertEqual(deploy("moved", scope="jobs.load"), "jobs")
-        told = [record.args[:3] for record in logged.records]
-        self.assertEqual(told, [(f"{module}.load", "jobs.load", "jobs.load") for module in ("sales", "tasks")])
+        arguments = [record.args[:3] for record in logged.records]
+        self.assertEqual(arguments, [(f"{module}.load", "jobs.load", "jobs.load") for module in ("sales", "tasks")])
 
-    def test_no_call_waits_for_the_check_of_a_move_or_fails_by_it(self):
-        checks, go = [], threading.Event()
+    def test_module_check_neither_blocks_nor_fails_a_call(self):
+        checks, release = [], threading.Event()
 
-        def open_notes(*_, **__):
+        def open_registry(*_, **__):
             checks.append(threading.current_thread())
-            go.wait(PATIENCE)
+            release.wait(PATIENCE)
             raise MemoryError
 
-        with mock.patch.object(module_check, "_ModuleRegistry", open_notes), mock.patch("threading.excepthook") as hook:
+        with (
+            mock.patch.object(module_check, "_ModuleRegistry", open_registry),
+            mock.patch("threading.excepthook") as hook,
+        ):
             with self.table() as table:
-                copies = [once(table)(plain) for _ in range(2)]  # as tasks bring them to a worker
+                copies = [once(table)(plain) for _ in range(2)]  # A task queue makes such copies in its workers.
                 self.assertEqual([copy(7) for copy in copies], ["plain 7"] * 2)
-                go.set()
+                release.set()
         self.assertEqual(([check.daemon for check in checks], hook.called), ([True], False))
 
     def test_instances_sharing_results_warn(self):
@@ -422,23 +425,23 @@ class OverAStore(Sqlite, unittest.TestCase):
             once(table)(one_of_two(False))
         euros = priced("EUR")
         once(table)(euros)
-        once(table)(priced("EUR"))  # which does the same
+        once(table)(priced("EUR"))  # An equal wrapper is accepted.
         with self.assertRaisesRegex(TypeError, "another wrapper"):
             once(table)(priced("USD"))
         ann, bob = (once(table, scope=f"invoice of {name}")(client(name)) for name in ("ann", "bob"))
         self.assertEqual((ann(7), bob(7)), ("invoice 7 of ann", "invoice 7 of bob"))
 
-    def test_the_scope_that_the_error_gives_finds_earlier_results(self):
+    def test_scope_suggested_by_the_error_finds_earlier_results(self):
         table = self.table()
-        with self.assertRaises(TypeError) as refused:
+        with self.assertRaises(TypeError) as caught:
             once(table)(client("ann"))
-        name = str(refused.exception).split("scope='")[1].split("'")[0]
+        name = str(caught.exception).split("scope='")[1].split("'")[0]
         table.run(f"{name}\0007", lambda: "stored by name")
         self.assertEqual(once(table, scope=name)(client("ann"))(7), "stored by name")
 
-    def test_the_children_of_a_program_share_its_results(self):
+    def test_child_processes_share_the_results_of_main(self):
         table = self.table()
-        for module in ("__main__", "__mp_main__"):  # the latter in a child of multiprocessing
+        for module in ("__main__", "__mp_main__"):  # A child of multiprocessing uses the second name.
 
             def pay(number):
                 return f"{number} is paid"

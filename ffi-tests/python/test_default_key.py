@@ -1,4 +1,4 @@
-"""``@dedupe`` without ``key=``, and ``forget`` and ``renew`` on methods."""
+"""Tests ``@dedupe`` without ``key=``, and ``forget`` and ``renew`` on methods."""
 
 import asyncio
 import dataclasses

@@ -1,4 +1,4 @@
-"""onceflight.django: runs its cases with Django's test runner, and kills a shop's workers under load."""
+"""Runs django_cases.py with Django's test runner, and kills the example shop's workers under load."""
 
 import http.cookiejar
 import os
@@ -21,7 +21,7 @@ from support import PATIENCE, ROOT, Thread
 HERE = Path(__file__).resolve().parent
 PATH = f"{ROOT / 'python'}:{HERE}:{ROOT / 'examples' / 'django_shop'}"
 COMMAND = ["-m", "gunicorn", "--bind", "127.0.0.1:0", "--workers", "2", "shop.wsgi:application"]
-# What a server can change. The other classes are about requests.
+# Only these classes depend on the database. The others test how requests are read.
 ON_SERVERS = (
     ["django_cases"] if ALL else [f"django_cases.{it}" for it in ("Commits", "Payments", "LongViews", "Outage")]
 )
@@ -50,19 +50,19 @@ class Browser:
         self.url = f"http://{address}/"
 
     def open(self, path, fields=None):
-        """The status, and the page."""
+        """Returns the status and the page."""
         self.url = urllib.parse.urljoin(self.url, path)
         data = None if fields is None else urllib.parse.urlencode(fields).encode()
-        until = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + PATIENCE
         while True:
             try:
-                with self.opener.open(self.url, data, timeout=PATIENCE) as answer:
-                    self.url = answer.url
-                    return answer.status, answer.read().decode()
+                with self.opener.open(self.url, data, timeout=PATIENCE) as response:
+                    self.url = response.url
+                    return response.status, response.read().decode()
             except urllib.error.HTTPError as error:
                 return error.code, error.read().decode()
-            except OSError:  # the worker has died
-                if time.monotonic() > until:
+            except OSError:  # The worker has died.
+                if time.monotonic() > deadline:
                     raise
                 time.sleep(0.01)
 
@@ -86,7 +86,7 @@ class Cases(unittest.TestCase):
         done = django("test", "--settings=django_site", *cases, **settings)
         self.assertEqual(done.returncode, 0, done.stdout)
 
-    def test_in_memory(self):
+    def test_cases_pass_on_sqlite(self):
         self.check("django_cases")
 
     @unittest.skipUnless("Postgres" in SERVERS, "no Postgres")
@@ -126,7 +126,10 @@ class SqliteFile(Sqlite, unittest.TestCase):
 
 class Shops(Sqlite):
     def shop(self, **settings):
-        """Customers pay while workers die. Returns how often each order was charged, and what became of it."""
+        """Lets customers pay while workers die.
+
+        Returns the number of charges for each order, and each order's final status and whether it is paid.
+        """
         charges = Path(self.path).with_name("charges.txt")
         charges.touch()
         settings = {
@@ -136,7 +139,9 @@ class Shops(Sqlite):
             "SHOP_BANK_SECONDS": "0.01",
             **settings,
         }
-        server = wsgi_servers.Server([*COMMAND[:-1], "--preload", "killed:django_shop()"], **settings, PYTHONPATH=PATH)
+        server = wsgi_servers.Server(
+            [*COMMAND[:-1], "--preload", "crash_harness:django_shop()"], **settings, PYTHONPATH=PATH
+        )
         self.addCleanup(server.close)
 
         def customer():
@@ -149,24 +154,24 @@ class Shops(Sqlite):
             return order, (status, "Paid" in browser.open(f"/orders/{order}/")[1])
 
         threads = [Thread(customer) for _ in range(ORDERS)]
-        told = dict(thread.result() for thread in threads)
-        return Counter(int(line.split()[1]) for line in charges.read_text().splitlines()), told
+        outcomes = dict(thread.result() for thread in threads)
+        return Counter(int(line.split()[1]) for line in charges.read_text().splitlines()), outcomes
 
 
 class KilledWorkers(Shops, unittest.TestCase):
     def check(self, **settings):
-        charged, told = self.shop(**settings)
+        charged, outcomes = self.shop(**settings)
         orders = range(1, ORDERS + 1)
-        self.assertEqual((charged, told), (dict.fromkeys(orders, 1), dict.fromkeys(orders, (200, True))))
+        self.assertEqual((charged, outcomes), (dict.fromkeys(orders, 1), dict.fromkeys(orders, (200, True))))
 
     def test_each_order_is_paid_and_charged_once(self):
         self.check()
 
     def test_without_provider_keys_a_crash_blocks_the_order(self):
-        charged, told = self.shop(SHOP_BANK="without keys")
-        self.assertEqual(sorted(told), list(range(1, ORDERS + 1)), "each customer has one order")
-        for order, (status, is_paid) in told.items():
-            # Nobody knows what died between the charge and the commit. All other orders are paid.
+        charged, outcomes = self.shop(SHOP_BANK="without keys")
+        self.assertEqual(sorted(outcomes), list(range(1, ORDERS + 1)), "each customer has one order")
+        for order, (status, is_paid) in outcomes.items():
+            # A crash between the claim and the commit leaves an unknown outcome. All other orders are paid.
             expected = (409, False) if order % 5 in (1, 2, 3) else (200, True)
             self.assertEqual((status, is_paid), expected, f"order {order}")
             self.assertEqual(charged[order], 0 if order % 5 == 1 else 1, f"order {order}")
@@ -183,22 +188,22 @@ class KilledWorkers(Shops, unittest.TestCase):
     def test_on_mysql(self):
         name = f"shop_{self.key()}"
         url = urllib.parse.urlsplit(SERVERS["Mysql"])
-        at = f"host={url.hostname!r}, port={url.port}, user={url.username!r}"
-        make = f"import MySQLdb; MySQLdb.connect({at}).cursor().execute('CREATE DATABASE {name}')"
+        address = f"host={url.hostname!r}, port={url.port}, user={url.username!r}"
+        make = f"import MySQLdb; MySQLdb.connect({address}).cursor().execute('CREATE DATABASE {name}')"
         subprocess.run([wsgi_servers.python(), "-c", make], check=True)
         self.check(DJANGO_SITE_MYSQL=url._replace(path=f"/{name}").geturl())
 
 
 class Mutations(Shops, unittest.TestCase):
-    """The shop's test fails where a guarantee is taken away."""
+    """Shows that the crash tests fail if a guarantee is removed."""
 
     def test_without_onceflight_orders_are_charged_twice(self):
         charged, _ = self.shop(DJANGO_SITE_BROKEN="once")
         self.assertIn(2, charged.values())
 
     def test_a_separately_committed_response_gets_lost(self):
-        _, told = self.shop(DJANGO_SITE_BROKEN="together", SHOP_BANK="without keys")
-        self.assertIn((409, True), told.values())
+        _, outcomes = self.shop(DJANGO_SITE_BROKEN="together", SHOP_BANK="without keys")
+        self.assertIn((409, True), outcomes.values())
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Durations as ``timedelta``, and the warning about a ``renew_before`` above the TTL."""
+"""Tests durations as ``timedelta``, and the warning about a ``renew_before`` above the TTL."""
 
 import asyncio
 import unittest
@@ -20,7 +20,7 @@ class Timedeltas(unittest.TestCase):
         self.assertEqual((one._settings, one._staleness), (other._settings, other._staleness))
         self.assertEqual(Options(ttl=HOUR, within=HOUR), Options(ttl=3600, within=3600))
 
-    def test_ttl_of_a_call(self):
+    def test_ttl_of_each_call_accepts_a_timedelta(self):
         table = Table()
         table.run("run", lambda: 1, ttl=HOUR, lease=HOUR, stale_for=HOUR)
         table.run_many(["many"], lambda _: [1], ttl=HOUR)
@@ -33,7 +33,7 @@ class Timedeltas(unittest.TestCase):
         table.run("not cached", lambda: 1, ttl=timedelta())
         self.assertEqual(table.stats().completed, 6)
 
-    def test_timeout(self):
+    def test_timeout_accepts_a_timedelta(self):
         table = Table()
         with table.begin("k"), table.one_at_a_time("k"):
             self.assertRaises(Timeout, table.run, "k", str, timeout=MILLISECOND)

@@ -3,16 +3,16 @@
 import sqlite3
 import unittest
 
-import killed
-from test_servers import Place
+import crash_harness
+from test_servers import ProcessCase
 
 from capi import Thread
 
 
-class Flask(Place):
+class Flask(ProcessCase):
     def serve(self, workers, bank_seconds, orders):
-        """The example, with some orders."""
-        self.port, self.database = killed.free_port(), self.folder / "tickets.db"
+        """Starts the example under gunicorn, and creates some unpaid orders."""
+        self.port, self.database = crash_harness.free_port(), self.folder / "tickets.db"
         self.charges = self.folder / "charges.txt"
         self.charges.touch()
         site = {
@@ -21,42 +21,44 @@ class Flask(Place):
             "SHOP_BANK": "without keys",
             "SHOP_BANK_SECONDS": bank_seconds,
         }
-        command = f"python -m gunicorn --preload --bind 127.0.0.1:{self.port} --workers {workers} killed:flask_site()"
+        command = (
+            f"python -m gunicorn --preload --bind 127.0.0.1:{self.port} --workers {workers} crash_harness:flask_site()"
+        )
         server = self.start(*command.split(), **site)
         for _ in range(orders):
-            status, form = killed.ask(self.port, "GET", "/", {})
+            status, form = crash_harness.send(self.port, "GET", "/", {})
             self.assertEqual(status, 200)
             key = form.split('name="idempotency_key" value="')[1].split('"')[0]
             fields = f"tickets=2&idempotency_key={key}".encode()
-            self.assertEqual(killed.ask(self.port, "POST", "/", killed.FORM, fields)[0], 302)
+            self.assertEqual(crash_harness.send(self.port, "POST", "/", crash_harness.FORM, fields)[0], 302)
         return server
 
     def pay(self, number, **headers):
         path = f"/orders/{number}/pay"
-        return killed.ask(self.port, "POST", path, {**killed.FORM, **headers}, b"card=4242")
+        return crash_harness.send(self.port, "POST", path, {**crash_harness.FORM, **headers}, b"card=4242")
 
     def paid(self):
         with sqlite3.connect(self.database) as connection:
             return dict(connection.execute("SELECT id, receipt IS NOT NULL FROM orders"))
 
-    def test_clicks_dont_stop_the_site(self):
+    def test_duplicate_requests_do_not_occupy_all_workers(self):
         self.serve(workers=2, bank_seconds="60", orders=1)
         clicks = [Thread(self.pay, 1, Accept="text/html") for _ in range(4)]
-        killed.until_grown(self.charges, 0)
-        self.assertEqual(killed.ask(self.port, "GET", "/", {})[0], 200)
+        crash_harness.wait_for_charge(self.charges, 0)
+        self.assertEqual(crash_harness.send(self.port, "GET", "/", {})[0], 200)
         self.assertEqual(self.paid()[1], 0, "the bank is still working")
         pages = [click for click in clicks if not click.is_alive()]
         self.assertTrue(all("still working on it" in page.result()[1] for page in pages))
 
-    def test_workers_are_killed(self):
-        server = self.serve(workers=4, bank_seconds="0.05", orders=killed.ORDERS)
-        statuses, charged = killed.storm(server, self.charges, self.pay)
+    def test_killed_workers_charge_each_order_at_most_once(self):
+        server = self.serve(workers=4, bank_seconds="0.05", orders=crash_harness.ORDERS)
+        statuses, charged = crash_harness.order_while_killing_workers(server, self.charges, self.pay)
         paid = self.paid()
-        self.assertEqual(len(paid), killed.ORDERS)
-        for number, answers in statuses.items():
+        self.assertEqual(len(paid), crash_harness.ORDERS)
+        for number, codes in statuses.items():
             self.assertLessEqual(charged[f"order {number}"], 1)
-            # Either there are the order and its answer, or staff are asked.
-            self.assertEqual(set(answers), {302} if paid[number] else {409}, f"order {number}")
+            # Either the payment and its response were committed, or the order is blocked for an operator.
+            self.assertEqual(set(codes), {302} if paid[number] else {409}, f"order {number}")
 
 
 if __name__ == "__main__":

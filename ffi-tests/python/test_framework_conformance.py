@@ -1,4 +1,4 @@
-"""The suite that every server with Idempotency-Key passes (tests/http/conformance), on web frameworks and the C ABI."""
+"""Runs the Idempotency-Key conformance suite (tests/http/conformance) against the web frameworks and the C ABI."""
 
 import os
 import sys
@@ -10,17 +10,17 @@ import wsgi_servers
 
 from stores import ALL
 
-# Options that only the middlewares for WSGI and ASGI have, and what no view is told.
-OPTIONS = (
+# Views lack these features, which only the WSGI and ASGI middlewares have.
+MIDDLEWARE_ONLY = (
     "checkpoints created_then_ok disabled docs fences keep lease_ms max_in_flight max_request max_response old_names"
     " optional payload_field retry_after_ms store_timeout_ms strict strip keep_alive chunks"
 ).split()
-# A view's key is held after a failure. Requests that wait read the database, where a failure leaves no answer.
-# Without a verified user, a stored response also requires the first request's cookies.
-OF_VIEWS = [*OPTIONS, "repeats", "shares_failures", "any_cookies"]
-OF_ONCE = [*OF_VIEWS, "keyless_put"]
-# Each of these takes a server more, and pay_once.py shows that options count.
-FURTHER_SERVERS = [] if ALL else "hold ignore_fields lasting shared ttl_ms wait_ms".split()
+# A view's key is blocked after a failure. Waiting requests poll the database, so they don't share a failed response.
+# Without a verified user, a replay also requires the first request's cookies.
+MISSING_IN_VIEWS = [*MIDDLEWARE_ONLY, "repeats", "shares_failures", "any_cookies"]
+MISSING_IN_ONCE = [*MISSING_IN_VIEWS, "keyless_put"]
+# Each of these options needs another server process, and once_cases.py already checks that options apply.
+NIGHTLY_ONLY = [] if ALL else "hold ignore_fields lasting shared ttl_ms wait_ms".split()
 
 
 class Frameworks(test_wsgi_conformance.Suite, unittest.TestCase):
@@ -32,38 +32,38 @@ class Frameworks(test_wsgi_conformance.Suite, unittest.TestCase):
             self.skipTest("no frameworks")
 
     def test_django(self):
-        self.passes(self.python, "django once", *OF_ONCE, "any_header")
+        self.passes(self.python, "django once", *MISSING_IN_ONCE, "any_header")
 
     def test_django_without_once(self):
-        self.passes(self.python, "django plain", *OF_VIEWS, "any_header", "required")
+        self.passes(self.python, "django plain", *MISSING_IN_VIEWS, "any_header", "required")
 
-    def test_django_by_asgi(self):
-        self.passes(self.python, "django-async once", *OF_ONCE, "any_header", "cors")
+    def test_django_under_asgi(self):
+        self.passes(self.python, "django-async once", *MISSING_IN_ONCE, "any_header", "cors")
 
     def test_flask(self):
-        self.passes(self.python, "flask once", *OF_ONCE, *FURTHER_SERVERS)
+        self.passes(self.python, "flask once", *MISSING_IN_ONCE, *NIGHTLY_ONLY)
 
     def test_flask_without_once(self):
-        self.passes(self.python, "flask plain", *OF_VIEWS, "required")
+        self.passes(self.python, "flask plain", *MISSING_IN_VIEWS, "required")
 
     def test_fastapi(self):
-        self.passes(self.python, "fastapi once", *OF_ONCE)
+        self.passes(self.python, "fastapi once", *MISSING_IN_ONCE)
 
     def test_fastapi_without_once(self):
         self.passes(self.python, "fastapi plain", "checkpoints", "fences", "disabled", "keep_alive", "chunks")
 
-    def test_over_servers(self):
+    def test_frameworks_on_database_servers(self):
         for framework, variable in ("flask", "POSTGRES"), ("fastapi", "MYSQL"), ("django", "POSTGRES"):
             with self.subTest(framework):
                 store = os.environ.get(f"ONCEFLIGHT_TEST_{variable}") or self.skipTest(f"no {variable}")
-                self.passes(self.python, f"{framework} once", *OF_ONCE, "any_header", store=store)
+                self.passes(self.python, f"{framework} once", *MISSING_IN_ONCE, "any_header", store=store)
 
 
-class ByTheCAbi(test_wsgi_conformance.Suite, unittest.TestCase):
+class CAbi(test_wsgi_conformance.Suite, unittest.TestCase):
     target = Path(__file__).with_name("capi_target.py")
 
-    def test_as_the_header_says(self):
-        self.passes(sys.executable, "", *OPTIONS, "hold", "streams", "cors")
+    def test_minimal_server_conforms(self):
+        self.passes(sys.executable, "", *MIDDLEWARE_ONLY, "hold", "streams", "cors")
 
 
 if __name__ == "__main__":

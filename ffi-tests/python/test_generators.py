@@ -1,4 +1,4 @@
-"""``@dedupe`` on generators: several readers share one stream."""
+"""Tests ``@dedupe`` on generators, where several readers share one stream."""
 
 import asyncio
 import itertools
@@ -15,13 +15,13 @@ LONG = 3600
 
 
 class Model:
-    """Says the words that the test gives it, until None."""
+    """A generator function that yields the words which the test feeds it. It stops at None, and raises exceptions."""
 
     def __init__(self, *words):
         self.words, self.calls, self.has_ended = queue.Queue(), 0, threading.Event()
-        self.say(*words)
+        self.feed(*words)
 
-    def say(self, *words):
+    def feed(self, *words):
         for word in words:
             self.words.put(word)
 
@@ -36,29 +36,29 @@ class Model:
             self.has_ended.set()
 
 
-def chat(table, model, **terms):
-    return dedupe(table, key=str, scope="chat", **terms)(model)
+def chat(table, model, **options):
+    return dedupe(table, key=str, scope="chat", **options)(model)
 
 
 class Threads(Sqlite, unittest.TestCase):
     def test_late_caller_reads_the_stream_from_its_start(self):
         for table in (Table(), self.table()):
-            ask = chat(table, model := Model("Tea"))
-            first, second, slow = ask("tea?"), ask("tea?"), ask("tea?")
+            stream = chat(table, model := Model("Tea"))
+            first, second, slow = stream("tea?"), stream("tea?"), stream("tea?")
             self.assertEqual([next(each) for each in (first, second, slow)], ["Tea"] * 3)
             first.close()
-            model.say("is", "ready", None)
+            model.feed("is", "ready", None)
             self.assertEqual((list(second), list(slow), model.calls), (["is", "ready"], ["is", "ready"], 1))
 
     def test_uncached_stream_ends_with_its_last_reader(self):
-        ask = chat(Table(), model := Model("Tea"))
-        self.assertEqual(next(ask("tea?")), "Tea")
+        stream = chat(Table(), model := Model("Tea"))
+        self.assertEqual(next(stream("tea?")), "Tea")
         self.assertTrue(model.has_ended.wait(PATIENCE))
-        model.say("Coffee", None)
-        self.assertEqual((list(ask("tea?")), model.calls), (["Coffee"], 2))
-        # Over a store it runs ahead of its readers, and so ends at its next item.
+        model.feed("Coffee", None)
+        self.assertEqual((list(stream("tea?")), model.calls), (["Coffee"], 2))
+        # Over a store the generator runs ahead of its readers, so it stops only at its next item.
         self.assertEqual(next(chat(self.table(completed_ttl=0), model := Model("Tea"))("tea?")), "Tea")
-        model.say("is ready")
+        model.feed("is ready")
         self.assertTrue(model.has_ended.wait(PATIENCE))
 
     def test_cached_stream_runs_to_its_end(self):
@@ -66,20 +66,20 @@ class Threads(Sqlite, unittest.TestCase):
         for one, other in ((memory, memory), (self.table(), self.table())):
             model = Model("Tea")
             self.assertEqual(next(chat(one, model)("tea?")), "Tea")
-            model.say("is ready", None)
-            ask = chat(other, model)
-            self.assertEqual(([list(ask("tea?")) for _ in range(2)], model.calls), ([["Tea", "is ready"]] * 2, 1))
-            model.say("Anew", None)
-            self.assertEqual(list(ask.renew("tea?")), ["Anew"])
+            model.feed("is ready", None)
+            stream = chat(other, model)
+            self.assertEqual(([list(stream("tea?")) for _ in range(2)], model.calls), ([["Tea", "is ready"]] * 2, 1))
+            model.feed("Anew", None)
+            self.assertEqual(list(stream.renew("tea?")), ["Anew"])
 
     def test_error_follows_the_items_and_is_not_cached(self):
-        ask = chat(Table(completed_ttl=LONG), model := Model("Tea"))
-        readers = [ask("tea?"), ask("tea?")]
+        stream = chat(Table(completed_ttl=LONG), model := Model("Tea"))
+        readers = [stream("tea?"), stream("tea?")]
         self.assertEqual([next(each) for each in readers], ["Tea"] * 2)
-        model.say(OSError("overloaded"), "Coffee", None)
+        model.feed(OSError("overloaded"), "Coffee", None)
         for reader in readers:
             self.assertRaisesRegex(OSError, "overloaded", next, reader)
-        self.assertEqual(list(ask("tea?")), ["Coffee"])
+        self.assertEqual(list(stream("tea?")), ["Coffee"])
 
     def test_an_endless_stream_takes_bounded_memory(self):
         @dedupe(Table(completed_ttl=LONG, max_response_len=1000), key=str)
@@ -91,40 +91,40 @@ class Threads(Sqlite, unittest.TestCase):
         self.assertEqual((next(count("k")), next(fast)), (0, 500))
 
     def test_lagging_reader_gets_an_error(self):
-        ask = chat(Table(max_response_len=1000), Model(*["word"] * 100, None))
-        fast, slow = ask("k"), ask("k")
+        stream = chat(Table(max_response_len=1000), Model(*["word"] * 100, None))
+        fast, slow = stream("k"), stream("k")
         next(fast), next(slow)
         self.assertEqual(len(list(fast)), 99)
         self.assertRaisesRegex(onceflight.TooLarge, "behind", next, slow)
 
     def test_outdated_list_is_returned_immediately(self):
         table = Table(completed_ttl=LONG, renew_before=LONG)
-        ask = chat(table, model := Model("old", None))
-        self.assertEqual([list(ask("k")) for _ in range(3)], [["old"]] * 3)
-        model.say("new", None, "new", None)
+        stream = chat(table, model := Model("old", None))
+        self.assertEqual([list(stream("k")) for _ in range(3)], [["old"]] * 3)
+        model.feed("new", None, "new", None)
         until(lambda: table.stats().in_flight == 0 and model.calls == 2, "the renewal")
-        self.assertEqual(list(ask("k")), ["new"])
+        self.assertEqual(list(stream("k")), ["new"])
 
     def test_call_options_apply(self):
         model = Model([1])
-        ask = dedupe(Table(), key=lambda _: "k", fingerprint=str, timeout=0.01, copy=True, scope="chat")(model)
-        first, second = ask("tea"), ask("tea")
+        stream = dedupe(Table(), key=lambda _: "k", fingerprint=str, timeout=0.01, copy=True, scope="chat")(model)
+        first, second = stream("tea"), stream("tea")
         next(first).append(2)
         self.assertEqual(next(second), [1])
-        self.assertRaises(onceflight.Mismatch, next, ask("coffee"))
+        self.assertRaises(onceflight.Mismatch, next, stream("coffee"))
         self.assertRaises(onceflight.Timeout, next, second)
-        model.say(None)
+        model.feed(None)
         self.assertEqual(list(first), [])
 
-    def test_a_reader_that_pauses_keeps_no_other_process_waiting(self):
+    def test_paused_reader_does_not_block_another_process(self):
         paused, other = (chat(self.table(), Model("a", "b", None), ttl=0)("tea") for _ in range(2))
         self.assertEqual((next(paused), list(other)), ("a", ["a", "b"]))
 
-    def test_a_stream_that_is_too_long_for_its_store_keeps_no_new_caller_waiting(self):
-        ask = chat(self.table(max_response_len=2000), lambda _: (yield from itertools.repeat("x" * 100)))
-        first = ask("tea")
+    def test_oversized_stream_does_not_block_a_new_caller(self):
+        stream = chat(self.table(max_response_len=2000), lambda _: (yield from itertools.repeat("x" * 100)))
+        first = stream("tea")
         self.assertEqual(len(list(itertools.islice(first, 60))), 60)
-        self.assertEqual(next(ask("tea")), "x" * 100)
+        self.assertEqual(next(stream("tea")), "x" * 100)
 
     def test_exit_waits_for_a_stored_stream(self):
         program = (
@@ -151,7 +151,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
 
     def chat(self, table):
         @dedupe(table, key=str)
-        async def ask(prompt):
+        async def stream(prompt):
             self.calls += 1
             try:
                 while (word := await self.words.get()) is not None:
@@ -159,15 +159,15 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
             finally:
                 self.has_ended.set()
 
-        return ask
+        return stream
 
     async def test_stream_continues_after_the_first_reader_is_cancelled(self):
-        ask, has_begun = self.chat(Table()), threading.Event()
+        stream, has_begun = self.chat(Table()), threading.Event()
 
         async def read():
-            return [has_begun.set() or word async for word in ask("tea?")]
+            return [has_begun.set() or word async for word in stream("tea?")]
 
-        first = ask("tea?")
+        first = stream("tea?")
         self.words.put_nowait("Tea")
         self.assertEqual(await first.__anext__(), "Tea")
         with ThreadPoolExecutor(1) as pool:
@@ -188,15 +188,15 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         await asyncio.wait_for(self.has_ended.wait(), PATIENCE)
 
     async def test_cached_stream_runs_to_its_end(self):
-        ask = self.chat(Table(completed_ttl=LONG))
-        first = ask("tea?")
+        stream = self.chat(Table(completed_ttl=LONG))
+        first = stream("tea?")
         self.words.put_nowait("Tea")
         await first.__anext__()
         await first.aclose()
         for word in ("is ready", None):
             self.words.put_nowait(word)
         await asyncio.wait_for(self.has_ended.wait(), PATIENCE)
-        self.assertEqual(([word async for word in ask("tea?")], self.calls), (["Tea", "is ready"], 1))
+        self.assertEqual(([word async for word in stream("tea?")], self.calls), (["Tea", "is ready"], 1))
 
 
 if __name__ == "__main__":

@@ -11,34 +11,34 @@ from capi import LIBRARY, PATIENCE, ROOT
 
 
 class Clients(unittest.TestCase):
-    def test_adapters(self):
-        self.run_tests("http_clients")
+    def test_shared_cases(self):
+        self.run_tests("client_cases")
 
     def test_rules(self):
         self.run_tests("client_rules", "-k", "client_rules.Over*")
 
-    def test_rules_of_settings_and_streams(self):
+    def test_settings_and_streams(self):
         self.run_tests("client_rules", "client_streams", "-k", "client_rules.[!O]*", "-k", "client_streams.*")
 
     def test_timeouts_and_visitors(self):
         self.run_tests("client_timeouts", "client_visitors", "dashboard_example")
 
-    def test_the_gateway(self):
+    def test_gateway_example(self):
         self.run_tests("gateway_example")
 
     def test_urllib3_before_2(self):
         with tempfile.TemporaryDirectory() as folder:
             install = [python() or "false", "-m", "pip", "install", "-q", "--target", folder, "urllib3==1.26.20"]
             if subprocess.run(install, capture_output=True, timeout=5 * PATIENCE).returncode:
-                self.skipTest("it can't be installed")
-            self.run_tests("http_clients.OverRequests", "client_timeouts.Threads", before=[folder])
+                self.skipTest("urllib3 1.26 can't be installed")
+            self.run_tests("client_cases.OverRequests", "client_timeouts.Threads", before=[folder])
 
     def run_tests(self, *names, before=()):
         if python() is None:
-            self.skipTest("no environment for them")
+            self.skipTest("the test packages are not installed")
         path = os.pathsep.join([*before, str(ROOT / "python"), str(HERE)])
         environment = dict(os.environ, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHONPATH=path)
-        # No test needs a certificate, and each client of httpx would read all of them.
+        # No test needs a certificate, and each httpx client would otherwise load all of them.
         environment.update(SSL_CERT_FILE="", SSL_CERT_DIR=str(HERE))
         command = [python(), "-m", "unittest", *names]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=5 * PATIENCE)

@@ -1,4 +1,4 @@
-"""Whose answer a client gets, and the options that say otherwise. What an answer says is in test_http_answers.py."""
+"""Tests which callers share a stored response in the HTTP middlewares, and the options that change this."""
 
 import json
 import unittest
@@ -10,38 +10,38 @@ from onceflight import InvalidArgument, Table, Unknown, asgi
 from onceflight.wsgi import Keep
 
 
-class WhoseAnswer(test_wsgi.Case):
-    def test_a_guests_answer_is_for_guests(self):
+class ResponseOwnership(test_wsgi.Case):
+    def test_guests_response_is_not_replayed_to_users(self):
         served = self.idempotency(test_wsgi.App())
-        answers = [self.ask(served, **({"REMOTE_USER": name} if name else {})).body for name in ("", "ada", "bob", "")]
-        self.assertEqual(answers, [b"execution 1", b"execution 2", b"execution 3", b"execution 1"])
+        bodies = [self.ask(served, **({"REMOTE_USER": name} if name else {})).body for name in ("", "ada", "bob", "")]
+        self.assertEqual(bodies, [b"execution 1", b"execution 2", b"execution 3", b"execution 1"])
 
-    def test_a_session_is_for_its_client(self):
+    def test_set_cookie_is_replayed_only_to_the_same_cookies(self):
         served = self.idempotency(test_wsgi.App(headers=[("Set-Cookie", "session=1")]))
         self.ask(served, HTTP_COOKIE="cart=7; _ga=1")
         for cookies, session in [("_ga=2; cart=7", "session=1"), ("cart=8", None), ("", None)]:
-            told = self.ask(served, HTTP_COOKIE=cookies)
-            self.assertEqual((told.replayed, told.header("Set-Cookie")), (True, session), cookies)
+            response = self.ask(served, HTTP_COOKIE=cookies)
+            self.assertEqual((response.replayed, response.header("Set-Cookie")), (True, session), cookies)
 
     def test_each_host_has_its_own_keys(self):
         hosts = ["bakery.example", "florist.example", "www.Bakery.example:443", "bakery.example:8000"]
 
-        def answers(**options):
+        def executions(**options):
             served = self.idempotency(test_wsgi.App(), **options)
             self.sent_key += "1"
             return [self.ask(served, HTTP_HOST=host).body[-1:] for host in hosts]
 
-        self.assertEqual(answers(), [b"1", b"2", b"1", b"3"])
-        self.assertEqual(answers(aliases=["florist.example", "bakery.example"]), [b"1", b"1", b"1", b"2"])
-        self.assertEqual(answers(aliases=["*"]), [b"1"] * 4)
+        self.assertEqual(executions(), [b"1", b"2", b"1", b"3"])
+        self.assertEqual(executions(aliases=["florist.example", "bakery.example"]), [b"1", b"1", b"1", b"2"])
+        self.assertEqual(executions(aliases=["*"]), [b"1"] * 4)
 
-    def test_a_proxy_says_which_host_was_asked(self):
+    def test_forwarded_host_selects_the_keys(self):
         served = self.idempotency(test_wsgi.App())
         shops = ["bakery.example", "florist.example", "bakery.example"]
-        behind = [self.ask(served, HTTP_HOST="127.0.0.1:8000", HTTP_X_FORWARDED_HOST=shop) for shop in shops]
-        self.assertEqual([answer.body[-1:] for answer in behind], [b"1", b"2", b"1"])
+        forwarded = [self.ask(served, HTTP_HOST="127.0.0.1:8000", HTTP_X_FORWARDED_HOST=shop) for shop in shops]
+        self.assertEqual([response.body[-1:] for response in forwarded], [b"1", b"2", b"1"])
 
-    def test_many_clients_say_x_idempotency_key(self):
+    def test_x_idempotency_key_is_an_alternative_header(self):
         served = self.idempotency(test_wsgi.App())
         self.assertEqual(self.ask(served, key=None, HTTP_X_IDEMPOTENCY_KEY="7").body, b"execution 1")
         self.assertTrue(self.ask(served, key="7").replayed)
@@ -49,39 +49,39 @@ class WhoseAnswer(test_wsgi.Case):
         self.assertEqual(self.ask(served, key="7", HTTP_X_IDEMPOTENCY_KEY="8").problem, "key-invalid")
 
 
-class Answers(test_wsgi.Case):
-    def keeps(self, status, *headers, body=b"", asked=b"payload", **options):
-        """Whether a retry gets the same answer."""
+class StoredResponses(test_wsgi.Case):
+    def is_replayed(self, status, *headers, body=b"", payload=b"payload", **options):
+        """Returns whether a retry gets this response as a replay."""
         served = self.idempotency(test_wsgi.App(status, headers, body), **options)
         self.sent_key += "1"
-        return [self.ask(served, body=asked, CONTENT_TYPE="application/json").replayed for _ in range(2)][1]
+        return [self.ask(served, body=payload, CONTENT_TYPE="application/json").replayed for _ in range(2)][1]
 
-    def test_login_pages(self):
-        away = ("302 Found", ("Location", "/members/enter?next=/pay"))
-        self.assertTrue(self.keeps(*away))
+    def test_redirect_to_a_login_page_is_not_stored(self):
+        custom = ("302 Found", ("Location", "/members/enter?next=/pay"))
+        self.assertTrue(self.is_replayed(*custom))
         for pages in (["enter"], ["/members/enter"]):
-            self.assertFalse(self.keeps(*away, login_pages=pages))
+            self.assertFalse(self.is_replayed(*custom, login_pages=pages))
         usual = ("302 Found", ("Location", "/login?next=/pay"))
-        self.assertEqual([self.keeps(*usual), self.keeps(*usual, login_pages=[])], [False, True])
+        self.assertEqual([self.is_replayed(*usual), self.is_replayed(*usual, login_pages=[])], [False, True])
 
-    def test_replay_all(self):
+    def test_replay_all_stores_every_status(self):
         for status in ("402 Declined", "500 Broke", "307 Elsewhere"):
-            self.assertEqual([self.keeps(status), self.keeps(status, replay_all=True)], [False, True])
+            self.assertEqual([self.is_replayed(status), self.is_replayed(status, replay_all=True)], [False, True])
 
-    def test_a_choice_for_one_status_changes_no_other(self):
-        """Not even where a failure is told with status 200."""
+    def test_keep_for_one_status_leaves_the_others_unchanged(self):
+        """A GraphQL error with status 200 must still release the key."""
 
         def keep(status):
             return Keep.RESPONSE if status == 500 else Keep.usual(status)
 
-        refused = {"body": b'{"errors": [{}]}', "asked": json.dumps({"query": "mutation { pay }"}).encode()}
-        self.assertFalse(self.keeps("200 OK", keep=keep, **refused))
-        self.assertTrue(self.keeps("500 Broke", keep=keep))
+        graphql_error = {"body": b'{"errors": [{}]}', "payload": json.dumps({"query": "mutation { pay }"}).encode()}
+        self.assertFalse(self.is_replayed("200 OK", keep=keep, **graphql_error))
+        self.assertTrue(self.is_replayed("500 Broke", keep=keep))
 
 
 class Operators(test_asgi.Case):
-    def test_users_are_found_as_they_are_known(self):
-        """By what Starlette's or another middleware has put into the scope."""
+    def test_name_of_accepts_a_user_or_its_identity(self):
+        """The user is the object that an authentication middleware has put into the ASGI scope."""
 
         class User:
             is_authenticated = True
@@ -102,7 +102,7 @@ class Operators(test_asgi.Case):
 
 
 class AtMostOnce(unittest.TestCase):
-    def test_a_table_holds_what_may_have_happened(self):
+    def test_abandoned_key_is_blocked(self):
         for options in ({"at_most_once": True}, {"on_lease_expired": "hold"}):
             with Table(**options) as table:
                 table.begin("pay").abandon()
@@ -113,7 +113,7 @@ class AtMostOnce(unittest.TestCase):
             table.begin("pay").abandon()
             table.begin("pay").complete()
 
-    def test_a_contradiction_is_refused(self):
+    def test_at_most_once_with_take_over_is_rejected(self):
         with self.assertRaisesRegex(InvalidArgument, "at_most_once"):
             Table(at_most_once=True, on_lease_expired="take_over")
 

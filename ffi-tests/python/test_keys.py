@@ -1,4 +1,4 @@
-"""The accepted types and the encodings of keys, principals, payloads and responses."""
+"""Tests the accepted types and the encodings of keys, principals, payloads and responses."""
 
 import enum
 import os
@@ -92,7 +92,7 @@ VALUES = [
     (Question("a"), b"\xffdataclass:18:test_keys:Question25:\xffdict:16:\xfftuple:4:text1:a"),
 ]
 
-NO_KEYS = [True, 1.5, None, Plain.ONE, {1: 2}, [1], {1}, object(), int, ("a", None), ("a", (True,))]
+INVALID_KEYS = [True, 1.5, None, Plain.ONE, {1: 2}, [1], {1}, object(), int, ("a", None), ("a", (True,))]
 
 
 class Keys(TestCase):
@@ -106,7 +106,7 @@ class Keys(TestCase):
         self.assertEqual(len({to_key(key) for key in keys}), len(keys))
 
     def test_principals_and_fields_accept_only_plain_keys(self):
-        for key in NO_KEYS:
+        for key in INVALID_KEYS:
             for call in (lambda: fingerprint(key), lambda: request_key("GET", "/", [("Accept", key)])):
                 with self.subTest(key=key), self.assertRaisesRegex(TypeError, "[Pp]ass .*text"):
                     call()
@@ -153,7 +153,7 @@ class Keys(TestCase):
             for number, key in enumerate(values()):
                 self.assertEqual(table.run(key, self.fail, fingerprint=key), number, key)
 
-    def test_no_call_gets_the_result_of_another(self):
+    def test_function_keys_do_not_collide_with_table_keys(self):
         with Table(completed_ttl=60) as table:
             find = dedupe(table, key=lambda what: what)(lambda what: f"rows of {what}")
             for what in (7, "7", 70_000, ID, ("ann", 7)):
@@ -162,7 +162,7 @@ class Keys(TestCase):
 
     def test_function_key_can_be_a_dict(self):
         with Table(completed_ttl=60) as table:
-            search = dedupe(table, key=lambda **terms: terms)(lambda **terms: terms)
+            search = dedupe(table, key=lambda **filters: filters)(lambda **filters: filters)
             red = {"colour": "red", "size": 1}
             self.assertIs(search(size=1, colour="red"), search(**red))
             for other in (
@@ -201,7 +201,7 @@ class Connection:
 
 
 @dataclass
-class Asked:
+class Query:
     text: str
     at: int = field(compare=False)
 
@@ -211,7 +211,7 @@ class Asked:
 
 
 @dataclass
-class Strict(Asked):
+class Strict(Query):
     def __eq__(self, other):
         return (self.text, self.at) == (other.text, other.at)
 
@@ -224,22 +224,22 @@ class Rows(list):
     pass
 
 
-class Terms(dict):
+class Filters(dict):
     def __eq__(self, other):
         return self.user == other.user and super().__eq__(other)
 
 
-def having(value, **attributes):
+def with_attributes(value, **attributes):
     for name, item in attributes.items():
         setattr(value, name, item)
     return value
 
 
-class Likeness(TestCase):
+class Equality(TestCase):
     def test_same_class_name_in_two_modules_is_distinct(self):
         names = set()
         for module in (ModuleType("users"), ModuleType("orders")):
-            module.Id = having(make_dataclass("Id", ["number"]), __module__=module.__name__)
+            module.Id = with_attributes(make_dataclass("Id", ["number"]), __module__=module.__name__)
             module.Kind = enum.Enum("Kind", "NEW", module=module.__name__)
             with mock.patch.dict(sys.modules, {module.__name__: module}):
                 names |= {to_name(module.Id(1)), to_name(module.Kind.NEW)}
@@ -248,11 +248,11 @@ class Likeness(TestCase):
     def test_key_includes_all_state(self):
         for make in (
             lambda it: Dated("a", it),
-            lambda it: having(Question("a"), token=it),
+            lambda it: with_attributes(Question("a"), token=it),
             lambda it: Strict("a", it),
-            lambda it: having(Money(1), currency=it),
-            lambda it: having(Rows(), page=it),
-            lambda it: having(Terms(a=1), user=it),
+            lambda it: with_attributes(Money(1), currency=it),
+            lambda it: with_attributes(Rows(), page=it),
+            lambda it: with_attributes(Filters(a=1), user=it),
             lambda it: [OrderedDict.fromkeys([it, 3 - it])],
             lambda it: Decimal(10**40 + it),
         ):
@@ -266,10 +266,10 @@ class Likeness(TestCase):
                 to_name(key)
 
     def test_equal_values_are_one_key(self):
-        used = Asked("a b", 1)
+        used = Query("a b", 1)
         self.assertEqual(used.words, ["a", "b"])
         for one, other in (
-            (used, Asked("a b", 2)),
+            (used, Query("a b", 2)),
             (Decimal("10"), Decimal("10.00")),
             (Decimal("0"), Decimal("-0.0")),
             (Path("a"), Path("a/.")),
@@ -279,7 +279,7 @@ class Likeness(TestCase):
 
     def test_framework_values_are_keys(self):
         if python() is None:
-            self.skipTest("no environment for them")
+            self.skipTest("the test packages are not installed")
         environment = dict(os.environ, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHONPATH=str(ROOT / "python"))
         command = [python(), str(HERE / "key_cases.py")]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=5 * PATIENCE)
@@ -292,15 +292,17 @@ class Likeness(TestCase):
 
 @on_every_store
 class Lengths(Sqlite, TestCase):
-    def test_a_key_and_a_payload_have_any_length(self):
+    def test_keys_and_fingerprints_may_have_any_length(self):
         for table in (Table(completed_ttl=60), self.table()):
-            length = dedupe(table, key=str, fingerprint=str, scope=self.key())(lambda text: made.append(1) or len(text))
+            length = dedupe(table, key=str, fingerprint=str, scope=self.key())(
+                lambda text: calls.append(1) or len(text)
+            )
             for text in (self.key() * times for times in (2000, 2048, 2049, 100_000)):
-                made = []
+                calls = []
                 self.assertEqual([length(each) - len(text) for each in (text, text + ".", text)], [0, 1, 0])
                 length.forget(text)
                 length(text)
-                self.assertEqual(len(made), 3)
+                self.assertEqual(len(calls), 3)
                 table.begin(text).complete(b"read")
                 self.assertEqual(table.begin(text).data, b"read")
 
@@ -318,7 +320,7 @@ class Contents(TestCase):
             for number, data in enumerate([b"paid", bytearray(b"paid"), memoryview(b"paid")]):
                 table.begin(number).complete(data)
                 self.assertEqual(table.begin(number).data, b"paid")
-            table.begin("copy").complete(table.begin(0))  # a Response of another table, say
+            table.begin("copy").complete(table.begin(0))  # A Response is accepted too.
             self.assertEqual(table.begin("copy").data, b"paid")
 
     def test_response_rejects_other_types(self):

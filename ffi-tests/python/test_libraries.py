@@ -26,19 +26,19 @@ class Libraries(Sqlite, unittest.TestCase):
             sorted(self.output("pool_script.py", pool, self.url).split()), ["report-1", "report-2", "sales-3"]
         )
 
-    def test_models_and_arrays(self):
+    def test_models_and_arrays_round_trip(self):
         self.output("model_cases.py")
 
     @unittest.skipUnless(ALL, "needs packages-nightly.txt")
-    def test_joblib(self):
+    def test_joblib_workers_share_results(self):
         self.assert_each_call_runs_once("joblib")
 
     @unittest.skipUnless(ALL, "needs packages-nightly.txt")
-    def test_dask_processes(self):
+    def test_dask_processes_share_results(self):
         self.assert_each_call_runs_once("dask")
 
     @unittest.skipUnless(ALL, "needs packages-nightly.txt")
-    def test_dask_distributed(self):
+    def test_dask_distributed_workers_share_results(self):
         self.assert_each_call_runs_once("distributed")
 
 

@@ -1,4 +1,4 @@
-"""``one_at_a_time``: its lead, its use as a decorator, and the bookkeeping of who holds a key."""
+"""Tests ``one_at_a_time``: its lead, its use as a decorator, and the tracking of each key's holder."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""``NothingHappened`` leaves a key as it was before the attempt, also where nothing may be repeated."""
+"""Tests that ``NothingHappened`` restores a key's previous state, even with ``at_most_once``."""
 
 import asyncio
 import unittest
@@ -18,7 +18,7 @@ class Keys(Sqlite, unittest.TestCase):
             with self.subTest(url[:6]), Table(url, at_most_once=True, completed_ttl=60) as table:
                 yield table
 
-    def test_of_a_run(self):
+    def test_run_releases_its_key(self):
         async def declines():
             declined()
 
@@ -29,13 +29,13 @@ class Keys(Sqlite, unittest.TestCase):
                 asyncio.run(table.aio.run("k", declines, fingerprint="card B"))
             self.assertEqual(table.run("k", lambda: "paid", fingerprint="card C"), "paid")
 
-    def test_of_a_lead(self):
+    def test_lead_releases_its_key(self):
         for table in self.tables():
             with self.assertRaises(NothingHappened), table.begin("k"):
                 declined()
             self.assertIsInstance(table.begin("k"), Lead)
 
-    def test_an_earlier_attempt_still_counts(self):
+    def test_earlier_unknown_outcome_keeps_the_key_blocked(self):
         for table in self.tables():
             with self.assertRaises(ValueError), table.begin("k"):
                 raise ValueError

@@ -1,4 +1,4 @@
-"""The framework-independent rules of @once, in onceflight/_once."""
+"""Tests the framework-independent rules of @once, in onceflight/_once."""
 
 import contextlib
 import json
@@ -29,8 +29,8 @@ ORDER = Route("pay", "order 7")
 PAID = Answer(200, [], b"paid")
 
 
-class Works(Sqlite, unittest.TestCase):
-    """It is the `Database` of its works."""
+class Lifecycle(Sqlite, unittest.TestCase):
+    """The test case itself implements the `Database` protocol for each `Work`."""
 
     log = logging.getLogger("onceflight.test")
     log.addHandler(logging.NullHandler())
@@ -119,7 +119,7 @@ class Works(Sqlite, unittest.TestCase):
         self.begin(key, user=None, authorization="a").fail(ValueError())
         self.assertEqual([self.problem(key, user=None, authorization=name) for name in "ba"], ["outcome-unknown"] * 2)
 
-    def test_the_button_after_a_logout_has_the_fields_and_a_new_key(self):
+    def test_resubmit_form_has_the_fields_and_a_new_key(self):
         key, token = str(uuid.uuid4()), '<input name="token" value="new">'
         self.begin(key).settle(PAID)
 
@@ -149,14 +149,14 @@ class Works(Sqlite, unittest.TestCase):
 
     def test_rejections_of_a_route_key_never_suggest_a_new_key(self):
         self.begin(ORDER).fail(ValueError())
-        told = json.loads(self.begin(ORDER).early_response.body)
-        self.assertIn("operator can allow you to send it again", told["detail"])
-        self.assertNotIn("key", told["detail"])
+        document = json.loads(self.begin(ORDER).early_response.body)
+        self.assertIn("operator can allow you to send it again", document["detail"])
+        self.assertNotIn("key", document["detail"])
         page = self.begin(ORDER, accept="text/html").early_response
         self.assertIn(b"You may have been charged", page.body)
 
     def test_an_exception_blocks_or_releases_the_key(self):
-        for key, error, only_database, is_free in (
+        for key, error, only_database, is_released in (
             ("k1", ValueError(), False, False),
             ("k2", ValueError(), True, True),
             ("k3", NothingHappened(), False, True),
@@ -164,13 +164,13 @@ class Works(Sqlite, unittest.TestCase):
         ):
             with self.subTest(key, error=error):
                 self.begin(key=key, only_database=only_database).fail(error)
-                self.assertEqual(self.begin(key=key, only_database=only_database).early_response is None, is_free)
+                self.assertEqual(self.begin(key=key, only_database=only_database).early_response is None, is_released)
 
     def test_work_that_outlives_its_lease_is_in_progress_while_it_has_its_lock(self):
         with self.without_lease():
             work = self.begin()
         self.assertEqual(self.problem(), "in-progress")
-        work._lease._files[0].close()  # as the end of its process does
+        work._lease._files[0].close()  # This releases the file lock, as the death of its process would.
         self.assertEqual(self.problem(), "outcome-unknown")
 
     def test_work_that_was_taken_over_cant_commit(self):
@@ -195,7 +195,7 @@ class Works(Sqlite, unittest.TestCase):
         self.assertEqual((after("k1", 200).body, after("k2", 402), after("k3", None).code), (b"paid", None, 409))
 
     def crash(self, key, status=None, **policy):
-        """Returns the provider key of a request that dies after the bank's response, or after committing a status."""
+        """Simulates a crash after the bank's response, or after a commit with ``status``. Returns the provider key."""
         with self.without_lease():
             work = self.begin(key, **policy)
         sent = work.provider_key()
@@ -266,7 +266,7 @@ class Works(Sqlite, unittest.TestCase):
         self.assertRaisesRegex(TypeError, "either key= or lock=", Policy, key="a", lock="b")
 
     def test_renewals_stop_before_the_view_completes_the_record(self):
-        """On another node of a cluster, it would abort that transaction."""
+        """On another node of a cluster, a renewal would abort the view's transaction."""
         self.file, renewals = None, []
 
         def states():
@@ -283,13 +283,13 @@ class Works(Sqlite, unittest.TestCase):
 
             work = self.begin(key="k2", only_database=True)
             work.set_response(PAID)
-            self.in_background = lambda _: work.mark(self.records)  # while a renewal is on its way
+            self.in_background = lambda _: work.mark(self.records)  # The view commits while a renewal is in flight.
             work._lease._heartbeat()
             self.assertEqual((work._has_mark, states()[0]), (True, (1,)))
 
     def test_operators_list_and_decide_unknown_outcomes(self):
         self.begin()
-        self.assertEqual(self.listed(), [], "it may still be going on")
+        self.assertEqual(self.listed(), [], "the request may still be running")
         self.begin(key="k2").fail(ValueError())
         (found,) = self.listed()
         self.assertEqual((found.request, found.key, found.has_committed), ("POST /pay, user 5", "k2", False))
@@ -297,7 +297,7 @@ class Works(Sqlite, unittest.TestCase):
         self.assertEqual(self.listed(), [])
         self.assertIsNone(self.begin(key="k2").early_response)
 
-    def test_a_key_of_two_views_isnt_decided(self):
+    def test_decide_rejects_a_key_that_matches_two_views(self):
         for view in "pay", "refund":
             self.begin(Route(view, "order 7", "shop")).fail(ValueError())
         with self.assertRaisesRegex(onceflight.InvalidArgument, "shop.refund: order 7; .*shop.pay: order 7"):
@@ -305,14 +305,14 @@ class Works(Sqlite, unittest.TestCase):
         self.assertTrue(recovery.decide(self.records, self.file, "pay: order 7", True))
 
     def test_a_long_running_view_is_logged(self):
-        told = threading.Event()
+        warned = threading.Event()
         with mock.patch.object(leases, "SLOW_VIEW_WARNING", -1), mock.patch.object(leases, "LEASE", 0.03):
-            with mock.patch.object(self.log, "warning", lambda *_: told.set()):
+            with mock.patch.object(self.log, "warning", lambda *_: warned.set()):
                 self.work = self.begin()
-                self.assertTrue(told.wait(PATIENCE))
+                self.assertTrue(warned.wait(PATIENCE))
 
     def test_requests_purge_expired_records(self):
-        """By chance, since some servers draw only odd epochs, or none that end in 0."""
+        """Requests are sampled by token, because some servers generate only odd epochs."""
         for key in ("k1", "k2"):
             with mock.patch("os.urandom", return_value=bytes(15) + b"1"):
                 self.begin(key=key).settle(PAID)
@@ -326,13 +326,13 @@ class Works(Sqlite, unittest.TestCase):
         self.assertEqual(self.begin().early_response.body, b"paid")
 
     def test_a_response_too_large_for_mysql_keeps_the_order(self):
-        answer, kept = Answer(200, [], bytes(10 << 20)), []
+        response, is_stored = Answer(200, [], bytes(10 << 20)), []
         for self.dialect in "sqlite", "mysql":
-            kept.append(len(self.begin(self.dialect).set_response(answer).data) > len(answer.body))
-        self.assertEqual(kept, [True, False])
+            is_stored.append(len(self.begin(self.dialect).set_response(response).data) > len(response.body))
+        self.assertEqual(is_stored, [True, False])
 
     def test_dropped_tables_are_reported_on_each_request(self):
-        """One exception for all requests would keep the frames of all of them."""
+        """A shared exception object would keep the stack frames of all requests alive."""
         self.connection.execute("DROP TABLE onceflight_records")
         self.connection.execute("DROP TABLE onceflight_meta")
         errors = []
@@ -342,13 +342,13 @@ class Works(Sqlite, unittest.TestCase):
             errors.append(caught.exception)
         self.assertIsNot(*errors)
 
-    def test_a_table_of_the_library_reads_them(self):
+    def test_a_table_can_share_the_database(self):
         self.begin().settle(PAID)
         with self.table() as table:
             self.assertEqual(table.run("k", lambda: 1), 1)
         self.assertEqual(self.begin().early_response.body, b"paid")
 
-    def test_texts_need_no_server(self):
+    def test_statements_are_generated_offline_and_unsupported_databases_rejected(self):
         for statement in ("claim", "complete", "release", "abandon", "purge", "schema"):
             self.assertNotIn("{", sql("postgres:", statement).replace("{}", ""))
         with self.assertRaisesRegex(onceflight.InvalidArgument, "this database is oracle"):

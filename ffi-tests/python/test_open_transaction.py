@@ -1,4 +1,4 @@
-"""``Table.run`` in an open Django transaction, whose rollback must not leave a cached result."""
+"""Tests ``Table.run`` in an open Django transaction, whose rollback must not leave a cached result."""
 
 import unittest
 
@@ -46,20 +46,20 @@ if not url.endswith(file):
 
 @unittest.skipUnless(wsgi_servers.python(), "no Django")
 class OpenTransactions(Sqlite, unittest.TestCase):
-    def said(self, url):
+    def output(self, url):
         with python("-c", PROGRAM, url, self.path, program=wsgi_servers.python()) as child:
             out, err = child.communicate(timeout=PATIENCE)
         self.assertEqual(err, "")
-        # When that is logged can't be told.
+        # The position of the takeover message is not deterministic.
         return [line for line in out.splitlines() if not line.startswith("a caller took over")]
 
     def test_result_is_not_stored_if_the_transaction_locks_the_store(self):
-        refused = "Unrecorded [(7,)] True"
-        self.assertEqual(self.said(self.url), [refused, refused, "[(0,)]", "[(8,)]"])
+        unrecorded = "Unrecorded [(7,)] True"
+        self.assertEqual(self.output(self.url), [unrecorded, unrecorded, "[(0,)]", "[(8,)]"])
 
     def test_other_database_warns_and_rollback_forgets_the_result(self):
         warning = "the work of a run has written to the dat"
-        self.assertEqual(self.said(f"{self.url}.keys"), [warning, "[(7,)]", "[(7,)]", "[(1,)]", "[(8,)]", "[(1,)]"])
+        self.assertEqual(self.output(f"{self.url}.keys"), [warning, "[(7,)]", "[(7,)]", "[(1,)]", "[(8,)]", "[(1,)]"])
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The recipes in docs/guides: a nightly job, also when the clocks change; a webhook; a message."""
+"""Tests the programs in docs/guides for a nightly job, a webhook and a message consumer."""
 
 import contextlib
 import io
@@ -21,13 +21,13 @@ def program_of(page):
 
 
 class Clock(datetime):
-    """Says what time it is where the test is."""
+    """A `datetime` whose current time the test sets."""
 
-    moment = datetime(2026, 1, 1, tzinfo=timezone.utc)
+    instant = datetime(2026, 1, 1, tzinfo=timezone.utc)
 
     @classmethod
     def now(cls, tz=None):
-        return cls.moment.astimezone(tz)
+        return cls.instant.astimezone(tz)
 
 
 class Events(unittest.TestCase):
@@ -41,9 +41,9 @@ class Events(unittest.TestCase):
         return names
 
     def test_slow_webhooks_hold_two_threads_at_most(self):
-        recipe, began, ends = self.recipe("webhooks.md"), threading.Semaphore(0), threading.Event()
+        recipe, began, release = self.recipe("webhooks.md"), threading.Semaphore(0), threading.Event()
         self.assertEqual(recipe["receive"]({"id": "evt_42", "type": "quick"}), 200)
-        recipe["print"] = lambda *words: began.release() or ends.wait(PATIENCE)
+        recipe["print"] = lambda *words: began.release() or release.wait(PATIENCE)
 
         def deliver(number):
             return recipe["receive"]({"id": number, "type": "slow"})
@@ -52,7 +52,7 @@ class Events(unittest.TestCase):
         for _ in slow:
             self.assertTrue(began.acquire(timeout=PATIENCE))
         self.assertEqual([deliver(number) for number in (1, 2, 3, "evt_42")], [503, 503, 503, 200])
-        ends.set()
+        release.set()
         self.assertEqual([thread.result() for thread in slow] + [deliver(1), deliver(3)], [200] * 4)
 
     def test_a_message_is_acknowledged_only_when_it_is_handled(self):
@@ -86,31 +86,31 @@ class NightlyJob(unittest.TestCase):
         self.addCleanup(os.chdir, os.getcwd())
         os.chdir(folder.name)
         self.recipe = {}
-        self.assertEqual(self.said(lambda: exec(program_of("nightly-job.md"), self.recipe)), REPORT)
+        self.assertEqual(self.output(lambda: exec(program_of("nightly-job.md"), self.recipe)), REPORT)
         self.recipe["datetime"] = Clock
         self.zone = self.recipe["ZoneInfo"]("Europe/Berlin")
 
-    def said(self, act):
-        with contextlib.redirect_stdout(io.StringIO()) as said:
-            act()
-        return said.getvalue()
+    def output(self, action):
+        with contextlib.redirect_stdout(io.StringIO()) as stdout:
+            action()
+        return stdout.getvalue()
 
     def starts(self, change, time):
-        """When cron begins a job of that time, on the days around a change of the clocks."""
+        """Yields the instants at which cron starts a daily job, on the days around a daylight saving change."""
         for quarter in range(-3 * 96, 3 * 96):
-            moment = change + timedelta(minutes=15 * quarter)
-            if f"{moment.astimezone(self.zone):%H:%M}" == time:
-                yield moment
+            instant = change + timedelta(minutes=15 * quarter)
+            if f"{instant.astimezone(self.zone):%H:%M}" == time:
+                yield instant
 
-    def test_it_runs_once_each_night(self):
+    def test_job_runs_once_each_night_across_daylight_saving_changes(self):
         for change in (datetime(2026, 3, 29, 1, tzinfo=timezone.utc), datetime(2026, 10, 25, 1, tzinfo=timezone.utc)):
             for time in ("00:00", "00:30", "01:30", "02:30", "23:30"):
                 self.recipe["table"] = onceflight.Table("memory:", completed_ttl=24 * 3600)
                 reports = []
-                for moment in self.starts(change, time):
-                    for seconds in (-5, 0, 5):  # the servers' clocks aren't quite the same
-                        Clock.moment = moment + timedelta(seconds=seconds)
-                        if self.said(lambda: self.recipe["start_on"]("a server")):
-                            reports.append(moment.astimezone(self.zone).date())
-                days = {moment.astimezone(self.zone).date() for moment in self.starts(change, time)}
+                for instant in self.starts(change, time):
+                    for seconds in (-5, 0, 5):  # The servers' clocks differ slightly.
+                        Clock.instant = instant + timedelta(seconds=seconds)
+                        if self.output(lambda: self.recipe["start_on"]("a server")):
+                            reports.append(instant.astimezone(self.zone).date())
+                days = {instant.astimezone(self.zone).date() for instant in self.starts(change, time)}
                 self.assertEqual(reports, sorted(days), f"{time}, {change}")

@@ -1,4 +1,4 @@
-"""Where refreshes of stale results run, how many run at a time, and ``renew``."""
+"""Tests where refreshes of outdated results run, how many run concurrently, and ``renew``."""
 
 import asyncio
 import itertools
@@ -8,7 +8,7 @@ import unittest
 import warnings
 from unittest import mock
 
-from test_stale import LONG, InMemory, Query, renewals_end
+from test_stale import LONG, InMemory, Query, wait_for_refreshes
 
 from onceflight import Table, dedupe
 from onceflight._common import loops
@@ -72,8 +72,8 @@ class Cases:
             for batch in (keys, keys[2:]):
                 self.assertEqual({table.run(key, query, **ALWAYS_STALE) for key in batch}, {"old"})
                 self.assertEqual([thread.name for thread in threading.enumerate()].count("onceflight-renew"), 2)
-                query.answers.put("new"), query.answers.put("new")
-                renewals_end()
+                query.outcomes.put("new"), query.outcomes.put("new")
+                wait_for_refreshes()
         self.assertEqual(query.calls, 4)
 
     def test_refresh_tasks_are_bounded(self):
@@ -121,9 +121,9 @@ class Cases:
             renewal = Thread(load.renew)
             until(lambda: query.calls == 2, "the renewal")
             self.assertEqual(load(), "old")
-            query.answers.put(OSError("no database"))
+            query.outcomes.put(OSError("no database"))
             self.assertRaises(OSError, renewal.result)
-            query.answers.put("new")
+            query.outcomes.put("new")
             self.assertEqual([load(), load.renew(), load(), query.calls], ["old", "new", "new", 3])
 
     def test_renew_is_not_cached_after_forget(self):
@@ -213,7 +213,7 @@ class Cases:
 
 class Memory(InMemory, Cases, unittest.TestCase):
     def overlapping_renewals(self, ttl, is_cached):
-        """Returns the function, and a function that makes one of its two running renewals end with an outcome."""
+        """Starts two renewals. Returns the decorated function, and a function that ends one renewal with an outcome."""
         queries, renewals = [Query(), Query()], []
         work = iter([lambda: "old"] * is_cached + queries)
         load = dedupe(Table(completed_ttl=LONG), ttl=ttl)(lambda: next(work)())
@@ -224,7 +224,7 @@ class Memory(InMemory, Cases, unittest.TestCase):
             until(lambda: query.calls, "the renewal")
 
         def finish(index, outcome):
-            queries[index].answers.put(outcome)
+            queries[index].outcomes.put(outcome)
             return renewals[index].result()
 
         return load, finish
@@ -257,9 +257,9 @@ class Memory(InMemory, Cases, unittest.TestCase):
         with mock.patch.object(background, "_slots", threading.Semaphore(0)):
             self.assertEqual({load() for _ in range(10)}, {"old"})
         self.assertEqual((self.table().stats().leads, load()), (1, "old"))
-        renewals_end()
+        wait_for_refreshes()
         self.assertEqual(load(), "new")
-        renewals_end()
+        wait_for_refreshes()
 
     def test_oversized_refresh_leaves_the_old_result(self):
         table = Table(completed_ttl=LONG, renew_before=LONG, max_completed_bytes=10_000)
@@ -277,7 +277,7 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         renewal = Thread(load.renew)
         until(lambda: query.calls == 2, "the renewal")
         other.forget()
-        query.answers.put("outdated"), query.answers.put("new")
+        query.outcomes.put("outdated"), query.outcomes.put("new")
         self.assertEqual([renewal.result(), load()], ["outdated", "new"])
 
     def test_forget_through_the_c_interface_discards_a_running_renew(self):
@@ -287,7 +287,7 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         renewal = Thread(load.renew)
         until(lambda: query.calls == 2, "the renewal")
         self.assertEqual([table._call("forget", b"k", 1), table.look_up("k")], [0, None])
-        query.answers.put("outdated"), query.answers.put("new")
+        query.outcomes.put("outdated"), query.outcomes.put("new")
         self.assertEqual([renewal.result(), load()], ["outdated", "new"])
 
     def test_old_result_stays_while_renew_waits_for_a_running_refresh(self):
@@ -299,7 +299,7 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         renewal = Thread(load.renew)
         until_waiting(table, 1)
         self.assertEqual(load(), "old")
-        refresh.answers.put("outdated")
+        refresh.outcomes.put("outdated")
         self.assertEqual(renewal.result(), "new")
         with table.begin("k", **ALWAYS_STALE) as lead:
             self.assertEqual(lead.stale().data, b'"new"')
@@ -312,11 +312,11 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         until(lambda: query.calls == 2, "the first renewal")
         queued = [Thread(load.renew) for _ in range(3)]
         until_waiting(table, 3)
-        query.answers.put("first")
+        query.outcomes.put("first")
         self.assertEqual([first.result(), load()], ["first", "first"])
         until(lambda: query.calls == 3, "the second renewal")
         until_waiting(table, 2)
-        query.answers.put("second")
+        query.outcomes.put("second")
         self.assertEqual([*(each.result() for each in queued), load(), query.calls], ["second"] * 4 + [3])
 
     def test_oversized_renew_leaves_the_old_result(self):

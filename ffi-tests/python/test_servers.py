@@ -1,4 +1,4 @@
-"""`run` and `@dedupe` where Python programs run: under web servers, in a Celery worker, in a notebook's kernel."""
+"""Tests `run` and `@dedupe` under web servers, in a Celery worker and in a notebook's kernel."""
 
 import contextlib
 import http.client
@@ -23,8 +23,8 @@ HERE = Path(__file__).parent
 USERS = ("ada", "bob", "cy", "dora")
 
 
-class Place(unittest.TestCase):
-    """A folder and a process that uses it."""
+class ProcessCase(unittest.TestCase):
+    """Provides a temporary folder, and starts processes that are killed after the test."""
 
     def setUp(self):
         if wsgi_servers.python() is None:
@@ -33,12 +33,16 @@ class Place(unittest.TestCase):
         self.addCleanup(shutil.rmtree, self.folder, ignore_errors=True)
 
     def start(self, *command, **environment):
-        """With its own process group, since some servers leave workers behind."""
-        found = {"ONCEFLIGHT_LIBRARY": LIBRARY, "PYTHONPATH": f"{ROOT / 'python'}:{HERE}", **environment}
+        """Starts a program in its own process group, because some servers leave workers behind."""
+        variables = {"ONCEFLIGHT_LIBRARY": LIBRARY, "PYTHONPATH": f"{ROOT / 'python'}:{HERE}", **environment}
         program = str(Path(wsgi_servers.python()).parent / command[0])
-        with open(self.folder / "said", "w") as said:
+        with open(self.folder / "output", "w") as output:
             process = subprocess.Popen(
-                [program, *command[1:]], env={**os.environ, **found}, stdout=said, stderr=said, start_new_session=True
+                [program, *command[1:]],
+                env={**os.environ, **variables},
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
             )
 
         def stop():
@@ -50,8 +54,8 @@ class Place(unittest.TestCase):
         return process
 
 
-class Served(Place):
-    """The pages, under one server."""
+class Served(ProcessCase):
+    """Serves an application of dedupe_apps.py, and checks its responses."""
 
     framework = "flask"
 
@@ -66,42 +70,42 @@ class Served(Place):
             ONCEFLIGHT_TEST_LOG=str(self.folder / "log"),
         )
 
-        def listens():
-            self.assertIsNone(process.poll(), (self.folder / "said").read_text())
+        def is_listening():
+            self.assertIsNone(process.poll(), (self.folder / "output").read_text())
             with socket.socket() as client:
                 return client.connect_ex(("127.0.0.1", self.port)) == 0
 
-        until(listens, "that it listens")
+        until(is_listening, "the server's start")
         self.check()
 
-    def ask(self, path):
+    def get(self, path):
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=PATIENCE)
         try:
             connection.request("GET", path)
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode(), answer.headers.get_all("Set-Cookie", [])
+            response = connection.getresponse()
+            return response.status, response.read().decode(), response.headers.get_all("Set-Cookie", [])
         finally:
             connection.close()
 
     def check(self):
-        """Nobody gets another's session, and all processes together run what a store is for once."""
-        visits = {user: Thread(self.ask, f"/page?user={user}") for user in USERS}
+        """Checks that each visitor keeps its own session, and that all workers together run a stored key once."""
+        visits = {user: Thread(self.get, f"/page?user={user}") for user in USERS}
         for user, visit in visits.items():
             status, text, cookies = visit.result()
-            self.assertEqual((status, text), (200, "page"), (self.folder / "said").read_text())
+            self.assertEqual((status, text), (200, "page"), (self.folder / "output").read_text())
             self.assertEqual([user_of(cookie) for cookie in cookies], [user])
-        asked = [Thread(self.ask, "/stored/report?user=ada") for _ in range(4)]
-        self.assertEqual({each.result()[:2] for each in asked}, {(200, "report")})
+        requests = [Thread(self.get, "/stored/report?user=ada") for _ in range(4)]
+        self.assertEqual({each.result()[:2] for each in requests}, {(200, "report")})
         self.assertEqual((self.folder / "log").read_text().count("report"), 1)
 
 
 def user_of(cookie):
-    """From a session that a framework has signed, and not encrypted."""
+    """Returns the user in a session cookie, which the frameworks sign but don't encrypt."""
     text = cookie.split("=", 1)[1].split(";")[0].strip('"').lstrip(".").split(".")[0].split(":")[0]
     return json.loads(urlsafe_b64decode(text + "=" * (-len(text) % 4)))["user"]
 
 
-GUNICORN = ("gunicorn", "--bind", "127.0.0.1:PORT", "pages:application")
+GUNICORN = ("gunicorn", "--bind", "127.0.0.1:PORT", "dedupe_apps:application")
 UWSGI = (
     "uwsgi",
     "--http-socket",
@@ -110,7 +114,7 @@ UWSGI = (
     "--processes",
     "2",
     "--wsgi-file",
-    str(HERE / "pages.py"),
+    str(HERE / "dedupe_apps.py"),
 )
 
 
@@ -125,11 +129,11 @@ class Flask(Served):
         self.serve(*GUNICORN, "--worker-class", "gevent", "--workers", "2")
 
     def test_gunicorn_gevent_preloaded(self):
-        """The threads become green long after the tables were made."""
+        """gevent patches the threads only after the tables have been created."""
         self.serve(*GUNICORN, "--worker-class", "gevent", "--workers", "2", "--preload")
 
     def test_uwsgi(self):
-        """As it comes: it forks in C, and has no threads."""
+        """By default uWSGI forks in C and disables threads."""
         self.serve(*UWSGI)
 
     def test_uwsgi_threads(self):
@@ -150,30 +154,30 @@ class Starlette(Served):
     framework = "starlette"
 
     def test_uvicorn(self):
-        self.serve("uvicorn", "--port", "PORT", "pages:application")
+        self.serve("uvicorn", "--port", "PORT", "dedupe_apps:application")
 
     def test_uvicorn_workers(self):
-        self.serve("uvicorn", "--port", "PORT", "--workers", "2", "pages:application")
+        self.serve("uvicorn", "--port", "PORT", "--workers", "2", "dedupe_apps:application")
 
 
-class Jobs(Place):
-    def test_celery(self):
-        """The soft time limit of one task ends its own work, and the other task gets its page."""
+class Jobs(ProcessCase):
+    def test_celery_time_limit_affects_only_its_task(self):
+        """The leader's soft time limit interrupts only its own task. The follower takes over and succeeds."""
         (self.folder / "queue").mkdir()
         (self.folder / "results").mkdir()
         environment = {"ONCEFLIGHT_TEST_FOLDER": str(self.folder)}
-        self.start("celery", "-A", "jobs", "worker", "--concurrency", "2", "--without-gossip", **environment)
-        ask = """
-import jobs, time
+        self.start("celery", "-A", "celery_jobs", "worker", "--concurrency", "2", "--without-gossip", **environment)
+        program = """
+import celery_jobs as jobs, time
 limited = jobs.report.apply_async(soft_time_limit=1)
 while not jobs.os.path.exists(f"{jobs.folder}/runs"):
     time.sleep(0.01)
 print(jobs.report.delay().get(timeout=60), "and", limited.get(timeout=60))
 """
-        client = self.start("python", "-c", ask, **environment)
+        client = self.start("python", "-c", program, **environment)
         client.wait(PATIENCE)
-        said = (self.folder / "said").read_text()
-        self.assertIn("42 pages and no time", said)
+        output = (self.folder / "output").read_text()
+        self.assertIn("42 pages and no time", output)
         self.assertEqual((self.folder / "runs").read_text(), "xx")
 
 
@@ -188,12 +192,12 @@ client.start_channels()
 client.wait_for_ready(timeout=60)
 
 def run(cell):
-    said = []
+    output = []
     def note(message):
         content = message["content"]
-        said.append(content.get("text") or content.get("evalue") or content.get("data", {}).get("text/plain") or "")
+        output.append(content.get("text") or content.get("evalue") or content.get("data", {}).get("text/plain") or "")
     client.execute_interactive(cell, timeout=60, output_hook=note)
-    print("".join(said).strip())
+    print("".join(output).strip())
 
 cell = 'work = table.begin("report", timeout=1)\\npages = 42 / parts\\nwork.complete(b"")'
 try:
@@ -209,13 +213,13 @@ finally:
 """
 
 
-class Notebook(Place):
-    def test_kernel(self):
+class Notebook(ProcessCase):
+    def test_failed_cell_is_diagnosed_and_can_be_run_again(self):
         (self.folder / "kernel.py").write_text(KERNEL)
         self.start("python", str(self.folder / "kernel.py")).wait(PATIENCE)
-        said = (self.folder / "said").read_text()
+        output = (self.folder / "output").read_text()
         self.assertRegex(
-            said, r"division by zero\n+.*the key 'report'.* A variable may still have that lead(.|\n)*42.0\n'awaited'"
+            output, r"division by zero\n+.*the key 'report'.* A variable may still have that lead(.|\n)*42.0\n'awaited'"
         )
 
 

@@ -1,4 +1,4 @@
-"""Everything that depends on SQLAlchemy: the records, the Alembic plugin, and @once in Flask and FastAPI.
+"""Tests everything that depends on SQLAlchemy: the records, the Alembic plugin, and @once in Flask and FastAPI.
 
 The cases are in separate files, because they need the Python environment that has the frameworks. One process runs them
 all, because its imports take as long as fifty cases.
@@ -18,17 +18,17 @@ HERE = Path(__file__).resolve().parent
 RUNNER = """
 import gc, io, json, re, sys, unittest
 
-gc.set_threshold(100_000)  # the frameworks' classes are no garbage
+gc.set_threshold(100_000)  # Fewer collections speed up the imports.
 results, sys.stdout = sys.stdout, sys.stderr
 for line in sys.stdin:
     module, classes = json.loads(line)
     loaded = [case for suite in unittest.defaultTestLoader.loadTestsFromModule(__import__(module)) for case in suite]
-    said = io.StringIO()
+    output = io.StringIO()
     chosen = [case for case in loaded if re.match(classes, type(case).__name__)]
-    result = unittest.TextTestRunner(said, buffer=True).run(unittest.TestSuite(chosen))
-    print(json.dumps([bool(chosen) and result.wasSuccessful(), said.getvalue()]), file=results, flush=True)
+    result = unittest.TextTestRunner(output, buffer=True).run(unittest.TestSuite(chosen))
+    print(json.dumps([bool(chosen) and result.wasSuccessful(), output.getvalue()]), file=results, flush=True)
 """
-# Imports the package's parts in the order of their needs, each without the frameworks that it doesn't need.
+# Imports each adapter while the frameworks that it doesn't need are unavailable.
 IMPORTS = """
 import gc, os, sys
 
@@ -41,7 +41,7 @@ def load(part, *needs):
         del sys.modules[name]
     __import__(f"onceflight.{part}")
 
-def load_aside(*part):
+def load_in_child(*part):
     if not os.fork():
         load(*part)
         os._exit(0)
@@ -49,9 +49,9 @@ def load_aside(*part):
 
 load("wsgi")
 load("asgi")
-load_aside("django", "django")
+load_in_child("django", "django")
 load("sqlalchemy", "sqlalchemy")
-load_aside("flask", "flask", "jinja2")
+load_in_child("flask", "flask", "jinja2")
 load("starlette", "starlette")
 load("fastapi", "fastapi")
 """
@@ -84,33 +84,33 @@ class Cases(unittest.TestCase):
     def test_flask(self):
         self.check("flask_cases")
 
-    def test_flasks_transactions_on_sqlite(self):
+    def test_flask_transactions_on_sqlite(self):
         self.check("flask_transaction_cases", "(?!.*(Postgres|Mysql))")
 
-    def test_flasks_transactions_on_postgres(self):
+    def test_flask_transactions_on_postgres(self):
         self.check("flask_transaction_cases", ".*Postgres")
 
-    def test_flasks_transactions_on_mysql(self):
+    def test_flask_transactions_on_mysql(self):
         self.check("flask_transaction_cases", ".*Mysql")
 
     def test_fastapi(self):
         self.check("fastapi_cases")
 
-    def test_fastapis_dependencies(self):
+    def test_fastapi_dependencies(self):
         self.check("fastapi_dependency_cases")
 
-    def test_flasks_payments(self):
+    def test_flask_payments(self):
         self.check("flask_payment_cases")
 
-    def test_fastapis_sessions(self):
+    def test_fastapi_sessions(self):
         self.check("fastapi_session_cases")
 
 
 class Packages(unittest.TestCase):
-    def test_each_needs_only_its_own_framework(self):
+    def test_each_adapter_imports_only_its_own_framework(self):
         process = start(IMPORTS, stderr=subprocess.PIPE)
-        _, said = process.communicate(timeout=PATIENCE)
-        self.assertEqual(process.returncode, 0, said)
+        _, output = process.communicate(timeout=PATIENCE)
+        self.assertEqual(process.returncode, 0, output)
 
 
 if __name__ == "__main__":

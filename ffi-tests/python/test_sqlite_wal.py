@@ -1,4 +1,4 @@
-"""Checkpoints of an application's SQLite file when Python links an old SQLite: onceflight/_once/sqlite_wal.py."""
+"""Tests the WAL checkpoints of onceflight/_once/sqlite_wal.py, which apply when Python links an old SQLite."""
 
 import contextlib
 import os
@@ -14,7 +14,7 @@ from support import onceflight, until
 MEGABYTE = 1 << 20
 
 
-class TheLog(Sqlite, unittest.TestCase):
+class Checkpoints(Sqlite, unittest.TestCase):
     def setUp(self):
         super().setUp()
         self.connection = sqlite3.connect(self.path, isolation_level=None)
@@ -23,7 +23,7 @@ class TheLog(Sqlite, unittest.TestCase):
         self.connection.execute("CREATE TABLE payments (receipt)")
         self.connection.execute("PRAGMA wal_checkpoint")
 
-    def pay(self):
+    def write_ten_megabytes(self):
         for _ in range(10):
             self.connection.execute("INSERT INTO payments VALUES (zeroblob(?))", [MEGABYTE])
 
@@ -39,22 +39,22 @@ class TheLog(Sqlite, unittest.TestCase):
         # The table may checkpoint at any time, so the size is read while the transaction prevents that.
         with self.connection:
             self.connection.execute("BEGIN IMMEDIATE")
-            self.pay()
+            self.write_ten_megabytes()
             self.assertLess(self.size(), before + MEGABYTE)
-        until(lambda: self.size() > 10 * MEGABYTE, "the log is copied")
+        until(lambda: self.size() > 10 * MEGABYTE, "the checkpoint")
 
     def test_a_view_checkpoints_the_wal_without_a_table(self):
-        log = sqlite_wal.Checkpointer()
+        checkpointer = sqlite_wal.Checkpointer()
         with mock.patch.object(sqlite_wal, "HAS_WAL_RESET_BUG", True):
-            log.disable_autocheckpoint(self.connection.cursor())
-        self.pay()
+            checkpointer.disable_autocheckpoint(self.connection.cursor())
+        self.write_ten_megabytes()
         self.assertLess(self.size(), MEGABYTE)
-        log.checkpoint_if_large()
-        until(lambda: self.size() > 10 * MEGABYTE, "the log is copied")
+        checkpointer.checkpoint_if_large()
+        until(lambda: self.size() > 10 * MEGABYTE, "the checkpoint")
 
     def test_a_checkpoint_is_skipped_during_a_write(self):
         self.connection.execute("PRAGMA wal_autocheckpoint = 0")
-        self.pay()
+        self.write_ten_megabytes()
         with contextlib.closing(sqlite3.connect(self.path, isolation_level=None)) as writer:
             writer.execute("BEGIN IMMEDIATE")
             sqlite_wal.checkpoint(self.path)

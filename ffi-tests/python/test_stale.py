@@ -1,4 +1,4 @@
-"""Outdated results during a refresh, invalid results, pickled tables, and ``one_at_a_time``."""
+"""Tests outdated results during a refresh, invalid results, pickled tables, and ``one_at_a_time``."""
 
 import asyncio
 import ctypes
@@ -23,22 +23,22 @@ STALE = {"ttl": 0.001, "stale_for": LONG}
 
 
 class Query:
-    """Returns or raises what the test gives it, once the test does."""
+    """A function that blocks until the test supplies an outcome, and then returns or raises it."""
 
-    def __init__(self, *answers):
-        self.answers, self.calls = queue.Queue(), 0
-        for answer in answers:
-            self.answers.put(answer)
+    def __init__(self, *outcomes):
+        self.outcomes, self.calls = queue.Queue(), 0
+        for outcome in outcomes:
+            self.outcomes.put(outcome)
 
     def __call__(self, *_):
         self.calls += 1
-        answer = self.answers.get(timeout=PATIENCE)
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+        outcome = self.outcomes.get(timeout=PATIENCE)
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
 
 
-def renewals_end():
+def wait_for_refreshes():
     for thread in threading.enumerate():
         if thread.name == "onceflight-renew":
             thread.join(PATIENCE)
@@ -65,11 +65,11 @@ class Cases:
         with ThreadPoolExecutor(4) as pool:
             self.assertEqual(set(pool.map(lambda number: loads[number % 2](key), range(20))), {"old"})
         self.assertEqual(query.calls, 2)
-        query.answers.put("new")
-        renewals_end()
+        query.outcomes.put("new")
+        wait_for_refreshes()
         self.assertEqual(loads[1](key), "new")
-        query.answers.put("newer")
-        renewals_end()
+        query.outcomes.put("newer")
+        wait_for_refreshes()
 
     def test_a_failed_renewal_is_logged_and_the_old_result_stays(self):
         table, key = self.table(completed_ttl=LONG, renew_before=LONG), self.key()
@@ -78,13 +78,13 @@ class Cases:
         for _ in range(2):
             with self.assertLogs("onceflight") as log:
                 self.assertEqual(table.run(key, query), "old")
-                renewals_end()
+                wait_for_refreshes()
             self.assertRegex("".join(log.output), f"{key}.*no database")
-        for had in ("old", "new"):
-            self.assertEqual(table.run(key, query), had)
-            renewals_end()
+        for expected in ("old", "new"):
+            self.assertEqual(table.run(key, query), expected)
+            wait_for_refreshes()
 
-    def test_a_task_renews(self):
+    def test_coroutine_is_refreshed_by_a_task(self):
         table, key, calls = self.table(), self.key(), []
 
         async def main():
@@ -113,61 +113,61 @@ class Cases:
         load.forget(key)
         self.assertEqual((load(key), load.renew(key)), (2, 3))
 
-    def test_a_lead_has_the_response_that_it_renews(self):
-        table, key, terms = self.table(), self.key(), {"ttl": LONG, "renew_before": LONG}
-        with table.begin(key, **terms) as lead:
+    def test_refreshing_lead_can_read_the_old_response(self):
+        table, key, options = self.table(), self.key(), {"ttl": LONG, "renew_before": LONG}
+        with table.begin(key, **options) as lead:
             self.assertIsNone(lead.stale())
             lead.complete(b"old")
-        with table.begin(key, **terms) as lead:
-            self.assertEqual((lead.stale().data, table.begin(key, **terms).data), (b"old", b"old"))
+        with table.begin(key, **options) as lead:
+            self.assertEqual((lead.stale().data, table.begin(key, **options).data), (b"old", b"old"))
 
     def test_invalid_result_is_recomputed_once(self):
-        """Catches a late caller that drops the new result, which is the same path."""
-        tables, key, made = [self.table(), self.table()], self.key(), []
+        """A caller that finishes its validation late must not drop the new result, although it is the same path."""
+        tables, key, runs = [self.table(), self.table()], self.key(), []
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
-        path, has_looked, is_made = Path(folder.name, "report"), threading.Event(), threading.Event()
+        path, has_checked, is_made = Path(folder.name, "report"), threading.Event(), threading.Event()
 
         def make():
-            made.append(path.touch())
+            runs.append(path.touch())
             return str(path)
 
         def slowly(found):
             exists = os.path.exists(found)
-            has_looked.set()
+            has_checked.set()
             is_made.wait(PATIENCE)
             return exists
 
         for _ in range(2):
             tables[0].run(key, make, ttl=LONG, valid=os.path.exists)
-        self.assertEqual(len(made), 1)
+        self.assertEqual(len(runs), 1)
         path.unlink()
         with ThreadPoolExecutor(1) as pool:
             late = pool.submit(tables[1].run, key, make, ttl=LONG, valid=slowly)
-            has_looked.wait(PATIENCE)
+            has_checked.wait(PATIENCE)
             tables[0].run(key, make, ttl=LONG, valid=os.path.exists)
             is_made.set()
-            self.assertEqual((late.result(), len(made)), (str(path), 2))
+            self.assertEqual((late.result(), len(runs)), (str(path), 2))
         path.unlink()
         asyncio.run(tables[1].aio.run(key, make, ttl=LONG, valid=os.path.exists))
-        self.assertEqual(len(made), 3)
+        self.assertEqual(len(runs), 3)
 
     def test_invalid_outdated_result_is_never_returned(self):
         table, key, query = self.table(), self.key(), Query(1, 2)
-        terms = {"ttl": LONG, "renew_before": LONG}
-        table.run(key, query, **terms)
-        self.assertEqual(table.run(key, query, valid=lambda number: number > 1, **terms), 2)
-        self.assertEqual(table.run(key, query, **terms), 2)  # and renews it
+        options = {"ttl": LONG, "renew_before": LONG}
+        table.run(key, query, **options)
+        self.assertEqual(table.run(key, query, valid=lambda number: number > 1, **options), 2)
+        self.assertEqual(table.run(key, query, **options), 2)  # This call also starts a refresh.
         with ThreadPoolExecutor(1) as pool:
-            waits = pool.submit(table.run, key, query, valid=lambda number: number > 2, **terms)
+            follower = pool.submit(table.run, key, query, valid=lambda number: number > 2, **options)
             until_waiting(table, 1)
-            query.answers.put(3)
-            self.assertEqual((waits.result(), query.calls), (3, 3))
-        renewals_end()
+            query.outcomes.put(3)
+            self.assertEqual((follower.result(), query.calls), (3, 3))
+        wait_for_refreshes()
 
     def test_one_at_a_time_excludes_other_callers(self):
         tables, key, inside, seen = [self.table(), self.table()], self.key(), [], []
-        tables[0].run(key, str, ttl=LONG)  # a result under the same key makes no difference
+        tables[0].run(key, str, ttl=LONG)  # A cached result under the same key must not affect the lock.
 
         def command(number):
             with tables[number % 2].one_at_a_time(key):
@@ -240,13 +240,13 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         key = self.key()
         for _ in range(3):
             self.assertEqual(table.run(key, query), "old")
-            renewals_end()
+            wait_for_refreshes()
 
     def test_a_batch_replaces_a_stale_result(self):
         table, key = self.table(completed_ttl=LONG, renew_before=LONG), self.key()
         self.assertEqual((table.run(key, lambda: "old"), table.run_many([key], lambda _: ["new"])), ("old", ["new"]))
         self.assertEqual(table.run(key, lambda: "newer"), "new")
-        renewals_end()
+        wait_for_refreshes()
 
     def test_at_most_once_rejects_valid(self):
         self.assertRaises(onceflight.InvalidArgument, self.table(at_most_once=True).run, "k", str, valid=bool)
@@ -255,11 +255,11 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         table, key = self.table(serializer=json, completed_ttl=LONG), self.key()
         with tempfile.NamedTemporaryFile() as calls:
             with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as pool:
-                had = list(pool.map(count_in_worker, [table] * 6, [key] * 6, [calls.name] * 6))
-            self.assertEqual(([result for result, *_ in had], calls.read()), ([[1, 2]] * 6, b"x"))
-        self.assertEqual(len({tuple(where) for _, *where in had}), len({process for *_, process in had}))
+                results = list(pool.map(count_in_worker, [table] * 6, [key] * 6, [calls.name] * 6))
+            self.assertEqual(([result for result, *_ in results], calls.read()), ([[1, 2]] * 6, b"x"))
+        self.assertEqual(len({tuple(where) for _, *where in results}), len({process for *_, process in results}))
 
-    def test_the_old_result_outlasts_a_process_that_is_killed_while_it_renews(self):
+    def test_old_result_survives_a_process_killed_during_a_refresh(self):
         table, key = self.table(lease=1, completed_ttl=LONG, renew_before=LONG), self.key()
         table.run(key, lambda: "old")
         program = (
@@ -269,13 +269,13 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         with python("-c", program, pickle.dumps(table).hex(), key, stdin=-1) as child:
             self.assertEqual(child.stdout.readline(), "old\n")
             child.kill()
-        had = set()
-        until(lambda: had.add(table.run(key, lambda: "new")) or "new" in had, "another renewal")
-        self.assertEqual(had, {"old", "new"})
-        renewals_end()
+        results = set()
+        until(lambda: results.add(table.run(key, lambda: "new")) or "new" in results, "another renewal")
+        self.assertEqual(results, {"old", "new"})
+        wait_for_refreshes()
 
 
-class Travel(Sqlite, unittest.TestCase):
+class Pickling(Sqlite, unittest.TestCase):
     def test_pickle_preserves_a_relative_path_and_the_options(self):
         program = (
             "import os, pickle, sys, onceflight; os.chdir(os.path.dirname(sys.argv[1]));"
@@ -292,21 +292,21 @@ class Travel(Sqlite, unittest.TestCase):
         self.assertRaises(onceflight.OnceflightError, pickle.loads(packed).run, "k", str)
 
 
-class InC(unittest.TestCase):
-    def begin(self, table, asking):
+class CAbi(unittest.TestCase):
+    def begin(self, table, old_request):
         lead, response = ctypes.c_uint64(), ctypes.c_void_p()
-        code = api.begin_request(table, ctypes.byref(asking), ctypes.byref(lead), ctypes.byref(response))
+        code = api.begin_request(table, ctypes.byref(old_request), ctypes.byref(lead), ctypes.byref(response))
         api.response_free(response)
         return code, lead.value
 
-    def test_a_request_of_an_earlier_header_has_the_tables_staleness(self):
-        asking, old = request(b"k", timeout_ms=0), ctypes.c_void_p()
-        asking.struct_size = type(asking).stale_for_ms.offset
+    def test_request_from_an_older_header_uses_the_tables_staleness(self):
+        old_request, old = request(b"k", timeout_ms=0), ctypes.c_void_p()
+        old_request.struct_size = type(old_request).stale_for_ms.offset
         with a_table(completed_ttl_ms=1000 * LONG, renew_before_ms=1000 * LONG) as table:
-            self.assertEqual(api.complete(table, self.begin(table, asking)[1], 200, b"old", 3), OK)
-            code, lead = self.begin(table, asking)
+            self.assertEqual(api.complete(table, self.begin(table, old_request)[1], 200, b"old", 3), OK)
+            code, lead = self.begin(table, old_request)
             self.assertEqual((code, api.stale(table, lead, ctypes.byref(old))), (LEAD, OK))
-            self.assertEqual((read(old), self.begin(table, asking)[0]), ((200, b"old"), REPLAYED))
+            self.assertEqual((read(old), self.begin(table, old_request)[0]), ((200, b"old"), REPLAYED))
             api.response_free(old)
             self.assertEqual((api.stale(table, lead, None), api.stale(None, lead, ctypes.byref(old))), (E_NULL,) * 2)
 

@@ -1,4 +1,4 @@
-"""A store behind TLS: the libraries for C and Python have it, too."""
+"""Tests that the C library, and therefore Python, can connect to a store over TLS."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2".split()
 
 
 def certificate(directory: Path, name: str, *options: str) -> tuple[Path, Path]:
-    """A certificate and its key."""
+    """Creates a certificate, and returns its path and that of its key."""
     files = directory / f"{name}.crt", directory / f"{name}.key"
     command = ["openssl", "req", "-x509", *KEY, "-subj", f"/CN={name}", "-out", files[0], "-keyout", files[1], *options]
     subprocess.run(command, check=True, capture_output=True)
@@ -42,10 +42,10 @@ class Tls(unittest.TestCase):
                 socket.create_connection(("127.0.0.1", self.port)).close()
                 return
             except ConnectionRefusedError:
-                self.assertIsNone(server.poll(), "it runs")
+                self.assertIsNone(server.poll(), "the server has exited")
                 time.sleep(0.01)
 
-    def test_redis(self) -> None:
+    def test_redis_connects_only_with_a_trusted_certificate(self) -> None:
         url = f"rediss://localhost:{self.port}"
         with self.assertRaisesRegex(onceflight.OnceflightError, "sslrootcert"):
             onceflight.Table(url)

@@ -1,4 +1,4 @@
-"""The default serializer for results over a store."""
+"""Tests the default serializer for results over a store."""
 
 import dataclasses
 import enum
@@ -28,14 +28,14 @@ T = TypeVar("T")
 
 
 class Markup(str):
-    """As MarkupSafe's and Django's: who knows it doesn't escape it again."""
+    """Imitates the safe strings of MarkupSafe and Django, which would be escaped again if they lost their type."""
 
     def __html__(self):
         return self
 
 
 class Instant(datetime):
-    """As that of pandas, which has nanoseconds."""
+    """Imitates the Timestamp of pandas, which has nanoseconds."""
 
     nanoseconds = 0
 
@@ -75,7 +75,7 @@ class Receipt:
     note: str = ""
 
     def __post_init__(self):
-        object.__setattr__(self, "order", self.order + 1)  # once, and not again when it is read
+        object.__setattr__(self, "order", self.order + 1)  # Deserializing must not run this again.
 
 
 @dataclasses.dataclass
@@ -94,7 +94,7 @@ TYPED = [
     (1, 2),
     ((), [(1,)], {"a": (None,)}),
     {1, 2},
-    frozenset({("a", 2)}),  # one element, since the order of more differs by the run
+    frozenset({("a", 2)}),  # The order of several elements would differ between runs.
     b"\x00\xff",
     bytearray(b"x"),
     Decimal("9.90"),
@@ -141,8 +141,8 @@ class Values(unittest.TestCase):
             (({1: "a"}, Status.PAID, Size.SMALL), ({"1": "a"}, "paid", 1)),
             ({1: (2,), "!a": 3}, {1: (2,), "!a": 3}),
         ):
-            got = typed_json.loads(typed_json.dumps(value))
-            self.assertEqual((got, repr(got)), (read, repr(read)))
+            actual = typed_json.loads(typed_json.dumps(value))
+            self.assertEqual((actual, repr(actual)), (read, repr(read)))
 
     def test_stored_format_is_stable(self):
         value = {"paid": Decimal("9.90"), "by": UUID(int=7), "at": datetime(2026, 7, 1, tzinfo=PARIS), "to": (1,)}
@@ -154,8 +154,8 @@ class Values(unittest.TestCase):
         self.assertEqual(typed_json.loads(text), value)
 
     def test_script_classes_use_their_import_names(self):
-        with tempfile.TemporaryDirectory() as place:
-            Path(place, "shop.py").write_text(
+        with tempfile.TemporaryDirectory() as folder:
+            Path(folder, "shop.py").write_text(
                 "import dataclasses\n"
                 "from onceflight import typed_json\n"
                 "@dataclasses.dataclass\n"
@@ -166,9 +166,11 @@ class Values(unittest.TestCase):
                 "    assert typed_json.loads(text) == Receipt(7)\n"
                 "    print(text)\n"
             )
-            path = os.pathsep.join([place, *sys.path])
-            text = subprocess.check_output([sys.executable, f"{place}/shop.py"], env={**os.environ, "PYTHONPATH": path})
-            with mock.patch.object(sys, "path", [place, *sys.path]):
+            path = os.pathsep.join([folder, *sys.path])
+            text = subprocess.check_output(
+                [sys.executable, f"{folder}/shop.py"], env={**os.environ, "PYTHONPATH": path}
+            )
+            with mock.patch.object(sys, "path", [folder, *sys.path]):
                 shop = importlib.import_module("shop")
             self.addCleanup(sys.modules.pop, "shop")
             self.assertEqual(typed_json.loads(text), shop.Receipt(7))
@@ -223,7 +225,7 @@ CHANGED = (
     ([{"paid": {None: 1}}], "a key of type NoneType comes back as str"),
     (Status.PAID, "a value of type Status comes back as str"),
     ({Status.PAID: 1}, "a key of type Status comes back as str"),
-    ({Size.SMALL}, ""),  # only what JSON can write loses its type
+    ({Size.SMALL}, ""),  # Only values that plain JSON can encode lose their type.
     ([Size.SMALL], "a value of type Size comes back as int"),
     (Counter("a"), "a value of type Counter comes back as dict"),
     ({(1,): Counter("a")}, "a value of type Counter comes back as dict"),
@@ -267,14 +269,14 @@ class Changed(Sqlite, unittest.TestCase):
                 key = self.key()
                 read = table.run(key, lambda: value)
                 self.assertEqual((read, repr(read)), (value, repr(value)))
-                self.assertEqual(self.table().run(key, self.fail), value)  # any process reads it
+                self.assertEqual(self.table().run(key, self.fail), value)  # The default serializer can read it too.
         for value in (Counter("a"), [OrderedDict()], Instant(2026, 1, 1)):
             with self.subTest(value), self.assertRaisesRegex(TypeError, "comes back as"):
                 typed_json.exact.dumps(value)
 
 
 class Exact(unittest.TestCase):
-    """What JSON would change without a word."""
+    """Tests values that plain JSON would change silently."""
 
     def test_value_round_trips_unchanged(self):
         for value in (
@@ -290,7 +292,7 @@ class Exact(unittest.TestCase):
         self.assertIs(type(typed_json.loads(typed_json.dumps({"page": Markup("<b>")}))["page"]), Markup)
 
     def test_round_trip_is_independent_of_sibling_values(self):
-        """Keys of a dict come back as text, as a release has it."""
+        """Dict keys are read back as strings, as in an earlier release."""
         for other in (1, (1,), Markup("<b>"), {1: 10, "1": 20}):
             self.assertEqual(typed_json.loads(typed_json.dumps([other, {7: "a"}]))[1], {"7": "a"})
 

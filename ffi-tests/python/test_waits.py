@@ -1,4 +1,4 @@
-"""Deadlocks are rejected, other waits are allowed, and long waits are logged."""
+"""Tests that deadlocks are rejected, that other waits are allowed, and that long waits are logged."""
 
 import asyncio
 import os
@@ -13,14 +13,14 @@ from onceflight._table import waits
 
 from support import PATIENCE, Thread, until, until_waiting
 
-SOON = mock.patch.multiple(waits, CHECK_INTERVAL=0.05)  # a second look comes soon
-LOGGED = mock.patch.multiple(waits, LONG=0.1)
+FREQUENT_CHECKS = mock.patch.multiple(waits, CHECK_INTERVAL=0.05)
+EARLY_WARNING = mock.patch.multiple(waits, LONG=0.1)
 
 
 class Threads(unittest.TestCase):
     def test_the_log_points_to_a_variable_that_may_have_the_lead(self):
-        """As in a notebook, where a cell has begun, has failed, and is run again."""
-        with Table() as table, LOGGED, SOON, self.assertLogs("onceflight") as logged:
+        """In a notebook, a cell may fail after `begin` and then be run again."""
+        with Table() as table, EARLY_WARNING, FREQUENT_CHECKS, self.assertLogs("onceflight") as logged:
             notebook = {"table": table}
             exec('work = table.begin("report")', notebook)
             again = Thread(table.run, "report", lambda: 42)
@@ -30,28 +30,28 @@ class Threads(unittest.TestCase):
         self.assertRegex(logged.output[0], "the key 'report'.* A variable may still have that lead")
 
     def test_notified_waiter_does_not_form_a_cycle(self):
-        """The other thread waits for a lead that is over. It only hasn't run since."""
-        told, goes_on = threading.Event(), threading.Event()
+        """The other thread still appears to wait for a finished lead, because it hasn't been scheduled since."""
+        is_waiting, release = threading.Event(), threading.Event()
 
         def other():
             with table.begin("theirs", same_thread=True), waits.Wait(table._core, b"ours", waits._native.FOREVER):
-                told.set()
-                goes_on.wait(PATIENCE)
+                is_waiting.set()
+                release.wait(PATIENCE)
 
         with Table() as table:
             first = table.begin("ours", same_thread=True)
             follower = Thread(other)
-            told.wait(PATIENCE)
+            is_waiting.wait(PATIENCE)
             first.complete(b"")
             second = table.begin("ours", same_thread=True)
             with waits.Wait(table._core, b"theirs", waits._native.FOREVER):
-                goes_on.set()
+                release.set()
             follower.result()
             second.cancel()
             self.assertEqual((table._core.leading, waits._waits), ({}, {}))
 
     def test_a_leader_that_joins_a_thread_is_named_in_the_log(self):
-        with SOON, LOGGED, Table() as table, self.assertLogs("onceflight") as logged:
+        with FREQUENT_CHECKS, EARLY_WARNING, Table() as table, self.assertLogs("onceflight") as logged:
 
             def work():
                 inner = Thread(table.run, "page", self.fail)
@@ -62,20 +62,20 @@ class Threads(unittest.TestCase):
         self.assertRegex(logged.output[0], r"'page', which is led by the thread 'Thread-.*test_waits\.py:\d+$")
 
     def test_another_thread_can_wait_for_running_work(self):
-        with SOON, Table() as table, ThreadPoolExecutor(1) as pool:
+        with FREQUENT_CHECKS, Table() as table, ThreadPoolExecutor(1) as pool:
             others = []
 
             def work():
                 others.append(pool.submit(table.run, "page", self.fail))
                 until_waiting(table, 1)
-                threading.Event().wait(0.2)  # some looks long
+                threading.Event().wait(0.2)  # The wait spans several deadlock checks.
                 return "made"
 
             self.assertEqual(table.run("page", work), "made")
             self.assertEqual(others[0].result(), "made")
 
     def test_a_long_wait_is_logged_once_with_its_leader(self):
-        with SOON, LOGGED, Table() as table:
+        with FREQUENT_CHECKS, EARLY_WARNING, Table() as table:
             gate = threading.Event()
             with self.assertLogs("onceflight") as logged:
                 leader = Thread(table.run, "page", lambda: gate.wait(PATIENCE))
@@ -91,7 +91,7 @@ class Threads(unittest.TestCase):
             )
 
             with self.assertLogs("onceflight") as logged:
-                lead = table.begin("order")  # this line
+                lead = table.begin("order")  # The log must name this line.
                 follower = Thread(table.begin, "order")
                 until(lambda: logged.records, "a line")
                 lead.complete(b"")
@@ -113,44 +113,47 @@ class Tasks(unittest.TestCase):
         with Table() as table:
             self.assertEqual([type(each) for each in asyncio.run(main(table))], [WouldDeadlock] * 3)
 
-    def test_the_log_says_that_the_work_has_started_the_caller(self):
-        async def main(ask):
+    def test_the_log_reports_a_follower_that_its_leader_started(self):
+        async def main(follow):
             async def work():
-                inner = asyncio.ensure_future(ask())
+                inner = asyncio.ensure_future(follow())
                 while not logged.records:
                     await asyncio.sleep(0.01)
                 return [inner]
 
             await (await asyncio.wait_for(table.aio.run("page", work), PATIENCE))[0]
 
-        for ask in (lambda: table.aio.run("page", self.fail), lambda: asyncio.to_thread(table.run, "page", self.fail)):
-            with SOON, LOGGED, Table() as table, self.assertLogs("onceflight") as logged:
-                asyncio.run(main(ask))
+        for follow in (
+            lambda: table.aio.run("page", self.fail),
+            lambda: asyncio.to_thread(table.run, "page", self.fail),
+        ):
+            with FREQUENT_CHECKS, EARLY_WARNING, Table() as table, self.assertLogs("onceflight") as logged:
+                asyncio.run(main(follow))
             self.assertRegex(logged.output[0], "'page', which is led by the task .*That work has started this caller")
 
-    def test_a_time_limit_within_the_work_may_end_a_task_of_it(self):
+    def test_the_work_can_time_out_a_task_that_waits_for_it(self):
         async def work():
             inner = asyncio.ensure_future(table.aio.run("page", self.fail))
             with self.assertRaises(asyncio.TimeoutError):
                 await asyncio.wait_for(inner, 0.1)
             return "made"
 
-        with SOON, Table() as table:
+        with FREQUENT_CHECKS, Table() as table:
             self.assertEqual(asyncio.run(table.aio.run("page", work)), "made")
 
     def test_each_of_many_waits_checks_its_leader_once(self):
-        """Catches checks that stop the loop, since each does more the more tasks there are."""
+        """If the cost of a check grew with the number of tasks, the checks would block the event loop."""
 
         async def main(table):
             lead = table.begin("page")
             tasks = [asyncio.ensure_future(table.aio.begin("page")) for _ in range(1000)]
-            while looks.call_count < 3 * len(tasks):
+            while polls.call_count < 3 * len(tasks):
                 await asyncio.sleep(0.01)
             lead.complete(b"")
             await asyncio.gather(*tasks)
 
         watched = partial(mock.patch.object, waits.Wait, autospec=True)
-        with SOON, Table() as table, watched("check", side_effect=waits.Wait.check) as looks:
+        with FREQUENT_CHECKS, Table() as table, watched("check", side_effect=waits.Wait.check) as polls:
             with watched("_is_deadlocked", side_effect=waits.Wait._is_deadlocked) as checks:
                 asyncio.run(main(table))
         self.assertEqual(checks.call_count, 1000)
@@ -161,12 +164,12 @@ class Tasks(unittest.TestCase):
 
             async def work():
                 refreshed.append(asyncio.ensure_future(table.aio.run("page", self.fail)))
-                await asyncio.sleep(0.2)  # some looks long
+                await asyncio.sleep(0.2)  # The wait spans several deadlock checks.
                 return "made"
 
             return await table.aio.run("page", work), await refreshed[0]
 
-        with SOON, Table() as table:
+        with FREQUENT_CHECKS, Table() as table:
             self.assertEqual(asyncio.run(main()), ("made", "made"))
 
     def test_thousands_of_cancelled_leaders_take_no_threads(self):
@@ -185,7 +188,7 @@ class Tasks(unittest.TestCase):
 
 
 class ForkedInC(unittest.TestCase):
-    """As uWSGI does it: Python's own hooks aren't called."""
+    """uWSGI forks in C, so Python's fork hooks don't run."""
 
     PROGRAM = """
 import ctypes, os, sys
@@ -225,11 +228,11 @@ table = Table()
 if ctypes.PyDLL(None).fork() == 0:
     second = []
 
-    def come():  # while the first one opens the tables anew
+    def start_second():  # This runs while the first thread reopens the tables.
         second.append(Thread(table.run, "second", lambda: 2))
         second[0].join(0.2)
 
-    _fork._hooks.insert(0, come)
+    _fork._hooks.insert(0, start_second)
     print(table.run("first", lambda: 1), second[0].result(), flush=True)
     os._exit(0)
 os.wait()
@@ -239,7 +242,7 @@ os.wait()
         with python("-c", program, cwd=os.path.dirname(__file__)) as process:
             self.assertEqual(process.communicate(timeout=PATIENCE), ("1 2\n", ""))
 
-    def test_a_result_that_a_store_keeps_is_forgotten(self):
+    def test_forked_child_can_forget_a_stored_result(self):
         program = """
 import ctypes, os, sys
 from onceflight import Table

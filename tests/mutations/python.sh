@@ -2,7 +2,7 @@
 # Breaks the shared library in one place at a time and demands that a Python test fails for it.
 
 # mutation NAME PACKAGE TEST FILE PERL: with FILE changed by PERL, TEST must fail on that PACKAGE's library.
-locks=src/ffi/file_locks.rs tests=test_two_sqlites.py::TwoCopies
+locks=src/ffi/file_locks.rs tests=test_sqlite_file_locks.py::TwoCopies
 
 mutation two-sqlites-are-one-owner onceflight-c $tests::test_nothing_is_done_twice_while_sqlite3_opens_and_closes_the_file $locks \
     's/\n        replace_calls\(\);/\n        let _ = replace_calls;/'

@@ -1,4 +1,4 @@
-"""Events that no call can report are logged."""
+"""Tests the logging of events that no call can report, such as a takeover or a store outage."""
 
 import unittest
 
@@ -7,17 +7,17 @@ from support import in_child, python, until
 
 TOOK_OVER = "took over from a leader that was lost, or failed"
 
-# Prints its threads: with logging set up, and without.
+# Prints the process's threads. A second argument configures logging first.
 THREADS = """
 import logging, sys, threading
 from onceflight import Table
 
 if sys.argv[2:]:
     logging.basicConfig()
-made = Table(sys.argv[1])
+table = Table(sys.argv[1])
 assert threading.active_count() == 1, "a process that forks now has no other threads"
-with made:
-    made.run("k", lambda: 1)
+with table:
+    table.run("k", lambda: 1)
     print(sorted(thread.name for thread in threading.enumerate()))
 """
 
@@ -73,8 +73,8 @@ load("Monday")
 
 
 class Logger(Sqlite, unittest.TestCase):
-    def taken_over(self):
-        """The log's line about a takeover."""
+    def log_takeover(self):
+        """Causes a takeover, and returns its log line."""
         with self.assertLogs("onceflight") as logs:
             table, key = self.table(lease=0.05, heartbeat=False), self.key()
             table.begin(key)
@@ -84,12 +84,12 @@ class Logger(Sqlite, unittest.TestCase):
         return logs.output[0]
 
     def test_takeover_is_logged(self):
-        self.assertIn(TOOK_OVER, self.taken_over())
+        self.assertIn(TOOK_OVER, self.log_takeover())
 
-    def test_a_child_has_a_listener_of_its_own(self):
-        self.taken_over()
+    def test_forked_child_starts_its_own_listener(self):
+        self.log_takeover()
         self.setUp()
-        self.assertIn(TOOK_OVER, in_child(self.taken_over))
+        self.assertIn(TOOK_OVER, in_child(self.log_takeover))
 
     def test_store_outage_and_recovery_are_logged(self):
         with self.assertLogs("onceflight") as logs:

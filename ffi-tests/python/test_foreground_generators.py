@@ -1,4 +1,4 @@
-"""Generators with ``background=False``, and the leases of streams."""
+"""Tests generators with ``background=False``, and the leases of streams."""
 
 import asyncio
 import itertools
@@ -36,88 +36,88 @@ class Threads(Sqlite, unittest.TestCase):
 
     def test_first_reader_runs_the_generator_for_all(self):
         for table in self.tables():
-            ask, mine = foreground(table, thread_ids), [threading.get_ident()] * 3
-            first = ask("k")
+            stream, mine = foreground(table, thread_ids), [threading.get_ident()] * 3
+            first = stream("k")
             next(first)
-            other = Thread(list, ask("k"))
+            other = Thread(list, stream("k"))
             until_readers(table, 2)
-            self.assertEqual((list(first), other.result(), Thread(list, ask("k")).result()), (mine[1:], mine, mine))
+            self.assertEqual((list(first), other.result(), Thread(list, stream("k")).result()), (mine[1:], mine, mine))
 
     def test_next_reader_continues_when_the_first_leaves(self):
         for table in self.tables():
-            ask = foreground(table, thread_ids)
-            first = ask("k")
+            stream = foreground(table, thread_ids)
+            first = stream("k")
             next(first)
-            other = Thread(lambda: (list(ask("k")), threading.get_ident()))
+            other = Thread(lambda: (list(stream("k")), threading.get_ident()))
             until_readers(table, 2)
             first.close()
             items, successor = other.result()
-            self.assertEqual((items, list(ask("k"))), ([threading.get_ident(), successor, successor],) * 2)
+            self.assertEqual((items, list(stream("k"))), ([threading.get_ident(), successor, successor],) * 2)
 
     def test_readers_on_one_thread_may_alternate(self):
-        ask = foreground(Table(), model := Model("a", "b", "c", None))
-        first, second = ask("k"), ask("k")
+        stream = foreground(Table(), model := Model("a", "b", "c", None))
+        first, second = stream("k"), stream("k")
         self.assertEqual([next(first), *second, *first, model.calls], ["a", "a", "b", "c", "b", "c", 1])
 
     def test_generator_stops_with_its_last_reader_and_is_not_cached(self):
         for table in self.tables():
-            ask = foreground(table, model := Model("a", "b", None))
-            self.assertEqual((next(ask("k")), model.has_ended.is_set()), ("a", True))
-            self.assertEqual((list(ask("k")), model.calls), (["b"], 2))
+            stream = foreground(table, model := Model("a", "b", None))
+            self.assertEqual((next(stream("k")), model.has_ended.is_set()), ("a", True))
+            self.assertEqual((list(stream("k")), model.calls), (["b"], 2))
 
     def test_unfinished_generator_blocks_its_key_with_at_most_once(self):
-        ask = foreground(self.table(at_most_once=True), Model("a"))
-        next(ask("k"))
-        self.assertRaises(Unknown, next, ask("k"))
+        stream = foreground(self.table(at_most_once=True), Model("a"))
+        next(stream("k"))
+        self.assertRaises(Unknown, next, stream("k"))
 
     def test_error_reaches_all_readers_and_is_not_cached(self):
         for table in self.tables():
-            ask = foreground(table, Model("a", OSError("overloaded"), "b", None))
-            readers = [ask("k"), ask("k")]
+            stream = foreground(table, Model("a", OSError("overloaded"), "b", None))
+            readers = [stream("k"), stream("k")]
             self.assertEqual([next(each) for each in readers], ["a", "a"])
             for reader in readers:
                 self.assertRaisesRegex(OSError, "overloaded", next, reader)
-            self.assertEqual(list(ask("k")), ["b"])
+            self.assertEqual(list(stream("k")), ["b"])
 
     def test_only_the_reader_that_refreshes_waits(self):
         for table in self.tables():
-            ask = foreground(table, model := Model("old", None), ttl=LONG, renew_before=LONG)
-            list(ask("k"))
-            refreshing = Thread(list, ask("k"))
+            stream = foreground(table, model := Model("old", None), ttl=LONG, renew_before=LONG)
+            list(stream("k"))
+            refreshing = Thread(list, stream("k"))
             until(lambda: model.calls == 2, "the refresh")
-            self.assertEqual(list(ask("k")), ["old"])
-            model.say("new", None)
+            self.assertEqual(list(stream("k")), ["old"])
+            model.feed("new", None)
             self.assertEqual(refreshing.result(), ["new"])
 
     def test_follower_times_out_while_the_first_reader_pauses(self):
-        ask = foreground(Table(), thread_ids, timeout=0.01)
-        first = ask("k")
+        stream = foreground(Table(), thread_ids, timeout=0.01)
+        first = stream("k")
         next(first)
-        self.assertRaises(Timeout, Thread(list, ask("k")).result)
+        self.assertRaises(Timeout, Thread(list, stream("k")).result)
         self.assertEqual(len(list(first)), 2)
 
     def test_stream_above_the_limit_is_not_shared_or_cached(self):
         for table in (Table(completed_ttl=LONG, max_response_len=1000), self.table(max_response_len=1000)):
             runs = itertools.count()
-            ask = foreground(table, lambda _: (yield from [next(runs)] * 200))
-            first = ask("k")
+            stream = foreground(table, lambda _: (yield from [next(runs)] * 200))
+            first = stream("k")
             self.assertEqual(list(itertools.islice(first, 100)), [0] * 100)
-            self.assertEqual([list(ask("k")), list(first), list(ask("k"))], [[1] * 200, [0] * 100, [2] * 200])
+            self.assertEqual([list(stream("k")), list(first), list(stream("k"))], [[1] * 200, [0] * 100, [2] * 200])
 
     def test_generator_that_reads_itself_is_rejected(self):
-        ask = foreground(Table(), lambda key: (yield from ask(key)))
-        self.assertRaises(WouldDeadlock, list, ask("k"))
+        stream = foreground(Table(), lambda key: (yield from stream(key)))
+        self.assertRaises(WouldDeadlock, list, stream("k"))
 
     def test_items_are_freed_without_the_garbage_collector(self):
-        ask = foreground(Table(), lambda _: (yield Model()))
-        self.assertEqual([each() for each in list(map(weakref.ref, ask("k")))], [None])
+        stream = foreground(Table(), lambda _: (yield Model()))
+        self.assertEqual([each() for each in list(map(weakref.ref, stream("k")))], [None])
 
     def test_many_readers_that_come_and_go_see_the_same_items(self):
-        ask = foreground(Table(), lambda _: (yield from range(50)))
+        stream = foreground(Table(), lambda _: (yield from range(50)))
 
         def read(step):
             for count in range(1, 60, step):
-                self.assertEqual(list(itertools.islice(ask("k"), count)), list(range(min(count, 50))))
+                self.assertEqual(list(itertools.islice(stream("k"), count)), list(range(min(count, 50))))
 
         for thread in [Thread(read, step) for step in (1, 2, 3, 5)]:
             thread.result()
@@ -131,45 +131,45 @@ class Leases(Sqlite, unittest.TestCase):
                 started, resumed = threading.Event(), threading.Event()
 
                 @dedupe(table, scope=self.key(), ttl=0, background=background)
-                def ask():
+                def stream():
                     if not started.is_set():
                         started.set()
                         yield from items
                         resumed.wait(PATIENCE)
                     yield "last"
 
-                leader = Thread(list, ask())
+                leader = Thread(list, stream())
                 started.wait(PATIENCE)
-                yield ask
+                yield stream
                 resumed.set()
                 self.assertRaises(Stale, leader.result)
 
     def test_reader_without_items_takes_over(self):
-        for ask in self.hanging([]):
-            self.assertEqual(list(ask()), ["last"])
+        for stream in self.hanging([]):
+            self.assertEqual(list(stream()), ["last"])
 
     def test_reader_with_items_gets_stale_and_can_read_again(self):
-        for ask in self.hanging(["first"]):
-            reader = ask()
+        for stream in self.hanging(["first"]):
+            reader = stream()
             if next(reader) == "first":  # On a slow machine the lease has ended already, and this reader took over.
                 self.assertRaises(Stale, next, reader)
             reader.close()
-            self.assertEqual(list(ask()), ["last"])
+            self.assertEqual(list(stream()), ["last"])
 
 
 class Tasks(Sqlite, unittest.IsolatedAsyncioTestCase):
     def chat(self, table, **options):
         self.words, self.tasks, self.calls = asyncio.Queue(), [], 0
 
-        async def ask(_):
+        async def stream(_):
             self.calls += 1
             while (word := await self.words.get()) is not None:
                 self.tasks.append(asyncio.current_task())
                 yield word
 
-        return foreground(table, ask, **options)
+        return foreground(table, stream, **options)
 
-    def say(self, *words):
+    def feed(self, *words):
         for word in words:
             self.words.put_nowait(word)
 
@@ -183,36 +183,36 @@ class Tasks(Sqlite, unittest.IsolatedAsyncioTestCase):
 
     async def test_first_reader_runs_the_generator_and_the_next_continues(self):
         for table in (Table(completed_ttl=LONG), self.table()):
-            ask = self.chat(table)
-            self.say("a", "b", None)
-            first = ask("k")
+            stream = self.chat(table)
+            self.feed("a", "b", None)
+            first = stream("k")
             await first.__anext__()
-            other = await self.start_reading(ask("k"))
+            other = await self.start_reading(stream("k"))
             await first.aclose()
             self.assertEqual((await other, self.tasks), (["a", "b"], [asyncio.current_task(), other]))
-            self.assertEqual(([word async for word in ask("k")], self.calls), (["a", "b"], 1))
+            self.assertEqual(([word async for word in stream("k")], self.calls), (["a", "b"], 1))
 
     async def test_reader_without_items_starts_again_if_the_first_is_cancelled(self):
-        ask = self.chat(Table())
-        first, other = await self.start_reading(ask("k")), await self.start_reading(ask("k"))
+        stream = self.chat(Table())
+        first, other = await self.start_reading(stream("k")), await self.start_reading(stream("k"))
         first.cancel()
-        self.say("a", None)
+        self.feed("a", None)
         self.assertEqual((await other, self.calls), (["a"], 2))
 
     async def test_reader_with_items_gets_an_error_if_the_first_is_cancelled(self):
-        ask = self.chat(Table(completed_ttl=LONG))
-        self.say("a")
-        first, other = await self.start_reading(ask("k")), await self.start_reading(ask("k"))
+        stream = self.chat(Table(completed_ttl=LONG))
+        self.feed("a")
+        first, other = await self.start_reading(stream("k")), await self.start_reading(stream("k"))
         first.cancel()
         with self.assertRaises(Cancelled):
             await other
-        self.say("b", None)
-        self.assertEqual([word async for word in ask("k")], ["b"])
+        self.feed("b", None)
+        self.assertEqual([word async for word in stream("k")], ["b"])
 
     async def test_refresh_runs_in_the_readers_task(self):
-        ask = self.chat(Table(), ttl=LONG, renew_before=LONG)
-        self.say("old", None, "new", None)
-        self.assertEqual([word async for word in ask("k")] + [word async for word in ask("k")], ["old", "new"])
+        stream = self.chat(Table(), ttl=LONG, renew_before=LONG)
+        self.feed("old", None, "new", None)
+        self.assertEqual([word async for word in stream("k")] + [word async for word in stream("k")], ["old", "new"])
         self.assertEqual(set(self.tasks), {asyncio.current_task()})
 
 

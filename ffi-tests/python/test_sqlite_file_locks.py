@@ -1,4 +1,4 @@
-"""Python's sqlite3 beside a Table: two copies of SQLite in one process, on one file."""
+"""Tests file locking when Python's sqlite3 and a Table open the same file, each with its own copy of SQLite."""
 
 import contextlib
 import os
@@ -11,7 +11,7 @@ from pathlib import Path
 from stores import PATIENCE, Sqlite, Thread
 from support import onceflight, python
 
-# Does what is left to do of the work: the keys come as lines, and each is answered by whether it was.
+# Runs each key that it reads from its input, and prints 1 if it did the work or 0 if it got a replay.
 WORKER = """
 import sys
 from onceflight import Table
@@ -25,7 +25,7 @@ for key in sys.stdin:
 
 WRITER = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=0).execute('BEGIN IMMEDIATE')"
 
-# Forks a child that outlives it, then has itself killed.
+# Forks a child that outlives it, and then waits to be killed.
 PARENT = """
 import os, signal, sys
 from onceflight import Table
@@ -42,7 +42,7 @@ signal.pause()
 
 class TwoCopies(Sqlite, unittest.TestCase):
     def connect(self, **options):
-        """Closed when the block ends, and at once."""
+        """Returns a context manager for a connection that is closed on exit."""
         return contextlib.closing(sqlite3.connect(self.path, isolation_level=None, **options))
 
     def charge(self, key):
@@ -63,8 +63,8 @@ class TwoCopies(Sqlite, unittest.TestCase):
         self.addCleanup(worker.communicate)
         return worker
 
-    def ask(self, worker, key):
-        """Whether another process had to do it."""
+    def run_in_worker(self, worker, key):
+        """Sends a key to the worker, and returns the line that says whether the worker did the work."""
         worker.stdin.write(f"{key}\n")
         worker.stdin.flush()
         return worker.stdout.readline()
@@ -80,7 +80,7 @@ class TwoCopies(Sqlite, unittest.TestCase):
                 keys = [f"order {number}" for number in range(5)]
                 for key in keys:
                     table.run(key, lambda key=key: self.charge(key))
-                    self.assertEqual(self.ask(worker, key), "0\n")
+                    self.assertEqual(self.run_in_worker(worker, key), "0\n")
                 self.assertEqual(self.charged(), keys)
 
     def test_threads_and_processes_do_everything_once(self):
@@ -89,7 +89,7 @@ class TwoCopies(Sqlite, unittest.TestCase):
 
         def others():
             worker = self.worker()
-            return [self.ask(worker, f"other {key}") for key in keys]
+            return [self.run_in_worker(worker, f"other {key}") for key in keys]
 
         def mine(keys):
             for key in keys:
@@ -123,21 +123,21 @@ class TwoCopies(Sqlite, unittest.TestCase):
             self.assertIn("database is locked", err)
 
     def test_a_lock_of_the_table_keeps_sqlite3_out(self):
-        """Whoever changes the journal mode must be alone with the file."""
+        """Changing the journal mode requires an exclusive lock."""
         table = self.table()
         table.run("k", lambda: 1)
         with self.connect(timeout=0) as connection:
             for _ in range(2):
                 with self.assertRaisesRegex(sqlite3.OperationalError, "locked"):
                     connection.execute("PRAGMA journal_mode = DELETE").fetchone()
-                with self.connect() as other:  # closing drops this copy's locks, and only those
+                with self.connect() as other:  # Closing must drop only the locks of Python's copy.
                     other.execute("SELECT * FROM onceflight_records").fetchall()
 
     def descriptors(self):
         names = (f"/proc/self/fd/{number}" for number in os.listdir("/proc/self/fd"))
         return sum(os.path.lexists(name) and os.readlink(name).startswith(self.path) for name in names)
 
-    @unittest.skipUnless(sys.platform == "linux", "it looks into /proc")
+    @unittest.skipUnless(sys.platform == "linux", "needs /proc")
     def test_descriptors_are_kept_for_the_other_copy_and_used_again(self):
         with self.connect() as connection:
             connection.execute("PRAGMA journal_mode = WAL").fetchone()

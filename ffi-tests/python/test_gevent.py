@@ -1,4 +1,4 @@
-"""A waiting green thread, as in gevent, does not block the others."""
+"""Tests that a green thread, as in gevent, does not block the others while it waits."""
 
 import select
 import unittest
@@ -50,7 +50,7 @@ print("done")
 """
 
 
-class Green(Sqlite, unittest.TestCase):
+class GreenThreads(Sqlite, unittest.TestCase):
     def test_wait_yields_to_other_green_threads(self):
         for url in ("memory:", self.url):
             with self.subTest(url), Table(url) as table:
@@ -58,7 +58,7 @@ class Green(Sqlite, unittest.TestCase):
 
                 def switch(*arguments, real=select.select):
                     if not lead.settled:
-                        lead.complete(b"paid")  # as another green thread does
+                        lead.complete(b"paid")  # This stands in for another green thread.
                     return real(*arguments)
 
                 with mock.patch.object(select, "select", switch):
@@ -70,15 +70,15 @@ class Green(Sqlite, unittest.TestCase):
                 self.assertEqual(process.communicate(timeout=PATIENCE), ("{'done'} 1\n", ""))
 
     def test_slow_store_does_not_block_other_green_threads(self):
-        """The lock is let go by another green thread. If that stood still, each call would fail in the end."""
+        """Another green thread releases the database lock. If a call blocked that thread, the call would time out."""
         with self.gevent(SLOW, self.path, LOCKER) as process:
             self.assertEqual(process.communicate(timeout=PATIENCE), ("done\n", ""))
 
     def gevent(self, *arguments):
-        found = wsgi_servers.python()
-        if found is None:
+        interpreter = wsgi_servers.python()
+        if interpreter is None:
             self.skipTest("no gevent")
-        return python("-c", *arguments, program=found)
+        return python("-c", *arguments, program=interpreter)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What test_servers.py has a Celery worker do. The broker is a folder, so it takes no server."""
+"""The Celery task for test_servers.py. The broker is a folder, so no server is needed."""
 
 import os
 import time
@@ -21,7 +21,7 @@ table = Table(f"sqlite:{folder}/once.db")
 
 
 def slow():
-    """The first time longer than its task may take."""
+    """Exceeds the task's time limit on its first run."""
     with open(f"{folder}/runs", "a") as file:
         is_first = file.tell() == 0
         file.write("x")

@@ -1,4 +1,4 @@
-"""``max_completed_bytes`` limits the memory that results keep alive."""
+"""Tests that ``max_completed_bytes`` limits the memory that results keep alive."""
 
 import gc
 import logging
@@ -53,8 +53,8 @@ def indexed(wrap):
 
 class Limits(unittest.TestCase):
     def assert_limit_holds(self, work, outside=lambda: 0):
-        """By what Python has allocated, and by what a library has ``outside`` of that."""
-        work()  # what it imports doesn't count
+        """Compares the limit with Python's allocations plus the native allocations that ``outside`` reports."""
+        work()  # The first call may import modules, which must not be measured.
         gc.collect()
         tracemalloc.start()
         self.addCleanup(tracemalloc.stop)
@@ -65,9 +65,9 @@ class Limits(unittest.TestCase):
                 if len(table._objects) < key * 0.8:
                     break
             gc.collect()
-            kept = tracemalloc.get_traced_memory()[0] + outside() - before
+            retained = tracemalloc.get_traced_memory()[0] + outside() - before
             tracemalloc.stop()
-            self.assertAlmostEqual(kept / LIMIT, 1, delta=0.2)
+            self.assertAlmostEqual(retained / LIMIT, 1, delta=0.2)
         self.assertEqual((table._objects.bytes, table._objects._blocks), (0, {}))
 
 
@@ -144,10 +144,10 @@ class Objects(Limits):
 class Libraries(unittest.TestCase):
     def test_numpy_and_pandas_results_are_measured(self):
         if python() is None:
-            self.skipTest("no environment for them")
+            self.skipTest("the test packages are not installed")
         environment = dict(os.environ, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHONPATH=str(ROOT / "python"))
-        environment["OPENBLAS_NUM_THREADS"] = "1"  # numpy's other threads would only spin
-        command = [python(), str(HERE / "data_cases.py")]
+        environment["OPENBLAS_NUM_THREADS"] = "1"  # Otherwise numpy's extra threads would spin.
+        command = [python(), str(HERE / "dataframe_cases.py")]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=5 * PATIENCE)
         self.assertEqual(done.returncode, 0, done.stderr)
 

@@ -24,7 +24,7 @@ FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 
 
 def flask_site():
-    """The app is loaded before the server forks, so the workers must not inherit a connection."""
+    """Loads the Flask example. The server forks afterwards, so the workers must not inherit a connection."""
     app = example("flask_site", "app")
     with app.app_context():
         app.extensions["sqlalchemy"].engine.dispose()
@@ -43,7 +43,7 @@ def example(folder, module):
 
 
 def choose_bank(bank):
-    """Changes an example's bank as $SHOP_BANK says. It has to be called before the example's views are imported."""
+    """Patches an example's bank according to $SHOP_BANK. Call it before the example's views are imported."""
     from onceflight._once import leases
     from onceflight._once.policy import Policy
 
@@ -61,8 +61,10 @@ def choose_bank(bank):
 
 
 class Unreliable:
-    """A bank that replays its first result for each key, including a decline, and loses 5% of its responses. The first
-    charge for every tenth order also kills the worker, along with whatever its other threads are doing."""
+    """A bank that replays its first result for each key, including a decline, and loses 5% of its responses.
+
+    The first charge for every tenth order also kills the worker, including its other threads.
+    """
 
     def __init__(self, bank, honours_keys):
         self.bank, self.inner, self.honours_keys = bank, bank.charge, honours_keys
@@ -106,34 +108,35 @@ def workers(server):
     return [int(pid) for pid in children if b"resource_tracker" not in Path(f"/proc/{pid}/cmdline").read_bytes()]
 
 
-def ask(port, method, path, headers, body=b""):
+def send(port, method, path, headers, body=b""):
     """Retries a request until it gets a final response."""
-    until = time.monotonic() + PATIENCE
-    while time.monotonic() < until:
+    deadline = time.monotonic() + PATIENCE
+    while time.monotonic() < deadline:
         connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
         try:
             connection.request(method, path, body, headers)
-            answer = connection.getresponse()
-            text = answer.read().decode()
-            if answer.status != 503 and not ("in-progress" in text and answer.status == 409):
-                return answer.status, text
-        except (OSError, http.client.HTTPException):  # its worker was killed, or isn't there yet
+            response = connection.getresponse()
+            text = response.read().decode()
+            if response.status != 503 and not ("in-progress" in text and response.status == 409):
+                return response.status, text
+        except (OSError, http.client.HTTPException):  # The worker was killed, or hasn't started yet.
             time.sleep(0.02)
         finally:
             connection.close()
-    raise AssertionError(f"{path} isn't answered")
+    raise AssertionError(f"{path} never got a final response")
 
 
-def until_grown(file, size):
+def wait_for_charge(file, size):
     """Waits for a new charge."""
     until(lambda: file.stat().st_size > size, "a charge")
 
 
-def storm(server, charges, order):
-    """Has ``order(number)`` send each order twice at once, and kills the worker that is at it, at any moment after its
-    charge. Returns the final statuses of each order, and how often each one was charged.
+def order_while_killing_workers(server, charges, order):
+    """Calls ``order(number)`` twice concurrently for each order, and kills a random worker shortly after each charge.
+
+    Returns the final statuses of each order, and the number of charges for each.
     """
-    chance, done = random.Random(SEED), threading.Event()
+    rng, done = random.Random(SEED), threading.Event()
     charges.touch()
 
     def kill():
@@ -144,9 +147,9 @@ def storm(server, charges, order):
                 time.sleep(0.002)
                 continue
             seen = size
-            time.sleep(chance.random() * 0.1)
+            time.sleep(rng.random() * 0.1)
             with contextlib.suppress(FileNotFoundError, ProcessLookupError, IndexError):
-                os.kill(chance.choice(workers(server)), signal.SIGKILL)
+                os.kill(rng.choice(workers(server)), signal.SIGKILL)
 
     killer = Thread(kill)
     try:

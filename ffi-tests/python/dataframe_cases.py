@@ -1,4 +1,4 @@
-"""Arrays and dataframes as keys and results. test_sizes.py runs this with numpy, pandas and pyarrow."""
+"""Tests numpy arrays and pandas dataframes as keys and results. test_memory_limit.py runs this file."""
 
 import gc
 import unittest
@@ -7,7 +7,7 @@ import warnings
 import numpy
 import pandas
 import pyarrow
-from test_sizes import LENGTH, Item, Limits
+from test_memory_limit import LENGTH, Item, Limits
 
 from onceflight import Table
 from onceflight._values.names import encode_argument, to_name
@@ -82,5 +82,5 @@ class Results(Sqlite, unittest.TestCase):
 
 
 if __name__ == "__main__":
-    gc.freeze()  # each collection would walk through all of pandas
+    gc.freeze()  # Otherwise each collection would traverse all of pandas.
     unittest.main()

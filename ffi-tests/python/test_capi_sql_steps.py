@@ -1,4 +1,4 @@
-"""Steps that a caller runs on its own connection: what a binding can get wrong."""
+"""Tests the C functions that generate SQL for the caller's own connection, including their misuse by a binding."""
 
 import contextlib
 import sqlite3
@@ -15,9 +15,9 @@ class Value(Structure):
 
 
 @contextlib.contextmanager
-def made(database, verb, **arguments):
+def new_steps(database, operation, **arguments):
     steps = c_void_p()
-    assert api.steps_new(database, verb, byref(steps)) == OK
+    assert api.steps_new(database, operation, byref(steps)) == OK
     for name, value in arguments.items():
         put(steps, value, name.encode())
     try:
@@ -42,9 +42,9 @@ def values(steps):
 
 
 class Steps(unittest.TestCase):
-    def test_numbers_may_come_as_digits(self):
-        def run(verb, **arguments):
-            with made(b"sqlite", verb, **arguments) as steps:
+    def test_integer_columns_may_be_passed_as_text(self):
+        def run(operation, **arguments):
+            with new_steps(b"sqlite", operation, **arguments) as steps:
                 count = 0
                 while (code := api.steps_next(steps, count)) == PENDING:
                     cursor = connection.execute(api.steps_sql(steps).decode(), values(steps))
@@ -63,9 +63,9 @@ class Steps(unittest.TestCase):
             replayed = run(b"claim", key=b"k")
             self.assertEqual([replayed[name] for name in ("outcome", "status", "body")], [b"completed", 201, b"\0\xff"])
 
-    def test_after_a_failure_a_claim_leaves_the_line(self):
-        """MySQL keeps such a lock over a rollback, and each later claim of the key would wait ten seconds."""
-        with made(b"mysql", b"claim", key=b"k") as steps:
+    def test_failed_claim_releases_its_named_lock(self):
+        """MySQL keeps a named lock across a rollback, so each later claim of the key would wait ten seconds."""
+        with new_steps(b"mysql", b"claim", key=b"k") as steps:
             self.assertEqual(api.steps_next(steps, 0), PENDING)
             self.assertIn(b"GET_LOCK", api.steps_sql(steps))
             for column in 1, 0:
@@ -74,17 +74,17 @@ class Steps(unittest.TestCase):
             self.assertIn(b"RELEASE_LOCK", api.steps_sql(steps))
             self.assertEqual([api.steps_next(steps, 1), api.steps_next(steps, 0)], [E_STORE, E_INVALID])
 
-    def test_what_is_wrong_is_an_error(self):
+    def test_invalid_arguments_and_rows_return_errors(self):
         steps = c_void_p()
         self.assertEqual(api.steps_new(b"oracle", b"claim", byref(steps)), E_UNSUPPORTED)
         self.assertEqual(api.steps_new(b"sqlite", b"pay", byref(steps)), E_INVALID)
         self.assertEqual(api.steps_new(None, b"claim", byref(steps)), E_NULL)
         self.assertEqual([api.steps_next(None, 0), api.steps_get(None, 0, byref(Value()))], [E_NULL, E_NULL])
         for arguments in {}, {"key": 7}, {"key": b"k", "fingerprnt": b"tea"}, {"key": b"k", "lease": -1}:
-            with made(b"postgres", b"claim", **arguments) as steps:
+            with new_steps(b"postgres", b"claim", **arguments) as steps:
                 self.assertEqual(api.steps_next(steps, 0), E_INVALID, arguments)
         for columns, count, code in (3, 2, E_INVALID), (3, 0, E_INVALID), (3, 1, E_STORE):
-            with made(b"postgres", b"claim", key=b"k") as steps:
+            with new_steps(b"postgres", b"claim", key=b"k") as steps:
                 self.assertEqual(api.steps_put(steps, None, 9, 0, None, 0), E_INVALID)
                 self.assertEqual(api.steps_next(steps, 0), PENDING)
                 for _ in range(columns):

@@ -1,4 +1,4 @@
-"""The shared test suite of ``onceflight.httpx`` and ``onceflight.requests``."""
+"""The test server, client wrappers and shared tests of ``onceflight.httpx`` and ``onceflight.requests``."""
 
 import asyncio
 import contextlib
@@ -23,46 +23,47 @@ PATIENCE = 60
 
 
 class Server(ThreadingHTTPServer):
-    """Answers what a test says, once the test lets it."""
+    """Records each request, and blocks it until the test has queued a response."""
 
     request_queue_size = 128
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
-        self.asked, self.answers = [], []
+        self.received, self.queued = [], []
         self.changed = threading.Condition()
         self.url = f"http://127.0.0.1:{self.server_port}"
         threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
 
     def handle_error(self, request, client_address):
-        """A client that has left isn't the server's error."""
+        """Ignores errors, because clients disconnect on purpose."""
 
-    def answer(self, status=200, body=b"", **headers):
-        """One more request gets this. Status 0: its connection breaks. A queue as body is sent piece by piece, until it
-        has b"".
+    def respond(self, status=200, body=b"", **headers):
+        """Queues the response to one request.
+
+        Status 0 closes the connection instead. If the body is a queue, its items are sent as chunks until one is empty.
         """
         with self.changed:
-            self.answers.append((status, body, headers))
+            self.queued.append((status, body, headers))
             self.changed.notify_all()
 
     def wait_for(self, count):
         with self.changed:
-            assert self.changed.wait_for(lambda: len(self.asked) >= count, PATIENCE), self.asked
-            return self.asked
+            assert self.changed.wait_for(lambda: len(self.received) >= count, PATIENCE), self.received
+            return self.received
 
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
-    disable_nagle_algorithm = True  # else each body waits 40 ms behind its head
+    disable_nagle_algorithm = True  # Otherwise each body is delayed by 40 ms.
 
-    def work(self):
+    def handle_any(self):
         server = self.server
         body = self.rfile.read(int(self.headers.get("content-length", 0)))
         with server.changed:
-            server.asked.append((self.command, self.path, self.headers, body))
+            server.received.append((self.command, self.path, self.headers, body))
             server.changed.notify_all()
-            server.changed.wait_for(lambda: server.answers)
-            status, body, headers = server.answers.pop(0)
+            server.changed.wait_for(lambda: server.queued)
+            status, body, headers = server.queued.pop(0)
         if not status:
             self.close_connection = True
             return
@@ -78,15 +79,15 @@ class Handler(BaseHTTPRequestHandler):
         if self.command != "HEAD":
             self.wfile.write(body)
 
-    def stream(self, pieces):
+    def stream(self, chunks):
         self.send_header("transfer-encoding", "chunked")
         self.end_headers()
-        piece = None
-        while piece != b"":
-            piece = pieces.get(timeout=PATIENCE)
-            self.wfile.write(b"%x\r\n%b\r\n" % (len(piece), piece))
+        chunk = None
+        while chunk != b"":
+            chunk = chunks.get(timeout=PATIENCE)
+            self.wfile.write(b"%x\r\n%b\r\n" % (len(chunk), chunk))
 
-    do_GET = do_HEAD = do_POST = do_PUT = do_PATCH = do_DELETE = do_OPTIONS = work
+    do_GET = do_HEAD = do_POST = do_PUT = do_PATCH = do_DELETE = do_OPTIONS = handle_any
 
     def log_message(self, *arguments):
         pass
@@ -107,7 +108,7 @@ class Httpx:
 
 
 class AsyncHttpx:
-    """Each request in a loop's task, asked for from a thread."""
+    """Runs each request as a task on a background event loop, so that threads can call it."""
 
     timeout_errors = httpx.TimeoutException
     errors = httpx.TransportError
@@ -150,7 +151,7 @@ class Requests:
 
 
 class Case:
-    """For a TestCase with the ``kind`` of its client."""
+    """A mixin for a TestCase whose ``kind`` is a client wrapper."""
 
     def setUp(self):
         self.server = Server()
@@ -162,15 +163,15 @@ class Case:
         self.addCleanup(client.close)
         return client
 
-    def crowd(self, client, count, *request, **arguments):
-        """So many callers at once: what each gets. The caller answers once all but one wait."""
+    def send_concurrently(self, client, count, *request, **arguments):
+        """Sends identical requests concurrently, and returns their futures once all but the leader are waiting."""
         pool = ThreadPoolExecutor(count)
         self.addCleanup(pool.shutdown)
         callers = [pool.submit(client.send, *request, **arguments) for _ in range(count)]
         table = self.coalesce_of(client).table
-        until = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + PATIENCE
         while table.stats().waiting < count - 1:
-            self.assertLess(time.monotonic(), until)
+            self.assertLess(time.monotonic(), deadline)
             time.sleep(0.001)
         return callers
 
@@ -183,17 +184,17 @@ class Case:
         for limit in (0.5, 2, 8):
             client = self.client(**{option: limit})
             for status in statuses:
-                self.server.answer(status, retry_after="0")
+                self.server.respond(status, retry_after="0")
             start = time.monotonic()
             try:
                 client.send("POST", self.server.url, content=b"100", headers={"Idempotency-Key": "order-7"})
             except client.timeout_errors:
                 self.assertLess(time.monotonic() - start, PATIENCE / 2)
-                self.server.answer()  # This ends the handler of the abandoned request.
+                self.server.respond()  # This ends the handler of the abandoned request.
                 return
             max_backoff = 0.05 * 2 ** (len(statuses) - 1)
             self.assertGreaterEqual(time.monotonic() - start + max_backoff, limit, "the client gave up early")
-            self.server.answers.clear()
+            self.server.queued.clear()
         self.fail("the request never timed out")
 
     def coalesce_of(self, client):
@@ -205,78 +206,78 @@ class Case:
 class Clients(Case):
     def test_identical_requests_are_sent_once(self):
         client = self.client()
-        callers = self.crowd(client, 8, "POST", self.server.url + "/orders", content=b"one")
-        self.server.answer(201, b"done", x_order="7", set_cookie="a=1")
+        callers = self.send_concurrently(client, 8, "POST", self.server.url + "/orders", content=b"one")
+        self.server.respond(201, b"done", x_order="7", set_cookie="a=1")
         for caller in callers:
             response = caller.result()
             self.assertEqual((response.status_code, response.content), (201, b"done"))
             self.assertEqual((response.headers["x-order"], response.cookies["a"]), ("7", "1"))
-        self.assertEqual(len(self.server.asked), 1)
+        self.assertEqual(len(self.server.received), 1)
 
-    def test_the_second_click_is_not_sent(self):
+    def test_duplicate_post_is_replayed_within_mutation_ttl(self):
         client = self.client(mutation_ttl=3600)
-        self.server.answer(201, b"paid", cache_control="no-store")
+        self.server.respond(201, b"paid", cache_control="no-store")
         for _ in range(2):
             self.assertEqual(client.send("POST", self.server.url, content=b"100").content, b"paid")
-        self.server.answer(201, b"another")
+        self.server.respond(201, b"another")
         with alone():
             self.assertEqual(client.send("POST", self.server.url, content=b"100").content, b"another")
-        for body in (b"1", b"2"):  # what only reads is sent each time
-            self.server.answer(200, body)
+        for body in (b"1", b"2"):  # A read isn't cached by default.
+            self.server.respond(200, body)
             self.assertEqual(client.send("GET", self.server.url).content, body)
 
     def test_a_limit_may_be_raised_later(self):
         client = self.client(max_request=10, max_response=10)
         coalesce = self.coalesce_of(client)
         coalesce.max_request = coalesce.max_response = 64 << 20
-        self.server.answer(201, b"y" * (20 << 20))
+        self.server.respond(201, b"y" * (20 << 20))
         response = client.send("POST", self.server.url, content=b"x" * (4 << 20))
         self.assertEqual((response.status_code, len(response.content)), (201, 20 << 20))
 
-    def test_requests_choose_their_options(self):
+    def test_options_can_be_set_per_request(self):
         client = self.client(enabled=False, profiles={"slow": Options(ttl=3600)})
         for body in (b"1", b"2"):
-            self.server.answer(200, body)
+            self.server.respond(200, body)
             self.assertEqual(client.send("GET", self.server.url).content, body)
         for options in ({"profile": "slow"}, {"ttl": 3600, "key": "report"}):
-            self.server.answer(200, b"kept")
+            self.server.respond(200, b"kept")
             for user in ("ada", "ada" if "profile" in options else "bob"):
                 with wish(**options), wish(wait=5):
                     response = client.send("GET", self.server.url, headers={"Authorization": user})
                     self.assertEqual(response.content, b"kept")
-        self.assertEqual(len(self.server.asked), 4)
+        self.assertEqual(len(self.server.received), 4)
         with wish(profile="fast"), self.assertRaisesRegex(ValueError, "fast"):
             client.send("GET", self.server.url)
 
     def test_redirect_is_followed_under_an_explicit_key(self):
         client = self.client(mutation_ttl=3600)
         follow = {} if isinstance(client, Requests) else {"follow_redirects": True}
-        self.server.answer(303, location="/receipt")
-        self.server.answer(200, b"a receipt")
+        self.server.respond(303, location="/receipt")
+        self.server.respond(200, b"a receipt")
         with wish(key="order 7"):
             response = client.send("POST", self.server.url + "/orders", content=b"100", **follow)
         self.assertEqual(response.content, b"a receipt")
 
     def test_failing_on_event_does_not_lose_the_response(self):
         def fail(event):
-            raise client.errors("the metrics are away")
+            raise client.errors("the metrics server is unavailable")
 
         client = self.client(on_event=fail)
-        self.server.answer(201, b"paid")
+        self.server.respond(201, b"paid")
         with self.assertLogs("onceflight"):
-            named = {"Idempotency-Key": "order-7/payment"}
-            self.assertEqual(client.send("POST", self.server.url, headers=named).content, b"paid")
-        self.assertEqual(len(self.server.asked), 1)
+            keyed = {"Idempotency-Key": "order-7/payment"}
+            self.assertEqual(client.send("POST", self.server.url, headers=keyed).content, b"paid")
+        self.assertEqual(len(self.server.received), 1)
 
     def test_each_finished_request_emits_an_event(self):
         events = []
         client = self.client(mutation_ttl=3600, max_response=100, on_event=events.append)
         for body in (b"100", b"100", b"200"):
-            self.server.answer(201, b"paid" if body == b"100" else b"a receipt" * 100)
+            self.server.respond(201, b"paid" if body == b"100" else b"a receipt" * 100)
             client.send("POST", self.server.url, content=body)
             if len(events) == 2:
-                self.server.answers.clear()
-        self.server.answer(0)
+                self.server.queued.clear()
+        self.server.respond(0)
         with self.assertRaises(client.errors):
             client.send("POST", self.server.url, content=b"300")
         self.assertEqual([event.kind for event in events], ["led", "replayed", "declined", "failed"])
@@ -284,25 +285,25 @@ class Clients(Case):
 
     def test_keyed_request_is_retried_until_it_gets_a_response(self):
         client = self.client()
-        self.server.answer(0)
-        self.server.answer(503, retry_after="0")
-        self.server.answer(201, b"paid")
-        named = {"Idempotency-Key": "order-7/payment"}
-        self.assertEqual(client.send("POST", self.server.url, content=b"100", headers=named).content, b"paid")
-        keys = [headers["idempotency-key"] for _, _, headers, _ in self.server.asked]
+        self.server.respond(0)
+        self.server.respond(503, retry_after="0")
+        self.server.respond(201, b"paid")
+        keyed = {"Idempotency-Key": "order-7/payment"}
+        self.assertEqual(client.send("POST", self.server.url, content=b"100", headers=keyed).content, b"paid")
+        keys = [headers["idempotency-key"] for _, _, headers, _ in self.server.received]
         self.assertEqual(keys, ["order-7/payment"] * 3)
 
     def test_permanent_rejection_is_not_retried(self):
         client = self.client()
         for problem in "outcome-unknown", "response-not-kept":
             body = b'{"type": "urn:onceflight:problem:%s", "status": 409}' % problem.encode()
-            self.server.answer(409, body, content_type="application/problem+json", retry_after="0")
+            self.server.respond(409, body, content_type="application/problem+json", retry_after="0")
             response = client.send("POST", self.server.url, content=b"100", headers={"Idempotency-Key": problem})
             self.assertEqual((response.status_code, response.content), (409, body))
-        self.assertEqual(len(self.server.asked), 2)
+        self.assertEqual(len(self.server.received), 2)
         for body in b'{"type": "urn:onceflight:problem:request-in-progress"}', b"null", b"no json":
-            self.server.answer(409, body, content_type="application/problem+json", retry_after="0")
-            self.server.answer(201)
+            self.server.respond(409, body, content_type="application/problem+json", retry_after="0")
+            self.server.respond(201)
             response = client.send("POST", self.server.url, content=body, headers={"Idempotency-Key": "in progress"})
             self.assertEqual(response.status_code, 201)
 
@@ -310,27 +311,27 @@ class Clients(Case):
         self.assert_limit_ends_request("retry_for", [503])
 
     def test_idempotency_key_identifies_the_operation(self):
-        """Catches a second click that is sent, since its request id is another, and a receipt for another order."""
+        """A different request ID must not cause a second request, and a different key must not get a replay."""
         client = self.client(mutation_ttl=PATIENCE)
         for order, receipt in ("order-7", b"first"), ("order-8", b"second"):
-            self.server.answer(201, receipt)
-            for click in "12":
-                headers = {"Idempotency-Key": order, "X-Request-Id": click}
-                had = client.send("POST", self.server.url, content=b"100", headers=headers)
-                self.assertEqual(had.content, receipt)
-        self.assertEqual(len(self.server.asked), 2)
+            self.server.respond(201, receipt)
+            for request_id in "12":
+                headers = {"Idempotency-Key": order, "X-Request-Id": request_id}
+                response = client.send("POST", self.server.url, content=b"100", headers=headers)
+                self.assertEqual(response.content, receipt)
+        self.assertEqual(len(self.server.received), 2)
 
     def test_request_without_a_key_is_sent_once(self):
         client = self.client()
-        self.server.answer(0)
+        self.server.respond(0)
         with self.assertRaises(client.errors):
             client.send("POST", self.server.url, content=b"100")
-        self.assertEqual(len(self.server.asked), 1)
+        self.assertEqual(len(self.server.received), 1)
 
     def test_generator_body_is_never_resent_partially(self):
         client = self.client()
-        self.server.answer(0)
-        self.server.answer(201)
+        self.server.respond(0)
+        self.server.respond(201)
 
         def body():
             yield b"100 cents"
@@ -340,51 +341,51 @@ class Clients(Case):
 
         content = async_body() if isinstance(client, AsyncHttpx) else body()
         headers = {"Idempotency-Key": "order-7/payment", "Content-Length": "9"}
-        with contextlib.suppress(client.errors):  # of one that can't be sent again
+        with contextlib.suppress(client.errors):  # The client may raise, because a generator can't be sent again.
             client.send("POST", self.server.url, content=content, headers=headers)
-        self.assertEqual({body for *_, body in self.server.asked}, {b"100 cents"})
+        self.assertEqual({body for *_, body in self.server.received}, {b"100 cents"})
 
-    def test_long_bodies_are_sent_and_repeated(self):
+    def test_large_bodies_are_sent_and_retried(self):
         client = self.client()
-        named = {"Idempotency-Key": "order-7/payment"}
+        keyed = {"Idempotency-Key": "order-7/payment"}
         for size in (100_000, 2_000_000):
-            self.server.answer(503, retry_after="0")
-            self.server.answer(201)
-            response = client.send("POST", self.server.url, content=b"x" * size, headers=named)
+            self.server.respond(503, retry_after="0")
+            self.server.respond(201)
+            response = client.send("POST", self.server.url, content=b"x" * size, headers=keyed)
             self.assertEqual(response.status_code, 201)
-            self.assertEqual([len(body) for *_, body in self.server.asked[-2:]], [size, size])
+            self.assertEqual([len(body) for *_, body in self.server.received[-2:]], [size, size])
 
     def test_clients_share_nothing_with_each_other(self):
         coalesce = Coalesce(mutation_ttl=3600)
         for number in range(2):
-            self.server.answer(201, b"%d" % number, set_cookie=f"session={number}")
+            self.server.respond(201, b"%d" % number, set_cookie=f"session={number}")
             response = self.client(coalesce).send("POST", self.server.url, content=b"start")
             self.assertEqual(response.content, b"%d" % number)
 
-    def test_a_connection_that_breaks_within_the_body_is_repeated(self):
+    def test_truncated_response_is_retried(self):
         client = self.client()
-        named = {"Idempotency-Key": "order-7/payment"}
-        for size in (0, 2_000_000):  # the longer one isn't shared
-            self.server.answer(201, b"cut off", content_length="100", connection="close")
-            self.server.answer(201, b"paid")
-            response = client.send("POST", self.server.url, headers=named, content=b"x" * size)
+        keyed = {"Idempotency-Key": "order-7/payment"}
+        for size in (0, 2_000_000):  # The larger request isn't shared.
+            self.server.respond(201, b"cut off", content_length="100", connection="close")
+            self.server.respond(201, b"paid")
+            response = client.send("POST", self.server.url, headers=keyed, content=b"x" * size)
             self.assertEqual(response.content, b"paid")
 
     def test_retry_after_is_respected(self):
         client = self.client()
-        named = {"Idempotency-Key": "order-7/payment"}
+        keyed = {"Idempotency-Key": "order-7/payment"}
         for after in ("3600", "Tue, 31 Dec 2199 23:59:59 GMT"):
-            self.server.answer(429, retry_after=after)
-            self.assertEqual(client.send("POST", self.server.url, headers=named).status_code, 429)
+            self.server.respond(429, retry_after=after)
+            self.assertEqual(client.send("POST", self.server.url, headers=keyed).status_code, 429)
 
     def test_followers_share_the_error_of_a_possibly_executed_request(self):
         client = self.client()
-        callers = self.crowd(client, 4, "POST", self.server.url, content=b"100")
-        self.server.answer(0)
+        callers = self.send_concurrently(client, 4, "POST", self.server.url, content=b"100")
+        self.server.respond(0)
         for caller in callers:
             with self.assertRaises(client.errors):
                 caller.result()
-        self.assertEqual(len(self.server.asked), 1)
+        self.assertEqual(len(self.server.received), 1)
 
     def test_each_caller_has_its_own_timeout(self):
         client = self.client()
@@ -392,9 +393,9 @@ class Clients(Case):
         self.server.wait_for(1)
         with self.assertRaises(client.timeout_errors):
             client.send("GET", self.server.url, timeout=0.02)
-        self.server.answer(200, b"a page")
+        self.server.respond(200, b"a page")
         self.assertEqual(first.result().content, b"a page")
-        self.assertEqual(len(self.server.asked), 1)
+        self.assertEqual(len(self.server.received), 1)
 
     def test_follower_resends_after_the_leader_times_out(self):
         client = self.client()
@@ -402,28 +403,28 @@ class Clients(Case):
         self.addCleanup(pool.shutdown)
         # Only the read may time out, because the request must reach the server.
         timeout = (PATIENCE, 0.3) if isinstance(client, Requests) else httpx.Timeout(PATIENCE, read=0.3)
-        hasty = pool.submit(client.send, "GET", self.server.url, timeout=timeout)
+        impatient = pool.submit(client.send, "GET", self.server.url, timeout=timeout)
         self.server.wait_for(1)
         patient = pool.submit(client.send, "GET", self.server.url)
         self.server.wait_for(2)
-        self.server.answer(200, b"a page")
-        self.server.answer(200, b"a page")
+        self.server.respond(200, b"a page")
+        self.server.respond(200, b"a page")
         with self.assertRaises(client.timeout_errors):
-            hasty.result()
+            impatient.result()
         self.assertEqual(patient.result().content, b"a page")
 
-    def test_people_with_other_cookies_share_nothing(self):
+    def test_clients_with_different_cookies_share_nothing(self):
         coalesce = Coalesce(ttl=3600)
         people = {name: self.client(coalesce) for name in ("ada", "bob")}
         for name, client in people.items():
-            self.server.answer(200, set_cookie=f"session={name}")
+            self.server.respond(200, set_cookie=f"session={name}")
             client.send("POST", self.server.url + "/login", content=name.encode())
         for name, client in people.items():
-            self.server.answer(200, name.encode())
+            self.server.respond(200, name.encode())
             for _ in range(2):
                 self.assertEqual(client.send("GET", self.server.url + "/me").content, name.encode())
 
-    def test_each_response_is_the_same_with_and_without_it(self):
+    def test_responses_match_those_of_a_plain_client(self):
         zipped = gzip.compress(b"a page")
         plain, coalescing = self.kind(), self.client(max_response=100)
         self.addCleanup(plain.close)
@@ -441,7 +442,7 @@ class Clients(Case):
         for number, (method, status, body, headers) in enumerate(responses):
             seen = []
             for client in (plain, coalescing):
-                self.server.answer(status, body, **headers)
+                self.server.respond(status, body, **headers)
                 response = client.send(method, f"{self.server.url}/{number}?b=c")
                 seen.append(
                     (response.status_code, dict(response.headers), str(response.url), response.content, response.text)

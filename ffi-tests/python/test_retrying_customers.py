@@ -1,6 +1,6 @@
 """200 retrying customers pay in each example application, while workers are killed and the bank loses responses.
 
-`pytest --all` runs this file. `killed.Unreliable` is the bank.
+`pytest --all` runs this file. `crash_harness.Unreliable` is the bank.
 """
 
 import base64
@@ -19,16 +19,16 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
-import killed
+import crash_harness
 from test_django import PATH
-from test_servers import Place
+from test_servers import ProcessCase
 
 from onceflight._once import recovery
 from onceflight._once.records import Records
 
 from stores import ALL, PATIENCE
 
-AT_ONCE = 8
+CONCURRENCY = 8
 DECLINED, GOOD = "0000", "4242"
 
 
@@ -38,13 +38,15 @@ class Client:
         cookies = urllib.request.HTTPCookieProcessor(http.cookiejar.CookieJar())
         self.opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), cookies)
 
-    def until_answered(self, path, request=lambda: (None, {})):
-        """Sends what `request` returns until the response is final, and returns its text."""
+    def send_until_final(self, path, request=lambda: (None, {})):
+        """Sends the body and headers that `request()` returns until the response is final, and returns its text."""
         deadline = time.monotonic() + 4 * PATIENCE
         while time.monotonic() < deadline:
             try:
-                with self.opener.open(urllib.request.Request(self.url + path, *request()), timeout=PATIENCE) as answer:
-                    return answer.read().decode()
+                with self.opener.open(
+                    urllib.request.Request(self.url + path, *request()), timeout=PATIENCE
+                ) as response:
+                    return response.read().decode()
             except urllib.error.HTTPError as error:
                 if error.code < 500 and error.headers["Onceflight-Problem"] != "in-progress":
                     return error.read().decode()
@@ -56,18 +58,22 @@ class Client:
     def post(self, path, request, *, is_new_each_time):
         """Retries either the same request, or a new one with a new key, as after reloading the form."""
         first = request()
-        return self.until_answered(path, request if is_new_each_time else lambda: first)
+        return self.send_until_final(path, request if is_new_each_time else lambda: first)
 
     def form(self, path, **fields):
-        hidden = dict(re.findall(r'<input type="hidden" name="(.*?)" value="(.*?)"', self.until_answered(path)))
+        hidden = dict(re.findall(r'<input type="hidden" name="(.*?)" value="(.*?)"', self.send_until_final(path)))
         return urllib.parse.urlencode({**hidden, **fields}).encode(), {}
 
 
-@unittest.skipUnless(ALL, "it takes minutes; pytest --all has it")
-class Shop(Place):
+@unittest.skipUnless(ALL, "takes minutes; needs pytest --all")
+class Shop(ProcessCase):
     def run_customers(self, count, bank):
         """Returns the number of charges for each order."""
-        self.port, self.database, charges = killed.free_port(), self.folder / "shop.db", self.folder / "charges.txt"
+        self.port, self.database, charges = (
+            crash_harness.free_port(),
+            self.folder / "shop.db",
+            self.folder / "charges.txt",
+        )
         self.serve(SHOP_CHARGES=str(charges), SHOP_BANK=bank, SHOP_BANK_SECONDS="0.02")
 
         def customer(number):
@@ -77,12 +83,14 @@ class Shop(Place):
                 last = self.pay(client, order, card, is_new_each_time=number % 2 == 0)
             return last
 
-        with ThreadPoolExecutor(AT_ONCE) as pool:
+        with ThreadPoolExecutor(CONCURRENCY) as pool:
             self.last_pages = list(pool.map(customer, range(count)))
         return Counter(int(line.split()[1]) for line in charges.read_text().splitlines())
 
     def gunicorn(self, app, **settings):
-        command = f"python -m gunicorn --preload --bind 127.0.0.1:{self.port} --workers 3 --threads 3 killed:{app}()"
+        command = (
+            f"python -m gunicorn --preload --bind 127.0.0.1:{self.port} --workers 3 --threads 3 crash_harness:{app}()"
+        )
         self.start(*command.split(), **settings)
 
     def test_every_order_is_paid_and_charged_once(self):
@@ -107,9 +115,9 @@ class Django(Shop):
         page = client.post("/", lambda: client.form("/", books=1, email="a@example.com"), is_new_each_time=False)
         return int(re.search(r"Order (\d+)", page)[1])
 
-    def pay(self, client, order, card, **how):
+    def pay(self, client, order, card, **options):
         # The hidden fields come from the front page, because the page of an order loses its form once it is paid.
-        return client.post(f"/orders/{order}/pay/", lambda: client.form("/", card=card), **how)
+        return client.post(f"/orders/{order}/pay/", lambda: client.form("/", card=card), **options)
 
 
 class Flask(Shop):
@@ -122,8 +130,8 @@ class Flask(Shop):
         page = client.post("/", lambda: client.form("/", tickets=1), is_new_each_time=False)
         return int(re.search(r"Order (\d+)", page)[1])
 
-    def pay(self, client, order, card, **how):
-        return client.post(f"/orders/{order}/pay", lambda: client.form(f"/orders/{order}", card=card), **how)
+    def pay(self, client, order, card, **options):
+        return client.post(f"/orders/{order}/pay", lambda: client.form(f"/orders/{order}", card=card), **options)
 
     def test_a_bank_that_ignores_keys_charges_twice(self):
         """Shows that the faults of these tests can cause a double charge."""
@@ -135,8 +143,9 @@ class FastApi(Shop):
 
     def serve(self, **settings):
         settings["DATABASE_URL"] = f"sqlite:///{self.database}"
-        self.start("python", "-c", "import killed; killed.fastapi_orders()", **settings).wait()  # creates the tables
-        command = f"python -m uvicorn --port {self.port} --workers 3 --factory killed:fastapi_orders"
+        # Loading the app creates the tables.
+        self.start("python", "-c", "import crash_harness; crash_harness.fastapi_orders()", **settings).wait()
+        command = f"python -m uvicorn --port {self.port} --workers 3 --factory crash_harness:fastapi_orders"
         self.start(*command.split(), **settings)
 
     def request(self, **fields):
@@ -147,8 +156,8 @@ class FastApi(Shop):
     def order(self, client):
         return json.loads(client.post("/orders", lambda: self.request(article="lamp"), is_new_each_time=False))["order"]
 
-    def pay(self, client, order, card, **how):
-        return client.post(f"/orders/{order}/pay", lambda: self.request(card=card), **how)
+    def pay(self, client, order, card, **options):
+        return client.post(f"/orders/{order}/pay", lambda: self.request(card=card), **options)
 
 
 del Shop

@@ -1,4 +1,4 @@
-"""Inspecting and evicting a store's records from Python."""
+"""Tests inspecting and evicting a store's records from Python."""
 
 import unittest
 import uuid

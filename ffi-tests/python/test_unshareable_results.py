@@ -1,4 +1,4 @@
-"""Unshareable results: the leader gets the result, the others get the reason, and the work runs once."""
+"""Tests results that can't be shared: the leader gets the result, the others get an error, and the work runs once."""
 
 import asyncio
 import dataclasses
@@ -39,8 +39,8 @@ class Client:
         return "page"
 
 
-# What a result is, and what the error tells others to do instead.
-ONCE = {
+# Each kind of result has a function that creates it, and the advice that the followers' error must contain.
+SINGLE_USE = {
     "a generator": (rows, "return a list"),
     "an iterator": (lambda: map(str, [1]), "return a list"),
     "an asynchronous generator": (stream, "return a list"),
@@ -52,25 +52,25 @@ ONCE = {
 
 
 def hidden(make):
-    """A function that doesn't show what it returns."""
+    """Wraps a function, so that inspection can't tell what it returns."""
     return lambda: make()
 
 
-def done_with(value):
+def close_if_open(value):
     if hasattr(value, "close"):
         value.close()
 
 
 class InMemory(unittest.TestCase):
     def test_single_use_result_reaches_only_its_leader(self):
-        for kind, (make, advice) in ONCE.items():
+        for kind, (make, advice) in SINGLE_USE.items():
             with self.subTest(kind), Table(completed_ttl=60) as table:
-                made = []
+                results = []
 
                 def work():
                     until_waiting(table, 1)
-                    made.append(make())
-                    return made[0]
+                    results.append(make())
+                    return results[0]
 
                 outcomes = []
 
@@ -83,18 +83,18 @@ class InMemory(unittest.TestCase):
                 for thread in [Thread(call), Thread(call)]:
                     thread.result()
                 call()
-                self.assertEqual(len(made), 1)
-                self.assertEqual([outcome for outcome in outcomes if outcome is made[0]], made)
-                for told in (outcome for outcome in outcomes if outcome is not made[0]):
-                    self.assertRegex(told, advice)
-                done_with(made[0])
+                self.assertEqual(len(results), 1)
+                self.assertEqual([outcome for outcome in outcomes if outcome is results[0]], results)
+                for message in (outcome for outcome in outcomes if outcome is not results[0]):
+                    self.assertRegex(message, advice)
+                close_if_open(results[0])
 
     def test_other_objects_are_shared(self):
         for value in (mock.MagicMock(), [1], {}, "text", object(), tempfile.TemporaryDirectory(), range(3)):
             with self.subTest(value), Table(completed_ttl=60) as table:
                 self.assertIs(table.run("k", lambda: value), value)
                 self.assertIs(table.run("k", self.fail), value)
-                done_with(value)
+                close_if_open(value)
 
     def test_tasks_follow_the_same_rules(self):
         async def main(table):
@@ -143,18 +143,18 @@ class Functions(unittest.TestCase):
 
 @on_every_store
 class OverAStore(Sqlite, unittest.TestCase):
-    def outcomes(self, table, make, **terms):
-        """Of two callers at once and a third one, here and in another process; fn runs once."""
-        key, made = self.key(), []
+    def outcomes(self, table, make, **options):
+        """Calls one key twice concurrently, then again, then from another table. Returns the error messages."""
+        key, results = self.key(), []
 
         def work():
             until_waiting(table, 1)
-            made.append(make())
-            return made[0]
+            results.append(make())
+            return results[0]
 
         def call(table):
             try:
-                return table.run(key, work, **terms)
+                return table.run(key, work, **options)
             except NotKept as error:
                 return error
 
@@ -162,28 +162,28 @@ class OverAStore(Sqlite, unittest.TestCase):
             warnings.simplefilter("always")
             outcomes = [caller.result() for caller in [Thread(call, table), Thread(call, table)]]
             outcomes += [call(table), call(self.table())]
-        told = [str(outcome) for outcome in outcomes if isinstance(outcome, NotKept)]
-        self.assertEqual((len(made), len(told)), (1, 3))
-        done_with(made[0])
-        had = next(outcome for outcome in outcomes if not isinstance(outcome, NotKept))
-        self.assertTrue(had is made[0] or had == made[0])
+        messages = [str(outcome) for outcome in outcomes if isinstance(outcome, NotKept)]
+        self.assertEqual((len(results), len(messages)), (1, 3))
+        close_if_open(results[0])
+        result = next(outcome for outcome in outcomes if not isinstance(outcome, NotKept))
+        self.assertTrue(result is results[0] or result == results[0])
         ours = [warning for warning in caught if str(warning.message).startswith("only this caller gets the result")]
         self.assertEqual([warning.filename for warning in ours], [__file__])
-        return told
+        return messages
 
     def test_unserializable_result_is_not_kept(self):
-        for kind, (make, advice) in {**ONCE, "an object": (object, "another serializer")}.items():
+        for kind, (make, advice) in {**SINGLE_USE, "an object": (object, "another serializer")}.items():
             with self.subTest(kind):
-                for told in self.outcomes(self.table(), make):
-                    self.assertRegex(told, "mustn't be done again.*" + advice)
+                for message in self.outcomes(self.table(), make):
+                    self.assertRegex(message, "mustn't be done again.*" + advice)
 
     def test_oversized_result_is_not_kept(self):
-        for told in self.outcomes(self.table(max_response_len=1000), lambda: "large" * 1000):
-            self.assertRegex(told, "mustn't be done again.*max_response_len")
+        for message in self.outcomes(self.table(max_response_len=1000), lambda: "large" * 1000):
+            self.assertRegex(message, "mustn't be done again.*max_response_len")
 
     def test_work_is_not_repeated_if_even_the_reason_is_too_large(self):
-        for told in self.outcomes(self.table(max_response_len=4), lambda: "too large"):
-            self.assertRegex(told, "executed|done")
+        for message in self.outcomes(self.table(max_response_len=4), lambda: "too large"):
+            self.assertRegex(message, "executed|done")
 
     def test_tasks_follow_the_same_rules(self):
         calls = []
@@ -205,7 +205,7 @@ class OverAStore(Sqlite, unittest.TestCase):
         self.assertEqual(len(calls), 1)
 
     def test_older_release_does_not_repeat_unkept_work(self):
-        """It takes the record for an exception of fn."""
+        """An older release reads the record as an exception of the work."""
         table, key = self.table(), self.key()
         with self.assertWarns(RuntimeWarning):
             table.run(key, object)
@@ -213,14 +213,14 @@ class OverAStore(Sqlite, unittest.TestCase):
             self.table().run(key, self.fail)
 
 
-class Words:
+class TextSerializer:
     """A serializer that writes only text."""
 
     dumps, loads = staticmethod(str.encode), staticmethod(bytes.decode)
 
 
 def define(kind):
-    """As the code of this version has it."""
+    """Installs a class in this module, as one version of the program would define it."""
     kind.__module__ = __name__
     return mock.patch.dict(globals(), {kind.__name__: kind})
 
@@ -230,7 +230,7 @@ def report(*fields):
 
 
 @on_every_store
-class ForOthers(Sqlite, unittest.TestCase):
+class StoredValues(Sqlite, unittest.TestCase):
     def test_completed_process_is_stored(self):
         key, command = self.key(), [sys.executable, "-c", "print(7); exit(3)"]
         for work in (lambda: subprocess.run(command, capture_output=True), self.fail):
@@ -241,20 +241,20 @@ class ForOthers(Sqlite, unittest.TestCase):
         for value in (None, 7, True):
             key = self.key()
             with self.assertWarnsRegex(RuntimeWarning, "others get the result as typed_json"):
-                self.assertIs(self.table(serializer=Words).run(key, lambda: value), value)
-            self.assertIs(self.table(serializer=Words).run(key, self.fail), value)
-            # An earlier release reads only these, and doesn't run the work either.
+                self.assertIs(self.table(serializer=TextSerializer).run(key, lambda: value), value)
+            self.assertIs(self.table(serializer=TextSerializer).run(key, self.fail), value)
+            # An earlier release reads only this field, and doesn't repeat the work either.
             self.assertEqual(json.loads(self.table().begin(key).data)["kind"], _records.NOT_KEPT)
 
-    def test_data_stays_with_the_programs_serializer(self):
-        table, key = self.table(serializer=Words), self.key()
+    def test_other_values_never_bypass_the_serializer(self):
+        table, key = self.table(serializer=TextSerializer), self.key()
         with self.assertWarns(RuntimeWarning):
             table.run(key, lambda: ["a secret"])
         self.assertNotIn(b"secret", table.begin(key).data)
 
 
 @on_every_store
-class OfEarlierCode(Sqlite, unittest.TestCase):
+class ChangedClasses(Sqlite, unittest.TestCase):
     def stored(self, **options):
         table, key, old = self.table(**options), self.key(), report("rows")
         with define(old):
@@ -307,7 +307,7 @@ class OfEarlierCode(Sqlite, unittest.TestCase):
             with self.assertRaisesRegex(ValueError, "has no day"):
                 table.run(key, self.fail)
 
-    def test_a_caller_that_is_late_does_not_drop_the_new_result(self):
+    def test_late_caller_does_not_drop_the_new_result(self):
         (table, key), new, do = self.stored(), report("rows", "day"), Table._do
         late = self.table()
 
@@ -338,7 +338,7 @@ class OfEarlierCode(Sqlite, unittest.TestCase):
             table.run(key, self.fail)
 
 
-class UsedUp(unittest.TestCase):
+class SingleUse(unittest.TestCase):
     def test_closed_file_is_not_shared(self):
         with open(__file__) as file:
             pass

@@ -1,4 +1,4 @@
-"""The calls without structs, for languages in which those take work; and structs as such languages count them."""
+"""Tests the C functions for languages in which structs are awkward, and struct sizes without padding."""
 
 import ctypes
 import subprocess
@@ -16,7 +16,7 @@ table = ctypes.c_void_p()
 assert library.onceflight_table_new(None, ctypes.byref(table)) == 0
 library.onceflight_table_free(table)
 _ctypes.dlclose(library._handle)
-ctypes.CDLL(sys.argv[1], mode=os.RTLD_NOLOAD)  # an error if it isn't loaded
+ctypes.CDLL(sys.argv[1], mode=os.RTLD_NOLOAD)  # This raises if the library was unloaded.
 """
 
 
@@ -35,7 +35,7 @@ class Plain(unittest.TestCase):
             self.assertEqual(api.response_status(response), 200)
             api.response_free(response)
 
-    def test_a_cycle_with_an_event_in_place_of_most_arguments(self):
+    def test_begin_and_complete_work_through_an_event(self):
         event, other = Event(ctypes.sizeof(Event)), Event(ctypes.sizeof(Event))
         with a_table(completed_ttl_ms=FOREVER) as t:
             self.assertEqual(api.begin_event(t, b"k", 1, ctypes.byref(event)), LEAD)
@@ -49,7 +49,7 @@ class Plain(unittest.TestCase):
             self.assertEqual(api.begin_event(t, b"k", 1, None), CODES["E_NULL"])
             self.assertEqual(api.complete_event(t, None), CODES["E_NULL"])
 
-    def test_a_queue_for_threads_alone_has_no_descriptor(self):
+    def test_blocking_queue_has_no_descriptor(self):
         queue = ctypes.c_void_p()
         self.assertEqual(api.queue_new_blocking(ctypes.byref(queue)), OK)
         self.assertEqual(api.queue_fd(queue), -1)
@@ -62,7 +62,7 @@ class Plain(unittest.TestCase):
             self.assertIsNone(next_event(queue, 0))
         api.queue_free(queue)
 
-    def test_a_leader_learns_how_many_share(self):
+    def test_leader_can_count_its_followers(self):
         count = ctypes.c_uint64(7)
         with a_table(completed_ttl_ms=FOREVER) as t, a_queue() as q:
             lead = begin(t, b"k").lead
@@ -80,7 +80,7 @@ class Plain(unittest.TestCase):
             self.assertEqual(api.complete_counted(t, begin(t, b"k").lead, 0, b"x", 1, None), E_NULL)
         self.assertEqual(api.followers(None, 1), 0)
 
-    def test_a_store_takes_no_object(self):
+    def test_store_rejects_object_results(self):
         count, table = ctypes.c_uint64(), ctypes.c_void_p()
         with tempfile.TemporaryDirectory() as directory:
             self.assertEqual(api.table_open(f"sqlite:{directory}/a.db".encode(), None, table), OK)
@@ -91,7 +91,7 @@ class Plain(unittest.TestCase):
             api.table_free(table)
         self.assertIsNone(api.response_object(None))
 
-    def test_the_library_stays_when_it_is_unloaded(self):
+    def test_library_stays_loaded_after_dlclose(self):
         subprocess.run([sys.executable, "-c", UNLOAD, LIBRARY], check=True)
 
     def test_options_are_set_by_their_names(self):
@@ -103,7 +103,7 @@ class Plain(unittest.TestCase):
         self.assertEqual(api.options_set(options, None, 5), E_NULL)
         api.options_free(options)
 
-    def test_a_size_may_leave_the_padding_out(self):
+    def test_struct_size_may_omit_trailing_padding(self):
         with a_table() as t:
             size = Request.flags.offset + Request.flags.size
             request = Request(size, b"k", 1, None, 0, 0, DEFAULT, DEFAULT)

@@ -8,12 +8,12 @@ from types import SimpleNamespace
 from django_site import *  # noqa: F403
 
 ROOT_URLCONF = "shop.urls"
-MIDDLEWARE = [*MIDDLEWARE, "django_bank.Bank"]  # noqa: F405
-ANSWERS = Path(os.environ.get("SHOP_CHARGES", ".")).with_name("the bank answers")
+MIDDLEWARE = [*MIDDLEWARE, "django_gated_bank.Bank"]  # noqa: F405
+GATE = Path(os.environ.get("SHOP_CHARGES", ".")).with_name("bank-may-respond")
 
 
 def wait(seconds):
-    while not ANSWERS.exists():
+    while not GATE.exists():
         time.sleep(0.01)
 
 

@@ -1,6 +1,6 @@
-"""What test_servers.py serves: pages that `run` and `@dedupe` make, as somebody writes them first.
+"""Flask, Starlette and Django applications that use `run` and `@dedupe`, for test_servers.py.
 
-The tables are made when this is imported, as in any application. Each execution is a line in $ONCEFLIGHT_TEST_LOG.
+The tables are created at import, as in a typical application. Each execution appends a line to $ONCEFLIGHT_TEST_LOG.
 """
 
 import os
@@ -14,8 +14,8 @@ table = Table()
 store = Table(os.environ["ONCEFLIGHT_TEST_URL"])
 
 
-def made(name):
-    """Takes long enough for others to come."""
+def render(name):
+    """Logs an execution, and takes long enough for concurrent requests to join it."""
     with open(os.environ["ONCEFLIGHT_TEST_LOG"], "a") as file:
         file.write(f"{name}\n")
     time.sleep(0.3)
@@ -35,11 +35,11 @@ def flask():
     @app.get("/page")
     @dedupe(table, key=lambda: request.path)
     def page():
-        return make_response(made("page"))
+        return make_response(render("page"))
 
     @app.get("/stored/<name>")
     def stored(name):
-        return store.run(name, lambda: made(name))
+        return store.run(name, lambda: render(name))
 
     return app
 
@@ -54,7 +54,7 @@ def starlette():
 
     @dedupe(table, key=lambda path: path)
     async def make_page(path):
-        return PlainTextResponse(await run_in_threadpool(made, "page"))
+        return PlainTextResponse(await run_in_threadpool(render, "page"))
 
     async def page(request):
         request.session["user"] = request.query_params["user"]
@@ -62,7 +62,7 @@ def starlette():
 
     async def stored(request):
         name = request.path_params["name"]
-        return PlainTextResponse(await store.aio.run(name, lambda: run_in_threadpool(made, name)))
+        return PlainTextResponse(await store.aio.run(name, lambda: run_in_threadpool(render, name)))
 
     routes = [Route("/page", page), Route("/stored/{name}", stored)]
     return Starlette(routes=routes, middleware=[Middleware(SessionMiddleware, secret_key="of a test")])
@@ -86,14 +86,14 @@ def django():
 
     @dedupe(table, key=lambda path: path)
     def make_page(path):
-        return HttpResponse(made("page"))
+        return HttpResponse(render("page"))
 
     def page(request):
         request.session["user"] = request.GET["user"]
         return make_page(request.path)
 
     def stored(request, name):
-        return HttpResponse(store.run(name, lambda: made(name)))
+        return HttpResponse(store.run(name, lambda: render(name)))
 
     globals()["urlpatterns"] = [path("page", page), path("stored/<name>", stored)]
     return WSGIHandler()

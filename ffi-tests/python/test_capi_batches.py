@@ -1,4 +1,4 @@
-"""Batches and scopes, through the C ABI alone."""
+"""Tests batches and scopes through the C ABI."""
 
 from __future__ import annotations
 
@@ -30,23 +30,23 @@ from capi import (
 
 class Batch:
     def __init__(self, table: c_void_p, *keys: bytes) -> None:
-        self.pointer, self.places = c_void_p(), (c_size_t * len(keys))()
+        self.pointer, self.indices = c_void_p(), (c_size_t * len(keys))()
         requests = (Request * len(keys))(*(request(key) for key in keys))
         assert api.batch_new(table, requests, len(keys), byref(self.pointer)) == OK
 
     def next(self, timeout_ms: int = FOREVER) -> tuple[int, list[int]]:
         count = c_size_t(7)
-        return api.batch_next(self.pointer, timeout_ms, self.places, byref(count)), self.places[: count.value]
+        return api.batch_next(self.pointer, timeout_ms, self.indices, byref(count)), self.indices[: count.value]
 
-    def complete(self, places: list[int], *results: bytes) -> int:
-        count = len(places)
+    def complete(self, indices: list[int], *results: bytes) -> int:
+        count = len(indices)
         slices = (Slice * count)(*((data, len(data)) for data in results))
         statuses = (c_int32 * count)(*[201] * count)
-        return int(api.batch_complete(self.pointer, (c_size_t * count)(*places), statuses, slices, count))
+        return int(api.batch_complete(self.pointer, (c_size_t * count)(*indices), statuses, slices, count))
 
-    def outcome(self, place: int) -> Outcome:
+    def outcome(self, index: int) -> Outcome:
         lead, response = c_uint64(7), c_void_p(7)
-        return Outcome(api.batch_outcome(self.pointer, place, byref(lead), byref(response)), lead.value, response.value)
+        return Outcome(api.batch_outcome(self.pointer, index, byref(lead), byref(response)), lead.value, response.value)
 
 
 class InMemory(unittest.TestCase):
@@ -85,7 +85,7 @@ class InMemory(unittest.TestCase):
         for wrong in [0, 0], [0, 1], [0, 3], [0, 99]:
             self.assertEqual(batch.complete(wrong, b"", b""), CODES["E_INVALID"])
         self.assertEqual(batch.complete([4, 0], b"much too long", b"made"), CODES["E_TOO_LARGE"])
-        self.assertEqual((batch.next(1), batch.places[0]), ((PENDING, []), 2))
+        self.assertEqual((batch.next(1), batch.indices[0]), ((PENDING, []), 2))
         complete(table, busy, b"late")
         self.assertEqual(batch.next(), (OK, []))
         found = [(each.code, each.data) for each in map(batch.outcome, range(8))]
@@ -96,7 +96,7 @@ class InMemory(unittest.TestCase):
         self.assertEqual(begin(table, b"large").code, CODES["E_NOT_KEPT"])
         self.assertEqual(begin(table, b"left out").code, CODES["E_UNKNOWN"])
 
-    def test_a_batch_that_is_freed_holds_only_keys_that_it_has_named(self) -> None:
+    def test_freeing_a_batch_blocks_only_the_keys_that_it_returned(self) -> None:
         table = self.table()
         named, unseen = Batch(table, b"named"), Batch(table, b"unseen")
         self.assertEqual(named.next(), (LEAD, [0]))
@@ -115,9 +115,9 @@ class InMemory(unittest.TestCase):
         self.addCleanup(api.table_free, table)
 
         def begin_with(flags: int) -> Outcome:
-            asked, lead, response = request(b"key", flags=flags), c_uint64(), c_void_p()
-            asked.renew_before_ms = hour  # The response is stale as soon as it is cached.
-            code = api.begin_request(table, byref(asked), byref(lead), byref(response))
+            refresh, lead, response = request(b"key", flags=flags), c_uint64(), c_void_p()
+            refresh.renew_before_ms = hour  # The response is stale as soon as it is cached.
+            code = api.begin_request(table, byref(refresh), byref(lead), byref(response))
             return Outcome(code, lead.value, response.value)
 
         complete(table, begin_with(no_refresh).lead, b"old")
@@ -125,14 +125,14 @@ class InMemory(unittest.TestCase):
         self.assertEqual((stale.code, stale.data), (REPLAYED, b"old"))
         self.assertEqual(begin_with(0).code, LEAD)
 
-    def test_what_is_null_is_refused(self) -> None:
+    def test_null_arguments_are_rejected(self) -> None:
         table, out, count = self.table(), c_void_p(), c_size_t()
         batch = self.batch(table, b"key")
         codes = [
             api.batch_new(table, None, 1, byref(out)),
-            api.batch_next(None, 0, batch.places, byref(count)),
+            api.batch_next(None, 0, batch.indices, byref(count)),
             api.batch_next(batch.pointer, 0, None, byref(count)),
-            api.batch_complete(batch.pointer, batch.places, None, None, 1),
+            api.batch_complete(batch.pointer, batch.indices, None, None, 1),
             api.batch_outcome(batch.pointer, 0, None, byref(out)),
         ]
         self.assertEqual(codes, [CODES["E_NULL"]] * 5)

@@ -1,21 +1,22 @@
-"""Cases for @once in every framework. django_cases.py, flask_app.py and fastapi_cases.py each give it a site.
+"""The tests of @once that every framework runs. django_cases.py, flask_app.py and fastapi_cases.py each add a `Site`.
 
-`Keys` and `KeysWithoutOnce` show how an adapter reads requests. `Commits` and `Payments` involve the view's rows, so
-they are also run on the servers. A site has the `OPTIONS`, and these:
+`Keys` and `KeysWithoutOnce` test how an adapter reads requests. `Commits` and `Payments` involve the view's rows, so
+they are also run on the servers. A `Site` is configured with `OPTIONS`, and has these members:
 
-| | |
+| Member | Purpose |
 |-|-|
-| `serve(view, **terms)` | adds `view(what)` with @once at a new path, and returns that path for "7" |
-| `serve_plain(view)` | does so without @once |
+| `serve(view, **policy)` | routes a new path to `view(what)` with @once, and returns that path for order 7 |
+| `serve_plain(view)` | does the same without @once |
 | `browser(user)` | returns a new `client` that has seen a form, and has logged in unless the user is None |
 | `send(path, headers, fields, file)` | posts a form, and returns the status, the headers and the text |
-| `show_form()` | gets a page with a key that its view calls public, and returns its headers and its text |
+| `show_form()` | returns the headers and text of a page that has a key and asks to be cached publicly |
 | `add(what)`, `orders()` | charges, writes and commits an order; lists the orders |
 | `provider_key()` | returns the provider key of the request in progress |
-| `staff(name, ...)` | calls that operator function, and commits |
-| `undoes_after_an_exception` | says whether the framework rolls back what a view has written then |
+| `call_operator(name, ...)` | calls that operator function, and commits |
+| `rolls_back_on_exception` | whether the framework rolls back a view that raises |
 | `sql(text)` | returns the rows of a query |
-| `answer(text, status)`, `redirect(path)`, `stream(pieces)`, `deny()` | the framework's responses, and its 403 |
+| `respond(text, status)`, `redirect(path)`, `stream(chunks)` | build the framework's responses |
+| `deny()` | raises the framework's 403 |
 
 `what` is the text of the form's file, or else its field `what`.
 """
@@ -52,17 +53,17 @@ def expired_leases():
 class Views:
     def order(self, what):
         self.add(what)
-        return self.answer(f"{what} {len(self.charged)}", 200)
+        return self.respond(f"{what} {len(self.charged)}", 200)
 
     def fails(self, how):
         self.add(how)
         if how == "declined":
-            return self.answer("declined", 402)
+            return self.respond("declined", 402)
         if how == "denied":
             self.deny()
         if how in ("nothing", "closed", "cart"):
             raise NothingHappened(*{"nothing": [], "closed": ["The bank is closed"], "cart": [self.redirect("/")]}[how])
-        raise ConnectionError("the bank doesn't answer")
+        raise ConnectionError("the bank is unreachable")
 
     def pay(self, path, key="1", what="tea", headers=None, file=None, **more):
         fields = {"what": what, **more, **({"idempotency_key": key} if key else {})}
@@ -70,7 +71,7 @@ class Views:
 
 
 class Keys(Views):
-    def test_a_key_is_needed(self):
+    def test_a_missing_key_is_rejected(self):
         path = self.serve(self.order)
         self.assertIn("urn:onceflight:problem:key-missing", self.pay(path, None).text)
         page = self.pay(path, None, headers=HTML)
@@ -82,7 +83,7 @@ class Keys(Views):
         self.assertEqual(pages[0][0]["Cache-Control"], "private, max-age=60")
         self.assertNotIn("Surrogate-Control", pages[0][0])
 
-    def test_a_key_from_the_route_pays_an_order_once(self):
+    def test_a_route_key_pays_an_order_once(self):
         pay, cancel = (self.serve(self.order, key="order {number}", name=name) for name in ("pay", "cancel"))
         self.assertEqual([self.pay(pay, None, card).text for card in ("visa", "other")], ["visa 1"] * 2)
         another = self.pay(pay, None, headers={"Authorization": "another"})
@@ -96,20 +97,20 @@ class Keys(Views):
             texts.append(self.pay(path).text)
         self.assertEqual(texts, ["tea 1", "tea 2", "tea 3", "tea 4"] * 2)
 
-    def test_uploads(self):
+    def test_uploads_are_compared_by_content(self):
         path = self.serve(self.order)
         first, again, other = (self.pay(path, file=file) for file in (b"one", b"one", b"two"))
         self.assertEqual((first.text, again.text, other.status, len(self.orders())), ("one 1", "one 1", 422, 1))
 
     def test_only_a_proxy_receives_the_keep_header(self):
         def view(what):
-            answer = self.answer("", 200)
-            answer.headers["Onceflight-Keep"] = "no"
-            return answer
+            response = self.respond("", 200)
+            response.headers["Onceflight-Keep"] = "no"
+            return response
 
         path = self.serve(view)
-        answers = [self.pay(path, headers=headers) for headers in ({}, {"Onceflight-Attempt": "1"})]
-        self.assertEqual([answer.headers.get("Onceflight-Keep") for answer in answers], [None, "no"])
+        responses = [self.pay(path, headers=headers) for headers in ({}, {"Onceflight-Attempt": "1"})]
+        self.assertEqual([response.headers.get("Onceflight-Keep") for response in responses], [None, "no"])
 
     def test_options_are_applied(self):
         path = self.serve(self.order)
@@ -140,11 +141,11 @@ class Commits(Views):
 
     def test_the_response_status_settles_the_key(self):
         path = self.serve(self.fails, atomic=True)
-        stays = not self.undoes_after_an_exception
+        keeps_rows = not self.rolls_back_on_exception
         for how, charges, statuses, rows in (
-            ("broken", 1, [500, 409], 1 * stays),  # The view may have charged.
+            ("broken", 1, [500, 409], 1 * keeps_rows),  # The view may have charged.
             ("declined", 2, [402, 402], 2),
-            ("denied", 2, [403, 403], 2 * stays),
+            ("denied", 2, [403, 403], 2 * keeps_rows),
             ("nothing", 2, [503, 503], 0),
             ("closed", 2, [503, 503], 0),
             ("cart", 2, [302, 302], 0),
@@ -154,23 +155,25 @@ class Commits(Views):
                 self.assertEqual([self.pay(path, how, how).status for _ in range(2)], statuses)
                 self.assertEqual((self.charged.count(how), len(self.orders()) - before), (charges, rows))
 
-    def test_an_unknown_outcome_has_a_page_and_staff_or_a_webhook_decide(self):
+    def test_an_unknown_outcome_blocks_the_key_until_it_is_decided(self):
         path = self.serve(self.fails)
         for _ in range(2):
             self.assertIn("You may have been charged", self.pay(path, "order-7", headers=HTML).text)
-        (found,) = self.staff("unknown_outcomes")
+        (found,) = self.call_operator("unknown_outcomes")
         self.assertEqual((found.request, found.key), (f"POST {path}, client", "order-7"))
-        self.assertEqual(found.has_committed, not self.undoes_after_an_exception)
+        self.assertEqual(found.has_committed, not self.rolls_back_on_exception)
         self.assertLess(abs(found.since.timestamp() - time.time()), 600)
-        self.assertEqual((self.staff("decide", found, happened=False), self.staff("unknown_outcomes")), (True, []))
+        self.assertEqual(
+            (self.call_operator("decide", found, happened=False), self.call_operator("unknown_outcomes")), (True, [])
+        )
         self.assertEqual(self.pay(path, "order-7").status, 500)  # The view ran again.
-        said = [self.staff("decide", key, happened=True) for key in ("order-8", "order-7", "order-7")]
-        self.assertEqual((said, self.pay(path, "order-7").status, len(self.charged)), ([False, True, False], 409, 2))
+        decided = [self.call_operator("decide", key, happened=True) for key in ("order-8", "order-7", "order-7")]
+        self.assertEqual((decided, self.pay(path, "order-7").status, len(self.charged)), ([False, True, False], 409, 2))
 
     def test_only_database_rolls_back_and_releases_the_key(self):
         def view(what):
             self.add(what)
-            return self.answer("", {2: 503, 3: 200}[len(self.charged)])
+            return self.respond("", {2: 503, 3: 200}[len(self.charged)])
 
         path = self.serve(view, only_database=True)
         self.assertEqual(([self.pay(path).status for _ in range(4)], len(self.orders())), ([500, 503, 200, 200], 1))
@@ -190,9 +193,9 @@ class Commits(Views):
 
 
 class Payments(Views):
-    """`lock=`, `repeatable=True` and the provider key."""
+    """Tests `lock=`, `repeatable=True` and the provider key."""
 
-    def shop(self, **terms):
+    def shop(self, **policy):
         """Serves a view that records the provider keys that it sends to the bank."""
         self.sent = []
 
@@ -200,22 +203,22 @@ class Payments(Views):
             if card == "no address":
                 return self.redirect("/address")
             if card == "invalid":
-                return self.answer("invalid", 422)
-            if "visa" in self.charged and self.orders() and "lock" in terms:
-                return self.answer("already paid", 200)
+                return self.respond("invalid", 422)
+            if "visa" in self.charged and self.orders() and "lock" in policy:
+                return self.respond("already paid", 200)
             self.sent.append(self.provider_key())
             if card.isdigit():
-                return self.answer("not charged", int(card))
+                return self.respond("not charged", int(card))
             if card == "closed":
                 raise NothingHappened
-            if card == "lost" and "repeatable" not in terms:
+            if card == "lost" and "repeatable" not in policy:
                 raise TimeoutError
             self.add(card)
             if card == "lost":
                 raise TimeoutError
-            return self.answer("paid", 200)
+            return self.respond("paid", 200)
 
-        return self.serve(view, **terms)
+        return self.serve(view, **policy)
 
     def test_a_lock_is_released_by_any_response_and_needs_no_key(self):
         path = self.shop(lock="order {number}")
@@ -235,7 +238,7 @@ class Payments(Views):
         self.assertEqual(statuses, [500, 422, 302, 503, 429, 502, 402, 200])
         self.assertEqual(self.sent[:-1], self.sent[:1] * 5)
         self.assertNotEqual(self.sent[-1], self.sent[0])
-        self.assertEqual((len(self.orders()), self.staff("unknown_outcomes")), (1, []))
+        self.assertEqual((len(self.orders()), self.call_operator("unknown_outcomes")), (1, []))
 
     def test_the_provider_key_of_a_client_key_changes_after_a_decline(self):
         path = self.shop(repeatable=True)
@@ -248,12 +251,12 @@ class Payments(Views):
         path, other_view = self.shop(lock="order {number}"), self.serve(self.order, lock="order {number}")
         pages = [self.pay(path, key, "lost", HTML) for key in ("1", "1", "2", None)]
         self.assertEqual([page.status for page in pages], [500, 409, 409, 409])
-        (found,) = self.staff("unknown_outcomes")
+        (found,) = self.call_operator("unknown_outcomes")
         self.assertEqual((found.key, found.client_key), ("order 7", "1"))
         for page in *pages, self.pay(other_view, None):
             self.assertIn(found.reference, page.text)
-        self.assertTrue(self.staff("decide", found.reference, happened=False))
-        self.assertEqual((self.pay(path, "1", "visa").text, self.staff("unknown_outcomes")), ("paid", []))
+        self.assertTrue(self.call_operator("decide", found.reference, happened=False))
+        self.assertEqual((self.pay(path, "1", "visa").text, self.call_operator("unknown_outcomes")), ("paid", []))
 
     def test_a_blocked_lock_doesnt_prevent_a_replay(self):
         path = self.shop(lock="order {number}")
@@ -263,16 +266,20 @@ class Payments(Views):
     def test_deciding_that_it_happened_releases_the_lock_and_finishes_the_client_key(self):
         path = self.shop(lock="order {number}")
         self.pay(path, "1", "lost")
-        self.assertTrue(self.staff("decide", "order 7", happened=True))
+        self.assertTrue(self.call_operator("decide", "order 7", happened=True))
         self.assertEqual(self.pay(path, "1", "lost").headers["Onceflight-Problem"], "response-not-kept")
         self.assertEqual((self.pay(path, "2", "402").status, len(set(self.sent))), (402, 2))
 
     def test_a_finished_key_is_released_only_on_request(self):
         path = self.serve(self.order, key="order {number}", name="pay")
         self.pay(path)
-        self.assertFalse(self.staff("decide", "order 7", happened=False))
-        self.assertRaises(InvalidArgument, self.staff, "decide", "order 7", happened=True, even_if_finished=True)
-        released = [self.staff("decide", key, happened=False, even_if_finished=True) for key in ("7", "order 7")]
+        self.assertFalse(self.call_operator("decide", "order 7", happened=False))
+        self.assertRaises(
+            InvalidArgument, self.call_operator, "decide", "order 7", happened=True, even_if_finished=True
+        )
+        released = [
+            self.call_operator("decide", key, happened=False, even_if_finished=True) for key in ("7", "order 7")
+        ]
         self.assertEqual((released, self.pay(path).text, self.pay(path).text), ([False, True], "tea 2", "tea 2"))
 
     def test_a_view_that_is_not_repeatable_and_has_no_lock_gets_no_provider_key(self):
@@ -287,7 +294,7 @@ class WeakIdentities(Views):
 
         def view(what):
             self.in_session().update({"basket": "empty"} if what == "tea" else {"account": what})
-            return self.order(what) if what == "tea" else self.answer("", 200)
+            return self.order(what) if what == "tea" else self.respond("", 200)
 
         self.path = self.serve(view)
         self.client = self.browser(None)

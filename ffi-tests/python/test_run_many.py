@@ -1,4 +1,4 @@
-"""``run_many``, and the operations on all keys of a scope."""
+"""Tests ``run_many``, and the operations on all keys of a scope."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Frame(Array):
 
 
 class Cases:
-    """What holds in memory and over a store."""
+    """These tests run both in memory and over a store."""
 
     def open(self, **options: Any) -> onceflight.Table:
         raise NotImplementedError
@@ -50,7 +50,7 @@ class Cases:
             keys = [uuid.uuid4(), uuid.uuid4()]
             self.assertEqual(self.open().run_many(keys, lambda _: result), ["x", "y"])
 
-    def test_nothing_happened_frees_a_key_only_if_it_was_alone(self):
+    def test_nothing_happened_releases_only_a_single_key_batch(self):
         def decline(keys):
             raise onceflight.NothingHappened
 
@@ -60,7 +60,7 @@ class Cases:
         results = table.run_many(["a", "b", "c"], doubled, return_exceptions=True)
         self.assertEqual([type(each) for each in results], [onceflight.Unknown, onceflight.Unknown, str])
 
-    def test_each_key_gets_what_run_would(self: Any) -> None:
+    def test_each_key_gets_the_same_outcome_as_with_run(self: Any) -> None:
         table, calls = self.open(completed_ttl=3600), []
         table.run("done", lambda: {"sum": 7})
         table.run("paid", lambda: "3 teas", fingerprint="3 teas")
@@ -92,8 +92,8 @@ class Cases:
             ("xy", TypeError, "one result for each key"),
             (Frame(), TypeError, "one result for each key"),
         ]
-        for made, kind, text in wrong:
-            self.assertRaisesRegex(kind, text, table.run_many, ["a", "b"], lambda _, made=made: made)
+        for result, kind, text in wrong:
+            self.assertRaisesRegex(kind, text, table.run_many, ["a", "b"], lambda _, result=result: result)
         self.assertEqual(table.run_many(["a", "b"], doubled), ["aa", "bb"])
         self.assertRaisesRegex(TypeError, "list of keys", table.run_many, "ab", doubled)
         self.assertRaisesRegex(ValueError, "1 fingerprints", table.run_many, ["a", "b"], doubled, fingerprints=["x"])
@@ -110,30 +110,30 @@ class Cases:
         for kind in (RuntimeError, KeyboardInterrupt):
             keys = [f"{kind.__name__} {number}" for number in range(3)]
             self.assertRaises(kind, table.run_many, keys, raises(kind))
-            held = table.run_many(keys, never, return_exceptions=True)
-            self.assertEqual([type(each) for each in held], [onceflight.Unknown] * 3)
+            blocked = table.run_many(keys, never, return_exceptions=True)
+            self.assertEqual([type(each) for each in blocked], [onceflight.Unknown] * 3)
         self.assertRaises(onceflight.NothingHappened, table.run_many, ["a"], raises(onceflight.NothingHappened))
         self.assertEqual(table.run_many(["a", "b"], doubled), ["aa", "bb"])
 
-    def test_a_batch_works_before_it_waits_and_misses_nothing(self: Any) -> None:
+    def test_batch_computes_its_own_keys_before_it_waits(self: Any) -> None:
         table, calls = self.open(completed_ttl=0), []
-        leads, go_on = threading.Event(), threading.Event()
+        leads, release = threading.Event(), threading.Event()
 
         def slow(keys: list[str]) -> list[str]:
             leads.set()
-            assert go_on.wait(PATIENCE)
+            assert release.wait(PATIENCE)
             return doubled(keys)
 
         other = Thread(table.run_many, ["a", "b"], slow)
         self.assertTrue(leads.wait(PATIENCE))
-        given_up = table.begin("c")
+        cancelled = table.begin("c")
 
         def work(keys: list[str]) -> list[str]:
             calls.append(keys)
             if keys == ["d"]:
-                go_on.set()
+                release.set()
                 other.result()
-                given_up.cancel()
+                cancelled.cancel()
             return doubled(keys)
 
         self.assertEqual(table.run_many(["b", "c", "d", "a"], work), ["bb", "cc", "dd", "aa"])
@@ -148,7 +148,7 @@ class Cases:
         with self.assertRaises(onceflight.WouldDeadlock):
             table.run_many(["a", "b"], lambda keys: table.run_many(keys, never))
 
-    def test_tasks_that_overlap_do_each_key_once(self: Any) -> None:
+    def test_overlapping_tasks_compute_each_key_once(self: Any) -> None:
         table, done = self.open(completed_ttl=3600), []
         keys = [str(number) for number in range(60)]
 
@@ -173,31 +173,31 @@ class Cases:
         async def main() -> list[str]:
             call, done = table.aio.run_many(["a", "b"], work), asyncio.get_running_loop().create_future()
 
-            def go(_: object = None) -> None:
+            def step(_: object = None) -> None:
                 try:
-                    call.send(None).add_done_callback(go)
+                    call.send(None).add_done_callback(step)
                 except StopIteration as end:
                     done.set_result(end.value)
                 except Exception as error:
                     done.set_exception(error)
 
-            asyncio.get_running_loop().call_soon(go)
+            asyncio.get_running_loop().call_soon(step)
             return await done
 
         self.assertEqual(asyncio.run(main()), ["aa", "bb"])
 
-    def test_a_task_that_is_cancelled_leaves_its_keys_to_others(self: Any) -> None:
+    def test_cancelled_task_releases_its_keys(self: Any) -> None:
         table = self.open()
 
         async def main() -> None:
-            works = asyncio.Event()
+            started = asyncio.Event()
 
             async def endless(keys: list[str]) -> None:
-                works.set()
+                started.set()
                 await asyncio.Event().wait()
 
             task = asyncio.ensure_future(table.aio.run_many(["a", "b"], endless))
-            await works.wait()
+            await started.wait()
             task.cancel()
             await asyncio.wait([task])
 
@@ -244,7 +244,7 @@ class OverAStore(Cases, Sqlite, unittest.TestCase):
             self.assertEqual(table.run_many("a b c".split(), work, serializer=Newer), ["aa", "kept", "cc"])
         self.assertEqual(calls, [["a", "c"]])
 
-    def test_a_lead_that_was_evicted_is_stale_and_has_its_value(self) -> None:
+    def test_evicted_lead_returns_stale_with_its_value(self) -> None:
         table = self.open()
         stale, kept = table.run_many(
             ["a", "b"], lambda keys: table.evict("a") and doubled(keys), return_exceptions=True
@@ -266,7 +266,7 @@ class OverAStore(Cases, Sqlite, unittest.TestCase):
         self.assertEqual([len(table.list_scope(scope)) for scope in (ada, bob)], [0, 1])
 
 
-class WhileTheStoreIsAway(Sqlite, unittest.TestCase):
+class StoreOutage(Sqlite, unittest.TestCase):
     def test_results_are_saved_once_the_store_recovers(self) -> None:
         table, lockers = self.table(store_timeout=0.5, at_most_once=True), []
         keys = [str(number) for number in range(200)]
@@ -279,7 +279,7 @@ class WhileTheStoreIsAway(Sqlite, unittest.TestCase):
         self.assertEqual({type(each) for each in unsaved}, {onceflight.Unrecorded})
         self.assertEqual([each.value for each in unsaved], doubled(keys))
         lockers[0].stdin.close()
-        lockers[0].stdin = None  # or communicate would flush it
+        lockers[0].stdin = None  # Otherwise communicate() would flush the closed pipe.
         self.assertEqual(self.table(store_timeout=PATIENCE).run_many(keys, never, timeout=PATIENCE), doubled(keys))
 
 
