@@ -6,7 +6,7 @@ import unittest
 import crash_harness
 from test_servers import ProcessCase
 
-from capi import Thread
+from capi import Thread, until
 
 
 class Flask(ProcessCase):
@@ -47,6 +47,7 @@ class Flask(ProcessCase):
         crash_harness.wait_for_charge(self.charges, 0)
         self.assertEqual(crash_harness.send(self.port, "GET", "/", {})[0], 200)
         self.assertEqual(self.paid()[1], 0, "the bank is still working")
+        until(lambda: sum(click.is_alive() for click in clicks) == 1, "a response to each duplicate")
         pages = [click for click in clicks if not click.is_alive()]
         self.assertTrue(all("still working on it" in page.result()[1] for page in pages))
 
