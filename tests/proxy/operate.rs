@@ -111,6 +111,29 @@ fn key_is_found_by_the_result_of_name_of() {
     assert_eq!(operate("inspect", &store, &named).0, Some(1));
 }
 
+#[test]
+fn result_of_a_table_is_printed_as_its_bytes() {
+    let scratch = Scratch::new();
+    let store = scratch.store();
+    let table = onceflight::IdempotencyTable::open(&store).unwrap();
+    for (key, status) in [("1", 0), ("2", 201)] {
+        table.request(key).run(|| onceflight::Response::new(status, b"paid")).unwrap();
+        let flags = ["--scope", "", "--key", key, "--response"];
+        assert_eq!(operate("inspect", &store, &flags), (Some(0), "paid".into()));
+    }
+}
+
+#[test]
+fn permanent_result_is_shown_as_never_expiring() {
+    let scratch = Scratch::new();
+    let store = scratch.store();
+    let table = onceflight::IdempotencyTable::open(&store).unwrap();
+    let request = table.request("1").at_most_once();
+    request.run(|| onceflight::Response::new(0, b"paid")).unwrap();
+    let (_, printed) = operate("inspect", &store, &["--scope", "", "--key", "1"]);
+    assert!(printed.contains("\nexpires      never\n"), "{printed}");
+}
+
 /// `evict` must not release the same key of another host.
 #[test]
 fn path_finds_a_key_at_any_host_unless_ambiguous() {

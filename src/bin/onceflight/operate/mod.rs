@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use onceflight::http::Problem;
 use onceflight::store::{Record, RecordKey, RecordState, SqliteStore, Undecided};
-use onceflight::{Error, ErrorKind};
+use onceflight::{Error, ErrorKind, Response};
 
 use crate::command::{Failed, require};
 use crate::run::{self, Run, slot};
@@ -25,6 +25,9 @@ const BATCH: usize = 1000;
 
 /// Number of records that `inspect` lists without `--max`.
 const DEFAULT_MAX: usize = 100;
+
+/// Permanent results are stored with a TTL of 500 years, so any TTL above this one means "never".
+const PERMANENT: Duration = Duration::from_secs(400 * 365 * 24 * 3600);
 
 /// Prints the records of a key, or lists those of a scope.
 pub fn inspect(args: InspectArgs) -> Result<ExitCode, Failed> {
@@ -49,12 +52,7 @@ pub fn inspect(args: InspectArgs) -> Result<ExitCode, Failed> {
             if key.scope() == slot::SCOPE.as_bytes() {
                 return run::show_output(stored);
             }
-            let response = selection.http()?.replay(stored);
-            write!(out, "HTTP/1.1 {}\r\n", response.status())?;
-            for (name, value) in response.headers() {
-                out.write_all(&[name.as_ref(), &b": "[..], value.as_bytes(), b"\r\n"].concat())?;
-            }
-            out.write_all(&[b"\r\n", &response.body()[..]].concat())?;
+            print_response(&selection, stored, &mut out)?;
             return Ok(ExitCode::SUCCESS);
         }
         if number > 0 {
@@ -68,6 +66,27 @@ pub fn inspect(args: InspectArgs) -> Result<ExitCode, Failed> {
         }
     }
     Ok(if keys.is_empty() { report_not_found(&selection) } else { ExitCode::SUCCESS })
+}
+
+/// Prints a stored HTTP response as a message, and any other result as its raw bytes.
+fn print_response(
+    selection: &Selection,
+    stored: &Response,
+    out: &mut impl Write,
+) -> Result<(), Failed> {
+    let response = selection.http()?.replay(stored);
+    if response.extensions().get() == Some(&Problem::RecordCorrupt) {
+        if !stored.is_kept() {
+            return Err(Failed::Run("the key is completed, but its result was not stored".into()));
+        }
+        out.write_all(stored.data())?;
+        return Ok(out.flush()?);
+    }
+    write!(out, "HTTP/1.1 {}\r\n", response.status())?;
+    for (name, value) in response.headers() {
+        out.write_all(&[name.as_ref(), &b": "[..], value.as_bytes(), b"\r\n"].concat())?;
+    }
+    Ok(out.write_all(&[b"\r\n", &response.body()[..]].concat())?)
 }
 
 fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Failed> {
@@ -217,8 +236,10 @@ fn describe(
     writeln!(out, "state        {state}")?;
     writeln!(out, "attempt      {}", record.attempt)?;
     writeln!(out, "fence        {}", record.epoch)?;
-    if let Some(left) = record.expires_in {
-        writeln!(out, "expires in   {}", seconds(left))?;
+    match record.expires_in {
+        Some(left) if left > PERMANENT => writeln!(out, "expires      never")?,
+        Some(left) => writeln!(out, "expires in   {}", seconds(left))?,
+        None => {}
     }
     if let Some(run) = Run::of(record) {
         writeln!(out, "run on       {run}")?;
