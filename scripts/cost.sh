@@ -48,6 +48,14 @@ total() {
 # instructions WORKLOAD: those of an iteration, rounded up.
 instructions() {
     local once twice
+    # A workload named background_* runs one iteration per 100 rounds, and only the library's threads are counted.
+    if [[ $1 == background_* ]]; then
+        rm -f "$work"/callgrind-*
+        total "$1" $rounds >/dev/null
+        rm "$work/callgrind-01"
+        awk -v n=$((rounds / 100)) '$1 == "summary:" { sum += $2 } END { print int(sum / n); exit !sum }' "$work"/callgrind-*
+        return
+    fi
     once=$(total "$1" $rounds)
     twice=$(total "$1" $((2 * rounds)))
     echo $(((twice - once + rounds - 1) / rounds))

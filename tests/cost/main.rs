@@ -9,6 +9,7 @@
 
 #[cfg(feature = "capi")]
 mod c_abi;
+mod expiry;
 mod meter;
 mod sessions;
 mod typed;
@@ -41,7 +42,7 @@ fn workloads() -> impl Iterator<Item = &'static Workload> {
     let c_abi = c_abi::WORKLOADS;
     #[cfg(not(feature = "capi"))]
     let c_abi: &[Workload] = &[];
-    typed::WORKLOADS.iter().chain(sessions::WORKLOADS).chain(c_abi)
+    typed::WORKLOADS.iter().chain(expiry::WORKLOADS).chain(sessions::WORKLOADS).chain(c_abi)
 }
 
 fn main() -> ExitCode {

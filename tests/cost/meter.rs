@@ -54,8 +54,13 @@ static ALLOCATOR: Counting = Counting;
 pub fn counted(rounds: usize, mut work: impl FnMut(usize)) -> usize {
     assert!(rounds <= 2 * ROUNDS, "there are keys for {} rounds", 2 * ROUNDS);
     (0..WARM_UP).for_each(&mut work);
+    allocations_in(|| (WARM_UP..WARM_UP + rounds).for_each(work))
+}
+
+/// Returns the number of allocations that this thread makes in `work`.
+pub fn allocations_in(work: impl FnOnce()) -> usize {
     let before = COUNT.get();
-    (WARM_UP..WARM_UP + rounds).for_each(work);
+    work();
     COUNT.get() - before
 }
 
