@@ -518,7 +518,7 @@ mod tests {
     use crate::ffi::options::ONCEFLIGHT_FOREVER;
     use crate::ffi::request::plain;
     use crate::ffi::table::{onceflight_table_free, onceflight_table_new};
-    use crate::platform::signals::refused;
+    use crate::platform::signals::spawn_failure;
 
     /// Catches a wait that never ends, for a leader whose lease no thread watches. (Where a table
     /// of another test has started that thread, this shows nothing: nextest gives each test a
@@ -536,7 +536,7 @@ mod tests {
             onceflight_event { struct_size: size_of::<onceflight_event>(), ..Versioned::zeroed() };
         let (mut table, mut queue, mut lead, mut response) =
             (null_mut(), null_mut(), 0, null_mut());
-        refused::set(Some("onceflight-timer"));
+        spawn_failure::set(Some("onceflight-timer"));
         // SAFETY: the test owns all pointers, which are valid until it ends.
         unsafe {
             assert_eq!(ONCEFLIGHT_OK, onceflight_table_new(std::ptr::null(), &raw mut table));

@@ -41,8 +41,8 @@ pub(crate) fn from_now(time: Duration) -> Timestamp {
 }
 
 /// Returns the time remaining until a deadline, or zero if it has passed.
-pub(crate) fn left_until(moment: Timestamp) -> Duration {
-    Duration::from_nanos(moment.saturating_sub(now()))
+pub(crate) fn left_until(deadline: Timestamp) -> Duration {
+    Duration::from_nanos(deadline.saturating_sub(now()))
 }
 
 /// Like [`from_now`], but returns an `Instant`. The duration is capped at a century to avoid

@@ -43,13 +43,13 @@ pub(crate) fn blocked<T>(start: impl FnOnce() -> T) -> T {
 /// Starts a detached background thread.
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     #[cfg(test)]
-    refused::check(name)?;
-    crate::platform::thread::ordinary::spawn(name, work)
+    spawn_failure::check(name)?;
+    crate::platform::thread::scheduling::spawn(name, work)
 }
 
 /// Simulates failures to start a thread, for tests.
 #[cfg(test)]
-pub(crate) mod refused {
+pub(crate) mod spawn_failure {
     use std::cell::Cell;
     use std::io::{Error, ErrorKind};
 

@@ -294,15 +294,15 @@ pub(crate) struct Order(#[cfg(onceflight_tsan)] std::sync::atomic::AtomicUsize);
 
 #[cfg_attr(not(onceflight_tsan), allow(clippy::unused_self))]
 impl Order {
-    /// Orders this thread's earlier accesses before those of threads that later call `see`.
+    /// Orders this thread's earlier accesses before those of threads that later call `acquire`.
     #[inline(always)]
-    pub(crate) fn tell(&self) {
+    pub(crate) fn release(&self) {
         #[cfg(onceflight_tsan)]
         self.0.fetch_add(1, std::sync::atomic::Ordering::Release);
     }
 
     #[inline(always)]
-    pub(crate) fn see(&self) {
+    pub(crate) fn acquire(&self) {
         #[cfg(onceflight_tsan)]
         self.0.load(std::sync::atomic::Ordering::Acquire);
     }
@@ -348,24 +348,24 @@ mod tests {
     /// Runs `work` while `count` threads are each parked on a lock.
     fn while_threads_wait<T>(count: usize, work: impl FnOnce() -> T) -> T {
         let locks: Vec<_> = (0..count).map(|_| ByteMutex::new(())).collect();
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         thread::scope(|scope| {
-            let held: Vec<_> = locks.iter().map(ByteMutex::lock).collect();
+            let guards: Vec<_> = locks.iter().map(ByteMutex::lock).collect();
             for lock in &locks {
-                let tell = tell.clone();
+                let sender = sender.clone();
                 scope.spawn(move || {
-                    tell.send(fs::read_link("/proc/thread-self").unwrap()).unwrap();
+                    sender.send(fs::read_link("/proc/thread-self").unwrap()).unwrap();
                     drop(lock.lock());
                 });
             }
-            for waiting in told.iter().take(count) {
+            for waiting in receiver.iter().take(count) {
                 let stat = Path::new("/proc").join(waiting).join("stat");
                 while !fs::read_to_string(&stat).unwrap().contains(") S ") {
                     thread::sleep(Duration::from_millis(1)); // Parking raises no event.
                 }
             }
             let done = work();
-            drop(held);
+            drop(guards);
             done
         })
     }

@@ -9,7 +9,7 @@
 //! reused.
 
 pub(crate) mod join;
-pub(crate) mod ordinary;
+pub(crate) mod scheduling;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -70,7 +70,7 @@ const ENDED: u64 = u64::MAX - 1;
 
 /// The thread's identifiers. They share one variable, because each thread-local costs a lookup in a
 /// shared library.
-struct Own {
+struct ThreadIds {
     /// The fork generation in the high half, and the thread number in the low half.
     number: Cell<u64>,
     serial: Cell<u32>,
@@ -79,19 +79,19 @@ struct Own {
 
 crate::platform::sync::thread_local! {
     /// This has no destructor, so it stays readable while the thread exits.
-    static OWN: Own = const { Own { number: Cell::new(NONE), serial: Cell::new(0), mark: Cell::new(0) } };
+    static IDS: ThreadIds = const { ThreadIds { number: Cell::new(NONE), serial: Cell::new(0), mark: Cell::new(0) } };
 }
 
 crate::platform::sync::thread_local! {
-    static RETURN: Return = const { Return(Cell::new(NONE)) };
+    static NUMBER_GUARD: NumberGuard = const { NumberGuard(Cell::new(NONE)) };
 }
 
 /// Releases the thread's number when it exits.
-struct Return(Cell<u64>);
+struct NumberGuard(Cell<u64>);
 
-impl Drop for Return {
+impl Drop for NumberGuard {
     fn drop(&mut self) {
-        let _ = OWN.try_with(|own| own.number.set(ENDED));
+        let _ = IDS.try_with(|own| own.number.set(ENDED));
         let (generation, number) = split(self.0.get());
         if generation == fork::generation() {
             numbers(|numbers| numbers.release(number));
@@ -101,7 +101,7 @@ impl Drop for Return {
 
 /// Returns this thread's number, or `None` if it is exiting.
 pub(crate) fn number() -> Option<NonZero<u32>> {
-    let own = OWN.try_with(|own| own.number.get()).unwrap_or(ENDED);
+    let own = IDS.try_with(|own| own.number.get()).unwrap_or(ENDED);
     let (generation, number) = split(own);
     if generation == fork::generation() { NonZero::new(number) } else { take(own) }
 }
@@ -110,7 +110,7 @@ pub(crate) fn number() -> Option<NonZero<u32>> {
 /// the thread has no number in that fork generation.
 #[inline(always)]
 pub(crate) fn above(first: u64) -> usize {
-    let own = OWN.try_with(|own| own.number.get()).unwrap_or(ENDED);
+    let own = IDS.try_with(|own| own.number.get()).unwrap_or(ENDED);
     usize::try_from(own.wrapping_sub(first)).unwrap_or(usize::MAX)
 }
 
@@ -127,21 +127,21 @@ fn split(own: u64) -> (u64, u32) {
 #[cold]
 fn take(own: u64) -> Option<NonZero<u32>> {
     // The destructor is registered first. If that fails, the thread is exiting.
-    if own == ENDED || RETURN.try_with(|_| ()).is_err() {
+    if own == ENDED || NUMBER_GUARD.try_with(|_| ()).is_err() {
         return None;
     }
     let name = (serial(), system::id());
     let number = numbers(|numbers| numbers.allocate(name));
     let own = fork::generation() << 32 | u64::from(number);
-    RETURN.with(|last| last.0.set(own));
-    OWN.with(|current| current.number.set(own));
+    NUMBER_GUARD.with(|last| last.0.set(own));
+    IDS.with(|current| current.number.set(own));
     NonZero::new(number)
 }
 
 /// Returns this thread's 31-bit serial number, or 0 if they are exhausted.
 pub(crate) fn serial() -> u32 {
     static SERIALS: AtomicI32 = AtomicI32::new(1);
-    OWN.with(|own| {
+    IDS.with(|own| {
         if own.serial.get() == 0 {
             own.serial.set(allocate_serial(&SERIALS));
             own.mark.set(own.serial.get() | UNPROMISED);
@@ -165,7 +165,7 @@ const UNPROMISED: u32 = 1 << 31;
 /// marks the current thread, which must already have a number.
 #[inline(always)]
 pub(crate) fn mark(promised: u32) -> u32 {
-    if promised == 0 { OWN.try_with(|own| own.mark.get()).unwrap_or(0) } else { promised }
+    if promised == 0 { IDS.try_with(|own| own.mark.get()).unwrap_or(0) } else { promised }
 }
 
 /// Returns the mark for a lead that another thread begins on behalf of this one.
@@ -258,20 +258,20 @@ mod tests {
 
     #[test]
     fn exiting_thread_has_no_number() {
-        struct AtTheEnd(std::sync::mpsc::Sender<Option<std::num::NonZero<u32>>>);
-        impl Drop for AtTheEnd {
+        struct ReportOnExit(std::sync::mpsc::Sender<Option<std::num::NonZero<u32>>>);
+        impl Drop for ReportOnExit {
             fn drop(&mut self) {
                 let _ = self.0.send(number());
             }
         }
         std::thread_local! {
-            static LATE: std::cell::OnceCell<AtTheEnd> = const { std::cell::OnceCell::new() };
+            static LATE: std::cell::OnceCell<ReportOnExit> = const { std::cell::OnceCell::new() };
         }
         let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::spawn(|| {
             // Thread-locals are destroyed in reverse order of first use, so the number is released
             // before `LATE` is dropped.
-            LATE.with(|late| late.set(AtTheEnd(sender)).is_ok());
+            LATE.with(|late| late.set(ReportOnExit(sender)).is_ok());
             number().unwrap();
         })
         .join()

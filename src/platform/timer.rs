@@ -218,7 +218,7 @@ mod service {
     static RUNNING: StaticMutex<Running> = static_mutex!(Running { at: Vec::new(), ended: false });
     static FINISHED: Condvar = Condvar::new();
     /// Whether the exit handler has been registered.
-    static AWAITED: AtomicBool = AtomicBool::new(false);
+    static HAS_EXIT_HANDLER: AtomicBool = AtomicBool::new(false);
 
     thread_local! {
         static RUNS_DESTRUCTORS: Cell<bool> = const { Cell::new(false) };
@@ -307,7 +307,9 @@ mod service {
             TimerKind::Transition => "onceflight-timer",
             TimerKind::Reaping => "onceflight-reap",
         };
-        if matches!(inner.kind, TimerKind::Reaping) && !AWAITED.swap(true, Ordering::Relaxed) {
+        if matches!(inner.kind, TimerKind::Reaping)
+            && !HAS_EXIT_HANDLER.swap(true, Ordering::Relaxed)
+        {
             exit::first(at_exit);
         }
         signals::spawn(name, move || serve(&inner)).is_ok()
@@ -327,8 +329,8 @@ mod service {
                 inner.ensure_idle_thread(&mut state);
                 drop(state);
                 // A panic in a user's destructor must not stop the timer that all tables share.
-                let ring = || handler.upgrade().map(|handler| handler.fire(event));
-                let _ = signals::catch_panic(ring);
+                let fire = || handler.upgrade().map(|handler| handler.fire(event));
+                let _ = signals::catch_panic(fire);
                 end(inner.kind, &handler);
                 state = inner.state.lock();
             } else {
@@ -360,7 +362,7 @@ mod service {
         }
     }
 
-    pub(super) fn start(_book: Arc<Inner>) -> bool {
+    pub(super) fn start(_inner: Arc<Inner>) -> bool {
         true
     }
 }
@@ -375,7 +377,7 @@ mod tests {
 
     use super::*;
     use crate::platform::clock::NEVER;
-    use crate::platform::signals::refused;
+    use crate::platform::signals::spawn_failure;
 
     #[derive(Default)]
     struct Counter(AtomicUsize);
@@ -394,15 +396,15 @@ mod tests {
             let handler = Arc::downgrade(&counter) as Weak<dyn TimerHandler>;
             timer.set(clock::now(), handler, TimerEvent::Expiry);
         };
-        refused::set(Some("onceflight-timer"));
+        spawn_failure::set(Some("onceflight-timer"));
         set();
         assert_eq!(0, counter.0.load(Ordering::Relaxed));
         assert!(
             timer.before_wait(NEVER) <= clock::after(RETRY_INTERVAL),
-            "it comes back to try again"
+            "the follower must retry"
         );
         assert_eq!(1, counter.0.load(Ordering::Relaxed));
-        refused::set(None);
-        assert_eq!(NEVER, timer.before_wait(NEVER), "there is a thread");
+        spawn_failure::set(None);
+        assert_eq!(NEVER, timer.before_wait(NEVER), "the timer has a thread");
     }
 }

@@ -35,14 +35,14 @@ impl Clone for SessionChunk {
 
 impl Drop for SessionChunk {
     fn drop(&mut self) {
-        self.1.see();
+        self.1.acquire();
     }
 }
 
 impl SessionChunk {
     /// Tells the thread sanitizer that a snapshot has finished reading this chunk.
     pub fn release(&self) {
-        self.1.tell();
+        self.1.release();
     }
 
     pub fn sessions(&self) -> impl Iterator<Item = &Session> {

@@ -84,7 +84,7 @@ fn entry_of<K: StoredKey, R, Q: Query<K>>(
 /// The parameters of a begin.
 #[derive(Clone, Copy)]
 pub(crate) struct MemoryRequest<'a> {
-    pub terms: LeadOptions,
+    pub options: LeadOptions,
     pub fingerprint: Option<&'a [u8]>,
     pub follow: Follow,
     /// The time at which a non-blocking follower leaves the queue.
@@ -223,8 +223,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         waker: Option<&Arc<dyn Waker>>,
     ) -> Result<MemoryBegun<K, R>, Error> {
         self.check_fork()?;
-        if request.terms.staleness.is_set() {
-            self.expect_stale(request.terms.staleness)?;
+        if request.options.staleness.is_set() {
+            self.expect_stale(request.options.staleness)?;
         }
         let hash = folded(query.hash());
         let mut key = query.is_cheap().then(|| query.to_key());
@@ -263,7 +263,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 let found = CacheLookup::of(
                     cached.map(|(_, cached)| cached),
                     request.fingerprint,
-                    &request.terms,
+                    &request.options,
                 )?;
                 if let Some(response) = found.replay(false) {
                     local.counters.replayed.increment();
@@ -286,10 +286,10 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 self.free_capacity()?;
             } else {
                 let id = shard.entries.next_id(hash);
-                let until = clock::after(request.terms.lease);
-                let (thread, mut extras) = (request.terms.thread, self.extras_for(request));
+                let until = clock::after(request.options.lease);
+                let (thread, mut extras) = (request.options.thread, self.extras_for(request));
                 if let Some(lead) = lookup.and_then(|lookup| lookup.made_by) {
-                    extras.get_or_insert_with(|| Box::new(Extras::new(request.terms))).replaces =
+                    extras.get_or_insert_with(|| Box::new(Extras::new(request.options))).replaces =
                         Some(lead);
                 }
                 shard.entries.insert(entry_of(
@@ -310,12 +310,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// Allocates `Extras` if the request has a fingerprint or options other than the defaults.
     #[inline(always)]
     fn extras_for(&self, request: &MemoryRequest<'_>) -> Option<Box<Extras<K, R>>> {
-        let LeadOptions { thread, refresh, .. } = request.terms;
-        let is_default = LeadOptions { thread, refresh, ..self.defaults } == request.terms;
+        let LeadOptions { thread, refresh, .. } = request.options;
+        let is_default = LeadOptions { thread, refresh, ..self.defaults } == request.options;
         if is_default && request.fingerprint.is_none() {
             return None;
         }
-        let mut extras = Extras::new(request.terms);
+        let mut extras = Extras::new(request.options);
         extras.fingerprint = request.fingerprint.map(Box::from);
         Some(Box::new(extras))
     }
@@ -344,7 +344,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
         let hash = entries.at(slot).hash;
         let id = entries.next_id(hash);
-        let LeadOptions { lease, recovers, .. } = request.terms;
+        let LeadOptions { lease, recovers, .. } = request.options;
         let begin = FlightEvent::Begin { id, until: clock::after(lease), recovers };
         match self.apply(local, entries, slot, begin, None, deferred) {
             ToCaller::Unknown => return Err(ErrorKind::Unknown.into()),
@@ -356,7 +356,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                     local,
                     entries,
                     slot,
-                    request.terms,
+                    request.options,
                     reason,
                 )));
             }
@@ -383,10 +383,15 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let waiters = Arc::clone(waiters);
         let state =
             Arc::new(FollowerState::new(id, request.follow == Follow::Blocking, waker.cloned()));
-        let (MemoryRequest { terms, deadline, .. }, log_at) =
+        let (MemoryRequest { options, deadline, .. }, log_at) =
             (*request, clock::after(self.long_waits.after));
-        let follower =
-            QueuedFollower { state: Arc::clone(&state), terms, deadline, log_at, is_paused: false };
+        let follower = QueuedFollower {
+            state: Arc::clone(&state),
+            options,
+            deadline,
+            log_at,
+            is_paused: false,
+        };
         extras.followers.0.insert(id, follower);
         self.update_timer(entry, false);
         local.counters.joined.increment();
@@ -400,20 +405,20 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         local: &ThreadState<K, R>,
         entries: &mut Entries<K, R>,
         slot: Slot,
-        terms: LeadOptions,
+        options: LeadOptions,
         reason: Reason,
     ) -> Granted {
         let entry = entries.at(slot);
-        entry.thread = mark(terms.thread);
+        entry.thread = mark(options.thread);
         let extras = entry.extras_or_new(&self.defaults);
-        (extras.terms, extras.fence) = (terms, 0);
+        (extras.options, extras.fence) = (options, 0);
         self.update_timer(entry, false);
         match reason {
             Reason::Cancelled => local.counters.promotions.increment(),
             Reason::Lost => local.counters.takeovers.increment(),
         }
         let flight = entry.flight;
-        self.count_lead(local, terms.thread, flight.until());
+        self.count_lead(local, options.thread, flight.until());
         let FlightStage::Led(id) = flight.stage() else { unreachable!("it has a new leader") };
         Granted { id, attempt: flight.attempt() }
     }
@@ -425,12 +430,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let mut shard = self.shards.lock(hash);
         let id = state.id();
         let slot = shard.entries.find(hash, |entry| entry.flight.is_offered_to(id))?;
-        let terms =
-            shard.entries.at(slot).extras_or_new(&self.defaults).followers.0.remove(&id)?.terms;
-        let accept = FlightEvent::Accept { until: clock::after(terms.lease) };
+        let options =
+            shard.entries.at(slot).extras_or_new(&self.defaults).followers.0.remove(&id)?.options;
+        let accept = FlightEvent::Accept { until: clock::after(options.lease) };
         let reply = self.apply(&local, &mut shard.entries, slot, accept, None, &mut deferred);
         let ToCaller::Lead(reason) = reply else { unreachable!("the lead is on offer") };
-        let granted = self.install_successor(&local, &mut shard.entries, slot, terms, reason);
+        let granted = self.install_successor(&local, &mut shard.entries, slot, options, reason);
         drop((shard, local));
         self.finish(deferred);
         Some(granted)
@@ -443,7 +448,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let slot = shard.entries.find(hash, |entry| entry.has_follower(state.id()))?;
         let entry = shard.entries.at(slot);
         let (flight, extras) = (entry.flight, entry.extras()?);
-        let is_endless = flight.until() == NEVER && extras.elsewhere.is_none();
+        let is_endless = flight.until() == NEVER && extras.remote_wait.is_none();
         let is_led = matches!(flight.stage(), FlightStage::Led(_));
         (is_led && is_endless && !has_promised(entry.thread)).then(|| serial_of(entry.thread))
     }

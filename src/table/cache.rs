@@ -114,7 +114,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 
     /// Caches a response with the TTL and staleness of `options`, and hides the key's flight. `key` is
-    /// `query.to_key()`, and `by_weigher` is added to the size of the key and the response. On an
+    /// `query.to_key()`, and `user_weight` is added to the size of the key and the response. On an
     /// error, the response is handed back.
     pub fn insert<Q: Query<K>>(
         &self,

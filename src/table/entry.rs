@@ -73,7 +73,7 @@ pub(crate) enum Refresh {
 /// State that most flights do not need, such as followers and custom options. It is allocated on
 /// demand.
 pub(super) struct Extras<K, R> {
-    pub terms: LeadOptions,
+    pub options: LeadOptions,
     pub fingerprint: Option<Box<[u8]>>,
     pub followers: Followers,
     /// The state shared by the followers, created when the first one joins.
@@ -88,7 +88,7 @@ pub(super) struct Extras<K, R> {
     /// The timer for `FlightEvent::Time`, with its due time and its lead.
     pub timer_key: Option<(Timestamp, LeadId, TimerKey)>,
     /// If the leader is waiting for another process, the time at which to log that wait.
-    pub elsewhere: Option<Timestamp>,
+    pub remote_wait: Option<Timestamp>,
     /// The last attempt that `long_waits.rs` has logged.
     pub logged: u32,
     /// The lead that produced the stale result that this flight refreshes: see `stale.rs`.
@@ -98,9 +98,9 @@ pub(super) struct Extras<K, R> {
 }
 
 impl<K, R> Extras<K, R> {
-    pub fn new(terms: LeadOptions) -> Self {
+    pub fn new(options: LeadOptions) -> Self {
         Self {
-            terms,
+            options,
             fingerprint: None,
             followers: Followers::default(),
             waiters: None,
@@ -109,7 +109,7 @@ impl<K, R> Extras<K, R> {
             note: None,
             fence: 0,
             timer_key: None,
-            elsewhere: None,
+            remote_wait: None,
             logged: 0,
             replaces: None,
             dormant: None,
@@ -126,7 +126,7 @@ pub(super) static NO_FOLLOWERS: Followers = Followers(BTreeMap::new());
 
 pub(super) struct QueuedFollower {
     pub state: Arc<FollowerState>,
-    pub terms: LeadOptions,
+    pub options: LeadOptions,
     /// The time at which the timer removes the follower. It is `NEVER` for a blocking follower,
     /// which tracks its own deadline.
     pub deadline: Timestamp,
@@ -164,7 +164,7 @@ impl Followers {
 
     /// Returns the thread on which a follower promises to settle if it leads, or 0.
     pub fn thread(&self, follower: LeadId) -> u32 {
-        self.0.get(&follower).map_or(0, |follower| follower.terms.thread)
+        self.0.get(&follower).map_or(0, |follower| follower.options.thread)
     }
 }
 
@@ -175,7 +175,7 @@ impl FollowerQueue for Followers {
 
     fn first(&self, except: Option<LeadId>, may: impl Fn(bool) -> bool) -> Option<LeadId> {
         let mut others = self.0.iter().filter(|(id, it)| Some(**id) != except && !it.is_paused);
-        others.find(|(_, follower)| may(follower.terms.recovers)).map(|(id, _)| *id)
+        others.find(|(_, follower)| may(follower.options.recovers)).map(|(id, _)| *id)
     }
 
     fn has_paused(&self) -> bool {
@@ -205,8 +205,8 @@ impl<K, R> Entry<K, R> {
     }
 
     pub fn extras_or_new(&mut self, defaults: &LeadOptions) -> &mut Extras<K, R> {
-        let terms = LeadOptions { thread: self.thread, ..*defaults };
-        self.extras.get_or_insert_with(|| Box::new(Extras::new(terms)))
+        let options = LeadOptions { thread: self.thread, ..*defaults };
+        self.extras.get_or_insert_with(|| Box::new(Extras::new(options)))
     }
 
     pub fn fingerprint(&self) -> Option<&[u8]> {
@@ -214,8 +214,8 @@ impl<K, R> Entry<K, R> {
     }
 
     /// Returns the options of the current leader.
-    pub fn terms<'a>(&'a self, defaults: &'a LeadOptions) -> &'a LeadOptions {
-        self.extras().map_or(defaults, |extras| &extras.terms)
+    pub fn options<'a>(&'a self, defaults: &'a LeadOptions) -> &'a LeadOptions {
+        self.extras().map_or(defaults, |extras| &extras.options)
     }
 
     pub fn has_checkpoint(&self) -> bool {

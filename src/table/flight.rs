@@ -303,7 +303,8 @@ impl Flight {
                     return Self { lapsed: true, until: NEVER, ..self }.stays(ToCaller::Done);
                 }
                 let next = self.offer_next(self.reason, Some(to), cx);
-                let (flight, effects) = next.unwrap_or_else(|| self.unled(self.reason, cx));
+                let (flight, effects) =
+                    next.unwrap_or_else(|| self.dismiss_followers(self.reason, cx));
                 (flight, Effects { returned: Some(to), requeue: true, ..effects })
             }
 
@@ -407,12 +408,16 @@ impl Flight {
         reason: Reason,
         cx: FlightContext<'_, Q>,
     ) -> (Self, Effects) {
-        self.offer_next(reason, None, cx).unwrap_or_else(|| self.unled(reason, cx))
+        self.offer_next(reason, None, cx).unwrap_or_else(|| self.dismiss_followers(reason, cx))
     }
 
     /// Dismisses the followers, because none of them can lead now. A leader whose lease has ended
     /// may still settle.
-    fn unled<Q: FollowerQueue>(self, reason: Reason, cx: FlightContext<'_, Q>) -> (Self, Effects) {
+    fn dismiss_followers<Q: FollowerQueue>(
+        self,
+        reason: Reason,
+        cx: FlightContext<'_, Q>,
+    ) -> (Self, Effects) {
         // A paused follower learns whether it may lead when it begins again.
         let delivery = if cx.queue.has_paused() {
             ToFollowers::Again

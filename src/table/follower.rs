@@ -39,7 +39,7 @@ const LAST_THREAD: &str = "this wait would never end: it blocks the last thread 
 pub(crate) struct Waiter<K: StoredKey, R: StoredResponse> {
     table: Arc<MemoryTable<K, R>>,
     hash: u64,
-    terms: LeadOptions,
+    options: LeadOptions,
     follow: Follow,
     deadline: Timestamp,
     waker: Option<Arc<dyn Waker>>,
@@ -60,12 +60,12 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         waker: Option<Arc<dyn Waker>>,
     ) -> Self {
         let Joined { table, waiters, state } = joined;
-        let MemoryRequest { terms, follow, deadline, .. } = *request;
+        let MemoryRequest { options, follow, deadline, .. } = *request;
         let (timer_key, accepts_error, done) = (None, (|_| false) as fn(&WorkError) -> bool, false);
         let mut waiter = Self {
             table,
             hash,
-            terms,
+            options,
             follow,
             deadline,
             waker,
@@ -262,8 +262,8 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         key: &K,
         fingerprint: Option<&[u8]>,
     ) -> Result<Option<BeginOutcome<R>>, Error> {
-        let Self { terms, follow, deadline, hash, .. } = *self;
-        let request = MemoryRequest { terms, fingerprint, follow, deadline };
+        let Self { options, follow, deadline, hash, .. } = *self;
+        let request = MemoryRequest { options, fingerprint, follow, deadline };
         match self.table.begin(SameKey { key, hash }, &request, self.waker.as_ref())? {
             MemoryBegun::Lead(granted) => Ok(Some(BeginOutcome::Lead(granted))),
             MemoryBegun::Replayed(response) => Ok(Some(BeginOutcome::Replayed(response))),
@@ -481,7 +481,7 @@ where
     }
 
     fn arrive(&self, arrived: BeginOutcome<SharedValue<V>>) -> Begin<'t, K, V> {
-        self.table.begun(self.waiter.terms.thread, arrived.with_value())
+        self.table.begun(self.waiter.options.thread, arrived.with_value())
     }
 }
 
@@ -494,7 +494,7 @@ impl<K: Key, V: Value, S> fmt::Debug for Follower<'_, K, V, S> {
 #[cfg(all(test, not(onceflight_shuttle)))]
 mod tests {
     use super::*;
-    use crate::platform::signals::refused;
+    use crate::platform::signals::spawn_failure;
 
     /// A follower must detect an expired lease itself if the timer thread cannot start. The test
     /// needs its own process, as under nextest, because another test could start that thread.
@@ -504,7 +504,7 @@ mod tests {
         let Ok(Begin::Lead(lost)) = table.begin(&1) else { panic!("a vacant key") };
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                refused::set(Some("onceflight-timer"));
+                spawn_failure::set(Some("onceflight-timer"));
                 let Ok(Begin::Lead(lead)) = table.begin(&1) else { panic!("nobody completes") };
                 assert_eq!(2, lead.attempt());
             });

@@ -115,14 +115,14 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     ) -> Timestamp {
         let Entry { flight, extras: Some(extras), thread, .. } = entry else { return NEVER };
         let followers = extras.followers.0.values().map(|follower| follower.log_at);
-        let from = followers.chain(extras.elsewhere).min().unwrap_or(NEVER);
+        let from = followers.chain(extras.remote_wait).min().unwrap_or(NEVER);
         if now < from {
             return from;
         }
         let attempt = flight.attempt();
         if matches!(flight.stage(), FlightStage::Led(_)) && extras.logged != attempt {
             extras.logged = attempt;
-            let leader = extras.elsewhere.is_none().then_some(*thread);
+            let leader = extras.remote_wait.is_none().then_some(*thread);
             let callers = extras.followers.0.len() + usize::from(leader.is_none());
             found.push(LongWait { from, callers, leader, attempt });
         }

@@ -36,7 +36,7 @@ pub(crate) trait Batch {
     fn next(&mut self) -> Option<Round<BeginOutcome<Self::Value, ()>>>;
 
     /// Settles the leads of the round.
-    fn publish(&mut self, places: &[usize], values: &[Self::Value]) -> Vec<Role>;
+    fn publish(&mut self, indices: &[usize], values: &[Self::Value]) -> Vec<Role>;
 
     fn abandon(&mut self);
 }
@@ -44,7 +44,7 @@ pub(crate) trait Batch {
 /// Maps each request to the index of the first equal request, which is the only one that begins.
 pub(crate) fn firsts<T: Hash + Eq>(requests: impl Iterator<Item = T>) -> Vec<usize> {
     let mut seen = HashMap::with_capacity(requests.size_hint().0);
-    requests.enumerate().map(|(place, request)| *seen.entry(request).or_insert(place)).collect()
+    requests.enumerate().map(|(index, request)| *seen.entry(request).or_insert(index)).collect()
 }
 
 /// Runs a batch until every request has an outcome.
@@ -56,13 +56,13 @@ pub(crate) fn run<B: Batch, E>(
     let mut outcomes: Vec<_> = firsts.iter().map(|_| None).collect();
     while let Some(round) = batch.next() {
         let mut missing = Vec::new();
-        for (place, arrived) in round {
-            outcomes[place] = Some(match arrived {
+        for (index, arrived) in round {
+            outcomes[index] = Some(match arrived {
                 Ok(BeginOutcome::Shared(value)) => Ok(Outcome { value, role: Role::Shared }),
                 Ok(BeginOutcome::Replayed(value)) => Ok(Outcome { value, role: Role::Replayed }),
                 Err(error) => Err(error.for_rust()),
                 Ok(BeginOutcome::Lead(()) | BeginOutcome::Bypass) => {
-                    missing.push(place);
+                    missing.push(index);
                     continue;
                 }
             });
@@ -74,8 +74,8 @@ pub(crate) fn run<B: Batch, E>(
         let values = work(&missing)?;
         if values.len() == missing.len() {
             let roles = batch.publish(&missing, &values);
-            for ((place, value), role) in missing.into_iter().zip(values).zip(roles) {
-                outcomes[place] = Some(Ok(Outcome { value, role }));
+            for ((index, value), role) in missing.into_iter().zip(values).zip(roles) {
+                outcomes[index] = Some(Ok(Outcome { value, role }));
             }
         } else {
             batch.abandon();
@@ -83,15 +83,15 @@ pub(crate) fn run<B: Batch, E>(
             let detail = format!(
                 "the work returned {got} results for {wanted} keys, so none is cached; return one result per key, in order"
             );
-            for place in missing {
-                outcomes[place] = Some(Err(Error::new(ErrorKind::Invalid, detail.clone())));
+            for index in missing {
+                outcomes[index] = Some(Err(Error::new(ErrorKind::Invalid, detail.clone())));
             }
         }
     }
-    for (place, &first) in firsts.iter().enumerate().filter(|(place, first)| place != *first) {
+    for (index, &first) in firsts.iter().enumerate().filter(|(index, first)| index != *first) {
         let same = outcomes[first].clone();
-        outcomes[place] = same;
-        if let Some(Ok(Outcome { role: role @ Role::Led, .. })) = &mut outcomes[place] {
+        outcomes[index] = same;
+        if let Some(Ok(Outcome { role: role @ Role::Led, .. })) = &mut outcomes[index] {
             *role = Role::Shared;
         }
     }
@@ -119,7 +119,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 pub(crate) struct Followers<K: StoredKey, R: StoredResponse>(Vec<Following<K, R>>);
 
 pub(crate) struct Following<K: StoredKey, R: StoredResponse> {
-    pub place: usize,
+    pub index: usize,
     pub hash: u64,
     pub deadline: Timestamp,
     pub waiter: Waiter<K, R>,
@@ -136,12 +136,12 @@ impl<K: StoredKey, R: StoredResponse> Followers<K, R> {
 
     /// Returns the index of the request that the next round waits for.
     pub fn awaited(&self) -> Option<usize> {
-        self.0.first().map(|it| it.place)
+        self.0.first().map(|it| it.index)
     }
 
     /// Returns the next round, which is empty if no outcome arrives before `until`.
     pub fn next(&mut self, until: Timestamp) -> Round<BeginOutcome<R>> {
-        let Some(Following { place, deadline, waiter, .. }) = self.0.first_mut() else {
+        let Some(Following { index, deadline, waiter, .. }) = self.0.first_mut() else {
             return Vec::new();
         };
         waiter.set_paused(false);
@@ -151,10 +151,10 @@ impl<K: StoredKey, R: StoredResponse> Followers<K, R> {
         if is_late && !leaves && !waiter.has_timed_out() {
             return Vec::new();
         }
-        let mut round = vec![(*place, arrived)];
+        let mut round = vec![(*index, arrived)];
         self.0.remove(0);
         self.0
-            .retain_mut(|it| it.waiter.poll().map(|found| round.push((it.place, found))).is_none());
+            .retain_mut(|it| it.waiter.poll().map(|found| round.push((it.index, found))).is_none());
         round
     }
 }

@@ -138,7 +138,7 @@ where
         let request = self.blocking_request();
         let query = self.table.query(self.key);
         let arrived = Self::begin_as(self.table, query, &request, self.timeout)?;
-        Ok(self.table.begun(request.terms.thread, arrived))
+        Ok(self.table.begun(request.options.thread, arrived))
     }
 
     /// Returns whether all options except `same_thread` have their defaults.
@@ -176,9 +176,9 @@ where
         thread: u32,
         refresh: Refresh,
     ) -> Result<BeginOutcome<V>, Error> {
-        let terms = LeadOptions { thread, refresh, ..table.table.defaults };
+        let options = LeadOptions { thread, refresh, ..table.table.defaults };
         let follow = Follow::Blocking;
-        let request = MemoryRequest { terms, fingerprint: None, follow, deadline: NEVER };
+        let request = MemoryRequest { options, fingerprint: None, follow, deadline: NEVER };
         Self::begin_as(table, query, &request, FOREVER)
     }
 
@@ -223,7 +223,7 @@ where
         Ok(match table.table.begin(query, request, None)? {
             MemoryBegun::Replayed(value) => TryBegin::Replayed(value.into_value()),
             MemoryBegun::Lead(granted) => {
-                TryBegin::Lead(Lead::new(table, granted, request.terms.thread))
+                TryBegin::Lead(Lead::new(table, granted, request.options.thread))
             }
             MemoryBegun::Follow(joined) => {
                 let waiter = Waiter::new(joined, query.hash, request, None);
@@ -298,7 +298,7 @@ where
     fn build_request(&self, follow: Follow) -> MemoryRequest<'r> {
         let table = &self.table.table;
         let LeadOptions { lease, ttl, staleness, .. } = table.defaults;
-        let terms = LeadOptions {
+        let options = LeadOptions {
             lease: self.lease.map_or(lease, |lease| table.config.lease_of(lease)),
             ttl: self.ttl.map_or(ttl, clock::span),
             staleness: self.staleness.unwrap_or(staleness),
@@ -306,7 +306,7 @@ where
             recovers: self.recover,
             refresh: self.refresh,
         };
-        MemoryRequest { terms, fingerprint: self.fingerprint, follow, deadline: NEVER }
+        MemoryRequest { options, fingerprint: self.fingerprint, follow, deadline: NEVER }
     }
 }
 

@@ -227,7 +227,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 let detail = format!("the response weighs {weight}; max_weight is {max}");
                 return Err((Error::new(ErrorKind::TooLarge, detail), response));
             }
-            let ttl = ttl.unwrap_or(entry.terms(&self.defaults).ttl);
+            let ttl = ttl.unwrap_or(entry.options(&self.defaults).ttl);
             let fingerprint = entry.fingerprint().map_or(0, <[u8]>::len);
             let mut weight = weight.saturating_add(fingerprint);
             // With `at_most_once`, a result that can never fit is still recorded as done.
@@ -299,7 +299,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             replaced = old.map(|position| self.window.remove(&mut shard.cached, position));
             if self.has_stale() && details.response.is_some() {
                 (ttl, details.freshness) =
-                    Freshness::new(entry.terms(&self.defaults).staleness, ttl, id);
+                    Freshness::new(entry.options(&self.defaults).staleness, ttl, id);
             }
             details.fingerprint = entry.extras.as_mut().and_then(|it| it.fingerprint.take());
             expires = expiry(ttl);
@@ -328,7 +328,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         {
             let local = self.threads.local();
             let (mut shard, slot) = self.find_live(&local, lead)?;
-            let requested = shard.entries.at(slot).terms(&self.defaults).lease;
+            let requested = shard.entries.at(slot).options(&self.defaults).lease;
             let until = clock::after(lease.unwrap_or(requested));
             let renew = FlightEvent::Renew { until };
             self.apply(&local, &mut shard.entries, slot, renew, None, &mut deferred);
@@ -378,7 +378,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             if log_at.is_none() {
                 extras.logged = 0; // The followers now wait for a different leader.
             }
-            extras.elsewhere = log_at;
+            extras.remote_wait = log_at;
         });
         self.schedule_wait_check(log_at.unwrap_or(NEVER));
     }

@@ -148,7 +148,7 @@ mod tests {
 
     /// Losing a response when entries move or the array shrinks would repeat its work.
     #[test]
-    fn every_response_is_found_wherever_it_has_moved() {
+    fn responses_are_found_after_moves() {
         // Adjacent keys share a hash.
         check(|key| (key / 2).wrapping_mul(0x9e37_79b9));
         // All probes start near the end of the index and wrap around.

@@ -30,19 +30,19 @@ impl<R: Clone> CacheLookup<R> {
     pub fn of<K>(
         cached: Option<&CachedEntry<K, R>>,
         fingerprint: Option<&[u8]>,
-        terms: &LeadOptions,
+        options: &LeadOptions,
     ) -> Result<Self, Error> {
         let Some(cached) = cached else {
             return Ok(Self { old: None, skips_refresh: false, made_by: None });
         };
-        let age = cached.age(terms.staleness.is_set());
+        let age = cached.age(options.staleness.is_set());
         let is_own = cached.fingerprint() == fingerprint;
         if !is_own && age == Age::Fresh {
             return Err(ErrorKind::Mismatch.into());
         }
         let old = cached.response().filter(|_| is_own).map(|response| (age, response.clone()));
         let backoff = cached.freshness().map(|freshness| freshness.backoff).unwrap_or_default();
-        let skips_refresh = age == Age::Stale && backoff.skips(terms.refresh, clock::now());
+        let skips_refresh = age == Age::Stale && backoff.skips(options.refresh, clock::now());
         Ok(Self { old, skips_refresh, made_by: cached.made_by() })
     }
 
@@ -113,7 +113,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let Shard { cached, entries } = &mut *shard;
         let entry = entries.at(slot);
         let old = &cached.all()[entry.old_result(cached)?];
-        let is_stale = old.age(entry.terms(&self.defaults).staleness.is_set()) == Age::Stale;
+        let is_stale = old.age(entry.options(&self.defaults).staleness.is_set()) == Age::Stale;
         old.response().filter(|_| is_stale && old.fingerprint() == entry.fingerprint()).cloned()
     }
 }

@@ -89,8 +89,9 @@ where
     fn begin_fallible<E: Send + Sync + 'static>(self) -> Result<Begin<'t, K, V>, RunError<E>> {
         let (table, request) = (self.table, self.blocking_request());
         let query = table.query(self.key);
-        let fast =
-            self.has_default_options().then(|| table.table.begin_fast(query, request.terms.thread));
+        let fast = self
+            .has_default_options()
+            .then(|| table.table.begin_fast(query, request.options.thread));
         let arrived = match fast.flatten() {
             Some(arrived) => arrived,
             None => match table.table.begin(query, &request, None)? {
@@ -104,6 +105,6 @@ where
                 }
             },
         };
-        Ok(table.begun(request.terms.thread, arrived.with_value()))
+        Ok(table.begun(request.options.thread, arrived.with_value()))
     }
 }

@@ -110,12 +110,13 @@ impl MemoryBackend {
             None => Follow::Blocking,
             Some(_) => Follow::Later,
         };
-        let terms = self.lead_options(request);
+        let options = self.lead_options(request);
         let deadline = match follow {
             Follow::Later => clock::after(clock::span(request.timeout)),
             Follow::No | Follow::Blocking => NEVER,
         };
-        let converted = MemoryRequest { terms, fingerprint: request.fingerprint, follow, deadline };
+        let converted =
+            MemoryRequest { options, fingerprint: request.fingerprint, follow, deadline };
         Ok(match self.table.begin(query, &converted, waker.as_ref())? {
             MemoryBegun::Lead(granted) => Next::Ready(BeginOutcome::Lead(granted)),
             MemoryBegun::Replayed(response) => Next::Ready(BeginOutcome::Replayed(response)),
@@ -175,7 +176,7 @@ impl Backend for MemoryBackend {
             match self.begin_request(query, &request, Some(Arc::clone(&waker))) {
                 Ok(Next::Ready(outcome)) => outcomes.push((index, Ok(outcome))),
                 Ok(Next::Wait(waiter)) => {
-                    following.push(Following { place: index, hash: query.hash, deadline, waiter });
+                    following.push(Following { index, hash: query.hash, deadline, waiter });
                 }
                 Ok(Next::Claim(_)) => unreachable!("only a store is claimed"),
                 Err(error) => outcomes.push((index, Err(error))),

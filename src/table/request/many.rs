@@ -52,9 +52,10 @@ where
         Q::Owned: Into<K>,
     {
         let keys: Vec<_> = keys.into_iter().collect();
-        let Ok(outcomes) = self.try_run_many(keys.iter().map(|key| self.request(*key)), |places| {
-            Ok::<_, Infallible>(work(&places.iter().map(|at| keys[*at]).collect::<Vec<_>>()))
-        });
+        let Ok(outcomes) =
+            self.try_run_many(keys.iter().map(|key| self.request(*key)), |indices| {
+                Ok::<_, Infallible>(work(&indices.iter().map(|at| keys[*at]).collect::<Vec<_>>()))
+            });
         outcomes
     }
 
@@ -79,11 +80,11 @@ where
         let is_own = |request: &Request<'t, 'r, K, V, S, Q>| std::ptr::eq(request.table, self);
         let firsts = many::firsts(requests.iter().map(|it| (is_own(it), it.key, it.fingerprint)));
         let (mut begun, mut following) = (Vec::new(), Vec::new());
-        for (place, request) in
+        for (index, request) in
             requests.into_iter().enumerate().filter(|(at, _)| firsts[*at] == *at)
         {
             if !is_own(&request) {
-                begun.push((place, Err(many::of_another_table())));
+                begun.push((index, Err(many::of_another_table())));
                 continue;
             }
             let (query, deadline) = (self.query(request.key), clock::from_now(request.timeout));
@@ -95,13 +96,13 @@ where
                 Ok(MemoryBegun::Replayed(value)) => Ok(BeginOutcome::Replayed(value.into_value())),
                 Ok(MemoryBegun::Follow(joined)) => {
                     let waiter = Waiter::new(joined, query.hash, &request, None);
-                    following.push(Following { place, hash: query.hash, deadline, waiter });
+                    following.push(Following { index, hash: query.hash, deadline, waiter });
                     continue;
                 }
                 Err(error) => Err(error),
             };
-            let own = |granted| Lead::new(self, granted, request.terms.thread);
-            begun.push((place, arrived.map(|it| it.map_lead(own))));
+            let own = |granted| Lead::new(self, granted, request.options.thread);
+            begun.push((index, arrived.map(|it| it.map_lead(own))));
         }
         let (followers, leads) = (Followers::new(following), HashMap::new());
         many::run(MemoryBatch { table: self, begun, followers, leads }, &firsts, work)
@@ -125,22 +126,22 @@ impl<K: Key, V: Clone + Value, S> Batch for MemoryBatch<'_, K, V, S> {
             let mut round = self.followers.next(NEVER);
             // Leads are wrapped first, so that a panic while cloning a value abandons them.
             round.sort_by_key(|(_, arrived)| !matches!(arrived, Ok(BeginOutcome::Lead(_))));
-            for (place, arrived) in round {
+            for (index, arrived) in round {
                 let own = |granted| Lead::new(self.table, granted, thread::serial());
-                self.begun.push((place, arrived.map(|it| it.with_value().map_lead(own))));
+                self.begun.push((index, arrived.map(|it| it.with_value().map_lead(own))));
             }
         }
-        let round = self.begun.drain(..).map(|(place, begun)| {
-            (place, begun.map(|it| it.map_lead(|lead| drop(self.leads.insert(place, lead)))))
+        let round = self.begun.drain(..).map(|(index, begun)| {
+            (index, begun.map(|it| it.map_lead(|lead| drop(self.leads.insert(index, lead)))))
         });
         Some(round.collect())
     }
 
-    fn publish(&mut self, places: &[usize], values: &[V]) -> Vec<Role> {
-        let role = |(place, value): (&usize, &V)| {
-            self.leads.remove(place).map_or(Role::Bypassed, |lead| publish(lead, value.clone()))
+    fn publish(&mut self, indices: &[usize], values: &[V]) -> Vec<Role> {
+        let role = |(index, value): (&usize, &V)| {
+            self.leads.remove(index).map_or(Role::Bypassed, |lead| publish(lead, value.clone()))
         };
-        places.iter().zip(values).map(role).collect()
+        indices.iter().zip(values).map(role).collect()
     }
 
     fn abandon(&mut self) {

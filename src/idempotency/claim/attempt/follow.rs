@@ -44,10 +44,10 @@ impl ClaimAttempt {
             (true, true) => Follow::Blocking,
             (true, false) => Follow::Later,
         };
-        let terms =
+        let options =
             LeadOptions { thread: self.request.thread, ..self.shared.groups.flights.defaults };
         let deadline = if follow == Follow::Later { self.deadline } else { NEVER };
-        MemoryRequest { terms, fingerprint: None, follow, deadline }
+        MemoryRequest { options, fingerprint: None, follow, deadline }
     }
 
     pub(super) fn follow(&mut self, mut waiter: Box<GroupFollower>) -> Transition {
