@@ -1,4 +1,4 @@
-//! Has `src/platform/sync.rs` take the model checker's locks, threads and clock.
+//! Sets the cfg with which `src/platform` uses the model checker's locks, threads and clock.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -5,7 +5,7 @@
 broken() { mutation "$1" schedules "${@:2}"; }
 
 # What is left to do once the shard is unlocked.
-broken followers-not-woken settle::complete_is_shared src/table/table.rs \
+broken followers-not-woken settle::completion_is_shared src/table/table.rs \
     's/waiters\.wake_all\(\);//'
 broken offer-not-told notify::wrong_follower_is_woken src/table/table.rs \
     's/waiters\.notify\(&state\);/drop((waiters, state));/'
@@ -17,19 +17,19 @@ broken drop-does-not-abandon settle::follower_takes_over_after_panic src/table/l
     's/if table\.settle\(lead, Settle::Abandon\)\.is_err\(\)/if false/'
 
 # Queues.
-broken dropped-offer-not-passed-on offer::dropped_while_offered src/table/begin.rs \
+broken dropped-offer-not-passed-on offer::dropped_follower_passes_offer_on src/table/begin.rs \
     's/(fn leave\b.*?)if entry\.flight\.is_offered_to\(id\)/$1if false/s'
-broken offer-ends-with-the-time-of-its-follower offer::offered_while_timing_out src/table/begin.rs \
+broken offer-ends-with-the-time-of-its-follower offer::offer_races_with_timeout src/table/begin.rs \
     's/(fn leave\b.*?)if (entry\.flight\.is_offered_to\(id\))/$1if !timed_out \&\& $2/s'
-broken queued-after-leaving offer::dropped_while_offered src/table/begin.rs \
+broken queued-after-leaving offer::dropped_follower_passes_offer_on src/table/begin.rs \
     's/(fn leave\b.*?followers\.0)\.remove\(&id\);/$1.contains_key(&id);/s'
 broken offer-has-no-alarm offer::join_and_renewal_race_with_offer_expiry src/table/table.rs \
     's/self\.update_timer\(entry, effects\.over\);//'
-broken offer-accepted-though-taken-back offer::renewed_while_the_offer_is_accepted src/table/begin.rs \
+broken offer-accepted-though-taken-back offer::renewal_races_with_accept src/table/begin.rs \
     's/(fn accept\b.*?entry\.)flight\.is_offered_to/$1has_follower/s'
-broken follower-with-its-old-number walk::with_takeovers src/table/entry.rs \
+broken follower-with-its-old-number random::invariants_hold_with_takeovers src/table/entry.rs \
     's/follower\.state\.renumber\(id\);//'
-broken follower-counted-out-with-an-offer-that-ended walk::with_hold src/table/table.rs \
+broken follower-counted-out-with-an-offer-that-ended random::invariants_hold_with_blocked_keys src/table/table.rs \
     's/waiting \+= 1;//'
 broken call-not-passed-on notify::wrong_follower_is_woken src/table/waiters.rs \
     's/(sleepers\.repeated = true;\s*)self\.wakeup\.notify_all\(\);/$1/'
@@ -37,13 +37,13 @@ broken cried-once-and-for-all notify::two_notifications_are_pending src/table/wa
     's/sleepers\.repeated = false;//'
 broken called-one-leaves-for-another notify::wrongly_woken_follower_times_out src/table/waiters.rs \
     's/if for_another && !sleepers\.over/if for_another \&\& !clock::passed(deadline) \&\& !sleepers.over/'
-broken number-read-too-early offer::dropped_while_offered src/table/begin.rs \
+broken number-read-too-early offer::dropped_follower_passes_offer_on src/table/begin.rs \
     's/(fn leave\b.*?)(let mut shard = self\.shards\.lock\(hash\);\s*)(let id = state\.id\(\);)/$1$3\n$2/s'
 broken own-offer-taken-for-a-ring settle::follower_takes_over_after_panic src/table/follower.rs \
     's/if (let Some\(granted\) = self\.table\.accept\(.*?\) \{\s*return Ok)/if false \&\& $1/'
 broken edge-not-published deadlock::cycle_of_three_is_detected src/table/deadlock.rs \
     's/edges\.insert\(me, Arc::clone\(leader\)\);//'
-broken leader-published-too-early deadlock::cancelled_and_called_again src/table/table.rs \
+broken leader-published-too-early deadlock::caller_waits_for_its_successor_after_cancel src/table/table.rs \
     's/!matches!\(effects\.reply, ToCaller::Lead\(_\)\)/true/'
 
 # Asynchronous work.
@@ -55,11 +55,11 @@ broken error-not-shared work::work_fails_while_others_poll src/table/run_async.r
     's/follower\.waiter\.accept_errors::<E>\(\);//'
 
 # Forgotten, and closed.
-broken forgotten-flight-visible forget::then_complete src/table/entry.rs \
+broken forgotten-flight-visible forget::forgotten_flight_completes_uncached src/table/entry.rs \
     's/!self\.flight\.is_forgotten\(\)/true/'
-broken retained-after-close close::with_everything_in_flight src/table/settle.rs \
+broken retained-after-close close::close_wakes_followers_and_leads_still_settle src/table/settle.rs \
     's/(admits\(weight\)\s*)&& !self\.is_closed\(\)/$1/'
-broken closed-asked-before-the-shard-is-locked close::while_joining src/table/begin.rs \
+broken closed-asked-before-the-shard-is-locked close::joining_follower_gets_closed src/table/begin.rs \
     's/(let mut shard = self\.shards\.lock\(hash\);\s*if )self\.is_closed\(\)/let closed = self.is_closed();\n$1closed/'
 
 # Limits.
@@ -80,23 +80,23 @@ broken room-held-while-destructors-run window::destructor_of_evicted_value_needs
     's/self\.settle\(false\);/self.evicted.clear();\n self.settle(false);/'
 
 # The window. `before` decides about every replay.
-broken replayed-at-its-end window::replay_or_expiry src/platform/clock.rs \
+broken replayed-at-its-end window::expired_response_is_never_replayed src/platform/clock.rs \
     's/(fn before\b.*?)now\(\) < deadline/$1now() <= deadline/s'
-broken found-by-the-walk-forgotten window::slow_sweep_schedules_the_next src/table/window.rs \
+broken next-sweep-not-scheduled window::slow_sweep_schedules_the_next src/table/window.rs \
     's/next = next\.min\(slab\.earliest_expiry\(\)\);/next = next.min(NEVER);/'
-broken walk-begun-too-late shard::cached_during_a_sweep src/table/window.rs \
+broken sweep-resets-soonest-too-late shard::response_cached_during_sweep_expires src/table/window.rs \
     's/(self\.soonest\.store\(NEVER, Ordering::Relaxed\);)(.*?)(self\.earliest_sweep\.store)/$2$1\n$3/s'
-broken walk-ends-after-a-step shard::moved_during_a_sweep src/table/window.rs \
+broken sweep-ends-after-a-step shard::response_moved_during_sweep_expires src/table/window.rs \
     's/!is_done\n/false\n/'
-broken moved-expiry-not-recorded shard::moved_into_a_block_that_expires_later src/table/slab.rs \
+broken moved-expiry-not-recorded shard::response_moved_to_later_block_expires src/table/slab.rs \
     's/self\.expiries\.insert\(position, moved\.expires\);//'
 broken shard-with-a-response-unmarked window::concurrent_completions_respect_capacity src/table/window.rs \
     's/marks\.fetch_or\(bit, Ordering::Relaxed\);//'
 
 # Keys that share a shard.
-broken moved-response-lost shard::never_lost_and_never_twice src/table/slab.rs \
+broken moved-response-lost shard::responses_are_neither_lost_nor_duplicated src/table/slab.rs \
     's/if (let Some\(moved\) = )/if false \&\& $1/'
-broken only-the-first-flight-found shard::never_lost_and_never_twice src/table/entries.rs \
+broken only-the-first-flight-found shard::responses_are_neither_lost_nor_duplicated src/table/entries.rs \
     's/if self\.others\.is_empty\(\)/if true/'
-broken only-the-first-flight-reclaimed shard::reclaimed_among_others src/table/entries.rs \
+broken only-the-first-flight-reclaimed shard::lost_flight_is_reclaimed_among_active_ones src/table/entries.rs \
     's/\(start\.\.buckets\)\.chain\(0\.\.start\)/(start..start)/'

@@ -1,20 +1,20 @@
 //! `insert` and `clear` racing with flights and readers.
 
-use crate::harness::{A, B, KEPT, World, check, threads};
+use crate::harness::{A, B, Fixture, LONG_TTL, check, threads};
 
 /// A flight that began before the insert never overwrites it, whichever of them ends first.
 #[test]
 fn insert_wins_over_a_running_flight() {
     check(|| {
-        let world = World::new(|table| table.completed_ttl(KEPT));
-        let w = &world;
-        let lead = w.lead(A);
+        let fixture = Fixture::new(|table| table.completed_ttl(LONG_TTL));
+        let f = &fixture;
+        let lead = f.lead(A);
         threads(|s| {
-            s.spawn(|| w.table.insert(&A, w.value(1)).unwrap());
-            w.complete(lead, 0);
+            s.spawn(|| f.table.insert(&A, f.value(1)).unwrap());
+            f.complete(lead, 0);
         });
-        assert_eq!(w.table.get(&A).unwrap().map(|value| value.made_by), Some(1));
-        world.nothing_left();
+        assert_eq!(f.table.get(&A).unwrap().map(|value| value.made_by), Some(1));
+        fixture.assert_no_leak();
     });
 }
 
@@ -22,15 +22,15 @@ fn insert_wins_over_a_running_flight() {
 #[test]
 fn reader_sees_the_old_or_the_new_value() {
     check(|| {
-        let world = World::new(|table| table.completed_ttl(KEPT).max_completed(1));
-        let w = &world;
-        w.table.insert(&A, w.value(0)).unwrap();
+        let fixture = Fixture::new(|table| table.completed_ttl(LONG_TTL).max_completed(1));
+        let f = &fixture;
+        f.table.insert(&A, f.value(0)).unwrap();
         threads(|s| {
-            s.spawn(|| w.table.insert(&A, w.value(1)).unwrap());
-            s.spawn(|| w.table.insert(&A, w.value(2)).unwrap());
-            assert!(w.table.get(&A).unwrap().is_some());
+            s.spawn(|| f.table.insert(&A, f.value(1)).unwrap());
+            s.spawn(|| f.table.insert(&A, f.value(2)).unwrap());
+            assert!(f.table.get(&A).unwrap().is_some());
         });
-        world.nothing_left();
+        fixture.assert_no_leak();
     });
 }
 
@@ -38,15 +38,15 @@ fn reader_sees_the_old_or_the_new_value() {
 #[test]
 fn clear_hides_running_flights() {
     check(|| {
-        let world = World::new(|table| table.completed_ttl(KEPT).max_completed(1));
-        let w = &world;
-        let lead = w.lead(A);
+        let fixture = Fixture::new(|table| table.completed_ttl(LONG_TTL).max_completed(1));
+        let f = &fixture;
+        let lead = f.lead(A);
         threads(|s| {
-            s.spawn(|| w.table.clear().unwrap());
-            s.spawn(|| w.table.insert(&B, w.value(1)).unwrap());
-            w.complete(lead, 0);
+            s.spawn(|| f.table.clear().unwrap());
+            s.spawn(|| f.table.insert(&B, f.value(1)).unwrap());
+            f.complete(lead, 0);
         });
-        assert!(w.table.get(&A).unwrap().is_none());
-        world.nothing_left();
+        assert!(f.table.get(&A).unwrap().is_none());
+        fixture.assert_no_leak();
     });
 }

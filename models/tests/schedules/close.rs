@@ -2,59 +2,59 @@
 
 use onceflight::ErrorKind;
 
-use crate::harness::{A, B, Got, KEPT, World, check, threads};
+use crate::harness::{A, B, Fixture, LONG_TTL, Observed, check, threads};
 
-const CLOSED: Got = Got::Failed(ErrorKind::Closed);
+const CLOSED: Observed = Observed::Failed(ErrorKind::Closed);
 
 /// Leads still settle and every follower is woken. Afterwards no request begins and nothing is
 /// cached.
 #[test]
-fn with_everything_in_flight() {
+fn close_wakes_followers_and_leads_still_settle() {
     check(|| {
-        let world = World::new(|table| table.completed_ttl(KEPT));
-        let w = &world;
-        let lead = w.lead(A);
-        let follower = w.follow(A);
-        assert_eq!(w.call(B, 9), Got::Led);
+        let fixture = Fixture::new(|table| table.completed_ttl(LONG_TTL));
+        let f = &fixture;
+        let lead = f.lead(A);
+        let follower = f.follow(A);
+        assert_eq!(f.call(B, 9), Observed::Led);
         threads(|s| {
             s.spawn(|| {
-                let got = w.finish(follower.wait(), 1);
-                assert!(got == Got::Shared(0) || got == CLOSED, "{got:?}");
+                let observed = f.finish(follower.wait(), 1);
+                assert!(observed == Observed::Shared(0) || observed == CLOSED, "{observed:?}");
             });
             s.spawn(|| {
-                let got = w.call(A, 2);
-                assert!(got.value() == Some(0) || got == CLOSED, "{got:?}");
+                let observed = f.call(A, 2);
+                assert!(observed.value() == Some(0) || observed == CLOSED, "{observed:?}");
             });
             s.spawn(|| {
-                let got = w.call(B, 3);
-                assert!(got == Got::Replayed(9) || got == CLOSED, "{got:?}");
+                let observed = f.call(B, 3);
+                assert!(observed == Observed::Replayed(9) || observed == CLOSED, "{observed:?}");
             });
-            s.spawn(|| w.table.close());
-            assert_eq!(w.complete(lead, 0), Got::Led);
+            s.spawn(|| f.table.close());
+            assert_eq!(f.complete(lead, 0), Observed::Led);
         });
-        assert_eq!(w.call(A, 4), CLOSED);
-        assert_eq!(w.call(B, 4), CLOSED);
-        world.settled(&[]);
-        world.empty();
+        assert_eq!(f.call(A, 4), CLOSED);
+        assert_eq!(f.call(B, 4), CLOSED);
+        fixture.assert_quiescent(&[]);
+        fixture.assert_empty();
     });
 }
 
 /// A follower that joins as the table closes gets `Closed` in either order, without waiting for its
 /// leader.
 #[test]
-fn while_joining() {
+fn joining_follower_gets_closed() {
     check(|| {
-        let world = World::new(|table| table);
-        let w = &world;
-        let lead = w.lead(A);
+        let fixture = Fixture::new(|table| table);
+        let f = &fixture;
+        let lead = f.lead(A);
         threads(|s| {
-            for me in 1..=2 {
-                s.spawn(move || assert_eq!(w.call(A, me), CLOSED));
+            for caller in 1..=2 {
+                s.spawn(move || assert_eq!(f.call(A, caller), CLOSED));
             }
-            s.spawn(|| w.table.close());
+            s.spawn(|| f.table.close());
         });
-        assert_eq!(w.complete(lead, 0), Got::Led);
-        world.settled(&[]);
-        world.empty();
+        assert_eq!(f.complete(lead, 0), Observed::Led);
+        fixture.assert_quiescent(&[]);
+        fixture.assert_empty();
     });
 }

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use onceflight::ErrorKind;
 use shuttle::sync::Barrier;
 
-use crate::harness::{A, B, Got, SECOND, World, check, threads};
+use crate::harness::{A, B, Fixture, Observed, SECOND, check, threads};
 
 const C: u64 = 2;
-const DEADLOCK: Got = Got::Failed(ErrorKind::WouldDeadlock);
+const DEADLOCK: Observed = Observed::Failed(ErrorKind::WouldDeadlock);
 
 /// Each thread leads one key and waits for the next thread's key. At least one gets an error, and
 /// all finish.
@@ -16,49 +16,52 @@ const DEADLOCK: Got = Got::Failed(ErrorKind::WouldDeadlock);
 fn cycle_of_three_is_detected() {
     const KEYS: [u64; 3] = [A, B, C];
     check(|| {
-        let world = World::new(|table| table);
-        let w = &world;
+        let fixture = Fixture::new(|table| table);
+        let f = &fixture;
         let all_lead = Barrier::new(KEYS.len());
-        let told = AtomicU64::new(0);
+        let rejected = AtomicU64::new(0);
         threads(|s| {
             for (key, next) in [(A, B), (B, C), (C, A)] {
-                let (all_lead, told) = (&all_lead, &told);
+                let (all_lead, rejected) = (&all_lead, &rejected);
                 s.spawn(move || {
-                    let got = w.ran(w.table.run(&key, || {
+                    let observed = f.record_run(f.table.run(&key, || {
                         all_lead.wait();
-                        match w.ran(w.table.run(&next, || w.value(9))) {
-                            DEADLOCK => drop(told.fetch_add(1, Relaxed)),
-                            got => assert!(matches!(got, Got::Shared(_) | Got::Led), "{got:?}"),
+                        match f.record_run(f.table.run(&next, || f.value(9))) {
+                            DEADLOCK => drop(rejected.fetch_add(1, Relaxed)),
+                            observed => assert!(
+                                matches!(observed, Observed::Shared(_) | Observed::Led),
+                                "{observed:?}"
+                            ),
                         }
-                        w.value(key)
+                        f.value(key)
                     }));
-                    assert_eq!(got, Got::Led);
+                    assert_eq!(observed, Observed::Led);
                 });
             }
         });
-        let told = told.into_inner();
-        assert!((1..3).contains(&told), "some threads get an error, but not all: {told}");
-        world.settled(&KEYS);
-        world.nothing_left();
+        let rejected = rejected.into_inner();
+        assert!((1..3).contains(&rejected), "some threads get an error, but not all: {rejected}");
+        fixture.assert_quiescent(&KEYS);
+        fixture.assert_no_leak();
     });
 }
 
 /// A leader that cancels and calls again waits for its successor, and not for itself.
 #[test]
-fn cancelled_and_called_again() {
+fn caller_waits_for_its_successor_after_cancel() {
     check(|| {
-        let world = World::new(|table| table.lease(SECOND));
-        let w = &world;
-        let lead = w.started(w.table.request(&A).same_thread().begin()).expect("a vacant key");
-        let follower = w.follow(A);
+        let fixture = Fixture::new(|table| table.lease(SECOND));
+        let f = &fixture;
+        let lead = f.record_begin(f.table.request(&A).same_thread().begin()).expect("a vacant key");
+        let follower = f.follow(A);
         threads(|s| {
-            s.spawn(|| w.finish(follower.wait(), 1));
+            s.spawn(|| f.finish(follower.wait(), 1));
             lead.cancel().unwrap();
-            let got = w.ran(w.table.run(&A, || w.value(2)));
-            assert!(matches!(got, Got::Led | Got::Shared(1)), "{got:?}");
+            let observed = f.record_run(f.table.run(&A, || f.value(2)));
+            assert!(matches!(observed, Observed::Led | Observed::Shared(1)), "{observed:?}");
         });
-        let stats = world.table.stats();
+        let stats = fixture.table.stats();
         assert_eq!((stats.in_flight, stats.waiting), (0, 0), "{stats:?}");
-        world.nothing_left();
+        fixture.assert_no_leak();
     });
 }

@@ -1,32 +1,35 @@
 //! `forget` racing with a running flight.
 
-use crate::harness::{A, Got, KEPT, World, check, threads};
+use crate::harness::{A, Fixture, LONG_TTL, Observed, check, threads};
 
 /// A forgotten flight completes in every order. Its followers receive its value, which is never
 /// replayed.
 #[test]
-fn then_complete() {
+fn forgotten_flight_completes_uncached() {
     check(|| {
-        let world = World::new(|table| table.completed_ttl(KEPT));
-        let w = &world;
-        let lead = w.lead(A);
-        let follower = w.follow(A);
+        let fixture = Fixture::new(|table| table.completed_ttl(LONG_TTL));
+        let f = &fixture;
+        let lead = f.lead(A);
+        let follower = f.follow(A);
         threads(|s| {
-            s.spawn(|| assert_eq!(w.finish(follower.wait(), 1), Got::Shared(0)));
+            s.spawn(|| assert_eq!(f.finish(follower.wait(), 1), Observed::Shared(0)));
             s.spawn(|| {
-                let got = w.call(A, 2);
-                assert!(got == Got::Led || matches!(got.value(), Some(0 | 3)), "{got:?}");
+                let observed = f.call(A, 2);
+                assert!(
+                    observed == Observed::Led || matches!(observed.value(), Some(0 | 3)),
+                    "{observed:?}"
+                );
             });
             s.spawn(|| {
-                assert!(w.table.forget(&A).unwrap(), "there is a flight, or its response");
-                let after = w.call(A, 3);
-                assert!(after == Got::Led || after.value() == Some(2), "forgotten: {after:?}");
+                assert!(f.table.forget(&A).unwrap(), "the key must be in flight or cached");
+                let after = f.call(A, 3);
+                assert!(after == Observed::Led || after.value() == Some(2), "forgotten: {after:?}");
             });
-            assert_eq!(w.complete(lead, 0), Got::Led);
+            assert_eq!(f.complete(lead, 0), Observed::Led);
         });
-        let last = w.call(A, 4).value();
-        assert!(matches!(last, Some(2 | 3)), "what was begun afterwards is kept: {last:?}");
-        world.settled(&[A]);
-        world.nothing_left();
+        let last = f.call(A, 4).value();
+        assert!(matches!(last, Some(2 | 3)), "a later flight must be cached: {last:?}");
+        fixture.assert_quiescent(&[A]);
+        fixture.assert_no_leak();
     });
 }

@@ -2,27 +2,30 @@
 
 use onceflight::ErrorKind;
 
-use crate::harness::{A, Got, Line, SECOND, World, check, threads};
+use crate::harness::{A, Fixture, ModelFollower, Observed, SECOND, check, threads};
 
 /// The lead is offered to one of three sleeping followers, and the condvar may wake any of them.
 #[test]
 fn wrong_follower_is_woken() {
     check(|| {
-        let world = World::new(|table| table);
-        let w = &world;
-        let lead = w.lead(A);
-        let line = [w.follow(A), w.follow(A), w.follow(A)];
+        let fixture = Fixture::new(|table| table);
+        let f = &fixture;
+        let lead = f.lead(A);
+        let followers = [f.follow(A), f.follow(A), f.follow(A)];
         threads(|s| {
-            for (me, follower) in (1..).zip(line) {
+            for (caller, follower) in (1..).zip(followers) {
                 s.spawn(move || {
-                    let got = w.finish(follower.wait(), me);
-                    assert_eq!(got, if me == 1 { Got::Led } else { Got::Shared(1) });
+                    let observed = f.finish(follower.wait(), caller);
+                    assert_eq!(
+                        observed,
+                        if caller == 1 { Observed::Led } else { Observed::Shared(1) }
+                    );
                 });
             }
             lead.cancel().unwrap();
         });
-        world.settled(&[A]);
-        world.nothing_left();
+        fixture.assert_quiescent(&[A]);
+        fixture.assert_no_leak();
     });
 }
 
@@ -30,30 +33,34 @@ fn wrong_follower_is_woken() {
 #[test]
 fn wrongly_woken_follower_times_out() {
     check(|| {
-        let world = World::new(|table| table);
-        let w = &world;
-        let lead = w.lead(A);
-        let (first, second) = (w.follow(A), w.follow(A));
-        let hang_on = |mut follower: Line<'_>, me| match follower.wait_timeout(SECOND) {
-            Err(error) if error.kind() == ErrorKind::Timeout => drop(follower),
-            started => drop(w.finish(started, me)),
-        };
+        let fixture = Fixture::new(|table| table);
+        let f = &fixture;
+        let lead = f.lead(A);
+        let (first, second) = (f.follow(A), f.follow(A));
+        let wait_briefly =
+            |mut follower: ModelFollower<'_>, caller| match follower.wait_timeout(SECOND) {
+                Err(error) if error.kind() == ErrorKind::Timeout => drop(follower),
+                started => drop(f.finish(started, caller)),
+            };
         threads(|s| {
             s.spawn(move || {
-                let got = w.finish(first.wait(), 1);
-                assert_eq!(got, Got::Led);
+                let observed = f.finish(first.wait(), 1);
+                assert_eq!(observed, Observed::Led);
             });
             s.spawn(move || {
-                let got = w.finish(w.table.begin_timeout(&A, SECOND), 3);
-                let failed = got == Got::Failed(ErrorKind::Timeout);
-                assert!(failed || matches!(got, Got::Led | Got::Shared(1)), "{got:?}");
+                let observed = f.finish(f.table.begin_timeout(&A, SECOND), 3);
+                let failed = observed == Observed::Failed(ErrorKind::Timeout);
+                assert!(
+                    failed || matches!(observed, Observed::Led | Observed::Shared(1)),
+                    "{observed:?}"
+                );
             });
-            s.spawn(|| w.pass(SECOND * 2));
+            s.spawn(|| f.advance(SECOND * 2));
             s.spawn(|| lead.cancel().unwrap());
-            hang_on(second, 2);
+            wait_briefly(second, 2);
         });
-        assert_eq!(world.table.stats().waiting, 0);
-        world.nothing_left();
+        assert_eq!(fixture.table.stats().waiting, 0);
+        fixture.assert_no_leak();
     });
 }
 
@@ -62,27 +69,28 @@ fn wrongly_woken_follower_times_out() {
 #[test]
 fn two_notifications_are_pending() {
     check(|| {
-        let world = World::new(|table| table.offer(SECOND));
-        let w = &world;
-        let lead = w.lead(A);
-        w.alone(&lead);
-        let line = [w.follow(A), w.follow(A), w.follow(A)];
+        let fixture = Fixture::new(|table| table.offer(SECOND));
+        let f = &fixture;
+        let lead = f.lead(A);
+        f.enter_exclusive(&lead);
+        let followers = [f.follow(A), f.follow(A), f.follow(A)];
         threads(|s| {
-            for follower in line {
+            for follower in followers {
                 s.spawn(move || {
-                    let lead = w.started(follower.wait()).expect("each leads in its turn");
-                    w.alone(&lead);
+                    let lead =
+                        f.record_begin(follower.wait()).expect("every follower eventually leads");
+                    f.enter_exclusive(&lead);
                     shuttle::thread::yield_now();
-                    w.no_more(&lead);
+                    f.exit_exclusive(&lead);
                     lead.cancel().unwrap();
                 });
             }
-            s.spawn(|| (0..2).for_each(|_| w.pass(SECOND)));
-            w.no_more(&lead);
+            s.spawn(|| (0..2).for_each(|_| f.advance(SECOND)));
+            f.exit_exclusive(&lead);
             lead.cancel().unwrap();
         });
-        let stats = world.settled(&[A]);
+        let stats = fixture.assert_quiescent(&[A]);
         assert_eq!((stats.leads, stats.cancels, stats.in_flight), (4, 4, 0), "{stats:?}");
-        world.nothing_left();
+        fixture.assert_no_leak();
     });
 }

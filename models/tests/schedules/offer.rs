@@ -4,58 +4,61 @@ use std::time::Duration;
 
 use onceflight::ErrorKind;
 
-use crate::harness::{A, Got, KEPT, SECOND, World, check, threads};
+use crate::harness::{A, Fixture, LONG_TTL, Observed, SECOND, check, threads};
 
 /// Followers are dropped while they have an offer, and while it expires. The offer passes to the
 /// remaining follower and no further.
 #[test]
-fn dropped_while_offered() {
+fn dropped_follower_passes_offer_on() {
     check(|| {
-        let world = World::new(|table| table.offer(SECOND));
-        let w = &world;
-        let lead = w.lead(A);
-        let (first, second, third) = (w.follow(A), w.follow(A), w.follow(A));
+        let fixture = Fixture::new(|table| table.offer(SECOND));
+        let f = &fixture;
+        let lead = f.lead(A);
+        let (first, second, third) = (f.follow(A), f.follow(A), f.follow(A));
         threads(|s| {
             s.spawn(move || drop(first));
             s.spawn(move || drop(second));
             s.spawn(move || {
-                let lead = w.started(third.wait()).expect("it is the only one that stays");
+                let lead = f.record_begin(third.wait()).expect("the remaining follower leads");
                 lead.cancel().unwrap();
             });
-            s.spawn(|| w.pass(SECOND * 2));
+            s.spawn(|| f.advance(SECOND * 2));
             lead.cancel().unwrap();
         });
-        let stats = world.settled(&[A]);
+        let stats = fixture.assert_quiescent(&[A]);
         assert_eq!((stats.leads, stats.in_flight), (2, 0), "{stats:?}");
-        world.nothing_left();
+        fixture.assert_no_leak();
     });
 }
 
 /// A follower times out as it is offered the lead. It either leads or leaves, and the next follower
 /// never waits for a missing leader.
 #[test]
-fn offered_while_timing_out() {
+fn offer_races_with_timeout() {
     check(|| {
-        let world = World::new(|table| table);
-        let w = &world;
-        let lead = w.lead(A);
-        w.alone(&lead);
+        let fixture = Fixture::new(|table| table);
+        let f = &fixture;
+        let lead = f.lead(A);
+        f.enter_exclusive(&lead);
         threads(|s| {
             s.spawn(|| {
-                let got = w.finish_alone(w.table.begin_timeout(&A, SECOND), 1);
-                assert!(!matches!(got, Got::Failed(kind) if kind != ErrorKind::Timeout), "{got:?}");
+                let observed = f.finish_exclusive(f.table.begin_timeout(&A, SECOND), 1);
+                assert!(
+                    !matches!(observed, Observed::Failed(kind) if kind != ErrorKind::Timeout),
+                    "{observed:?}"
+                );
             });
             s.spawn(|| {
-                let got = w.finish_alone(w.table.begin(&A), 2);
-                assert!(matches!(got, Got::Led | Got::Shared(1)), "{got:?}");
+                let observed = f.finish_exclusive(f.table.begin(&A), 2);
+                assert!(matches!(observed, Observed::Led | Observed::Shared(1)), "{observed:?}");
             });
-            s.spawn(|| w.pass(SECOND * 2));
-            w.no_more(&lead);
+            s.spawn(|| f.advance(SECOND * 2));
+            f.exit_exclusive(&lead);
             lead.cancel().unwrap();
         });
-        let stats = world.settled(&[A]);
+        let stats = fixture.assert_quiescent(&[A]);
         assert_eq!(stats.in_flight, 0, "{stats:?}");
-        world.nothing_left();
+        fixture.assert_no_leak();
     });
 }
 
@@ -64,25 +67,28 @@ fn offered_while_timing_out() {
 #[test]
 fn receiver_is_notified() {
     check(|| {
-        let world = World::new(|table| table);
-        let w = &world;
-        let lead = w.lead(A);
-        let line = [w.follow(A), w.follow(A)];
+        let fixture = Fixture::new(|table| table);
+        let f = &fixture;
+        let lead = f.lead(A);
+        let followers = [f.follow(A), f.follow(A)];
         threads(|s| {
-            for (me, mut follower) in (1..).zip(line) {
+            for (caller, mut follower) in (1..).zip(followers) {
                 s.spawn(move || {
-                    // `recv` would block the one thread that all of the model runs on.
+                    // `recv` would block the OS thread on which the whole model runs.
                     while follower.receiver().try_recv().is_err() {
                         shuttle::thread::yield_now();
                     }
-                    let got = w.finish(follower.wait_timeout(Duration::ZERO), me);
-                    assert_eq!(got, if me == 1 { Got::Led } else { Got::Shared(1) });
+                    let observed = f.finish(follower.wait_timeout(Duration::ZERO), caller);
+                    assert_eq!(
+                        observed,
+                        if caller == 1 { Observed::Led } else { Observed::Shared(1) }
+                    );
                 });
             }
             lead.cancel().unwrap();
         });
-        world.settled(&[A]);
-        world.nothing_left();
+        fixture.assert_quiescent(&[A]);
+        fixture.assert_no_leak();
     });
 }
 
@@ -91,59 +97,60 @@ fn receiver_is_notified() {
 #[test]
 fn late_cancel_leaves_offer_intact() {
     check(|| {
-        let world = World::new(|table| table.lease(SECOND).completed_ttl(KEPT));
-        let w = &world;
-        let lead = w.lead(A);
+        let fixture = Fixture::new(|table| table.lease(SECOND).completed_ttl(LONG_TTL));
+        let f = &fixture;
+        let lead = f.lead(A);
         threads(|s| {
-            for me in 1..=2 {
+            for caller in 1..=2 {
                 s.spawn(move || {
-                    let got = w.call(A, me);
-                    // Promoted in time, it may be overdue itself once time has passed.
+                    let observed = f.call(A, caller);
+                    // A follower that is promoted before the clock advances may lose its lease too.
                     assert!(
-                        matches!(got, Got::Led | Got::Stale) || got.value().is_some(),
-                        "{got:?}"
+                        matches!(observed, Observed::Led | Observed::Stale)
+                            || observed.value().is_some(),
+                        "{observed:?}"
                     );
                 });
             }
-            s.spawn(|| w.pass(SECOND * 2));
-            w.in_time(lead.cancel());
+            s.spawn(|| f.advance(SECOND * 2));
+            f.record_settlement(lead.cancel());
         });
-        assert_eq!(world.completions(), 1);
-        let stats = world.settled(&[A]);
+        assert_eq!(fixture.completions(), 1);
+        let stats = fixture.assert_quiescent(&[A]);
         assert_eq!(stats.stale, stats.takeovers, "{stats:?}");
-        world.nothing_left();
+        fixture.assert_no_leak();
     });
 }
 
 /// An expired leader renews while a follower accepts its lead. Either the renewal succeeds and the
 /// follower keeps waiting, or the leader is superseded.
 #[test]
-fn renewed_while_the_offer_is_accepted() {
+fn renewal_races_with_accept() {
     check(|| {
-        let world = World::new(|table| table.lease(SECOND).completed_ttl(KEPT));
-        let w = &world;
-        let late = w.lead(A);
-        let line = [w.follow(A), w.follow(A)];
-        w.pass(SECOND * 2);
+        let fixture = Fixture::new(|table| table.lease(SECOND).completed_ttl(LONG_TTL));
+        let f = &fixture;
+        let late = f.lead(A);
+        let followers = [f.follow(A), f.follow(A)];
+        f.advance(SECOND * 2);
         threads(|s| {
-            for (me, follower) in (1..).zip(line) {
-                s.spawn(move || answered(w.finish(follower.wait(), me)));
+            for (caller, follower) in (1..).zip(followers) {
+                s.spawn(move || assert_has_value(f.finish(follower.wait(), caller)));
             }
-            s.spawn(|| answered(w.call(A, 3)));
-            let renewed = w.in_time(late.renew(KEPT));
+            s.spawn(|| assert_has_value(f.call(A, 3)));
+            let renewed = f.record_settlement(late.renew(LONG_TTL));
             shuttle::thread::yield_now();
-            let completed = w.complete(late, 0) == Got::Led;
-            assert_eq!(renewed, completed, "renewed, it completes; overtaken, it is stale");
+            let completed = f.complete(late, 0) == Observed::Led;
+            assert_eq!(renewed, completed, "only a renewed lead may complete");
         });
-        assert_eq!(world.completions(), 1, "exactly one completes");
-        let stats = world.settled(&[A]);
+        assert_eq!(fixture.completions(), 1, "exactly one completes");
+        let stats = fixture.assert_quiescent(&[A]);
         assert_eq!((stats.stale > 0, stats.in_flight), (stats.takeovers == 1, 0), "{stats:?}");
-        world.nothing_left();
+        fixture.assert_no_leak();
     });
 }
 
-fn answered(got: Got) {
-    assert!(got == Got::Led || got.value().is_some(), "{got:?}");
+fn assert_has_value(observed: Observed) {
+    assert!(observed == Observed::Led || observed.value().is_some(), "{observed:?}");
 }
 
 /// An offer expires, is withdrawn by a renewal or is accepted, while another follower joins. No
@@ -151,26 +158,27 @@ fn answered(got: Got) {
 #[test]
 fn join_and_renewal_race_with_offer_expiry() {
     check(|| {
-        let world = World::new(|table| table.lease(SECOND).offer(SECOND).completed_ttl(KEPT));
-        let w = &world;
-        let late = w.lead(A);
-        // Asleep: it holds its place and looks at nothing.
-        let asleep = w.follow(A);
-        w.pass(SECOND * 2);
+        let fixture =
+            Fixture::new(|table| table.lease(SECOND).offer(SECOND).completed_ttl(LONG_TTL));
+        let f = &fixture;
+        let late = f.lead(A);
+        // This follower stays queued but never responds to an offer.
+        let unresponsive = f.follow(A);
+        f.advance(SECOND * 2);
         threads(|s| {
-            s.spawn(|| answered(w.call(A, 1)));
+            s.spawn(|| assert_has_value(f.call(A, 1)));
             s.spawn(|| {
-                while w.completions() == 0 {
-                    w.pass(SECOND);
+                while f.completions() == 0 {
+                    f.advance(SECOND);
                     shuttle::thread::yield_now();
                 }
             });
-            w.in_time(late.renew(SECOND));
+            f.record_settlement(late.renew(SECOND));
             std::mem::forget(late);
         });
-        assert_eq!(w.finish(asleep.wait(), 2), Got::Shared(1));
-        assert_eq!(world.completions(), 1);
-        world.settled(&[A]);
-        world.nothing_left();
+        assert_eq!(f.finish(unresponsive.wait(), 2), Observed::Shared(1));
+        assert_eq!(fixture.completions(), 1);
+        fixture.assert_quiescent(&[A]);
+        fixture.assert_no_leak();
     });
 }

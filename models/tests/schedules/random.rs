@@ -6,13 +6,14 @@ use onceflight::{ErrorKind, OnLeaseExpired};
 use shuttle::rand::{Rng, thread_rng};
 
 use crate::harness::{
-    A, A2, Got, Line, SECOND, Started, World, check, check_determined, place, threads,
+    A, A2, BeginResult, Fixture, ModelFollower, Observed, SECOND, check, check_deterministic,
+    into_follower, threads,
 };
 
 /// Three threads each perform three random operations on two keys while time advances. None hangs,
 /// each outcome is counted once, and nothing leaks.
-fn walk(policy: OnLeaseExpired) {
-    let world = World::new(|table| {
+fn random_operations(policy: OnLeaseExpired) {
+    let fixture = Fixture::new(|table| {
         table
             .lease(SECOND)
             .offer(SECOND)
@@ -21,87 +22,87 @@ fn walk(policy: OnLeaseExpired) {
             .max_in_flight(2)
             .on_lease_expired(policy)
     });
-    let w = &world;
+    let f = &fixture;
     threads(|s| {
-        for me in 1..=3 {
-            s.spawn(move || (0..3).for_each(|_| step(w, me)));
+        for caller in 1..=3 {
+            s.spawn(move || (0..3).for_each(|_| step(f, caller)));
         }
     });
-    // Time passes for those that are left behind; then nobody is.
+    // The remaining leases and offers expire, so that no flight outlives the final checks.
     for _ in 0..4 {
-        w.pass(SECOND);
+        f.advance(SECOND);
     }
     for key in [A, A2] {
-        w.table.forget(&key).unwrap();
+        f.table.forget(&key).unwrap();
     }
-    w.pass(SECOND * 2);
-    world.settled(&[A, A2]);
-    world.empty();
+    f.advance(SECOND * 2);
+    fixture.assert_quiescent(&[A, A2]);
+    fixture.assert_empty();
 }
 
-fn step(w: &World, me: u64) {
-    let key = if chance(3) { A2 } else { A };
+fn step(f: &Fixture, caller: u64) {
+    let key = if one_in(3) { A2 } else { A };
     match thread_rng().gen_range(0..8) {
-        0 => w.pass(SECOND),
-        1 => drop(w.table.forget(&key).unwrap()),
-        2 => settle(w, w.table.begin_timeout(&key, Duration::ZERO), me),
+        0 => f.advance(SECOND),
+        1 => drop(f.table.forget(&key).unwrap()),
+        2 => settle(f, f.table.begin_timeout(&key, Duration::ZERO), caller),
         choice => {
-            let request = w.table.request(&key);
+            let request = f.table.request(&key);
             let request = if choice == 3 { request.recover() } else { request };
-            match place(request.try_begin()) {
-                Ok(follower) => stay_or_leave(w, follower, me),
-                Err(started) => settle(w, started, me),
+            match into_follower(request.try_begin()) {
+                Ok(follower) => stay_or_leave(f, follower, caller),
+                Err(started) => settle(f, started, caller),
             }
         }
     }
 }
 
-fn stay_or_leave(w: &World, mut follower: Line<'_>, me: u64) {
-    if chance(3) {
+fn stay_or_leave(f: &Fixture, mut follower: ModelFollower<'_>, caller: u64) {
+    if one_in(3) {
         return drop(follower);
     }
-    if chance(2) {
+    if one_in(2) {
         match follower.wait_timeout(Duration::ZERO) {
             Err(error) if error.kind() == ErrorKind::Timeout => {}
-            started => return settle(w, started, me),
+            started => return settle(f, started, caller),
         }
     }
-    settle(w, follower.wait(), me);
+    settle(f, follower.wait(), caller);
 }
 
-fn settle(w: &World, started: Started<'_>, me: u64) {
-    let Ok(lead) = w.started(started) else { return };
+fn settle(f: &Fixture, started: BeginResult<'_>, caller: u64) {
+    let Ok(lead) = f.record_begin(started) else { return };
     match thread_rng().gen_range(0..6) {
-        0 => drop(w.in_time(lead.cancel())),
-        1 => drop(w.in_time(lead.abandon())),
-        2 => drop(w.in_time(lead.decline())),
+        0 => drop(f.record_settlement(lead.cancel())),
+        1 => drop(f.record_settlement(lead.abandon())),
+        2 => drop(f.record_settlement(lead.decline())),
         3 => {
-            if w.in_time(lead.renew(SECOND * 2)) {
-                w.complete(lead, me);
+            if f.record_settlement(lead.renew(SECOND * 2)) {
+                f.complete(lead, caller);
             } else {
-                assert_eq!(w.complete(lead, me), Got::Stale);
+                assert_eq!(f.complete(lead, caller), Observed::Stale);
             }
         }
-        _ => drop(w.complete(lead, me)),
+        _ => drop(f.complete(lead, caller)),
     }
 }
 
-fn chance(one_in: u32) -> bool {
-    thread_rng().gen_ratio(1, one_in)
+fn one_in(count: u32) -> bool {
+    thread_rng().gen_ratio(1, count)
 }
 
 #[test]
-fn with_takeovers() {
-    check(|| walk(OnLeaseExpired::TakeOver));
+fn invariants_hold_with_takeovers() {
+    check(|| random_operations(OnLeaseExpired::TakeOver));
 }
 
 #[test]
-fn with_hold() {
-    check(|| walk(OnLeaseExpired::Hold));
+fn invariants_hold_with_blocked_keys() {
+    check(|| random_operations(OnLeaseExpired::Hold));
 }
 
 /// The schedule determines the execution, so a failure can be replayed.
 #[test]
 fn execution_is_deterministic() {
-    check_determined(|| walk(OnLeaseExpired::TakeOver));
+    check_deterministic(|| random_operations(OnLeaseExpired::TakeOver));
 }

@@ -4,33 +4,33 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use onceflight::ErrorKind;
 
-use crate::harness::{A, Got, KEPT, SECOND, World, check, place, threads};
+use crate::harness::{A, Fixture, LONG_TTL, Observed, SECOND, check, into_follower, threads};
 
 /// The leader completes while one follower joins, one times out and one leaves. Each has exactly
 /// one outcome, and any value is the leader's.
 #[test]
-fn complete_is_shared() {
+fn completion_is_shared() {
     check(|| {
-        let world = World::new(|table| table.completed_ttl(KEPT));
-        let w = &world;
-        let lead = w.lead(A);
+        let fixture = Fixture::new(|table| table.completed_ttl(LONG_TTL));
+        let f = &fixture;
+        let lead = f.lead(A);
         threads(|s| {
-            s.spawn(|| assert_eq!(w.call(A, 1).value(), Some(0)));
+            s.spawn(|| assert_eq!(f.call(A, 1).value(), Some(0)));
             s.spawn(|| {
-                let got = w.finish(w.table.begin_timeout(&A, SECOND), 2);
-                let timed_out = got == Got::Failed(ErrorKind::Timeout);
-                assert!(timed_out || got.value() == Some(0), "{got:?}");
+                let observed = f.finish(f.table.begin_timeout(&A, SECOND), 2);
+                let timed_out = observed == Observed::Failed(ErrorKind::Timeout);
+                assert!(timed_out || observed.value() == Some(0), "{observed:?}");
             });
-            s.spawn(|| match place(w.table.try_begin(&A)) {
+            s.spawn(|| match into_follower(f.table.try_begin(&A)) {
                 Ok(follower) => drop(follower),
-                Err(started) => assert_eq!(w.finish(started, 3), Got::Replayed(0)),
+                Err(started) => assert_eq!(f.finish(started, 3), Observed::Replayed(0)),
             });
-            s.spawn(|| w.pass(SECOND * 2));
-            assert_eq!(w.complete(lead, 0), Got::Led);
+            s.spawn(|| f.advance(SECOND * 2));
+            assert_eq!(f.complete(lead, 0), Observed::Led);
         });
-        assert_eq!(world.completions(), 1);
-        assert_eq!(world.settled(&[A]).leads, 1);
-        world.nothing_left();
+        assert_eq!(fixture.completions(), 1);
+        assert_eq!(fixture.assert_quiescent(&[A]).leads, 1);
+        fixture.assert_no_leak();
     });
 }
 
@@ -39,25 +39,28 @@ fn complete_is_shared() {
 #[test]
 fn follower_takes_over_after_panic() {
     check(|| {
-        let world = World::new(|table| table.completed_ttl(KEPT));
-        let w = &world;
+        let fixture = Fixture::new(|table| table.completed_ttl(LONG_TTL));
+        let f = &fixture;
         threads(|s| {
-            for me in 1..=2 {
+            for caller in 1..=2 {
                 s.spawn(move || {
-                    let got = w.ran(w.table.run(&A, || w.value(me)));
-                    assert!(!matches!(got, Got::Failed(_) | Got::Bypass), "{got:?}");
+                    let observed = f.record_run(f.table.run(&A, || f.value(caller)));
+                    assert!(
+                        !matches!(observed, Observed::Failed(_) | Observed::Bypass),
+                        "{observed:?}"
+                    );
                 });
             }
-            // Not `panic!`, whose hook would print each of them.
-            let run = || w.table.run(&A, || resume_unwind(Box::new("boom")));
+            // Unlike `panic!`, `resume_unwind` prints no message in each execution.
+            let run = || f.table.run(&A, || resume_unwind(Box::new("boom")));
             match catch_unwind(AssertUnwindSafe(run)) {
-                Ok(outcome) => assert!(w.ran(outcome).value().is_some()),
+                Ok(outcome) => assert!(f.record_run(outcome).value().is_some()),
                 Err(panic) => assert_eq!(panic.downcast_ref(), Some(&"boom")),
             }
         });
-        let stats = world.settled(&[A]);
+        let stats = fixture.assert_quiescent(&[A]);
         assert_eq!(stats.leads, 1 + stats.takeovers, "one completes: {stats:?}");
         assert!(stats.takeovers <= 1);
-        world.nothing_left();
+        fixture.assert_no_leak();
     });
 }

@@ -5,113 +5,115 @@
 
 use std::time::Duration;
 
-use crate::harness::{Got, KEPT, SECOND, World, check, threads};
+use crate::harness::{Fixture, LONG_TTL, Observed, SECOND, check, threads};
 
 /// Callers find their keys in flight or cached, never vacant, while other keys are added and
 /// removed.
 #[test]
-fn never_lost_and_never_twice() {
+fn responses_are_neither_lost_nor_duplicated() {
     const KEYS: [u64; 4] = [2, 4, 6, 8];
     check(|| {
-        let world = World::new(|table| table.completed_ttl(KEPT));
-        let w = &world;
-        assert_eq!(w.call(2, 0), Got::Led);
-        let leads = [4, 6, 8].map(|key| w.lead(key));
+        let fixture = Fixture::new(|table| table.completed_ttl(LONG_TTL));
+        let f = &fixture;
+        assert_eq!(f.call(2, 0), Observed::Led);
+        let leads = [4, 6, 8].map(|key| f.lead(key));
         threads(|s| {
             for key in [4, 8] {
-                s.spawn(move || assert_eq!(w.call(key, 9).value(), Some(0)));
+                s.spawn(move || assert_eq!(f.call(key, 9).value(), Some(0)));
             }
             s.spawn(|| {
-                assert!(w.table.forget(&2).unwrap(), "it is there");
-                assert_eq!(w.call(2, 2), Got::Led);
+                assert!(f.table.forget(&2).unwrap(), "the key must be cached");
+                assert_eq!(f.call(2, 2), Observed::Led);
             });
             for lead in leads {
-                assert_eq!(w.complete(lead, 0), Got::Led);
+                assert_eq!(f.complete(lead, 0), Observed::Led);
             }
         });
-        world.settled(&KEYS);
+        fixture.assert_quiescent(&KEYS);
         for key in &KEYS {
-            assert!(w.table.forget(key).unwrap(), "kept: {key}");
-            assert!(!w.table.forget(key).unwrap(), "kept once: {key}");
+            assert!(f.table.forget(key).unwrap(), "{key} was lost");
+            assert!(!f.table.forget(key).unwrap(), "{key} was cached twice");
         }
-        world.empty();
+        fixture.assert_empty();
     });
 }
 
 /// A response that moves during a sweep is still removed, without any further completion.
 #[test]
-fn moved_during_a_sweep() {
+fn response_moved_during_sweep_expires() {
     check(|| {
-        let world = World::new(|table| table.completed_ttl(SECOND));
-        let w = &world;
+        let fixture = Fixture::new(|table| table.completed_ttl(SECOND));
+        let f = &fixture;
         for key in [2, 4, 6, 8] {
-            assert_eq!(w.call(key, 0), Got::Led);
+            assert_eq!(f.call(key, 0), Observed::Led);
         }
         threads(|s| {
-            s.spawn(|| w.pass(SECOND * 2));
-            s.spawn(|| w.table.forget(&2).unwrap());
+            s.spawn(|| f.advance(SECOND * 2));
+            s.spawn(|| f.table.forget(&2).unwrap());
         });
-        w.pass(SECOND * 100);
-        world.settled(&[]);
-        world.empty();
+        f.advance(SECOND * 100);
+        fixture.assert_quiescent(&[]);
+        fixture.assert_empty();
     });
 }
 
 /// A response that moves into a block of long-lived responses is still removed when it expires.
 #[test]
-fn moved_into_a_block_that_expires_later() {
+fn response_moved_to_later_block_expires() {
     check(|| {
-        let world = World::new(|table| table.completed_ttl(KEPT));
-        let w = &world;
+        let fixture = Fixture::new(|table| table.completed_ttl(LONG_TTL));
+        let f = &fixture;
         for key in [2, 4] {
-            assert_eq!(w.call(key, 0), Got::Led);
+            assert_eq!(f.call(key, 0), Observed::Led);
         }
-        w.lead(6).complete_for(w.value(0), SECOND).unwrap();
+        f.lead(6).complete_for(f.value(0), SECOND).unwrap();
         threads(|s| {
-            s.spawn(|| w.pass(SECOND * 2));
-            s.spawn(|| w.table.forget(&2).unwrap());
+            s.spawn(|| f.advance(SECOND * 2));
+            s.spawn(|| f.table.forget(&2).unwrap());
         });
-        w.pass(SECOND * 100);
-        assert_eq!(world.settled(&[]).completed, 1);
-        assert!(w.table.forget(&4).unwrap());
-        world.empty();
+        f.advance(SECOND * 100);
+        assert_eq!(fixture.assert_quiescent(&[]).completed, 1);
+        assert!(f.table.forget(&4).unwrap());
+        fixture.assert_empty();
     });
 }
 
 /// A response that is cached during a sweep is removed, whether or not the sweep has passed its
 /// shard.
 #[test]
-fn cached_during_a_sweep() {
+fn response_cached_during_sweep_expires() {
     check(|| {
-        let world = World::new(|table| table.completed_ttl(SECOND));
-        let w = &world;
-        assert_eq!(w.call(1, 0), Got::Led);
+        let fixture = Fixture::new(|table| table.completed_ttl(SECOND));
+        let f = &fixture;
+        assert_eq!(f.call(1, 0), Observed::Led);
         onceflight::model::advance(SECOND * 2);
         threads(|s| {
-            s.spawn(|| w.pass(Duration::ZERO));
-            s.spawn(|| assert_eq!(w.call(2, 1), Got::Led));
+            s.spawn(|| f.advance(Duration::ZERO));
+            s.spawn(|| assert_eq!(f.call(2, 1), Observed::Led));
         });
-        w.pass(SECOND * 100);
-        world.settled(&[]);
-        world.empty();
+        f.advance(SECOND * 100);
+        fixture.assert_quiescent(&[]);
+        fixture.assert_empty();
     });
 }
 
 /// A lost flight among active ones is reclaimed for a key in another shard.
 #[test]
-fn reclaimed_among_others() {
+fn lost_flight_is_reclaimed_among_active_ones() {
     check(|| {
-        let world = World::new(|table| table.max_in_flight(3));
-        let w = &world;
-        let others = [3, 5].map(|key| w.lead(key));
-        drop(w.lead(7));
+        let fixture = Fixture::new(|table| table.max_in_flight(3));
+        let f = &fixture;
+        let others = [3, 5].map(|key| f.lead(key));
+        drop(f.lead(7));
         threads(|s| {
-            s.spawn(|| assert_eq!(w.call(2, 1), Got::Led, "there is one to make room"));
+            s.spawn(|| {
+                assert_eq!(f.call(2, 1), Observed::Led, "the lost flight must be reclaimed")
+            });
             for lead in others {
-                assert_eq!(w.complete(lead, 0), Got::Led);
+                assert_eq!(f.complete(lead, 0), Observed::Led);
             }
         });
-        world.settled(&[2, 3, 5, 7]);
-        world.nothing_left();
+        fixture.assert_quiescent(&[2, 3, 5, 7]);
+        fixture.assert_no_leak();
     });
 }

@@ -6,37 +6,42 @@ use std::sync::{Arc, Weak};
 
 use onceflight::DedupTable;
 
-use crate::harness::{A, A2, B, Got, KEPT, SECOND, Spread, World, check, threads};
+use crate::harness::{
+    A, A2, B, Fixture, IdentityHasher, LONG_TTL, Observed, SECOND, check, threads,
+};
 
 /// A response expires while it is being replayed. No later caller sees it, and its memory is freed
 /// without a lookup.
 #[test]
-fn replay_or_expiry() {
+fn expired_response_is_never_replayed() {
     check(|| {
-        let world = World::new(|table| table.completed_ttl(SECOND));
-        let w = &world;
-        assert_eq!(w.call(A, 0), Got::Led);
+        let fixture = Fixture::new(|table| table.completed_ttl(SECOND));
+        let f = &fixture;
+        assert_eq!(f.call(A, 0), Observed::Led);
         let expired = AtomicBool::new(false);
         threads(|s| {
-            for me in 1..=2 {
+            for caller in 1..=2 {
                 let expired = &expired;
                 s.spawn(move || {
                     let late = expired.load(Relaxed);
-                    let got = w.call(A, me);
-                    assert!(got == Got::Led || got.value().is_some(), "{got:?}");
-                    assert!(!late || got.value() != Some(0), "replayed past its ttl");
+                    let observed = f.call(A, caller);
+                    assert!(
+                        observed == Observed::Led || observed.value().is_some(),
+                        "{observed:?}"
+                    );
+                    assert!(!late || observed.value() != Some(0), "replayed past its ttl");
                 });
             }
             s.spawn(|| {
                 onceflight::model::advance(SECOND);
                 expired.store(true, Relaxed);
                 shuttle::thread::yield_now();
-                w.pass(SECOND / 10);
+                f.advance(SECOND / 10);
             });
         });
-        w.pass(SECOND * 2);
-        world.settled(&[]);
-        world.empty();
+        f.advance(SECOND * 2);
+        fixture.assert_quiescent(&[]);
+        fixture.assert_empty();
     });
 }
 
@@ -44,19 +49,22 @@ fn replay_or_expiry() {
 #[test]
 fn concurrent_completions_respect_capacity() {
     check(|| {
-        let world = World::new(|table| table.completed_ttl(SECOND).max_completed(1));
-        let w = &world;
+        let fixture = Fixture::new(|table| table.completed_ttl(SECOND).max_completed(1));
+        let f = &fixture;
         threads(|s| {
-            for (key, me) in [(A, 1), (B, 2), (A2, 3), (A, 4)] {
+            for (key, caller) in [(A, 1), (B, 2), (A2, 3), (A, 4)] {
                 s.spawn(move || {
-                    let got = w.call(key, me);
-                    assert!(got == Got::Led || key == A && got.value().is_some(), "{got:?}");
+                    let observed = f.call(key, caller);
+                    assert!(
+                        observed == Observed::Led || key == A && observed.value().is_some(),
+                        "{observed:?}"
+                    );
                 });
             }
         });
-        let stats = world.settled(&[]);
+        let stats = fixture.assert_quiescent(&[]);
         assert_eq!((stats.completed, stats.evictions + 1), (1, stats.leads), "{stats:?}");
-        world.nothing_left();
+        fixture.assert_no_leak();
     });
 }
 
@@ -66,37 +74,37 @@ fn concurrent_completions_respect_capacity() {
 fn large_responses_compete_for_capacity() {
     const CAPACITY: u64 = 4;
     check(|| {
-        let world = World::new(|table| {
-            let table = table.completed_ttl(KEPT).max_bytes(usize::try_from(CAPACITY).unwrap());
+        let fixture = Fixture::new(|table| {
+            let table = table.completed_ttl(LONG_TTL).max_bytes(usize::try_from(CAPACITY).unwrap());
             table.weigher(|_, value| usize::try_from(value.made_by).unwrap())
         });
-        let w = &world;
+        let f = &fixture;
         for key in 10..10 + CAPACITY {
-            assert_eq!(w.call(key, 1), Got::Led);
+            assert_eq!(f.call(key, 1), Observed::Led);
         }
         threads(|s| {
             for (key, weight) in [(A, 3), (B, CAPACITY), (A2, 1)] {
                 s.spawn(move || {
-                    assert_eq!(w.call(key, weight), Got::Led);
-                    assert!(w.table.stats().completed_bytes <= CAPACITY);
+                    assert_eq!(f.call(key, weight), Observed::Led);
+                    assert!(f.table.stats().completed_bytes <= CAPACITY);
                 });
             }
         });
-        let stats = world.settled(&[]);
+        let stats = fixture.assert_quiescent(&[]);
         assert_eq!(stats.completed + stats.evictions, stats.leads, "{stats:?}");
         for key in 10..10 + CAPACITY {
-            w.table.forget(&key).unwrap();
+            f.table.forget(&key).unwrap();
         }
-        world.nothing_left();
+        fixture.assert_no_leak();
     });
 }
 
 /// A response whose destructor completes another key.
-struct Storing(Weak<Chain>, Option<u64>);
+struct CompleteOnDrop(Weak<Chain>, Option<u64>);
 
-type Chain = DedupTable<u64, Arc<Storing>, BuildHasherDefault<Spread>>;
+type Chain = DedupTable<u64, Arc<CompleteOnDrop>, BuildHasherDefault<IdentityHasher>>;
 
-impl Drop for Storing {
+impl Drop for CompleteOnDrop {
     fn drop(&mut self) {
         if let (Some(table), Some(key)) = (self.0.upgrade(), self.1) {
             let stored = table.run(&key, || Arc::new(Self(Weak::new(), None)));
@@ -110,12 +118,12 @@ impl Drop for Storing {
 #[test]
 fn destructor_of_evicted_value_needs_capacity() {
     check(|| {
-        let builder = DedupTable::builder().completed_ttl(KEPT).max_completed(1);
+        let builder = DedupTable::builder().completed_ttl(LONG_TTL).max_completed(1);
         let table: Arc<Chain> = Arc::new(builder.hasher(BuildHasherDefault::default()).build());
-        let storing = |key| Arc::new(Storing(Arc::downgrade(&table), key));
-        table.run(&A, || storing(Some(B))).unwrap();
+        let complete_on_drop = |key| Arc::new(CompleteOnDrop(Arc::downgrade(&table), key));
+        table.run(&A, || complete_on_drop(Some(B))).unwrap();
         threads(|s| {
-            s.spawn(|| table.run(&A2, || storing(None)).unwrap());
+            s.spawn(|| table.run(&A2, || complete_on_drop(None)).unwrap());
             s.spawn(|| table.forget(&A2).unwrap());
         });
         assert_eq!(table.stats().completed, 1);
@@ -126,19 +134,19 @@ fn destructor_of_evicted_value_needs_capacity() {
 #[test]
 fn slow_sweep_schedules_the_next() {
     check(|| {
-        let world = World::new(|table| table.completed_ttl(SECOND));
-        let w = &world;
-        assert_eq!(w.call(A, 0), Got::Led);
+        let fixture = Fixture::new(|table| table.completed_ttl(SECOND));
+        let f = &fixture;
+        assert_eq!(f.call(A, 0), Observed::Led);
         threads(|s| {
-            s.spawn(|| w.pass(SECOND * 2));
-            s.spawn(|| w.pass(SECOND * 2));
+            s.spawn(|| f.advance(SECOND * 2));
+            s.spawn(|| f.advance(SECOND * 2));
             s.spawn(|| {
-                let got = w.call(B, 1);
-                assert_eq!(got, Got::Led);
+                let observed = f.call(B, 1);
+                assert_eq!(observed, Observed::Led);
             });
         });
-        w.pass(SECOND * 100);
-        world.settled(&[]);
-        world.empty();
+        f.advance(SECOND * 100);
+        fixture.assert_quiescent(&[]);
+        fixture.assert_empty();
     });
 }

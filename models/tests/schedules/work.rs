@@ -9,9 +9,9 @@ use std::task::{Context, Poll, Waker};
 use onceflight::{DedupTable, Role, RunError};
 use shuttle::future::block_on;
 
-use crate::harness::{A, Spread, check, threads};
+use crate::harness::{A, IdentityHasher, check, threads};
 
-type Table = DedupTable<u64, u64, std::hash::BuildHasherDefault<Spread>>;
+type Table = DedupTable<u64, u64, std::hash::BuildHasherDefault<IdentityHasher>>;
 
 fn table() -> Table {
     DedupTable::builder().hasher(std::hash::BuildHasherDefault::default()).build()
