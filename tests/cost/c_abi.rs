@@ -57,7 +57,7 @@ impl Table {
     fn new(ttl_ms: u64) -> Self {
         let mut handle = ptr::null_mut();
         let options = onceflight_options_new();
-        // SAFETY: the options are fresh, and freed once the table, whose place is a local, is made.
+        // SAFETY: The options are freed after their last use, and the output pointer is valid.
         unsafe {
             assert_eq!(ONCEFLIGHT_OK, onceflight_options_set_completed_ttl_ms(options, ttl_ms));
             assert_eq!(ONCEFLIGHT_OK, onceflight_table_new(options, &raw mut handle));
@@ -74,7 +74,7 @@ impl Table {
     fn begin(&self, key: &[u8]) -> (i32, onceflight_lead, *mut onceflight_response) {
         let (mut lead, mut response) = (0, ptr::null_mut());
         let (begin, lead_at, response_at) = (self.begin, &raw mut lead, &raw mut response);
-        // SAFETY: the table lives as long as `self`, and all else for the call.
+        // SAFETY: The table lives as long as `self`, and the other arguments outlive the call.
         let code = unsafe { begin(self.handle, key.as_ptr(), key.len(), 0, lead_at, response_at) };
         (code, lead, response)
     }
@@ -91,7 +91,7 @@ impl Table {
 
 impl Drop for Table {
     fn drop(&mut self) {
-        // SAFETY: nobody has it any more.
+        // SAFETY: `self` owns the table, and no call is in progress.
         unsafe { onceflight_table_free(self.handle) };
     }
 }
@@ -113,7 +113,7 @@ fn replay<const SIZE: usize>(rounds: usize) -> usize {
     counted(rounds, |round| {
         let (code, _, response) = table.begin(&keys[round % HOT]);
         assert_eq!(ONCEFLIGHT_REPLAYED, code);
-        // SAFETY: the call above gave it, and it is freed once.
+        // SAFETY: The response comes from the call above and is freed once.
         unsafe { (table.free_response)(response) };
     })
 }
@@ -121,12 +121,11 @@ fn replay<const SIZE: usize>(rounds: usize) -> usize {
 /// Cancels a wait in a queue that holds the waits of all other rounds, which would make a linear
 /// search expensive.
 fn leave_queue(rounds: usize) -> usize {
-    const KEYS: usize = 4; // a key has so many waiters at most
+    const KEYS: usize = 4; // Several keys are needed to stay within `max_waiters`.
     let table = Table::new(0);
     let (mut queue, mut lead, mut response) = (ptr::null_mut(), 0, ptr::null_mut());
     let keys = keys::<16>();
-    // SAFETY: the queue is fresh, and freed at the end; the table lives as long, and all else for
-    // the calls.
+    // SAFETY: The queue is freed last, and all other arguments outlive the calls.
     unsafe {
         assert_eq!(ONCEFLIGHT_OK, onceflight_queue_new(&raw mut queue));
         for key in &keys[..KEYS] {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use onceflight::{Begin, DedupTable};
 
-use crate::meter::{Fast, allocations_in};
+use crate::meter::{FastHasher, allocations_in};
 use crate::{Workload, workload};
 
 pub const WORKLOADS: &[Workload] = &[workload("background_expiry", idle_table)];
@@ -19,7 +19,8 @@ const ROUNDS_PER_EXPIRY: usize = 100;
 
 /// Lets one response at a time expire in a large table that is otherwise idle.
 fn idle_table(rounds: usize) -> usize {
-    let table: DedupTable<u64, u64, Fast> = DedupTable::builder().hasher(Fast::default()).build();
+    let table: DedupTable<u64, u64, FastHasher> =
+        DedupTable::builder().hasher(FastHasher::default()).build();
     let insert = |key, ttl| {
         let Ok(Begin::Lead(lead)) = table.begin(&key) else { panic!("expected a lead") };
         lead.complete_for(key, ttl).unwrap();

@@ -60,8 +60,8 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         ref others => {
-            let chosen = Chosen::by(others);
-            if chosen.list { list(&chosen) } else { check(&chosen) }
+            let selection = Selection::parse(others);
+            if selection.list { list(&selection) } else { check(&selection) }
         }
     }
 }
@@ -75,24 +75,24 @@ fn measure(name: &str, rounds: usize) -> usize {
 }
 
 /// Lists the selected workloads in the test harness's format.
-fn list(chosen: &Chosen) -> ExitCode {
-    for workload in chosen.workloads() {
+fn list(selection: &Selection) -> ExitCode {
+    for workload in selection.workloads() {
         println!("{}: test", workload.name);
     }
     ExitCode::SUCCESS
 }
 
 /// Checks each selected workload against its bound, and reports in the test harness's format.
-fn check(chosen: &Chosen) -> ExitCode {
-    let chosen: Vec<_> = chosen.workloads().collect();
-    println!("\nrunning {} tests", chosen.len());
+fn check(selection: &Selection) -> ExitCode {
+    let selection: Vec<_> = selection.workloads().collect();
+    println!("\nrunning {} tests", selection.len());
     let (mut passed, mut failed) = (0, 0);
-    for Workload { name, run, .. } in chosen {
+    for Workload { name, run, .. } in selection {
         let count = run(ROUNDS);
         let wrong = match bound(name) {
             None => Some("it has no bound: scripts/cost.sh --record".to_owned()),
             Some(bound) if per_round(count) > bound => {
-                Some(format!("{} allocations an iteration, {bound} at most", per_round(count)))
+                Some(format!("{} allocations per iteration exceed {bound}", per_round(count)))
             }
             Some(_) => None,
         };
@@ -108,7 +108,7 @@ fn check(chosen: &Chosen) -> ExitCode {
 }
 
 fn per_round(count: usize) -> f64 {
-    let whole = |count| f64::from(u32::try_from(count).expect("a few a round"));
+    let whole = |count| f64::from(u32::try_from(count).expect("the count fits in 32 bits"));
     whole(count) / whole(ROUNDS)
 }
 
@@ -127,7 +127,7 @@ fn bound(name: &str) -> Option<f64> {
 
 /// The workloads that the test harness's arguments select. Other arguments are ignored.
 #[derive(Default)]
-struct Chosen<'a> {
+struct Selection<'a> {
     named: Vec<&'a str>,
     skipped: Vec<&'a str>,
     exact: bool,
@@ -136,32 +136,32 @@ struct Chosen<'a> {
     list: bool,
 }
 
-impl<'a> Chosen<'a> {
-    fn by(arguments: &[&'a str]) -> Self {
-        let mut chosen = Self::default();
+impl<'a> Selection<'a> {
+    fn parse(arguments: &[&'a str]) -> Self {
+        let mut selection = Self::default();
         let mut arguments = arguments.iter();
         while let Some(&argument) = arguments.next() {
             match argument {
-                "--exact" => chosen.exact = true,
-                "--ignored" => chosen.ignored = true,
-                "--list" => chosen.list = true,
-                "--skip" => chosen.skipped.extend(arguments.next()),
+                "--exact" => selection.exact = true,
+                "--ignored" => selection.ignored = true,
+                "--list" => selection.list = true,
+                "--skip" => selection.skipped.extend(arguments.next()),
                 "--test-threads" | "--format" | "--color" | "--logfile" | "-Z" => {
                     arguments.next();
                 }
                 option if option.starts_with('-') => {}
-                name => chosen.named.push(name),
+                name => selection.named.push(name),
             }
         }
-        chosen
+        selection
     }
 
     fn workloads(&self) -> impl Iterator<Item = &'static Workload> {
-        workloads().filter(|workload| !self.ignored && self.has(workload.name))
+        workloads().filter(|workload| !self.ignored && self.includes(workload.name))
     }
 
-    fn has(&self, name: &str) -> bool {
-        let fits = |asked: &&str| if self.exact { name == *asked } else { name.contains(asked) };
+    fn includes(&self, name: &str) -> bool {
+        let fits = |filter: &&str| if self.exact { name == *filter } else { name.contains(filter) };
         (self.named.is_empty() || self.named.iter().any(fits)) && !self.skipped.iter().any(fits)
     }
 }

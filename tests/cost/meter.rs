@@ -19,29 +19,29 @@ thread_local! {
     static COUNT: Cell<usize> = const { Cell::new(0) };
 }
 
-// SAFETY: every call goes to the system's allocator unchanged. The cell is a constant without a
-// destructor, so touching it allocates nothing and works at any time of a thread's life.
+// SAFETY: Every call is forwarded to the system allocator unchanged. The cell is a constant without a
+// destructor, so touching it allocates nothing and works even while a thread exits.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         COUNT.set(COUNT.get() + 1);
-        // SAFETY: the caller's promises are the system's conditions.
+        // SAFETY: The caller upholds the system allocator's contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         COUNT.set(COUNT.get() + 1);
-        // SAFETY: the same.
+        // SAFETY: The caller upholds the system allocator's contract.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         COUNT.set(COUNT.get() + 1);
-        // SAFETY: the same.
+        // SAFETY: The caller upholds the system allocator's contract.
         unsafe { System.realloc(pointer, layout, size) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the same.
+        // SAFETY: The caller upholds the system allocator's contract.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
@@ -80,10 +80,10 @@ pub fn keys<const N: usize>() -> Vec<[u8; N]> {
 }
 
 /// The default hasher. Its random seed varies the counts by an instruction or two.
-pub type Default13 = onceflight::RandomState;
+pub type DefaultHasher = onceflight::RandomState;
 
 /// A minimal hasher, with one multiplication per eight bytes.
-pub type Fast = BuildHasherDefault<Fold>;
+pub type FastHasher = BuildHasherDefault<Fold>;
 
 #[derive(Default)]
 pub struct Fold(u64);
@@ -113,7 +113,7 @@ impl Hasher for Fold {
 }
 
 /// Folds both halves of a product, so that every input bit affects every output bit.
-#[allow(clippy::cast_possible_truncation)] // the half that is cut off is the other operand
+#[allow(clippy::cast_possible_truncation)] // The product is split into halves.
 fn folded(word: u64) -> u64 {
     let product = u128::from(word ^ 0x243f_6a88_85a3_08d3) * 0x9e37_79b9_7f4a_7c15;
     product as u64 ^ (product >> 64) as u64
@@ -123,9 +123,9 @@ fn folded(word: u64) -> u64 {
 /// that counts nothing.
 pub fn planted(rounds: usize) -> usize {
     counted(rounds, |round| {
-        let piece = black_box(Box::new(round));
+        let block = black_box(Box::new(round));
         for _ in 0..100 {
-            black_box(&piece);
+            black_box(&block);
         }
     })
 }

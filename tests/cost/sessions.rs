@@ -61,7 +61,7 @@ struct Clients<const W: u64> {
 
 impl<const W: u64> Clients<W> {
     fn new(count: usize) -> Self {
-        let window = u32::try_from(W).expect("64 at most");
+        let window = u32::try_from(W).expect("the window fits in 32 bits");
         let mut table = SessionTable::builder().window(window).build().expect("limits");
         let mut names = keys();
         names.truncate(count);

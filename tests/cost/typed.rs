@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use onceflight::{Begin, Builder, DedupTable, Lead, Role, TryBegin};
 
-use crate::meter::{Default13, Fast, counted, keys};
+use crate::meter::{DefaultHasher, FastHasher, counted, keys};
 use crate::{Workload, with_goal, workload};
 
 pub const WORKLOADS: &[Workload] = &[
-    with_goal(430, "cycle_16", cycle::<16, Default13>),
-    workload("cycle_64", cycle::<64, Default13>),
-    with_goal(300, "cycle_16_fast", cycle::<16, Fast>),
-    workload("cycle_64_fast", cycle::<64, Fast>),
+    with_goal(430, "cycle_16", cycle::<16, DefaultHasher>),
+    workload("cycle_64", cycle::<64, DefaultHasher>),
+    with_goal(300, "cycle_16_fast", cycle::<16, FastHasher>),
+    workload("cycle_64_fast", cycle::<64, FastHasher>),
     workload("run_16", run),
     workload("lease_16", lease),
     workload("fingerprint_16", fingerprint),
@@ -26,7 +26,7 @@ pub const WORKLOADS: &[Workload] = &[
     workload("replay_64k", replay::<65_536>),
 ];
 
-type Table<const N: usize, S = Default13> = DedupTable<[u8; N], u64, S>;
+type Table<const N: usize, S = DefaultHasher> = DedupTable<[u8; N], u64, S>;
 
 /// Long enough that nothing expires during a run.
 const HOUR: Duration = Duration::from_secs(3600);
@@ -42,13 +42,13 @@ where
     DedupTable::builder().hasher(S::default())
 }
 
-fn leads<const N: usize, V>(begun: Begin<'_, [u8; N], V>) -> Lead<'_, [u8; N], V>
+fn expect_lead<const N: usize, V>(begun: Begin<'_, [u8; N], V>) -> Lead<'_, [u8; N], V>
 where
     V: std::fmt::Debug + Send + Sync + 'static,
 {
     match begun {
         Begin::Lead(lead) => lead,
-        other => panic!("a lead was due: {other:?}"),
+        other => panic!("expected a lead: {other:?}"),
     }
 }
 
@@ -57,7 +57,7 @@ fn cycle<const N: usize, S: BuildHasher + Default>(rounds: usize) -> usize {
     let table: Table<N, S> = builder().build();
     let keys = keys();
     counted(rounds, |round| {
-        leads(table.begin(&keys[round]).unwrap()).complete(1).unwrap();
+        expect_lead(table.begin(&keys[round]).unwrap()).complete(1).unwrap();
     })
 }
 
@@ -75,7 +75,7 @@ fn lease(rounds: usize) -> usize {
     let table: Table<16> = builder().lease(HOUR).build();
     let keys = keys();
     counted(rounds, |round| {
-        leads(table.begin(&keys[round]).unwrap()).complete(1).unwrap();
+        expect_lead(table.begin(&keys[round]).unwrap()).complete(1).unwrap();
     })
 }
 
@@ -84,14 +84,14 @@ fn fingerprint(rounds: usize) -> usize {
     let (keys, payloads) = (keys(), keys::<16>());
     counted(rounds, |round| {
         let request = table.request(&keys[round]).fingerprint(&payloads[round]);
-        leads(request.begin().unwrap()).complete(1).unwrap();
+        expect_lead(request.begin().unwrap()).complete(1).unwrap();
     })
 }
 
 fn cancel(rounds: usize) -> usize {
     let table: Table<16> = builder().build();
     let keys = keys();
-    counted(rounds, |round| leads(table.begin(&keys[round]).unwrap()).cancel().unwrap())
+    counted(rounds, |round| expect_lead(table.begin(&keys[round]).unwrap()).cancel().unwrap())
 }
 
 /// A cycle whose only follower leaves before it completes.
@@ -99,7 +99,7 @@ fn follower_leaves(rounds: usize) -> usize {
     let table: Table<16> = builder().build();
     let keys = keys();
     counted(rounds, |round| {
-        let lead = leads(table.begin(&keys[round]).unwrap());
+        let lead = expect_lead(table.begin(&keys[round]).unwrap());
         assert!(matches!(table.try_begin(&keys[round]), Ok(TryBegin::Follower(_))));
         lead.complete(1).unwrap();
     })
@@ -110,7 +110,7 @@ fn follower_shares(rounds: usize) -> usize {
     let table: Table<16> = builder().build();
     let keys = keys();
     counted(rounds, |round| {
-        let lead = leads(table.begin(&keys[round]).unwrap());
+        let lead = expect_lead(table.begin(&keys[round]).unwrap());
         let Ok(TryBegin::Follower(mut follower)) = table.try_begin(&keys[round]) else {
             panic!("it is in flight")
         };
@@ -124,20 +124,21 @@ fn window_and_forget(rounds: usize) -> usize {
     let table: Table<16> = builder().completed_ttl(HOUR).build();
     let keys = keys();
     counted(rounds, |round| {
-        leads(table.begin(&keys[round]).unwrap()).complete(1).unwrap();
+        expect_lead(table.begin(&keys[round]).unwrap()).complete(1).unwrap();
         assert!(table.forget(&keys[round]).unwrap());
     })
 }
 
 /// Replays a value of `SIZE` bytes from a small cache.
 fn replay<const SIZE: usize>(rounds: usize) -> usize {
-    let table: DedupTable<[u8; 16], Arc<[u8]>, Default13> = builder().completed_ttl(HOUR).build();
+    let table: DedupTable<[u8; 16], Arc<[u8]>, DefaultHasher> =
+        builder().completed_ttl(HOUR).build();
     let keys = keys();
     for key in &keys[..HOT] {
-        leads(table.begin(key).unwrap()).complete(vec![1; SIZE].into()).unwrap();
+        expect_lead(table.begin(key).unwrap()).complete(vec![1; SIZE].into()).unwrap();
     }
     counted(rounds, |round| match table.begin(&keys[round % HOT]) {
         Ok(Begin::Replayed(response)) => assert_eq!(SIZE, black_box(response).len()),
-        other => panic!("a replay was due: {other:?}"),
+        other => panic!("expected a replay: {other:?}"),
     })
 }

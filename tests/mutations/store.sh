@@ -252,9 +252,9 @@ broken response-lost-at-the-end idempotency close::drop_retries_unrecorded_respo
     src/idempotency/leases/driver/finalize.rs 's/if self\.registry\.count\(\) == 0 \|\|/if true ||/'
 
 # Stale results.
-broken stale-for-nobody table stale::one_caller_renews_and_the_others_get_the_old_value src/table/flight.rs \
+broken stale-for-nobody table stale::one_caller_refreshes_while_others_get_stale_value src/table/flight.rs \
     's/Self::Stale => others_lead/Self::Stale => others_lead \&\& false/'
-broken stale-for-ever table stale::a_stale_value_ends_though_its_renewal_goes_on src/table/flight.rs \
+broken stale-for-ever table stale::stale_value_expires_during_refresh src/table/flight.rs \
     's/ttl\.saturating_add\(self\.stale_for\)/ttl.saturating_add(self.stale_for).max(1 << 50)/'
 broken stale-for-another-payload store stale::sqlite::stale_response_requires_staleness_and_the_same_fingerprint src/idempotency/stale/copies.rs \
     's/it\.fingerprint\.as_deref\(\) == request\.fingerprint\.as_deref\(\)/it.epoch > 0 || request.recover/'

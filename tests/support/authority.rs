@@ -1,4 +1,4 @@
-//! A certificate authority of a test's own, by the program `openssl`.
+//! A temporary certificate authority for tests, which uses the `openssl` program.
 
 use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::PermissionsExt;
@@ -8,7 +8,7 @@ use std::{env, fs};
 
 const FAKETIME: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/faketime.sh");
 
-/// Ends with the test, and so do its files.
+/// A certificate authority whose files are deleted when it is dropped.
 pub struct Authority {
     directory: PathBuf,
 }
@@ -23,17 +23,18 @@ impl Authority {
         this
     }
 
-    /// Its own certificate.
+    /// Returns the path of the CA certificate.
     pub fn certificate(&self) -> PathBuf {
         self.directory.join("ca.crt")
     }
 
-    /// A certificate for `names`, such as `DNS:localhost,IP:127.0.0.1`, and its key.
+    /// Issues a certificate for `names`, such as `DNS:localhost,IP:127.0.0.1`. Returns the paths of
+    /// the certificate and its key.
     pub fn issue(&self, names: &str) -> (PathBuf, PathBuf) {
         self.sign("openssl", names)
     }
 
-    /// The same, whose time is over.
+    /// Like [`Self::issue`], but the certificate has expired.
     pub fn issue_expired(&self, names: &str) -> (PathBuf, PathBuf) {
         self.sign(FAKETIME, names)
     }
@@ -48,7 +49,7 @@ impl Authority {
         self.run(program, &name, &[&args[..], &by].concat())
     }
 
-    /// Makes a key and its certificate, which lasts two days.
+    /// Generates a key and a certificate that is valid for two days.
     fn run(&self, program: &str, name: &str, args: &[&str]) -> (PathBuf, PathBuf) {
         let certificate = self.directory.join(format!("{name}.crt"));
         let key = certificate.with_extension("key");
@@ -62,7 +63,7 @@ impl Authority {
         command.args(["-out", path(&certificate), "-keyout", path(&key)]).args(args);
         let output = command.output().expect(program);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        // Servers may run as somebody else.
+        // The key is world-readable because servers may run as another user.
         let all_may_read = fs::Permissions::from_mode(0o644);
         fs::set_permissions(&key, all_may_read).expect("a file of ours");
         (certificate, key)

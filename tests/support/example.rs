@@ -1,10 +1,10 @@
-//! The examples that tests run as programs.
+//! Locates and builds the examples that tests run as programs.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-/// Those of this build, so that no dependency is built twice.
+/// The features of this build. Examples use the same ones, so that no dependency is built twice.
 const FEATURES: [(&str, bool); 13] = [
     ("capi", cfg!(feature = "capi")),
     ("cli", cfg!(feature = "cli")),
@@ -21,8 +21,8 @@ const FEATURES: [(&str, bool); 13] = [
     ("ureq", cfg!(feature = "ureq")),
 ];
 
-/// Returns the path of an example's program. `cargo test` has built it beside these tests, if it was told to
-/// build everything; a program that is missing or older than its sources is built now.
+/// Returns the path of an example's program. A full `cargo test` has already built it; a program
+/// that is missing or older than its sources is built now.
 pub fn build(name: &str) -> PathBuf {
     let tests = env::current_exe().expect("this program");
     let profile = tests.ancestors().nth(2).expect("target/PROFILE/deps/TESTS");
@@ -40,7 +40,7 @@ pub fn build(name: &str) -> PathBuf {
     program
 }
 
-/// Whether a program is younger than the manifest and all the sources that cargo lists beside it.
+/// Returns whether a program is newer than the manifest and all sources in its dep-info file.
 fn is_current(program: &Path) -> bool {
     let changed = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
     let sources = fs::read_to_string(program.with_extension("d")).unwrap_or_default();

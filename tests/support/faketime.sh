@@ -1,4 +1,5 @@
 #!/bin/sh
-# faketime. It names its shared memory by its process id, and refuses to start if a killed one with that id has left it behind.
+# Runs faketime. It names its shared memory after its process ID, and fails to start if a killed process with the same
+# ID has left that memory behind.
 rm -f "/dev/shm/faketime_shm_$$" "/dev/shm/sem.faketime_sem_$$"
 exec faketime "$@"

@@ -1,27 +1,27 @@
-//! Tests that wait until expired records are dropped. Users' are kept for ten seconds more, and those of a
-//! process with `ONCEFLIGHT_TEST_GRACE=1` for one.
+//! Shortens the grace period for tests that wait for expired records to be purged. It is normally
+//! ten seconds, and one second in a debug build with `ONCEFLIGHT_TEST_GRACE=1`.
 
 use std::env;
 use std::process::Command;
 use std::time::Duration;
 
 const VARIABLE: &str = "ONCEFLIGHT_TEST_GRACE";
-/// As `src/store/grace.rs` has it.
+/// The grace period that the library uses under [`with_short_period`].
 pub const TIME: Duration = Duration::from_secs(if cfg!(debug_assertions) { 1 } else { 10 });
 
-/// Runs the calling test again, in a process where records are dropped soon, and there does `work`.
-/// `test` is its name, as the test harness has it.
+/// Runs `work` in a child process with the short grace period. `test` must be the full name of the
+/// calling test, which the child runs again.
 pub fn with_short_period(test: &str, work: impl FnOnce()) {
     if env::var_os(VARIABLE).is_some() {
         return work();
     }
-    let again = Command::new(env::current_exe().expect("this program"))
+    let child = Command::new(env::current_exe().expect("this program"))
         .args([test, "--exact", "--nocapture"])
         .env(VARIABLE, TIME.as_secs().to_string())
         .output()
         .expect("a process");
-    let [said, complaints] = [again.stdout, again.stderr].map(|it| String::from_utf8(it).unwrap());
-    println!("{said}");
-    eprintln!("{complaints}");
-    assert!(said.contains("test result: ok. 1 passed"), "{test}: {}", again.status);
+    let [stdout, stderr] = [child.stdout, child.stderr].map(|it| String::from_utf8(it).unwrap());
+    println!("{stdout}");
+    eprintln!("{stderr}");
+    assert!(stdout.contains("test result: ok. 1 passed"), "{test}: {}", child.status);
 }

@@ -1,13 +1,13 @@
-//! Futures that a test polls by hand, and work that ends when the test says so.
+//! Futures that a test polls manually, and work whose completion the test controls.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::task::{Context, Poll, Wake, Waker};
 
-use parking_lot::Mutex; // ThreadSanitizer can't see into std's
+use parking_lot::Mutex; // ThreadSanitizer does not instrument `std`'s mutex.
 
-/// A task: it is polled only when its waker was called, as by a runtime.
+/// A future that is polled only after it has been woken, as in a runtime.
 pub struct Task<'a, T> {
     future: Pin<Box<dyn Future<Output = T> + Send + 'a>>,
     woken: Arc<Woken>,
@@ -26,15 +26,15 @@ impl<'a, T> Task<'a, T> {
         Self { future: Box::pin(future), woken: Arc::new(Woken(AtomicBool::new(true))) }
     }
 
-    /// Polled once, and not over.
+    /// Creates a task, polls it once and asserts that it is pending.
     #[track_caller]
     pub fn waiting(future: impl Future<Output = T> + Send + 'a) -> Self {
         let mut task = Self::new(future);
-        assert!(task.step().is_none(), "it has to wait");
+        assert!(task.step().is_none(), "the task must be pending");
         task
     }
 
-    /// Polls it if it was woken.
+    /// Polls the future if it has been woken.
     pub fn step(&mut self) -> Option<T> {
         self.woken.0.swap(false, SeqCst).then_some(())?;
         let waker = Waker::from(Arc::clone(&self.woken));
@@ -45,7 +45,7 @@ impl<'a, T> Task<'a, T> {
     }
 }
 
-/// The test's end of a piece of work.
+/// The handle through which a test completes or wakes a future from [`work`].
 pub struct Remote<T>(Arc<Mutex<State<T>>>);
 
 struct State<T> {
@@ -86,7 +86,7 @@ impl<T> Remote<T> {
     }
 }
 
-/// Work that nobody may start.
+/// Returns work that panics if it is polled.
 pub fn unused<T>() -> impl Future<Output = T> + Send {
     std::future::poll_fn(|_| panic!("another caller does the work"))
 }

@@ -1,4 +1,4 @@
-//! Numbers that a seed gives again: `SplitMix64`.
+//! A seeded pseudorandom generator (`SplitMix64`), so that tests are reproducible.
 
 use std::ops::Range;
 
@@ -20,7 +20,7 @@ impl Random {
         range.start + self.below(range.end - range.start)
     }
 
-    /// An index into something of this length.
+    /// Returns an index below `len`.
     pub fn index(&mut self, len: usize) -> usize {
         usize::try_from(self.below(len as u64)).expect("an index")
     }

@@ -14,18 +14,18 @@ thread_local! {
     static LARGEST: Cell<usize> = const { Cell::new(0) };
 }
 
-// SAFETY: every call goes to the system's allocator unchanged. The cells are constants without a
-// destructor, so touching them allocates nothing and works at any time of a thread's life.
+// SAFETY: Every call is forwarded to the system allocator unchanged. The cells are constants without a
+// destructor, so touching them allocates nothing and works even while a thread exits.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         COUNT.set(COUNT.get() + 1);
         LARGEST.set(LARGEST.get().max(layout.size()));
-        // SAFETY: the caller's promises are the system's conditions.
+        // SAFETY: The caller upholds the system allocator's contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the same.
+        // SAFETY: The caller upholds the system allocator's contract.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
@@ -112,15 +112,15 @@ fn a_follower_never_copies_the_key() {
     let _stays = table.try_begin(&*key).unwrap();
     let next = allocations(|| table.try_begin(&*key).unwrap());
     assert!(next.1 < 4096, "an allocation of {} bytes", next.1);
-    assert!(next.0 <= 3, "{} allocations for a place in line", next.0);
+    assert!(next.0 <= 3, "{} allocations for a follower", next.0);
 }
 
 /// The owned key is the only allocation.
 #[test]
-fn an_uncontended_flight_allocates_its_key() {
+fn uncontended_flight_allocates_only_its_key() {
     let table = Table::new();
     let key = key();
-    // The first one makes the thread's part of the table.
+    // The first call allocates the per-thread state.
     lead(&table, &key);
     assert_eq!((1, key.len()), allocations(|| lead(&table, &key)));
     let cancelled = || match table.begin(&*key).unwrap() {
@@ -130,12 +130,12 @@ fn an_uncontended_flight_allocates_its_key() {
     assert_eq!((1, key.len()), allocations(cancelled));
 }
 
-/// Returns a snapshot with a valid checksum in which the counts at `places` are forged.
-fn forged(table: &onceflight::SessionTable, places: &[(usize, u32)]) -> Vec<u8> {
+/// Returns a snapshot with a valid checksum in which the counts at `positions` are forged.
+fn forged(table: &onceflight::SessionTable, positions: &[(usize, u32)]) -> Vec<u8> {
     let mut bytes = table.freeze().unwrap().to_bytes();
     bytes.truncate(bytes.len() - 8);
-    for (place, number) in places {
-        bytes[*place..place + 4].copy_from_slice(&number.to_le_bytes());
+    for (position, number) in positions {
+        bytes[*position..position + 4].copy_from_slice(&number.to_le_bytes());
     }
     let mut seal = siphasher::sip::SipHasher24::new();
     std::hash::Hasher::write(&mut seal, &bytes);
@@ -146,20 +146,20 @@ fn forged(table: &onceflight::SessionTable, places: &[(usize, u32)]) -> Vec<u8> 
 /// Restoring allocates for a snapshot's actual contents, not for the sizes that it claims.
 #[test]
 fn forged_snapshot_counts_cause_no_large_allocation() {
-    let most = usize::try_from(u32::MAX).unwrap();
+    let max = usize::try_from(u32::MAX).unwrap();
     let limits = onceflight::SessionTable::builder().max_response_len(1 << 31);
-    let mut table = limits.max_bytes(most).max_session_bytes(most).build().unwrap();
+    let mut table = limits.max_bytes(max).max_session_bytes(max).build().unwrap();
     let request = onceflight::session::SessionRequest::implicit(b"c", 1);
     table.apply(&request, 0, || (0, "data")).unwrap();
     let end = table.freeze().unwrap().to_bytes().len() - 8;
-    // max_sessions and how many there are; the length of a response.
+    // The forged fields are `max_sessions`, the number of sessions, and a response's length.
     for lies in [&[(16, u32::MAX - 1), (20, u32::MAX - 1)][..], &[(end - 8, 1 << 31)]] {
         let bytes = forged(&table, lies);
         let (count, largest) = allocations(|| {
             let error = onceflight::SessionTable::restore(&bytes).unwrap_err();
             assert_eq!(ErrorKind::Format, error.kind());
         });
-        assert!(count < 20 && largest < 1 << 13, "{count} pieces, one of {largest} bytes");
+        assert!(count < 20 && largest < 1 << 13, "{count} allocations, one of {largest} bytes");
     }
     assert!(onceflight::SessionTable::restore(&forged(&table, &[])).is_ok());
 }

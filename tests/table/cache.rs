@@ -41,7 +41,7 @@ fn inserted_value_expires_and_turns_stale_like_a_computed_one() {
 }
 
 #[test]
-fn running_flight_answers_its_followers_but_does_not_overwrite() {
+fn running_flight_is_shared_but_does_not_overwrite_insert() {
     let insert: fn(&Table) = |table| table.insert("k", 2).unwrap();
     let clear: fn(&Table) = |table| table.clear().unwrap();
     for (write, expected) in [(insert, Some(2)), (clear, None)] {
@@ -92,11 +92,11 @@ fn insert_evicts_only_when_the_table_would_overflow() {
 
 #[test]
 fn clear_drops_every_value() {
-    let census = Census::default();
+    let live = LiveCount::default();
     let table = DedupTable::<u64, Counted>::builder().completed_ttl(LONG).build();
-    (0..1000).for_each(|key| table.insert(&key, census.member(key)).unwrap());
+    (0..1000).for_each(|key| table.insert(&key, live.track(key)).unwrap());
     table.clear().unwrap();
-    assert_eq!((census.alive(), table.stats().completed), (0, 0));
+    assert_eq!((live.alive(), table.stats().completed), (0, 0));
 }
 
 #[test]

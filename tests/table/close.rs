@@ -47,7 +47,7 @@ fn close_wakes_every_waiter() {
         assert_eq!(ErrorKind::Closed, kind(follower.wait()));
     }
     let stats = table.stats();
-    // The key on offer had no leader any more; the other two settle yet.
+    // The offered flight has no leader and is removed. The other two can still settle.
     assert_eq!((0, 2), (stats.waiting, stats.in_flight));
     plain.complete(1).unwrap();
     detached.complete(1).unwrap();
@@ -55,7 +55,7 @@ fn close_wakes_every_waiter() {
 }
 
 #[test]
-fn leads_still_settle() {
+fn leads_settle_after_close() {
     let table = Table::builder().completed_ttl(LONG).build();
     let [first, second, third, fourth, fifth] =
         ["a", "b", "c", "d", "e"].map(|key| table.begin(key).lead());
@@ -67,22 +67,22 @@ fn leads_still_settle() {
     third.decline().unwrap();
     fourth.complete_for(1, LONG).unwrap();
     fifth.abandon().unwrap();
-    // What nobody could be given any more isn't kept.
+    // A closed table caches nothing, because no caller could receive it.
     assert_eq!(0, table.stats().completed);
     assert_eq!(0, table.stats().stale);
 }
 
 #[test]
 fn close_frees_memory() {
-    let census = Census::default();
+    let live = LiveCount::default();
     let table: DedupTable<Counted, Counted> = DedupTable::builder().completed_ttl(LONG).build();
     for id in 0..20 {
-        table.begin(&census.member(id)).lead().complete(census.member(id)).unwrap();
+        table.begin(&live.track(id)).lead().complete(live.track(id)).unwrap();
     }
-    drop(table.begin(&census.member(20)).lead());
-    assert_eq!(41, census.alive());
+    drop(table.begin(&live.track(20)).lead());
+    assert_eq!(41, live.alive());
     table.close();
-    assert_eq!(0, census.alive());
+    assert_eq!(0, live.alive());
     let stats = table.stats();
     assert_eq!((0, 0, 0), (stats.completed, stats.completed_bytes, stats.in_flight));
     assert_eq!(0, stats.evictions);
@@ -90,15 +90,15 @@ fn close_frees_memory() {
 
 #[test]
 fn drop_frees_memory_including_lost_flights() {
-    let census = Census::default();
+    let live = LiveCount::default();
     let table: DedupTable<Counted, Counted> = DedupTable::builder().completed_ttl(LONG).build();
-    table.begin(&census.member(1)).lead().complete(census.member(1)).unwrap();
-    drop(table.begin(&census.member(2)).lead());
-    std::mem::forget(table.begin(&census.member(3)).lead());
-    std::mem::forget(table.request(&census.member(4)).lease(LONG).begin().lead());
-    assert_eq!(5, census.alive());
+    table.begin(&live.track(1)).lead().complete(live.track(1)).unwrap();
+    drop(table.begin(&live.track(2)).lead());
+    std::mem::forget(table.begin(&live.track(3)).lead());
+    std::mem::forget(table.request(&live.track(4)).lease(LONG).begin().lead());
+    assert_eq!(5, live.alive());
     drop(table);
-    wait_until("the memory", || census.alive() == 0);
+    wait_until("the memory", || live.alive() == 0);
 }
 
 /// Dropping the last table stops the timer threads, and the next table restarts them.

@@ -45,9 +45,9 @@ fn check_cycle(size: usize, tables: usize) {
                 .collect();
             threads.into_iter().map(|thread| thread.join().unwrap()).collect()
         });
-        let told = nested.iter().filter(|n| **n == Err(ErrorKind::WouldDeadlock)).count();
-        assert_eq!(1, told, "{nested:?}");
-        // The rest shared, or came when the flight was over and led themselves.
+        let rejected = nested.iter().filter(|n| **n == Err(ErrorKind::WouldDeadlock)).count();
+        assert_eq!(1, rejected, "{nested:?}");
+        // The other threads shared a value, or led because the flight had already ended.
         assert!(nested.iter().all(|n| matches!(n, Err(ErrorKind::WouldDeadlock) | Ok(_))));
         for table in &tables {
             let stats = table.stats();
@@ -63,7 +63,7 @@ fn recursive_run_is_rejected() {
         let outcome = table.run("k", || {
             assert_eq!(ErrorKind::WouldDeadlock, kind(table.run("k", || unreachable!())));
             assert_eq!(ErrorKind::WouldDeadlock, kind(table.begin("k")));
-            // Waiting out a deadline for oneself would be in vain too.
+            // A thread cannot complete its own lead while it waits, even with a timeout.
             assert_eq!(ErrorKind::WouldDeadlock, kind(table.begin_timeout("k", LONG)));
             let follower = follower(table.try_begin("k"));
             assert_eq!(ErrorKind::WouldDeadlock, kind(follower.wait()));
@@ -96,7 +96,7 @@ fn recursive_same_thread_request_is_rejected() {
         let lead = table.request("k").same_thread().begin().lead();
         assert_eq!(ErrorKind::WouldDeadlock, kind(table.begin("k")));
         lead.complete(1).unwrap();
-        // Settled: nothing is left of it.
+        // The settled lead no longer causes a deadlock error.
         let lead = table.begin("k").lead();
         assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", SHORT)));
         lead.complete(1).unwrap();
@@ -155,7 +155,7 @@ fn cycle_through_promoted_leader_is_detected() {
     });
 }
 
-// ---- no false alarms ----
+// ---- no false positives ----
 
 #[test]
 fn cycle_with_deadline_is_not_a_deadlock() {
@@ -235,7 +235,7 @@ fn polling_own_flight_is_not_a_deadlock() {
 
 /// A superseded leader may wait for its successor like any other caller.
 #[test]
-fn an_overtaken_leader_may_wait_for_its_successor() {
+fn superseded_leader_may_wait_for_its_successor() {
     within(MAX_WAIT, || {
         let table = Table::new();
         let (table, ready) = (&table, &Barrier::new(2));

@@ -26,7 +26,7 @@ fn a_flight_is_bound_to_its_fingerprint() {
         let lead = table.request("k").fingerprint(bytes).begin().lead();
         assert_bound(&table, Some(bytes));
         lead.complete(1).unwrap();
-        // Without a window the key is free again.
+        // Without a TTL, the key is vacant again.
         table.begin("k").lead().complete(1).unwrap();
     }
 }

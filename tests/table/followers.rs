@@ -29,7 +29,7 @@ fn receiver_works_in_select() {
         select! {
             recv(a.receiver()) -> _ => panic!("that one is still in flight"),
             recv(b.receiver()) -> rang => rang.unwrap(),
-            default(MAX_WAIT) => panic!("it never rang"),
+            default(MAX_WAIT) => panic!("the receiver was not notified"),
         }
     });
     let [mut a, mut b] = waiting;
@@ -117,13 +117,13 @@ fn a_follower_dropped_with_an_offer_passes_it_on() {
         lead.cancel().unwrap();
         wait_for_followers(&table, 1);
         drop(offered);
-        // The attempt that was never accepted doesn't count.
+        // An offer that was never accepted does not count as an attempt.
         assert_eq!(2, next.join().unwrap());
     });
 }
 
 #[test]
-fn the_last_follower_dropped_with_a_cancelled_lead_leaves_the_key_vacant() {
+fn key_is_vacant_after_last_follower_drops_its_offer() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     let offered = follower(table.try_begin("k"));
@@ -135,14 +135,14 @@ fn the_last_follower_dropped_with_a_cancelled_lead_leaves_the_key_vacant() {
 
 #[test]
 fn follower_may_be_dropped_with_unread_outcome() {
-    let census = Census::default();
+    let live = LiveCount::default();
     let table: DedupTable<u64, Counted> = DedupTable::new();
     let lead = table.begin(&1).lead();
     let unread = follower(table.try_begin(&1));
-    lead.complete(census.member(1)).unwrap();
-    assert_eq!(1, census.alive());
+    lead.complete(live.track(1)).unwrap();
+    assert_eq!(1, live.alive());
     drop(unread);
-    assert_eq!(0, census.alive());
+    assert_eq!(0, live.alive());
     assert_eq!(0, table.stats().shared);
 }
 
@@ -155,7 +155,7 @@ fn offer_rotates_until_accepted() {
         waiting.receiver();
     }
     lead.cancel().unwrap();
-    // Each is offered it in turn, the first one again after the last.
+    // The offer rotates through the followers and returns to the first.
     for round in 0..5 {
         line[round % 3].receiver().recv_timeout(MAX_WAIT).unwrap();
     }

@@ -8,19 +8,19 @@ use onceflight::{Begin, DedupTable, ErrorKind, OnCancel};
 use crate::support::*;
 
 #[test]
-fn a_vacant_key_has_nothing_to_forget() {
+fn forget_of_vacant_key_returns_false() {
     let table = Table::new();
     assert!(!table.forget("k").unwrap());
 }
 
 #[test]
-fn a_completed_response_is_dropped() {
-    let census = Census::default();
+fn forget_drops_cached_response() {
+    let live = LiveCount::default();
     let table: DedupTable<u64, Counted> = DedupTable::builder().completed_ttl(LONG).build();
-    table.begin(&1).lead().complete(census.member(1)).unwrap();
-    assert_eq!(1, census.alive());
+    table.begin(&1).lead().complete(live.track(1)).unwrap();
+    assert_eq!(1, live.alive());
     assert!(table.forget(&1).unwrap());
-    assert_eq!(0, census.alive());
+    assert_eq!(0, live.alive());
     let stats = table.stats();
     assert_eq!((0, 0), (stats.completed, stats.evictions));
     assert!(!table.forget(&1).unwrap());
@@ -40,7 +40,7 @@ fn forget_ignores_expired_response() {
     }
 
     let (entered, reaping) = crossbeam_channel::unbounded();
-    let (go_on, may_go_on) = crossbeam_channel::unbounded::<()>();
+    let (resume, may_go_on) = crossbeam_channel::unbounded::<()>();
     let slow: DedupTable<u64, Dropped> = DedupTable::new();
     let table = Table::builder().completed_ttl(SHORT).build();
     match slow.begin(&1).unwrap() {
@@ -54,7 +54,7 @@ fn forget_ignores_expired_response() {
     table.begin("k").lead().complete(1).unwrap();
     pass(SHORT);
     let forgotten = table.forget("k");
-    drop(go_on);
+    drop(resume);
     assert!(!forgotten.unwrap());
 }
 
@@ -72,7 +72,7 @@ fn followers_of_a_detached_flight_still_get_its_outcome() {
             assert_eq!(4, follower.join().unwrap());
         }
     });
-    // Not retained.
+    // The detached flight's value is not cached.
     assert_eq!(0, table.stats().completed);
     assert_eq!(1, table.begin("k").lead().attempt());
 }
@@ -89,7 +89,7 @@ fn begin_after_forget_starts_new_flight() {
     assert!(new.fence() > old.fence());
     let mut new_follower = follower(table.request("k").fingerprint(b"new").try_begin());
     assert_eq!(2, table.stats().in_flight);
-    // Each settles its own, in any order, and only the new one's is kept.
+    // The leads settle independently, and only the new flight's value is cached.
     new.complete(2).unwrap();
     old.complete(1).unwrap();
     assert_eq!(1, old_follower.wait_timeout(MAX_WAIT).shared());
@@ -99,7 +99,7 @@ fn begin_after_forget_starts_new_flight() {
 }
 
 #[test]
-fn a_detached_flight_does_not_overwrite_its_successor_in_the_window() {
+fn detached_flight_does_not_overwrite_newer_response() {
     let table = Table::builder().completed_ttl(LONG).build();
     let old = table.begin("k").lead();
     table.forget("k").unwrap();
@@ -150,7 +150,7 @@ fn followers_of_a_detached_flight_that_fails_begin_again() {
 }
 
 #[test]
-fn followers_that_begin_again_join_the_flight_that_is_there_by_then() {
+fn followers_that_begin_again_join_the_current_flight() {
     let table = Table::new();
     let old = table.begin("k").lead();
     let mut waiting = follower(table.try_begin("k"));
@@ -196,7 +196,7 @@ fn expired_detached_flight_releases_followers_but_can_settle() {
 
 /// Otherwise the follower and the next caller would both do the work.
 #[test]
-fn a_flight_that_is_forgotten_while_on_offer_has_no_other_leader() {
+fn flight_forgotten_during_offer_gets_no_successor() {
     let table = Table::builder().completed_ttl(LONG).build();
     let lead = table.begin("k").lead();
     let mut offered = follower(table.try_begin("k"));

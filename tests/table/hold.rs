@@ -11,7 +11,7 @@ fn hold() -> Table {
 }
 
 #[test]
-fn an_abandoned_flight_is_unknown() {
+fn abandoned_flight_blocks_its_key() {
     let table = hold();
     drop(table.begin("k").lead());
     assert_eq!(ErrorKind::Unknown, kind(table.begin("k")));
@@ -26,7 +26,7 @@ fn lease_expiry_fails_followers_without_another_call() {
     let table = hold();
     let lead = table.request("k").lease(SHORT).begin().lead();
     assert_eq!(ErrorKind::Unknown, kind(table.begin_timeout("k", MAX_WAIT)));
-    // The lead goes on: nobody has recovered.
+    // The lead stays valid because no caller has recovered the key.
     lead.complete(1).unwrap();
     assert_eq!(1, table.begin("k").replayed());
 }
@@ -42,14 +42,14 @@ fn a_request_that_recovers_leads_the_next_attempt() {
     assert_eq!(2, lead.attempt());
     assert!(lead.fence() > fence);
     assert_eq!(b"half", &*lead.checkpoint().unwrap().unwrap());
-    // While it recovers the key is simply in flight.
+    // During the recovery, the key is in flight like any other.
     assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::ZERO)));
     lead.complete(7).unwrap();
     assert_eq!(7, table.begin("k").replayed());
 }
 
 #[test]
-fn a_follower_that_recovers_leads_and_the_others_wait_on() {
+fn recovering_follower_leads_while_others_keep_waiting() {
     let table = hold();
     let lead = table.begin("k").lead();
     let mut plain = follower(table.try_begin("k"));
@@ -63,7 +63,7 @@ fn a_follower_that_recovers_leads_and_the_others_wait_on() {
 }
 
 #[test]
-fn a_follower_that_recovers_leads_once_the_lease_has_passed() {
+fn recovering_follower_leads_after_lease_expiry() {
     let table = hold();
     let late = table.request("k").lease(SHORT).begin().lead();
     let lead = table.request("k").recover().lease(LONG).timeout(MAX_WAIT).begin().lead();
@@ -103,7 +103,7 @@ fn expired_recovery_offer_still_requires_recover() {
     drop(lead);
     wait_until("the offer lapses", || {
         match kind(table.begin_timeout("k", Duration::ZERO)) {
-            // Still on offer.
+            // The offer is still pending.
             ErrorKind::Timeout => false,
             kind => kind == ErrorKind::Unknown,
         }
@@ -114,7 +114,7 @@ fn expired_recovery_offer_still_requires_recover() {
 
 /// The leader's cancellation still counts if the promoted follower is slow to accept.
 #[test]
-fn a_lead_on_offer_after_a_cancel_is_not_unknown() {
+fn offer_after_cancel_does_not_block_the_key() {
     let table = hold();
     let lead = table.begin("k").lead();
     let mut offered = follower(table.request("k").lease(SHORT).try_begin());

@@ -22,25 +22,25 @@ fn second_job(work: fn() -> u64) -> Result<Role, onceflight::Error> {
     })
 }
 
-fn waits_for_its_parts() -> u64 {
+fn work_that_waits_for_jobs() -> u64 {
     rayon::yield_now();
     7
 }
 
 #[test]
 fn isolated_work_takes_no_job_of_its_callers_pool() {
-    assert_eq!(second_job(|| isolate(waits_for_its_parts)), Ok(Role::Replayed));
+    assert_eq!(second_job(|| isolate(work_that_waits_for_jobs)), Ok(Role::Replayed));
 }
 
 #[test]
 fn deadlock_error_suggests_isolate() {
-    let error = second_job(waits_for_its_parts).unwrap_err();
+    let error = second_job(work_that_waits_for_jobs).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::WouldDeadlock);
     assert!(error.to_string().contains("onceflight::isolate"), "{error}");
 }
 
 #[test]
-fn isolated_work_is_parallel_while_all_threads_of_its_callers_wait() {
+fn isolated_work_runs_in_parallel_while_callers_pool_is_blocked() {
     within(MAX_WAIT, || {
         let (table, both) = (Table::new(), Barrier::new(2));
         let work = || {

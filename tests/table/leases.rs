@@ -8,7 +8,7 @@ use onceflight::{ErrorKind, Lead};
 use crate::support::*;
 
 /// Returns a superseded lead and its successor.
-fn overtaken<'t>(table: &'t Table, key: &str) -> [Lead<'t, String, u64>; 2] {
+fn superseded_and_successor<'t>(table: &'t Table, key: &str) -> [Lead<'t, String, u64>; 2] {
     let late = table.request(key).lease(Duration::ZERO).begin().lead();
     let successor = table.request(key).lease(LONG).begin().lead();
     assert_eq!(2, successor.attempt());
@@ -39,9 +39,9 @@ fn follower_takes_over_expired_lease_without_another_call() {
 }
 
 #[test]
-fn an_overtaken_lead_settles_nothing_and_gets_its_value_back() {
+fn superseded_lead_is_rejected_and_gets_its_value_back() {
     let table = Table::builder().completed_ttl(LONG).build();
-    let [late, successor] = overtaken(&table, "k");
+    let [late, successor] = superseded_and_successor(&table, "k");
     let refused = late.complete(13).unwrap_err();
     assert_eq!((ErrorKind::Stale, 13), (refused.error.kind(), refused.value));
     assert!(refused.lead.is_none());
@@ -52,24 +52,24 @@ fn an_overtaken_lead_settles_nothing_and_gets_its_value_back() {
 #[test]
 fn every_operation_of_superseded_lead_is_stale() {
     let table = Table::new();
-    let [late, successor] = overtaken(&table, "k");
+    let [late, successor] = superseded_and_successor(&table, "k");
     assert_eq!(ErrorKind::Stale, kind(late.renew(LONG)));
     assert_eq!(ErrorKind::Stale, kind(late.checkpoint()));
     assert_eq!(ErrorKind::Stale, kind(late.set_checkpoint(b"late")));
     assert_eq!(None, successor.checkpoint().unwrap());
     assert_eq!(ErrorKind::Stale, kind(late.cancel()));
-    let [late, _second] = overtaken(&table, "l");
+    let [late, _second] = superseded_and_successor(&table, "l");
     assert_eq!(ErrorKind::Stale, kind(late.abandon()));
-    let [late, _third] = overtaken(&table, "m");
+    let [late, _third] = superseded_and_successor(&table, "m");
     assert_eq!(ErrorKind::Stale, kind(late.decline()));
     assert_eq!(6, table.stats().stale);
     successor.complete(1).unwrap();
 }
 
 #[test]
-fn an_overtaken_lead_that_is_dropped_leaves_the_successor_alone() {
+fn dropping_superseded_lead_does_not_affect_successor() {
     let table = Table::new();
-    let [late, successor] = overtaken(&table, "k");
+    let [late, successor] = superseded_and_successor(&table, "k");
     thread::scope(|scope| {
         let follower = scope.spawn(|| table.begin_timeout("k", MAX_WAIT).shared());
         wait_for_followers(&table, 1);
@@ -92,7 +92,7 @@ fn expired_lead_completes_unless_taken_over() {
 fn renewal_keeps_a_waiting_follower_waiting() {
     let lease = Duration::from_millis(100);
     let table = Table::new();
-    // On a machine that stalls for a whole lease there was nothing left to renew: once more.
+    // A slow machine may miss the whole lease, in which case the test retries.
     wait_until("a renewal in time", || {
         let lead = table.request("k").lease(LONG).begin().lead();
         let mut waiting = follower(table.try_begin("k"));
@@ -180,7 +180,7 @@ fn successive_expired_leases_are_each_taken_over() {
 }
 
 #[test]
-fn a_heartbeat_holds_the_lease_up_to_max_lead() {
+fn heartbeat_extends_lease_up_to_max_lead() {
     let table = Table::builder().lease(SHORT).heartbeat(true).max_lead(LONG).build();
     let lead = table.begin("k").lead();
     pass(SHORT);

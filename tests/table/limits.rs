@@ -14,7 +14,7 @@ fn keys_in_flight_are_bounded() {
     let second = table.begin("b").lead();
     assert_eq!(ErrorKind::Overloaded, kind(table.begin("c")));
     assert_eq!(ErrorKind::Overloaded, kind(table.run("c", || unreachable!())));
-    // A key in flight takes no more room for another follower, a completed one none at all.
+    // Followers and cached keys do not count towards `max_in_flight`.
     assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("a", Duration::ZERO)));
     first.complete(1).unwrap();
     assert_eq!(1, table.begin("a").replayed());
@@ -96,7 +96,7 @@ fn followers_of_a_key_are_bounded() {
     let second = follower(table.try_begin("k"));
     assert_eq!(ErrorKind::Overloaded, kind(table.begin("k")));
     assert_eq!(ErrorKind::Overloaded, kind(table.try_begin("k")));
-    // Another key has a line of its own; who would not wait doesn't need one.
+    // The limit applies per key, and only to callers that would wait.
     let third = follower(table.try_begin("l"));
     assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::ZERO)));
     drop(first);

@@ -5,7 +5,7 @@ use std::sync::{Barrier, Once};
 use std::thread;
 
 use log::{LevelFilter, Log, Metadata, Record};
-use parking_lot::Mutex; // ThreadSanitizer can't see into std's
+use parking_lot::Mutex; // ThreadSanitizer does not instrument `std`'s mutex.
 
 use crate::support::*;
 
@@ -49,7 +49,7 @@ fn on_thread(name: &str, work: impl FnOnce() + Send) {
 }
 
 #[test]
-fn a_thread_that_waits_is_logged_with_the_thread_that_runs_the_work() {
+fn long_wait_is_logged_with_leader_thread() {
     let (table, leads) = (table(), Barrier::new(2));
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -80,7 +80,7 @@ fn each_lead_is_logged_once_though_no_thread_blocks() {
         let lead = table.begin("k").lead();
         let [first, _second] = [(); 2].map(|()| follower(table.try_begin("k")));
         wait_for_lines(1, "slow-begin");
-        // The table looks at all waits again to find this one.
+        // The table has to check all waits again to find this one.
         on_thread("slow-other", || {
             let _waits = (table.begin("other").lead(), follower(table.try_begin("other")));
             wait_for_lines(1, "slow-other");
@@ -111,7 +111,7 @@ fn logging_resumes_after_idle_period() {
 }
 
 #[test]
-fn a_lead_whose_thread_has_ended_is_not_blamed_on_the_next_thread() {
+fn lead_of_exited_thread_is_not_attributed_to_new_thread() {
     let (table, mut lead) = (table(), None);
     on_thread("gone", || lead = Some(table.begin("k").lead()));
     on_thread("innocent", || {

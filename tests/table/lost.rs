@@ -8,14 +8,14 @@ const KEYS: u64 = 3000;
 
 #[test]
 fn only_recent_lost_flights_are_retained_and_none_is_in_flight() {
-    let census = Census::default();
+    let live = LiveCount::default();
     let table = DedupTable::<Counted, u64>::new();
-    let lose = |key| table.begin(&census.member(key)).lead().attempt();
+    let lose = |key| table.begin(&live.track(key)).lead().attempt();
     assert!((0..KEYS).all(|key| lose(key) == 1));
-    assert_eq!((table.stats().in_flight, census.alive()), (0, 1024));
+    assert_eq!((table.stats().in_flight, live.alive()), (0, 1024));
     assert_eq!((lose(KEYS - 1000), lose(0)), (2, 1));
 
-    let successor = table.begin(&census.member(0)).lead();
+    let successor = table.begin(&live.track(0)).lead();
     assert_eq!(table.stats().in_flight, 1);
     successor.complete(1).unwrap();
     assert_eq!(table.stats().in_flight, 0);
@@ -42,10 +42,10 @@ fn blocked_keys_and_checkpoints_are_never_dropped() {
 
 #[test]
 fn fingerprints_of_lost_flights_are_limited_by_max_bytes() {
-    let census = Census::default();
+    let live = LiveCount::default();
     let table = DedupTable::<Counted, u64>::builder().max_bytes(16 * 4000).build();
     for key in 0..100 {
-        drop(table.request(&census.member(key)).fingerprint(&[0; 1000]).begin());
+        drop(table.request(&live.track(key)).fingerprint(&[0; 1000]).begin());
     }
-    assert_eq!(census.alive(), 4);
+    assert_eq!(live.alive(), 4);
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use onceflight::{Begin, DedupTable, Error, ErrorKind, Lead, OnLeaseExpired, Outcome, Role};
 
-use crate::support::{LONG, Taken, wait_for_followers};
+use crate::support::{ExpectOutcome, LONG, wait_for_followers};
 
 type Table = DedupTable<u64, u64>;
 
@@ -30,7 +30,7 @@ fn lead(table: &Table, key: u64) -> Lead<'_, u64, u64> {
 }
 
 #[test]
-fn each_key_gets_what_run_would() {
+fn batch_outcomes_match_those_of_run() {
     let (table, other) = (Table::builder().completed_ttl(Duration::MAX).build(), Table::new());
     table.run(&2, || 20).unwrap();
     let _busy = [lead(&table, 3), lead(&table, 4)];
@@ -43,8 +43,8 @@ fn each_key_gets_what_run_would() {
         table.request(&4).timeout(Duration::from_millis(1)),
         other.request(&1),
     ];
-    let Ok(outcomes) = table.try_run_many(requests, |places| {
-        assert_eq!(places, [0]);
+    let Ok(outcomes) = table.try_run_many(requests, |positions| {
+        assert_eq!(positions, [0]);
         Ok::<_, Infallible>(vec![10])
     });
     let values = [(10, Role::Led), (20, Role::Replayed), (10, Role::Shared)].map(Ok);
@@ -54,7 +54,7 @@ fn each_key_gets_what_run_would() {
 
 /// The table caches nothing, so the batch must join the queues before it does its work.
 #[test]
-fn a_batch_works_before_it_waits_and_misses_nothing() {
+fn batch_joins_flights_before_it_works() {
     let table = Table::new();
     let (mut others, mut calls) = (Some([1, 2, 3].map(|key| lead(&table, key))), Vec::new());
     let outcomes = table.run_many(&[1, 2, 3, 4], |missing| {
@@ -78,15 +78,15 @@ fn a_batch_waits_for_its_keys_in_the_order_of_their_hashes() {
     let table = DedupTable::builder().hasher(BuildHasherDefault::<Plain>::default()).build();
     for keys in [[1, 2], [2, 1]] {
         let [one, _two] = [1, 2].map(|key| table.begin(&key).unwrap());
-        let (tell, summarize) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         thread::scope(|scope| {
             scope.spawn(|| {
                 let work = |at: &[usize]| Err::<Vec<u64>, _>(keys[at[0]]);
-                tell.send(table.try_run_many(keys.iter().map(|key| table.request(key)), work))
+                sender.send(table.try_run_many(keys.iter().map(|key| table.request(key)), work))
             });
             wait_for_followers(&table, 2);
             drop::<Begin<'_, u64, u64>>(one);
-            let first = summarize.recv_timeout(Duration::from_secs(60));
+            let first = receiver.recv_timeout(Duration::from_secs(60));
             if first.is_err() {
                 table.close();
             }

@@ -23,8 +23,8 @@ impl Drop for PanicsOnDrop {
     }
 }
 
-fn panicking_value(breaks: bool) -> Dropped {
-    Arc::new(PanicsOnDrop(AtomicBool::new(breaks)))
+fn panicking_value(panics: bool) -> Dropped {
+    Arc::new(PanicsOnDrop(AtomicBool::new(panics)))
 }
 
 /// An evicted value's destructor runs after the completion that evicted it has taken effect.
@@ -63,7 +63,7 @@ fn every_key_is_found_while_shards_grow_and_shrink() {
 
 /// An eviction sample drawn from one shard or one age group would evict recent responses.
 #[test]
-fn eviction_spares_recent_responses() {
+fn eviction_prefers_old_responses() {
     const MAX: usize = 4096;
     const YOUNG: u64 = 200;
     let table: DedupTable<u64, u64> =
@@ -76,7 +76,7 @@ fn eviction_spares_recent_responses() {
     }
 }
 
-// ---- places taken in advance ----
+// ---- batched permits ----
 
 /// Idle threads must not retain permits, however many there are.
 #[test]
@@ -108,11 +108,11 @@ fn idle_threads_retain_no_permits() {
 /// No lead has the token 0, so it must not match a flight without a leader.
 #[cfg(feature = "capi")]
 #[test]
-fn the_token_0_is_stale() {
+fn zero_token_is_stale() {
     use onceflight::ffi::*;
     use std::ptr::{null, null_mut};
     let mut table = null_mut();
-    // SAFETY: the pointers are to locals, each for its call; the table is freed last.
+    // SAFETY: All arguments outlive their calls, and the table is freed last.
     unsafe {
         assert_eq!(ONCEFLIGHT_OK, onceflight_table_new(null(), &raw mut table));
         for key in 0..4096_u64 {
@@ -122,10 +122,10 @@ fn the_token_0_is_stale() {
             assert_eq!(ONCEFLIGHT_LEAD, begun);
             assert_eq!(ONCEFLIGHT_OK, onceflight_abandon(table, lead));
         }
-        let told = onceflight_complete_for(table, 0, 1, b"x".as_ptr(), 1, 60_000);
+        let completed = onceflight_complete_for(table, 0, 1, b"x".as_ptr(), 1, 60_000);
         let cancelled = onceflight_cancel(table, 0);
         onceflight_table_free(table);
-        assert_eq!((ONCEFLIGHT_E_STALE, ONCEFLIGHT_E_STALE), (told, cancelled));
+        assert_eq!((ONCEFLIGHT_E_STALE, ONCEFLIGHT_E_STALE), (completed, cancelled));
     }
 }
 

@@ -55,7 +55,7 @@ fn a_lost_leader_has_exactly_one_successor() {
 }
 
 #[test]
-fn a_timeout_never_comes_early() {
+fn timeout_never_fires_early() {
     let table = Table::new();
     let _lead = table.begin("k").lead();
     let start = Instant::now();
@@ -99,7 +99,7 @@ fn a_follower_that_left_is_not_promoted() {
 
 /// Times the promotion to race with the deadline. The lead must not be lost in either order.
 #[test]
-fn a_follower_promoted_as_it_times_out_leads_or_was_never_promoted() {
+fn promotion_racing_with_timeout_loses_no_lead() {
     let table = Table::new();
     let wait = Duration::from_micros(300);
     for round in 0..300 {
@@ -111,7 +111,7 @@ fn a_follower_promoted_as_it_times_out_leads_or_was_never_promoted() {
                 Err(error) => error.kind() == ErrorKind::Timeout,
                 Ok(other) => panic!("{other:?}"),
             });
-            // The follower may have come and gone; that is one of the cases.
+            // The follower may already have timed out, which is a valid order too.
             while start.elapsed() < wait && table.stats().waiting == 0 {}
             while start.elapsed() < wait + Duration::from_micros(round) {}
             lead.cancel().unwrap();
@@ -132,7 +132,7 @@ fn follower_past_its_deadline_accepts_pending_offer() {
 }
 
 #[test]
-fn a_successor_finds_the_checkpoint() {
+fn successor_receives_checkpoint() {
     let table = Table::new();
     let first = table.begin("k").lead();
     assert_eq!(None, first.checkpoint().unwrap());

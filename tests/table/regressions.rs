@@ -11,7 +11,7 @@ use onceflight::{Begin, Builder, DedupTable, ErrorKind, Follower, Lead, OnLeaseE
 
 use crate::support::*;
 
-fn holding() -> Builder<String, u64> {
+fn hold_builder() -> Builder<String, u64> {
     DedupTable::builder().on_lease_expired(OnLeaseExpired::Hold)
 }
 
@@ -21,7 +21,7 @@ fn await_offer(follower: &mut Follower<'_, String, u64>) {
 }
 
 /// Returns an expired lead and the follower that it has been offered to.
-fn overdue_on_offer(table: &Table) -> (Lead<'_, String, u64>, Follower<'_, String, u64>) {
+fn expired_lead_with_offer(table: &Table) -> (Lead<'_, String, u64>, Follower<'_, String, u64>) {
     let late = table.request("k").lease(LONG).begin().lead();
     let mut offered = follower(table.request("k").lease(LONG).recover().try_begin());
     late.renew(Duration::ZERO).unwrap();
@@ -30,9 +30,9 @@ fn overdue_on_offer(table: &Table) -> (Lead<'_, String, u64>, Follower<'_, Strin
 }
 
 #[test]
-fn an_accepted_offer_makes_the_late_leader_stale() {
+fn accepted_offer_supersedes_expired_leader() {
     let table = Table::new();
-    let (late, mut offered) = overdue_on_offer(&table);
+    let (late, mut offered) = expired_lead_with_offer(&table);
     let fence = late.fence();
     let successor = offered.wait_timeout(MAX_WAIT).lead();
     assert_eq!(2, successor.attempt());
@@ -47,7 +47,7 @@ fn an_accepted_offer_makes_the_late_leader_stale() {
 #[test]
 fn renewal_withdraws_offer_and_keeps_queue_position() {
     let table = Table::new();
-    let (late, mut first) = overdue_on_offer(&table);
+    let (late, mut first) = expired_lead_with_offer(&table);
     let mut second = follower(table.try_begin("k"));
     late.renew(LONG).unwrap();
     wait_for_followers(&table, 2);
@@ -60,11 +60,11 @@ fn renewal_withdraws_offer_and_keeps_queue_position() {
 }
 
 #[test]
-fn a_lead_that_was_renewed_while_on_offer_is_offered_again_once_overdue() {
+fn lead_renewed_during_offer_is_offered_again_after_expiry() {
     let table = Table::new();
-    let (late, mut offered) = overdue_on_offer(&table);
+    let (late, mut offered) = expired_lead_with_offer(&table);
     late.renew(LONG).unwrap();
-    // What it was told the first time doesn't count for the second.
+    // The notification of the first offer must not be mistaken for the second.
     assert_eq!(ErrorKind::Timeout, kind(offered.wait_timeout(Duration::ZERO)));
     late.renew(Duration::ZERO).unwrap();
     await_offer(&mut offered);
@@ -77,8 +77,8 @@ fn a_lead_that_was_renewed_while_on_offer_is_offered_again_once_overdue() {
 fn follower_that_joins_during_offer_leads_after_it_expires() {
     for doubled in 0.. {
         let table = Table::builder().offer(SHORT * 2_u32.pow(doubled)).build();
-        let (late, offered) = overdue_on_offer(&table);
-        // On a machine that stalls, the offer may have lapsed before anybody joins.
+        let (late, offered) = expired_lead_with_offer(&table);
+        // On a machine that stalls, the offer may expire before the follower joins.
         let Ok(TryBegin::Follower(mut behind)) = table.try_begin("k") else { continue };
         assert_eq!(2, behind.wait_timeout(MAX_WAIT).lead().attempt());
         drop((late, offered));
@@ -87,9 +87,9 @@ fn follower_that_joins_during_offer_leads_after_it_expires() {
 }
 
 #[test]
-fn under_hold_a_late_leader_completes_though_its_recovery_is_on_offer() {
-    let table = holding().completed_ttl(LONG).build();
-    let (late, mut offered) = overdue_on_offer(&table);
+fn under_hold_expired_leader_completes_during_recovery_offer() {
+    let table = hold_builder().completed_ttl(LONG).build();
+    let (late, mut offered) = expired_lead_with_offer(&table);
     assert_eq!(ErrorKind::Unknown, kind(table.begin_timeout("k", Duration::ZERO)));
     late.complete(1).unwrap();
     assert_eq!(1, offered.wait_timeout(MAX_WAIT).shared());
@@ -98,9 +98,9 @@ fn under_hold_a_late_leader_completes_though_its_recovery_is_on_offer() {
 
 /// A cancellation shows that the work had no effect, so the key is no longer blocked.
 #[test]
-fn under_hold_a_late_cancel_opens_a_recovery_on_offer_to_all() {
-    let table = holding().build();
-    let (late, mut offered) = overdue_on_offer(&table);
+fn under_hold_late_cancel_unblocks_key_during_recovery_offer() {
+    let table = hold_builder().build();
+    let (late, mut offered) = expired_lead_with_offer(&table);
     late.cancel().unwrap();
     let mut plain = follower(table.try_begin("k"));
     offered.wait_timeout(MAX_WAIT).lead().complete(2).unwrap();
@@ -110,7 +110,7 @@ fn under_hold_a_late_cancel_opens_a_recovery_on_offer_to_all() {
 /// Queued followers fail when the offer expires, without waiting for another call.
 #[test]
 fn under_hold_expired_recovery_offer_fails_followers() {
-    let table = holding().offer(SHORT).build();
+    let table = hold_builder().offer(SHORT).build();
     let lead = table.begin("k").lead();
     let recovering = follower(table.request("k").recover().try_begin());
     let mut plain = follower(table.try_begin("k"));
@@ -122,9 +122,9 @@ fn under_hold_expired_recovery_offer_fails_followers() {
 }
 
 /// A response whose destructor panics.
-struct Bomb;
+struct PanicsOnDrop;
 
-impl Drop for Bomb {
+impl Drop for PanicsOnDrop {
     fn drop(&mut self) {
         assert!(std::thread::panicking(), "the bomb goes off");
     }
@@ -132,9 +132,9 @@ impl Drop for Bomb {
 
 /// Orders keys by shard, so that the first key's shard is closed first.
 #[derive(Default)]
-struct InOrder(u64);
+struct ShardOrderHasher(u64);
 
-impl Hasher for InOrder {
+impl Hasher for ShardOrderHasher {
     fn write(&mut self, _: &[u8]) {
         unreachable!("keys are u64");
     }
@@ -150,10 +150,10 @@ impl Hasher for InOrder {
 fn close_wakes_followers_despite_value_destructor_panic() {
     let table: DedupTable<u64, Dropped, _> = DedupTable::builder()
         .completed_ttl(LONG)
-        .hasher(BuildHasherDefault::<InOrder>::default())
+        .hasher(BuildHasherDefault::<ShardOrderHasher>::default())
         .build();
     let Ok(Begin::Lead(lead)) = table.begin(&0) else { panic!("a vacant key is led") };
-    assert!(lead.complete(Arc::new(Bomb)).is_ok());
+    assert!(lead.complete(Arc::new(PanicsOnDrop)).is_ok());
     let keys = 1..8;
     let leads: Vec<_> = keys.clone().map(|key| table.begin(&key)).collect();
     let followers: Vec<_> = keys.map(|key| table.try_begin(&key)).collect();
@@ -162,7 +162,7 @@ fn close_wakes_followers_despite_value_destructor_panic() {
     assert!(closed.is_err(), "the bomb went off inside");
     for following in followers {
         let Ok(onceflight::TryBegin::Follower(mut follower)) = following else {
-            panic!("a place in line was due")
+            panic!("expected a follower")
         };
         assert_eq!(ErrorKind::Closed, kind(follower.wait_timeout(Duration::ZERO)));
     }
@@ -172,23 +172,23 @@ fn close_wakes_followers_despite_value_destructor_panic() {
 
 /// A key whose destructor panics once it is armed.
 #[derive(Clone, Debug)]
-struct Fragile(u64, Arc<AtomicBool>);
+struct PanickingKey(u64, Arc<AtomicBool>);
 
-impl PartialEq for Fragile {
+impl PartialEq for PanickingKey {
     fn eq(&self, other: &Self) -> bool {
         self.0 == other.0
     }
 }
 
-impl Eq for Fragile {}
+impl Eq for PanickingKey {}
 
-impl std::hash::Hash for Fragile {
+impl std::hash::Hash for PanickingKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.0.hash(state);
     }
 }
 
-impl Drop for Fragile {
+impl Drop for PanickingKey {
     fn drop(&mut self) {
         if self.1.swap(false, Ordering::Relaxed) {
             resume_unwind(Box::new("broken"));
@@ -199,11 +199,11 @@ impl Drop for Fragile {
 /// A panicking key destructor must not leave the followers of later keys waiting.
 #[test]
 fn close_wakes_followers_despite_key_destructor_panic() {
-    let table: DedupTable<Fragile, u64, _> =
-        DedupTable::builder().hasher(BuildHasherDefault::<InOrder>::default()).build();
+    let table: DedupTable<PanickingKey, u64, _> =
+        DedupTable::builder().hasher(BuildHasherDefault::<ShardOrderHasher>::default()).build();
     let armed = Arc::new(AtomicBool::new(false));
-    let key = |number| Fragile(number, Arc::clone(&armed));
-    drop(table.begin(&key(0)).unwrap()); // abandoned, and so dropped by `close`
+    let key = |number| PanickingKey(number, Arc::clone(&armed));
+    drop(table.begin(&key(0)).unwrap()); // `close` drops this abandoned flight.
     let _lead = table.begin(&key(1)).unwrap();
     let Ok(onceflight::TryBegin::Follower(mut follower)) = table.try_begin(&key(1)) else {
         panic!("it is in flight")
@@ -216,27 +216,27 @@ fn close_wakes_followers_despite_key_destructor_panic() {
 /// The child cannot publish the result, because the followers belong to the parent.
 #[cfg(unix)]
 #[test]
-fn run_that_returns_in_forked_child_is_overtaken() {
+fn run_that_returns_in_forked_child_is_superseded() {
     use onceflight::Role;
 
-    // Not 0, which a child that never came so far might end with.
+    // The code is nonzero, because a child that exits early may return 0.
     const OVERTAKEN: i32 = 42;
     let table = Table::new();
     let mut child = -1;
     let outcome = table.run("k", || {
-        // SAFETY: the child makes no call but the table's, which take no lock there, and `_exit`.
+        // SAFETY: The child calls only `_exit` and the table, which takes no lock after a fork.
         child = unsafe { libc::fork() };
         1
     });
     let role = outcome.map(|outcome| outcome.role);
     if child == 0 {
         let status = if matches!(role, Ok(Role::Overtaken)) { OVERTAKEN } else { 1 };
-        // SAFETY: ends the child, whose other threads don't exist.
+        // SAFETY: `_exit` runs no handlers that could need the parent's threads.
         unsafe { libc::_exit(status) };
     }
     assert!(child > 0 && matches!(role, Ok(Role::Led)));
     let mut status = -1;
-    // SAFETY: waits for the child that was just made.
+    // SAFETY: The process is this test's child, and the status is a valid pointer.
     assert_eq!(child, unsafe { libc::waitpid(child, &raw mut status, 0) });
     assert!(libc::WIFEXITED(status));
     assert_eq!(OVERTAKEN, libc::WEXITSTATUS(status), "what the child says");
@@ -252,7 +252,7 @@ fn background_threads_block_signals() {
     table.begin("k").lead().complete(1).unwrap();
     let late = table.request("l").lease(LONG).begin().lead();
     let _behind = follower(table.try_begin("l"));
-    // As the threads name themselves, once they have begun: the timer's and the reaper's.
+    // The timer and reaper threads set their own names once they have started.
     let own = || -> Vec<String> {
         let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
         let statuses = tasks.filter_map(|task| read_to_string(task.path().join("status")).ok());
@@ -262,9 +262,9 @@ fn background_threads_block_signals() {
     for status in own() {
         let blocked = status.lines().find_map(|line| line.strip_prefix("SigBlk:\t")).unwrap();
         let blocked = u64::from_str_radix(blocked, 16).unwrap();
-        // All but SIGKILL, SIGSTOP and the C library's own two.
-        let most = !(1 << 8 | 1 << 18 | 1 << 31 | 1 << 32);
-        assert_eq!(most, blocked & most, "{blocked:x}");
+        // SIGKILL, SIGSTOP and the C library's two internal signals cannot be blocked.
+        let blockable = !(1 << 8 | 1 << 18 | 1 << 31 | 1 << 32);
+        assert_eq!(blockable, blocked & blockable, "{blocked:x}");
     }
     drop(late);
 }
@@ -291,11 +291,11 @@ fn hung_leader_is_reclaimed_after_last_follower_leaves() {
     let hung = table.request("a").lease(LONG).begin().lead();
     let follower = follower(table.try_begin("a"));
     hung.renew(SHORT).unwrap();
-    // Its offer has lapsed: a newcomer for the key would lead.
+    // The offer has expired, so a new caller for the key would lead.
     wait_until("the offer", || table.stats().waiting == 0);
     assert_eq!(ErrorKind::Overloaded, kind(table.begin("b")));
     drop(follower);
-    wait_until("a place", || table.begin("b").is_ok());
+    wait_until("a permit", || table.begin("b").is_ok());
     drop(hung);
 }
 

@@ -12,17 +12,17 @@ const VECTORS: &str = include_str!("../vectors/fingerprint.txt");
 
 const SECRET: [u8; 16] = *b"sixteen of bytes";
 
-// ---- the format is the one that stores hold ----
+// ---- stability of the stored format ----
 
 #[test]
 fn siphash_matches_reference_vectors() {
     let rows = vectors("siphash");
     assert_eq!(rows.len(), 64);
-    // The first one as published, so that not even the file has to be believed.
+    // The first vector is the published one, which also validates the file.
     assert_eq!(hex("a3817f04ba25a8e66df67214c7550293"), rows[0][2]);
     for row in rows {
         let [key, message, hash] = &row[..] else { panic!("{row:?}") };
-        let mut hasher = SipHasher24::new_with_key(&sixteen(key));
+        let mut hasher = SipHasher24::new_with_key(&to_array(key));
         hasher.write(message);
         let words = hasher.finish128();
         assert_eq!([words.h1.to_le_bytes(), words.h2.to_le_bytes()].concat(), *hash);
@@ -35,7 +35,7 @@ fn fields_match_vectors() {
     assert!(rows.len() >= 40);
     for row in rows {
         let [secret, _frame, fingerprint, fields @ ..] = &row[..] else { panic!("{row:?}") };
-        let (secret, expected) = (sixteen(secret), Fingerprint::from(sixteen(fingerprint)));
+        let (secret, expected) = (to_array(secret), Fingerprint::from(to_array(fingerprint)));
         assert_eq!(Fingerprint::keyed(&secret, fields), expected);
         if secret == *b"onceflight fixed" {
             assert_eq!(Fingerprint::of(fields), expected);
@@ -57,21 +57,21 @@ fn requests_match_vectors() {
             request.header_line(line).unwrap();
         }
         assert_eq!(request.to_bytes(), *frame);
-        assert_eq!(request.finish_with(&sixteen(secret)), Fingerprint::from(sixteen(key)));
+        assert_eq!(request.finish_with(&to_array(secret)), Fingerprint::from(to_array(key)));
     }
 }
 
-// ---- no two lists of fields are one ----
+// ---- distinct lists of fields ----
 
 #[test]
-fn a_moved_boundary_is_another_fingerprint() {
+fn field_boundaries_affect_fingerprint() {
     assert_ne!(Fingerprint::of(["ab", "c"]), Fingerprint::of(["a", "bc"]));
     assert_ne!(Fingerprint::of(["ab", "c"]), Fingerprint::of(["abc"]));
     assert_ne!(Fingerprint::of(["ab", "c"]), Fingerprint::of(["c", "ab"]));
 }
 
 #[test]
-fn an_empty_field_is_not_no_field() {
+fn empty_field_differs_from_absent_field() {
     let distinct: HashSet<_> = (0..10).map(|count| Fingerprint::of(vec![""; count])).collect();
     assert_eq!(distinct.len(), 10);
     assert_ne!(Fingerprint::of(["a"]), Fingerprint::of(["a", ""]));
@@ -79,7 +79,7 @@ fn an_empty_field_is_not_no_field() {
 }
 
 #[test]
-fn a_number_and_a_length_are_not_mixed_up() {
+fn field_contents_cannot_imitate_lengths() {
     // Every list of up to three fields made of up to two atoms, and the atoms look like the
     // frame's own numbers. Distinct hashes mean distinct frames.
     let atoms: [&[u8]; 4] = [b"\0", b"\x01", &[0; 8], &[1, 0, 0, 0, 0, 0, 0, 0]];
@@ -106,7 +106,7 @@ fn a_number_and_a_length_are_not_mixed_up() {
 }
 
 #[test]
-fn every_way_to_split_a_string_is_another_fingerprint() {
+fn all_splits_of_a_string_have_distinct_fingerprints() {
     let text = b"\0\0\0\0\0\0\0\x01\0\0\0\0";
     let cuts = 1 << (text.len() - 1);
     let distinct: HashSet<_> = (0..cuts).map(|cuts| Fingerprint::of(split(text, cuts))).collect();
@@ -114,7 +114,7 @@ fn every_way_to_split_a_string_is_another_fingerprint() {
 }
 
 #[test]
-fn the_secret_matters() {
+fn secret_affects_fingerprint() {
     let fields = ["POST", "/payments"];
     let public = Fingerprint::of(fields);
     assert_eq!(public, Fingerprint::keyed(&Fingerprint::PUBLIC_KEY, fields));
@@ -140,14 +140,14 @@ fn streaming_matches_one_shot_and_can_continue() {
 
 #[test]
 fn fingerprint_displays_as_hex() {
-    let fingerprint = Fingerprint::from(sixteen(&hex("000102030405060708090a0b0c0d0eff")));
+    let fingerprint = Fingerprint::from(to_array(&hex("000102030405060708090a0b0c0d0eff")));
     assert_eq!(fingerprint.to_string(), "000102030405060708090a0b0c0d0eff");
     assert_eq!(format!("{fingerprint:?}"), "Fingerprint(000102030405060708090a0b0c0d0eff)");
     assert_eq!(fingerprint.as_bytes()[15], 0xff);
     assert_eq!(fingerprint.as_ref(), fingerprint.as_bytes());
 }
 
-// ---- the same request ----
+// ---- equivalent requests ----
 
 #[test]
 fn header_name_case_and_value_padding_are_ignored() {
@@ -158,7 +158,7 @@ fn header_name_case_and_value_padding_are_ignored() {
     assert_ne!(plain, keyed(&["accept: text / html"]));
     assert_ne!(plain, keyed(&["accept: text/html\u{a0}"]));
     assert_ne!(plain, keyed(&["accept: text/html\u{c}"]));
-    // Only ASCII has case here: HTTP knows no other.
+    // HTTP folds the case of ASCII letters only.
     let name = |name| RequestKey::new("GET", "/").header(name, "").to_bytes();
     assert_ne!(name("É"), name("é"));
 }
@@ -172,13 +172,13 @@ fn header_order_matters_only_within_a_name() {
 }
 
 #[test]
-fn no_body_is_an_empty_body() {
+fn absent_body_equals_empty_body() {
     let request = RequestKey::new("GET", "/");
     assert_eq!(request.finish(), request.clone().body("").finish());
 }
 
 #[test]
-fn names_lines_and_pairs_agree() {
+fn header_lines_and_pairs_give_same_key() {
     let mut pairs = RequestKey::new("GET", "/");
     pairs.header("X-A", " 1 ").header("x-b", b"\xff".as_slice());
     let mut lines = RequestKey::new("GET", "/");
@@ -186,10 +186,10 @@ fn names_lines_and_pairs_agree() {
     assert_eq!(pairs.to_bytes(), lines.to_bytes());
 }
 
-// ---- another request ----
+// ---- distinct requests ----
 
 #[test]
-fn every_part_counts() {
+fn every_request_part_affects_key() {
     let base = || RequestKey::new("GET", "/a?b=c");
     let keys = [
         base().to_bytes(),
@@ -214,13 +214,13 @@ fn every_part_counts() {
 }
 
 #[test]
-fn a_name_ends_where_its_value_begins() {
+fn header_boundaries_affect_key() {
     assert_ne!(keyed(&["x-a: bc"]), keyed(&["x-ab: c"]));
     assert_ne!(keyed(&["a: b", "c: d"]), keyed(&["a: bcd"]));
 }
 
 #[test]
-fn a_header_is_never_taken_for_the_body() {
+fn header_cannot_imitate_body() {
     let as_header = RequestKey::new("POST", "/").header("name", "value").to_bytes();
     let as_body = RequestKey::new("POST", "/").body("namevalue").to_bytes();
     let framed = [&4_u64.to_le_bytes()[..], b"name", &5_u64.to_le_bytes(), b"value"].concat();
@@ -229,13 +229,13 @@ fn a_header_is_never_taken_for_the_body() {
 }
 
 #[test]
-fn a_request_is_not_a_list_of_fields() {
+fn request_key_differs_from_field_fingerprint() {
     let request = RequestKey::new("GET", "/").finish_with(&SECRET);
     assert_ne!(request, Fingerprint::keyed(&SECRET, ["GET", "/", ""]));
 }
 
 #[test]
-fn the_frame_is_the_same_exactly_if_the_request_is() {
+fn keys_are_equal_exactly_for_equivalent_requests() {
     let texts = ["", "a", "A", " a", "aa"];
     let headers: Vec<(&str, &str)> =
         texts.iter().flat_map(|name| texts.map(|value| (*name, value))).collect();
@@ -254,7 +254,7 @@ fn the_frame_is_the_same_exactly_if_the_request_is() {
         for (name, value) in list {
             request.header(*name, *value);
         }
-        // What the request means, told without bytes: for every name its values in order.
+        // The reference model of a request maps each name to its values in order.
         let mut meaning: Vec<(String, Vec<&str>)> = Vec::new();
         for (name, value) in list {
             let name = name.to_ascii_lowercase();
@@ -289,8 +289,8 @@ fn invalid_header_line_is_rejected_without_effect() {
 // ---- secrets ----
 
 #[test]
-fn every_process_draws_its_own_secret_once() {
-    const NAME: &str = "every_process_draws_its_own_secret_once";
+fn each_process_generates_one_secret() {
+    const NAME: &str = "each_process_generates_one_secret";
     const CHILD: &str = "ONCEFLIGHT_TEST_PRINT_KEY";
 
     let key = RequestKey::new("GET", "/").finish();
@@ -315,9 +315,10 @@ fn every_process_draws_its_own_secret_once() {
 fn debug_omits_secret() {
     let mut request = RequestKey::new("GET", "/?token=hush");
     request.header("authorization", "hush").body("hush");
-    let told = format!("{:?} {request:?}", Fingerprinter::keyed(b"hushhushhushhush").field("hush"));
+    let debug =
+        format!("{:?} {request:?}", Fingerprinter::keyed(b"hushhushhushhush").field("hush"));
     assert_eq!(
-        told,
+        debug,
         "Fingerprinter { fields: 1, .. } RequestKey { method: \"GET\", headers: 1, .. }"
     );
 }
@@ -335,16 +336,16 @@ fn keyed(lines: &[&str]) -> Fingerprint {
 
 /// Splits `text` after every byte whose bit in `cuts` is set.
 fn split(text: &[u8], cuts: usize) -> Vec<&[u8]> {
-    let mut pieces = Vec::new();
+    let mut chunks = Vec::new();
     let mut start = 0;
     for end in 1..text.len() {
         if cuts >> (end - 1) & 1 == 1 {
-            pieces.push(&text[start..end]);
+            chunks.push(&text[start..end]);
             start = end;
         }
     }
-    pieces.push(&text[start..]);
-    pieces
+    chunks.push(&text[start..]);
+    chunks
 }
 
 /// Returns the test vectors of one kind, with each field as bytes.
@@ -360,6 +361,6 @@ fn hex(digits: &str) -> Vec<u8> {
     (0..digits.len()).step_by(2).map(byte).collect()
 }
 
-fn sixteen(bytes: &[u8]) -> [u8; 16] {
+fn to_array(bytes: &[u8]) -> [u8; 16] {
     bytes.try_into().unwrap()
 }

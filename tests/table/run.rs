@@ -17,7 +17,7 @@ fn a_leader_runs_its_work() {
 }
 
 #[test]
-fn followers_share_and_run_nothing() {
+fn followers_share_value_without_running_work() {
     let table = Table::new();
     let outcomes: Vec<_> = thread::scope(|scope| {
         let leader = scope.spawn(|| {
@@ -44,7 +44,7 @@ fn later_callers_get_cached_value() {
 }
 
 #[test]
-fn followers_of_a_leader_that_declines_run_their_own() {
+fn followers_run_own_work_after_decline() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     thread::scope(|scope| {
@@ -62,7 +62,7 @@ fn followers_of_a_leader_that_declines_run_their_own() {
 }
 
 #[test]
-fn a_leader_that_was_overtaken_keeps_its_value_to_itself() {
+fn value_of_superseded_leader_is_not_shared() {
     let table = Table::builder().completed_ttl(LONG).build();
     let outcome = table.request("k").lease(Duration::ZERO).run(|| {
         let lead = table.request("k").lease(LONG).begin().lead();

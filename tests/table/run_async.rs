@@ -12,13 +12,13 @@ use crate::polled::{Task, unused, work};
 use crate::support::*;
 
 #[track_caller]
-fn ends<E: std::fmt::Debug>(task: &mut Task<'_, Result<Outcome<u64>, E>>) -> (u64, Role) {
+fn expect_value<E: std::fmt::Debug>(task: &mut Task<'_, Result<Outcome<u64>, E>>) -> (u64, Role) {
     let outcome = task.step().expect("it was woken, and is over").unwrap();
     (outcome.value, outcome.role)
 }
 
 #[track_caller]
-fn fails<E>(task: &mut Task<'_, Result<Outcome<u64>, RunError<E>>>) -> Arc<E> {
+fn expect_work_error<E>(task: &mut Task<'_, Result<Outcome<u64>, RunError<E>>>) -> Arc<E> {
     match task.step() {
         Some(Err(RunError::Work(error))) => error,
         _ => panic!("the error of the work was due"),
@@ -33,9 +33,12 @@ fn callers_share_work_and_value_is_cached() {
     let mut other = Task::waiting(table.run_async("k", unused()));
     let blocking = follower(table.try_begin("k"));
     remote.end(7);
-    assert_eq!((ends(&mut leader), ends(&mut other)), ((7, Role::Led), (7, Role::Shared)));
+    assert_eq!(
+        (expect_value(&mut leader), expect_value(&mut other)),
+        ((7, Role::Led), (7, Role::Shared))
+    );
     assert_eq!(blocking.wait().shared(), 7);
-    assert_eq!(ends(&mut Task::new(table.run_async("k", unused()))), (7, Role::Replayed));
+    assert_eq!(expect_value(&mut Task::new(table.run_async("k", unused()))), (7, Role::Replayed));
 }
 
 #[test]
@@ -46,8 +49,8 @@ fn work_continues_when_its_caller_is_dropped() {
     let [second, mut third] = [(); 2].map(|()| Task::waiting(table.run_async("k", unused())));
     drop(leader);
     remote.end(7);
-    drop(second); // woken, and never polled
-    assert_eq!(ends(&mut third), (7, Role::Shared));
+    drop(second); // The task was woken but is never polled.
+    assert_eq!(expect_value(&mut third), (7, Role::Shared));
     assert_eq!((table.stats().leads, table.stats().in_flight), (1, 0));
 }
 
@@ -58,7 +61,10 @@ fn work_continues_while_its_caller_is_not_polled() {
     let mut leader = Task::waiting(table.run_async("k", work));
     let mut other = Task::waiting(table.run_async("k", unused()));
     remote.end(7);
-    assert_eq!((ends(&mut other), ends(&mut leader)), ((7, Role::Shared), (7, Role::Led)));
+    assert_eq!(
+        (expect_value(&mut other), expect_value(&mut leader)),
+        ((7, Role::Shared), (7, Role::Led))
+    );
 }
 
 #[test]
@@ -86,7 +92,7 @@ fn work_is_dropped_with_last_caller() {
 }
 
 #[test]
-fn a_follower_that_cannot_poll_leads_after_the_last_that_can() {
+fn blocking_follower_leads_after_last_task_is_dropped() {
     for policy in [OnCancel::Promote, OnCancel::FailAll] {
         let table = Table::builder().on_cancel(policy).build();
         let leader = Task::waiting(table.run_async("k", std::future::pending()));
@@ -103,11 +109,11 @@ fn callers_share_uncached_error() {
     let mut leader = Task::waiting(table.try_run_async("k", work));
     let mut others = [(); 3].map(|()| Task::waiting(table.try_run_async("k", unused())));
     remote.end(Err(io::Error::other("no disk")));
-    let error = fails(&mut leader);
-    assert!(others.iter_mut().all(|other| Arc::ptr_eq(&fails(other), &error)));
+    let error = expect_work_error(&mut leader);
+    assert!(others.iter_mut().all(|other| Arc::ptr_eq(&expect_work_error(other), &error)));
     assert_eq!((table.stats().leads, table.stats().in_flight), (1, 0));
     assert_eq!(RunError::Work(error).to_string(), "no disk");
-    assert_eq!(ends(&mut Task::new(table.run_async("k", async { 7 }))), (7, Role::Led));
+    assert_eq!(expect_value(&mut Task::new(table.run_async("k", async { 7 }))), (7, Role::Led));
 }
 
 #[test]
@@ -117,8 +123,8 @@ fn a_caller_that_expects_another_error_does_the_work_itself() {
     let mut leader = Task::waiting(table.try_run_async("k", work));
     let mut other = Task::waiting(table.try_run_async("k", async { Ok::<_, String>(7) }));
     remote.end(Err(404));
-    assert_eq!(*fails(&mut leader), 404);
-    assert_eq!(ends(&mut other), (7, Role::Led));
+    assert_eq!(*expect_work_error(&mut leader), 404);
+    assert_eq!(expect_value(&mut other), (7, Role::Led));
 }
 
 #[test]
@@ -128,7 +134,7 @@ fn at_most_once_repeats_no_work_that_failed_or_was_dropped() {
     let mut leader = Task::waiting(table.try_run_async("failed", work));
     let mut other = Task::waiting(table.try_run_async("failed", unused()));
     remote.end(Err("no answer from the bank"));
-    assert_eq!(fails(&mut other), fails(&mut leader));
+    assert_eq!(expect_work_error(&mut other), expect_work_error(&mut leader));
     drop(Task::waiting(table.run_async("dropped", std::future::pending())));
     for key in ["failed", "dropped"] {
         assert_eq!(kind(block_on(table.run_async(key, unused()))), ErrorKind::Unknown);
@@ -146,7 +152,7 @@ fn panic_resumes_in_the_leader() {
     let mut leader = Task::waiting(table.run_async("k", work));
     let mut other = Task::waiting(table.run_async("k", async { 7 }));
     remote.end(false);
-    assert_eq!(ends(&mut other), (7, Role::Led));
+    assert_eq!(expect_value(&mut other), (7, Role::Led));
     let panic = catch_unwind(AssertUnwindSafe(|| leader.step())).unwrap_err();
     assert_eq!(panic.downcast_ref(), Some(&"a fault in the work"));
 }
@@ -161,7 +167,7 @@ fn a_timeout_ends_one_callers_wait_and_not_the_work() {
         assert_eq!(kind(block_on(impatient)), ErrorKind::Timeout);
     }
     remote.end(7);
-    assert_eq!(ends(&mut leader), (7, Role::Led));
+    assert_eq!(expect_value(&mut leader), (7, Role::Led));
 }
 
 #[test]
@@ -172,9 +178,12 @@ fn error_of_superseded_leader_is_not_shared() {
     let mut successor = Task::waiting(table.try_run_async("k", quick));
     let mut other = Task::waiting(table.try_run_async::<_, &str>("k", unused()));
     old.end(Err("too late"));
-    assert_eq!(*fails(&mut late), "too late");
+    assert_eq!(*expect_work_error(&mut late), "too late");
     new.end(Ok::<_, &str>(7));
-    assert_eq!((ends(&mut other), ends(&mut successor)), ((7, Role::Shared), (7, Role::Led)));
+    assert_eq!(
+        (expect_value(&mut other), expect_value(&mut successor)),
+        ((7, Role::Shared), (7, Role::Led))
+    );
 }
 
 #[test]
@@ -189,7 +198,7 @@ fn a_caller_that_begins_again_polls_the_work_of_its_new_flight() {
     assert!(other.step().is_none());
     drop(leader);
     remote.end(7);
-    assert_eq!(ends(&mut other), (7, Role::Shared));
+    assert_eq!(expect_value(&mut other), (7, Role::Shared));
 }
 
 #[test]
@@ -199,7 +208,10 @@ fn callers_do_their_own_work_if_the_value_is_too_heavy() {
     let mut leader = Task::waiting(table.run_async("k", work));
     let mut other = Task::waiting(table.run_async("k", async { 8 }));
     remote.end(7);
-    assert_eq!((ends(&mut other), ends(&mut leader)), ((8, Role::Bypassed), (7, Role::Led)));
+    assert_eq!(
+        (expect_value(&mut other), expect_value(&mut leader)),
+        ((8, Role::Bypassed), (7, Role::Led))
+    );
 }
 
 /// Awaits `gate`, then runs `key` and returns its value.
@@ -212,7 +224,7 @@ async fn nested(table: Arc<Table>, key: &str, gate: impl Future) -> Result<u64, 
 fn work_that_needs_its_own_key_gets_an_error() {
     let table = Arc::new(Table::new());
     let mut task = Task::new(table.try_run_async("k", nested(Arc::clone(&table), "k", async {})));
-    assert_eq!(fails(&mut task).kind(), ErrorKind::WouldDeadlock);
+    assert_eq!(expect_work_error(&mut task).kind(), ErrorKind::WouldDeadlock);
 }
 
 #[test]
@@ -224,7 +236,7 @@ fn cycle_of_work_is_rejected_but_chain_is_not() {
     a.end(());
     assert!(one.step().is_none(), "a chain");
     b.end(());
-    assert_eq!(fails(&mut two).kind(), ErrorKind::WouldDeadlock);
+    assert_eq!(expect_work_error(&mut two).kind(), ErrorKind::WouldDeadlock);
     drop(one);
     assert_eq!((table.stats().in_flight, table.stats().waiting), (0, 0));
 }

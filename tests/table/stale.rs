@@ -7,24 +7,24 @@ use onceflight::{Begin, ErrorKind, Outcome, Role};
 
 use crate::support::*;
 
-const AT_ONCE: Duration = Duration::from_nanos(1);
+const MIN_TTL: Duration = Duration::from_nanos(1);
 
 /// Returns one table with `stale_for` and one with `renew_before`.
 fn stale_tables() -> [Table; 2] {
     let builder = Table::builder;
     let tables = [
-        builder().completed_ttl(AT_ONCE).stale_for(LONG).build(),
+        builder().completed_ttl(MIN_TTL).stale_for(LONG).build(),
         builder().completed_ttl(LONG).renew_before(LONG).build(),
     ];
     for table in &tables {
         table.run("k", || 1).unwrap();
     }
-    pass(AT_ONCE);
+    pass(MIN_TTL);
     tables
 }
 
 #[test]
-fn one_caller_renews_and_the_others_get_the_old_value() {
+fn one_caller_refreshes_while_others_get_stale_value() {
     for table in stale_tables() {
         let lead = table.begin("k").lead();
         assert_eq!(table.begin_timeout("k", Duration::ZERO).replayed(), 1);
@@ -37,7 +37,7 @@ fn one_caller_renews_and_the_others_get_the_old_value() {
 }
 
 #[test]
-fn the_old_value_outlasts_every_failed_renewal() {
+fn stale_value_survives_failed_refreshes() {
     for table in stale_tables() {
         let renew = || {
             let lead = table.begin("k").lead();
@@ -54,19 +54,19 @@ fn the_old_value_outlasts_every_failed_renewal() {
 }
 
 #[test]
-fn a_stale_value_ends_though_its_renewal_goes_on() {
-    let table = Table::builder().completed_ttl(AT_ONCE).stale_for(SHORT).build();
+fn stale_value_expires_during_refresh() {
+    let table = Table::builder().completed_ttl(MIN_TTL).stale_for(SHORT).build();
     table.run("k", || 1).unwrap();
-    pass(AT_ONCE);
+    pass(MIN_TTL);
     let lead = table.begin("k").lead();
     pass(2 * SHORT);
     assert_eq!(lead.stale(), None);
     assert_eq!(kind(table.begin_timeout("k", Duration::ZERO)), ErrorKind::Timeout);
-    wait_until("its room is free", || table.stats().completed == 0);
+    wait_until("its capacity is released", || table.stats().completed == 0);
 }
 
 #[test]
-fn forget_drops_the_old_value_and_the_renewal() {
+fn forget_drops_stale_value_and_detaches_refresh() {
     for table in stale_tables() {
         let lead = table.begin("k").lead();
         assert_eq!(table.forget("k"), Ok(true));
@@ -79,33 +79,33 @@ fn forget_drops_the_old_value_and_the_renewal() {
 }
 
 #[test]
-fn only_requests_that_ask_for_it_get_a_stale_value() {
+fn stale_value_requires_opt_in() {
     let table = Table::new();
-    let asking = || table.request("k").ttl(AT_ONCE).stale_for(LONG);
-    asking().run(|| 1).unwrap();
-    pass(AT_ONCE);
+    let request = || table.request("k").ttl(MIN_TTL).stale_for(LONG);
+    request().run(|| 1).unwrap();
+    pass(MIN_TTL);
     let plain = table.request("k").ttl(LONG).begin().lead();
-    assert_eq!((plain.stale(), asking().begin().replayed()), (None, 1));
+    assert_eq!((plain.stale(), request().begin().replayed()), (None, 1));
     assert_eq!(kind(table.begin_timeout("k", Duration::ZERO)), ErrorKind::Timeout);
     plain.complete(2).unwrap();
-    assert_eq!((asking().begin().replayed(), table.stats().completed), (2, 1));
+    assert_eq!((request().begin().replayed(), table.stats().completed), (2, 1));
 }
 
 #[test]
 fn stale_value_requires_matching_fingerprint() {
     let table = Table::builder().stale_for(LONG).build();
-    let asking = |payload: &'static str| table.request("k").fingerprint(payload.as_bytes());
-    asking("tea").ttl(AT_ONCE).run(|| 1).unwrap();
-    pass(AT_ONCE);
-    let lead = asking("coffee").ttl(LONG).begin().lead();
+    let request = |payload: &'static str| table.request("k").fingerprint(payload.as_bytes());
+    request("tea").ttl(MIN_TTL).run(|| 1).unwrap();
+    pass(MIN_TTL);
+    let lead = request("coffee").ttl(LONG).begin().lead();
     assert_eq!(lead.stale(), None);
-    assert_eq!(kind(asking("coffee").timeout(Duration::ZERO).begin()), ErrorKind::Timeout);
+    assert_eq!(kind(request("coffee").timeout(Duration::ZERO).begin()), ErrorKind::Timeout);
     lead.complete(2).unwrap();
-    assert_eq!(kind(asking("tea").begin()), ErrorKind::Mismatch);
+    assert_eq!(kind(request("tea").begin()), ErrorKind::Mismatch);
 }
 
 #[test]
-fn the_caller_that_renews_need_not_wait() {
+fn refreshing_caller_need_not_wait() {
     for table in stale_tables() {
         let (go, gate) = channel();
         let outcome = table.request("k").run_detached(move || gate.recv().unwrap());
@@ -152,14 +152,14 @@ fn run_backs_off_after_three_failed_refreshes_and_begin_does_not() {
         assert_eq!(refresh(), Ok(1));
 
         table.begin("k").lead().complete(2).unwrap();
-        pass(AT_ONCE);
+        pass(MIN_TTL);
         assert!(refresh().is_err(), "a success resets the backoff");
     }
 }
 
 #[test]
 fn promoted_follower_leads_with_its_own_staleness() {
-    let table = Table::builder().completed_ttl(AT_ONCE).build();
+    let table = Table::builder().completed_ttl(MIN_TTL).build();
     for (key, leader, successor) in [("a", Duration::ZERO, LONG), ("b", LONG, Duration::ZERO)] {
         let lead = table.request(key).stale_for(leader).begin().lead();
         let waiting = follower(table.request(key).stale_for(successor).try_begin());

@@ -19,7 +19,7 @@ fn begin_of_a_vacant_key_leads() {
 }
 
 #[test]
-fn every_form_of_begin_leads_a_vacant_key_even_one_that_may_not_wait() {
+fn every_form_of_begin_leads_a_vacant_key() {
     let table = Table::new();
     table.begin("k").lead().complete(1).unwrap();
     table.begin_timeout("k", Duration::ZERO).lead().complete(1).unwrap();
@@ -76,7 +76,7 @@ fn completion_with_a_ttl_is_replayed() {
 }
 
 #[test]
-fn the_settling_call_may_set_a_ttl_of_its_own() {
+fn completion_overrides_ttl() {
     let table = Table::builder().completed_ttl(LONG).build();
     table.begin("k").lead().complete_for(1, Duration::ZERO).unwrap();
     table.begin("k").lead().cancel().unwrap();
@@ -87,14 +87,14 @@ fn the_settling_call_may_set_a_ttl_of_its_own() {
 }
 
 #[test]
-fn a_request_may_set_a_ttl_of_its_own() {
+fn request_overrides_ttl() {
     let table = Table::new();
     table.request("k").ttl(LONG).begin().lead().complete(1).unwrap();
     assert_eq!(1, table.begin("k").replayed());
 }
 
 #[test]
-fn retention_is_the_settling_leaders_ttl() {
+fn ttl_of_completing_leader_applies() {
     let table = Table::new();
     let first = table.request("k").ttl(LONG).begin().lead();
     let mut second = follower(table.try_begin("k"));
@@ -178,7 +178,7 @@ fn abandon_promotes_first_follower() {
 }
 
 #[test]
-fn abandon_with_nobody_waiting_lets_the_next_begin_take_over() {
+fn next_begin_takes_over_abandoned_flight() {
     let table = Table::new();
     let first = table.begin("k").lead();
     let fence = first.fence();
@@ -199,7 +199,7 @@ fn a_dropped_lead_abandons() {
 }
 
 #[test]
-fn decline_sends_every_follower_to_its_own_work() {
+fn decline_makes_all_followers_bypass() {
     let table = Table::builder().completed_ttl(LONG).build();
     let lead = table.begin("k").lead();
     thread::scope(|scope| {
@@ -221,7 +221,7 @@ fn decline_sends_every_follower_to_its_own_work() {
 // ---- fences ----
 
 #[test]
-fn a_fence_grows_with_every_leader_of_a_key_across_vacancy_too() {
+fn fence_increases_across_leaders_and_flights() {
     let table: Table = DedupTable::builder().lease(Duration::ZERO).build();
     let mut last = 0;
     for round in 0..500 {
@@ -233,7 +233,7 @@ fn a_fence_grows_with_every_leader_of_a_key_across_vacancy_too() {
             1 => lead.cancel().unwrap(),
             2 => lead.abandon().unwrap(),
             3 => lead.decline().unwrap(),
-            // Its lease has passed, so the next begin takes over while it lives.
+            // The lease has expired, so the next begin takes over while the old lead exists.
             4 => std::mem::forget(lead),
             _ => {
                 table.forget("k").unwrap();
@@ -244,7 +244,7 @@ fn a_fence_grows_with_every_leader_of_a_key_across_vacancy_too() {
 }
 
 #[test]
-fn no_two_leads_of_a_process_have_the_same_id() {
+fn lead_ids_are_unique_within_process() {
     let tables = [Table::new(), Table::new()];
     let mut ids: Vec<u64> = thread::scope(|scope| {
         let threads: Vec<_> = (0..4)

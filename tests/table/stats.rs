@@ -14,12 +14,12 @@ fn assert_counts(table: &Table, expected: impl FnOnce(&mut Stats)) {
 }
 
 #[test]
-fn a_new_table_has_counted_nothing() {
+fn counters_start_at_zero() {
     assert_counts(&Table::new(), |_| {});
 }
 
 #[test]
-fn leads_and_in_flight() {
+fn counts_leads_and_flights() {
     let table = Table::new();
     let leads = ["a", "b", "c"].map(|key| table.begin(key).lead());
     assert_counts(&table, |stats| (stats.leads, stats.in_flight) = (3, 3));
@@ -30,7 +30,7 @@ fn leads_and_in_flight() {
 }
 
 #[test]
-fn waiting_and_shared() {
+fn counts_waiting_and_shared() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     let waiting = [(); 3].map(|()| follower(table.try_begin("k")));
@@ -38,7 +38,7 @@ fn waiting_and_shared() {
         (stats.leads, stats.in_flight, stats.waiting) = (1, 1, 3);
     });
     lead.complete(1).unwrap();
-    // An outcome is counted when it is given.
+    // An outcome is counted when it is delivered.
     assert_counts(&table, |stats| stats.leads = 1);
     for waiting in waiting {
         waiting.wait().shared();
@@ -47,7 +47,7 @@ fn waiting_and_shared() {
 }
 
 #[test]
-fn replayed_completed_and_bytes() {
+fn counts_replays_entries_and_bytes() {
     let table = Table::builder().completed_ttl(LONG).weigher(|_, _| 7).build();
     for key in ["a", "b"] {
         table.begin(key).lead().complete(1).unwrap();
@@ -60,7 +60,7 @@ fn replayed_completed_and_bytes() {
 }
 
 #[test]
-fn bypassed() {
+fn counts_bypasses() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     let waiting = [(); 2].map(|()| follower(table.try_begin("k")));
@@ -77,7 +77,7 @@ fn timeouts_include_zero_timeouts() {
     let lead = table.begin("k").lead();
     assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::ZERO)));
     assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::from_millis(1))));
-    // That one only looked, and left without a complaint.
+    // A follower that polls and is then dropped does not count as a timeout.
     let mut waiting = follower(table.try_begin("k"));
     assert_eq!(ErrorKind::Timeout, kind(waiting.wait_timeout(Duration::ZERO)));
     drop(waiting);
@@ -86,12 +86,12 @@ fn timeouts_include_zero_timeouts() {
 }
 
 #[test]
-fn cancels_and_promotions() {
+fn counts_cancels_and_promotions() {
     let table = Table::new();
     let lead = table.begin("k").lead();
     let mut waiting = follower(table.try_begin("k"));
     lead.cancel().unwrap();
-    // A promotion is counted when the lead is taken up.
+    // A promotion is counted when the follower accepts the lead.
     assert_counts(&table, |stats| (stats.leads, stats.cancels, stats.in_flight) = (1, 1, 1));
     waiting.wait_timeout(MAX_WAIT).lead().cancel().unwrap();
     assert_counts(&table, |stats| {
@@ -100,7 +100,7 @@ fn cancels_and_promotions() {
 }
 
 #[test]
-fn cancels_that_fail_all() {
+fn counts_cancels_that_fail_all_followers() {
     let table: Table = DedupTable::builder().on_cancel(OnCancel::FailAll).build();
     let lead = table.begin("k").lead();
     let waiting = follower(table.try_begin("k"));
@@ -121,7 +121,7 @@ fn takeovers_include_new_callers_and_followers() {
 }
 
 #[test]
-fn stale_leads() {
+fn counts_superseded_leads() {
     let table = Table::new();
     let late = table.request("k").lease(Duration::ZERO).begin().lead();
     table.begin("k").lead().complete(1).unwrap();
@@ -132,7 +132,7 @@ fn stale_leads() {
 }
 
 #[test]
-fn evictions() {
+fn counts_evictions() {
     let table = Table::builder().completed_ttl(LONG).max_completed(1).build();
     for key in ["a", "b", "c"] {
         table.begin(key).lead().complete(1).unwrap();

@@ -60,10 +60,10 @@ impl Drop for Response {
 
 /// The outcomes that a thread has observed.
 #[derive(Default)]
-struct Seen {
+struct Observed {
     leads: u64,
     /// The leads whose attempt number is known, and those among them that were not a first attempt.
-    told: u64,
+    known_attempts: u64,
     successors: u64,
     shared: u64,
     replayed: u64,
@@ -75,13 +75,13 @@ struct Seen {
     stale: u64,
     /// The IDs of the responses that the thread completed and received.
     completed: HashSet<u64>,
-    given: HashSet<u64>,
+    received: HashSet<u64>,
 }
 
-impl Seen {
+impl Observed {
     fn add(mut self, other: Self) -> Self {
         self.leads += other.leads;
-        self.told += other.told;
+        self.known_attempts += other.known_attempts;
         self.successors += other.successors;
         self.shared += other.shared;
         self.replayed += other.replayed;
@@ -93,7 +93,7 @@ impl Seen {
         let before = self.completed.len() + other.completed.len();
         self.completed.extend(other.completed);
         assert_eq!(before, self.completed.len(), "ids repeat");
-        self.given.extend(other.given);
+        self.received.extend(other.received);
         self
     }
 }
@@ -108,9 +108,9 @@ struct Stress {
 }
 
 struct Caller<'s> {
-    storm: &'s Stress,
+    stress: &'s Stress,
     random: Random,
-    seen: Seen,
+    seen: Observed,
     next_id: u64,
 }
 
@@ -121,7 +121,7 @@ impl<'s> Caller<'s> {
         match self.random.below(20) {
             0..4 => self.run(key),
             4..8 => self.object(key),
-            8 if key % 2 == 1 => drop(self.storm.table.forget(&key).unwrap()),
+            8 if key % 2 == 1 => drop(self.stress.table.forget(&key).unwrap()),
             _ => {
                 let timeout = match self.random.below(4) {
                     0 => Duration::ZERO,
@@ -129,7 +129,7 @@ impl<'s> Caller<'s> {
                     _ => TIMEOUT,
                 };
                 let lease = self.lease(key);
-                let request = self.storm.table.request(&key).timeout(timeout).lease(lease);
+                let request = self.stress.table.request(&key).timeout(timeout).lease(lease);
                 let begun = request.begin();
                 if timeout != TIMEOUT && kind_of(&begun) == Some(ErrorKind::Timeout) {
                     self.seen.timeouts += 1;
@@ -151,32 +151,32 @@ impl<'s> Caller<'s> {
         lease: Duration,
         begun: Result<Begin<'s, u64, Response>, Error>,
     ) {
-        match begun.expect("a storm, not an error") {
+        match begun.expect("unexpected error") {
             Begin::Lead(lead) => self.lead(key, lease, lead),
             Begin::Shared(response) => {
                 self.seen.shared += 1;
-                self.given(key, &response);
+                self.received(key, &response);
             }
             Begin::Replayed(response) => {
                 self.seen.replayed += 1;
-                self.given(key, &response);
+                self.received(key, &response);
             }
             Begin::Bypass => self.seen.bypassed += 1,
         }
     }
 
-    fn given(&mut self, key: u64, response: &Response) {
+    fn received(&mut self, key: u64, response: &Response) {
         assert_eq!(key, response.key, "another key's response");
-        self.seen.given.insert(response.id);
+        self.seen.received.insert(response.id);
     }
 
     fn enter(&self, key: u64) {
-        let others = self.storm.led[usize::try_from(key).unwrap()].swap(true, Ordering::SeqCst);
+        let others = self.stress.led[usize::try_from(key).unwrap()].swap(true, Ordering::SeqCst);
         assert!(!others || !key.is_multiple_of(2), "two leaders of {key}");
     }
 
     fn exit(&self, key: u64) {
-        self.storm.led[usize::try_from(key).unwrap()].store(false, Ordering::SeqCst);
+        self.stress.led[usize::try_from(key).unwrap()].store(false, Ordering::SeqCst);
     }
 
     fn work(&mut self, lease: Duration) {
@@ -194,12 +194,12 @@ impl<'s> Caller<'s> {
 
     fn response(&mut self, key: u64) -> Response {
         self.next_id += THREADS;
-        Response::new(key, self.next_id, &self.storm.alive)
+        Response::new(key, self.next_id, &self.stress.alive)
     }
 
     fn lead(&mut self, key: u64, lease: Duration, lead: Lead<'s, u64, Response>) {
         self.seen.leads += 1;
-        self.seen.told += 1;
+        self.seen.known_attempts += 1;
         self.seen.successors += u64::from(lead.attempt() > 1);
         self.enter(key);
         self.work(lease);
@@ -261,7 +261,7 @@ impl<'s> Caller<'s> {
         let panics = key.is_multiple_of(2) && self.random.one_in(8);
         let id = self.next_id + THREADS;
         let mut worked = false;
-        let table = &self.storm.table;
+        let table = &self.stress.table;
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             table.request(&key).lease(lease).timeout(TIMEOUT).run(|| {
                 worked = true;
@@ -277,7 +277,7 @@ impl<'s> Caller<'s> {
             self.seen.panicked += 1;
             return;
         };
-        let outcome = outcome.expect("a storm, not an error");
+        let outcome = outcome.expect("unexpected error");
         match outcome.role {
             Role::Led => {
                 self.seen.leads += 1;
@@ -289,11 +289,11 @@ impl<'s> Caller<'s> {
             }
             Role::Shared => {
                 self.seen.shared += 1;
-                self.given(key, &outcome.value);
+                self.received(key, &outcome.value);
             }
             Role::Replayed => {
                 self.seen.replayed += 1;
-                self.given(key, &outcome.value);
+                self.received(key, &outcome.value);
             }
             Role::Bypassed => self.seen.bypassed += 1,
             role => panic!("{role:?}"),
@@ -303,11 +303,11 @@ impl<'s> Caller<'s> {
     /// Creates a non-blocking follower, and then waits for it, polls it or drops it.
     fn object(&mut self, key: u64) {
         let lease = self.lease(key);
-        match self.storm.table.request(&key).lease(lease).try_begin().unwrap() {
+        match self.stress.table.request(&key).lease(lease).try_begin().unwrap() {
             TryBegin::Lead(lead) => self.lead(key, lease, lead),
             TryBegin::Replayed(response) => {
                 self.seen.replayed += 1;
-                self.given(key, &response);
+                self.received(key, &response);
             }
             TryBegin::Follower(follower) => self.follow(key, lease, follower),
         }
@@ -323,7 +323,7 @@ impl<'s> Caller<'s> {
                 }
             }
             2 => {
-                follower.receiver().recv_timeout(TIMEOUT).expect("it never rang");
+                follower.receiver().recv_timeout(TIMEOUT).expect("the receiver was not notified");
                 let begun = follower.wait();
                 self.outcome(key, lease, begun);
             }
@@ -344,19 +344,19 @@ fn counters_match_observations_under_stress() {
     let soak = std::env::var("ONCEFLIGHT_STRESS")
         .ok()
         .map(|seconds| Duration::from_secs(seconds.parse().expect("ONCEFLIGHT_STRESS: seconds")));
-    let storm = Stress {
+    let stress = Stress {
         table: DedupTable::builder().completed_ttl(TTL).max_completed(WINDOW).build(),
         alive: Arc::default(),
         led: (0..KEYS).map(|_| AtomicBool::new(false)).collect(),
     };
     let start = Instant::now();
-    let seen: Vec<Seen> = thread::scope(|scope| {
+    let seen: Vec<Observed> = thread::scope(|scope| {
         let callers: Vec<_> = (0..THREADS)
             .map(|number| {
-                let storm = &storm;
+                let stress = &stress;
                 scope.spawn(move || {
-                    let (random, seen) = (Random(number), Seen::default());
-                    let mut caller = Caller { storm, random, seen, next_id: number };
+                    let (random, seen) = (Random(number), Observed::default());
+                    let mut caller = Caller { stress, random, seen, next_id: number };
                     let mut done = 0;
                     while soak.map_or(done < OPERATIONS, |soak| start.elapsed() < soak) {
                         caller.operate();
@@ -368,25 +368,25 @@ fn counters_match_observations_under_stress() {
             .collect();
         callers.into_iter().map(|caller| caller.join().unwrap()).collect()
     });
-    let mut seen = seen.into_iter().fold(Seen::default(), Seen::add);
+    let mut seen = seen.into_iter().fold(Observed::default(), Observed::add);
 
-    // What was abandoned with nobody waiting is still there to be taken over.
-    let table = &storm.table;
+    // A flight that was abandoned without followers still awaits a takeover.
+    let table = &stress.table;
     assert_eq!(0, table.stats().waiting);
     let mut lost = 0;
     for key in 0..KEYS {
         match table.begin_timeout(&key, Duration::ZERO).unwrap() {
             Begin::Lead(lead) => {
                 seen.leads += 1;
-                seen.told += 1;
-                // A cancellation speaks for its own attempt only: the earlier one stays known.
+                seen.known_attempts += 1;
+                // A cancellation covers only its own attempt, so the earlier loss stays recorded.
                 lost += u64::from(lead.attempt() > 1);
                 seen.cancels += 1;
                 lead.cancel().unwrap();
             }
             Begin::Replayed(response) => {
                 seen.replayed += 1;
-                seen.given.insert(response.id);
+                seen.received.insert(response.id);
             }
             other => panic!("{other:?}"),
         }
@@ -404,13 +404,13 @@ fn counters_match_observations_under_stress() {
     assert_eq!(seen.timeouts, stats.timeouts);
     assert_eq!(seen.cancels, stats.cancels);
     assert_eq!(seen.stale, stats.stale);
-    // `run` isn't told its attempt, so of its leads any number may have been successors.
+    // `run` does not report its attempt, so any of its leads may have been a successor.
     let successors = stats.promotions + stats.takeovers;
-    let untold = stats.leads - seen.told;
-    assert!((seen.successors..=seen.successors + untold).contains(&successors));
-    // Nobody was ever given what a refused lead had made.
-    assert!(seen.given.is_subset(&seen.completed));
-    // The storm was one: each of these came up.
+    let unknown_attempts = stats.leads - seen.known_attempts;
+    assert!((seen.successors..=seen.successors + unknown_attempts).contains(&successors));
+    // No caller received the value of a rejected completion.
+    assert!(seen.received.is_subset(&seen.completed));
+    // Each kind of event occurred, so the run exercised all of them.
     for (name, count) in [
         ("shared", stats.shared),
         ("replayed", stats.replayed),
@@ -424,8 +424,8 @@ fn counters_match_observations_under_stress() {
         assert!(count > 0, "no {name}");
     }
 
-    // The window empties by itself, and then no value is left anywhere.
-    while storm.alive.load(Ordering::SeqCst) > 0 {
+    // All responses expire without a lookup, and no value is alive afterwards.
+    while stress.alive.load(Ordering::SeqCst) > 0 {
         assert!(start.elapsed() < TIMEOUT + soak.unwrap_or_default(), "memory is held");
         thread::yield_now();
     }

@@ -29,24 +29,24 @@ where
     K: Eq + Send + Sync + 'static,
     V: Send + Sync + 'static,
 {
-    wait_until("followers in line", || table.stats().waiting == count);
+    wait_until("queued followers", || table.stats().waiting == count);
 }
 
 pub fn kind<T>(result: Result<T, Error>) -> ErrorKind {
     match result {
-        Ok(_) => panic!("an error was due"),
+        Ok(_) => panic!("expected an error"),
         Err(error) => error.kind(),
     }
 }
 
 /// Unwraps an expected outcome, and panics with the actual one otherwise.
-pub trait Taken<'t, K: Eq + Send + Sync + 'static, V: Send + Sync + 'static> {
+pub trait ExpectOutcome<'t, K: Eq + Send + Sync + 'static, V: Send + Sync + 'static> {
     fn lead(self) -> Lead<'t, K, V>;
     fn shared(self) -> V;
     fn replayed(self) -> V;
 }
 
-impl<'t, K, V> Taken<'t, K, V> for Result<Begin<'t, K, V>, Error>
+impl<'t, K, V> ExpectOutcome<'t, K, V> for Result<Begin<'t, K, V>, Error>
 where
     K: Eq + Debug + Send + Sync + 'static,
     V: Debug + Send + Sync + 'static,
@@ -55,7 +55,7 @@ where
     fn lead(self) -> Lead<'t, K, V> {
         match self {
             Ok(Begin::Lead(lead)) => lead,
-            other => panic!("a lead was due: {other:?}"),
+            other => panic!("expected a lead: {other:?}"),
         }
     }
 
@@ -63,7 +63,7 @@ where
     fn shared(self) -> V {
         match self {
             Ok(Begin::Shared(value)) => value,
-            other => panic!("a shared response was due: {other:?}"),
+            other => panic!("expected a shared response: {other:?}"),
         }
     }
 
@@ -71,7 +71,7 @@ where
     fn replayed(self) -> V {
         match self {
             Ok(Begin::Replayed(value)) => value,
-            other => panic!("a replay was due: {other:?}"),
+            other => panic!("expected a replay: {other:?}"),
         }
     }
 }
@@ -84,24 +84,24 @@ where
 {
     match begun {
         Ok(TryBegin::Follower(follower)) => follower,
-        Ok(TryBegin::Lead(lead)) => panic!("a place in line was due: {lead:?}"),
-        Ok(TryBegin::Replayed(value)) => panic!("a place in line was due: {value:?}"),
-        Err(error) => panic!("a place in line was due: {error:?}"),
+        Ok(TryBegin::Lead(lead)) => panic!("expected a follower: {lead:?}"),
+        Ok(TryBegin::Replayed(value)) => panic!("expected a follower: {value:?}"),
+        Err(error) => panic!("expected a follower: {error:?}"),
     }
 }
 
 /// Counts live instances.
 #[derive(Clone, Debug, Default)]
-pub struct Census(Arc<AtomicUsize>);
+pub struct LiveCount(Arc<AtomicUsize>);
 
-impl Census {
+impl LiveCount {
     pub fn alive(&self) -> usize {
         self.0.load(Ordering::SeqCst)
     }
 
-    pub fn member(&self, id: u64) -> Counted {
+    pub fn track(&self, id: u64) -> Counted {
         self.0.fetch_add(1, Ordering::SeqCst);
-        Counted { id, census: self.clone() }
+        Counted { id, live: self.clone() }
     }
 }
 
@@ -109,18 +109,18 @@ impl Census {
 #[derive(Debug)]
 pub struct Counted {
     pub id: u64,
-    census: Census,
+    live: LiveCount,
 }
 
 impl Clone for Counted {
     fn clone(&self) -> Self {
-        self.census.member(self.id)
+        self.live.track(self.id)
     }
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.census.0.fetch_sub(1, Ordering::SeqCst);
+        self.live.0.fetch_sub(1, Ordering::SeqCst);
     }
 }
 

@@ -57,7 +57,7 @@ fn work_may_borrow_and_need_not_be_send() {
     assert_eq!(5, table.run("k", || *local).unwrap().value);
 }
 
-// Keys of many kinds are asked for by what they borrow.
+// Keys of various types can be looked up by their borrowed forms.
 const _: fn() = || {
     drop(DedupTable::<Arc<str>, u64>::new().run("k", || 1));
     drop(DedupTable::<Vec<u8>, u64>::new().run(&b"k"[..], || 1));
@@ -71,7 +71,7 @@ fn key_may_be_zero_sized() {
 }
 
 #[test]
-fn keys_are_compared_whole_not_by_their_hash() {
+fn keys_with_equal_hashes_stay_distinct() {
     let table: DedupTable<u64, u64, OneShard> =
         DedupTable::builder().completed_ttl(LONG).hasher(OneShard).build();
     for key in 0..100 {
@@ -86,7 +86,7 @@ fn keys_are_compared_whole_not_by_their_hash() {
 }
 
 #[test]
-fn a_response_is_one_value_shared_by_all() {
+fn callers_share_one_allocation() {
     let table: DedupTable<u64, Dropped> = DedupTable::builder().completed_ttl(LONG).build();
     let value: Dropped = Arc::new("page");
     let lead = table.begin(&1).lead();

@@ -13,7 +13,7 @@ use onceflight::{Builder, DedupTable, ErrorKind, OnCancel, OnLeaseExpired, Role}
 
 use crate::support::*;
 
-type NosyTable = DedupTable<Reentrant, Reentrant, OneShard>;
+type ReentrantTable = DedupTable<Reentrant, Reentrant, OneShard>;
 
 /// Re-enters the table from user code, which hangs if a lock is held.
 #[derive(Clone, Default)]
@@ -21,7 +21,7 @@ struct Probe(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    table: OnceLock<Weak<NosyTable>>,
+    table: OnceLock<Weak<ReentrantTable>>,
     calls: AtomicUsize,
     /// Whether hashing a key re-enters too. If so, that call may remove an entry before the outer
     /// call sees it.
@@ -38,7 +38,7 @@ impl Probe {
         if CALLING_BACK.replace(true) {
             return;
         }
-        // Every shard, then the same key, then another one in the same shard.
+        // The probe locks every shard, then uses the same key and another in its shard.
         let _ = table.stats();
         for id in [id, u64::MAX] {
             let key = self.reentrant(id);
@@ -63,7 +63,7 @@ impl Probe {
     fn table(
         &self,
         set: impl FnOnce(Builder<Reentrant, Reentrant>) -> Builder<Reentrant, Reentrant>,
-    ) -> Arc<NosyTable> {
+    ) -> Arc<ReentrantTable> {
         let table = Arc::new(set(DedupTable::builder()).hasher(OneShard).build());
         assert!(self.0.table.set(Arc::downgrade(&table)).is_ok());
         table
@@ -155,14 +155,14 @@ fn values_that_a_begin_finds_expired_may_call_back() {
         probe.0.hashes_quietly.store(true, Ordering::SeqCst);
         for _ in 0..5 {
             table.begin(&probe.reentrant(1)).lead().complete(probe.reentrant(1)).unwrap();
-            // The reaper comes a little later.
+            // The sweep runs shortly after the expiry.
             pass(SHORT);
         }
     });
 }
 
 #[test]
-fn the_reaper_may_be_called_back() {
+fn expired_values_may_call_back() {
     scenario(|probe| {
         let table = probe.table(|b| b.completed_ttl(SHORT));
         for id in 0..100 {
@@ -313,9 +313,9 @@ fn keys_of_begins_that_race_may_call_back() {
 
 /// Panics on demand.
 #[derive(Debug)]
-struct Fuse(Arc<AtomicBool>);
+struct PanicSwitch(Arc<AtomicBool>);
 
-impl Fuse {
+impl PanicSwitch {
     fn blow(&self) {
         if self.0.swap(false, Ordering::SeqCst) {
             std::panic::resume_unwind(Box::new("blown"));
@@ -326,7 +326,7 @@ impl Fuse {
 #[test]
 fn a_panic_in_retain_or_weigher_abandons() {
     for by_retain in [true, false] {
-        let fuse = Fuse(Arc::new(AtomicBool::new(true)));
+        let fuse = PanicSwitch(Arc::new(AtomicBool::new(true)));
         let builder = DedupTable::builder().completed_ttl(LONG);
         let table: Table = if by_retain {
             builder
@@ -352,32 +352,32 @@ fn a_panic_in_retain_or_weigher_abandons() {
 }
 
 #[derive(Debug)]
-struct FragileKey(Arc<Fuse>);
-impl Clone for FragileKey {
+struct PanickingKey(Arc<PanicSwitch>);
+impl Clone for PanickingKey {
     fn clone(&self) -> Self {
         self.0.blow();
         Self(Arc::clone(&self.0))
     }
 }
-impl Hash for FragileKey {
+impl Hash for PanickingKey {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
-impl PartialEq for FragileKey {
+impl PartialEq for PanickingKey {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
-impl Eq for FragileKey {}
+impl Eq for PanickingKey {}
 
 #[test]
 fn panic_in_key_clone_takes_no_capacity() {
     let lit = Arc::new(AtomicBool::new(true));
-    let key = FragileKey(Arc::new(Fuse(Arc::clone(&lit))));
-    let table: DedupTable<FragileKey, u64> = DedupTable::builder().max_in_flight(1).build();
+    let key = PanickingKey(Arc::new(PanicSwitch(Arc::clone(&lit))));
+    let table: DedupTable<PanickingKey, u64> = DedupTable::builder().max_in_flight(1).build();
     assert!(catch_unwind(AssertUnwindSafe(|| table.begin(&key).is_ok())).is_err());
     assert!(!lit.load(Ordering::SeqCst));
     assert_eq!(1, table.begin(&key).lead().attempt());
-    // And once this thread has a flight to use again.
+    // The same holds on the fast path, once this thread has a spare entry.
     table.forget(&key).unwrap();
     lit.store(true, Ordering::SeqCst);
     assert!(catch_unwind(AssertUnwindSafe(|| table.begin(&key).is_ok())).is_err());
@@ -387,8 +387,8 @@ fn panic_in_key_clone_takes_no_capacity() {
 }
 
 #[derive(Debug)]
-struct FragileValue(Fuse, mpsc::Sender<()>);
-impl Drop for FragileValue {
+struct PanickingValue(PanicSwitch, mpsc::Sender<()>);
+impl Drop for PanickingValue {
     fn drop(&mut self) {
         let _ = self.1.send(());
         self.0.blow();
@@ -397,13 +397,13 @@ impl Drop for FragileValue {
 
 /// A panicking destructor must not keep other values from being freed.
 #[test]
-fn a_panic_in_a_destructor_does_not_end_the_reaper() {
+fn expiry_continues_after_destructor_panic() {
     let (sender, dropped) = mpsc::channel();
     let table: DedupTable<u64, Dropped> = DedupTable::builder().completed_ttl(SHORT).build();
     for round in 0..3 {
         for key in 0..5 {
-            let fuse = Fuse(Arc::new(AtomicBool::new(key == 2)));
-            let value = Arc::new(FragileValue(fuse, sender.clone()));
+            let fuse = PanicSwitch(Arc::new(AtomicBool::new(key == 2)));
+            let value = Arc::new(PanickingValue(fuse, sender.clone()));
             table.begin(&key).lead().complete(value).unwrap();
         }
         for _ in 0..5 {
@@ -413,10 +413,10 @@ fn a_panic_in_a_destructor_does_not_end_the_reaper() {
 }
 
 #[derive(Debug)]
-struct FragileClone(Arc<AtomicBool>);
-impl Clone for FragileClone {
+struct PanickingClone(Arc<AtomicBool>);
+impl Clone for PanickingClone {
     fn clone(&self) -> Self {
-        Fuse(Arc::clone(&self.0)).blow();
+        PanicSwitch(Arc::clone(&self.0)).blow();
         Self(Arc::clone(&self.0))
     }
 }
@@ -424,10 +424,10 @@ impl Clone for FragileClone {
 #[test]
 fn panic_in_value_clone_affects_only_its_caller() {
     let lit = Arc::new(AtomicBool::new(false));
-    let table: DedupTable<u64, FragileClone> = DedupTable::builder().completed_ttl(LONG).build();
+    let table: DedupTable<u64, PanickingClone> = DedupTable::builder().completed_ttl(LONG).build();
     let lead = table.begin(&1).lead();
     let mut waiting = [(); 2].map(|()| follower(table.try_begin(&1)));
-    lead.complete(FragileClone(Arc::clone(&lit))).unwrap();
+    lead.complete(PanickingClone(Arc::clone(&lit))).unwrap();
     for waiting in &mut waiting {
         lit.store(true, Ordering::SeqCst);
         let unread = || waiting.wait_timeout(MAX_WAIT).is_ok();
@@ -456,7 +456,7 @@ fn distinct_keys_never_wait_for_each_others_work() {
         leading.recv_timeout(MAX_WAIT).unwrap();
         let waiting = scope.spawn(|| table.run(&0, || unreachable!()).unwrap());
         wait_for_followers(table, 1);
-        // In the very same shard, with the very same hash.
+        // The keys have the same hash, and so share a shard.
         let others: Vec<_> = (0..2)
             .map(|thread| {
                 scope.spawn(move || {
@@ -482,7 +482,7 @@ fn distinct_keys_never_wait_for_each_others_work() {
 
 /// Blocking user code delays at most its own key.
 #[test]
-fn a_weigher_that_blocks_holds_up_no_other_key() {
+fn blocking_weigher_delays_no_other_key() {
     let (entered, weighing) = mpsc::channel();
     let (release, released) = mpsc::channel::<()>();
     let released = std::sync::Mutex::new(released);
@@ -510,12 +510,12 @@ fn a_weigher_that_blocks_holds_up_no_other_key() {
 }
 
 /// A value whose destructor completes another key.
-struct Calls(Option<Weak<DedupTable<u64, Dropped>>>);
+struct CompleteOnDrop(Option<Weak<DedupTable<u64, Dropped>>>);
 
-impl Drop for Calls {
+impl Drop for CompleteOnDrop {
     fn drop(&mut self) {
         if let Some(table) = self.0.take().and_then(|table| table.upgrade()) {
-            table.run(&99, || Arc::new(Calls(None))).unwrap();
+            table.run(&99, || Arc::new(CompleteOnDrop(None))).unwrap();
         }
     }
 }
@@ -525,8 +525,8 @@ impl Drop for Calls {
 fn evicted_value_may_complete_another_key() {
     let table = DedupTable::<u64, Dropped>::builder().completed_ttl(LONG).max_completed(1).build();
     let table = Arc::new(table);
-    let calls = Calls(Some(Arc::downgrade(&table)));
+    let calls = CompleteOnDrop(Some(Arc::downgrade(&table)));
     drop(table.run(&1, || Arc::new(calls)).unwrap());
-    drop(table.run(&2, || Arc::new(Calls(None))).unwrap());
+    drop(table.run(&2, || Arc::new(CompleteOnDrop(None))).unwrap());
     assert_eq!((2, 1), (table.stats().evictions, table.stats().completed));
 }

@@ -11,11 +11,11 @@ use crate::support::*;
 
 type Counts = DedupTable<u64, Counted>;
 
-fn complete(table: &Counts, census: &Census, key: u64) {
-    table.begin(&key).lead().complete(census.member(key)).unwrap();
+fn complete(table: &Counts, live: &LiveCount, key: u64) {
+    table.begin(&key).lead().complete(live.track(key)).unwrap();
 }
 
-fn held(table: &Counts, keys: std::ops::Range<u64>) -> Vec<u64> {
+fn cached_keys(table: &Counts, keys: std::ops::Range<u64>) -> Vec<u64> {
     keys.filter(|key| match table.begin_timeout(key, Duration::ZERO).unwrap() {
         Begin::Replayed(value) => value.id == *key,
         Begin::Lead(lead) => lead.cancel().is_err(),
@@ -28,7 +28,7 @@ fn held(table: &Counts, keys: std::ops::Range<u64>) -> Vec<u64> {
 
 /// Timestamps before and after each call bound the time of its lookup, however slow the machine is.
 #[test]
-fn a_response_is_replayed_for_its_ttl_and_no_longer() {
+fn response_is_replayed_until_its_ttl_expires() {
     const EARLY: Duration = Duration::from_millis(5);
     let table = Table::builder().completed_ttl(SHORT).build();
     for round in 0..20 {
@@ -86,8 +86,8 @@ fn expired_response_is_freed_without_lookup() {
     let (sender, dropped) = mpsc::channel();
     let table: DedupTable<u64, Dropped> = DedupTable::new();
     let mut earliest = Vec::new();
-    // The long one first: a shorter one after it must not wait for it. And one more, so that what
-    // is left after a sweep is swept too.
+    // A short TTL must not wait for the sweep of an earlier, longer one. The third key checks
+    // that a sweep schedules the next.
     for (key, ttl) in [(0, LONG), (1, SHORT), (2, SHORT * 3)] {
         let Ok(Begin::Lead(lead)) = table.begin(&key) else { panic!() };
         earliest.push(Instant::now() + ttl.saturating_sub(Duration::from_millis(5)));
@@ -108,12 +108,12 @@ fn expired_response_is_freed_without_lookup() {
 
 #[test]
 fn many_expired_responses_are_freed_without_lookup() {
-    let census = Census::default();
+    let live = LiveCount::default();
     let table: Counts = DedupTable::builder().completed_ttl(SHORT).weigher(|_, _| 10).build();
     for key in 0..1_000 {
-        complete(&table, &census, key);
+        complete(&table, &live, key);
     }
-    wait_until("the memory", || census.alive() == 0);
+    wait_until("the memory", || live.alive() == 0);
     wait_until("the counts", || {
         let stats = table.stats();
         (stats.completed, stats.completed_bytes) == (0, 0)
@@ -132,31 +132,31 @@ fn maximum_ttl_never_expires() {
 
 #[test]
 fn oldest_response_is_evicted() {
-    let census = Census::default();
+    let live = LiveCount::default();
     let table: Counts = DedupTable::builder().completed_ttl(LONG).max_completed(3).build();
     for key in 0..5 {
-        complete(&table, &census, key);
-        assert_eq!(census.alive() as u64, table.stats().completed);
+        complete(&table, &live, key);
+        assert_eq!(live.alive() as u64, table.stats().completed);
     }
-    assert_eq!(vec![2, 3, 4], held(&table, 0..5));
+    assert_eq!(vec![2, 3, 4], cached_keys(&table, 0..5));
     let stats = table.stats();
-    assert_eq!((3, 2, 3), (stats.completed, stats.evictions, census.alive()));
+    assert_eq!((3, 2, 3), (stats.completed, stats.evictions, live.alive()));
 }
 
 #[test]
 fn soonest_expiring_response_is_evicted() {
-    let census = Census::default();
+    let live = LiveCount::default();
     let table: Counts = DedupTable::builder().max_completed(3).build();
     for (key, hours) in [(0, 3), (1, 1), (2, 2), (3, 4), (4, 5)] {
         let ttl = LONG * hours;
-        table.begin(&key).lead().complete_for(census.member(key), ttl).unwrap();
+        table.begin(&key).lead().complete_for(live.track(key), ttl).unwrap();
     }
-    assert_eq!(vec![0, 3, 4], held(&table, 0..5));
+    assert_eq!(vec![0, 3, 4], cached_keys(&table, 0..5));
 }
 
 #[test]
 fn byte_limit_causes_eviction() {
-    let census = Census::default();
+    let live = LiveCount::default();
     let table: Counts = DedupTable::builder()
         .completed_ttl(LONG)
         .max_bytes(100)
@@ -166,33 +166,33 @@ fn byte_limit_causes_eviction() {
         })
         .build();
     for key in [10, 20, 30, 40] {
-        complete(&table, &census, key);
+        complete(&table, &live, key);
     }
     assert_eq!(100, table.stats().completed_bytes);
-    // 5 costs the oldest, 10; 60 then costs 20 and 30, and 40 too.
-    complete(&table, &census, 5);
-    assert_eq!(vec![5, 20, 30, 40], held(&table, 1..41));
-    complete(&table, &census, 60);
-    assert_eq!(vec![5, 60], held(&table, 1..61));
+    // Key 5 evicts the oldest key, 10. Key 60 then evicts 20, 30 and 40.
+    complete(&table, &live, 5);
+    assert_eq!(vec![5, 20, 30, 40], cached_keys(&table, 1..41));
+    complete(&table, &live, 60);
+    assert_eq!(vec![5, 60], cached_keys(&table, 1..61));
     let stats = table.stats();
     assert_eq!((2, 65, 4), (stats.completed, stats.completed_bytes, stats.evictions));
 }
 
 #[test]
 fn response_above_max_bytes_is_shared_but_not_cached() {
-    let census = Census::default();
+    let live = LiveCount::default();
     let table: Counts = DedupTable::builder()
         .completed_ttl(LONG)
         .max_bytes(100)
         .weigher(|_, value: &Counted| usize::try_from(value.id).unwrap())
         .build();
-    complete(&table, &census, 50);
+    complete(&table, &live, 50);
     let lead = table.begin(&101).lead();
     let mut waiting = follower(table.try_begin(&101));
-    lead.complete(census.member(101)).unwrap();
+    lead.complete(live.track(101)).unwrap();
     assert_eq!(101, waiting.wait_timeout(MAX_WAIT).shared().id);
-    // It evicted nobody in vain.
-    assert_eq!(vec![50], held(&table, 1..102));
+    // The oversized response evicted nothing.
+    assert_eq!(vec![50], cached_keys(&table, 1..102));
     assert_eq!(0, table.stats().evictions);
 }
 
@@ -226,7 +226,7 @@ fn unretained_response_is_still_shared() {
 fn limits_hold_at_every_instant_under_stress() {
     const THREADS: usize = 4;
     const MAX: usize = 16;
-    let census = Census::default();
+    let live = LiveCount::default();
     for by_bytes in [false, true] {
         let builder = DedupTable::builder().completed_ttl(LONG);
         let table: Counts = if by_bytes {
@@ -237,18 +237,18 @@ fn limits_hold_at_every_instant_under_stress() {
         let done = AtomicBool::new(false);
         thread::scope(|scope| {
             let observer = scope.spawn(|| {
-                let mut most = 0;
+                let mut max = 0;
                 while !done.load(Ordering::Relaxed) {
-                    most = most.max(census.alive());
+                    max = max.max(live.alive());
                 }
-                most
+                max
             });
             let workers: Vec<_> = (0..THREADS)
                 .map(|thread| {
-                    let (table, census) = (&table, &census);
+                    let (table, live) = (&table, &live);
                     scope.spawn(move || {
                         for i in 0..3_000 {
-                            complete(table, census, (i * THREADS + thread) as u64);
+                            complete(table, live, (i * THREADS + thread) as u64);
                         }
                     })
                 })
@@ -257,15 +257,15 @@ fn limits_hold_at_every_instant_under_stress() {
                 worker.join().unwrap();
             }
             done.store(true, Ordering::Relaxed);
-            let most = observer.join().unwrap();
-            assert!(most <= MAX + 2 * THREADS, "{most} values at once");
+            let max = observer.join().unwrap();
+            assert!(max <= MAX + 2 * THREADS, "{max} values at once");
         });
         let stats = table.stats();
         assert_eq!(MAX as u64, stats.completed);
         assert_eq!((3_000 * THREADS - MAX) as u64, stats.evictions);
         assert_eq!(if by_bytes { 3 * MAX as u64 } else { 0 }, stats.completed_bytes);
         drop(table);
-        assert_eq!(0, census.alive());
+        assert_eq!(0, live.alive());
     }
 }
 
@@ -278,27 +278,27 @@ struct Slow {
 
 impl Drop for Slow {
     fn drop(&mut self) {
-        let go_on = self.gate.lock().unwrap().take();
-        let _ = go_on.map(|go_on| go_on.recv());
+        let resume = self.gate.lock().unwrap().take();
+        let _ = resume.map(|resume| resume.recv());
     }
 }
 
 /// A slow destructor must not stop expiry in other tables, or hide other responses from the next
 /// sweep.
 #[test]
-fn a_slow_destructor_holds_up_no_other_response() {
+fn slow_destructor_delays_no_other_expiry() {
     let expiring = || DedupTable::<u64, Dropped>::builder().hasher(OneShard).build();
-    let (slow, other, census) = (expiring(), expiring(), Census::default());
-    let (release, go_on) = mpsc::channel();
-    let gate = Arc::new(Mutex::new(Some(go_on)));
+    let (slow, other, live) = (expiring(), expiring(), LiveCount::default());
+    let (release, resume) = mpsc::channel();
+    let gate = Arc::new(Mutex::new(Some(resume)));
     let keep = |table: &DedupTable<u64, Dropped, _>, key: u64| {
-        let response = Arc::new(Slow { gate: Arc::clone(&gate), _alive: census.member(key) });
+        let response = Arc::new(Slow { gate: Arc::clone(&gate), _alive: live.track(key) });
         table.begin(&key).lead().complete_for(response, Duration::from_millis(1)).unwrap();
     };
     (0..8).for_each(|key| keep(&slow, key));
     wait_until("a destructor runs", || gate.lock().unwrap().is_none());
     keep(&other, 8);
     keep(&slow, 8);
-    wait_until("all others are dropped", || census.alive() == 1);
+    wait_until("all others are dropped", || live.alive() == 1);
     drop(release);
 }
