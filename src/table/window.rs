@@ -330,7 +330,7 @@ mod tests {
             thread::spawn(move || {
                 sender.send(table.run(&key, || ()).and_then(|_| table.get(&key)))
             });
-            let cached = completed.recv_timeout(Duration::from_secs(60));
+            let cached = completed.recv_timeout(Duration::from_secs(30));
             assert_eq!(Ok(Ok(Some(()))), cached, "an unrelated key waits for the eviction");
             assert!(victims <= LARGE, "an unrelated key took the freed capacity");
         });

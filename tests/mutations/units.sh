@@ -66,3 +66,11 @@ broken same-packed-without-end http::payload::tests::compressed_bodies_are_compa
 # Shared asynchronous work over a store.
 broken failure-looked-for-once table::work::tests::follower_sees_an_error_that_arrives_while_its_wait_is_polled src/table/work.rs \
     's/\|ended\| match self\.take_failure\(\)/|ended| match None/'
+
+# Eviction and expiry.
+broken eviction-blocks-other-keys table::window::tests::large_eviction_neither_delays_nor_loses_capacity_to_other_keys \
+    src/table/window.rs 's/let mut guard = None;/let mut guard = Some(self.eviction_lock.lock());/'
+broken eviction-loses-its-capacity table::window::tests::large_eviction_neither_delays_nor_loses_capacity_to_other_keys \
+    src/table/window.rs 's/\*partial\.get_or_insert\(0\) \+= victim\.weight\(\);/self.release(victim.weight());/'
+broken expiry-bounds-lost-on-resize table::slab::tests::expired_responses_are_found_after_moves_and_resizing \
+    src/table/expiry_tree.rs 's/\.take\(blocks\)/.take(1)/'
