@@ -75,11 +75,20 @@ struct ThreadIds {
     number: Cell<u64>,
     serial: Cell<u32>,
     mark: Cell<u32>,
+    /// The number of unsettled leads that the thread has promised to settle.
+    promised_leads: Cell<usize>,
 }
 
 crate::platform::sync::thread_local! {
     /// This has no destructor, so it stays readable while the thread exits.
-    static IDS: ThreadIds = const { ThreadIds { number: Cell::new(NONE), serial: Cell::new(0), mark: Cell::new(0) } };
+    static IDS: ThreadIds = const {
+        ThreadIds {
+            number: Cell::new(NONE),
+            serial: Cell::new(0),
+            mark: Cell::new(0),
+            promised_leads: Cell::new(0),
+        }
+    };
 }
 
 crate::platform::sync::thread_local! {
@@ -178,6 +187,23 @@ pub(crate) fn mark_for_others() -> u32 {
 #[inline(always)]
 pub(crate) fn has_promised(mark: u32) -> bool {
     mark.cast_signed() > 0
+}
+
+/// Returns the number of unsettled leads that this thread has promised to settle.
+pub(crate) fn promised_leads() -> usize {
+    IDS.with(|own| own.promised_leads.get())
+}
+
+/// Changes the count of [`promised_leads`] if `mark` is a promise of this thread.
+#[inline(always)]
+pub(crate) fn update_promised_leads(mark: u32, update: impl FnOnce(usize) -> usize) {
+    if has_promised(mark) {
+        IDS.with(|own| {
+            if own.serial.get() == mark {
+                own.promised_leads.set(update(own.promised_leads.get()));
+            }
+        });
+    }
 }
 
 /// Returns the serial number in a mark.

@@ -11,38 +11,29 @@
 //!
 //! Lock order: the graph's lock is a leaf.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::platform::sync::{StaticMutex, static_mutex};
-use crate::platform::thread::{has_promised, serial};
+use crate::platform::thread::{has_promised, promised_leads, serial, update_promised_leads};
 
 static EDGES: StaticMutex<Edges> = static_mutex!(BTreeMap::new());
 
 /// Maps each waiting thread to its leader's thread, which can change during the wait.
 type Edges = BTreeMap<u32, Arc<AtomicU32>>;
 
-crate::platform::sync::thread_local! {
-    static LEADING: Cell<usize> = const { Cell::new(0) };
-}
-
 /// Counts a lead that the current thread has promised to settle.
 #[inline]
 pub(super) fn lead_taken(thread: u32) {
-    if has_promised(thread) && thread == serial() {
-        LEADING.with(|leading| leading.set(leading.get() + 1));
-    }
+    update_promised_leads(thread, |count| count + 1);
 }
 
 /// Reverses `lead_taken`. If a lead is settled on another thread despite its promise, the count
 /// stays too high, which only causes unnecessary searches.
 #[inline]
 pub(super) fn lead_settled(thread: u32) {
-    if has_promised(thread) && thread == serial() {
-        LEADING.with(|leading| leading.set(leading.get().saturating_sub(1)));
-    }
+    update_promised_leads(thread, |count| count.saturating_sub(1));
 }
 
 /// A guard that removes the thread's edge when its wait ends.
@@ -58,14 +49,14 @@ impl Drop for Edge {
 
 /// Registers a wait for `leader`. Returns `None` if the wait would deadlock.
 pub(super) fn enter(leader: &Arc<AtomicU32>, endless: bool) -> Option<Edge> {
-    if !has_promised(leader.load(Ordering::Relaxed)) && LEADING.with(Cell::get) == 0 {
+    if !has_promised(leader.load(Ordering::Relaxed)) && promised_leads() == 0 {
         return Some(Edge(None));
     }
     let me = serial();
     if leader.load(Ordering::Relaxed) == me {
         return None;
     }
-    if !endless || LEADING.with(Cell::get) == 0 {
+    if !endless || promised_leads() == 0 {
         return Some(Edge(None));
     }
     let mut edges = EDGES.lock();
