@@ -113,9 +113,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Ok(Some(response))
     }
 
-    /// Caches a response with the TTL and staleness of `options`, and hides the key's flight. `key` is
-    /// `query.to_key()`, and `user_weight` is added to the size of the key and the response. On an
-    /// error, the response is handed back.
+    /// Caches a response with the TTL and staleness of `options`, and hides the key's flight.
+    /// `key` is `query.to_key()`, and `user_weight` is added to the size of the key and the
+    /// response. On an error, the response is handed back.
     pub fn insert<Q: Query<K>>(
         &self,
         query: Q,
