@@ -73,7 +73,7 @@ impl ReusedKeyWarning {
             log::warn!(
                 target: "onceflight",
                 "a call wasn't executed, because its key was used more than a day ago, and at_most_once keeps keys without expiry. If keys are meant \
-                 to come again, put the date into them, or set completed_ttl (in Rust ttl, in the proxy --ttl) and forget the old ones"
+                 to be reused, include the date in them, or set completed_ttl (in Rust ttl, in the proxy --ttl) and forget the old ones"
             );
         }
     }

@@ -166,7 +166,7 @@ fn explain_certificate(error: &CertificateError) -> String {
         }
         // A bad signature means that a different CA with the same name issued the certificate.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => "its certificate is signed by a CA that this system doesn't trust; \
-             name the file with that authority's certificate with sslrootcert"
+             set sslrootcert to the file with that CA's certificate"
             .into(),
         // rustls has no variant for this error, only the message of its parser.
         CertificateError::Other(error) if error.to_string() == "UnsupportedCertVersion" => {

@@ -75,7 +75,7 @@ impl MemcachedConnection {
             let all: Vec<_> = found.iter().map(ToString::to_string).collect();
             return Err(Error::store(format!(
                 "the name {host} has several addresses, and if they are different servers, two callers could lead one key; name \
-                 the servers in the URL, in all processes the same: memcached://{}. If all lead to one server, add \
+                 the same servers in the URL of every process: memcached://{}. If all addresses belong to one server, add \
                  ?several-addresses=allow",
                 all.join(",")
             )));
@@ -182,7 +182,7 @@ impl MemcachedConnection {
         let all: Vec<_> = members.iter().map(|[by_host, _]| by_host.as_str()).collect();
         Err(ConnectionFailure::Rejected(Error::store(format!(
             "{name} is not the name of any of these {} nodes. If it can resolve to more than one, two callers could lead one key: name the \
-             servers in the URL, memcached://{}. If it always leads to the same one, as a tunnel does, add ?several-addresses=allow",
+             servers in the URL, memcached://{}. If it always reaches the same node, as a tunnel does, add ?several-addresses=allow",
             members.len(),
             all.join(",")
         ))))

@@ -106,7 +106,7 @@ impl Schema {
             // recreating the table would let completed work run again.
             return Err(ConnectionFailure::Rejected(Error::store(format!(
                 "{}: the table onceflight_records was dropped from schema {schema}, perhaps by a migration, and with it all keys: \
-                 completed work could be repeated. Restore it from a backup, as by pg_restore -t onceflight_records; missing objects are then recreated automatically. To begin without the keys, run DROP TYPE {schema}.onceflight_claimed CASCADE",
+                 completed work could be repeated. Restore it from a backup, for example with pg_restore -t onceflight_records; missing objects are then recreated automatically. To begin without the keys, run DROP TYPE {schema}.onceflight_claimed CASCADE",
                 connection.server(),
                 schema = self.name
             ))));

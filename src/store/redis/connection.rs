@@ -224,27 +224,31 @@ fn check(address: &Address, settings: &RedisSettings, info: &Value) -> Result<Op
         Error::store(format!("the server at {address} isn't Redis; check the address in the URL"))
     })?;
     let text = |name| info.get::<String>(name).unwrap_or_default();
-    let no = |why: String| Err(Error::store(format!("Redis at {address} {why}")));
+    let reject = |why: String| Err(Error::store(format!("Redis at {address} {why}")));
 
     let version = text("redis_version");
     let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
     if major.is_some_and(|major| major < 6) {
-        return no(format!("has version {version}; use version 6 or newer"));
+        return reject(format!("has version {version}; use version 6 or newer"));
     }
     if text("arch_bits") == "32" {
-        return no("is a 32-bit build, which can't store 64-bit numbers; use a 64-bit build".into());
+        return reject(
+            "is a 32-bit build, which can't store 64-bit numbers; use a 64-bit build".into(),
+        );
     }
     if ["redis_mode", "server_mode"].map(text).contains(&"sentinel".into()) {
-        return no(
+        return reject(
             "is a sentinel; begin the URL with redis+sentinel://, or name the server itself".into(),
         );
     }
     match &*text("role") {
         "slave" if settings.topology != Topology::Cluster => {
-            return no("is a replica; give the address of its primary, or of its sentinels".into());
+            return reject(
+                "is a replica; give the address of its primary, or of its sentinels".into(),
+            );
         }
         "active-replica" if !settings.allow_active_replica => {
-            return no("is an active replica of another KeyDB, so two callers could lead one key, one on each server. \
+            return reject("is an active replica of another KeyDB, so two callers could lead one key, one on each server. \
                        Have all processes use this server, then add ?active-replica=allow"
                 .into());
         }
@@ -258,14 +262,14 @@ fn check(address: &Address, settings: &RedisSettings, info: &Value) -> Result<Op
         return Ok(spare_capacity);
     }
     if !policy.is_empty() {
-        return no(format!(
-            "has maxmemory-policy {policy}, so it drops records when its memory is full, and their work runs again. \
+        return reject(format!(
+            "has maxmemory-policy {policy}, so it drops records when its memory is full, which lets their work run again. \
              Set the policy to noeviction, or accept this with ?eviction=allow"
         ));
     }
     // Redis Enterprise reports its memory use, but not its eviction policy.
     if !text("used_memory").is_empty() {
-        return no("doesn't report its maxmemory-policy. Redis Enterprise drops records when its memory is full, unless the \
+        return reject("doesn't report its maxmemory-policy. Redis Enterprise drops records when its memory is full, unless the \
                    database's eviction policy is `noeviction`. Check that policy, then add ?eviction=allow"
             .into());
     }
@@ -313,8 +317,8 @@ fn no_database(address: &Address, settings: &RedisSettings, server_error: &Serve
         return rejected(address, server_error);
     }
     Error::store(format!(
-        "the cluster with {address} has no database {}: {}; Redis has only database 0 there, and Valkey 9 as many as its \
-         cluster-databases says",
+        "the cluster with {address} has no database {}: {}; Redis Cluster has only database 0, and Valkey 9 has as many as \
+         cluster-databases sets",
         settings.login.db(),
         server_error.details().unwrap_or_default()
     ))

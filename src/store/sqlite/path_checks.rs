@@ -26,7 +26,7 @@ pub(super) fn check(path: &Path, metadata: &Metadata, read_only: bool) -> Result
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     if is_mounted(path, &mounts) {
         return refused(
-            "it is mounted alone, as by `docker run -v keys.db:/data/keys.db`, and its write-ahead log isn't; mount the \
+            "it is mounted alone, as with `docker run -v keys.db:/data/keys.db`, so its write-ahead log is not shared; mount the \
              directory that it is in",
         );
     }

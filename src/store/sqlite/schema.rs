@@ -26,7 +26,7 @@ const FROM_1: &str = "
 const WERE_DROPPED: &str = "the tables of onceflight were dropped from this file, perhaps by a migration, and with them all keys: completed work \
      could be repeated. Restore them from a backup. To begin without them, run DROP VIEW onceflight_keys";
 
-const INCOMPLETE: &str = "something is missing from the tables whose names begin with onceflight_, perhaps because they were copied; copy all of them, \
+const INCOMPLETE: &str = "the tables whose names begin with onceflight_ are incomplete, perhaps because they were copied; copy all of them, \
      with their indexes and triggers. To begin without keys, drop these tables and the view onceflight_keys";
 
 /// Ensures that the file has the current tables. Safe to call from several processes at once.

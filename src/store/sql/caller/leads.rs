@@ -35,6 +35,7 @@ use crate::store::sql::{self, SqlParam, SqlParams, SqlStatement};
 use crate::store::{Claim, Claimed, Held, RecordId, RecordKey, Response, Token};
 
 const MARK_SCOPE: &str = "onceflight: marks";
+/// Released versions store aliases under this scope, so its text must not change.
 const ALIAS_SCOPE: &str = "onceflight: signposts";
 
 /// Status of a mark without a response: the work has committed and is still running. `FREED` means
