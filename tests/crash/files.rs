@@ -144,7 +144,7 @@ fn moved_file_fails_until_restored(fixture: &Fixture) {
     let table = fixture.table(short_timeout);
     complete(&table, "before");
     let lead = table.begin("during").lead();
-    let moved = fixture.file().with_extension("away");
+    let moved = fixture.file().with_extension("moved");
     fs::rename(fixture.file(), &moved).unwrap();
     assert_fails(&table, "new");
     let refused = lead.complete(response("during")).unwrap_err();

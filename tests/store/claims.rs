@@ -87,7 +87,7 @@ fn assert_one_leads(stores: &[Client], key: &RecordKey, attempt: u32) {
         Claimed::Lead(grant) => Some(grant),
         _ => None,
     });
-    let [lead] = *grants.collect::<Vec<_>>() else { panic!("one lead was due: {outcomes:?}") };
+    let [lead] = *grants.collect::<Vec<_>>() else { panic!("expected one lead: {outcomes:?}") };
     assert_eq!(lead.attempt, attempt);
     let epoch = lead.epoch;
     for outcome in outcomes.into_iter().filter(|outcome| !matches!(outcome, Claimed::Lead(_))) {

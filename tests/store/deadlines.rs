@@ -239,35 +239,35 @@ fn lost_notifications_are_an_error(world: &World) {
     let (key, line) = (world.key("k"), ProxiedStore::to(world));
     let leader = line.another();
     let led = leader.lead(&key, &claim());
-    let mut news = line.store.listen();
+    let mut listener = line.store.listen();
     in_progress(line.store.claim(&key, &Claim { watch: true, ..claim() }));
     line.all(Proxy::cut);
     assert_eq!(leader.complete(&key, led.held, b"done", LONG), Settled::Done);
     let until = Instant::now() + MAX_WAIT;
     let mut is_notified = false;
     while !is_notified {
-        assert!(Instant::now() < until, "nothing was told");
+        assert!(Instant::now() < until, "no notification arrived");
         let mut listen = |notification| {
             is_notified |= notification == Heard::Any || notification == Heard::Record(key.id());
         };
-        let lost = news.wait(until, &mut listen).is_err();
+        let lost = listener.wait(until, &mut listen).is_err();
         is_notified |= lost;
     }
     // After an error, the caller listens again.
-    let mut news = line.store.listen();
-    news.wait(Instant::now(), &mut |_| ()).expect("a new connection");
+    let mut listener = line.store.listen();
+    listener.wait(Instant::now(), &mut |_| ()).expect("a new connection");
     assert!(matches!(line.store.claim(&key, &claim()), Claimed::Completed(_)));
 }
 
 fn listener_wait_ends_on_a_frozen_server(world: &World) {
     let line = ProxiedStore::to(world);
-    let mut news = line.store.listen();
+    let mut listener = line.store.listen();
     line.all(Proxy::freeze);
     let until = Instant::now() + SHORT;
-    let _ = news.wait(until, &mut |_| ());
+    let _ = listener.wait(until, &mut |_| ());
     assert!(until.elapsed() < MARGIN, "{:?} late", until.elapsed());
     let store = Arc::clone(&line.store.0);
-    drop(news); // This must not wait for the server either.
+    drop(listener); // This must not wait for the server either.
     drop(line);
     drop(store);
     assert!(until.elapsed() < MARGIN, "{:?} late", until.elapsed());

@@ -104,7 +104,7 @@ fn later_follower_gets_new_response_after_remote_forget(world: &World) {
             b"new and loaded by this caller".to_vec()
         }
         Begin::Shared(response) | Begin::Replayed(response) => response.data().to_vec(),
-        Begin::Bypass => panic!("nobody declines"),
+        Begin::Bypass => panic!("no leader declines"),
     };
     let Ok(Begin::Lead(old)) = loads.begin("price") else { panic!("the key is new") };
     thread::scope(|scope| {

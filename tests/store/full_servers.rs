@@ -27,7 +27,7 @@ fn assert_keeps_lease_and_response(
     let Ok(Begin::Lead(lead)) = here.begin("k") else { panic!("the key is new") };
     fill();
     let response = Response::new(200, &vec![b'x'; 200 << 10]);
-    let refused = lead.complete(response.clone()).expect_err("there is no room");
+    let refused = lead.complete(response.clone()).expect_err("the server is full");
     assert_eq!(refused.error.kind(), ErrorKind::Store, "{refused}");
     drop(refused); // The process keeps running.
 
@@ -47,7 +47,7 @@ fn assert_keeps_lease_and_response(
     empty();
     match elsewhere.begin_timeout("k", MAX_WAIT) {
         Ok(Begin::Shared(recorded) | Begin::Replayed(recorded)) => assert!(recorded == response),
-        other => panic!("a response was due: {other:?}"),
+        other => panic!("a response was expected: {other:?}"),
     }
 }
 

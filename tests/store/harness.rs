@@ -333,7 +333,7 @@ impl Client {
 
     #[track_caller]
     pub fn listen(&self) -> Box<dyn News> {
-        self.0.listen(soon()).expect("news")
+        self.0.listen(soon()).expect("a notification")
     }
 
     /// Repeats a claim until its outcome is not `InProgress`.
@@ -386,7 +386,7 @@ pub fn led(claim: &Claim<'_>, claimed: Claimed) -> Led {
 pub fn completed(claimed: Claimed) -> Response {
     match claimed {
         Claimed::Completed(response) => response,
-        other => panic!("a response was due: {other:?}"),
+        other => panic!("a response was expected: {other:?}"),
     }
 }
 
@@ -395,7 +395,7 @@ pub fn completed(claimed: Claimed) -> Response {
 pub fn in_progress(claimed: Claimed) -> (u64, Option<Duration>) {
     match claimed {
         Claimed::InProgress { epoch, lease_left } => (epoch, lease_left),
-        other => panic!("a lead of somebody else was due: {other:?}"),
+        other => panic!("expected a lead in progress: {other:?}"),
     }
 }
 

@@ -151,7 +151,7 @@ fn one_concurrent_takeover_succeeds(world: &World) {
         });
         let takes = |outcome: &Claimed| matches!(outcome, Claimed::Lead(_));
         let leads: Vec<_> = outcomes.iter().filter(|outcome| takes(outcome)).collect();
-        let [Claimed::Lead(second)] = *leads else { panic!("one takeover was due: {outcomes:?}") };
+        let [Claimed::Lead(second)] = *leads else { panic!("expected one takeover: {outcomes:?}") };
         assert!(second.taken_over && second.attempt == 2 && second.epoch > first.held.epoch);
         let epoch = second.epoch;
         for outcome in outcomes.into_iter().filter(|outcome| !takes(outcome)) {
@@ -251,7 +251,7 @@ fn lost_lead_expires_after_retention(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &Claim { keep: Some(SHORT), ..brief() });
     assert_eq!(store.checkpoint(&key, first.held, b"half"), Settled::Done);
-    let second = eventually("that it is forgotten", || {
+    let second = eventually("the record to expire", || {
         let claim = Claim { take_over: false, ..claim() };
         match store.claim(&key, &claim) {
             Claimed::InProgress { .. } | Claimed::Unknown => None,

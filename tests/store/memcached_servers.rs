@@ -58,7 +58,7 @@ impl Server {
 
     /// Waits until the server responds or exits.
     fn wait_until_ready(&mut self) -> bool {
-        eventually("an answer", || match self.child.try_wait().expect("a child") {
+        eventually("a reply", || match self.child.try_wait().expect("a child") {
             Some(_) => Some(false),
             None => TcpStream::connect(("127.0.0.1", self.port)).ok().map(|_| true),
         })
@@ -222,7 +222,7 @@ fn late_settle_does_not_restart_the_lease() {
     let late = store.lead(&key, &brief());
     let Claimed::Lead(_) = other.claim_after_lease(&key, &claim()) else { panic!("no successor") };
     let left = || in_progress(store.claim(&key, &claim())).1.expect("a lease");
-    let before = eventually("that some of it has passed", || {
+    let before = eventually("time to pass", || {
         Some(left()).filter(|left| *left < LONG.saturating_sub(SHORT))
     });
     assert_eq!(store.complete(&key, late.held, b"late", LONG), Settled::Stale);
@@ -236,7 +236,7 @@ fn frozen_server_is_an_error_at_the_deadline() {
     let led = store.lead(&key, &claim());
     server.signal("-STOP");
     let send_command = || store.0.read(&key, Instant::now() + SHORT);
-    eventually("that all its threads stand still", || send_command().err());
+    eventually("the process to stop", || send_command().err());
     for _ in 0..3 {
         let deadline = Instant::now() + SHORT;
         failed(store.0.renew(&key, led.held, None, deadline));

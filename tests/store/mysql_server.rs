@@ -340,7 +340,7 @@ fn replica_is_rejected(server: &Servers) {
     // `read_only` does not stop a user with SUPER, such as this one.
     let after = RecordKey::new("scope", "after").expect("a short scope");
     store.claim(&after, &claim(), soon()).expect_err("another server is the primary now");
-    let error = MysqlStore::open(&server.url).expect_err("it takes no writes");
+    let error = MysqlStore::open(&server.url).expect_err("a replica is rejected");
     assert!(error.to_string().contains("is a replica"), "{error}");
     // If the URL lists both servers, the primary is selected.
     let (_, primary) = url("onceflight")
@@ -407,7 +407,7 @@ fn large_table_is_scanned_for_undecided_records() {
         CREATE VIEW onceflight_records AS SELECT id, scope, `key`, attempt, sleep(0.005) + state AS state, keep, lease_until, status, body,
             checkpoint, expires_at FROM many",
     );
-    let found = eventually_slow("an answer", || {
+    let found = eventually_slow("a reply", || {
         store.undecided(9, Instant::now() + Duration::from_millis(500)).ok()
     });
     assert_eq!(found.into_iter().map(|it| it.key).collect::<Vec<_>>(), [key()]);
@@ -493,7 +493,7 @@ fn proxy_with_greeting(change: impl Fn(&mut Vec<u8>, usize) + Send + 'static) ->
 fn proxy_is_rejected_unless_allowed() {
     // The greeting contains the connection ID, and a proxy assigns its own.
     let url = proxy_with_greeting(|greeting, version_end| greeting[version_end + 1] ^= 0x55);
-    let error = MysqlStore::open(&url).expect_err("it may ask replicas");
+    let error = MysqlStore::open(&url).expect_err("a proxy is rejected");
     assert!(
         error.to_string().contains("ProxySQL") && error.to_string().contains("?proxy=allow"),
         "{error}"

@@ -25,22 +25,22 @@ fn watch() -> Claim<'static> {
 
 /// Waits for a notification that may concern this record. Spurious ones are allowed.
 #[track_caller]
-fn wait_for_notification(news: &mut dyn News, key: &RecordKey) {
+fn wait_for_notification(listener: &mut dyn News, key: &RecordKey) {
     let until = Instant::now() + MAX_WAIT;
     let mut notification = false;
     while !notification {
-        assert!(Instant::now() < until, "it was never told");
+        assert!(Instant::now() < until, "no notification arrived");
         let mut listen = |it| notification |= it == Heard::Any || it == Heard::Record(key.id());
-        news.wait(until, &mut listen).expect("news");
+        listener.wait(until, &mut listen).expect("a notification");
     }
 }
 
 /// Listens and then claims, as followers do, so that no later settlement is missed.
 #[track_caller]
 fn follow(store: &Client, key: &RecordKey) -> Box<dyn News> {
-    let news = store.listen();
+    let listener = store.listen();
     in_progress(store.claim(key, &watch()));
-    news
+    listener
 }
 
 fn completion_notifies(world: &World) {
@@ -48,9 +48,9 @@ fn completion_notifies(world: &World) {
     for (number, ttl) in [LONG, Duration::ZERO].into_iter().enumerate() {
         let key = world.key(&number.to_string());
         let led = leader.lead(&key, &claim());
-        let mut news = follow(&follower, &key);
+        let mut listener = follow(&follower, &key);
         assert_eq!(leader.complete(&key, led.held, b"done", ttl), Settled::Done);
-        wait_for_notification(&mut *news, &key);
+        wait_for_notification(&mut *listener, &key);
         let following = Claim { following: Some(led.held.epoch), ..watch() };
         assert_eq!(completed(follower.claim(&key, &following)).data(), b"done");
     }
@@ -61,9 +61,9 @@ fn release_notifies(world: &World) {
     for release in [CANCEL, CANCEL_FOR_SUCCESSOR, Release::Abandon] {
         let key = world.key(&format!("{release:?}"));
         let led = leader.lead(&key, &claim());
-        let mut news = follow(&follower, &key);
+        let mut listener = follow(&follower, &key);
         assert_eq!(leader.release(&key, led.held, release), Settled::Done);
-        wait_for_notification(&mut *news, &key);
+        wait_for_notification(&mut *listener, &key);
         let _ = follower.lead(&key, &watch());
     }
 }
@@ -74,9 +74,9 @@ fn withdrawal_notifies(world: &World) {
     for attempt in [1, 2] {
         let led = leader.lead(&key, &claim());
         assert_eq!(led.grant.attempt, attempt);
-        let mut news = follow(&follower, &key);
+        let mut listener = follow(&follower, &key);
         leader.withdraw(&key, led.held.token);
-        wait_for_notification(&mut *news, &key);
+        wait_for_notification(&mut *listener, &key);
         let next = follower.lead(&key, &watch());
         assert_eq!(next.grant.attempt, attempt);
         assert_eq!(follower.release(&key, next.held, CANCEL_FOR_SUCCESSOR), Settled::Done);
@@ -86,9 +86,9 @@ fn withdrawal_notifies(world: &World) {
 fn eviction_notifies(world: &World) {
     let (key, follower) = (world.key("k"), world.another());
     let _ = world.store().lead(&key, &claim());
-    let mut news = follow(&follower, &key);
+    let mut listener = follow(&follower, &key);
     assert!(world.store().evict(&key));
-    wait_for_notification(&mut *news, &key);
+    wait_for_notification(&mut *listener, &key);
     let _ = follower.lead(&key, &watch());
 }
 
@@ -98,8 +98,8 @@ fn every_listener_is_notified(world: &World) {
     let led = leader.lead(&key, &claim());
     let mut all = [leader, &other, &other].map(|store| follow(store, &key));
     assert_eq!(leader.complete(&key, led.held, b"done", LONG), Settled::Done);
-    for news in &mut all {
-        wait_for_notification(&mut **news, &key);
+    for listener in &mut all {
+        wait_for_notification(&mut **listener, &key);
     }
 }
 
@@ -121,7 +121,7 @@ fn handover_is_never_missed(world: &World) {
                 ready.wait(); // Wait until the follower has its outcome.
             }
         });
-        let mut news = follower.listen();
+        let mut listener = follower.listen();
         for round in 0..ROUNDS {
             ready.wait();
             let mut following = None;
@@ -130,7 +130,7 @@ fn handover_is_never_missed(world: &World) {
                 match follower.claim(&key, &claim) {
                     Claimed::InProgress { epoch, .. } => {
                         following = Some(epoch);
-                        wait_for_notification(&mut *news, &key);
+                        wait_for_notification(&mut *listener, &key);
                     }
                     Claimed::Completed(response) => {
                         assert_eq!(response.data(), b"done");
@@ -155,7 +155,7 @@ fn all_of_many_records_notify(world: &World) {
     let (leader, follower) = (world.store(), world.another());
     let keys: Vec<_> = (0..50).map(|number| world.key(&number.to_string())).collect();
     let leads: Vec<_> = keys.iter().map(|key| leader.lead(key, &claim())).collect();
-    let mut news = follower.listen();
+    let mut listener = follower.listen();
     for key in &keys {
         in_progress(follower.claim(key, &watch()));
     }
@@ -168,9 +168,11 @@ fn all_of_many_records_notify(world: &World) {
         let mut open: Vec<_> = keys.iter().collect();
         let until = Instant::now() + MAX_WAIT;
         while !open.is_empty() {
-            assert!(Instant::now() < until, "{} were never told", open.len());
+            assert!(Instant::now() < until, "{} got no notification", open.len());
             let mut is_notified = Vec::new();
-            news.wait(until, &mut |notification| is_notified.push(notification)).expect("news");
+            listener
+                .wait(until, &mut |notification| is_notified.push(notification))
+                .expect("a notification");
             open.retain(|key| {
                 let named = is_notified.contains(&Heard::Any)
                     || is_notified.contains(&Heard::Record(key.id()));
@@ -185,14 +187,15 @@ fn all_of_many_records_notify(world: &World) {
 fn wait_without_notification_times_out(world: &World) {
     let key = world.key("k");
     let _ = world.store().lead(&key, &claim());
-    let mut news = follow(&world.another(), &key);
+    let mut listener = follow(&world.another(), &key);
     let until = Instant::now() + SHORT;
     let mut own = false;
     while Instant::now() < until {
-        news.wait(until, &mut |notification| own |= notification == Heard::Record(key.id()))
+        listener
+            .wait(until, &mut |notification| own |= notification == Heard::Record(key.id()))
             .expect("no news");
     }
     assert!(!own, "nothing was settled");
     // A wait whose deadline has passed polls once and does not block.
-    news.wait(until, &mut |_| ()).expect("no news");
+    listener.wait(until, &mut |_| ()).expect("no news");
 }

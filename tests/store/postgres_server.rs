@@ -444,7 +444,7 @@ fn only_watched_records_notify() {
     let schema = Schema::new();
     let other = Schema::new();
     let (store, elsewhere) = (schema.open(), other.open());
-    let mut news = store.listen(soon()).expect("news");
+    let mut listener = store.listen(soon()).expect("a notification");
     let settle = |store: &PostgresStore, watched: bool, name: &str| {
         let key = RecordKey::new("scope", name).expect("a short scope");
         let first = claim();
@@ -459,12 +459,12 @@ fn only_watched_records_notify() {
     };
     settle(&store, false, "nobody waits");
     settle(&elsewhere, true, "another schema's");
-    let watched = settle(&store, true, "somebody waits");
-    let mut notification = Vec::new();
-    while notification.is_empty() {
-        news.wait(soon(), &mut |it| notification.push(it)).expect("news");
+    let watched = settle(&store, true, "a waiting caller");
+    let mut received = Vec::new();
+    while received.is_empty() {
+        listener.wait(soon(), &mut |it| received.push(it)).expect("a notification");
     }
-    assert_eq!(notification, [Heard::Record(watched)]);
+    assert_eq!(received, [Heard::Record(watched)]);
 }
 
 /// A full notification queue causes such a failure at commit.
@@ -561,7 +561,10 @@ fn timed_out_claim_ends_on_the_server() {
     });
     eventually("its end", || (!waiting()).then_some(()));
     tx.rollback().expect("a rollback");
-    assert!(store.read(&key(), soon()).expect("a reply").is_none(), "it claimed for nobody");
+    assert!(
+        store.read(&key(), soon()).expect("a reply").is_none(),
+        "the timed-out claim took effect"
+    );
 }
 
 #[test]

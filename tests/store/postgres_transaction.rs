@@ -153,7 +153,7 @@ fn completion_notifies_on_commit() {
     let shop = Shop::new();
     let first = claim();
     let led = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim"));
-    let mut news = shop.store.listen(soon()).expect("news");
+    let mut listener = shop.store.listen(soon()).expect("a notification");
     let watching = Claim { watch: true, ..claim() };
     in_progress(shop.store.claim(&key(), &watching, soon()).expect("a claim"));
     let mut sql = shop.connect();
@@ -163,10 +163,10 @@ fn completion_notifies_on_commit() {
     assert_eq!(done, Settled::Done);
     let (received, sender) = mpsc::channel();
     thread::scope(|scope| {
-        scope.spawn(move || news.wait(soon(), &mut |_| received.send(()).expect("a listener")));
+        scope.spawn(move || listener.wait(soon(), &mut |_| received.send(()).expect("a listener")));
         assert_eq!(sender.try_recv(), Err(mpsc::TryRecvError::Empty));
         tx.commit().expect("a commit");
-        sender.recv_timeout(MAX_WAIT).expect("news");
+        sender.recv_timeout(MAX_WAIT).expect("a notification");
     });
 }
 
@@ -185,7 +185,7 @@ fn rejected_claim_writes_nothing() {
         .query_one("SELECT pg_current_xact_id_if_assigned() IS NOT NULL", &[])
         .expect("a row")
         .get(0);
-    assert!(!wrote, "who writes has a transaction id");
+    assert!(!wrote, "only a writing transaction has an ID");
 }
 
 #[test]

@@ -46,7 +46,7 @@ fn send_report(what: &str) {
 fn read_report(from: &mut impl BufRead) -> String {
     let mut lines = from.lines().map(|line| line.expect("text"));
     let line = lines.find_map(|line| line.strip_prefix("report: ").map(String::from));
-    line.expect("the process says something")
+    line.expect("a report from the child")
 }
 
 /// Four processes with four threads each claim the same keys in the same order.

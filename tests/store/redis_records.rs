@@ -94,7 +94,7 @@ fn foreign_value_is_an_error_and_can_be_evicted() {
     let key = world.key("k");
     let held = world.store().lead(&key, &claim()).held;
     let () = redis.set(name(&key), "a string").expect("a change");
-    assert_unreadable(&world, &key, held, "a string of somebody else's");
+    assert_unreadable(&world, &key, held, "a foreign string");
     let () = redis.del(name(&key)).expect("a change");
     let () = redis.hset(name(&key), "v", 1).expect("a change");
     assert_unreadable(&world, &key, held, "the type of a hash");
@@ -284,7 +284,10 @@ fn full_server_rejects_response_and_keeps_lead() {
     assert!(error.to_string().contains("maxmemory"), "{error}");
     failed(store.0.claim(&RecordKey::new("s", "other").expect("short"), &claim(), soon()));
     let replayed = store.0.claim(&known, &claim(), soon());
-    assert!(matches!(replayed, Ok(Claimed::Completed(_))), "what it has it tells: {replayed:?}");
+    assert!(
+        matches!(replayed, Ok(Claimed::Completed(_))),
+        "a full server still replays: {replayed:?}"
+    );
     let () = server.query("CONFIG SET maxmemory 0");
     assert_eq!(store.respond(&key, led.held, &response, LONG), Settled::Done);
 }
@@ -380,7 +383,7 @@ fn completes_without_publish_permission() {
             Ok(Begin::Shared(response) | Begin::Replayed(response)) => {
                 assert_eq!(response.data(), b"done");
             }
-            other => panic!("a response was due: {other:?}"),
+            other => panic!("a response was expected: {other:?}"),
         }
     });
 }
@@ -461,15 +464,15 @@ fn password_is_required_and_never_leaked() {
     let key = RecordKey::new("s", "k").expect("short");
     let store = Client(store::open(&at("me:s3cret")).expect("a store"));
     assert!(!format!("{store:?}", store = store.0).contains("s3cret"));
-    let mut news = store.listen();
+    let mut listener = store.listen();
     let led = store.lead(&key, &claim());
     in_progress(store.claim(&key, &Claim { watch: true, ..claim() }));
 
     let response = Response::new(200, b"done");
     assert_eq!(store.respond(&key, led.held, &response, LONG), Settled::Done);
-    let mut notification = Vec::new();
-    news.wait(soon(), &mut |it| notification.push(it)).expect("news");
-    assert_eq!(notification, [store::Heard::Record(key.id())]);
+    let mut received = Vec::new();
+    listener.wait(soon(), &mut |it| received.push(it)).expect("a notification");
+    assert_eq!(received, [store::Heard::Record(key.id())]);
     assert_eq!(store.0.list(b"s", None, 10, soon()).expect("a list").len(), 1);
 }
 
@@ -519,10 +522,10 @@ fn recovers_from_freeze_and_restart() {
 fn listener_detects_unresponsive_server() {
     let server = Server::start(&[]);
     let store = server.store();
-    let mut news = store.listen();
+    let mut listener = store.listen();
     server.freeze();
     let far = Instant::now() + MAX_WAIT;
-    failed(news.wait(far, &mut |_| ()));
+    failed(listener.wait(far, &mut |_| ()));
     assert!(Instant::now() < far);
     server.thaw();
     assert!(matches!(
@@ -536,18 +539,18 @@ fn listener_detects_unresponsive_server() {
 fn listener_survives_idle_periods() {
     let server = Server::start(&[]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
-    let mut news = store.listen();
+    let mut listener = store.listen();
     let led = store.lead(&key, &claim());
     in_progress(store.claim(&key, &Claim { watch: true, ..claim() }));
-    eventually("its question", || {
-        news.wait(Instant::now() + SHORT, &mut |it| panic!("{it:?}")).expect("no loss");
+    eventually("its request", || {
+        listener.wait(Instant::now() + SHORT, &mut |it| panic!("{it:?}")).expect("no loss");
         let stats: String = server.query("INFO commandstats");
         let pings = stats.split("cmdstat_ping:calls=").nth(1)?.split(',').next()?;
         (pings.parse::<u32>().expect("a number") > 2).then_some(()) // Opening the store sent one of them.
     });
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
     let mut notification = None;
-    news.wait(soon(), &mut |it| notification = Some(it)).expect("news");
+    listener.wait(soon(), &mut |it| notification = Some(it)).expect("a notification");
     assert_eq!(notification, Some(store::Heard::Record(key.id())));
 }
 

@@ -75,10 +75,10 @@ fn replicated_records_survive_failover() {
     let led = store.lead(&done, &claim());
     assert_eq!(store.complete(&done, led.held, b"done", LONG), Settled::Done);
     let led = store.lead(&held, &claim());
-    let mut news = store.listen();
+    let mut listener = store.listen();
 
     primary.kill();
-    assert!(news.wait(soon(), &mut |_| ()).is_err(), "news may be lost");
+    assert!(listener.wait(soon(), &mut |_| ()).is_err(), "notifications may be lost");
     let replayed =
         eventually_slow("the new primary", || store.0.claim(&done, &claim(), soon()).ok());
     assert_eq!(completed(replayed).data(), b"done");

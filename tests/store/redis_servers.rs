@@ -84,7 +84,7 @@ impl Server {
     /// Waits until the server responds or exits.
     fn wait_until_ready(&mut self) -> bool {
         let process = format!("process_id:{}\r", self.child.id());
-        eventually_slow("an answer", || {
+        eventually_slow("a reply", || {
             let ended = self.child.try_wait().expect("a child").is_some();
             (ended || reply_contains(self.port, &process, &["info", "server"])).then_some(!ended)
         })

@@ -234,20 +234,21 @@ fn promoted_replica_keeps_replicated_records() {
     assert_eq!((next.grant.attempt, next.grant.checkpoint.as_deref()), (2, Some(&b"half"[..])));
     assert!(next.held.epoch > led.held.epoch);
     // A store with the old slot map is redirected once all nodes know of the failover.
-    let record = eventually_slow("word of it", || outdated.0.read(&key, soon()).ok().flatten());
+    let record =
+        eventually_slow("the redirection", || outdated.0.read(&key, soon()).ok().flatten());
     assert_eq!(record.epoch, next.held.epoch);
 
     // Listeners on surviving nodes get the notification, and the others get an error.
-    for news in &mut listeners {
+    for listener in &mut listeners {
         let mut notification = None;
-        let lost = news.wait(soon(), &mut |it| notification = Some(it)).is_err();
+        let lost = listener.wait(soon(), &mut |it| notification = Some(it)).is_err();
         assert!(lost || notification == Some(store::Heard::Record(key.id())));
     }
     in_progress(store.claim(&key, &Claim { watch: true, ..claim() }));
-    let mut news = store.listen();
+    let mut listener = store.listen();
     assert_eq!(store.complete(&key, next.held, b"done", LONG), Settled::Done);
     let mut notification = None;
-    news.wait(soon(), &mut |it| notification = Some(it)).expect("news");
+    listener.wait(soon(), &mut |it| notification = Some(it)).expect("a notification");
     assert_eq!(notification, Some(store::Heard::Record(key.id())));
 }
 

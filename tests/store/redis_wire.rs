@@ -191,13 +191,14 @@ fn fragmented_notification_is_reassembled() {
         }
         fine
     });
-    let mut news = store.listen();
+    let mut listener = store.listen();
     let mut received = Vec::new();
     let mut chunk_count = 0;
     while received.len() < 2 {
         let before = received.len();
-        news.wait(Instant::now() + Duration::from_millis(1), &mut |it| received.push(it))
-            .expect("news");
+        listener
+            .wait(Instant::now() + Duration::from_millis(1), &mut |it| received.push(it))
+            .expect("a notification");
         if received.len() == before && resume.send(()).is_ok() {
             chunk_count += 1;
         }

@@ -142,7 +142,7 @@ fn purge_deletes_only_expired_records(world: &World) {
 fn purge_in_batches(world: &World) {
     let (store, other) = (world.store(), world.another());
     // Followers can still read the record, however often a purge runs.
-    eventually("an answer in time", || {
+    eventually("a read within the grace period", || {
         let (key, began) = (world.key(&unique()), Instant::now());
         let epoch = expire(store, &key, b"old");
         other.purge(100);

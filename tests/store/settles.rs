@@ -126,7 +126,7 @@ fn completion_and_cancel_are_mutually_exclusive(world: &World) {
         match *settled {
             [Settled::Done, Settled::Stale] => assert_eq!(completed(then).data(), b"done"),
             [Settled::Stale, Settled::Done] => assert!(matches!(then, Claimed::Lead(_))),
-            _ => panic!("one of them was due: {settled:?}"),
+            _ => panic!("expected one winner: {settled:?}"),
         }
     }
 }
@@ -147,7 +147,7 @@ fn completion_and_takeover_are_mutually_exclusive(world: &World) {
             [Outcome::Settle(Settled::Stale), Outcome::Claim(Claimed::Lead(grant))] => {
                 assert!(grant.taken_over);
             }
-            other => panic!("one of them was due: {other:?}"),
+            other => panic!("expected one winner: {other:?}"),
         }
     }
 }

@@ -59,8 +59,6 @@ fn retries_through_slow_tunnel_get_longer_timeouts(world: &World) {
         photo()
     };
     eventually("the work", || table.run("k", work).ok());
-    eventually_slow("the store's word that it has it", || {
-        (table.stats().in_flight == 0).then_some(())
-    });
+    eventually_slow("the stored response", || (table.stats().in_flight == 0).then_some(()));
     assert!(eventually("a replay", || table.run("k", || panic!("it ran")).ok()).value == photo());
 }

@@ -42,7 +42,7 @@ fn second_caller_waits_for_commit_and_replays() {
     assert_eq!(completed(second).data(), b"ordered");
     assert_eq!(shop.orders(), 1);
     let other = shop.store.claim(&key(), &claim(), soon()).expect("a claim");
-    assert_eq!(completed(other).status(), 201, "those who use no transaction see it too");
+    assert_eq!(completed(other).status(), 201, "it is visible outside transactions");
 }
 
 #[test]

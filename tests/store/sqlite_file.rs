@@ -23,7 +23,7 @@ pub fn connect(world: &World) -> Connection {
 
 fn connect_to(path: &str) -> Connection {
     let other = Connection::open(path).expect("a connection");
-    other.busy_timeout(MAX_WAIT).expect("patience");
+    other.busy_timeout(MAX_WAIT).expect("a busy timeout");
     other
 }
 
@@ -206,7 +206,7 @@ fn reader_sees_writes_between_its_reads() {
     let job = SqliteStore::open(&url).expect("a store");
     job.claim(&world.key("k"), &claim(), soon()).expect("a claim");
     drop(job);
-    assert!(!fs::exists(format!("{copy}-wal")).expect("a reply"), "it has ended in good order");
+    assert!(!fs::exists(format!("{copy}-wal")).expect("a reply"), "the writer has closed the file");
     assert!(read().is_some());
 }
 
@@ -490,7 +490,7 @@ fn wall_clock_jump_does_not_end_lease() {
 #[test]
 fn missed_notifications_are_reported() {
     let (world, other) = world();
-    let mut news = world.store().listen();
+    let mut listener = world.store().listen();
     let key = world.key("k");
     world.store().lead(&key, &claim());
     other.execute_batch("BEGIN").expect("a transaction");
@@ -502,7 +502,7 @@ fn missed_notifications_are_reported() {
     }
     other.execute_batch("COMMIT").expect("done");
     let mut received = Vec::new();
-    news.wait(soon(), &mut |what| received.push(what)).expect("news");
+    listener.wait(soon(), &mut |what| received.push(what)).expect("a notification");
     assert_eq!(received[0], Heard::Any);
     assert_eq!(received[1..], vec![Heard::Record(key.id()); 1024]);
 }

@@ -52,13 +52,13 @@ fn read_report(child: &mut Child) -> (String, impl BufRead + use<>) {
     let mut output = BufReader::new(child.stdout.take().expect("a pipe"));
     let mut lines = output.by_ref().lines().map(|line| line.expect("text"));
     let report = lines.find_map(|line| line.strip_prefix("report: ").map(String::from));
-    (report.expect("the process says something"), output)
+    (report.expect("a report from the child"), output)
 }
 
 /// Forks and asserts that the child succeeds. The child exits without running the parent's
 /// destructors.
 fn fork(child: impl FnOnce() -> bool) {
-    assert!(run_in_fork(child), "not as it should be in the child");
+    assert!(run_in_fork(child), "the child failed");
 }
 
 /// Runs `child` in a forked process and returns its result, or `false` if it panics.
@@ -93,13 +93,13 @@ fn forked_child_cannot_use_open_file() {
     let Some(world) = child_world() else {
         return run_in_child("forked_child_cannot_use_open_file");
     };
-    let mut news = world.store().listen();
+    let mut listener = world.store().listen();
     let key = world.key("k");
     let held = world.store().lead(&key, &claim()).held;
     let elsewhere = format!("{}.2", world.url);
     fork(|| {
         let store = &world.store().0;
-        let tells = SqliteStore::open(&world.url).expect_err("it was open").to_string();
+        let message = SqliteStore::open(&world.url).expect_err("it was open").to_string();
         let response = Response::new(200, b"");
         let refused = [
             forked(store.claim(&key, &claim(), soon())),
@@ -108,9 +108,9 @@ fn forked_child_cannot_use_open_file() {
             forked(store.read(&key, soon())),
             forked(store.purge(1, soon())),
             forked(store.listen(soon())),
-            forked(news.wait(soon(), &mut |_| ())),
+            forked(listener.wait(soon(), &mut |_| ())),
             forked(SqliteStore::open(&world.url)),
-            tells.contains("was open when the parent process forked"),
+            message.contains("was open when the parent process forked"),
         ];
         // The child can open another file, which its own child then cannot use.
         let own = SqliteStore::open(&elsewhere).expect("another file");
@@ -122,7 +122,7 @@ fn forked_child_cannot_use_open_file() {
     });
     // Dropping an inherited store in the child does not affect the parent.
     let second = SqliteStore::open(&elsewhere).expect("another file");
-    let mut inherited = Some((second.listen(soon()).expect("news"), second));
+    let mut inherited = Some((second.listen(soon()).expect("a notification"), second));
     fork(|| {
         let before = open_files();
         drop(inherited.take());
@@ -247,7 +247,7 @@ fn container_respects_the_leases_of_another() {
     if !in_container("true".as_ref()).status().is_ok_and(|status| status.success()) {
         // The test harness captures `eprintln`.
         return writeln!(std::io::stderr(), "{CASE} SKIPPED: nothing can be mounted here")
-            .expect("somebody reads");
+            .expect("stderr");
     }
     let inside = World::of(&SQLITE, world.url.clone(), b"scope".to_vec());
     inside.store().lead(&inside.key("k"), &claim());
@@ -290,7 +290,7 @@ fn bind_mounted_file_is_rejected() {
     };
     let Some(alone) = report(path(&world), &place) else {
         return writeln!(std::io::stderr(), "{CASE} SKIPPED: nothing can be mounted here")
-            .expect("somebody reads");
+            .expect("stderr");
     };
     assert!(alone.contains("mount the directory"), "{alone}");
     let whole = report(&folder, &folder).expect("what could be mounted");

@@ -32,7 +32,7 @@ fn commit_publishes_record_and_rows_together() {
     let response = Response::new(201, b"made");
     let settled = store.complete_in(&transaction, &key, held, &response, LONG);
     assert_eq!(settled, Ok(Settled::Done));
-    assert!(world.store().read(&key).is_none(), "nobody sees what isn't committed");
+    assert!(world.store().read(&key).is_none(), "an uncommitted record is invisible");
     transaction.commit().expect("a commit");
     assert_eq!(completed(world.store().claim(&key, &claim)), response);
     assert_eq!(orders(&application), 1);
@@ -127,13 +127,13 @@ fn completion_in_transaction_notifies() {
     let world = World::new(&SQLITE);
     let ((store, mut application), key) = (application(&world), world.key("k"));
     let held = world.store().lead(&key, &claim()).held;
-    let mut news = world.store().listen();
+    let mut listener = world.store().listen();
     in_progress(world.store().claim(&key, &onceflight::store::Claim { watch: true, ..claim() }));
     let response = Response::new(200, b"response");
     thread::scope(|scope| {
         let listener = scope.spawn(|| {
             let mut received = Vec::new();
-            news.wait(soon(), &mut |what| received.push(what)).expect("news");
+            listener.wait(soon(), &mut |what| received.push(what)).expect("a notification");
             assert_eq!(received, [onceflight::store::Heard::Record(key.id())]);
             completed(world.store().claim(&key, &claim()))
         });

@@ -126,7 +126,7 @@ fn call_is_one_round_trip(start: Start) {
     });
     let before = sent();
     (1..=50).for_each(round);
-    eventually_slow("the last one's count", || (sent() - before >= 100).then_some(()));
+    eventually_slow("the last message", || (sent() - before >= 100).then_some(()));
     assert_eq!(sent() - before, 100);
 }
 
