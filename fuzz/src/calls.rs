@@ -3,6 +3,7 @@
 
 #![no_main]
 
+#[allow(dead_code, reason = "the session tests use more kinds of call than this target")]
 #[path = "../../tests/session/calls.rs"]
 mod calls;
 #[path = "../../tests/session/model.rs"]
