@@ -134,7 +134,7 @@ impl<'p> Deployment<'p> {
         let mut deployment =
             Self { fixture, servers: (0..servers).map(start).collect(), links: Vec::new(), clocks };
         for _ in 0..links {
-            let (mut proxies, url) = Proxy::before_all(&deployment.url());
+            let (mut proxies, url) = Proxy::for_url(&deployment.url());
             deployment.links.push((proxies.remove(0), url));
         }
         if let [primary, replica] = &deployment.servers[..] {
@@ -175,9 +175,9 @@ impl<'p> Deployment<'p> {
 
     fn freeze(&self, time: Duration) {
         if let Some(servers) = self.servers.first() {
-            servers.order(self.server(), "freeze");
+            servers.control(self.server(), "freeze");
             thread::sleep(time);
-            servers.order(self.server(), "thaw");
+            servers.control(self.server(), "thaw");
         }
     }
 
@@ -186,19 +186,19 @@ impl<'p> Deployment<'p> {
         let server = self.server();
         match &mut self.servers[..] {
             [only] if self.fixture.store != "memcached" => {
-                only.order(server, "kill");
-                only.order(server, "start");
+                only.control(server, "kill");
+                only.control(server, "start");
             }
             [primary, replica] => {
                 // Disconnect the replica first, so that it misses the primary's last writes.
                 redis(replica, "REPLICAOF NO ONE");
                 thread::sleep(Duration::from_millis(100));
-                primary.order(server, "kill");
+                primary.control(server, "kill");
                 std::mem::swap(primary, replica);
                 for (link, _) in &self.links {
                     link.redirect_to(address(primary));
                 }
-                replica.order(server, "start");
+                replica.control(server, "start");
                 replicate(primary, replica);
             }
             _ => {} // SQLite has no server, and Memcached would lose its records.

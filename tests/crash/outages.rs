@@ -81,11 +81,11 @@ fn outage(fixture: &Fixture, servers: &Servers, down: &str, up: &str, loses_reco
         eventually("a follower", || (tables[0].stats().waiting > 0).then_some(()));
         await_more(&counters.responses, 8);
 
-        servers.order(server, down);
+        servers.control(server, down);
         await_more(&counters.failures, 5);
         // This may succeed in a cluster, if the key is on another server.
         let completed = caller::assert_timely(STORE_TIMEOUT, || lead.complete(response("held")));
-        servers.order(server, up);
+        servers.control(server, up);
 
         // Wait for more responses than the calls in flight could produce.
         await_more(&counters.responses, 20);

@@ -70,10 +70,10 @@ fn full_disk_loses_nothing(fixture: &Fixture) {
         assert_replays(&table, &done);
 
         if crashes {
-            servers.order("postgres", "kill");
+            servers.control("postgres", "kill");
         }
         fs::remove_file(&filler).unwrap();
-        servers.order("postgres", "start"); // Recovery needs free space too.
+        servers.control("postgres", "start"); // Recovery needs free space too.
         lead.complete(response(&large)).expect("space was freed");
         assert_eq!(table.begin(&during).response().data(), large);
         let first = table.begin(&large).lead();

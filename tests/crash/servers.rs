@@ -37,7 +37,7 @@ impl Servers {
 
     /// Runs `stop`, `kill`, `start`, `freeze` or `thaw` for one server, and waits until it has
     /// finished.
-    pub fn order(&self, server: &str, action: &str) {
+    pub fn control(&self, server: &str, action: &str) {
         let status = Command::new(self.dir.join(format!("{server}.{action}"))).status();
         assert!(status.expect("a script").success(), "{server}.{action}");
     }

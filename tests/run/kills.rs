@@ -81,11 +81,11 @@ fn outage_longer_than_the_lease_repeats_no_job() {
     let servers = Servers::start("redis", &[]);
     let site = Site::over(&servers.url);
     let (leader, follower) = (site.leader("a", "--lease 5s", GATED), site.follower("b", "", GATED));
-    servers.order("redis", "kill");
+    servers.control("redis", "kill");
     leader.signal(libc::SIGSTOP); // the follower must reach the store first
     follower.wait_for_stderr("the store is unavailable");
     pass(Duration::from_secs(5));
-    servers.order("redis", "start");
+    servers.control("redis", "start");
     follower.wait_for_stderr("the store is available again");
     leader.signal(libc::SIGCONT);
     site.open_gate();
@@ -99,7 +99,7 @@ fn only_local_followers_get_the_result_during_a_long_outage() {
     let site = Site::over(&servers.url);
     let leader = site.leader("a", "--lease 4s", GATED);
     let [local, remote] = ["a", "b"].map(|machine| site.follower(machine, "--lease 2s", GATED));
-    servers.order("redis", "kill");
+    servers.control("redis", "kill");
     site.open_gate();
     remote.end().assert_exit(121, "").assert_stderr("can't be read");
     leader.end().assert_exit(0, "begin 1\nend 1\n").assert_stderr("its result could not be stored");
@@ -133,8 +133,8 @@ fn random_kills_cause_no_extra_run() {
             victim.kill();
             has_led = site.read("0.err").contains("running the job on");
         } else {
-            servers.order("postgres", "kill");
-            servers.order("postgres", "start");
+            servers.control("postgres", "kill");
+            servers.control("postgres", "start");
         }
         let ended = others.map(Started::end);
         let runs = site.runs();

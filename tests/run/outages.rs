@@ -12,7 +12,7 @@ use crate::servers::Servers;
 fn first_connection_is_retried_unless_anyway_is_set() {
     let servers = Servers::start("redis", &[]);
     let site = Site::over(&servers.url);
-    servers.order("redis", "kill");
+    servers.control("redis", "kill");
     let anyway = site.run("--anyway --verbose", "echo $run");
     assert!(
         !anyway
@@ -23,7 +23,7 @@ fn first_connection_is_retried_unless_anyway_is_set() {
     );
     let command = site.start("a", "--verbose", "echo $run");
     command.wait_for_stderr("retrying");
-    servers.order("redis", "start");
+    servers.control("redis", "start");
     command.end().assert_exit(0, "2\n");
 }
 

@@ -41,12 +41,12 @@ fn rejected_claim_changes_nothing(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.checkpoint(&key, led.held, b"half"), Settled::Done);
-    let before = essence(store.read(&key));
+    let before = stable_fields(store.read(&key));
     let other = world.another();
     in_progress(other.claim(&key, &claim()));
     in_progress(other.claim(&key, &Claim { watch: true, ..claim() }));
     mismatch(&other.claim(&key, &Claim { fingerprint: Some(b"other"), ..claim() }));
-    assert_eq!(essence(store.read(&key)), before);
+    assert_eq!(stable_fields(store.read(&key)), before);
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
 }
 
@@ -82,7 +82,7 @@ fn one_concurrent_claim_leads_a_released_record(world: &World) {
 }
 
 fn assert_one_leads(stores: &[Client], key: &RecordKey, attempt: u32) {
-    let outcomes = at_once(16, |number| stores[number % 4].claim(key, &claim()));
+    let outcomes = concurrently(16, |number| stores[number % 4].claim(key, &claim()));
     let grants = outcomes.iter().filter_map(|outcome| match outcome {
         Claimed::Lead(grant) => Some(grant),
         _ => None,
@@ -98,7 +98,7 @@ fn assert_one_leads(stores: &[Client], key: &RecordKey, attempt: u32) {
 fn all_losers_get_the_winners_response(world: &World) {
     let (key, stores) = (world.key("k"), world.others(4));
     let led_by = AtomicUsize::new(0);
-    let responses = at_once(12, |number| {
+    let responses = concurrently(12, |number| {
         let store = &stores[number % 4];
         loop {
             let claim = claim();
@@ -124,7 +124,7 @@ fn leads_never_overlap_under_churn(world: &World) {
     let (key, stores) = (world.key("k"), world.others(4));
     let (leading, leads) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let last = AtomicU64::new(0);
-    at_once(8, |number| {
+    concurrently(8, |number| {
         let store = &stores[number % 4];
         while leads.load(Ordering::Relaxed) < 100 {
             let claim = claim();

@@ -44,7 +44,7 @@ fn follow(leader: &IdempotencyTable, follower: &IdempotencyTable) {
 
 fn assert_all_served(url: &str) {
     let shop = application(url);
-    at_once(16, |_| order(&shop));
+    concurrently(16, |_| order(&shop));
     // The first application stays busy, and each of the others is idle after its orders.
     let is_over = AtomicBool::new(false);
     let others = thread::scope(|scope| {
@@ -55,9 +55,9 @@ fn assert_all_served(url: &str) {
             }
         });
         let others = scope.spawn(|| {
-            at_once(6, |_| {
+            concurrently(6, |_| {
                 let other = application(url);
-                at_once(2, |_| order(&other));
+                concurrently(2, |_| order(&other));
                 other
             })
         });
@@ -66,7 +66,7 @@ fn assert_all_served(url: &str) {
         others.expect("all orders are taken")
     });
     follow(&shop, &others[0]);
-    at_once(8, |_| with_long_timeout().open(url).inspect(order).expect("a tenant's table"));
+    concurrently(8, |_| with_long_timeout().open(url).inspect(order).expect("a tenant's table"));
 }
 
 #[cfg(feature = "postgres")]
@@ -133,12 +133,12 @@ fn memcached_with_few_connections_serves_all() {
 }
 
 fn tables_of_one_url_share_their_connections(world: &World) {
-    let (proxies, url) = Proxy::before_all(&world.url);
+    let (proxies, url) = Proxy::for_url(&world.url);
     let url = format!("{url}{}max_connections=2", if url.contains('?') { '&' } else { '?' });
     let leader = application(&url);
     let mut tenants: Vec<_> =
         (0..8).map(|_| with_long_timeout().open(&url).expect("a table")).collect();
-    at_once(tenants.len(), |tenant| follow(&leader, &tenants[tenant]));
+    concurrently(tenants.len(), |tenant| follow(&leader, &tenants[tenant]));
     // Allow two connections for the leader, two for the tenants, and their listener. Unshared idle
     // ones would stay open for a minute.
     let few = std::time::Instant::now() + MAX_WAIT / 4;

@@ -39,7 +39,7 @@ pub struct ProxiedStore {
 
 impl ProxiedStore {
     pub fn to(world: &World) -> Self {
-        let (proxies, url) = Proxy::before_all(&world.url);
+        let (proxies, url) = Proxy::for_url(&world.url);
         let store = Self::store(&url);
         Self { proxies, url, store }
     }
@@ -93,7 +93,7 @@ fn every_call_to_a_frozen_server_ends(world: &World) {
 fn dropped_connection_is_replaced_before_the_deadline(world: &World) {
     let (key, line) = (world.key("k"), ProxiedStore::to(world));
     let led = line.store.lead(&key, &claim());
-    line.all(Proxy::forget);
+    line.all(Proxy::drop_connections);
     let begun = Instant::now();
     let response = Response::new(200, b"done");
     let done = line.store.0.complete(&key, led.held, &response, LONG, soon());
@@ -103,7 +103,7 @@ fn dropped_connection_is_replaced_before_the_deadline(world: &World) {
 
 /// The error may come from opening the store or from its first call.
 fn frozen_server_fails_open_or_first_call(world: &World) {
-    let (proxies, url) = Proxy::before_all(&world.url);
+    let (proxies, url) = Proxy::for_url(&world.url);
     proxies.iter().for_each(Proxy::freeze);
     let start = Instant::now();
     match store::open(&url) {
@@ -118,7 +118,7 @@ fn pool_waiters_time_out(world: &World) {
     let (key, line) = (world.key("k"), ProxiedStore::to(world));
     assert!(line.store.read(&key).is_none());
     line.all(Proxy::freeze);
-    at_once(20, |_| assert_fails_in_time(|at| line.store.0.read(&key, at)));
+    concurrently(20, |_| assert_fails_in_time(|at| line.store.0.read(&key, at)));
     line.all(Proxy::thaw);
     assert!(line.store.read(&key).is_none());
 }
@@ -217,7 +217,7 @@ fn cut_connection_is_replaced(world: &World) {
     ];
     for call in calls {
         // Concurrent calls open several connections, each of which must be replaced.
-        at_once(4, |_| drop(line.store.read(&key)));
+        concurrently(4, |_| drop(line.store.read(&key)));
         line.all(Proxy::cut);
         call();
     }

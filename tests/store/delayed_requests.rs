@@ -20,7 +20,7 @@ suite!(proxied: alone:
 /// Runs `call` while the proxy holds back its request after `skip` messages, which forces a retry
 /// on another connection. Then runs `newer`, and finally delivers the delayed request.
 fn late(line: &ProxiedStore, skip: u64, call: impl FnOnce(), newer: impl FnOnce()) {
-    line.proxies.iter().for_each(|proxy| proxy.forget_after(skip));
+    line.proxies.iter().for_each(|proxy| proxy.drop_connections_after(skip));
     call();
     newer();
     let held_up: usize = line.proxies.iter().map(Proxy::deliver).sum();

@@ -28,14 +28,14 @@ fn others() -> [Claim<'static>; 3] {
 fn mismatch_is_rejected_while_in_progress(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
-    let before = essence(store.read(&key));
+    let before = stable_fields(store.read(&key));
     for other in others() {
         mismatch(&world.another().claim(&key, &other));
         mismatch(
             &store.claim(&key, &Claim { following: Some(led.held.epoch), watch: true, ..other }),
         );
     }
-    assert_eq!(essence(store.read(&key)), before);
+    assert_eq!(stable_fields(store.read(&key)), before);
     in_progress(store.claim(&key, &claim()));
 }
 
@@ -44,12 +44,12 @@ fn mismatch_is_rejected_after_completion(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
-    let before = essence(store.read(&key));
+    let before = stable_fields(store.read(&key));
     for other in others() {
         mismatch(&world.another().claim(&key, &other));
         mismatch(&store.claim(&key, &Claim { following: Some(led.held.epoch), ..other }));
     }
-    assert_eq!(essence(store.read(&key)), before);
+    assert_eq!(stable_fields(store.read(&key)), before);
     assert_eq!(completed(store.claim(&key, &claim())).data(), b"done");
 }
 

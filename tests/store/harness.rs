@@ -365,7 +365,7 @@ pub fn claim() -> Claim<'static> {
 }
 
 /// Returns a claim with a short lease.
-pub fn brief() -> Claim<'static> {
+pub fn short_claim() -> Claim<'static> {
     Claim { lease: Some(SHORT), ..claim() }
 }
 
@@ -417,7 +417,7 @@ pub fn failed<T: std::fmt::Debug>(result: Result<T, onceflight::Error>) {
 }
 
 /// Returns the time-independent fields of a record, for comparison.
-pub fn essence(record: Option<Record>) -> impl PartialEq + std::fmt::Debug {
+pub fn stable_fields(record: Option<Record>) -> impl PartialEq + std::fmt::Debug {
     record.map(|it| {
         let leased = it.lease_left.map(|left| !left.is_zero());
         (it.state, it.fingerprint, it.epoch, it.attempt, leased, it.response, it.checkpoint)
@@ -425,7 +425,7 @@ pub fn essence(record: Option<Record>) -> impl PartialEq + std::fmt::Debug {
 }
 
 /// Runs `work` concurrently on several threads, passing each its index.
-pub fn at_once<T: Send>(threads: usize, work: impl Fn(usize) -> T + Sync) -> Vec<T> {
+pub fn concurrently<T: Send>(threads: usize, work: impl Fn(usize) -> T + Sync) -> Vec<T> {
     let results: Vec<_> = (0..threads).map(|_| Mutex::new(None)).collect();
     on_threads(threads, &|number| {
         let result = work(number);

@@ -45,7 +45,7 @@ fn concurrent_copies_of_claim_share_one_lead(world: &World) {
     let stores = world.others(4);
     for round in 0..5 {
         let (key, claim) = (world.key(&round.to_string()), claim());
-        let leads = at_once(12, |number| stores[number % 4].lead(&key, &claim));
+        let leads = concurrently(12, |number| stores[number % 4].lead(&key, &claim));
         assert!(leads.iter().all(|led| led.held == leads[0].held), "{leads:?}");
         assert!(leads.iter().all(|led| led.grant.attempt == 1), "{leads:?}");
     }
@@ -69,10 +69,10 @@ fn retried_takeover_gets_its_lead(world: &World) {
 
 fn retried_claim_leads_after_lease_expiry(world: &World) {
     let (key, store) = (world.key("k"), world.store());
-    let brief = brief();
-    let first = store.lead(&key, &brief);
+    let short_claim = short_claim();
+    let first = store.lead(&key, &short_claim);
     unknown(&store.claim_after_lease(&key, &Claim { take_over: false, ..claim() }));
-    let again = store.lead(&key, &Claim { take_over: false, ..brief });
+    let again = store.lead(&key, &Claim { take_over: false, ..short_claim });
     assert_eq!((again.held, again.grant.attempt), (first.held, 1));
 }
 
@@ -199,9 +199,9 @@ fn withdrawal_of_unknown_token_changes_nothing(world: &World) {
     store.withdraw(&key, token());
     assert!(store.read(&key).is_none());
     let led = store.lead(&key, &claim());
-    let before = essence(store.read(&key));
+    let before = stable_fields(store.read(&key));
     store.withdraw(&key, token());
-    assert_eq!(essence(store.read(&key)), before);
+    assert_eq!(stable_fields(store.read(&key)), before);
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
 }
 

@@ -46,29 +46,29 @@ fn lead_without_a_lease_is_never_taken_over(world: &World) {
 
 fn expired_lease_permits_takeover(world: &World) {
     let (key, store) = (world.key("k"), world.store());
-    let first = store.lead(&key, &brief());
+    let first = store.lead(&key, &short_claim());
     let claim = claim();
     let second = led(&claim, world.another().claim_after_lease(&key, &claim));
     assert!(second.grant.taken_over);
     assert_eq!(second.grant.attempt, 2);
     assert!(second.held.epoch > first.held.epoch);
-    assert_eq!(in_progress(store.claim(&key, &brief())).0, second.held.epoch);
+    assert_eq!(in_progress(store.claim(&key, &short_claim())).0, second.held.epoch);
 }
 
 /// No caller leads before the reported end of the lease, to a fraction of a millisecond.
 fn lease_lasts_with_zero_retention(world: &World) {
     let (store, lease) = (world.store(), Some(Duration::from_micros(5_900)));
-    let brief = || Claim { lease, keep: Some(Duration::ZERO), ..claim() };
+    let short_claim = || Claim { lease, keep: Some(Duration::ZERO), ..claim() };
     for number in 0..20 {
         let key = world.key(&number.to_string());
-        let first = store.lead(&key, &brief());
+        let first = store.lead(&key, &short_claim());
         if number % 2 == 0 {
             let _ = store.renew(&key, first.held, lease); // The renewal may lose the race.
         }
         let mut promised = Instant::now();
         loop {
             let sent_at = Instant::now();
-            match store.claim(&key, &brief()) {
+            match store.claim(&key, &short_claim()) {
                 Claimed::InProgress { lease_left, .. } => {
                     promised = promised.max(sent_at + lease_left.expect("a lease"));
                 }
@@ -91,7 +91,7 @@ fn zero_lease_differs_from_no_lease(world: &World) {
 /// Every claim gets `Unknown` until one is allowed to take over.
 fn outcome_is_unknown_without_take_over(world: &World) {
     let (key, store) = (world.key("k"), world.store());
-    let first = store.lead(&key, &brief());
+    let first = store.lead(&key, &short_claim());
     let hold = || Claim { take_over: false, ..claim() };
     unknown(&store.claim_after_lease(&key, &hold()));
     unknown(&world.another().claim_after_lease(&key, &hold()));
@@ -141,8 +141,8 @@ fn one_concurrent_takeover_succeeds(world: &World) {
     let stores = world.others(4);
     for round in 0..3 {
         let key = world.key(&format!("round {round}"));
-        let first = stores[0].lead(&key, &brief());
-        let outcomes = at_once(16, |number| {
+        let first = stores[0].lead(&key, &short_claim());
+        let outcomes = concurrently(16, |number| {
             let store = &stores[number % 4];
             eventually("a takeover", || match store.claim(&key, &claim()) {
                 Claimed::InProgress { epoch, .. } if epoch == first.held.epoch => None,
@@ -165,7 +165,7 @@ fn takeover_racing_with_renewal_has_one_winner(world: &World) {
     let (old, new) = (world.another(), world.another());
     for round in 0..10 {
         let key = world.key(&format!("round {round}"));
-        let first = old.lead(&key, &brief());
+        let first = old.lead(&key, &short_claim());
         let renewing = AtomicBool::new(true);
         let (overtaken, second) = thread::scope(|scope| {
             let renewals = scope.spawn(|| {
@@ -190,7 +190,7 @@ fn takeover_racing_with_renewal_has_one_winner(world: &World) {
 
 fn renewed_lease_does_not_expire(world: &World) {
     let (key, store) = (world.key("k"), world.store());
-    let led = store.lead(&key, &brief());
+    let led = store.lead(&key, &short_claim());
     // The renewal succeeds even if the lease has expired, because there was no takeover.
     assert_eq!(store.renew(&key, led.held, Some(LONG)), Settled::Done);
     thread::sleep(2 * SHORT);
@@ -210,7 +210,7 @@ fn renewed_lease_expires_at_its_new_end(world: &World) {
 
 fn renewal_can_end_or_remove_lease(world: &World) {
     let (key, store) = (world.key("k"), world.store());
-    let led = store.lead(&key, &brief());
+    let led = store.lead(&key, &short_claim());
     assert_eq!(store.renew(&key, led.held, None), Settled::Done);
     thread::sleep(2 * SHORT);
     assert_eq!(in_progress(world.another().claim(&key, &claim())), (led.held.epoch, None));
@@ -220,7 +220,7 @@ fn renewal_can_end_or_remove_lease(world: &World) {
 
 fn expired_lead_renews_without_takeover(world: &World) {
     let (key, store) = (world.key("k"), world.store());
-    let led = store.lead(&key, &brief());
+    let led = store.lead(&key, &short_claim());
     unknown(&store.claim_after_lease(&key, &Claim { take_over: false, ..claim() }));
     assert_eq!(store.renew(&key, led.held, Some(LONG)), Settled::Done);
     assert_eq!(in_progress(world.another().claim(&key, &claim())).0, led.held.epoch);
@@ -229,7 +229,7 @@ fn expired_lead_renews_without_takeover(world: &World) {
 
 fn expired_lead_completes_without_takeover(world: &World) {
     let (key, store) = (world.key("k"), world.store());
-    let led = store.lead(&key, &brief());
+    let led = store.lead(&key, &short_claim());
     unknown(&store.claim_after_lease(&key, &Claim { take_over: false, ..claim() }));
     assert_eq!(store.checkpoint(&key, led.held, b"late"), Settled::Done);
     assert_eq!(store.complete(&key, led.held, b"late", LONG), Settled::Done);
@@ -239,8 +239,8 @@ fn expired_lead_completes_without_takeover(world: &World) {
 /// Setting the watched flag is not a heartbeat.
 fn watching_does_not_extend_the_lease(world: &World) {
     let (key, stores) = (world.key("k"), world.others(2));
-    let _ = stores[0].lead(&key, &brief());
-    at_once(4, |number| {
+    let _ = stores[0].lead(&key, &short_claim());
+    concurrently(4, |number| {
         let hold = Claim { take_over: false, watch: true, ..claim() };
         unknown(&stores[number % 2].claim_after_lease(&key, &hold));
     });
@@ -249,7 +249,7 @@ fn watching_does_not_extend_the_lease(world: &World) {
 /// After the retention, only the epoch of a lost lead survives.
 fn lost_lead_expires_after_retention(world: &World) {
     let (key, store) = (world.key("k"), world.store());
-    let first = store.lead(&key, &Claim { keep: Some(SHORT), ..brief() });
+    let first = store.lead(&key, &Claim { keep: Some(SHORT), ..short_claim() });
     assert_eq!(store.checkpoint(&key, first.held, b"half"), Settled::Done);
     let second = eventually("the record to expire", || {
         let claim = Claim { take_over: false, ..claim() };
@@ -265,7 +265,7 @@ fn lost_lead_expires_after_retention(world: &World) {
 
 fn lost_lead_without_expiry_is_retained(world: &World) {
     let (key, store) = (world.key("k"), world.store());
-    let _ = store.lead(&key, &Claim { keep: None, ..brief() });
+    let _ = store.lead(&key, &Claim { keep: None, ..short_claim() });
     unknown(&store.claim_after_lease(&key, &Claim { take_over: false, ..claim() }));
     assert_eq!(store.record(&key).expires_in, None);
     thread::sleep(2 * SHORT);

@@ -197,7 +197,7 @@ fn read_many_and_evict_many_match_the_single_calls(world: &World) {
     let records = store.0.read_many(batch, soon()).unwrap();
     assert_eq!(records.len(), 4);
     for (key, record) in batch.iter().zip(records) {
-        assert_eq!(essence(record), essence(store.read(key)));
+        assert_eq!(stable_fields(record), stable_fields(store.read(key)));
     }
     assert_eq!(store.0.evict_many(batch, soon()).unwrap(), [true; 4]);
     assert_eq!(store.complete(&keys[2], held[2], b"late", LONG), Settled::Stale);
@@ -231,7 +231,7 @@ fn leases_are_renewed_together(world: &World) {
 /// Two threads in each of two processes list their keys in different orders, which could deadlock.
 fn overlapping_batches_execute_each_key_once(world: &World) {
     let (tables, keys, done) = ([table(world), table(world)], names(200), Mutex::new(Vec::new()));
-    at_once(4, |number| {
+    concurrently(4, |number| {
         let mut own = keys[number * 30..number * 30 + 110].to_vec();
         if number > 1 {
             own.reverse();
@@ -334,12 +334,12 @@ fn batch_completion_notifies_a_remote_watcher(world: &World) {
 
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 fn batch_claim_past_its_deadline_is_not_granted(world: &World) {
-    let (proxies, url) = crate::proxy::Proxy::before_all(&world.url);
+    let (proxies, url) = crate::proxy::Proxy::for_url(&world.url);
     let store = onceflight::store::open(&url).unwrap();
     let keys = ["a", "b", "c", "d"].map(|name| world.key(name));
     let claims = keys.each_ref().map(|key| (key, claim()));
     store.claim_many(&claims[..2], soon()).unwrap(); // the connection has all that it needs then
-    proxies[0].forget_after((world.backend.name == "mysql").into()); // which reads first
+    proxies[0].drop_connections_after((world.backend.name == "mysql").into()); // which reads first
     failed(store.claim_many(&claims[2..], Instant::now() + 4 * SHORT));
     proxies[0].deliver();
     assert!(world.store().read(&keys[2]).is_none());

@@ -219,7 +219,7 @@ fn reused_token_ignores_earlier_cached_lead() {
 fn late_settle_does_not_restart_the_lease() {
     let server = Server::start();
     let (store, other, key) = (server.store(), server.store(), key("k"));
-    let late = store.lead(&key, &brief());
+    let late = store.lead(&key, &short_claim());
     let Claimed::Lead(_) = other.claim_after_lease(&key, &claim()) else { panic!("no successor") };
     let left = || in_progress(store.claim(&key, &claim())).1.expect("a lease");
     let before = eventually("time to pass", || {
@@ -252,7 +252,7 @@ fn lease_expires_by_each_observers_clock() {
     let server = Server::start();
     let (early, key) = (server.store(), key("k"));
     let hold = || Claim { take_over: false, ..claim() };
-    let led = early.lead(&key, &brief());
+    let led = early.lead(&key, &short_claim());
     unknown(&early.claim_after_lease(&key, &hold()));
     let late = server.store();
     assert_eq!(in_progress(late.claim(&key, &hold())), (led.held.epoch, Some(SHORT)));

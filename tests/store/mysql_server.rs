@@ -89,7 +89,7 @@ fn lead(store: &MysqlStore, key: &RecordKey) -> u64 {
 #[test]
 fn new_database_can_be_opened_concurrently() {
     let database = Database::new();
-    let stores = at_once(8, |_| database.open());
+    let stores = concurrently(8, |_| database.open());
     let leads = stores.iter().filter(|store| {
         let claimed = store.claim(&key(), &claim(), soon()).expect("a claim");
         matches!(claimed, Claimed::Lead(_))
@@ -227,7 +227,7 @@ fn fences_outlive_truncation() {
         assert!(after > before, "{before} {after}");
         before = after;
         database.run("TRUNCATE onceflight_records");
-        let after = at_once(8, |number| {
+        let after = concurrently(8, |number| {
             let key = RecordKey::new("scope", format!("{round} {number}")).expect("a short scope");
             // Half of the threads use a store that knows the last fence, and half use a new one.
             if number < 4 { lead(&store, &key) } else { lead(&database.open(), &key) }
@@ -267,7 +267,7 @@ fn invalid_record_is_an_error() {
 fn killed_session_is_replaced() {
     let database = Database::new();
     let store = database.open().with_max_connections(4);
-    at_once(4, |_| store.read(&key(), soon()).expect("a reply"));
+    concurrently(4, |_| store.read(&key(), soon()).expect("a reply"));
     database.end_sessions();
     for number in 0..8 {
         lead(&store, &RecordKey::new("scope", number.to_string()).expect("a short scope"));
@@ -325,7 +325,7 @@ fn writable_replica_is_rejected(primary: &Servers, replica: &Servers) {
     connect(&primary.url).query_drop("SET GLOBAL binlog_format = 'STATEMENT'").expect("a setting");
     let error = MysqlStore::open(&primary.url).expect_err("each claim would fail");
     assert!(error.to_string().contains("set binlog_format"), "{error}");
-    primary.order("mysql", "stop");
+    primary.control("mysql", "stop");
     let error = MysqlStore::open(&both).expect_err("there is no primary");
     assert!(error.to_string().contains("is a replica"), "{error}");
     store.claim(&key(), &claim(), soon()).expect_err("there is no primary");

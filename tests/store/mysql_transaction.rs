@@ -275,7 +275,7 @@ fn uncommitted_response_is_never_replayed() {
 fn duplicates_order_once_at_every_isolation_level() {
     for level in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
         let shop = Shop::new();
-        let ordered = at_once(4, |_| {
+        let ordered = concurrently(4, |_| {
             let mut sql = shop.connect();
             sql.query_drop(format!("SET SESSION TRANSACTION ISOLATION LEVEL {level}"))
                 .expect("a level");

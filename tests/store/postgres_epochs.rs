@@ -34,7 +34,7 @@ fn epochs_increase_across_failover() {
     assert!(before > kept && store.evict(&gone, soon()).expect("a reply"));
     schema.run("ALTER SEQUENCE onceflight_epochs RESTART");
     schema.end_sessions();
-    let after = at_once(8, |number| {
+    let after = concurrently(8, |number| {
         let key = RecordKey::new("scope", number.to_string()).expect("a short scope");
         let another = schema.open();
         lead(if number < 4 { &store } else { &another }, &key)
@@ -62,7 +62,7 @@ fn epochs_increase_across_failover_with_open_connections() {
     for round in 0..2 {
         schema.run("ALTER SEQUENCE onceflight_epochs RESTART");
         // The idle store has not led any key yet.
-        let after = at_once(8, |number| {
+        let after = concurrently(8, |number| {
             lead(if number < 4 { &store } else { &idle }, format!("{round}, {number}"))
         });
         assert!(after.iter().all(|epoch| *epoch > before), "{before} {after:?}");

@@ -104,7 +104,7 @@ fn works_with_transaction_pooling() {
     let pooler = Pooler::start("transaction");
     let tables = [(); 2].map(|()| IdempotencyTable::open(&pooler.url).expect("a table"));
     let executed = AtomicUsize::new(0);
-    at_once(40, |caller| {
+    concurrently(40, |caller| {
         for round in 0..3 {
             let key = format!("{round}, {}", caller / 10);
             let run = tables[caller % 2].run(key, || {

@@ -90,7 +90,7 @@ pub fn key() -> RecordKey {
 #[test]
 fn new_schema_can_be_opened_concurrently() {
     let schema = Schema::new();
-    let stores = at_once(8, |_| schema.open());
+    let stores = concurrently(8, |_| schema.open());
     let leads = stores.iter().filter(|store| {
         let claimed = store.claim(&key(), &claim(), soon()).expect("a claim");
         matches!(claimed, Claimed::Lead(_))
@@ -135,7 +135,7 @@ fn version_1_tables_are_migrated() {
     };
     let (verdict, first) = claim_as_of_old(&key());
     assert_eq!(verdict, "granted");
-    let stores = at_once(8, |_| schema.open());
+    let stores = concurrently(8, |_| schema.open());
     let version = "SELECT version FROM onceflight_schema";
     assert_eq!(schema.connect().query_one(version, &[]).expect("a row").get::<_, i32>(0), 2);
     let claim = || Claim { fingerprint: None, ..claim() };
@@ -247,7 +247,7 @@ fn role_settings_have_no_effect() {
     let schema = Schema::new();
     let strict = "%20-cdefault_transaction_isolation%3Dserializable";
     let store = schema.try_open(strict).expect("a store");
-    let leads = at_once(8, |_| {
+    let leads = concurrently(8, |_| {
         let claimed = store.claim(&key(), &claim(), soon()).expect("a claim");
         matches!(claimed, Claimed::Lead(_))
     });
@@ -352,9 +352,9 @@ fn restored_table_gets_its_missing_objects() {
         let error =
             lead(&before, &format!("{number}, too early")).expect_err("nothing is safe yet");
         assert!(error.to_string().contains("open the store again"), "{error}");
-        let stores = at_once(4, |_| schema.open());
+        let stores = concurrently(4, |_| schema.open());
         let contested = RecordKey::new("scope", "contested").expect("short");
-        let leads = at_once(8, |thread| {
+        let leads = concurrently(8, |thread| {
             let claimed = stores[thread / 2].claim(&contested, &claim(), soon());
             matches!(claimed, Ok(Claimed::Lead(_)))
         });
@@ -528,7 +528,7 @@ fn locked_table_is_waited_for() {
 fn killed_session_is_replaced() {
     let schema = Schema::new();
     let store = schema.open().with_max_connections(4);
-    at_once(4, |_| store.read(&key(), soon()).expect("a reply"));
+    concurrently(4, |_| store.read(&key(), soon()).expect("a reply"));
     schema.end_sessions();
     for number in 0..8 {
         let key = RecordKey::new("scope", number.to_string()).expect("a short scope");
@@ -590,7 +590,7 @@ fn no_message_leaks_the_password() {
 fn many_threads_share_few_connections() {
     let schema = Schema::new();
     let store = schema.try_open("&max_connections=2").expect("a store");
-    let leads = at_once(16, |number| {
+    let leads = concurrently(16, |number| {
         let key = RecordKey::new("scope", (number % 4).to_string()).expect("a short scope");
         let claimed = store.claim(&key, &claim(), soon()).expect("a claim");
         thread::yield_now();

@@ -119,7 +119,7 @@ fn lock_timeout_ends_the_wait() {
 fn duplicates_order_once_at_every_isolation_level() {
     for level in ["read committed", "repeatable read", "serializable"] {
         let shop = Shop::new();
-        let ordered = at_once(4, |_| {
+        let ordered = concurrently(4, |_| {
             let mut sql = shop.connect();
             loop {
                 let mut tx = begin(&mut sql);

@@ -56,7 +56,7 @@ fn one_of_many_processes_leads(world: &World) {
         let stores = world.others(2);
         send_report("ready");
         std::io::stdin().read_exact(&mut [0]).expect("the signal to start");
-        let led = at_once(4, |number| {
+        let led = concurrently(4, |number| {
             let claims = (0..KEYS)
                 .map(|key| stores[number % 2].claim(&world.key(&key.to_string()), &claim()));
             claims.map(|claimed| matches!(claimed, Claimed::Lead(_))).collect::<Vec<_>>()

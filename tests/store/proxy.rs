@@ -77,7 +77,7 @@ impl Proxy {
     }
 
     /// Starts a proxy for each server of a URL, and returns them with the rewritten URL.
-    pub fn before_all(url: &str) -> (Vec<Self>, String) {
+    pub fn for_url(url: &str) -> (Vec<Self>, String) {
         let (scheme, rest) = url.split_once("://").expect("a URL");
         let (servers, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let (user, servers) =
@@ -123,13 +123,13 @@ impl Proxy {
     }
 
     /// Silently drops existing connections, as a firewall does. New connections work.
-    pub fn forget(&self) {
+    pub fn drop_connections(&self) {
         let mut inner = self.state.inner.lock().expect("the state");
         inner.dropped = inner.streams.len();
     }
 
-    /// Like `forget`, after the given number of further messages.
-    pub fn forget_after(&self, messages: u64) {
+    /// Like `drop_connections`, after the given number of further messages.
+    pub fn drop_connections_after(&self, messages: u64) {
         let mut inner = self.state.inner.lock().expect("the state");
         inner.drop_at = Some(inner.messages_sent + messages);
     }

@@ -392,7 +392,7 @@ fn completes_without_publish_permission() {
 fn full_server_accepts_heartbeats() {
     let server = Server::start(&["--maxmemory-policy", "noeviction"]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
-    let led = store.lead(&key, &brief());
+    let led = store.lead(&key, &short_claim());
     let () = server.query("CONFIG SET maxmemory 1");
     let renewed = store.0.renew(&key, led.held, Some(LONG), soon());
     assert!(matches!(renewed, Ok(Settled::Done)), "{renewed:?}");
@@ -497,19 +497,19 @@ fn replica_is_rejected() {
 fn recovers_from_freeze_and_restart() {
     let mut server = Server::start(&["--appendonly", "yes"]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
-    at_once(8, |_| drop(store.read(&key)));
+    concurrently(8, |_| drop(store.read(&key)));
     let led = store.lead(&key, &claim());
     server.freeze();
-    at_once(20, |_| {
+    concurrently(20, |_| {
         let deadline = Instant::now() + SHORT;
         failed(store.0.read(&key, deadline));
         assert!(deadline.elapsed() < MAX_WAIT / 2, "{:?} late", deadline.elapsed());
     });
     server.thaw();
     assert!(store.read(&key).is_some());
-    at_once(8, |_| drop(store.read(&key)));
+    concurrently(8, |_| drop(store.read(&key)));
     let () = server.query("CLIENT KILL TYPE normal");
-    at_once(8, |_| drop(store.read(&key)));
+    concurrently(8, |_| drop(store.read(&key)));
     server.restart();
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
     server.kill();

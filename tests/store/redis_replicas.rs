@@ -51,7 +51,7 @@ fn unconfirmed_claims_are_withdrawn_without_delay() {
     let table = eventually_slow("a table", || {
         table.clone().open(&format!("{}?replicas=1&max_connections={ORDERS}", primary.url())).ok()
     });
-    at_once(ORDERS, |order| failed(table.begin(order.to_string())));
+    concurrently(ORDERS, |order| failed(table.begin(order.to_string())));
     let store = primary.store();
     let is_free =
         |order: usize| store.read(&RecordKey::new("", order.to_string()).expect("short")).is_none();

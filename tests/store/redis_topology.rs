@@ -264,9 +264,9 @@ fn missing_cluster_database_is_reported() {
 fn open_waits_for_starting_server() {
     let port = free_port();
     let url = format!("redis://127.0.0.1:{port}");
-    let at_once = || IdempotencyTable::builder().open_timeout(Duration::ZERO);
-    assert_eq!(at_once().open(&url).expect_err("nobody is there").kind(), ErrorKind::Store);
-    let late = at_once().open_late(&url).expect("a table");
+    let no_wait = || IdempotencyTable::builder().open_timeout(Duration::ZERO);
+    assert_eq!(no_wait().open(&url).expect_err("nobody is there").kind(), ErrorKind::Store);
+    let late = no_wait().open_late(&url).expect("a table");
     assert_eq!(late.begin("k").expect_err("nobody is there").kind(), ErrorKind::Store);
 
     let waiting = thread::spawn(move || {
@@ -303,7 +303,7 @@ fn unresponsive_server_is_retried() {
         ("mysql://shop@", "/shop"),
         ("memcached://", ""),
     ];
-    at_once(all.len(), |number| {
+    concurrently(all.len(), |number| {
         let (scheme, database) = all[number];
         let listener = listen();
         let url = format!("{scheme}{}{database}", listener.local_addr().expect("its address"));

@@ -116,7 +116,7 @@ fn released_record_expires_after_keep(world: &World) {
 
 fn response_outlives_lease(world: &World) {
     let (key, store) = (world.key("k"), world.store());
-    let led = store.lead(&key, &Claim { keep: Some(Duration::ZERO), ..brief() });
+    let led = store.lead(&key, &Claim { keep: Some(Duration::ZERO), ..short_claim() });
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
     thread::sleep(2 * SHORT); // Outlast the lease and its retention.
     assert_eq!(completed(world.another().claim(&key, &claim())).data(), b"done");
@@ -155,7 +155,7 @@ fn purge_in_batches(world: &World) {
     let epochs: Vec<_> = expired.iter().map(|key| expire(store, key, b"old")).collect();
     let (live, leased, kept) = (world.key("live"), world.key("leased"), world.key("kept"));
     let _ = store.lead(&live, &Claim { lease: None, ..claim() });
-    let lost = store.lead(&leased, &Claim { keep: None, ..brief() });
+    let lost = store.lead(&leased, &Claim { keep: None, ..short_claim() });
     let done = store.lead(&kept, &claim());
     assert_eq!(store.complete(&kept, done.held, b"done", LONG), Settled::Done);
 

@@ -50,7 +50,7 @@ fn first_completion_wins(world: &World) {
 /// Sends every operation of a lead, and asserts that each returns `Stale`.
 #[track_caller]
 fn assert_all_stale(store: &Client, key: &RecordKey, held: Held) {
-    let before = essence(store.read(key));
+    let before = stable_fields(store.read(key));
     assert_eq!(store.renew(key, held, Some(LONG)), Settled::Stale);
     assert_eq!(store.renew(key, held, None), Settled::Stale);
     assert_eq!(store.checkpoint(key, held, b"stale"), Settled::Stale);
@@ -58,7 +58,7 @@ fn assert_all_stale(store: &Client, key: &RecordKey, held: Held) {
     assert_eq!(store.release(key, held, Release::Abandon), Settled::Stale);
     assert_eq!(store.release(key, held, CANCEL), Settled::Stale);
     assert_eq!(store.release(key, held, CANCEL_FOR_SUCCESSOR), Settled::Stale);
-    assert_eq!(essence(store.read(key)), before);
+    assert_eq!(stable_fields(store.read(key)), before);
 }
 
 fn only_token_and_epoch_together_settle(world: &World) {
@@ -74,7 +74,7 @@ fn only_token_and_epoch_together_settle(world: &World) {
 /// A superseded leader never overwrites its successor's record.
 fn taken_over_lead_changes_nothing(world: &World) {
     let (key, old, new) = (world.key("k"), world.store(), world.another());
-    let first = old.lead(&key, &brief());
+    let first = old.lead(&key, &short_claim());
     assert_eq!(old.checkpoint(&key, first.held, b"first"), Settled::Done);
     let claim = claim();
     let second = led(&claim, new.claim_after_lease(&key, &claim));
@@ -90,13 +90,13 @@ fn completed_record_is_not_released(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
-    let before = essence(store.read(&key));
+    let before = stable_fields(store.read(&key));
     for release in [CANCEL, CANCEL_FOR_SUCCESSOR, Release::Abandon] {
         assert_eq!(store.release(&key, led.held, release), Settled::Stale);
     }
     assert_eq!(store.renew(&key, led.held, Some(LONG)), Settled::Stale);
     assert_eq!(store.checkpoint(&key, led.held, b"late"), Settled::Stale);
-    assert_eq!(essence(store.read(&key)), before);
+    assert_eq!(stable_fields(store.read(&key)), before);
 }
 
 fn released_record_is_not_completed(world: &World) {
@@ -118,7 +118,7 @@ fn completion_and_cancel_are_mutually_exclusive(world: &World) {
         let (key, release) =
             (world.key(&round.to_string()), [CANCEL, CANCEL_FOR_SUCCESSOR][round % 2]);
         let held = stores[0].lead(&key, &claim()).held;
-        let settled = at_once(2, |number| match number {
+        let settled = concurrently(2, |number| match number {
             0 => stores[0].complete(&key, held, b"done", LONG),
             _ => stores[1].release(&key, held, release),
         });
@@ -136,7 +136,7 @@ fn completion_and_takeover_are_mutually_exclusive(world: &World) {
     for round in 0..50 {
         let key = world.key(&round.to_string());
         let held = stores[0].lead(&key, &Claim { lease: Some(Duration::ZERO), ..claim() }).held;
-        let did = at_once(2, |number| match number {
+        let did = concurrently(2, |number| match number {
             0 => Outcome::Settle(stores[0].complete(&key, held, b"done", LONG)),
             _ => Outcome::Claim(stores[1].claim(&key, &claim())),
         });
@@ -165,7 +165,7 @@ fn abandoned_lead_settles_nothing(world: &World) {
     let held = store.lead(&key, &old).held;
     assert_eq!(store.checkpoint(&key, held, b"half"), Settled::Done);
     assert_eq!(store.release(&key, held, Release::Abandon), Settled::Done);
-    let before = essence(store.read(&key));
+    let before = stable_fields(store.read(&key));
     for store in [store.clone(), world.another()] {
         assert_eq!(store.renew(&key, held, Some(LONG)), Settled::Stale);
         assert_eq!(store.renew(&key, held, None), Settled::Stale);
@@ -174,7 +174,7 @@ fn abandoned_lead_settles_nothing(world: &World) {
         // The record is already released, so the call succeeds.
         assert_eq!(store.release(&key, held, CANCEL), Settled::Done);
         assert!(matches!(store.claim(&key, &Claim { take_over: false, ..old }), Claimed::Unknown));
-        assert_eq!(essence(store.read(&key)), before);
+        assert_eq!(stable_fields(store.read(&key)), before);
     }
     assert_eq!(store.lead(&key, &old).grant.attempt, 2);
 }

@@ -50,7 +50,7 @@ fn stalled_transfer_ends_the_call(world: &World) {
 
 /// The sender cannot observe the progress of this transfer.
 fn retries_through_slow_tunnel_get_longer_timeouts(world: &World) {
-    let (proxies, url) = Proxy::before_all(&world.url);
+    let (proxies, url) = Proxy::for_url(&world.url);
     let table =
         IdempotencyTable::builder().scope(&world.scope).store_timeout(Duration::from_secs(1));
     let table = eventually("a table", || table.clone().open(&url).ok());

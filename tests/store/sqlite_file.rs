@@ -299,7 +299,7 @@ fn tables_without_version_row_are_usable() {
         .execute_batch("DELETE FROM onceflight_meta; DROP TRIGGER onceflight_settled")
         .expect("done");
     let error = SqliteStore::open(&format!("sqlite:{copy}")).expect_err("an error was due");
-    assert!(error.to_string().contains("something is missing"), "{error}");
+    assert!(error.to_string().contains("are incomplete"), "{error}");
 }
 
 /// The expiry index of version 1 included in-progress records.
@@ -569,7 +569,7 @@ fn foreign_transaction_blocks_no_call_past_its_deadline() {
     other.execute_batch("BEGIN IMMEDIATE").expect("the lock");
     let store = &world.store().0;
     let at = || std::time::Instant::now() + SHORT;
-    let waits = at_once(8, |number| {
+    let waits = concurrently(8, |number| {
         let start = std::time::Instant::now();
         failed(store.claim(&world.key(&format!("new{number}")), &claim(), at()));
         start.elapsed()

@@ -70,7 +70,7 @@ fn second_caller_waits_and_replays() {
     let (store, application) = application(&world);
     for round in 0..5 {
         let key = world.key(&format!("k{round}"));
-        let leads = at_once(6, |_| {
+        let leads = concurrently(6, |_| {
             let mut connection = connect(&world);
             let transaction = connection
                 .transaction_with_behavior(TransactionBehavior::Immediate)

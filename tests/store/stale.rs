@@ -97,8 +97,8 @@ fn stale_response_survives_every_kind_of_failed_refresh(world: &World) {
 }
 
 fn stale_response_expires(world: &World) {
-    let (table, brief) = (process(world), Duration::from_millis(50));
-    table.request("k").ttl(brief).stale_for(brief).run(|| number(1)).unwrap();
+    let (table, short) = (process(world), Duration::from_millis(50));
+    table.request("k").ttl(short).stale_for(short).run(|| number(1)).unwrap();
     let refresh = lead(table.begin("k"));
     until("the copy ends", || waits(table.begin_timeout("k", Duration::ZERO)));
     thread::scope(|scope| {
@@ -192,7 +192,7 @@ fn stale_response_requires_staleness_and_the_same_fingerprint(world: &World) {
 fn one_of_many_callers_refreshes_and_none_waits(world: &World) {
     let tables = [process(world), process(world)];
     tables[0].run("k", || number(1)).unwrap();
-    let gates = at_once(8, |caller| {
+    let gates = concurrently(8, |caller| {
         let (go, gate) = channel();
         let work = move || number(gate.recv().unwrap());
         let outcome = tables[caller % 2].request("k").ttl(2 * LONG).run_detached(work).unwrap();

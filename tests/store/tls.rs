@@ -110,7 +110,7 @@ fn call_is_one_round_trip(start: Start) {
     let ours = Authority::new();
     let server = start(&ours.issue("IP:127.0.0.1"), None);
     let url = format!("{}?sslrootcert={}", server.secure, ours.certificate().display());
-    let (proxies, url) = Proxy::before_all(&url);
+    let (proxies, url) = Proxy::for_url(&url);
     let store = Client(store::open(&url).expect("a store"));
     let round = |number: u32| {
         let key = RecordKey::new("s", number.to_string()).expect("short");
