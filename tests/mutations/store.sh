@@ -262,6 +262,10 @@ broken stale-after-forget store stale::sqlite::forget_discards_the_stale_respons
     's/if epoch == write\.lead\.held\.epoch/if epoch >= write.lead.held.epoch/'
 broken model-stale-after-forget model tables_over_memory_store_conform src/idempotency/stale/copies.rs \
     's/if epoch == write\.lead\.held\.epoch/if epoch >= write.lead.held.epoch/'
+broken late-completion-leaves-the-copy idempotency refresh::completion_that_is_retried_after_its_ttl_supersedes_the_stale_copy \
+    src/idempotency/stale.rs 's/lead\.cached_until\?/lead.cached_until.filter(|at| !clock::passed(*at))?/'
+broken forgotten-copy-is-restored idempotency refresh::oversized_refresh_does_not_restore_a_forgotten_copy \
+    src/idempotency/leases/driver/invalidate.rs 's/if had_copy \{/if false {/'
 broken model-stale-for-nobody model in_memory_table_conforms src/table/flight.rs \
     's/Self::Stale => others_lead/Self::Stale => others_lead \&\& false/'
 broken busy-batch-is-offered-the-permit idempotency refresh::free_key_does_not_wait_for_busy_batches src/idempotency/claim/attempt/batch.rs \
