@@ -460,7 +460,7 @@ fn hung_store_fails_all_queued_callers_together() {
 
 /// The panic reaches the task, as it would reach a thread that called the store directly.
 #[test]
-#[should_panic(expected = "told to panic")]
+#[should_panic(expected = "injected panic")]
 fn store_panic_propagates_to_the_task() {
     let (table, store) = keys();
     run(async {
