@@ -347,7 +347,7 @@ fn connect(path: &Path) -> Result<Connection, SqliteFault> {
     // A commit must be durable before its result is returned.
     connection.pragma_update(None, "synchronous", "FULL")?;
     connection.pragma_update(None, "fullfsync", true)?; // see store/sqlite/connection.rs
-    let until = sqlite::moment(Instant::now() + BUSY_TIMEOUT);
+    let until = sqlite::to_timestamp(Instant::now() + BUSY_TIMEOUT);
     sqlite::use_wal(&connection, path, |tries| sqlite::wait(tries, until))?;
     Ok(connection)
 }

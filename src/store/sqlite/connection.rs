@@ -74,7 +74,7 @@ impl Db {
         let (connection, is_immutable) =
             connection.map_err(|error| SqliteFault::Sqlite(error).at(&info.path))?;
         let connection = ForkSafeConnection::new(connection, info.generation);
-        let busy_deadline = Arc::new(AtomicU64::new(moment(deadline)));
+        let busy_deadline = Arc::new(AtomicU64::new(to_timestamp(deadline)));
         let mut db = Self {
             connection,
             is_immutable,
@@ -116,7 +116,7 @@ impl Db {
     }
 
     fn set_busy_deadline(&self, deadline: Instant) {
-        self.busy_deadline.store(moment(deadline), Ordering::Relaxed);
+        self.busy_deadline.store(to_timestamp(deadline), Ordering::Relaxed);
     }
 
     /// Runs `act` outside a transaction, so each statement sees its own snapshot.
@@ -298,7 +298,8 @@ impl FileInfo {
     }
 }
 
-pub(crate) fn moment(deadline: Instant) -> Timestamp {
+/// Converts a deadline to a timestamp on the crate's own clock.
+pub(crate) fn to_timestamp(deadline: Instant) -> Timestamp {
     clock::after(clock::span(deadline.saturating_duration_since(Instant::now())))
 }
 

@@ -38,7 +38,7 @@ pub(super) fn read(
     keys: &[&RecordKey],
     deadline: Instant,
 ) -> Result<Vec<Option<Record>>, Error> {
-    store.read(deadline, |verbs| keys.iter().map(|key| verbs.read(key)).collect())
+    store.read(deadline, |ops| keys.iter().map(|key| ops.read(key)).collect())
 }
 
 pub(super) fn evict(
@@ -47,9 +47,7 @@ pub(super) fn evict(
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
     let keys: Vec<_> = keys.iter().map(|key| (*key).clone()).collect();
-    store.write(deadline, move |verbs| {
-        keys.iter().map(|key| verbs.evict(key).map(|_| true)).collect()
-    })
+    store.write(deadline, move |ops| keys.iter().map(|key| ops.evict(key).map(|_| true)).collect())
 }
 
 pub(super) fn renew(

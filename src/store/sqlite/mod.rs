@@ -93,7 +93,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Transaction, TransactionState};
 
-pub(crate) use connection::{ForkSafeConnection, moment, use_wal, wait};
+pub(crate) use connection::{ForkSafeConnection, to_timestamp, use_wal, wait};
 pub(crate) use fault::{FLAGS, SqliteFault};
 pub(crate) use registry::{InsideSqlite, Registration, list};
 #[cfg(feature = "capi-core")]

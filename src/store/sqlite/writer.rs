@@ -14,7 +14,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::connection::{Db, moment};
+use super::connection::{Db, to_timestamp};
 use super::fault::SqliteFault;
 use super::group_commit::{Batch, CommitGuard, CommitQueue, Waited};
 use super::query::RecordOps;
@@ -76,7 +76,7 @@ impl Writer {
         }
         let pending = Arc::new(Pending { act, done: Mutex::new(None) });
         let change = Arc::clone(&pending) as Arc<dyn Change>;
-        match self.queue.wait(change, moment(deadline)) {
+        match self.queue.wait(change, to_timestamp(deadline)) {
             Waited::Writer(guard) => {
                 self.commit_batch(&guard, queued_at, deadline, |ops| (pending.act)(ops))
             }
