@@ -203,8 +203,8 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
     /// leader.
     ///
     /// The token increases with each leader of a key, for the lifetime of the process. Call this
-    /// method before starting the work: a leader that has already been superseded gets 1, which is
-    /// lower than any other token.
+    /// method before starting the work: a leader that has already been superseded, or whose key has
+    /// been forgotten or overwritten, gets 1, which is lower than any other token.
     pub fn fence(&self) -> u64 {
         if self.table.is_forked() { 1 } else { self.table.fence(self.parts.id) }
     }
