@@ -16,7 +16,8 @@ pub(crate) enum HttpCall {
     JsonRpc,
 }
 
-/// Maximum length of a call without its files. Longer bodies aren't parsed.
+/// Maximum length of a call's JSON text, which excludes any uploaded files. Longer bodies aren't
+/// parsed.
 const MAX_CALL_LEN: usize = 1 << 20;
 
 /// The tokens that can start a GraphQL document.
@@ -46,8 +47,8 @@ impl HttpCall {
         if is_declared { Self::GraphQl } else { self }
     }
 
-    /// Returns the HTTP status that is equivalent to a 200 response with this body. In a batch, a
-    /// call that was executed takes precedence.
+    /// Returns the HTTP status that is equivalent to a 200 response with this body. A batch counts
+    /// as 200 if any of its calls does, and otherwise gets the highest status of its calls.
     pub fn effective_status(self, body: &[u8]) -> StatusCode {
         let (marker, classify): (&[u8], fn(&Value) -> u16) = match self {
             Self::Plain => return StatusCode::OK,
@@ -83,14 +84,14 @@ fn is_graphql(call: &Value) -> bool {
     is_stored || has_hash(call) || call["query"].as_str().is_some_and(is_document)
 }
 
-/// Returns whether a call is an automatic persisted query. Its client first sends only the hash,
-/// and adds the text if the server requests it.
+/// Returns whether a call is an automatic persisted query. The client of such a query first sends
+/// only the query's hash, and adds the query's text if the server requests it.
 fn has_hash(call: &Value) -> bool {
     call["extensions"]["persistedQuery"]["sha256Hash"].is_string()
 }
 
-/// Returns the depth of the member `query` if all calls in a JSON text carry its hash. The member
-/// is then redundant in the payload.
+/// Returns the nesting depth of the member `query` if every call in a JSON text carries the hash of
+/// its query. The hash then identifies the query, so the fingerprint can ignore that member.
 pub(super) fn depth_of_hashed_query(text: &[u8]) -> Option<usize> {
     let parsed = has(text, b"\"persistedQuery\"").then(|| parse(text))??;
     calls(&parsed).all(has_hash).then(|| 1 + usize::from(parsed.is_array()))
@@ -108,8 +109,8 @@ fn graphql(response: &Value) -> u16 {
     match response.get("data") {
         _ if errors.is_empty() => 200,
         Some(Value::Object(fields)) if fields.iter().any(is_result) => 200,
-        // The call was rejected before execution. Other APIs also return `errors`, but beside their
-        // results.
+        // A response with nothing but errors means that the call was rejected before execution.
+        // APIs other than GraphQL also return `errors`, but together with their results.
         None if is_only_errors(response, errors) => 400,
         None => 200,
         Some(_) if errors.iter().all(requests_query_text) => 400,
@@ -126,8 +127,8 @@ fn is_only_errors(response: &Value, errors: &[Value]) -> bool {
         && errors.iter().all(Value::is_object)
 }
 
-/// Returns whether an error requests the text of a persisted query. Some servers send it with
-/// `"data": null`, although they have executed nothing.
+/// Returns whether an error requests the text of a persisted query. Some servers send such an error
+/// with `"data": null`, although they have executed nothing.
 fn requests_query_text(error: &Value) -> bool {
     let starts_with = |value: &Value, start| value.as_str().is_some_and(|it| it.starts_with(start));
     starts_with(&error["message"], "PersistedQueryNot")
@@ -138,7 +139,7 @@ fn json_rpc(response: &Value) -> u16 {
     match response.get("error").filter(|error| !error.is_null()) {
         None => 200,
         Some(error) => match error["code"].as_i64() {
-            // These are a parse error, an invalid request, an unknown method and invalid
+            // These codes mean a parse error, an invalid request, an unknown method and invalid
             // parameters.
             Some(-32700 | -32602..=-32600) => 400,
             _ => 500,

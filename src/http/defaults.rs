@@ -6,20 +6,22 @@ use std::time::Duration;
 /// The defaults of one kind of server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Defaults {
-    /// How long a request waits for another one with its key.
+    /// How long a request waits for an earlier request with the same key.
     pub wait: Duration,
     /// How long a response is stored.
     pub keep: Duration,
     /// The `Retry-After` of a rejection.
     pub retry_after: Duration,
-    /// How long a stream is read after its client has disconnected. Some streams never end.
+    /// How long a stream is read after its client has disconnected. The limit is needed because
+    /// some streams never end.
     pub finish_within: Duration,
 }
 
 const DAY: u64 = 24 * 3600;
 
 impl Defaults {
-    /// The defaults of the middlewares and layers. The TTL is that of any store-backed table.
+    /// The defaults of the middlewares and layers. Their TTL equals the default TTL of a
+    /// store-backed table.
     pub const MIDDLEWARE: Self = Self {
         wait: Duration::from_secs(10),
         keep: Duration::from_secs(DAY),
@@ -31,8 +33,8 @@ impl Defaults {
     #[cfg_attr(not(feature = "tower"), allow(dead_code))]
     pub const PROXY: Self = Self { wait: Duration::from_secs(30), ..Self::MIDDLEWARE };
 
-    /// The defaults of `@once`. Its keys are in forms, which people resubmit from their browser
-    /// history weeks later.
+    /// The defaults of the Python decorator `@once`. The TTL is long because these keys are in
+    /// forms, which people may resubmit from their browser history weeks later.
     #[cfg_attr(not(feature = "capi"), allow(dead_code))]
     pub const VIEW: Self = Self { keep: Duration::from_secs(30 * DAY), ..Self::MIDDLEWARE };
 

@@ -3,17 +3,18 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
-/// An application sets this header to decide its key's settlement, and a server sets it to inform a
-/// proxy in front. Other clients never receive it.
+/// The header that says whether a request was executed, and so how its key is settled. An
+/// application sets it to inform this library, and this library sets it to inform an `onceflight`
+/// proxy in front of the server. No other client receives the header.
 pub(crate) const KEEP: &str = "onceflight-keep";
 
 /// The value of [`KEEP`] that means: the response isn't stored, and the request may be repeated.
 pub(crate) const NO: HeaderValue = HeaderValue::from_static("no");
 
-/// The proxy sends this header with each execution of a key.
+/// The header that the `onceflight` proxy adds when it forwards a request with a key.
 pub(crate) const ATTEMPT: &str = "onceflight-attempt";
 
-/// Marks a replay.
+/// The header that marks a response as a replay.
 pub(super) const REPLAYED: &str = "Idempotent-Replayed";
 
 /// A header's name and value.
@@ -99,7 +100,7 @@ pub(super) const fn status(code: u16) -> StatusCode {
 mod tests {
     use super::*;
 
-    /// A stricter check would lose headers in a replay.
+    /// If `is_field` were stricter than the `http` crate, a valid response couldn't be replayed.
     #[test]
     fn field_validation_matches_the_http_crate() {
         for byte in 0..=u8::MAX {

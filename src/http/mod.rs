@@ -1,16 +1,17 @@
 //! `Idempotency-Key` for HTTP servers, using the types of the `http` crate.
 //!
-//! A client that got no response repeats its request with the same key. It gets the response to the
-//! first request from the store of an [`IdempotencyTable`](crate::IdempotencyTable), so the work
-//! runs once. The header follows the IETF draft (draft-ietf-httpapi-idempotency-key-header).
-//! Rejections are problem documents (RFC 9457), which [`Problem`] lists.
+//! A client that got no response repeats its request with the same key. The server replays the
+//! first request's response from the store of an [`IdempotencyTable`](crate::IdempotencyTable), so
+//! the work runs once. The header follows the IETF draft
+//! (draft-ietf-httpapi-idempotency-key-header). Rejections are problem documents (RFC 9457), which
+//! [`Problem`] lists.
 //!
 //! The response decides what a retry gets:
 //!
 //! | the response | the key |
 //! |-|-|
 //! | shows that the request was executed | replays the response |
-//! | shows that nothing happened: by [`Keep::usual`], or as any 4xx or 503 with `Retry-After` | is released |
+//! | shows that nothing happened: [`Keep::usual`] says so, or it is a 4xx or 503 with `Retry-After` | is released |
 //! | leaves the outcome unknown: any other 5xx or 408, or a panic | is executed again as the next attempt, or is blocked ([`OnLeaseExpired::Hold`](crate::OnLeaseExpired)) |
 //! | has the header `Onceflight-Keep`: `yes`, `no`, `unknown`, or a duration such as `24h` | follows the header |
 //!
@@ -18,8 +19,8 @@
 
 // # Structure
 //
-// A request takes these steps, each in its own folder. They are methods of `Rules`, the server's
-// options. They do no I/O, and don't depend on later steps.
+// A request takes these steps, each in its own folder. The steps are methods of `Rules`, which
+// holds the server's options. No step does I/O or depends on a later step.
 //
 // | step | folder | purpose | result |
 // |-|-|-|-|
@@ -29,7 +30,7 @@
 // | 4 | `outcome/` | classifies the application's response, and settles the key | `Verdict`, then `Settlement` |
 //
 // After step 2, the table claims the record and calls `hook/`. A leader continues with step 4, and
-// any other request with step 3. Three front ends take the steps and do the I/O: `server/`
+// any other request with step 3. Three front ends call these steps and do the I/O: `server/`
 // ([`Idempotency`]), `crate::layers` and `crate::ffi`. Start at `handle` in `server/mod.rs`.
 //
 // | term | meaning |
@@ -38,7 +39,7 @@
 // | principal | The bytes that identify the caller, by default `Authorization`. They are part of a record's name unless the key is unique. |
 // | client | A browser, identified by its cookies. `Set-Cookie` is replayed only to the same client, except with `old_names`. |
 // | unique key | A random key, such as a UUID. It names its operation without the principal. |
-// | fallback | A name or fingerprint that a record may have from an earlier release or an earlier cookie. |
+// | fallback | Another name or fingerprint that a record may have, because an earlier release stored it or the caller's cookies have changed. |
 // | in doubt | The request may have been executed: `Keep::MayHaveHappened`. |
 // | proxy | `onceflight proxy`. The server behind it reports each key's settlement in `Onceflight-Keep`. |
 //

@@ -53,8 +53,8 @@ pub enum Problem {
     InProgress,
     /// An earlier request with the key may have been executed.
     OutcomeUnknown,
-    /// The request was executed, but its response isn't stored: it was too large or truncated, or
-    /// an operator settled the request or dropped the response.
+    /// The request was executed, but its response isn't stored: the response was too large or
+    /// truncated, or an operator settled the request or dropped the response.
     ResponseNotKept(StatusCode),
     /// The body exceeds the limit for requests with a key.
     RequestTooLarge {
@@ -75,15 +75,15 @@ pub enum Problem {
     /// The transaction's commit failed, or its acknowledgement was lost.
     CommitFailed,
     /// The handler failed, and reported that nothing happened. This is for servers whose handlers
-    /// can report that without a response.
+    /// can make such a report without returning a response.
     NothingHappened,
     /// The stored response can't be read.
     RecordCorrupt,
     /// The request was accepted, but its execution ended without a complete response. The client
     /// gets this status.
     NoResponse(StatusCode),
-    /// A request with this unique key was executed, and its caller can't be confirmed to be this
-    /// one.
+    /// A request with this unique key was executed, but the server can't confirm that the current
+    /// caller sent it. The response is therefore withheld.
     CarriedOut,
 }
 
@@ -100,8 +100,8 @@ const UNAVAILABLE: u8 = 14;
 const DATA_LOSS: u8 = 15;
 
 impl Problem {
-    /// Returns the problem that a client gets for an error of the table. The error's message is for
-    /// the operator.
+    /// Returns the problem that a client gets for an error of the table. The problem omits the
+    /// error's message, which is meant for the operator.
     pub fn of(error: &Error) -> Self {
         match error.kind() {
             ErrorKind::Mismatch => Self::KeyReused,
@@ -109,7 +109,8 @@ impl Problem {
                 Self::InProgress
             }
             ErrorKind::Unknown => Self::OutcomeUnknown,
-            // Only other users of the table cause this error, because HTTP records use `NOT_KEPT`.
+            // This error occurs only if code other than this module wrote the record. This module
+            // stores the data `NOT_KEPT` for a response that is too large.
             ErrorKind::NotKept => {
                 Self::ResponseNotKept(error.status().and_then(valid_status).unwrap_or_default())
             }

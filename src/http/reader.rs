@@ -1,8 +1,9 @@
 //! Decides which caller may read the response to a unique key.
 //!
-//! The record's fingerprint is that of the payload, followed by a [`ReaderMark`]. If a leader's
-//! mark differs from the record's, the leader *seals* its response and its checkpoint by prefixing
-//! them with its own mark. `hook/unique.rs` lists the result for each caller.
+//! The record's fingerprint consists of the payload's fingerprint and a [`ReaderMark`], which
+//! identifies the caller that may read the response. A later leader of the record may have another
+//! mark. That leader *seals* its response and its checkpoint by prefixing them with its own mark.
+//! `hook/unique.rs` lists the result for each caller.
 
 use crate::store::Response;
 
@@ -22,7 +23,7 @@ pub(crate) type ReaderMark = [u8; 17];
 pub(crate) enum ReaderMatch {
     /// The reader is this caller, so the payload differs.
     Same,
-    /// Both are verified users, and they differ.
+    /// The caller and the reader are two different verified users.
     AnotherUser,
     /// The credentials differ, but may belong to the same person.
     Unsure { is_same_payload: bool },
@@ -59,7 +60,8 @@ pub(crate) fn carried_out() -> Response {
     Response::new(409, &[SEALED, &[0]].concat())
 }
 
-/// Returns the mark and the original response, if it is sealed.
+/// Splits a sealed response into its mark and the original response. Returns `None` if the response
+/// isn't sealed.
 pub(crate) fn unseal(sealed: &Response) -> Option<(&[u8], Response)> {
     let (mark, data) = open(sealed.data())?;
     (!data.is_empty()).then(|| (mark, Response::new(sealed.status(), data)))
@@ -70,7 +72,8 @@ pub(super) fn seal(mark: &[u8], data: &[u8]) -> Vec<u8> {
         .concat()
 }
 
-/// Returns the mark and the data, if they are sealed.
+/// Splits sealed bytes into their mark and the original data. Returns `None` if the bytes aren't
+/// sealed.
 pub(super) fn open(sealed: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = sealed.strip_prefix(SEALED)?.split_first()?;
     rest.split_at_checked(usize::from(*len))

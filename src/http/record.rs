@@ -1,9 +1,9 @@
-//! The stored format of a response. Its status is the record's status, and its headers and body are
-//! the record's data.
+//! The stored format of a response. The response's status is stored as the record's status. Its
+//! headers and body are the record's data.
 //!
 //! | bytes | content |
 //! |-|-|
-//! | 1 | the format: 1; 0 if the response was too large or truncated, and nothing follows; 2 if it is sealed for another reader |
+//! | 1 | the format: normally 1. It is 0, and nothing follows, if the response was too large or truncated. It is 2 if the response is sealed (see `reader.rs`) |
 //! | 2 | the number of headers |
 //! | 2, n, 4, n | for each header: the name's length, the name, the value's length, the value |
 //! | the rest | the body |
@@ -38,7 +38,8 @@ pub(crate) fn write<'f>(fields: impl IntoIterator<Item = HeaderField<'f>>, body:
     let mut count: u16 = 0;
     for (name, value) in fields {
         let lengths = (u16::try_from(name.len()), u32::try_from(value.len()), count.checked_add(1));
-        // The limits of the `http` crate are lower, so this never skips one of its headers.
+        // A header that exceeds the format's limits is skipped. That never happens to a header from
+        // the `http` crate, whose limits are lower.
         let (Ok(name_len), Ok(value_len), Some(next)) = lengths else { continue };
         count = next;
         data.extend_from_slice(&name_len.to_le_bytes());
@@ -59,7 +60,8 @@ pub(crate) struct Stored<'a> {
 }
 
 impl Stored<'_> {
-    /// Returns whether the record stands for an unknown outcome. No other record has this header.
+    /// Returns whether the record stands for an unknown outcome. Only such a record contains the
+    /// header `Onceflight-Keep`.
     pub fn is_undecided(&self) -> bool {
         find(&self.fields, KEEP).is_some()
     }

@@ -28,7 +28,8 @@ pub enum Requirement {
     Required,
 }
 
-/// Whether a response's request was executed, which decides how its key is settled.
+/// Whether a request was executed, as far as its response shows. This decides how the request's key
+/// is settled.
 ///
 /// ```
 /// use http::StatusCode;
@@ -50,7 +51,8 @@ pub enum Keep {
 }
 
 impl Requirement {
-    /// POST and PATCH must have a key. PUT and DELETE may have one. Other methods ignore it.
+    /// POST and PATCH must have a key. PUT and DELETE may have one. For other methods, a key is
+    /// ignored.
     pub fn usual(method: &Method) -> Self {
         match *method {
             Method::POST | Method::PATCH => Self::Required,
@@ -73,9 +75,9 @@ impl Keep {
         }
     }
 
-    /// Returns whether gateways use this status when they got no response: 408, 502, 503, 504, and
-    /// the nonstandard statuses from 520. The server behind the gateway may have executed the
-    /// request, or may still be executing it.
+    /// Returns whether gateways use this status when they got no response from the server behind
+    /// them: 408, 502, 503, 504, and the nonstandard statuses from 520. The server behind the
+    /// gateway may have executed the request, or may still be executing it.
     ///
     /// ```
     /// use http::StatusCode;
@@ -105,7 +107,7 @@ pub(crate) struct Rules {
     /// Whether `require` was set explicitly, in which case it also applies to gRPC calls.
     pub requires_calls: bool,
     pub principal: Box<Principal>,
-    /// The principal as the first release computed it, if that differs.
+    /// The first release's function for the principal, if it differs from `principal`.
     pub legacy_principal: Option<Box<Principal>>,
     /// Whether the server has verified the principal.
     pub is_verified: bool,
@@ -113,9 +115,11 @@ pub(crate) struct Rules {
     pub anonymous_principal: Vec<u8>,
     /// Whether all keys are random, so that each names its operation.
     pub unique_keys: bool,
-    /// `None` compares the canonical form of the body.
+    /// A function that extracts the payload to compare. With `None`, the canonical form of the body
+    /// is compared.
     pub payload: Option<Box<Payload>>,
-    /// Form fields and JSON members that are ignored, in addition to the usual tokens.
+    /// Form fields and JSON members that are ignored, in addition to the built-in CSRF and CAPTCHA
+    /// tokens.
     pub ignored_fields: Vec<String>,
     pub keep: Box<ByStatus>,
     /// Whether every response is stored, whatever its status.
@@ -123,9 +127,10 @@ pub(crate) struct Rules {
     pub at_most_once: bool,
     /// Lower-case path segments, or whole paths.
     pub login_pages: Vec<String>,
-    /// The hosts of one service. The first one names it, and `*` matches any host.
+    /// The hosts of one service. The first host is the service's name, and `*` matches any host.
     pub aliases: Vec<Vec<u8>>,
-    /// Whether records are named as in the first release, which other processes still run.
+    /// Whether records are named as in the first release, because other processes still run that
+    /// release.
     pub old_names: bool,
     pub strip: Vec<HeaderName>,
     pub strict: bool,

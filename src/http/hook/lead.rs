@@ -16,7 +16,8 @@ use crate::store::{Held, RecordKey, Release, Response, Settled};
 
 #[derive(Default)]
 pub(super) struct HttpLead {
-    /// The leader's reader mark, if it differs from the mark in the record's fingerprint.
+    /// The mark that identifies the leader as the reader of the response. It is `None` if the
+    /// record's fingerprint already contains the same mark.
     seal: Option<Box<[u8]>>,
     copy: Option<RecordCopy>,
     note: Option<RequestNote>,
@@ -31,14 +32,15 @@ impl HttpLead {
         Self { note: text.map(RequestNote::new), ..self }
     }
 
-    /// Returns the hook for a lead, or `None` if it has nothing to do.
+    /// Returns the hook for a lead, or `None` if the hook would have nothing to do.
     pub fn into_hook(self) -> Option<Arc<dyn LeadHook>> {
         let is_needed = self.seal.is_some() || self.copy.is_some() || self.note.is_some();
         is_needed.then(|| Arc::new(self) as _)
     }
 
     /// Writes to the legacy copy, if there is one. A failed write leaves the copy in progress,
-    /// which is safe, so the error is returned only within a transaction.
+    /// which is safe because earlier releases then execute nothing. The error is therefore ignored,
+    /// except within a transaction.
     fn write_copy(
         &self,
         writer: &mut dyn RecordWriter,
@@ -66,7 +68,8 @@ impl LeadHook for HttpLead {
 
     fn encode_response(&self, response: &Response) -> Response {
         match &self.seal {
-            // An unknown outcome contains nothing private, and must stay visible to operators.
+            // The response for an unknown outcome isn't sealed, because it contains nothing private
+            // and operators must be able to read it.
             Some(mark) if response.is_kept() && !is_undecided(response) => {
                 Response::new(response.status(), &seal(mark, response.data()))
             }
@@ -82,7 +85,8 @@ impl LeadHook for HttpLead {
         response: &Response,
         ttl: Duration,
     ) -> Result<Settled, Error> {
-        // A TTL of zero frees the record immediately, and its next leader needs the copy.
+        // A TTL of zero frees the record immediately. The copy is released first, because the
+        // record's next leader must be able to claim it.
         let frees_record = ttl.is_zero() && !writer.is_transaction();
         if frees_record {
             let cancel = Release::Cancel { successor: false, keep: ttl };

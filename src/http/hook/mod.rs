@@ -32,12 +32,15 @@ pub(crate) struct HttpHook {
     fallbacks: Option<Arc<Fallbacks>>,
     /// Whether the [lookback period](super::legacy::Lookback) was active when the request arrived.
     looks_back: bool,
-    /// Whether the fallback names need no further lookup before a claim.
+    /// Whether the record's name is final, so that `before_claim` doesn't look up the fallback
+    /// names.
     is_name_resolved: bool,
     note: Option<Arc<str>>,
-    /// The request's original target, if it was redirected to a record of an earlier release.
+    /// The request's original target, if the request was redirected to a record of an earlier
+    /// release.
     origin: Option<Box<Origin>>,
-    /// Whether the caller's transaction holds a lead that it can't release, and so must not commit.
+    /// Whether the caller's transaction was granted a lead that it can't release. Such a
+    /// transaction must not commit.
     has_stray_lead: bool,
 }
 
@@ -54,7 +57,8 @@ impl HttpHook {
         fallbacks: Option<Arc<Fallbacks>>,
         looks_back: bool,
     ) -> Self {
-        // For a unique key, only the leader looks under other names.
+        // For a unique key, the fallback names are looked up only after the request has been
+        // granted the lead.
         let is_name_resolved = unique.is_some();
         Self {
             unique,
@@ -67,13 +71,14 @@ impl HttpHook {
         }
     }
 
-    /// Adds a note if a crash would leave the key to an operator. `text` is formatted only then.
+    /// Adds a note for operators if a crash would block the key, which is the case with
+    /// `at_most_once`. `text` is formatted only if the note is needed.
     pub fn with_note(self, table: &StoreTable, at_most_once: bool, text: &dyn Display) -> Self {
         let is_needed = at_most_once && table.supports_notes();
         Self { note: is_needed.then(|| text.to_string().into()), ..self }
     }
 
-    /// Returns the hook for a request, or `None` if it has nothing to do.
+    /// Returns the hook for a request, or `None` if the hook would have nothing to do.
     pub fn into_hook(self) -> Option<Box<dyn Hook>> {
         let is_needed = self.unique.is_some() || self.fallbacks.is_some() || self.note.is_some();
         is_needed.then(|| Box::new(self) as _)
@@ -159,8 +164,9 @@ impl Hook for HttpHook {
         claimed: Claimed,
         deadline: Instant,
     ) -> Result<Review, Error> {
-        // The earlier release's leader has given up, so the request returns to the shared record,
-        // where all callers find it.
+        // The request was redirected to a legacy record and has been granted its lead, so the
+        // earlier release's leader has given up. The request returns to the shared record, which is
+        // the one that all callers look up.
         if let (Some(origin), Claimed::Lead(grant)) = (&self.origin, &claimed)
             && origin.can_lead_instead(request, grant)
         {
@@ -186,8 +192,9 @@ impl Hook for HttpHook {
             Decision::Retry => Ok(Review::Retry),
             Decision::OwnRecord(key) => Ok(self.redirect(request, key)),
             Decision::LegacyRecord(key) => {
-                // A transaction may be unable to release the legacy record, so its request never
-                // returns to the shared one.
+                // Returning to the shared record requires releasing the legacy record, which a
+                // transaction may be unable to do. A request in a transaction therefore never
+                // returns.
                 if !is_transaction {
                     let (unique, fallbacks) = (unique.clone(), self.fallbacks.clone());
                     self.origin =
@@ -213,8 +220,9 @@ impl Hook for HttpHook {
         fallbacks.find_fingerprint(&*table.store, request.target(), deadline)
     }
 
-    /// A mismatch is final only for the record's own reader. Any other caller needs a claim, which
-    /// `after_claim` interprets.
+    /// For a unique key, a mismatch is final only if the caller is the one that may read the
+    /// record's response. Any other caller must make a claim, whose result `after_claim`
+    /// interprets.
     fn confirms_mismatch(&self, request: &ClaimRequest, stored: Option<&[u8]>) -> bool {
         let requested = request.fingerprint.as_deref().unwrap_or_default();
         self.unique.is_none() || compare(requested, stored.unwrap_or_default()) == ReaderMatch::Same
@@ -226,8 +234,9 @@ impl Hook for HttpHook {
 }
 
 impl Origin {
-    /// Returns whether the legacy record that `request` was granted could also be claimed as the
-    /// copy of the original record.
+    /// Returns whether the request can give up the legacy record that it was just granted, and lead
+    /// the shared record instead. It can if the legacy record has no lost attempt and no
+    /// checkpoint, or if the shared record's leader will claim the legacy record as its copy.
     fn can_lead_instead(&self, request: &ClaimRequest, grant: &Grant) -> bool {
         let is_free = !grant.taken_over && grant.checkpoint.is_none();
         let is_own = self.unique.own.as_ref() == Some(&request.key);
@@ -237,8 +246,8 @@ impl Origin {
     }
 }
 
-/// Lets a review continue in a transaction that doesn't implement `release`. The request may still
-/// find a response, and fails only if it would lead.
+/// A writer that lets `after_claim` continue in a transaction that doesn't implement `release`. The
+/// request may still find a stored response. It fails only if it would become the leader.
 struct LenientWriter<'a> {
     inner: &'a mut dyn RecordWriter,
     has_stray_lead: &'a mut bool,

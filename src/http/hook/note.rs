@@ -1,9 +1,9 @@
 //! Stores a *note* that describes a lead's request, so that operators can identify the request if
 //! its outcome stays unknown, even after a crash.
 //!
-//! The leader writes the note after its claim and before its work. It is an auxiliary record,
-//! because the lead's own record has no field for it: its fingerprint is compared, and its
-//! checkpoint goes to the next leader.
+//! The leader writes the note after its claim and before its work. The note is stored as a separate
+//! record, because the lead's own record has no spare field: the fingerprint is compared with those
+//! of other requests, and the checkpoint is passed to the next leader.
 //!
 //! | the lead | its note |
 //! |-|-|
@@ -19,13 +19,14 @@ use crate::http::record::is_undecided;
 use crate::idempotency::internal::{Notes, SettledLead, Settlement, Timing, internal_claim};
 use crate::store::{Claim, Claimed, Held, RecordKey, Release, Store, Token};
 
-/// The lease of a note, which bounds how long it survives if its record is deleted without it.
+/// The lease of a note. It bounds the lifetime of a note that is left behind when the lead's record
+/// is deleted.
 const MAX_AGE: Duration = Duration::from_secs(366 * 24 * 3600);
 
 pub(super) struct RequestNote {
     text: Arc<str>,
-    /// Set once the note has been sent. It holds the note's epoch, or `None` if the store didn't
-    /// confirm the write.
+    /// Set after the note has been sent to the store. The value is the note's epoch, or `None` if
+    /// the store didn't confirm the write.
     sent: OnceLock<Option<u64>>,
 }
 
@@ -38,7 +39,7 @@ impl RequestNote {
         self.sent.get().is_some()
     }
 
-    /// Stores the note with the lead's token, replacing that of an earlier leader.
+    /// Stores the note with the lead's token, replacing the note of an earlier leader.
     pub fn write(&self, notes: &Notes, record: &RecordKey, token: Token, lease: Option<Duration>) {
         let key = Notes::key_of(record);
         if notes.is_backing_off(&key) {
@@ -48,7 +49,8 @@ impl RequestNote {
         let _ = self.sent.set(notes.try_call(&key, lease, write).flatten());
     }
 
-    /// Deletes or shortens a note that was sent, as the table above says.
+    /// Deletes a note that was sent to the store or shortens its lease, according to the table in
+    /// the module documentation.
     pub fn finish(&self, notes: &Notes, lead: &SettledLead<'_>) {
         let (key, token) = (Notes::key_of(lead.key), lead.held.token);
         let held = self.sent.get().copied().flatten().map(|epoch| Held { token, epoch });
@@ -62,7 +64,8 @@ impl RequestNote {
                     });
                 }
             }
-            // If this leader's write failed, the stored note is still the lost leader's.
+            // This leader took over from a lost one. If its own write of the note failed, the lost
+            // leader's note is still stored, so the note is evicted regardless of its token.
             Settlement::Completed(..) if lead.has_recovered => notes.evict(lead.key, lead.timing),
             Settlement::Completed(..) | Settlement::Cancelled => {
                 let delete = |store: &dyn Store, deadline| match held {

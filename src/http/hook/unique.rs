@@ -1,17 +1,19 @@
 //! Claims the record of a unique key. All callers share that record, but only one of them may read
 //! its response.
 //!
-//! The record's fingerprint is that of the payload, followed by its reader's mark (see
-//! `../reader.rs`). The store itself therefore withholds the response from other callers, and they
-//! never share a local group. They get `Mismatch`, which this file interprets:
+//! The record's fingerprint consists of the payload's fingerprint and a *mark* that identifies the
+//! caller who may read the response (see `../reader.rs`). Other callers have a different
+//! fingerprint, so the store itself withholds the response from them, and they never share a result
+//! with that caller within a process. The store answers them with `Mismatch`, which this file
+//! interprets as follows:
 //!
 //! | the record | another caller |
 //! |-|-|
-//! | belongs to a verified user, and this is another verified user | continues under its own name |
+//! | belongs to a verified user, and this is another verified user | continues with a separate record, whose name includes the caller |
 //! | has a response | learns that the request was carried out, whatever its payload is |
 //! | is in progress | waits |
-//! | may be repeated, and has a checkpoint | learns that the outcome is unknown, because a checkpoint is private to its caller |
-//! | may be repeated otherwise | leads with the record's fingerprint, and *seals* its response and checkpoint with its own mark |
+//! | allows another attempt, and has a checkpoint | learns that the outcome is unknown, because a checkpoint is private to its caller |
+//! | allows another attempt, and has no checkpoint | leads with the record's fingerprint, and *seals* its response and checkpoint with its own mark |
 //!
 //! The leader also claims the name that earlier releases use: see `../legacy/copy.rs`.
 
@@ -31,12 +33,12 @@ use crate::store::{
 /// Marks a request whose key names an operation, independently of its caller.
 #[derive(Clone)]
 pub(crate) struct UniqueKey {
-    /// The name that includes the caller. It is `None` for an unverified caller after the lookback
-    /// period.
+    /// The caller's *own name*: the record name that is derived from the caller's identity as well
+    /// as from the key. It is `None` for an unverified caller after the lookback period.
     pub own: Option<Arc<RecordKey>>,
 }
 
-/// A claim of a unique key whose result has arrived.
+/// The context for interpreting the store's answer to a claim of a unique key.
 pub(super) struct UniqueClaim<'a> {
     pub store: &'a dyn Store,
     pub writer: &'a mut dyn RecordWriter,
@@ -49,7 +51,8 @@ pub(super) struct UniqueClaim<'a> {
 }
 
 pub(super) enum Decision {
-    /// The request continues with this result. If it leads, the `HttpLead` settles it.
+    /// The request continues with this result. If the result is a lead, the `HttpLead` is the hook
+    /// for settling that lead.
     Accept(Claimed, HttpLead),
     /// The record was deleted after the claim, so the claim is repeated.
     Retry,
@@ -76,8 +79,8 @@ impl<'a> UniqueClaim<'a> {
             (_, Some(own)) if is_unmarked && *own == self.request.key => {
                 Ok(Decision::LegacyRecord(Arc::clone(own)))
             }
-            // A claim could take the record from a leader that is only slow, and would have to be
-            // undone.
+            // This caller can't use another caller's checkpoint, so it doesn't claim the record. A
+            // claim could displace a leader that is only slow, and would then have to be undone.
             (ReaderMatch::Unsure { .. }, _) if self.has_foreign_checkpoint(&record) => {
                 Ok(accept(Claimed::Unknown))
             }
@@ -88,8 +91,8 @@ impl<'a> UniqueClaim<'a> {
         }
     }
 
-    /// Handles a lead or a response. `foreign` is the record if its fingerprint differs from the
-    /// request's.
+    /// Decides on a claim's result, and checks that this caller may read any response in it.
+    /// `foreign` is the stored record if that record's fingerprint differs from the request's.
     fn finish(self, claimed: Claimed, foreign: Option<&Record>) -> Result<Decision, Error> {
         let mark = split(self.fingerprint()).1;
         Ok(match claimed {
@@ -143,8 +146,9 @@ impl<'a> UniqueClaim<'a> {
     ) -> Result<Claimed, Error> {
         let (claim, stored) = (self.claim, record.fingerprint.as_deref());
         if split(stored.unwrap_or_default()).0 == split(self.fingerprint()).0 {
-            // The claim follows no epoch, because a rejection that was shared but not stored, such
-            // as a 401, may not apply to this caller.
+            // `following` is cleared, so that this caller doesn't receive a rejection that the
+            // leader shared with its followers without storing it. Such a rejection, for example a
+            // 401, may not apply to this caller.
             return self
                 .writer
                 .claim(&record.key, &Claim { fingerprint: stored, following: None, ..*claim });
@@ -156,14 +160,14 @@ impl<'a> UniqueClaim<'a> {
                 withheld(&unseal(response).map_or_else(|| response.clone(), |it| it.1))
             }
             (None, RecordState::InProgress) if is_lost && !claim.take_over => Claimed::Unknown,
-            // The store doesn't notify callers with another fingerprint, so `Timeout` makes this
-            // one poll.
+            // The store doesn't notify a caller whose fingerprint differs from the record's.
+            // Returning `Timeout` makes this caller poll instead.
             (None, RecordState::InProgress) if !is_lost => return Err(ErrorKind::Timeout.into()),
             (None, _) => Claimed::Mismatch,
         })
     }
 
-    /// Returns whether the record has no leader, and a checkpoint of another caller.
+    /// Returns whether the record has no leader and holds a checkpoint of another caller.
     fn has_foreign_checkpoint(&self, record: &Record) -> bool {
         let stored = record.fingerprint.as_deref().unwrap_or_default();
         let is_free =
@@ -173,14 +177,14 @@ impl<'a> UniqueClaim<'a> {
         checkpoint.is_some_and(|it| self.own_checkpoint(stored, it).is_none())
     }
 
-    /// Returns the data of a checkpoint in a record with the fingerprint `stored`, or `None` if it
-    /// belongs to another caller.
+    /// Returns the data of a checkpoint in a record with the fingerprint `stored`, or `None` if the
+    /// checkpoint belongs to another caller.
     fn own_checkpoint<'c>(&self, stored: &[u8], checkpoint: &'c [u8]) -> Option<&'c [u8]> {
         let requested = split(self.fingerprint()).1;
         if let Some((mark, data)) = open(checkpoint) {
             return (mark == requested).then_some(data);
         }
-        // An earlier release may have stored it for this caller, without a mark.
+        // An earlier release may have stored the checkpoint for this caller, without a mark.
         let has_own_name = self.unique.own.as_ref() == Some(&self.request.key);
         let mark = split(stored).1;
         (mark == requested || mark.is_empty() && has_own_name).then_some(checkpoint)

@@ -1,22 +1,23 @@
-//! Copies a unique key's record to the name that includes its caller (the *own name*), because
-//! processes of earlier releases look only there.
+//! Copies a unique key's record to the caller's *own name*, which is the record name that is
+//! derived from the caller's identity as well as from the key. Processes of earlier releases look
+//! for the record only under that name.
 //!
-//! The record's leader also claims that name before its work starts, so an old and a new process
+//! The record's leader also claims the own name before its work starts, so an old and a new process
 //! never both execute the request:
 //!
 //! | the caller's own name has | the leader |
 //! |-|-|
-//! | nothing, or a record that may be repeated | holds it while it works, and settles it like the record |
-//! | a record of an earlier release, or its per-user record | releases its lead, and continues with that record |
-//! | a copy | ignores it, so that operators free a key by evicting its record alone |
+//! | no record, or one that allows another attempt | claims it as the copy, and later settles the copy like the shared record |
+//! | a record of an earlier release, or a verified user's separate record | releases its lead of the shared record, and continues with that record |
+//! | a copy from an earlier execution | ignores that copy, so that operators can free a key by evicting only the shared record |
 //!
-//! A verified user claims its own name even after the lookback period. If another user held the
-//! shared record earlier, this user's request was stored under its own name, and must still be
-//! found after the shared record is released.
+//! A verified user claims its own name even after the [lookback period](super::Lookback). If
+//! another user held the shared record earlier, this user's request was stored under its own name,
+//! and must still be found after the shared record is released.
 //!
-//! A copy has no heartbeat. After a crash or an unknown outcome, it stays in progress for
-//! [`LEASE`], and earlier releases execute nothing. All leaders claim it with the same token, so it
-//! never blocks them.
+//! A copy's lease is never renewed. After a crash or an unknown outcome, the copy stays in progress
+//! for [`LEASE`], and earlier releases don't execute the request during that time. All leaders of
+//! this release claim the copy with the same token, so a copy in progress never blocks them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,7 +35,8 @@ use crate::store::{
 
 const LEASE: Duration = Duration::from_secs(28 * 24 * 3600);
 
-/// The first header of a copy. Earlier releases replace it when they replay.
+/// The header that identifies a copy, as the first header of its response. Clients never see it,
+/// because earlier releases overwrite this header in a replay.
 const MARKER: HeaderField<'static> = (REPLAYED.as_bytes(), b"copy");
 
 /// Claims the copy for a request that was just granted the lead of a unique key.
@@ -63,7 +65,8 @@ pub(in crate::http) struct RecordCopy {
 }
 
 impl CopyClaim<'_> {
-    /// Claims `own`, the caller's own name. `claim` is the granted claim of the record.
+    /// Claims `own`, the caller's own name. `claim` is the claim with which the request was granted
+    /// the shared record.
     pub fn run(mut self, own: &Arc<RecordKey>, claim: &Claim<'_>) -> Result<CopyOutcome, Error> {
         if !self.looks_back && !is_verified(claim.fingerprint.unwrap_or_default()) {
             return Ok(CopyOutcome::Skipped);
@@ -73,8 +76,8 @@ impl CopyClaim<'_> {
         let names = fallbacks.flat_map(|it| it.caller_names.iter().chain(&it.legacy_names));
         for name in names.filter(|&name| *name != **own && *name != **key) {
             if self.has_original(name)? {
-                // The own name takes precedence, because another caller may have used a previous
-                // one.
+                // The own name takes precedence, because another caller may have used one of this
+                // caller's previous names.
                 let has_own = own != key && self.has_original(own)?;
                 let name = if has_own { Arc::clone(own) } else { Arc::new(name.clone()) };
                 return Ok(CopyOutcome::Found(name));
@@ -110,8 +113,9 @@ impl CopyClaim<'_> {
         }
     }
 
-    /// A copy in progress is recognised by its token. A record doesn't reveal its token, but a
-    /// claim with the same one is granted the existing lead.
+    /// Returns whether a record is a copy. A copy in progress can be recognised only by its token,
+    /// which the store doesn't reveal. This method therefore probes the record with a claim,
+    /// because a claim with the same token is granted the existing lead.
     fn is_copy(&mut self, record: &Record) -> Result<bool, Error> {
         if record.state != RecordState::InProgress {
             return Ok(record.response.as_ref().is_some_and(has_marker));
@@ -133,8 +137,8 @@ impl CopyClaim<'_> {
 }
 
 impl RecordCopy {
-    /// Completes the copy after its record. For an unknown outcome it stays in progress, so that
-    /// operators have only one record to decide.
+    /// Completes the copy, after the shared record has been completed. If the outcome is unknown,
+    /// the copy stays in progress instead, so that operators have only one record to resolve.
     pub fn complete(
         &self,
         writer: &mut dyn RecordWriter,
@@ -147,8 +151,9 @@ impl RecordCopy {
         writer.complete(&self.key, self.held, &with_marker(response), ttl).map(drop)
     }
 
-    /// Releases the copy before its record, whose next leader needs it. It is never abandoned,
-    /// because it would lose the token that identifies it as a copy.
+    /// Releases the copy. This must precede the release of the shared record, whose next leader
+    /// claims the copy. A copy is never abandoned, because it would then lose the token that
+    /// identifies it as a copy.
     pub fn release(&self, writer: &mut dyn RecordWriter, release: Release) -> Result<(), Error> {
         let Release::Cancel { keep, .. } = release else { return Ok(()) };
         writer.release(&self.key, self.held, Release::Cancel { successor: false, keep }).map(drop)
@@ -173,7 +178,8 @@ fn has_marker(response: &Response) -> bool {
 
 fn with_marker(response: &Response) -> Response {
     let Ok(stored) = record::read(response.status(), response.data()) else {
-        // Only a complete response can carry the marker.
+        // A response that was stored without headers can't carry the marker, so the copy gets a
+        // rejection instead.
         let content_type = (&b"content-type"[..], &b"text/plain"[..]);
         let text = Problem::RecordCorrupt.detail();
         return Response::new(409, &record::write([MARKER, content_type], text.as_bytes()));

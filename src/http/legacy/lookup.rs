@@ -1,7 +1,7 @@
 //! Finds a request's record under another name or fingerprint.
 //!
-//! Names are read before the first claim. Fingerprints cost nothing until the store reports a
-//! mismatch.
+//! The other names are looked up before the first claim. The other fingerprints are tried only
+//! after the store has reported a mismatch.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,7 +13,8 @@ use crate::store::{RecordKey, Store};
 /// Other names and fingerprints that a request's record may have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fallbacks {
-    /// The names from before the proxy's name for the caller changed.
+    /// The record names under the caller's previous identities. The proxy identifies a caller by
+    /// its cookies, which may change between retries.
     pub caller_names: Vec<RecordKey>,
     pub legacy_names: Vec<RecordKey>,
     pub legacy_fingerprints: Vec<Arc<[u8]>>,
@@ -28,12 +29,14 @@ impl Fallbacks {
         looks_back: bool,
         deadline: Instant,
     ) -> Result<Option<Arc<RecordKey>>, Error> {
-        // This process can serve an unrecorded response even while the store is unavailable.
+        // This process has a response for the key that it hasn't managed to store yet. The lookup
+        // is skipped, so that this response can be served even while the store is unavailable.
         if table.has_unrecorded(key) {
             return Ok(None);
         }
         let legacy_names = if looks_back { &self.legacy_names[..] } else { &[] };
-        // The current name goes first, because another caller may have used a previous one.
+        // The current name goes first, because another caller may have used one of this caller's
+        // previous names.
         let current = (!self.caller_names.is_empty()).then_some(key);
         for name in current.into_iter().chain(&self.caller_names).chain(legacy_names) {
             if table.store.read(name, deadline)?.is_some_and(|record| record.binds_key()) {
@@ -43,8 +46,8 @@ impl Fallbacks {
         Ok(None)
     }
 
-    /// Returns how to claim again after a mismatch, if the record has a legacy fingerprint of the
-    /// same payload, or has expired meanwhile.
+    /// Returns the target for another claim after a mismatch. Returns `None` unless the record has
+    /// a legacy fingerprint of the same payload, or has expired since the mismatch.
     pub fn find_fingerprint(
         &self,
         store: &dyn Store,

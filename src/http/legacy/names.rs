@@ -1,11 +1,11 @@
-//! Computes the names and fingerprints that a request's record may have from an earlier release, or
-//! from an earlier cookie.
+//! Computes the names and fingerprints that a request's record may have if an earlier release
+//! stored it, or if the caller had other cookies at the time.
 //!
 //! | written by | scope | key | fingerprint |
 //! |-|-|-|-|
-//! | the first release, in Rust | as today, but of the undecoded path | the client's | of the body's bytes or parts |
-//! | the first release, through the C ABI | the table's | that scope in hexadecimal digits, and the client's | the same |
-//! | later releases | as today | as today | with fields that are ignored today |
+//! | the first release, in Rust | as today, but computed from the undecoded path | the client's key | a hash of the body's bytes or multipart parts |
+//! | the first release, through the C ABI | the table's scope | the scope of the row above in hexadecimal digits, followed by the client's key | as in the row above |
+//! | later releases | as today | as today | includes fields that are ignored today |
 //! | the proxy, before the caller's cookies changed | as today | with a previous name of the caller | as today |
 //!
 //! The first three rows apply during the [lookback period](super::Lookback). The last row always
@@ -59,7 +59,8 @@ impl Rules {
         (!caller_names.is_empty()).then(|| Fallbacks { caller_names, ..Fallbacks::default() })
     }
 
-    /// Returns the name that the first release uses. With `old_names`, it is also the current one.
+    /// Returns the name that the first release uses. With the option `old_names`, this release uses
+    /// that name too.
     pub(in crate::http) fn name_of_first_release(
         &self,
         key: &str,
@@ -70,8 +71,9 @@ impl Rules {
         OwnName { scope, key: key.into(), fingerprint, ignores_new_fields: false }
     }
 
-    /// Returns the first release's fingerprints: by the parts of a multipart body, and by all bytes
-    /// as in its earliest builds. For any other body, both are equal.
+    /// Returns the first release's two fingerprints. The first hashes the parts of a multipart
+    /// body. The second hashes all bytes of the body, as the earliest builds did. They are equal
+    /// unless the body is multipart.
     pub fn fingerprints_of_first_release(
         &self,
         received: &ReceivedRequest<'_>,
@@ -85,7 +87,8 @@ impl Rules {
         [parts.map_or(bytes, |parts| of(&parts)), bytes]
     }
 
-    /// Returns the fingerprint of later releases, or `None` if it equals the current one.
+    /// Returns the fingerprint that the releases after the first one computed, or `None` if it
+    /// equals the current one.
     pub fn fingerprint_of_later_releases(
         &self,
         received: &ReceivedRequest<'_>,
@@ -94,7 +97,7 @@ impl Rules {
         own.ignores_new_fields.then(|| self.fingerprint(received, &IgnoredFields::legacy()))
     }
 
-    /// Returns the names that contain the proxy's previous names for this caller.
+    /// Returns one record name for each identity under which the proxy previously knew this caller.
     fn earlier_caller_names(
         &self,
         key: &str,

@@ -1,20 +1,20 @@
 //! Derives the name of a request's record, and fingerprints its payload. This is step 2 of the
 //! parent module.
 //!
-//! All servers for a route use the same names, whatever their language, so only one of them
-//! executes a request. A name is a scope and a key. The host isn't hashed, so that operators can
-//! read it.
+//! All servers that handle a route derive the same names, whatever their language, so only one of
+//! them executes a request. A name is a scope and a key. The host is part of the key and isn't
+//! hashed, so that operators can read it.
 //!
 //! | name | scope: a hash of | key | fingerprint | file |
 //! |-|-|-|-|-|
 //! | the caller's *own* | principal, method, path | the client's key, `@`, the host; behind the proxy also `@` and a [`Caller`] | of the query and body | this one |
-//! | the *operation's* | method, path, and the principal of an anonymous caller | the client's key (a UUID in lower case), `@`, the host | the same, and a reader mark | `unique.rs` |
+//! | the *operation's* | method, path, and the anonymous principal instead of the caller's | the client's key (a UUID in lower case), `@`, the host | as above, followed by a mark that identifies who may read the response | `unique.rs` |
 //! | *legacy* ones | | | | `../legacy/names.rs` |
 //!
-//! The host is the service's name (`request/host.rs`), which is empty for an IP address and for
-//! `localhost`. The first matching row applies:
+//! The host in a key is the service's name (`request/host.rs`), which is empty for an IP address
+//! and for `localhost`. The first matching row applies:
 //!
-//! | a request | uses |
+//! | a request | uses this name |
 //! |-|-|
 //! | with `old_names`, or from a server that doesn't supply the host | the first release's name, even with a UUID |
 //! | with a *unique* key: a UUID of version 4 or 7, or any key with `unique_keys` | the operation's name |
@@ -25,8 +25,8 @@
 //!
 //! | when | the own name | see |
 //! |-|-|-|
-//! | during the lookback period (`../legacy`), or if the caller is a verified user | is also claimed by the leader, if it differs, and gets a copy of the record. If it or a legacy name already has an original record, the request continues with that one | `../legacy/copy.rs` |
-//! | the caller is a verified user, and the operation's record belongs to another verified user | is where this request continues | `../hook/unique.rs` |
+//! | during the lookback period (`../legacy`), or if the caller is a verified user | is also claimed by the leader, unless it equals the operation's name, and gets a copy of the record. If the own name or a legacy name already has a record that isn't a copy, the request continues with that record | `../legacy/copy.rs` |
+//! | the caller is a verified user, and the operation's record belongs to another verified user | names the record that this request uses instead | `../hook/unique.rs` |
 //!
 //! `two_credentials.rs` warns when a retry appears to arrive under another name.
 //!
@@ -52,7 +52,7 @@ pub(crate) struct Names {
     pub operation: Option<OperationName>,
 }
 
-/// The name that includes the caller.
+/// The record name that is derived from the caller's identity as well as from the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OwnName {
     pub scope: Fingerprint,
@@ -119,7 +119,7 @@ impl Rules {
     }
 }
 
-/// Distinguishes `/a` from `/a?`.
+/// Returns `?` if the URL has a query, so that `/a` and `/a?` get different fingerprints.
 pub(super) fn question_mark(received: &ReceivedRequest<'_>) -> &'static [u8] {
     if received.query.is_some() { b"?" } else { b"" }
 }

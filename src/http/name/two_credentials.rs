@@ -1,6 +1,7 @@
-//! Detects a request that arrives under two credentials with a key that isn't unique. Two callers
-//! with the same key and payload are two operations, and both are executed. Usually, however, it is
-//! one caller whose token or signature has changed, and its retry has repeated the work.
+//! Detects when the same key and payload arrive with two different credentials, and the key isn't
+//! unique (see `unique.rs`). The two requests count as separate operations, and both are executed.
+//! Usually, however, they come from one caller whose token or signature has changed, so its retry
+//! has repeated the work.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,13 +12,15 @@ use crate::http::rules::Rules;
 
 const SLOTS: usize = 1024;
 
-/// A hash table of recent requests. Each slot has 32 bits of the request's hash above 32 bits of
-/// its caller's. One in 2⁴² pairs of requests collides, which only causes a spurious warning.
+/// A hash table of recent requests. The upper 32 bits of a slot are a hash of the request, and the
+/// lower 32 bits are a hash of its caller. One in 2⁴² pairs of requests collides, which only causes
+/// a spurious warning.
 pub(crate) struct LatestCallers(Box<[AtomicU64]>);
 
 impl LatestCallers {
-    /// Returns whether this key and payload were recently sent by another caller. Unique keys and
-    /// verified users are exempt, because they can't be misidentified.
+    /// Records this request's caller, and returns whether the same key and payload were recently
+    /// sent by another caller. Unique keys and verified users are exempt, because they can't be
+    /// misidentified.
     pub fn differ(
         &self,
         rules: &Rules,

@@ -1,8 +1,9 @@
 //! Names the operation of a unique key, independently of its caller. The caller's identity only
 //! controls access to the response.
 //!
-//! A UUID of version 4 or 7 is unique, and so is any key with `unique_keys`. Its record has the
-//! name that an anonymous caller's record has for that key, in all releases.
+//! A UUID of version 4 or 7 is unique, and so is any key with `unique_keys`. The record of a unique
+//! key is named as if its caller were anonymous. In that way, all releases use the same name for an
+//! anonymous caller's request.
 //!
 //! | a caller has | its response may be read by |
 //! |-|-|
@@ -10,8 +11,9 @@
 //! | only cookies | the same cookies, ignoring analytics cookies |
 //! | neither | every caller with neither |
 //!
-//! The reader's mark is part of the fingerprint. Stores compare the fingerprint first, so no server
-//! can omit the check. Another verified user gets its own record, and any other caller gets 409
+//! A *reader mark*, which identifies the caller that may read the response, is part of the record's
+//! fingerprint. A store compares fingerprints before it returns a response, so no server can omit
+//! the access check. Another verified user gets its own record, and any other caller gets 409
 //! `carried-out` instead of the response. `../hook/unique.rs` covers records that have no response
 //! yet.
 
@@ -72,8 +74,9 @@ impl Rules {
     }
 }
 
-/// Returns whether a key is a hyphenated UUID of version 4 or 7. Without hyphens, a hash of an
-/// order could look like one, and versions 3 and 5 are such hashes. `RANDOM_UUID` in
+/// Returns whether a key is a hyphenated UUID of version 4 or 7. A UUID without hyphens doesn't
+/// qualify, because the hash of an order could look like one. Versions 3 and 5 don't qualify,
+/// because they are hashes rather than random values. `RANDOM_UUID` in
 /// `python/onceflight/_once/naming.py` has the same rule for `@once`.
 pub fn is_random_uuid(key: &[u8]) -> bool {
     let is_valid = |(at, byte): (usize, u8)| match at {

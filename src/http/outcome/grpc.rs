@@ -1,6 +1,6 @@
-//! Reads the status of a gRPC or gRPC-Web call. A failed call also has HTTP status 200. Its own
-//! status is in the headers if there is no message, and otherwise in the trailers, which gRPC-Web
-//! sends as the last frame of the body.
+//! Reads the status of a gRPC or gRPC-Web call. A failed call also has HTTP status 200. The gRPC
+//! status is in the headers if the response has no message, and otherwise in the trailers. gRPC-Web
+//! sends the trailers as the last frame of the body.
 
 use std::borrow::Cow;
 
@@ -12,15 +12,16 @@ use crate::http::rules::Keep;
 
 const STATUS: &str = "grpc-status";
 
-/// Returns the equivalent HTTP status, as far as the headers show it.
+/// Returns the HTTP status that is equivalent to the gRPC status in the headers, or `code` if they
+/// have none.
 #[cfg_attr(not(feature = "tower"), allow(dead_code))]
 pub(crate) fn status_of_head(code: StatusCode, headers: &HeaderMap) -> StatusCode {
     let value = headers.get(STATUS).filter(|_| code == StatusCode::OK);
     value.map_or(code, |value| to_http(value.as_bytes()))
 }
 
-/// Returns the HTTP status that implies the same effects as the call's, or `None` if the response
-/// has no gRPC status.
+/// Returns the HTTP status that implies the same effects as the call's gRPC status, or `None` if
+/// the response has no gRPC status.
 pub(super) fn status_of(response: &AppResponse<'_>) -> Option<StatusCode> {
     if let Some(value) = response.header(STATUS) {
         return Some(to_http(value));
@@ -55,7 +56,8 @@ fn to_http(value: &[u8]) -> StatusCode {
 
 /// Returns the status in a gRPC-Web body, and whether messages precede it.
 fn in_body(content_type: &[u8], body: &[u8]) -> Option<(StatusCode, bool)> {
-    /// The flag in a frame's first byte. A four-byte length follows that byte.
+    /// The flag that marks a frame as the trailers, in the frame's first byte. A four-byte length
+    /// follows that byte.
     const TRAILERS: u8 = 0x80;
     let is_text = content_type.strip_prefix(b"application/grpc-web")?.starts_with(b"-text");
     let body = if is_text { Cow::Owned(from_base64(body)?) } else { Cow::Borrowed(body) };
@@ -71,8 +73,8 @@ fn in_body(content_type: &[u8], body: &[u8]) -> Option<(StatusCode, bool)> {
     }
 }
 
-/// Decodes Base64 with padding anywhere, because servers encode each frame separately. Libraries
-/// reject such input.
+/// Decodes Base64 with padding anywhere, because servers encode each frame separately. Base64
+/// libraries reject padding in the middle of their input.
 fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
     const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut bytes = Vec::with_capacity(text.len() / 4 * 3);

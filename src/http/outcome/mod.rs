@@ -1,9 +1,9 @@
 //! Classifies the application's response, and decides how the key is settled. This is step 4 of the
 //! parent module.
 //!
-//! `verdict.rs` decides whether the request was executed, with help from `redirect.rs` and
-//! `grpc.rs` where the status doesn't show it. `settlement.rs` then chooses the data to store, the
-//! way in which the lead ends, and the `Onceflight-Keep` header for a proxy in front.
+//! `verdict.rs` decides whether the request was executed. It uses `redirect.rs` and `grpc.rs` for
+//! responses whose HTTP status isn't conclusive. `settlement.rs` then chooses the data to store,
+//! the way in which the lead ends, and the `Onceflight-Keep` header for a proxy in front.
 
 pub(crate) mod grpc;
 mod redirect;
@@ -25,10 +25,11 @@ pub(crate) struct AppResponse<'a> {
     pub status: StatusCode,
     pub headers: &'a [HeaderField<'a>],
     pub content: Content<'a>,
-    /// The classification of the status by a server in another language. It replaces the option
-    /// `keep`.
+    /// The classification of the status, if a server in another language has supplied one. It takes
+    /// the place of the function `Rules::keep`.
     pub keep_by_status: Option<Keep>,
-    /// The value of `layers::Executed`, which overrides the status and headers.
+    /// The outcome that the inner service reported in `layers::Executed`. It overrides the status
+    /// and headers.
     pub known: Option<Keep>,
     pub signals: ViewSignals,
     pub on_doubt: OnDoubt,
@@ -62,7 +63,7 @@ pub(crate) struct ViewSignals {
     pub has_written: bool,
     /// The view has raised an exception, or its transaction can't commit.
     pub has_failed: bool,
-    /// The view changes nothing but the database that has the records.
+    /// The view changes nothing but the database in which the idempotency records are stored.
     pub only_database: bool,
 }
 
@@ -70,12 +71,12 @@ pub(crate) struct ViewSignals {
 /// sets which field.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct OnDoubt {
-    /// The table rejects the next attempt.
+    /// Whether the table rejects all further attempts.
     pub at_most_once: bool,
-    /// The key is blocked for its TTL if the application itself didn't respond.
+    /// Whether the key is blocked for its TTL if the application itself didn't respond.
     pub holds_unanswered: bool,
-    /// A failure response from the application allows another attempt, even if the table blocks
-    /// lost leads.
+    /// Whether a failure response from the application allows another attempt, even if the table
+    /// blocks a key after its leader is lost.
     pub repeats_failures: bool,
 }
 
@@ -101,8 +102,8 @@ impl<'a> AppResponse<'a> {
     }
 }
 
-/// Returns whether this content type is an event stream. Its head is sent before the work is done,
-/// and only shows that the work has started.
+/// Returns whether this content type is an event stream. The head of such a response is sent before
+/// the work is done, so it only shows that the work has started.
 pub(crate) fn is_events(content_type: &[u8]) -> bool {
     const EVENTS: [&str; 6] = [
         "text/event-stream",

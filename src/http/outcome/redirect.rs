@@ -1,5 +1,5 @@
-//! Recognises redirects that imply that the request wasn't executed: those that ask the client to
-//! repeat it at another URL, or after a login.
+//! Recognises redirects which imply that the request wasn't executed. Such a redirect asks the
+//! client to repeat the request at another URL, or after a login.
 
 use http::StatusCode;
 use percent_encoding::percent_decode;
@@ -29,7 +29,8 @@ impl Rules {
         match status.as_u16() {
             301 => self.is_same_path_elsewhere(request, &target),
             302 => {
-                // With another query, the target is a confirmation page.
+                // A target with a different query is a confirmation page, which means that the
+                // request was executed.
                 target.query == request.query && self.is_same_path_elsewhere(request, &target)
                     || self.is_login(request, &target)
             }
@@ -38,11 +39,12 @@ impl Rules {
         }
     }
 
-    /// Returns whether the target is the same path of this service, but with HTTPS, another of its
-    /// hosts, or another trailing slash.
+    /// Returns whether the target is the request's own path on the same service, and differs by
+    /// using HTTPS, by using another host of the service, or in a trailing slash.
     ///
-    /// A server behind a proxy may not know its public URL. If it redirects to HTTP or to an
-    /// internal host, the target is a confirmation page.
+    /// A server behind a proxy may not know its public URL. A redirect to HTTP or to an internal
+    /// host therefore doesn't count as a difference, and its target is treated as a confirmation
+    /// page.
     fn is_same_path_elsewhere(&self, request: &RequestSummary, target: &Target<'_>) -> bool {
         let Some(path) = target.path.map(decoded) else { return false };
         let is_same_service = request.host.is_empty() || self.is_same_service(request, target);

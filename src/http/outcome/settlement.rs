@@ -7,38 +7,39 @@
 //!
 //! | [`Ending`] | the request | followers get | a later retry |
 //! |-|-|-|-|
-//! | `Keep` | was executed | the result of a later retry | gets the replay, or 409 `response-not-kept` if the response was too large or truncated |
-//! | `Free` | wasn't executed | the response; in other processes only if the key has no earlier doubt and no checkpoint | is executed, even with another payload (but see below) |
-//! | `Abandon` | is in doubt | the response, in this process only | is executed as the next attempt. With `at_most_once`, or a table that blocks lost leads, it gets 409 `outcome-unknown` |
-//! | `HoldAsRefusal` | is in doubt | the result of a later retry | gets 409 `outcome-unknown` for the TTL, because that rejection is stored as the response |
+//! | `Keep` | was executed | the same as a later retry | gets the replay, or 409 `response-not-kept` if the response was too large or truncated |
+//! | `Free` | wasn't executed | the response. Followers in other processes get it only if no earlier attempt was in doubt or left a checkpoint | is executed, even with another payload (but see below) |
+//! | `Abandon` | is in doubt | the response, in this process only | is executed as the next attempt. With `at_most_once`, or if the table blocks a key after its leader is lost, the retry gets 409 `outcome-unknown` |
+//! | `HoldAsRefusal` | is in doubt | the same as a later retry | gets 409 `outcome-unknown` for the TTL, because that rejection is stored as the response |
 //! | `FreeButBound` | is in doubt | the response, in this process only | is executed if it has the same payload |
 //!
-//! A follower that gets no response, for example because it is incomplete, is treated like a retry.
-//! `Free` restores the key's state from before this attempt. After an earlier doubt or a
-//! checkpoint, the key therefore stays bound to its payload. Otherwise card B could pay for an
-//! order that card A has already paid for.
+//! A follower that gets no response, for example because the response is incomplete, is treated
+//! like a retry. `Free` restores the key's state from before this attempt. If an earlier attempt
+//! was in doubt or left a checkpoint, the key therefore stays bound to that attempt's payload.
+//! Otherwise a retry could charge card B for an order that card A has already paid for.
 //!
 //! # Requests in doubt
 //!
-//! A request is *in doubt* if it may have been executed. The doubt is *unanswered* if the
-//! application gave no response of its own (a gateway's status, or a truncated success), or if
-//! `Onceflight-Keep` or `Executed` is present. Any other doubt is an *answered* failure, such as a
+//! A request is *in doubt* if it may have been executed. Such a request is *unanswered* if the
+//! application gave no response of its own, which shows as a gateway's status or as a success with
+//! a truncated body. It also counts as unanswered if the application declared the doubt in
+//! `Onceflight-Keep` or `Executed`. Any other request in doubt is an *answered* failure, such as a
 //! plain 500.
 //!
 //! | first matching server | [`OnDoubt`] | unanswered | answered |
 //! |-|-|-|-|
 //! | any with `at_most_once` | `at_most_once` | `Abandon` | `Abandon` |
-//! | the proxy by default, whose table blocks lost leads | `holds_unanswered`, `repeats_failures` | `HoldAsRefusal` | `FreeButBound` |
+//! | the proxy by default, whose table blocks a key after its leader is lost | `holds_unanswered`, `repeats_failures` | `HoldAsRefusal` | `FreeButBound` |
 //! | any other layer with `hold` | `holds_unanswered` | `HoldAsRefusal` | `Abandon` |
 //! | any other, including the proxy with `--take-over` | none | `Abandon` | `Abandon` |
 //!
-//! Some doubts arise without a response, or are resolved elsewhere:
+//! In these cases, a request is in doubt without a response, or its key is settled elsewhere:
 //!
 //! | case | the key |
 //! |-|-|
 //! | the process crashes, or the handler of `handle` panics | is left as by `Abandon`; after a crash, once the lease has expired |
-//! | the layer's inner service returns an error or panics | is treated as an unanswered doubt, with the exceptions in `layers/execution.rs` |
-//! | `handle_in` | is usually rolled back with the transaction: see its table |
+//! | the layer's inner service returns an error or panics | is settled as for an unanswered request, with the exceptions in `layers/execution.rs` |
+//! | the request runs in `handle_in` | is usually rolled back with the transaction: see that method's table |
 
 use std::time::Duration;
 
@@ -65,7 +66,8 @@ pub(crate) struct Settlement {
     pub record: Option<Vec<u8>>,
     /// The failure message for an unknown outcome. It has the same text as the request's note.
     failure: Option<String>,
-    /// The value of `Onceflight-Keep` for the first response, if it gets one.
+    /// The value of `Onceflight-Keep` to send with the first response, or `None` to omit the
+    /// header.
     pub for_proxy: Option<HeaderValue>,
 }
 
@@ -76,8 +78,8 @@ enum Ending {
     Free,
     Abandon,
     HoldAsRefusal,
-    /// A checkpoint with the response's status binds the key to its payload. If that can't be
-    /// stored, the lead is abandoned.
+    /// Releases the key after storing this status as a checkpoint, which binds the key to its
+    /// payload. If the checkpoint can't be stored, the lead is abandoned instead.
     FreeButBound(StatusCode),
 }
 
@@ -85,14 +87,15 @@ enum Ending {
 pub(crate) trait Settles {
     /// Stores a response. The lead stays live after `TooLarge`.
     fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error>;
-    /// Releases the key. The followers get `shared`, usually also in other processes: see the first
-    /// table.
+    /// Releases the key. The followers get the response `shared`. The module's first table says
+    /// when that includes followers in other processes.
     fn free(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error>;
     /// Abandons the key. Only followers in this process get `shared`.
     fn abandon(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error>;
     /// Sets the failure message for operators, unless the application has set one.
     fn explain(&mut self, _text: &str) {}
-    /// Returns whether the checkpoint was stored. Only `Ending::FreeButBound` needs it.
+    /// Stores a checkpoint, and returns whether that succeeded. Only `Ending::FreeButBound` calls
+    /// this method.
     fn set_checkpoint(&mut self, _checkpoint: &[u8]) -> bool {
         false
     }
@@ -116,7 +119,7 @@ impl Rules {
         Settlement { verdict, ending, status: status.as_u16().into(), record, failure, for_proxy }
     }
 
-    /// Encodes a response for its record. Returns `None` if it is incomplete.
+    /// Encodes a response for its record. Returns `None` if the response is incomplete.
     pub fn record(&self, response: &AppResponse<'_>) -> Option<Vec<u8>> {
         let Content::Whole { body, trailers } = response.content else { return None };
         let client = response.request.and_then(|request| request.client);
@@ -147,7 +150,9 @@ impl Rules {
         built_in.into_iter().any(is) || self.strip.iter().any(|it| is(it.as_str()))
     }
 
-    /// Returns the client mark for a record that sets cookies, or `None` if it needs none.
+    /// Returns the text that identifies the client in a record that sets cookies, so that only this
+    /// client gets them in a replay. Returns `None` if `Set-Cookie` isn't stored or `old_names` is
+    /// set.
     fn mark(&self, client: Option<Fingerprint>) -> Option<String> {
         let matters = !self.strips(b"set-cookie") && !self.old_names;
         matters.then(|| client.map_or_else(|| "none".into(), |client| client.to_string()))
@@ -175,14 +180,14 @@ impl AppResponse<'_> {
     }
 
     /// Returns the `Onceflight-Keep` for a proxy in front, because only the innermost server knows
-    /// how the key was settled. If their options differ, the stricter one wins. The first matching
-    /// row applies:
+    /// how the key was settled. If the proxy and this server have different options, the stricter
+    /// options take effect. The first matching row applies:
     ///
     /// | the request | the proxy gets | so that the proxy |
     /// |-|-|-|
-    /// | wasn't executed; or was, and the body isn't pending | the verdict | settles its key in the same way |
-    /// | is any other, and this server blocks keys in doubt | `no` | forwards each retry, which this server replays or rejects |
-    /// | appears executed, and the body is pending | the application's header, or nothing | observes the end of the body itself |
+    /// | wasn't executed, or was executed and its response body has ended | the verdict | settles its key in the same way |
+    /// | is in doubt or still streaming, and this server blocks the keys of requests in doubt | `no` | forwards each retry, which this server replays or rejects |
+    /// | appears executed, and its response body is still streaming | the application's header, or nothing | observes the end of the body itself |
     /// | is in doubt: unanswered, or the view has raised an exception | `unknown` | applies its own options |
     /// | is an answered failure | nothing | classifies the status as this server does; `unknown` would make it block the key |
     fn for_proxy(&self, verdict: Verdict, ending: Ending) -> Option<Verdict> {

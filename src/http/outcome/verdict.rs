@@ -5,31 +5,32 @@
 //!
 //! | first matching rule | the request |
 //! |-|-|
-//! | the layer has an `Executed` | follows it |
-//! | the application has set `Onceflight-Keep` | follows it |
+//! | the inner service of a layer has reported an `Executed` | is classified by that value |
+//! | the application has set `Onceflight-Keep` | is classified by that header |
 //! | `replay_all` is set | was executed |
-//! | `keep` differs from [`Keep::usual`] | follows it |
+//! | the option `keep` classifies the status differently from [`Keep::usual`] | is classified by that option |
 //! | a 4xx (including 408) or 503 with `Retry-After`, which asks for a retry | wasn't executed |
 //! | a redirect to the same request elsewhere, or to a login (`redirect.rs`) | wasn't executed |
-//! | any other status | follows [`Keep::usual`] |
+//! | any other status | is classified by [`Keep::usual`] |
 //!
 //! A gRPC call is classified by its own status (`grpc.rs`) rather than the 200 that carries it, and
 //! so is a failed GraphQL or JSON-RPC call (`call.rs`). A 503 alone proves nothing, because
 //! gateways also send it after the application has received the request.
 //!
-//! The second pass corrects "was executed" from any row, including `Executed::Yes` and
-//! `Onceflight-Keep: yes`:
+//! The second pass reconsiders every "was executed" of the first pass, even if it came from
+//! `Executed::Yes` or `Onceflight-Keep: yes`. A *view* is a web framework's handler, and *writing*
+//! means writing to its database:
 //!
 //! | first matching rule | the request |
 //! |-|-|
 //! | a 200 shows a form with errors; or the view reports an error, and hasn't written | wasn't executed |
 //! | the view has raised an exception | may have been executed |
 //! | the body is truncated, with `at_most_once` | may have been executed |
-//! | an event stream or a call's body is truncated, without `Executed` or `Onceflight-Keep` | may have been executed |
+//! | an event stream or the body of an RPC response is truncated, without `Executed` or `Onceflight-Keep` | may have been executed |
 //! | the view reports an error, and has written | was executed, and its response is stored for [`SHORT_TTL`] |
 //!
-//! Finally, a view that changes only its database is rolled back if it may have been executed, and
-//! so wasn't.
+//! Finally, if the request may have been executed and its view changes nothing but the database,
+//! the view's transaction is rolled back. The request then counts as not executed.
 //!
 //! [`Rules::commits`] decides separately whether the transaction of `handle_in` commits.
 
@@ -43,9 +44,9 @@ use crate::http::call::HttpCall;
 use crate::http::headers::{KEEP, NO, is_grpc};
 use crate::http::rules::{Keep, Rules};
 
-/// The TTL for a view that has written and reports an error. It may have recorded a declined card,
-/// or failed to send an email after the payment. This TTL stops a double click from paying twice,
-/// and allows another card later.
+/// The TTL of the response if a view has written to its database and reports an error. The view may
+/// have recorded a declined card, or failed to send an email after the payment. This TTL stops a
+/// double click from paying twice, and allows another card later.
 const SHORT_TTL: Duration = Duration::from_secs(10);
 
 /// The classification of a response.
@@ -64,8 +65,8 @@ impl From<Keep> for Verdict {
     }
 }
 
-/// The statuses below 500 that roll a transaction back. They reject a request before its work,
-/// except for 408, which aborts it.
+/// The statuses below 500 that roll a transaction back. A 408 means that the work was aborted, and
+/// the others mean that the request was rejected before its work began.
 const ROLLED_BACK: [u16; 10] = [401, 403, 404, 405, 408, 412, 421, 425, 428, 429];
 
 impl Rules {
@@ -102,11 +103,11 @@ impl Rules {
     }
 
     /// Returns whether the handler's transaction commits. A response such as 402 commits and
-    /// releases the key, because the rows may record a declined payment, and the next attempt may
-    /// succeed.
+    /// releases the key, because the handler's rows may record a declined payment, and the next
+    /// attempt may succeed.
     pub fn commits(&self, response: &AppResponse<'_>) -> bool {
-        // Without the request, a failed GraphQL or JSON-RPC call counts as a 200. It commits,
-        // because it may have recorded something.
+        // The request is omitted here, so that a failed GraphQL or JSON-RPC call counts as a 200
+        // and commits. Such a call may have written rows that record its failure.
         let response = &AppResponse { request: None, ..*response };
         let is_kept = self.verdict(response).keep == Keep::Response;
         if response.by_header().is_some() {
@@ -153,7 +154,8 @@ impl AppResponse<'_> {
     /// Applies the second pass to an apparent success.
     fn corrected(&self, success: Verdict) -> Verdict {
         let signals = self.signals;
-        // With another status, the user doesn't get the page that shows the errors.
+        // Form errors count only with status 200, because with any other status the user doesn't
+        // see the page that shows them.
         let shows_errors = signals.shows_errors && self.status == StatusCode::OK;
         let kind = self.content_type();
         let is_certain = self.known.is_some() || self.by_header().is_some();
@@ -174,7 +176,8 @@ impl AppResponse<'_> {
     }
 
     /// For a request in doubt, returns whether the application declared the doubt or gave no
-    /// response of its own. After any other 5xx it has responded, and can be called again.
+    /// response of its own. In all other cases, the application has itself responded with a 5xx, so
+    /// it has finished and can be called again.
     pub(super) fn is_unanswered(&self) -> bool {
         let status = self.effective_status();
         let is_broken_success = matches!(self.content, Content::Broken) && status.is_success();

@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use crate::fingerprint::Fingerprinter;
 
-/// Maximum number of fields. A larger form is compared by its bytes, and servers have lower limits
-/// anyway.
+/// Maximum number of fields. A form with more fields is compared by its bytes. That is rare,
+/// because servers have lower limits.
 pub(super) const MAX_FIELDS: usize = 10_000;
 
 pub(super) struct FormField<'b> {
@@ -20,7 +20,7 @@ pub(super) struct FormField<'b> {
 
 impl FormField<'_> {
     /// Returns the name of the field's list: `item` for `item[]`, `item[0]` and `item[][count]`.
-    /// Any other field's list has the field's own name.
+    /// For any other field, returns the field's own name.
     fn list(&self) -> &[u8] {
         let begins = |pair: &[u8]| matches!(pair, [b'[', b']' | b'0'..=b'9']);
         let end = self.name.windows(2).position(begins);
@@ -37,15 +37,18 @@ pub(super) fn write(to: &mut Fingerprinter, kind: &str, fields: &[FormField]) {
     }
 }
 
-/// Returns groups of fields, sorted by the name of a list in each.
+/// Splits the fields into groups that may be reordered, and returns the groups sorted by the lowest
+/// list name in each.
 ///
-/// The fields of a list keep their order, because servers read them in it. So do the fields between
-/// them: in `article=5&gift=on&article=7`, the gift is article 5.
+/// The fields of a list stay in one group, because their order matters to servers. Any fields
+/// between them belong to that group too: in `article=5&gift=on&article=7`, the position of `gift`
+/// says that article 5 is the gift.
 fn groups(fields: &[FormField]) -> impl Iterator<Item = Range<usize>> {
     let lists: Vec<_> = fields.iter().map(FormField::list).collect();
     let mut by_list: Vec<_> = (0..fields.len()).collect();
     by_list.sort_by_key(|&at| lists[at]);
-    // For each field, this first holds the index of its list's last field, and later its group.
+    // For each field, `last` first holds the index of the last field in the same list. The second
+    // loop replaces that with the index of the field's group.
     let mut last = vec![0; fields.len()];
     for same in by_list.chunk_by(|&a, &b| lists[a] == lists[b]) {
         for &at in same {
@@ -62,6 +65,6 @@ fn groups(fields: &[FormField]) -> impl Iterator<Item = Range<usize>> {
             (start, end) = (at + 1, at + 1);
         }
     }
-    // Each group is yielded once, and is empty for its later fields.
+    // The first field of a group takes the group's range, so its other fields yield an empty range.
     by_list.into_iter().map(move |at| mem::take(&mut groups[last[at]]))
 }

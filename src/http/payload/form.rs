@@ -11,7 +11,8 @@ pub(super) fn encoded<'b>(
     ignored: &IgnoredFields<'_>,
 ) -> Option<Vec<FormField<'b>>> {
     // `curl -d` and some libraries label anything as a form, but `+` and `%41` must not be decoded
-    // in JSON, XML or text. The check doesn't short-circuit, because scanning every byte is faster.
+    // in JSON, XML or text. A body with characters that a form would escape is therefore not
+    // parsed. The check doesn't short-circuit, because scanning every byte is faster.
     #[allow(clippy::needless_bitwise_bool)]
     let is_form_byte = |&byte: &u8| {
         let others = [b'"', b'<', b'>', b'\\', b'^', b'`', b'{', b'|', b'}', b';'];
@@ -76,7 +77,8 @@ fn normalize_newlines(text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
     normalize_newlines.into()
 }
 
-/// Parses multipart parts as fields. Returns `None` if one isn't a field, or there are too many.
+/// Parses multipart parts as fields. Returns `None` if a part isn't a form field, or if there are
+/// too many parts.
 pub(super) fn parts<'b>(
     parts: &[&'b [u8]],
     ignored: &IgnoredFields<'_>,
@@ -105,7 +107,8 @@ fn field(part: &[u8]) -> Option<FormField<'_>> {
     }
     Some(FormField {
         name: Cow::Borrowed(parameter(disposition, "name")?),
-        // A part with its own headers isn't typed text, so its line endings are preserved.
+        // A file, or a part with headers besides `Content-Disposition`, isn't text that a user has
+        // typed, so its line endings are preserved.
         content: if is_file || headers.len() > 1 { content } else { normalize_newlines(content) },
         headers: Some(header_lines),
         is_file,

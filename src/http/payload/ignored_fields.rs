@@ -1,10 +1,11 @@
 //! The form fields and JSON members that a fingerprint ignores because they change on a retry, such
 //! as CSRF tokens.
 //!
-//! Stored fingerprints depend on these lists. Only two canonical forms are tried: with the current
-//! lists, and with [`ORIGINAL_TOKENS`] alone. A new entry in [`WORDS`] or [`NAMES`] can therefore
-//! turn a retry across the upgrade into a 422: this happens if its form has the new field, and also
-//! a field that is in today's lists but not in the original one. To add an entry, make
+//! Stored fingerprints depend on these lists. A request is compared with its record in only two
+//! canonical forms: one ignores the fields in all current lists, and the other ignores only
+//! [`ORIGINAL_TOKENS`]. A new entry in [`WORDS`] or [`NAMES`] can therefore cause a 422 for a
+//! request that is sent before an upgrade and retried after it. This happens if the request has the
+//! new field and also a field that is already in one of those two lists. To add an entry, make
 //! `legacy/names.rs` also try the previous lists.
 
 use std::cell::Cell;
@@ -26,7 +27,7 @@ const ORIGINAL_TOKENS: [&str; 9] = [
 /// listed, because payment services use them for cards.
 const WORDS: [&str; 5] = ["csrf", "xsrf", "captcha", "antiforgery", "wpnonce"];
 
-/// Tokens whose names contain none of [`WORDS`].
+/// The names of other CSRF, CAPTCHA and form state fields, which contain none of [`WORDS`].
 const NAMES: [&str; 17] = [
     "cf-turnstile-response",              // Cloudflare
     "altcha",                             // ALTCHA
@@ -63,7 +64,8 @@ impl<'r> IgnoredFields<'r> {
         Self { custom: None, has_new_fields: Cell::new(false) }
     }
 
-    /// Returns whether an ignored field would have been included by earlier releases.
+    /// Returns whether this filter has ignored a field that earlier releases include in the
+    /// fingerprint.
     pub fn has_new_fields(&self) -> bool {
         self.has_new_fields.get()
     }

@@ -1,11 +1,12 @@
 //! Canonical JSON: one text for all serializations of a value.
 //!
-//! It is the shortest JSON text, with each object's members sorted by name.
-//! `docs/design/fingerprint.md` defines it.
+//! The canonical text is the shortest JSON text for the value, with each object's members sorted by
+//! name. `docs/design/fingerprint.md` has the full definition.
 //!
-//! Most of a typical body is already canonical, so the parser only records the bounds of such
-//! segments, and rewrites the rest. It sorts members by relinking their segments. Each byte is
-//! copied once at any depth, and there is no recursion.
+//! Most of a typical body is already canonical, so the parser records only the bounds of each
+//! canonical *segment*, and rewrites the remaining bytes. The parser sorts members by relinking
+//! their segments. The number of times that a byte is copied doesn't depend on its nesting depth,
+//! and there is no recursion.
 
 use std::io::Write;
 use std::iter;
@@ -178,8 +179,8 @@ impl Reader<'_> {
         if self.segments.len() == self.cut {
             self.segment(self.from, end);
         } else {
-            // Segments between whitespace may be as short as a comma, so they are copied and
-            // merged.
+            // The text between two runs of whitespace may be as short as a comma. It is copied and
+            // merged with the previous segment, so that it doesn't need a segment of its own.
             let start = self.rewritten.len();
             self.rewritten.extend_from_slice(&self.body[self.from..end]);
             self.record_rewritten(start);
@@ -419,8 +420,8 @@ fn head(from: &[u8], length: u32) -> u64 {
     }
 }
 
-/// Writes the shortest form of the string whose content begins at `start`. Returns the offset after
-/// it.
+/// Writes the shortest form of the string whose content begins at `start`. Returns the offset in
+/// `body` after the string.
 #[cold]
 fn rewrite_string(body: &[u8], start: usize, to: &mut Vec<u8>) -> Option<usize> {
     let mut rest = &body[start..];
@@ -484,8 +485,8 @@ fn write_char(to: &mut Vec<u8>, char: char) {
     to.extend_from_slice(&[b'\\', code as u8]);
 }
 
-/// Writes the canonical form of a number. Returns the offset after it, or `None` if its exponent
-/// has more than 18 digits.
+/// Writes the canonical form of a number. Returns the offset in `body` after the number, or `None`
+/// if its exponent has more than 18 digits.
 #[cold]
 fn rewrite_number(body: &[u8], start: usize, to: &mut Vec<u8>) -> Option<usize> {
     let digits_of = |text: &[u8]| text.iter().take_while(|byte| byte.is_ascii_digit()).count();

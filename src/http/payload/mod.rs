@@ -1,8 +1,9 @@
 //! Computes the canonical form of a request body, so that a retry matches even if it is serialized
 //! differently.
 //!
-//! The resulting fingerprints are stored, so any change must keep a way to compute those of earlier
-//! releases (`legacy/names.rs`). `docs/design/fingerprint.md` defines the format.
+//! The resulting fingerprints are stored, so after any change to this module it must still be
+//! possible to compute the fingerprints of earlier releases (`legacy/names.rs`).
+//! `docs/design/fingerprint.md` defines the format.
 
 mod fields;
 mod form;
@@ -24,8 +25,9 @@ use crate::fingerprint::Fingerprinter;
 /// Adds a body's canonical form to a fingerprint, as its last fields. Two bodies add the same
 /// fields exactly if they are equivalent.
 ///
-/// An opaque body adds only its bytes, as one field. Any other first adds the name of its format. A
-/// body that exceeds `max_len` after decompression is compared by its compressed bytes.
+/// A body in an unrecognised format is *opaque*, and adds only its bytes, as one field. Any other
+/// body adds the name of its format, followed by its content. A body that exceeds `max_len` after
+/// decompression is compared by its compressed bytes.
 pub(crate) fn write(
     to: &mut Fingerprinter,
     content_type: &[u8],
@@ -136,8 +138,8 @@ fn text<'b>(content_type: &[u8], body: &'b [u8]) -> Option<Cow<'b, str>> {
     match body {
         [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes),
         [0xfe, 0xff, units @ ..] => utf16(units, u16::from_be_bytes),
-        // Without a byte order mark, the zero byte of JSON's first ASCII character reveals the
-        // order.
+        // JSON starts with an ASCII character, so without a byte order mark, the position of that
+        // character's zero byte reveals the byte order.
         [1..=255, 0, ..] => utf16(body, u16::from_le_bytes),
         [0, 1..=255, ..] => utf16(body, u16::from_be_bytes),
         _ => {

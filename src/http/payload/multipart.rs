@@ -29,7 +29,8 @@ fn split<'b>(bytes: &'b [u8], delimiter: &[u8]) -> Option<(&'b [u8], &'b [u8])> 
     })
 }
 
-/// Returns whether these bytes end a delimiter. Another boundary may have this one as its prefix.
+/// Returns whether the bytes after a match confirm that it is a delimiter. The match may instead be
+/// the prefix of a longer boundary.
 fn ends_delimiter(after: &[u8]) -> bool {
     after.starts_with(b"--") || line_end(after).is_some()
 }

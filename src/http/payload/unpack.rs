@@ -28,7 +28,8 @@ fn gunzip(body: &[u8], max_len: usize) -> Option<Vec<u8>> {
     (unpacked.len() <= max_len).then_some(unpacked)
 }
 
-/// Inflates data with the standard zlib header, or without one as some clients send it.
+/// Inflates data with or without the zlib header. The standard requires the header, but some
+/// clients omit it.
 fn inflate(body: &[u8], max_len: usize) -> Option<Vec<u8>> {
     let has_header = body.first_chunk().is_some_and(|&header| {
         header[0] & 0x0f == 8 && u16::from_be_bytes(header).is_multiple_of(31)

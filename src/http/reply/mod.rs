@@ -35,8 +35,8 @@ pub(crate) struct Reply<'k> {
 }
 
 impl Rules {
-    /// Returns the reply to a request whose key has this record. `request/cookies.rs` explains
-    /// `client`.
+    /// Returns the reply to a request whose key has this record. `client` identifies the requesting
+    /// client by its cookies: see `request/cookies.rs`.
     pub fn replay<'k>(
         &self,
         to: &Recipient,
@@ -48,7 +48,8 @@ impl Rules {
             Ok(stored) if stored.is_undecided() => {
                 return self.refusal(to, &Problem::OutcomeUnknown);
             }
-            // A copy has no reader mark, so it can't be released to any caller.
+            // A copy for earlier releases (`legacy/copy.rs`) doesn't record who may read it, so no
+            // caller gets its response.
             Ok(stored) if stored.is_copy() => return self.refusal(to, &Problem::CarriedOut),
             Ok(stored) => stored,
             Err(problem) => return self.refusal(to, &problem),
@@ -105,8 +106,10 @@ impl Rules {
             reply.add("Retry-After", seconds.max(1).to_string());
         }
         reply.add(PROBLEM, problem.name());
-        // A rejection must not be stored. After a failed commit, however, the proxy would read
-        // `Retry-After` as "nothing happened", and the request may have had no key here.
+        // The proxy must not store a rejection, so it normally gets `no`. After a failed commit or
+        // a lost response it gets `unknown`, because the request may have been executed. The proxy
+        // would otherwise take `Retry-After` to mean that nothing happened and allow a retry, which
+        // this server can't deduplicate if the request reached it without a key.
         if to.is_proxy {
             let is_unknown = matches!(problem, Problem::CommitFailed | Problem::NoResponse(_));
             reply.add(KEEP, if is_unknown { "unknown" } else { "no" });
@@ -117,13 +120,13 @@ impl Rules {
         reply
     }
 
-    /// Returns the status of the first response.
+    /// Returns the status to send to the caller whose request was executed.
     pub fn first_status(&self, method: &Method, status: StatusCode) -> StatusCode {
         self.successes(method, status).map_or(status, |(first, _)| first)
     }
 
-    /// Returns the configured success statuses if they apply. PUT and DELETE are idempotent, so
-    /// they keep their own status.
+    /// Returns the configured statuses for a first response and for a replay, if they apply to this
+    /// response. PUT and DELETE are idempotent, so they keep their own status.
     fn successes(&self, method: &Method, status: StatusCode) -> Option<(StatusCode, StatusCode)> {
         let creates = matches!(*method, Method::POST | Method::PATCH);
         self.successes.filter(|_| creates && status.is_success())
@@ -153,7 +156,7 @@ impl Reply<'_> {
         self.headers.iter().map(|(name, value)| (*name, &**value))
     }
 
-    /// Converts the reply. A rejection has its problem in the extensions.
+    /// Converts the reply to an `http` response. A rejection has its problem in the extensions.
     pub fn into_response(self) -> Response<Vec<u8>> {
         let headers = to_map(self.fields());
         let mut response = Response::new(self.body.into_owned());

@@ -6,8 +6,8 @@ use crate::http::problem::Problem;
 /// The default template. Templates refer to the fields of a [`Notice`] in braces.
 const PAGE: &str = include_str!("page.html");
 
-/// The marker at which an adapter may insert a form that resubmits the request. Only the adapter
-/// knows the request's fields.
+/// The marker at which a web framework's adapter may insert a form that resubmits the request. This
+/// module can't build that form, because only the adapter knows the request's fields.
 const FORM: &str = "<!-- form -->";
 
 /// The texts of a page, written for end users. They contain no character that needs HTML escaping.

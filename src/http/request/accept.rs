@@ -54,7 +54,7 @@ fn preference(accept: &str, kind: &str, subtype: &str) -> Preference {
     ranges.max().map_or((0, 0), |(specificity, weight)| (weight, specificity))
 }
 
-/// Parses a weight such as `0.8`. An invalid one is treated as absent.
+/// Parses a weight such as `0.8`. An invalid weight counts as the default of 1.
 fn thousandths(weight: &str) -> u16 {
     match weight.split_once('.').unwrap_or((weight, "")) {
         ("0", decimals) => {

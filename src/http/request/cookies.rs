@@ -1,6 +1,6 @@
 //! Identifies a client by its cookies, so that a stored `Set-Cookie` is replayed only to that
-//! client. The principal isn't enough: guests have none, and a late retry must not log a caller in
-//! again.
+//! client. The principal, which by default is the `Authorization` header, doesn't identify a client
+//! well enough. Guests have no principal, and a late retry must not log a caller in again.
 
 use crate::fingerprint::Fingerprint;
 
@@ -12,8 +12,8 @@ const ANALYTICS: [&str; 25] = [
     "_li_*", "__hstc", "__hssc", "__hssrc", "ajs_*",
 ];
 
-/// Returns whether a cookie is only for analytics. `_ga_session` isn't: it is the session of a
-/// Rails application named `ga`.
+/// Returns whether a cookie is only for analytics. `_ga_session` doesn't count, because it is the
+/// session of a Rails application named `ga`.
 pub(crate) fn is_analytics(name: &str) -> bool {
     is_one_of(name, &ANALYTICS) && !name.ends_with("_session")
 }
@@ -26,8 +26,8 @@ pub(crate) fn is_one_of(name: &str, names: &[impl AsRef<str>]) -> bool {
     })
 }
 
-/// Identifies a client by its `Cookie` header. Returns `None` if no cookie distinguishes it from
-/// others.
+/// Identifies a client by its `Cookie` header. Returns `None` if the client sent no cookies other
+/// than analytics cookies.
 pub(crate) fn client(secret: &[u8; 16], cookies: &[u8]) -> Option<Fingerprint> {
     let pairs = cookies.split(|&byte| byte == b';').map(<[u8]>::trim_ascii);
     let mut identifying: Vec<&[u8]> = pairs.filter(|pair| identifies_client(pair)).collect();

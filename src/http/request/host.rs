@@ -1,5 +1,5 @@
-//! Maps hosts to services. A retry may use another spelling, an alias, or another machine's
-//! address.
+//! Maps hosts to services. A retry must find its record even if it spells the host differently,
+//! uses an alias, or is sent to another machine's address.
 
 use std::net::IpAddr;
 
@@ -42,8 +42,8 @@ pub(crate) fn bare(host: &[u8]) -> Vec<u8> {
     name.strip_suffix(b".").unwrap_or(name).to_vec()
 }
 
-/// Returns the first entry of a forwarded header, in lower case. It describes the client's request,
-/// and proxies append their own.
+/// Returns the first entry of a forwarded header, in lower case. That entry describes the client's
+/// request, and each proxy appends an entry of its own.
 pub(super) fn first(forwarded: &[u8]) -> Vec<u8> {
     let first = forwarded.split(|&byte| byte == b',').next().unwrap_or_default();
     first.trim_ascii().to_ascii_lowercase()

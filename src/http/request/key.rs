@@ -50,7 +50,7 @@ fn parse(value: &[u8], strict: bool) -> Result<String, &'static str> {
 }
 
 /// Parses a String after its opening quote (RFC 8941, section 4.2.5). Parameters are rejected,
-/// because none is defined.
+/// because the header defines none.
 fn unquote(quoted: &[u8]) -> Result<String, &'static str> {
     let mut key = String::new();
     let mut bytes = quoted.iter();

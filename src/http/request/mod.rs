@@ -42,20 +42,22 @@ pub(crate) struct ReceivedRequest<'a> {
     /// See [`Caller`].
     pub caller: Option<&'a Caller>,
     pub cookies: Cow<'a, [u8]>,
-    /// `None` if `payload` was computed by a custom function, and isn't the body.
+    /// The body's content type. It is `None` if `payload` isn't the body but the result of a custom
+    /// function.
     pub content_type: Option<&'a [u8]>,
     pub content_encoding: Option<&'a [u8]>,
     pub payload: &'a [u8],
     pub recipient: Recipient,
 }
 
-/// A request extension with the caller that the proxy has identified by its cookies. It follows the
-/// host in the record's key, so operators can find the key without it.
+/// A request extension with the caller that the proxy has identified by its cookies. In the
+/// record's key, the caller's name comes last, after the host. Operators can therefore find the
+/// record by a prefix, without knowing the caller.
 #[derive(Clone, Debug)]
 pub struct Caller {
     pub(super) name: String,
-    /// The previous names under which the key may have been sent. An empty name is an anonymous
-    /// caller.
+    /// The caller's previous names, under which it may already have sent the key. An empty name is
+    /// an anonymous caller.
     pub(super) earlier: Vec<String>,
     /// The hash of the identifying cookies.
     pub(super) value: [u8; 16],
@@ -75,13 +77,14 @@ impl Caller {
 /// The parts of a request that are still needed after the application has consumed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RequestSummary {
-    /// The host in lower case, without a default port. Like `scheme`, it is empty if unknown.
+    /// The host in lower case, without a default port. This field and `scheme` are empty if their
+    /// values are unknown.
     pub host: Vec<u8>,
     pub scheme: Vec<u8>,
     /// The percent-decoded path.
     pub path: Vec<u8>,
     pub query: Vec<u8>,
-    /// The client's identity, or `None` if no cookie distinguishes it.
+    /// The client's identity, or `None` if the client sent no cookies other than analytics cookies.
     pub client: Option<Fingerprint>,
     /// The verified user, or empty if there is none.
     pub user: Vec<u8>,
@@ -157,8 +160,9 @@ impl Rules {
         Some(HttpCall::of(kind, operations.as_deref().unwrap_or(&body)))
     }
 
-    /// Converts an `http` request with this path, and passes it to `with`. `body` is `None` if the
-    /// payload isn't needed. A server may supply the [`Scheme`] in the extensions.
+    /// Converts an `http` request to a [`ReceivedRequest`], and passes the result to `with`. `path`
+    /// is the path that the client requested. `body` is `None` if the payload isn't needed. A
+    /// server may supply the [`Scheme`] in the extensions.
     pub fn receive<B, T>(
         &self,
         request: &Request<B>,
@@ -177,7 +181,8 @@ impl Rules {
         // A proxy may have changed the client's host and scheme.
         let [host, scheme] = ["x-forwarded-host", "x-forwarded-proto"]
             .map(|name| header(HeaderName::from_static(name)));
-        // A proxy that doesn't report the scheme may have terminated TLS.
+        // The scheme of a forwarded request is unknown unless the proxy reports it, because the
+        // proxy may have terminated TLS.
         let is_forwarded =
             ["x-forwarded-for", "x-real-ip", "via"].iter().any(|&it| headers.contains_key(it));
         let known = request.extensions().get::<Scheme>().or(uri.scheme());

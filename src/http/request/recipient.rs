@@ -34,7 +34,7 @@ impl Recipient {
         }
     }
 
-    /// Makes the key optional for a gRPC call, because health checks have none.
+    /// Makes the key optional for a gRPC call, because gRPC health checks send no key.
     pub fn requirement(&self, usual: Requirement) -> Requirement {
         let is_exempt = usual == Requirement::Required && self.grpc.is_some();
         if is_exempt { Requirement::Optional } else { usual }
@@ -46,8 +46,8 @@ pub(crate) fn is_from_proxy(request: &HeaderMap) -> bool {
     request.contains_key(ATTEMPT)
 }
 
-/// Removes `Onceflight-Keep` from the response to a request without a key. A proxy still gets it,
-/// because it may have a key of its own.
+/// Removes `Onceflight-Keep` from the response to a request without a key. The header is retained
+/// for the `onceflight` proxy, which may need it to settle a key of its own.
 pub(crate) fn hide_keep(is_from_proxy: bool, response: &mut HeaderMap) {
     if !is_from_proxy {
         response.remove(KEEP);

@@ -70,8 +70,8 @@ impl Builder {
     }
 
     /// Responds to a successful POST or PATCH with 201 the first time, and with 200 on a replay.
-    /// While the first request is in progress, others with its key get 409 immediately. PUT and
-    /// DELETE need no key, and keep their status. This overrides earlier calls of
+    /// While the first request is in progress, other requests with its key get 409 immediately. PUT
+    /// and DELETE need no key, and keep their status. This overrides earlier calls of
     /// [`require`](Self::require) and [`wait`](Self::wait).
     pub fn created_then_ok(mut self) -> Self {
         self.rules.successes = Some((StatusCode::CREATED, StatusCode::OK));
@@ -101,9 +101,10 @@ impl Builder {
         self.strict_keys(!lenient)
     }
 
-    /// Sets a function that returns the caller's credentials, or nothing for a guest. Only a retry
-    /// with the same credentials gets the response. With others, a unique key gets
-    /// [`CarriedOut`](crate::http::Problem::CarriedOut), and any other key is executed again.
+    /// Sets a function that returns the caller's credentials, or an empty vector for a guest. Only
+    /// a retry with the same credentials gets the response. A retry with other credentials gets
+    /// [`CarriedOut`](crate::http::Problem::CarriedOut) if its key is [unique](Self::unique_keys),
+    /// and is otherwise executed again.
     pub fn principal(
         mut self,
         principal: impl Fn(&HeaderMap) -> Vec<u8> + Send + Sync + 'static,
@@ -113,8 +114,8 @@ impl Builder {
         self
     }
 
-    /// Like [`principal`](Self::principal), but for a user that the server has verified. Another
-    /// user with the same unique key then has a separate operation.
+    /// Like [`principal`](Self::principal), but for a user that the server has verified. If two
+    /// such users send the same unique key, their requests are separate operations.
     ///
     /// ```
     /// use onceflight::http::Idempotency;
@@ -126,7 +127,8 @@ impl Builder {
     /// ```
     ///
     /// Return a stable user ID, never a token or an unverified claim. If the value changes, a retry
-    /// is executed again. Operators also see it for requests with an unknown outcome.
+    /// is executed again. Operators see the user ID in the description of requests with an unknown
+    /// outcome.
     pub fn verified_principal(
         mut self,
         user: impl Fn(&HeaderMap) -> Vec<u8> + Send + Sync + 'static,
@@ -136,8 +138,8 @@ impl Builder {
         self
     }
 
-    /// Sets the principal that the first release used, if it differs. This is for the `onceflight`
-    /// proxy.
+    /// Sets the principal that the first release used, if it differs from the current principal.
+    /// This is for the `onceflight` proxy.
     #[doc(hidden)]
     pub fn former_principal(
         self,
@@ -146,8 +148,8 @@ impl Builder {
         self.with(|rules| rules.legacy_principal = Some(Box::new(principal)))
     }
 
-    /// Sets the principal of an anonymous caller, if that isn't empty. This is for the `onceflight`
-    /// proxy.
+    /// Sets the principal of an anonymous caller, which is empty by default. This is for the
+    /// `onceflight` proxy.
     #[doc(hidden)]
     pub fn nobody(self, principal: Vec<u8>) -> Self {
         self.with(|rules| rules.anonymous_principal = principal)
@@ -184,9 +186,9 @@ impl Builder {
         self.with(|rules| rules.keep = Box::new(keep))
     }
 
-    /// Replaces the default login pages. A redirect to one of them that leads back to the request
-    /// implies that it wasn't executed. Each is a path segment such as `login`, or a whole path
-    /// such as `/account/enter`.
+    /// Replaces the default login pages. A redirect to a login page, with the request's URL as its
+    /// return address, implies that the request wasn't executed. Each page is a path segment such
+    /// as `login`, or a whole path such as `/account/enter`.
     pub fn login_pages(self, pages: impl IntoIterator<Item: Into<String>>) -> Self {
         self.with(|rules| rules.login_pages = pages.into_iter().map(Into::into).collect())
     }
@@ -196,7 +198,8 @@ impl Builder {
         self.with(|rules| rules.strip.push(name))
     }
 
-    /// Sets the prefix of a problem's type, which the problem's name follows.
+    /// Sets the prefix of the `type` URI in problem documents. The problem's name is appended to
+    /// this prefix.
     pub fn problems(self, base: impl Into<String>) -> Self {
         self.with(|rules| rules.problems = base.into())
     }
@@ -215,10 +218,10 @@ impl Builder {
     }
 
     options! {
-        /// Declares that all keys are random. Each then names its operation independently of its
-        /// caller, as a UUID of version 4 or 7 always does. Don't set this if two clients may send
-        /// the same key, such as `order-7` or a hash of the order, because only one would be
-        /// executed.
+        /// Declares that all keys are random. Each key then names its operation independently of
+        /// its caller, as a UUID of version 4 or 7 always does. Don't set this if two clients may
+        /// send the same key, such as `order-7` or a hash of the order, because only one of their
+        /// requests would be executed.
         unique_keys: bool,
 
 
@@ -234,12 +237,13 @@ impl Builder {
         replay_all: bool,
 
         /// Names records as builds A and B in `docs/upgrading.md` do, and compares raw payloads.
-        /// Set this while such a build uses the same store. Without it, this build finds the old
-        /// build's records, but not the other way round.
+        /// Set this while such a build uses the same store. Without this option, the current build
+        /// still finds the old build's records, but the old build doesn't find the current build's
+        /// records.
         old_names: bool,
 
-        /// Sets how long a request waits for another one with its key. With zero, it gets 409
-        /// immediately.
+        /// Sets how long a request waits for an earlier request with the same key. With zero, the
+        /// later request gets 409 immediately.
         wait: Duration,
 
         /// Sets the `Retry-After` of rejections, which is rounded up to whole seconds.
@@ -253,8 +257,8 @@ impl Builder {
         max_request: usize,
 
         /// Sets the secret with which callers and payloads are hashed. All processes that share a
-        /// store need the same one for as long as its records exist. With the public default,
-        /// anyone who can read the store can test guessed credentials.
+        /// store need the same secret, and it must not change while the store has records. With the
+        /// public default, anyone who can read the store can test guessed credentials.
         secret: [u8; 16],
 
         /// Disables keys, for testing handlers. Every request is executed, and the store isn't

@@ -1,5 +1,5 @@
-//! A handler's view of its execution. The handler doesn't get the lead, because only its response
-//! decides the settlement.
+//! A handler's view of its execution. The handler doesn't get the lead, because the key is settled
+//! solely according to the handler's response.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,9 +37,9 @@ pub struct Execution {
     /// The client's key, without quotes. Pass it, or a key derived from it, to other systems.
     pub key: String,
     /// A fencing token that increases with every execution of the key, so that another system can
-    /// reject a lower one.
+    /// reject writes from an outdated execution.
     pub fence: u64,
-    /// 1, or more if an earlier execution was lost.
+    /// The number of this attempt. It is greater than 1 if an earlier execution was lost.
     pub attempt: u32,
     /// The checkpoint of an earlier execution.
     pub checkpoint: Option<Vec<u8>>,
@@ -78,8 +78,9 @@ impl Execution {
         }
     }
 
-    /// Creates an execution that isn't stored, for a handler that expects one. Without a key it
-    /// gets a random one, so that downstream systems never deduplicate it, even across runs.
+    /// Creates an execution that isn't stored, for a handler that expects one. If the request has
+    /// no key, the execution gets a random key, so that downstream systems never treat it as a
+    /// duplicate, even across test runs.
     pub(super) fn unrecorded(key: Option<String>) -> Self {
         static FENCE: AtomicU64 = AtomicU64::new(0);
         let fence = FENCE.fetch_add(1, Ordering::Relaxed) + 1;
@@ -89,8 +90,9 @@ impl Execution {
     }
 
     /// Stores a checkpoint, replacing any earlier one. If this execution is lost or its response
-    /// isn't stored, the next one finds it in [`checkpoint`](Self::checkpoint). A checkpoint
-    /// implies an effect, so the key stays bound to its payload whatever the response is.
+    /// isn't stored, the next execution finds the data in [`checkpoint`](Self::checkpoint). A
+    /// checkpoint implies an effect, so the key stays bound to its payload whatever the response
+    /// is.
     ///
     /// This blocks on the store. It does nothing if keys are
     /// [`disabled`](super::Builder::disabled).

@@ -1,4 +1,5 @@
-//! Finds the current name of a request's record, so that a rejection can name it for an operator.
+//! Finds the name under which a request's record is stored, so that a rejection can report that
+//! name to an operator.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,12 +13,13 @@ use crate::store::RecordKey;
 /// The lookup's timeout. It is short, because the rejected client waits for it.
 const TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The sender for the result. The timer drops it, which ends the wait.
+/// The sender for the result. On timeout, the timer drops the sender, which wakes the receiver.
 struct ResultSlot(Mutex<Option<oneshot::Sender<RecordKey>>>);
 
 impl OnTimer for ResultSlot {
     fn fire(self: Arc<Self>) {
-        // The binding delays the drop, which wakes a task, until the lock is released.
+        // Dropping the sender wakes a task, so the sender is bound to a variable and dropped only
+        // after the lock is released.
         let _sender = self.0.lock().take();
     }
 }

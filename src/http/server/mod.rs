@@ -95,11 +95,12 @@ pub struct Keyed {
     /// The client's key, without quotes.
     pub key: String,
     names: Names,
-    /// Whether a unique key also uses the caller's own name: see `name/mod.rs`.
+    /// Whether a unique key's record is also stored under a name that includes the caller's
+    /// identity: see `name/mod.rs`.
     uses_own_name: bool,
     /// Whether the store may contain records of earlier releases.
     looks_back: bool,
-    /// Other names and fingerprints that its record may have.
+    /// Other names and fingerprints that the request's record may have.
     fallbacks: Option<Arc<Fallbacks>>,
     pub(crate) request: RequestSummary,
     /// Whether the same request has arrived with other credentials before.
@@ -116,7 +117,8 @@ impl Keyed {
         self.has_other_credentials.then(|| Error::new(ErrorKind::Invalid, text))
     }
 
-    /// Returns the request's hook, without a note.
+    /// Returns the hook for the request's claim, without the note that describes the request to
+    /// operators.
     fn http_hook(&self) -> HttpHook {
         let Names { own, operation } = &self.names;
         let unique = operation.as_ref().map(|_| {
@@ -153,11 +155,11 @@ impl Idempotency {
         Builder::default()
     }
 
-    /// Responds to a request, and calls `handler` if it is to be executed. A request that has no
-    /// key and needs none is executed without the store.
+    /// Responds to a request, and calls `handler` if the request is to be executed. A request that
+    /// has no key and needs none is executed without the store.
     ///
     /// If `handler` panics, the key is settled as after a 500, and the panic propagates. If the
-    /// response can't be stored, the client gets it anyway.
+    /// response can't be stored, the client still gets the response.
     ///
     /// The response's extensions have an [`Error`] for the server's log if the table failed, if the
     /// request was rejected (409, 422), or if there is a [`warning`](Keyed::warning).
@@ -191,8 +193,8 @@ impl Idempotency {
             Ok(Begin::Shared(stored) | Begin::Replayed(stored)) => {
                 self.replay_for(&keyed, &method, &stored)
             }
-            // This type never declines to share, but another user of the same keys may. There is
-            // then no response to replay.
+            // This type never declines to share a result, but another program that uses the same
+            // keys may decline. There is then no response to replay.
             Ok(Begin::Bypass) => self.refuse(to, &Problem::InProgress),
             Err(error) => self.refused(to, &Problem::of(&error), error),
         }
@@ -223,7 +225,7 @@ impl Idempotency {
     }
 
     /// Determines a request's key, scope and payload. Returns `None` if the request has no key and
-    /// needs none, so that you should execute it.
+    /// needs none. You should then execute the request without deduplication.
     ///
     /// # Errors
     /// The problem to respond with. [`refusal`](Self::refusal) builds the response.
@@ -252,8 +254,8 @@ impl Idempotency {
         }
     }
 
-    /// Runs steps 1 and 2 for a request with this key. `path` is the path that the client
-    /// requested.
+    /// Parses a request with this key, and derives the names of its record. `path` is the path that
+    /// the client requested.
     pub(crate) fn keyed<B: AsRef<[u8]>>(
         &self,
         key: String,
@@ -283,7 +285,8 @@ impl Idempotency {
         })
     }
 
-    /// Begins a request on this thread: it leads, waits for the leader, or gets a stored response.
+    /// Claims the request's key on this thread. The request becomes the leader, waits for the
+    /// current leader, or gets a stored response.
     ///
     /// # Errors
     /// Those of the table. [`Problem::of`] converts them for the client.
@@ -292,8 +295,8 @@ impl Idempotency {
     }
 
     /// Like [`begin`](Self::begin), but doesn't block the thread. This is for asynchronous servers
-    /// that call the steps themselves. Others use the layer (`onceflight::layers`, feature
-    /// `tower`).
+    /// that call the steps themselves. Other asynchronous servers use the layer
+    /// (`onceflight::layers`, feature `tower`).
     ///
     /// # Errors
     /// Those of [`begin`](Self::begin).
@@ -301,7 +304,7 @@ impl Idempotency {
         self.request(keyed).begin_async().await
     }
 
-    /// Returns the table's request for a key, so that you can set more options than
+    /// Returns the table's request builder for a key, so that you can set more options than
     /// [`begin`](Self::begin) has.
     pub fn request<'t, 'r>(&'t self, keyed: &'r Keyed) -> idempotency::Request<'t, 'r> {
         let Names { own, operation } = &keyed.names;

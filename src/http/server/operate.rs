@@ -69,7 +69,8 @@ impl IdempotencyTable {
     }
 }
 
-/// Returns the records whose names extend `name`, excluding copies.
+/// Returns the records whose keys consist of the key in `name` and a host or caller suffix. Copies
+/// for earlier releases (`../legacy/copy.rs`) are excluded.
 fn with_host(
     store: &dyn Store,
     name: &RecordKey,

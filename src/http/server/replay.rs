@@ -83,7 +83,8 @@ impl Idempotency {
     }
 
     /// Returns the response for a problem: a problem document, a page if the request's `Accept`
-    /// prefers HTML, or a gRPC status for a gRPC call. The problem is also in its extensions.
+    /// prefers HTML, or a gRPC status for a gRPC call. The response's extensions also contain the
+    /// problem.
     pub fn refusal_to(&self, request: &HeaderMap, problem: &Problem) -> Response<Vec<u8>> {
         self.refuse(&Recipient::of(request), problem)
     }

@@ -17,9 +17,9 @@ impl Idempotency {
     /// Settles the lead according to the response: see the table of the [module](crate::http).
     ///
     /// # Errors
-    /// If the store is unavailable, you can still send the response, and the next attempt learns
-    /// that there was an earlier one. [`Invalid`](ErrorKind::Invalid): the header `Onceflight-Keep`
-    /// is invalid, and was ignored.
+    /// The store's error, if the store is unavailable. You can still send the response, and the
+    /// next attempt learns that there was an earlier attempt. [`Invalid`](ErrorKind::Invalid): the
+    /// header `Onceflight-Keep` is invalid, and was ignored.
     pub fn settle_for(
         &self,
         keyed: &Keyed,
@@ -38,7 +38,8 @@ impl Idempotency {
         self.conclude(None, lead, response, whole(response)).1
     }
 
-    /// Settles the lead for a response that is too large to store. A retry learns its status.
+    /// Settles the lead for a response that is too large to store. A retry gets a rejection that
+    /// reports the original status.
     ///
     /// # Errors
     /// Those of [`settle_for`](Self::settle_for).
@@ -60,13 +61,14 @@ impl Idempotency {
         self.conclude(None, lead, response, Content::TooLarge).1
     }
 
-    /// Classifies a response by these rules: see the table of the [module](crate::http).
+    /// Classifies a response according to this instance's options: see the table of the
+    /// [module](crate::http).
     pub fn keep_of(&self, keyed: &Keyed, response: &Response<impl AsRef<[u8]>>) -> Keep {
         self.read(Some(keyed), response, whole(response), |it| self.rules.verdict(it).keep)
     }
 
-    /// Converts a response to its stored form, if you settle a lead yourself. Its replay has no
-    /// `Set-Cookie`.
+    /// Converts a response to its stored form, for use when you settle a lead yourself. A replay of
+    /// that form has no `Set-Cookie`.
     pub fn keep(&self, response: &Response<Vec<u8>>) -> StoredResponse {
         let data = self.read(None, response, whole(response), |it| self.rules.record(it));
         StoredResponse::new(response.status().as_u16().into(), &data.unwrap_or_default())
@@ -87,7 +89,7 @@ impl Idempotency {
         })
     }
 
-    /// Converts a response for the rules, and passes it to `with`.
+    /// Converts a response to an [`AppResponse`], and passes the result to `with`.
     pub(super) fn read<B, T>(
         &self,
         keyed: Option<&Keyed>,

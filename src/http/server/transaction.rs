@@ -25,18 +25,18 @@ impl Idempotency {
     /// | is stored: [`Keep::Response`](crate::http::Keep::Response) | commits | replays it |
     /// | is another 3xx, or a 4xx such as 402, 409 or 422 | commits | is released |
     /// | is a 200 for a GraphQL or JSON-RPC call that failed during execution | commits | is released, or blocked for its TTL with `at_most_once` |
-    /// | is 401, 403, 404, 405, 408, 412, 421, 425, 428, 429 or a 5xx, or the handler panics | is rolled back | is unchanged; the next waiting caller is executed |
+    /// | is 401, 403, 404, 405, 408, 412, 421, 425, 428, 429 or a 5xx, or the handler panics | is rolled back | is unchanged; the next waiting request is executed |
     ///
     /// With `Onceflight-Keep: yes`, any response is stored. With `Retry-After`, any 4xx is rolled
     /// back.
     ///
     /// A handler therefore reports a failure by its status. If the commit fails, the client gets
     /// [`CommitFailed`](Problem::CommitFailed), and the next request with the key finds out whether
-    /// it was committed.
+    /// the transaction was committed.
     ///
-    /// Begin the transaction just for this call, because it keeps its locks while the request waits
-    /// for another one with its key. A request that has no key and needs none also runs in the
-    /// transaction.
+    /// Begin the transaction just for this call, because the transaction keeps its locks while the
+    /// request waits for an earlier request with the same key. A request that has no key and needs
+    /// none also runs in the transaction.
     pub fn handle_in<B: AsRef<[u8]>, T: Transaction>(
         &self,
         request: Request<B>,
@@ -63,7 +63,7 @@ impl Idempotency {
             Ok(BeginIn::Shared(stored) | BeginIn::Replayed(stored)) => {
                 self.replay_for(&keyed, request.method(), &stored)
             }
-            // Another user of the same keys has declined to share, as in `handle`.
+            // Another program that uses the same keys has declined to share, as in `handle`.
             Ok(BeginIn::Bypass) => self.refuse(&to, &Problem::InProgress),
             Err(error) => self.refused(&to, &Problem::of(&error), error),
         }
@@ -84,7 +84,8 @@ impl Idempotency {
             (self.rules.commits(it), self.rules.settlement(it))
         });
         if !commits {
-            // The rollback must precede the drop of the lead, which lets the next follower claim.
+            // The transaction must be rolled back before the lead is dropped, because dropping the
+            // lead lets the next follower claim the key.
             drop(tx);
             return self.first_with(to.is_proxy.then_some(NO), &method, response);
         }
@@ -97,8 +98,8 @@ impl Idempotency {
             Ok(Err(error)) => {
                 let mut refusal = self.refused(to, &Problem::CommitFailed, error);
                 if to.is_proxy {
-                    // The proxy may forward a retry, whose key reveals whether the commit
-                    // succeeded.
+                    // The proxy may safely forward a retry, because this server finds out from the
+                    // retry's key whether the commit succeeded.
                     refusal.headers_mut().insert(KEEP, NO);
                 }
                 refusal
@@ -155,8 +156,8 @@ impl<T: Transaction> Settles for TransactionLead<'_, '_, T> {
         }
     }
 
-    /// Stores a rejection or releases the key, because a transaction has no operation for
-    /// abandoning.
+    /// A lead in a transaction can't be abandoned. This method stores an `outcome-unknown`
+    /// rejection with `at_most_once`, and otherwise releases the key.
     fn abandon(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error> {
         match self.unknown.take() {
             Some(unknown) => {
