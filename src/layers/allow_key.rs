@@ -11,8 +11,9 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 
 use crate::http::request::key;
 
-/// Removes the key's header from a preflight request. Returns its name as the page spelled it, or
-/// `None` if the page didn't request it.
+/// Removes `Idempotency-Key` from the headers for which a preflight request asks permission.
+/// Returns the header's name as the web page spelled it, or `None` if the page didn't ask to send
+/// that header.
 pub(super) fn take_key(method: &Method, request: &mut HeaderMap) -> Option<HeaderValue> {
     let requested =
         request.get(ACCESS_CONTROL_REQUEST_HEADERS).filter(|_| method == Method::OPTIONS)?;
@@ -29,7 +30,7 @@ pub(super) fn take_key(method: &Method, request: &mut HeaderMap) -> Option<Heade
     Some(keys)
 }
 
-/// Adds the key's header to the allowed ones if the application allows the request.
+/// Adds the header `name` to the response's allowed headers if the application allows the request.
 pub(super) fn allow_key(name: &HeaderValue, status: StatusCode, response: &mut HeaderMap) {
     if !status.is_success() || !response.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN) {
         return;

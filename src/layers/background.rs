@@ -2,13 +2,13 @@
 //!
 //! | runtime | an execution runs |
 //! |-|-|
-//! | tokio | in its request's task, so that handlers see its span and task-local values; it is spawned if the client disconnects |
+//! | tokio | in its request's task, so that handlers see the request's span and task-local values. If the client disconnects, the execution is spawned as its own task |
 //! | another one, with a spawn hook | as its own task from the start |
-//! | another one | in its request's task, and is cancelled with it |
+//! | another one | in its request's task, and is cancelled when that task is |
 //!
 //! A layer can't detect that its server is stopping, because services are dropped whenever a
 //! connection ends. The program must therefore await [`finished`]. If the runtime's shutdown
-//! cancels an execution, its outcome is recorded as unknown.
+//! cancels an execution, the execution's outcome is recorded as unknown.
 
 use std::future::poll_fn;
 use std::mem;
@@ -56,7 +56,8 @@ type ExecutionTask<R, E> = Pin<Box<dyn Future<Output = ExecutionResult<R, E>> + 
 /// ```
 ///
 /// A graceful shutdown waits only for open connections, not for executions whose clients have
-/// disconnected. If the runtime's shutdown cancels those, their retries get 409 `outcome-unknown`.
+/// disconnected. If the runtime's shutdown cancels such executions, their retries get 409
+/// `outcome-unknown`.
 pub async fn finished() {
     if with_cancellation(sleep(SHUTDOWN_TIMEOUT), ALL.finished()).await.is_none() {
         let left = ALL.0.lock().count;
@@ -155,7 +156,8 @@ impl Drop for RunningGuard {
     }
 }
 
-/// Set when an execution's client has disconnected, and the execution has left its request's task.
+/// A flag that is set when an execution's client has disconnected, and the execution has moved from
+/// its request's task to a task of its own.
 pub(super) type ClientLeft = Arc<AtomicBool>;
 
 /// The runtime and span in which an execution continues without its client.
@@ -201,7 +203,7 @@ impl Background {
         self,
         execution: impl Future<Output = ExecutionResult<R, E>> + Send + 'static,
     ) -> impl Future<Output = Option<Result<Response<Body<R>>, E>>> {
-        // The future is boxed because it has several kilobytes, which each wrapper would copy.
+        // The future is boxed because its size is several kilobytes, which each wrapper would copy.
         self.run_boxed(Box::pin(execution))
     }
 
@@ -227,8 +229,8 @@ impl Background {
     }
 }
 
-/// Polls an execution for its client, and spawns it if dropped early. Holds `None` once it has
-/// ended.
+/// A future that polls an execution in its request's task. If this future is dropped early, it
+/// spawns the execution. The field is `None` after the execution has ended.
 struct SpawnOnDrop<R: Send + 'static, E: Send + 'static>(Option<(ExecutionTask<R, E>, Background)>);
 
 impl<R: Send + 'static, E: Send + 'static> Future for SpawnOnDrop<R, E> {

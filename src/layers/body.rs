@@ -206,8 +206,9 @@ pub(super) async fn read_limited<B: HttpBody>(
             Ok(bytes) => {
                 on_chunk(&bytes);
                 len += bytes.len();
-                // The reservation follows the received bytes, because announcing a large body costs
-                // a client nothing.
+                // The reservation grows with the bytes that were received, not with the announced
+                // length. Otherwise a client could exhaust the memory limit by announcing a large
+                // body without sending it.
                 let expected = len.max(announced.min(2 * len));
                 if len > max_len {
                     return Collected::Partial(read.and(bytes), body, Limit::Length);
@@ -223,8 +224,8 @@ pub(super) async fn read_limited<B: HttpBody>(
     Collected::Whole(read.into_bytes(), None)
 }
 
-/// Concatenates chunks. A single chunk isn't copied. Several are copied immediately, because each
-/// may keep a connection's whole read buffer alive.
+/// Concatenates chunks. If there is only one chunk, it isn't copied. Otherwise each chunk is copied
+/// as it arrives, because a retained chunk may keep a connection's whole read buffer alive.
 #[derive(Default)]
 struct Concatenation {
     only: Bytes,
@@ -256,8 +257,9 @@ impl Concatenation {
     }
 }
 
-/// Returns whether a response is an event stream. Such a stream may never end, so it can't be
-/// awaited. It is also specific to its client: its first event may name a session.
+/// Returns whether a response is an event stream. Such a stream may never end, so a layer can't
+/// wait for its whole body. The stream is also specific to its client: its first event may name a
+/// session.
 pub fn is_endless(headers: &HeaderMap) -> bool {
     let endless = ["text/event-stream", "multipart/x-mixed-replace"];
     headers.get(CONTENT_TYPE).is_some_and(|kind| is_type(kind.as_bytes(), &endless))

@@ -1,8 +1,8 @@
 //! Adds CORS headers to responses that the inner service didn't produce for this request.
 //!
-//! The inner service decides per origin whether a response may be read. A replay has its headers
-//! only for the original origin, and a rejection has none. The layer therefore sends it a preflight
-//! request, as a browser would.
+//! The inner service decides per origin whether a response may be read. A replay has CORS headers
+//! only for the origin of the first request, and a rejection has none. To get the headers for the
+//! current origin, the layer sends the inner service a preflight request, as a browser would.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -18,8 +18,9 @@ use super::preflight::grant;
 use crate::http::headers::is_cors_header;
 use crate::http::record::read;
 
-/// Decides whether preflight requests are sent. A service without CORS support might execute one as
-/// a real request, so by default they start only after it has granted an origin.
+/// Decides whether preflight requests are sent. A service without CORS support might execute a
+/// preflight request as a real request. By default, the layer therefore sends none until a response
+/// of the service has granted access to an origin.
 #[derive(Clone, Default)]
 pub(super) struct PreflightPolicy {
     pub explicit: Option<bool>,
@@ -49,7 +50,8 @@ impl PreflightPolicy {
     }
 }
 
-/// Copies the CORS and `Vary` headers of the inner service's response to its replacement.
+/// Copies the CORS and `Vary` headers of the inner service's response to the response that replaces
+/// it.
 pub(super) fn inherit(upstream: &HeaderMap, headers: &mut HeaderMap) {
     for (name, value) in
         upstream.iter().filter(|(name, _)| is_cors_header(name.as_ref()) || *name == VARY)

@@ -1,16 +1,17 @@
-//! Executes a request with a key, and settles its lead.
+//! Executes a request with an idempotency key, and settles its lead.
 //!
-//! `http/outcome/settlement.rs` decides what follows a response. Without a response:
+//! `http/outcome/settlement.rs` decides how the key is settled after a response. This table covers
+//! executions that end without a response:
 //!
 //! | the execution | the key |
 //! |-|-|
 //! | returns an error that `errors` classifies as `Executed::No` | is released |
-//! | returns one that it classifies as `Executed::Yes` | is blocked, even without the option `hold` |
-//! | can outlive its client (`background.rs`), and panics after the disconnect or is cancelled by the runtime | is blocked, even without `hold` |
-//! | returns any other error, panics otherwise, or is cancelled with its client | is blocked with `hold`, and otherwise abandoned |
+//! | returns an error that `errors` classifies as `Executed::Yes` | is blocked, even without the option `hold` |
+//! | was allowed to outlive its client (`background.rs`), and either panics after the client has disconnected or is cancelled by the runtime | is blocked, even without `hold` |
+//! | returns any other error, panics in any other case, or is cancelled because its client has disconnected | is blocked with `hold`, and otherwise abandoned |
 //!
-//! A key is *blocked* by the ending `HoldAsRefusal` or, with `at_most_once`, by `Abandon`. In both
-//! cases, retries get 409 `outcome-unknown`.
+//! Retries of a *blocked* key get 409 `outcome-unknown`. To block a key, the layer stores that
+//! rejection as the key's response or, with `at_most_once`, abandons the lead.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -47,8 +48,8 @@ pub(super) struct StartedExecution<B> {
     pub warning: Option<Error>,
 }
 
-/// Calls the inner service, and settles the request's key. `client_left` is `None` if the execution
-/// is cancelled with its client.
+/// Calls the inner service, and settles the request's key. `client_left` is `None` if a disconnect
+/// of the client cancels the execution.
 pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
     settings: Arc<LayerSettings>,
     mut inner: S,
@@ -59,7 +60,8 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
     let method = request.method().clone();
     let execution = lead.with_lead(|lead| Execution::of(&keyed.key, lead));
     request.extensions_mut().insert(execution);
-    // A retry may come from a client that doesn't accept the same encodings.
+    // The response is requested unencoded, because it is stored for retries, which may not accept
+    // the same encodings as this request.
     request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
     let outlives_client = client_left.is_some();
     let unsettled = Unsettled {
@@ -83,8 +85,9 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
     }
     let (mut head, body) = response.into_parts();
     settings.preflight.learn(&head.headers);
-    // A response without a length is streamed if a task can collect it, because the content type
-    // doesn't reveal whether a client reads incrementally. Event streams are always streamed.
+    // A response without a length is streamed to the client if a background task can collect it for
+    // the store. Its client may read it incrementally, and the content type doesn't reveal whether
+    // that is the case. Event streams are always streamed.
     let has_events = head.headers.get(CONTENT_TYPE).is_some_and(|it| is_events(it.as_bytes()));
     let streams = has_events || outlives_client && body.size_hint().exact().is_none();
     let max_len = unsettled.lead.as_ref().map_or(0, StoreLead::max_response_len);
@@ -152,8 +155,8 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
     Ok(StartedResponse { response: server.first_with(for_proxy, &method, response), rest: None })
 }
 
-/// Reads a whole response if it fits the limits. Otherwise logs the limit, and leaves the remainder
-/// to the client.
+/// Reads a whole response if it fits the limits. Otherwise logs which limit was exceeded, and
+/// returns the unread remainder for forwarding to the client.
 async fn collect<R: HttpBody>(
     body: R,
     max_len: usize,
@@ -187,8 +190,8 @@ fn no_response(server: &Idempotency, keyed: &Keyed, head: response::Parts) -> Re
     no_response
 }
 
-/// The lead of a running execution. If it is dropped by a panic or a cancellation, the outcome is
-/// unknown.
+/// The lead of a running execution. If this value is dropped because of a panic or a cancellation,
+/// the outcome is unknown.
 struct Unsettled {
     lead: Option<StoreLead>,
     keyed: Arc<Keyed>,
@@ -214,7 +217,8 @@ impl Unsettled {
         (self.settings.idempotency.rules.settlement(&app_response), app_response.check())
     }
 
-    /// Starts the settlement immediately. It continues even if the future is dropped.
+    /// Starts the settlement immediately. The settlement continues even if the returned future is
+    /// dropped.
     fn carry_out(&mut self, settlement: Settlement) -> BlockingTask<Result<(), Error>> {
         let lead = self.lead.take().expect("a lead is settled only once");
         lead.settle(move |lead| settlement.carry_out(&mut Some(lead)))
@@ -241,7 +245,7 @@ impl Unsettled {
             Some(Executed::No) => {
                 self.lead.take().expect("a lead is settled only once").cancel().await
             }
-            // There is no response to store.
+            // The request was executed, but there is no response to store, so the key is blocked.
             Some(Executed::Yes) => self.hold().await,
             Some(Executed::Unknown) | None => Ok(()),
         };
@@ -278,11 +282,13 @@ impl Drop for Unsettled {
         }
         let why = match &self.client_left {
             // The handler may have depended on its request's task, for example on a task-local
-            // value. Each retry could then charge and panic again.
+            // value. The key is blocked, because each retry could otherwise repeat the handler's
+            // side effects and then panic again.
             Some(left) if thread::panicking() => {
                 left.load(Relaxed).then_some("a handler panicked after its client disconnected")
             }
-            // After a restart for an update, the next server must not repeat the execution.
+            // The runtime is shutting down, for example for an upgrade. The key is blocked, so that
+            // the restarted server doesn't repeat the execution.
             Some(_) => Some(
                 "the runtime shut down while a request was executing; await \
                  onceflight::layers::finished() after the server stops",

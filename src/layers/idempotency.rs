@@ -37,11 +37,12 @@ use crate::table::Role;
 /// through, whatever their size.
 ///
 /// On tokio, an execution continues when its client disconnects, and its response is stored for the
-/// retry. Await [`layers::finished`](super::finished) after your server has stopped. Otherwise such
-/// an execution is cancelled, and retries get 409 `outcome-unknown`.
+/// retry. Await [`layers::finished`](super::finished) after your server has stopped. If you don't,
+/// such an execution is cancelled, and retries get 409 `outcome-unknown`.
 ///
-/// A cross-origin page may send a key wherever it may send the rest of its request: the layer adds
-/// the key's header to the inner service's response to a preflight request (`OPTIONS`).
+/// If the inner service allows a cross-origin request, the web page may also send a key with that
+/// request. For this purpose, the layer adds `Idempotency-Key` to the allowed headers in the inner
+/// service's response to a preflight request (`OPTIONS`).
 ///
 /// | option | default |
 /// |-|-|
@@ -96,14 +97,14 @@ impl IdempotencyLayer {
     options! {
         /// Never repeats a request that may have been executed. Use this for payments and orders.
         /// After a 500, a crash, a lost connection or a truncated response, retries get 409
-        /// `outcome-unknown` until an operator decides the outcome. Such a key doesn't expire. The
-        /// rules have the same option:
+        /// `outcome-unknown` until an operator decides the outcome. Such a key doesn't expire.
+        /// [`Idempotency`] has the same option:
         /// [`Builder::at_most_once`](crate::http::Builder::at_most_once).
         at_most_once: bool,
         /// A weaker form of [`at_most_once`](Self::at_most_once). After [`Executed::Unknown`], an
         /// error or a panic of the inner service, retries get 409 `outcome-unknown` for the table's
         /// TTL. Without this option, the next retry is executed. A complete 500 response allows
-        /// another execution in both cases.
+        /// another execution with or without this option.
         ///
         /// The table's [`on_lease_expired`](crate::idempotency::Builder::on_lease_expired) decides
         /// what happens to the keys of a process that crashed.
@@ -112,7 +113,8 @@ impl IdempotencyLayer {
         /// 503 before it is executed, and a response is forwarded without being stored.
         memory: Memory,
         /// Lets the next request run as another attempt after a failure response from the inner
-        /// service, even if the table blocks lost leads. This is for the `onceflight` proxy.
+        /// service, even if the table blocks a key after its leader is lost. This is for the
+        /// `onceflight` proxy.
         #[doc(hidden)]
         repeats_failures: bool,
     }
@@ -325,8 +327,8 @@ async fn begin<B: HttpBody>(
         Collected::Partial(.., Limit::Memory) => return reject(Problem::Overloaded),
         Collected::Broken(_) => return reject(Problem::RequestIncomplete),
     };
-    // This is checked before the claim, because retries can't get a response that didn't fit in
-    // memory.
+    // The memory limit is checked before the claim. If the request were executed and its response
+    // didn't fit in memory, the response wouldn't be stored, and retries couldn't get it.
     if settings.memory.is_exhausted() {
         return reject(Problem::Overloaded);
     }
@@ -373,15 +375,15 @@ async fn begin<B: HttpBody>(
     Err(Box::new(attach_record_key(server, &keyed, reply).await))
 }
 
-/// Adds the `RecordKey` of the undecided record to the extensions of an `outcome-unknown`
-/// rejection.
+/// Adds the `RecordKey` of the blocked record to the extensions of an `outcome-unknown` rejection.
 async fn attach_record_key(
     server: &Idempotency,
     keyed: &Keyed,
     mut reply: Response<Vec<u8>>,
 ) -> Response<Vec<u8>> {
     if reply.extensions().get() == Some(&Problem::OutcomeUnknown) {
-        // The record may have another name, from an earlier release or a previous cookie.
+        // The record may have another name, because an earlier release stored it or the caller's
+        // cookies have changed.
         let found = server.locate(keyed).await;
         if let Some(record) = found.or_else(|| keyed.record().ok()) {
             reply.extensions_mut().insert(record);

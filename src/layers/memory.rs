@@ -5,24 +5,26 @@
 //! | the response to an execution with a key | the whole limit |
 //! | any other | three quarters |
 //!
-//! The last quarter is reserved because those responses can't be reproduced: the execution is over,
-//! and retries get only what was stored. Other requests can be rejected, or run without sharing.
+//! The last quarter is reserved for the responses to executions with an idempotency key, because
+//! they can't be reproduced: the execution is over, and retries get only what was stored. Other
+//! requests can be rejected, or run without sharing.
 //!
-//! A reservation never waits for capacity, because two partly buffered bodies could deadlock.
+//! A reservation never waits for capacity, because two partly buffered bodies could deadlock, each
+//! waiting for the memory that the other holds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// Bodies up to this length aren't counted, so most requests are served even at the limit. A
-/// request uses about as much memory without a body. The value is small because one HTTP/2
-/// connection can have hundreds of requests.
+/// Bodies up to this length aren't counted, so most requests are served even at the limit. Such a
+/// body adds little, because the rest of a request uses about as much memory. The value is no
+/// higher because one HTTP/2 connection can have hundreds of requests.
 const MAX_UNCOUNTED_LEN: usize = 4 << 10;
 
 /// Minimum available capacity for starting an execution.
 const MIN_AVAILABLE: usize = 64 << 10;
 
-/// A limit on the total size of the bodies that layers buffer. Clones share the limit, so give one
-/// to each layer.
+/// A limit on the total size of the bodies that layers buffer. Clones share the limit, so give a
+/// clone to each layer.
 ///
 /// Bodies of up to 4 KiB don't count.
 ///
@@ -66,7 +68,8 @@ impl Memory {
         self.0.limit
     }
 
-    /// Returns whether the remaining capacity is reserved for executions that have already started.
+    /// Returns whether too little capacity remains to start an execution. The rest is reserved for
+    /// the responses of executions that have already started.
     pub(super) fn is_exhausted(&self) -> bool {
         self.used().saturating_add(MIN_AVAILABLE) > self.general_limit()
     }

@@ -108,8 +108,8 @@ pub type Answer<B, E> = Pin<Box<dyn Future<Output = Result<::http::Response<Body
 /// The result of polling a body for its next frame.
 type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
-/// A body that the layers accept. It is implemented for every suitable body; box one that isn't
-/// `Unpin`.
+/// A body that the layers accept. The trait is implemented for every suitable body type. If your
+/// body isn't `Unpin`, wrap it with `Box::pin`.
 ///
 /// ```
 /// use onceflight::layers::HttpBody;
@@ -140,7 +140,7 @@ pub enum Step {
     Asks,
     /// The request goes to the inner service, and others may share its response.
     Leads,
-    /// The request waits for another one.
+    /// The request waits for an identical request.
     Waits,
     /// The request gets a stored or cached response.
     Replays,

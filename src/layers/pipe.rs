@@ -1,8 +1,9 @@
-//! Streams the response of an execution to its client while it is collected for the store.
+//! Streams the response of an execution to its client, while the body is also collected for the
+//! store.
 //!
 //! The execution's task reads the whole body, whatever the client does, and then settles the lead.
-//! The client gets the end of the body only after that, so a client that has received a complete
-//! response can rely on its replay.
+//! The client gets the end of the body only after the lead is settled, so a client that has
+//! received a complete response can rely on its replay.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -36,7 +37,8 @@ pub(super) struct PipeReader<B> {
     shared: Shared<B>,
     /// The remainder of the body, once the client has read all chunks.
     end: Option<Body<B>>,
-    /// The remainder of the execution, if it couldn't be spawned. The client's reads then drive it.
+    /// The remainder of the execution, if it couldn't be spawned. Each poll of the body then also
+    /// polls this future.
     pub execution: Option<Task>,
     _reader: oneshot::Sender<()>,
 }

@@ -1,4 +1,4 @@
-//! Converts a stored response into one for a client.
+//! Prepares a stored response for sending to a client.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::http::record::TRAILER;
 #[derive(Clone)]
 pub(super) struct ReplayReservation(pub Arc<Reservation>);
 
-/// Restores the trailers of a stored or generated response, and decompresses it if the client
+/// Restores the trailers of a stored or generated response, and decompresses its body if the client
 /// doesn't accept gzip.
 pub(super) fn to_client<R>(mut reply: Response<Vec<u8>>, reads_gzip: bool) -> Response<Body<R>> {
     let taken = reply.extensions_mut().remove::<ReplayReservation>();

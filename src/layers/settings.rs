@@ -1,5 +1,5 @@
 //! The settings of an [`IdempotencyLayer`](super::IdempotencyLayer), and the extension with which
-//! its inner service reports an execution.
+//! its inner service reports whether it executed a request.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub enum Executed {
     /// The outcome is unknown, for example because the connection broke before the response
     /// arrived. Retries are executed or get 409 `outcome-unknown`: see
     /// [`at_most_once`](super::IdempotencyLayer::at_most_once). A gateway's 502, 503 or 504
-    /// ([`Keep::is_gateways`]) implies this, except for a 503 with `Retry-After`.
+    /// ([`Keep::is_gateways`]) implies an unknown outcome, except for a 503 with `Retry-After`.
     Unknown,
 }
 

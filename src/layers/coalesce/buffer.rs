@@ -12,7 +12,7 @@ use super::sharing::Cached;
 use crate::layers::BoxError;
 use crate::layers::memory::Reservation;
 
-/// The index of the sender's cursor.
+/// The index of the cursor of the *sender*: the request that was sent to the inner service.
 pub(super) const SENDER: usize = 0;
 
 /// Maximum distance between the fastest and the slowest reader, as a multiple of `max_body`. It
@@ -21,7 +21,7 @@ const MAX_LAG_FACTOR: usize = 4;
 
 pub(super) struct Buffer {
     cursors: Vec<Option<Cursor>>,
-    /// The number of readers that haven't left or been disconnected.
+    /// The number of readers that have been neither dropped nor disconnected.
     pub reader_count: usize,
     /// The chunks that a reader still needs, or the whole body if it is cached.
     log: VecDeque<Entry>,
@@ -34,8 +34,8 @@ pub(super) struct Buffer {
     /// The body's declared length.
     pub len: Option<u64>,
     reservation: Reservation,
-    /// Set once a prefetched chunk has exceeded the limits. The log keeps that chunk, and all
-    /// prefetchers stop.
+    /// Whether a chunk that a prefetcher read has exceeded the size or memory limit. The log keeps
+    /// that chunk, and all prefetchers stop.
     is_full: bool,
     pub caching: Option<Cached>,
     /// Values to drop after the lock is released.
@@ -62,8 +62,9 @@ pub(super) struct Cursor {
     pub waker: Option<Waker>,
     /// Whether the reader was disconnected because it fell too far behind.
     is_disconnected: bool,
-    /// Whether this cursor reads ahead for a search. It doesn't follow a client's pace, so it never
-    /// causes a reader to be disconnected.
+    /// Whether this cursor is a *prefetcher*, which reads ahead of its reader to search a page
+    /// (`pages.rs`). A prefetcher runs faster than any client, so readers are never disconnected
+    /// for falling behind it.
     is_prefetcher: bool,
 }
 
@@ -212,8 +213,8 @@ impl Buffer {
         is_only_reader || (bytes <= max_len && self.reservation.resize(bytes.max(self.reserved)))
     }
 
-    /// Disconnects the slowest reader, so that the others can continue. Returns `false` if none is
-    /// behind.
+    /// Disconnects the slowest reader, so that the others can continue. Returns `false` if no
+    /// reader is behind.
     fn disconnect_slowest(&mut self) -> bool {
         let end_index = self.end_index();
         let behind = self

@@ -1,7 +1,8 @@
-//! Dispatches a request without a key: it starts a fetch, joins one, or bypasses coalescing.
+//! Dispatches a request without an idempotency key. The request starts a *fetch* (a call to the
+//! inner service), joins another request's fetch, or bypasses coalescing.
 //!
-//! [`join_or_send`] is the main loop, with one iteration per retry. The table in `mod.rs` says when
-//! a request retries.
+//! [`join_or_send`] is the main loop, with one iteration per retry. `mod.rs` defines the terms, and
+//! has a table that says when a request retries.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -31,14 +32,14 @@ use crate::layers::{Body, HttpBody, Step, Task, original_uri};
 use crate::platform::clock;
 use crate::table::{Begin, Role};
 
-/// Maximum number of slow fetches that a request waits for at once: its first one, and the latest
-/// ones.
+/// Maximum number of slow fetches that a request waits for at once. The request stays with the
+/// first fetch that it joined and with the most recent ones.
 const MAX_FETCHES: usize = 3;
 
 type ResponseResult<R, E> = Result<Response<Body<R>>, E>;
 
-/// Responds to a request that may be coalesced. Every waiting request holds this future, so it
-/// stores the request only once and boxes the rare paths.
+/// Responds to a request that may be coalesced. Every waiting request holds this future, so the
+/// future is kept small: it stores the request only once, and the futures for rare cases are boxed.
 pub(super) fn respond<S: Inner<B>, B: HttpBody>(
     registry: Arc<Registry>,
     identity: Arc<Identity>,
@@ -64,7 +65,8 @@ pub(super) fn respond<S: Inner<B>, B: HttpBody>(
     }
 }
 
-/// Reads a request's whole body. Returns a body to forward instead if it can't be compared.
+/// Reads a request's whole body. If the body is too large, has trailers or fails, the request can't
+/// be compared, and the error is an equivalent body to forward.
 async fn read<B: HttpBody>(
     registry: &Registry,
     body: B,
@@ -84,7 +86,8 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
 ) -> ResponseResult<S::Reply, S::Error> {
     let registry = waiter.registry;
     loop {
-        // Only reads bypass here, because identical writes would be executed twice.
+        // Only reads bypass here, because a write that bypassed would be executed in addition to
+        // the identical write in flight.
         if waiter.compared.reads
             && registry.hints.should_bypass(&waiter.compared, registry.settings.hit_for_pass)
         {
@@ -124,11 +127,14 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
                 if page == Page::WithoutKey {
                     return Ok(shared(&response, reader, cached));
                 }
-                // A cached page would block a later one that contains no key.
+                // The page can't be shared, so it is removed from the cache. Otherwise it would
+                // keep a later page without an idempotency key from being cached.
                 registry.forget(&key, reader.fetch());
                 Miss::Page(page)
             }
-            // In these two cases the sender has left. Its service may have another error type.
+            // A request that has joined gets these two outcomes only if the sender was cancelled.
+            // The type of an error is checked, because the sender's service may have another error
+            // type.
             HeadOutcome::Own(response, role) => return Ok(own(response, role)),
             HeadOutcome::Failed(failure) if failure.is::<S::Error>() => return Err(error(failure)),
             HeadOutcome::Failed(_) | HeadOutcome::Nothing => waiter.miss(reader.fetch()),
@@ -149,7 +155,7 @@ struct Waiter<'s> {
     registry: &'s Arc<Registry>,
     identity: Arc<Identity>,
     compared: Arc<Compared>,
-    /// The aspects in which this request must equal one that it joins.
+    /// The aspects in which this request must equal the sender of a fetch that it joins.
     aspects: Aspects,
     /// The number of writes, to any path, that had succeeded when this request arrived.
     writes_before: u64,
@@ -170,7 +176,8 @@ impl<'s> Waiter<'s> {
         body: &[u8],
     ) -> Self {
         let compared = Arc::new(Compared::new(&identity, head, body));
-        // Coalesced writes invalidate their own tags, and must still be able to join each other.
+        // `changes` is 0 for a write. Each write increments the counters of its own tags, so
+        // identical writes would otherwise get different keys and never join each other.
         let changes = if compared.reads && !registry.settings.window.is_zero() {
             let cookies = identity.counted_cookies(&head.headers);
             let uri = original_uri(&head.uri, &head.extensions);
@@ -194,7 +201,8 @@ impl<'s> Waiter<'s> {
         }
     }
 
-    /// Searches a shareable response to another request for an idempotency key.
+    /// Searches another request's response for an idempotency key, before this request shares that
+    /// response.
     async fn search_for_key(&mut self, head: &response::Parts, reader: &FetchReader) -> Page {
         if !self.compared.reads || !pages::is_unsearched(head) {
             return Page::WithoutKey;
@@ -202,7 +210,8 @@ impl<'s> Waiter<'s> {
         Box::pin(pages::search_for_key(&head.headers, reader)).await
     }
 
-    /// Joins a fetch. Returns `None` if a new fetch must replace it.
+    /// Joins a fetch. Returns `None` if this request can't use the fetch, in which case a new fetch
+    /// must replace it.
     fn join(&self, fetch: &Arc<Fetch>, head: &Parts) -> Option<FetchReader> {
         if self.readers.iter().any(|reader| Arc::ptr_eq(reader.fetch(), fetch)) {
             explain::log_reason(
@@ -236,7 +245,8 @@ impl<'s> Waiter<'s> {
             let has_elapsed = |sleep: &mut Task| sleep.as_mut().poll(cx).is_ready();
             if timeout.as_mut().is_some_and(has_elapsed) {
                 timeout = None;
-                // The last reader keeps waiting, as if it had sent the request.
+                // If no other reader of the fetch remains, this request keeps waiting as if it were
+                // the sender.
                 if !self.readers.last().is_some_and(FetchReader::is_last) {
                     return Poll::Ready(None);
                 }
@@ -296,7 +306,7 @@ impl<'s> Waiter<'s> {
             Miss::Page(Page::Encoded) => hints.restrict_encoding(self.compared.resource()),
             _ => {}
         }
-        // A 5xx predicts nothing about the next page.
+        // A 5xx sets no hint, because it says nothing about whether the next page can be shared.
         let is_5xx = sharing.is_some_and(|it| it.is_failure);
         if matches!(miss, Miss::Page(_)) && next == Next::Bypass && !is_5xx {
             hints.after_page(self.compared.resource(), settings.hit_for_pass);
@@ -335,8 +345,8 @@ impl<'s> Waiter<'s> {
         reader
     }
 
-    /// Calls the inner service, and erases its types because all services of the layer share a
-    /// fetch.
+    /// Calls the inner service, and erases its types because requests to any of the layer's
+    /// services may join the fetch.
     fn call_inner<S: Inner<B>, B: HttpBody>(
         &self,
         mut inner: S,
@@ -363,8 +373,8 @@ impl<'s> Waiter<'s> {
         })
     }
 
-    /// Waits for this request's own response, or for a suitable one from a fetch that it joined
-    /// earlier.
+    /// Waits for this request's own response, or for a suitable response from a fetch that the
+    /// request joined earlier.
     async fn wait_as_sender<R, E: 'static>(
         &mut self,
         mut reader: FetchReader,

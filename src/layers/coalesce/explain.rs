@@ -1,5 +1,5 @@
-//! Logs why requests weren't joined. The log names cookies, headers and parameters, but never their
-//! values.
+//! Logs why requests weren't coalesced. The log names cookies, headers and parameters, but never
+//! their values.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -15,7 +15,7 @@ use crate::platform::sync::Mutex;
 
 const TARGET: &str = "onceflight::apart";
 
-/// Number of tracked paths at which the entries of finished fetches are removed.
+/// When this many paths are tracked, the entries of finished fetches are removed.
 const MAX_PATHS: usize = 1024;
 
 pub(super) fn is_enabled() -> bool {
@@ -51,8 +51,8 @@ impl Leader {
 pub(super) struct LatestFetches(Mutex<HashMap<Fingerprint, (Leader, Weak<Fetch>)>>);
 
 impl LatestFetches {
-    /// Records a new fetch. If the previous one for its path still awaits its response, returns the
-    /// names of the parts in which they differ.
+    /// Records a new fetch. If the previous fetch for the same path is still awaiting its response,
+    /// returns the names of the parts in which the two requests differ.
     pub fn begin(&self, leader: Leader, fetch: &Arc<Fetch>) -> Option<String> {
         let ours = leader.parts.clone();
         let (theirs, previous) = {

@@ -1,4 +1,5 @@
-//! The state of one request to the inner service, which all its readers share.
+//! The state of a *fetch*: one request to the inner service, whose response several *readers*
+//! share. The *sender* is the reader whose request was sent.
 //!
 //! | stage | meaning |
 //! |-|-|
@@ -60,7 +61,8 @@ pub(super) struct State {
     pub buffer: Buffer,
     /// Whether the inner service has called the waker since its latest poll began.
     pub was_woken: bool,
-    /// An outcome that another reader has polled for the sender, whose request can't be repeated.
+    /// The sender's outcome, if another reader's poll produced it. It is stored for the sender,
+    /// whose request has been consumed and can't be sent again.
     pub for_sender: Option<HeadOutcome>,
 }
 
@@ -180,7 +182,7 @@ impl Wake for Fetch {
 }
 
 impl State {
-    /// Returns a reader's outcome after the stage `AwaitingHead` has ended.
+    /// Returns a reader's outcome. Call this only after the stage `AwaitingHead` has ended.
     pub fn outcome(&mut self, cursor: usize) -> HeadOutcome {
         if cursor == SENDER
             && let Some(for_sender) = self.for_sender.take()

@@ -2,22 +2,25 @@
 //! vain. It also counts the writes that invalidate cached responses.
 //!
 //! A *mark* is a flag that expires. Marks and learned aspects come only from responses to reads,
-//! and never from a 5xx. The hit-for-pass period is set by the option `apart`.
+//! and never from a 5xx. The *hit-for-pass period*, which the option `apart` sets, is how long
+//! requests bypass coalescing after an unshareable response. `mod.rs` defines *aspect*, *resource*
+//! and *visitor*.
 //!
 //! | [`Mark`] | is set by | while it lasts | ends |
 //! |-|-|-|-|
 //! | `Visitor` | an unshareable response | this visitor's requests bypass | after the hit-for-pass period, or with a shareable response to that visitor |
-//! | `Sessions` | such a response, if its visitor sent an ignored part and had no mark | a second such response makes all ignored parts learned aspects | after the hit-for-pass period, or with a shareable response for the resource |
-//! | `Page` | a reader that bypasses after searching a page, unless the page was truncated | the resource's requests bypass | after the hit-for-pass period, and at most [`MAX_PAGE_BYPASS`] |
+//! | `Sessions` | an unshareable response, if its request had a part that the operator ignores and its visitor had no mark | another such response makes later requests for the resource compare all ignored parts | after the hit-for-pass period, or with a shareable response for the resource |
+//! | `Page` | a reader that bypasses after searching a page, unless the page was truncated | the resource's requests bypass | after the hit-for-pass period or [`MAX_PAGE_BYPASS`], whichever is shorter |
 //!
 //! | other hint | is set by | later requests |
 //! |-|-|-|
-//! | learned aspects | each shareable response | include them in their first key |
-//! | restricted encoding | an HTML page in an unsearchable encoding that would have been shared or cached | accept only gzip or no encoding |
-//! | changes | a write, if there is a window (`invalidation.rs`) | have a different key from the responses that were cached earlier |
+//! | learned aspects | each shareable response | include these aspects in the key of their first attempt to join |
+//! | restricted encoding | an HTML page that would have been shared or cached, but whose encoding can't be searched | accept only gzip or no encoding |
+//! | changes | a write, if responses are cached (`invalidation.rs`) | have a different key from the responses that were cached earlier |
 //!
 //! The hints are a fixed-size hash table without locks or cleanup. A collision occasionally costs a
-//! shared response or a useless wait. A hint never decides that a request may get a response.
+//! shared response or a useless wait. Collisions are safe, because a hint alone never allows a
+//! request to get another request's response.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -29,8 +32,8 @@ use crate::platform::clock;
 
 const BUCKETS: usize = 8192;
 
-/// Maximum duration of [`Mark::Page`]. It is short, because none of the resource's pages is
-/// searched meanwhile.
+/// Maximum duration of [`Mark::Page`]. The duration is short, because the resource's pages aren't
+/// searched while the mark lasts, so a shareable page would go unnoticed.
 const MAX_PAGE_BYPASS: Duration = Duration::from_secs(5);
 
 pub(super) struct Hints {
@@ -75,8 +78,8 @@ impl Hints {
         &self.all[usize::try_from(hash % BUCKETS as u64).unwrap_or(0)]
     }
 
-    /// Returns the sum of the write counters of these tags. Requests with different sums don't join
-    /// each other.
+    /// Returns the sum of the write counters of these tags, which `invalidation.rs` defines.
+    /// Requests with different sums don't join each other.
     pub fn changes(&self, names: &[Vec<u8>]) -> u64 {
         let buckets = names.iter().map(|name| self.bucket(self.hasher.hash_one(&name[..])));
         buckets.map(|bucket| bucket.changes.load(Relaxed)).fold(0, u64::wrapping_add)
@@ -102,8 +105,8 @@ impl Hints {
         let resource = sender.resource();
         let (visitor, sessions) = (Mark::Visitor(sender.visitor()), Mark::Sessions(resource));
         if sender.aspects().intersects(Aspects::IGNORED) && !self.has(visitor, hit_for_pass) {
-            // One private page may belong to a single logged-in user. After a second one, every
-            // session is assumed to have its own.
+            // A single private page may mean that only one user is logged in. After a second
+            // private page, every session is assumed to get its own page.
             if self.has(sessions, hit_for_pass) {
                 self.learn(resource, self.learned(resource) | Aspects::IGNORED);
             }
@@ -112,7 +115,7 @@ impl Hints {
         self.set(visitor, hit_for_pass);
     }
 
-    /// Records that a page of this resource may contain a key.
+    /// Records that a page of this resource may contain an idempotency key.
     pub fn after_page(&self, resource: Resource, hit_for_pass: Duration) {
         self.set(Mark::Page(resource), hit_for_pass.min(MAX_PAGE_BYPASS));
     }
@@ -152,8 +155,9 @@ impl Hints {
         self.bucket(hash).restricts_encoding.get(hash) == Some(1)
     }
 
-    /// Returns the time in milliseconds, which wraps after 49 days. `has` therefore ignores a mark
-    /// with more than its full duration left.
+    /// Returns the time in milliseconds, which wraps after 49 days. An expired mark would seem to
+    /// expire in the distant future, so `has_mark` ignores a mark whose remaining time exceeds its
+    /// full duration.
     fn now(&self) -> u32 {
         let since = (clock::now() - self.start) / 1_000_000;
         u32::try_from(since & LOW).unwrap_or(0)

@@ -1,10 +1,10 @@
-//! Decides which cached responses a write invalidates, among those with a declared freshness
-//! lifetime. `writes.rs` has the rule for all other responses.
+//! Decides which cached responses a write invalidates. This file covers only responses that declare
+//! a freshness lifetime. `writes.rs` has the rule for all other responses.
 //!
 //! Reads and writes are mapped to *tags*, and a write invalidates the reads that share a tag with
 //! it. A write to `/cart/items` invalidates `/cart/items` and `/cart` with any query, and all reads
 //! with the writer's cookies or credentials. It doesn't invalidate `/`, because almost every write
-//! is below that.
+//! goes to a path below `/`.
 
 use ::http::header::{AUTHORIZATION, HOST, HeaderValue};
 use ::http::{HeaderMap, Uri};

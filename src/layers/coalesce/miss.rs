@@ -1,4 +1,5 @@
-//! Decides whether a request retries after a miss. [`Miss::next`] implements the table in `mod.rs`.
+//! Decides whether a request retries after a *miss*, which means that the request can't get the
+//! response that it waited for. [`Miss::next`] implements the table in `mod.rs`.
 //!
 //! This file has no lock, clock or user code. `dispatch.rs` detects the miss, and carries out the
 //! decision.
@@ -27,12 +28,14 @@ pub(super) enum Miss {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
     Retry,
-    /// Without the timeout, the queue for a page that always fails could grow without bound.
+    /// The request retries only until its timeout. Without that limit, the queue for a page that
+    /// always fails could grow without bound.
     RetryUntilTimeout,
     Bypass,
 }
 
-/// Records which of the misses that allow only one retry a request has had.
+/// Some kinds of miss allow only one retry. This type records which of those kinds a request has
+/// already had.
 #[derive(Clone, Copy, Default)]
 pub(super) struct PastMisses {
     unshareable: bool,
@@ -46,7 +49,8 @@ impl Miss {
             _ if !reads => (Next::Bypass, past),
             Self::Differs(_) => (Next::Retry, past),
             Self::Failure { .. } | Self::Page(Page::Broken) => (Next::RetryUntilTimeout, past),
-            // A new visitor's page sets a cookie, but the page of a visitor with a session may not.
+            // Another visitor's response is worth one retry: a page may set a cookie for a new
+            // visitor, but be shareable among visitors that already have a session.
             Self::Unshareable { is_same_visitor: false, .. } if !past.unshareable => {
                 (Next::Retry, PastMisses { unshareable: true, ..past })
             }

@@ -1,13 +1,14 @@
-//! Coalesces requests without a key.
+//! Coalesces requests that have no idempotency key.
 //!
-//! A *fetch* is one request to the inner service. Its *sender* and the requests that have joined it
-//! are its *readers*. A request takes these steps:
+//! A *fetch* is one request to the inner service. The request that started the fetch is its
+//! *sender*. The sender and the requests that have joined the fetch are its *readers*. A request
+//! takes these steps:
 //!
 //! | step | file | action |
 //! |-|-|-|
 //! | 1 | `identity/` | the request gets a key from the parts that are always compared |
-//! | 2 | `dispatch.rs`, `registry.rs` | it joins the fetch with that key, or sends one |
-//! | 3 | `fetch.rs`, `reader.rs` | it waits for the response head; any reader polls the inner service for all |
+//! | 2 | `dispatch.rs`, `registry.rs` | it joins the fetch with that key, or starts a new fetch |
+//! | 3 | `fetch.rs`, `reader.rs` | it waits for the response head; any reader may poll the inner service on behalf of all readers |
 //! | 4 | `sharing.rs`, `pages.rs`, `search.rs` | the response decides which readers may get it; each other reader has a *miss* (`miss.rs`) |
 //! | 5 | `buffer.rs` | each reader consumes the body at its own pace |
 //!
@@ -20,37 +21,40 @@
 //! | aspect | A part of a request that is compared only if the response depends on it, such as `User-Agent`. |
 //! | resource | The parts of a request that are always compared: method, URL, body, credentials and most cookies. |
 //! | visitor | A resource, together with the request's cookies, headers and parameters that the operator ignores. |
-//! | retry | The request returns to step 2. Among retries with the same key, one sends and the others join it. |
-//! | bypass | The request sends a fetch that no other can join. |
+//! | retry | The request returns to step 2. Among retries with the same key, one starts a fetch and the others join that fetch. |
+//! | bypass | The request sends a fetch that no other request can join. |
 //! | `patience` | The option that sets the timeout for another request's fetch. By default there is none. |
 //! | `apart` | The option that sets the *hit-for-pass* period: how long later requests bypass after an unshareable response. |
 //!
 //! # Which readers get the response
 //!
 //! The sender always gets its own response or error, unless a fetch that it joined earlier responds
-//! first. Take five GETs of one URL, two from Safari and three from Firefox. A Firefox request
-//! sends, and the response has `Vary: User-Agent`. The other Firefox requests get it. The Safari
-//! requests have a miss and retry: one sends, and the other joins it.
+//! first. Take five GETs of one URL, two from Safari and three from Firefox. A Firefox request is
+//! the sender, and the response has `Vary: User-Agent`. The other two Firefox requests get that
+//! response. The Safari requests have a miss and retry: one starts a new fetch, and the other joins
+//! that fetch.
 //!
 //! For a request that has joined, the first matching row applies:
 //!
 //! | the response | `Miss` | the request |
 //! |-|-|-|
-//! | hasn't arrived within `patience` | | retries, and also stays with this fetch. The first response wins; a sender skips those that it may not get. The last remaining reader keeps waiting |
-//! | is an error or exceeds the memory limit, and its sender has left | | gets it, if it is the polling reader (`FetchReader::deliver_unshared`) |
+//! | hasn't arrived within `patience` | | retries, and also keeps waiting for this fetch. It takes the first response that it is allowed to get. If it is the only remaining reader, it waits without retrying |
+//! | is an error or exceeds the memory limit, and its sender was cancelled | | gets the response or error if it is the reader that polled the inner service (`FetchReader::deliver_unshared`) |
 //! | exceeds the memory limit | `OutOfMemory` | bypasses |
 //! | depends on an aspect in which the request differs from the sender | `Differs` | retries with a key that includes the response's aspects |
 //! | is an error, a panic, an unshareable 5xx, or a truncated HTML page | `Failure`, `Page` | retries until `patience` has passed since its first failure, and then bypasses |
 //! | is unshareable (`sharing.rs`): it sets a cookie, has `private`, `no-store` or `no-cache`, is endless, or declares an oversized body | `Unshareable` | retries once if the sender was another visitor, and otherwise bypasses |
 //! | is an HTML page in an encoding other than gzip | `Page` | retries once, accepting only gzip or no encoding, and then bypasses |
 //! | is an HTML page that may contain an idempotency key, or can't be searched completely, for example at the memory limit | `Page` | bypasses |
-//! | is any other, including a 5xx | | gets it |
+//! | is any other, including a 5xx | | gets the response |
 //!
 //! - A coalesced write (`Identity::coalesce`) has all its aspects in its key, except `User-Agent`
-//!   and gateway headers, which are never compared. Its page isn't searched. It also gets an
-//!   unshareable response, within the limits of `Registry::classify`. It bypasses after any miss.
-//! - A public page (`pages.rs`) may have `no-store`. Even its sender waits until it has been
-//!   searched completely, and a key in it makes it `Unshareable`.
+//!   and gateway headers, which are never compared. Its page isn't searched. Coalesced writes even
+//!   share a response that would be unshareable for reads, within the limits of
+//!   `Registry::classify`. A write bypasses after any miss.
+//! - A public page (`pages.rs`) may have `no-store`. Even the sender waits until such a page has
+//!   been searched completely. If the page contains an idempotency key, the other readers have the
+//!   miss `Unshareable`.
 //! - A read bypasses immediately during the hit-for-pass period, or if it requests an event
 //!   stream.
 
@@ -97,12 +101,12 @@ use writes::Write;
 ///
 /// If the response doesn't suit some of the requests, for example because of `Vary`, one request of
 /// each variant is forwarded and the others wait for it. After a write has succeeded, no request
-/// joins one that started before the write. The `log` target `onceflight::apart` explains at level
-/// `debug` why requests weren't joined.
+/// joins a request that started before the write. The `log` target `onceflight::apart` explains at
+/// level `debug` why requests weren't joined.
 ///
-/// An HTML page is shared only after it has been searched completely and names no idempotency key,
-/// so waiting requests get a page once it is complete. If its body takes longer than
-/// [`patience`](Self::patience), or 30 seconds if that isn't set, each request is forwarded
+/// An HTML page is shared only after a search of the whole page has found no idempotency key, so
+/// waiting requests get the page only when it is complete. If the body takes longer than
+/// [`patience`](Self::patience) (30 seconds if that option isn't set), each request is forwarded
 /// separately. If the page has an encoding other than gzip, one request is repeated with gzip, and
 /// later requests for the URL use gzip too.
 ///
@@ -159,22 +163,22 @@ impl CoalesceLayer {
         /// Sets how long a complete response is cached. It is never cached beyond its own freshness
         /// lifetime (RFC 9111).
         window: Duration,
-        /// Sets how many distinct requests can be joined or replayed at once. A further request
-        /// evicts another one, which continues for the requests that have already joined it.
+        /// Sets how many distinct requests can be joined or replayed at once. At this limit, a new
+        /// request evicts an older one. The evicted request continues for the requests that have
+        /// already joined it.
         max_in_flight: usize,
         /// Sets the maximum size in bytes of a shared or cached response. A response that declares
-        /// a greater length isn't shared. If it declares none, a reader that falls four times this
-        /// size behind another is disconnected.
+        /// a greater length isn't shared. If a response declares no length, a client is
+        /// disconnected when it lags behind the fastest client by four times this size.
         max_body: usize,
         /// Limits the total size of the bodies that the layer buffers. A response that doesn't fit
         /// isn't shared.
         memory: Memory,
     }
 
-    /// Sets the hit-for-pass period: the maximum time for which requests bypass coalescing
-    /// after an unshareable response to the same URL and credentials. A shareable response ends
-    /// this period early. After a page that may contain an idempotency key, it lasts at most 5
-    /// seconds.
+    /// Sets the hit-for-pass period: the maximum time for which requests bypass coalescing after an
+    /// unshareable response to the same URL and credentials. A shareable response ends this period
+    /// early. After a page that may contain an idempotency key, the period lasts at most 5 seconds.
     #[must_use = "this consumes `self` and returns the updated value"]
     pub fn apart(self, apart: Duration) -> Self {
         self.with(|settings| settings.hit_for_pass = apart)
@@ -182,10 +186,12 @@ impl CoalesceLayer {
 
     /// Sets the timeout for waiting on another request's response, as a function that returns a
     /// sleep, such as `|| tokio::time::sleep(Duration::from_secs(30))`. After the timeout, one
-    /// waiting request is forwarded, and all take the first response to arrive.
+    /// waiting request is forwarded, and all waiting requests take whichever response arrives
+    /// first.
     ///
-    /// After an unshareable failure, one request is forwarded and the others wait for it. They stop
-    /// waiting if failures continue for this long.
+    /// After an unshareable failure, one request is forwarded and the others wait for it. If the
+    /// failures continue for the length of this timeout, each waiting request is forwarded
+    /// separately.
     #[must_use]
     pub fn patience<F: Future<Output = ()> + Send + 'static>(
         self,

@@ -1,12 +1,12 @@
-//! Keeps pages that contain an idempotency key from being shared. All readers would submit the same
-//! key, and only one of their orders would be executed.
+//! Keeps pages that contain an idempotency key from being shared. Otherwise all clients that got
+//! the page would submit the same key, and only one of their orders would be executed.
 //!
-//! A page is therefore shared only after a complete search (`search.rs`). Unless it is public, a
-//! page that no request joins isn't searched.
+//! A page is therefore shared only after a complete search (`search.rs`). A page that no other
+//! request waits for is searched only if the operator has declared it public.
 //!
 //! | page | searched by | if it can't be read completely |
 //! |-|-|-|
-//! | one that the operator declares public, of any type | the fetch, for all its readers | it isn't treated as public |
+//! | one that the operator declares public, of any type | the sender's call to the inner service, before any reader gets the response | it isn't treated as public |
 //! | any other HTML page | the readers that have joined, while the sender streams it | only the sender gets it |
 
 use std::future::poll_fn;
@@ -95,7 +95,7 @@ pub(super) fn restrict_encoding(request: &mut HeaderMap) {
     }
 }
 
-/// Reads a public page of up to `max_len` bytes, and adds the result of its search to its
+/// Reads a public page of up to `max_len` bytes, searches it, and adds the result to the response's
 /// extensions.
 pub(super) async fn read_public<R: HttpBody>(
     response: Response<R>,
@@ -118,8 +118,8 @@ pub(super) async fn read_public<R: HttpBody>(
     Response::from_parts(head, collected.into_body().with(reservation))
 }
 
-/// Searches a complete body. Returns `None` if only a part can be decoded, and that part names no
-/// key.
+/// Searches a complete body. Returns `None` if only a part of the body can be decoded, and that
+/// part contains no key.
 fn search(headers: &HeaderMap, body: &[u8], max_len: usize) -> Option<PublicPage> {
     let mut search = Search::new(headers, max_len);
     search.take(0, body);

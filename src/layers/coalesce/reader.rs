@@ -1,4 +1,5 @@
-//! A request's handle to a fetch. It yields the response head, and then serves as the body.
+//! A request's handle to a fetch (`fetch.rs`). The handle yields the response head, and then serves
+//! as the body.
 //!
 //! A reader that has consumed all buffered chunks polls the inner service for the next one. No
 //! reader therefore depends on another, and no task is needed. While one reader polls, the others
@@ -117,8 +118,9 @@ impl FetchReader {
         })
     }
 
-    /// Returns a pending future or body to the fetch. Readers that were woken during the poll
-    /// couldn't take it, so they are woken again in case this reader leaves.
+    /// Returns a pending future or body to the fetch. Other readers that were woken during this
+    /// reader's poll found nothing to poll. They are woken again, because this reader may be
+    /// dropped without polling again.
     fn put_back(&self, polled: Stage) {
         let was_woken = {
             let mut state = self.fetch.lock();
@@ -135,7 +137,7 @@ impl FetchReader {
     fn on_response(&mut self, response: Response<Boxed>) -> HeadOutcome {
         let (head, body) = response.into_parts();
         let len = body.size_hint();
-        // An empty body is never polled, so its end must be detected here.
+        // An empty body is never polled, so the end of such a body must be detected here.
         let is_end = body.is_end_stream();
         let sharing = self.registry.classify(&self.fetch.sent, &head, len.lower());
         let is_shareable = self.fetch.sharing.get_or_init(|| sharing).depends.is_ok();
@@ -161,8 +163,9 @@ impl FetchReader {
         HeadOutcome::Shared(head)
     }
 
-    /// Delivers an error or an unshared response to the sender. If the sender has left, this reader
-    /// gets it, except that an unshareable response is dropped.
+    /// Delivers an error or an unshared response to the sender. If the sender was cancelled, this
+    /// reader gets the outcome instead. An unshareable response is dropped in that case, because
+    /// only the sender may see it.
     fn deliver_unshared(&self, outcome: HeadOutcome) -> HeadOutcome {
         let is_senders_only = self.fetch.sharing.get().is_some_and(|it| it.depends.is_err());
         let mut outcome = Some(outcome);
@@ -230,7 +233,7 @@ impl Body for FetchReader {
             return Poll::Pending;
         };
         let read = polled.map(|frame| frame.map(Chunk::from));
-        // hyper doesn't poll a body after its trailers.
+        // The trailers count as the end of the body, because hyper doesn't poll a body after them.
         let is_end = is_end || matches!(read, Some(Ok(Chunk::Trailers(_))));
         let mut body = Some(body);
         let (cached, old_waker) = {

@@ -38,11 +38,11 @@ pub(super) struct Registry {
     pub settings: Settings,
     pub identity: Mutex<Arc<Identity>>,
     /// The fetches that can be joined or replayed. The table only decides which request starts a
-    /// fetch. Responses aren't delivered through it, because it can share only a complete value,
-    /// whereas readers consume a stream.
+    /// fetch. Responses aren't delivered through it, because the table can share only a complete
+    /// value, whereas readers consume a stream.
     pub table: DedupTable<FetchKey, Arc<Fetch>>,
     pub hints: Hints,
-    /// The number of writes that have, or may have, succeeded.
+    /// The number of writes that have succeeded or may have succeeded.
     write_count: AtomicU64,
     pub latest: LatestFetches,
 }
@@ -91,8 +91,8 @@ impl Registry {
         }
         let mut caching = depends.is_ok() && !settings.window.is_zero();
         if caching && sender.reads && pages::is_encoded(response) {
-            // This page can't be searched, so it can't be replayed. The next one will be
-            // searchable.
+            // This page's encoding can't be searched for an idempotency key, so the page isn't
+            // cached. Later requests ask for an encoding that can be searched.
             self.hints.restrict_encoding(sender.resource());
             caching = false;
         }
@@ -101,7 +101,8 @@ impl Registry {
             let (until, has_lifetime) = (clock::from_now(left), has_lifetime(&response.headers));
             Cached { until, received: clock::now(), age, has_lifetime }
         });
-        // One coalesced write was executed on behalf of all its readers.
+        // A coalesced write was executed on behalf of all its readers, so they may share even a
+        // response that reads could not.
         let is_shared_write =
             !sender.reads && (depends.is_ok() || fits && may_share_write(&sent.facts, response));
         Sharing {
@@ -128,7 +129,8 @@ impl Registry {
         let fresh = Duration::from_nanos(cached.until.saturating_sub(clock::now()));
         let window = self.settings.window.min(fresh);
         let Some(Sharing { depends: Ok(aspects), .. }) = fetch.sharing.get() else { return };
-        // Later requests include the learned aspects in their keys, so the entry must too.
+        // Later requests include the learned aspects in their keys, so the key of the cache entry
+        // must include them too.
         let key = fetch.sent.compared.key(*aspects, fetch.sent.key.changes);
         // If another fetch with this key has started, its response is cached instead.
         if let Ok(TryBegin::Lead(lead)) = self.table.try_begin(&key) {

@@ -2,7 +2,8 @@
 //!
 //! A key can't be distinguished from other text, so the search looks for its name:
 //! `idempotency_key`, `Idempotency-Key` or `idempotencyKey`, in any case. The only exception is the
-//! form script from the documentation, which generates its key in the browser.
+//! form script from the documentation, which contains the name but no key, because it generates the
+//! key in the browser.
 
 use std::io::{self, Write};
 
@@ -25,14 +26,14 @@ form.onsubmit = async event => {
 /// The text that follows [`WORD`] in the script.
 const SCRIPT_REST: &[u8] = br#"-Key": orderKey,"#;
 
-/// Number of bytes that are retained for the next chunk. The script fits with any usual
-/// indentation.
+/// Number of bytes that are retained for the next chunk. This is enough to hold [`SCRIPT`] with any
+/// usual indentation.
 const OVERLAP: usize = 2048;
 
 /// The result of searching a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Page {
-    /// The whole page was searched, and names no key.
+    /// The whole page was searched, and doesn't mention an idempotency key.
     WithoutKey,
     WithKey,
     /// The page has an unsupported encoding.
@@ -58,7 +59,8 @@ enum Input {
     Done(Page),
 }
 
-/// Returns whether a body is gzip or unencoded, or `None` for an unsupported encoding.
+/// Returns `Some(true)` for a gzip body, `Some(false)` for an unencoded body, and `None` for any
+/// other encoding.
 pub(super) fn is_gzip(headers: &HeaderMap) -> Option<bool> {
     let mut codings = headers.get_all(CONTENT_ENCODING).iter();
     match (codings.next(), codings.next()) {
@@ -151,7 +153,8 @@ impl Write for Text {
     }
 }
 
-/// Returns whether the text names a key with a [`WORD`] that ends at `from` or later.
+/// Returns whether the text contains the name of an idempotency key. Only occurrences of [`WORD`]
+/// that end at `from` or later count.
 fn names_key(text: &[u8], from: usize) -> bool {
     let ends = memchr::memchr2_iter(b'y', b'Y', &text[from..]);
     ends.map(|at| text.split_at(from + at + 1)).any(|(before, after)| {
@@ -163,7 +166,8 @@ fn names_key(text: &[u8], from: usize) -> bool {
     })
 }
 
-/// Returns whether the text around a match is the documented form script, as far as it has arrived.
+/// Returns whether the text around a match is the documented form script, as far as that text has
+/// arrived.
 fn is_script(before: &[u8], after: &[u8]) -> bool {
     fn backwards(text: &[u8]) -> impl Iterator<Item = &u8> {
         text.iter().rev().filter(|byte| !byte.is_ascii_whitespace())

@@ -5,8 +5,8 @@
 //!
 //! | a response that | goes to |
 //! |-|-|
-//! | is endless, sets a cookie, has `private`, varies on a header that can't be compared, or is a public page with a key | its sender only |
-//! | has `no-store` or `no-cache` | its sender only, unless it is a searched public page and no redirect or rejection |
+//! | is endless, sets a cookie, has `private`, varies on a header that can't be compared, or is a public page that contains an idempotency key | only its *sender*, the request that was sent to the inner service |
+//! | has `no-store` or `no-cache` | its sender only, unless the operator declared the page public, a search found no idempotency key, and the response is neither a redirect nor a rejection |
 //! | is any other | all requests that equal the sender in the aspects that it [`depends`] on |
 //!
 //! `Registry::classify` adds the length limit, and the rule for coalesced writes.
@@ -34,7 +34,8 @@ pub(super) struct Sharing {
     /// The aspects in which other requests must equal the sender, or the reason why the response is
     /// unshareable.
     pub depends: Result<Aspects, &'static str>,
-    /// Whether the response is a 5xx, which predicts nothing about the next one.
+    /// Whether the response is a 5xx, which says nothing about whether the next response can be
+    /// shared.
     pub is_failure: bool,
     pub cached: Option<Cached>,
 }
@@ -160,8 +161,9 @@ fn varied(identity: &Identity, name: &str) -> Option<Aspects> {
     match (name.as_str(), identity.of_header(&name)) {
         // A proxy sets these headers itself, after the requests were compared.
         ("forwarded" | "te", _) | ("x-forwarded-for" | "via", Relevance::As(_)) => None,
-        // Frameworks set `Vary: Cookie` on every page that reads the session, and no page reads
-        // analytics cookies.
+        // Frameworks set `Vary: Cookie` on every page that reads the session. Such a page is
+        // assumed not to read analytics cookies, so only the ignored cookies are added to the
+        // comparison.
         _ if name == COOKIE => Some(Aspects::IGNORED_COOKIES),
         (_, Relevance::As(aspect)) => Some(aspect),
         (_, Relevance::Always | Relevance::Never) => Some(Aspects::NONE),
@@ -169,8 +171,8 @@ fn varied(identity: &Identity, name: &str) -> Option<Aspects> {
 }
 
 /// Adjusts `varied` for content negotiation. All waiting requests have the same first preferences.
-/// The rest of their `Accept*` lists matters only if the server chose something else, whether or
-/// not `Vary` names them.
+/// The rest of an `Accept*` list matters only if the server chose something other than the first
+/// preference. That applies whether or not `Vary` names the header.
 fn negotiated(request: &Compared, response: &response::Parts, varied: Aspects) -> Aspects {
     let declared = |name| response.headers.get(name).map(HeaderValue::as_bytes);
     let preferred = |aspect| accept::preferred(request.list(aspect));
@@ -219,7 +221,7 @@ pub(super) fn conflicts(
 }
 
 /// Returns whether the server declares the response public. `public, max-age=0` doesn't count,
-/// because Express sets it on every file, including private invoices.
+/// because the Express framework sets that value on every file, including private invoices.
 fn is_declared_public(response: &HeaderMap) -> bool {
     let time = |name| cache_control(response).find(|it| it.name == name).map(|it| it.seconds);
     let is_public = cache_control(response).any(|it| it.name == "public");
@@ -254,10 +256,11 @@ impl Identity {
     }
 }
 
-/// Returns whether coalesced writes may share a response. Each would otherwise be executed, so
-/// cache directives don't prevent it. The exception is a response that starts a session or cart,
-/// which several people must not share. Requests that sent a cookie of the same name sent the same
-/// value, and so already share one.
+/// Returns whether coalesced writes may share a response. Cache directives don't prevent sharing,
+/// because each write would otherwise be executed separately. However, a response that sets a new
+/// cookie isn't shared, because the cookie may start a session or cart that several people must not
+/// share. This restriction doesn't apply if the writes have the same `Authorization`, or already
+/// sent a cookie of that name, because they then come from one user or session.
 pub(super) fn may_share_write(facts: &RequestFacts, response: &response::Parts) -> bool {
     let has = |set: &HeaderValue| facts.cookies.iter().any(|it| it == name(set.as_bytes()));
     facts.authorized || response.headers.get_all(SET_COOKIE).iter().all(has)
@@ -286,8 +289,9 @@ pub(super) fn freshness(
     Freshness { age, left: lifetime.saturating_sub(age) }
 }
 
-/// Returns a response's freshness lifetime. If it declares none and its status is cacheable, only
-/// the layer's window limits it.
+/// Returns a response's freshness lifetime. If the response declares none and its status is
+/// cacheable by default, the lifetime is unlimited, and only the layer's option `window` limits the
+/// caching.
 fn lifetime(facts: &RequestFacts, response: &response::Parts, date: SystemTime) -> Duration {
     let headers = &response.headers;
     let status = grpc::status_of_head(response.status, headers);

@@ -18,8 +18,8 @@ use super::invalidation::write_tags;
 use super::registry::Registry;
 use crate::layers::{Body, BoxError, HttpBody, Polled, original_uri};
 
-/// A write in progress. It is counted on drop, which happens before its client sees the end of the
-/// response.
+/// A write in progress. Dropping this value counts the write as finished, which happens before the
+/// client sees the end of the response.
 pub(super) struct Write {
     registry: Arc<Registry>,
     /// The tags that the write invalidates in the cache.
@@ -48,8 +48,8 @@ impl Write {
         })
     }
 
-    /// Ends a write when its response arrives. A streamed response is counted again at its end,
-    /// because the server may keep writing until then.
+    /// Ends a write when its response arrives. If the response is streamed, the write is counted
+    /// again at the end of the body, because the server may keep changing data until then.
     pub fn end<R: HttpBody>(write: Option<Self>, response: Response<Body<R>>) -> Response<Body<R>> {
         let Some(mut write) = write else { return response };
         write.is_rejected = response.status().is_client_error();

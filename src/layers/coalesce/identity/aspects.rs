@@ -1,5 +1,5 @@
-//! The parts in which requests may differ and still wait for each other. Only the response reveals
-//! which of them matter.
+//! *Aspects* are the parts in which requests may differ and still wait for each other. Only the
+//! response reveals which aspects it depends on.
 
 use std::ops::{BitAnd, BitOr, BitOrAssign};
 
@@ -11,8 +11,8 @@ pub(crate) struct Aspects(pub u32);
 
 impl Aspects {
     pub const NONE: Self = Self(0);
-    /// The client's preferred media type and language, and whether it accepts gzip. These always
-    /// matter.
+    /// The client's preferred media type and language, and whether it accepts gzip. This aspect is
+    /// always compared.
     pub const PREFERRED: Self = Self(1);
     /// The whole `Accept` header. The next two are the whole `Accept-Language` and
     /// `Accept-Encoding`.
@@ -22,15 +22,16 @@ impl Aspects {
     /// The analytics parameters of the query.
     pub const QUERY: Self = Self(1 << 4);
     pub const CONSENT: Self = Self(1 << 5);
-    /// The cookies that the operator ignores. Ignored parts may still identify the caller.
+    /// The cookies that the operator ignores. They are still an aspect, because an ignored part may
+    /// identify the caller.
     pub const IGNORED_COOKIES: Self = Self(1 << 6);
     pub const IGNORED_HEADERS: Self = Self(1 << 7);
     pub const IGNORED_PARAMETERS: Self = Self(1 << 8);
     pub const IGNORED: Self = Self(0b111 << 6);
     /// The headers that gateways add.
     pub const ROUTE: Self = Self(1 << 9);
-    /// The headers that browsers add. Each has its own bit, so that `Vary: User-Agent` doesn't
-    /// separate visitors by their `Referer`.
+    /// The headers that browsers add. Each header has its own bit, so that `Vary: User-Agent`
+    /// doesn't separate visitors by their `Referer`.
     pub const BROWSER: Self = Self(u32::MAX << FIRST_BROWSER_BIT);
     pub const USER_AGENT: Self = Self(1 << FIRST_BROWSER_BIT);
 
@@ -99,8 +100,8 @@ const NAMES: [(Aspects, &str); 10] = [
 
 const FIRST_BROWSER_BIT: u32 = 10;
 
-/// Browser headers, of which the first match applies. `sec-*` isn't listed as a whole, because some
-/// gateways name the user in `sec-username`.
+/// The name patterns of browser headers, and their labels for the log. The first matching pattern
+/// applies. There is no pattern `sec-*`, because some gateways name the user in `sec-username`.
 const BROWSERS: [(&str, &str); 17] = [
     ("user-agent", "User-Agent"),
     ("referer", "Referer"),
@@ -121,8 +122,9 @@ const BROWSERS: [(&str, &str); 17] = [
     ("upgrade-insecure-requests", "Upgrade-Insecure-Requests"),
 ];
 
-/// Gateway headers that don't affect a response. All others are compared: `cf-access-jwt-assertion`
-/// and `x-amzn-oidc-data` name the user, and shops choose prices by `cf-ipcountry`.
+/// Gateway headers that don't affect a response. All other gateway headers are compared. For
+/// example, `cf-access-jwt-assertion` and `x-amzn-oidc-data` name the user, and shops choose prices
+/// by `cf-ipcountry`.
 const GATEWAYS: [&str; 42] = [
     "via",
     "priority",

@@ -24,15 +24,15 @@ pub(crate) struct Compared {
     details: Details,
 }
 
-/// Requests with the same key wait for each other. Whether they share a response is decided when it
-/// arrives.
+/// Requests with the same key wait for each other. Whether they share the response is decided when
+/// the response arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FetchKey {
     core: Fingerprint,
     pub aspects: Aspects,
     /// A hash of the request's values for `aspects`, if it has any.
     variant: Option<Fingerprint>,
-    /// The result of `Hints::changes`, or 0 without a window.
+    /// The result of `Hints::changes`, or 0 if responses aren't cached.
     pub changes: u64,
 }
 
@@ -41,8 +41,8 @@ pub(crate) struct FetchKey {
 #[derive(Clone, Copy)]
 pub(crate) struct Resource(pub u64);
 
-/// A hash of a resource and the request's ignored parts. Without any, it equals the resource's
-/// hash.
+/// A hash of a resource and the request's ignored parts. If the request has no ignored parts, the
+/// hash equals the resource's hash.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Visitor(pub u64);
 
@@ -53,8 +53,8 @@ fn truncate(hash: Fingerprint) -> u64 {
 #[derive(Default)]
 struct Details {
     text: Vec<u8>,
-    /// The range of each value in `text`. They are sorted, because browsers order their headers
-    /// differently.
+    /// The range of each value in `text`. The entries are sorted, because browsers order their
+    /// headers differently.
     all: Vec<(Aspects, Range<usize>)>,
 }
 
@@ -122,8 +122,9 @@ impl Compared {
         let uri = original_uri(&request.uri, &request.extensions);
         let reads = request.method.is_safe();
         let is_public = reads && identity.is_public(uri);
-        // Coalesced writes are executed once, so they must be separated before the response is
-        // known.
+        // Only one of several coalesced writes is executed, so writes that differ can't be
+        // separated later, when the response is known. Most of their aspects are therefore always
+        // compared.
         let relevance_of = |default| match default {
             Relevance::As(aspect)
                 if !reads && !aspect.intersects(Aspects::ROUTE | Aspects::USER_AGENT) =>
@@ -175,14 +176,14 @@ impl Compared {
         Self { core: key.body(body).finish(), reads, is_public, details }
     }
 
-    /// Returns the key under which this request joins others, if they must also be equal in
-    /// `aspects`.
+    /// Returns the key under which this request joins others. Requests with this key are also equal
+    /// in `aspects`.
     pub fn key(&self, aspects: Aspects, changes: u64) -> FetchKey {
         let aspects = aspects | Aspects::PREFERRED;
         FetchKey { core: self.core, aspects, variant: self.details.hash(aspects), changes }
     }
 
-    /// Returns the key as one hash, before anything is known about the response.
+    /// Returns one hash of the parts that are compared before anything is known about the response.
     pub fn fingerprint(&self) -> Fingerprint {
         let preferences = self.details.of(Aspects::PREFERRED);
         Fingerprint::of([&self.core.as_bytes()[..]].into_iter().chain(preferences))
@@ -206,8 +207,8 @@ impl Compared {
         self.details.of(aspect).next().unwrap_or_default()
     }
 
-    /// Returns whether the request asks for an event stream, as `EventSource` does. Those are never
-    /// shared, so waiting would be useless.
+    /// Returns whether the request asks for an event stream, as `EventSource` does. Event streams
+    /// are never shared, so waiting would be useless.
     pub fn requests_events(&self) -> bool {
         accept::preferred(self.list(Aspects::TYPES)).eq_ignore_ascii_case(b"text/event-stream")
     }

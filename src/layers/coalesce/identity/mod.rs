@@ -1,8 +1,8 @@
 //! Decides which requests are identical.
 //!
 //! This file has the user's rules. `relevance.rs` classifies each header, cookie and parameter as
-//! compared always, never, or as an *aspect*: only if the response depends on it. `compared.rs`
-//! applies that to a request.
+//! always compared, never compared, or an *aspect*. An aspect is compared only if the response
+//! depends on it. `compared.rs` applies that classification to a request.
 
 pub(crate) mod accept;
 mod aspects;
@@ -32,11 +32,11 @@ use relevance::{NameRules, Relevance, is_always_compared, parameter_name};
 /// | part | is compared |
 /// |-|-|
 /// | anything that may identify the caller: `Authorization`, cookies, unknown headers | always |
-/// | browser headers: `User-Agent`, `Referer`, `Sec-Fetch-Site` | if `Vary` names it, and for redirects and rejections |
-/// | gateway headers: `X-Forwarded-For`, trace IDs | for rejections. A response with such a header in `Vary` isn't shared, unless you [`count`](Self::count) that header |
-/// | `Accept`, `Accept-Language`, `Accept-Encoding` | by the first preference (for encodings, by gzip support), and completely if the response may not suit another client |
+/// | browser headers: `User-Agent`, `Referer`, `Sec-Fetch-Site` | if the response's `Vary` names the header, or the response is a redirect or rejection |
+/// | gateway headers: `X-Forwarded-For`, trace IDs | if the response is a rejection. A response with such a header in `Vary` isn't shared, unless you [`count`](Self::count) that header |
+/// | `Accept`, `Accept-Language`, `Accept-Encoding` | by their first preference, or for encodings by whether gzip is accepted. The whole header is compared if the response may not suit another client |
 /// | parts that you [`ignore`](Self::ignore) | unless the response has `Cache-Control: public`, or its page is [`public`](Self::public) |
-/// | analytics parameters, such as `utm_source` | for redirects and rejections |
+/// | analytics parameters, such as `utm_source` | if the response is a redirect or rejection |
 /// | analytics and load balancer cookies, such as `_ga` | never |
 ///
 /// For writes, all of these are compared except `User-Agent`, gateway headers, and the cookies in
@@ -151,10 +151,10 @@ impl Identity {
     /// Declares that the pages at these paths are the same for all visitors, even with `no-store`
     /// or `no-cache`. `*` is a wildcard. The query must also match if `paths` contains a `?`.
     ///
-    /// `PHPSESSID` and consent cookies aren't compared for these pages. Other cookies are, unless
-    /// you ignore them. A response that has `private`, sets a cookie, or contains an idempotency
-    /// key is never shared. To check that, the layer reads the whole page, and accepts no encoding
-    /// other than gzip for it.
+    /// `PHPSESSID` and consent cookies aren't compared for these pages. Other cookies are compared,
+    /// unless you ignore them. A response that has `private`, sets a cookie, or contains an
+    /// idempotency key is never shared. To search for such a key, the layer reads the whole page,
+    /// and requests it either unencoded or in gzip.
     ///
     /// ```
     /// use onceflight::layers::Identity;
@@ -166,8 +166,8 @@ impl Identity {
         self.public.add(paths);
     }
 
-    /// Declares that writes to these paths change no page, so requests may still join earlier ones.
-    /// `*` is a wildcard.
+    /// Declares that writes to these paths change no page, so a read that follows such a write may
+    /// still join a read that preceded it. `*` is a wildcard.
     ///
     /// ```
     /// use onceflight::layers::Identity;
@@ -221,8 +221,8 @@ impl Identity {
         self.methods.contains(method)
     }
 
-    /// Returns a hash of the parts that are compared before the response is known. It differs
-    /// between processes.
+    /// Returns a hash of the parts that are compared before the response is known. The same request
+    /// has different hashes in different processes.
     pub fn key(&self, request: &Parts, body: &[u8]) -> Fingerprint {
         Compared::new(self, request, body).fingerprint()
     }
@@ -231,8 +231,9 @@ impl Identity {
 /// Methods for the `onceflight` binary only. They may change in any release.
 #[doc(hidden)]
 impl Identity {
-    /// Returns whether a cookie may distinguish the callers of idempotency keys. Ignoring a cookie
-    /// for shared pages doesn't make its senders one caller.
+    /// Returns whether a cookie may distinguish callers that send the same idempotency key. An
+    /// ignored cookie still may: requests that can share a page don't necessarily come from the
+    /// same caller.
     pub fn may_identify_caller(&self, cookie: &[u8]) -> bool {
         let name = str::from_utf8(cookie).ok();
         name.is_none_or(|name| self.cookies.of(name) == Some(true) || !is_analytics(name))
@@ -253,8 +254,8 @@ impl Identity {
         !method.is_safe() && !self.ignored_writes.contains(uri)
     }
 
-    /// Returns the kind, name and value of each cookie, parameter and header of a GET that is
-    /// always compared.
+    /// Returns the kind, name and value of each cookie, parameter and header that is always
+    /// compared. The request is treated as a GET.
     pub fn counted<'r>(&self, request: &'r Parts) -> Vec<(&'static str, &'r [u8], &'r [u8])> {
         let uri = original_uri(&request.uri, &request.extensions);
         let is_public = self.is_public(uri);
@@ -285,8 +286,8 @@ impl Identity {
         [&self.headers, &self.cookies, &self.parameters].into_iter().any(NameRules::ignores_any)
     }
 
-    /// Returns the values of the [`add`](Self::add) functions and the generation, so that requests
-    /// that were compared by other rules differ.
+    /// Returns the values of the [`add`](Self::add) functions, and the generation of these rules.
+    /// The generation keeps a request from joining a request that was compared by earlier rules.
     pub(crate) fn others(&self, request: &Parts) -> Vec<u8> {
         let mut others = Vec::new();
         // The result is hashed as a header value, which is trimmed, so it must not start or end

@@ -1,4 +1,5 @@
-//! Decides by name whether a header, cookie or parameter is compared. Unknown names always are.
+//! Decides by name whether a header, cookie or parameter is compared. A part with an unknown name
+//! is always compared.
 
 use ::http::header::{ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, COOKIE};
 use ::http::{HeaderMap, HeaderName};
@@ -38,7 +39,7 @@ const PARAMETERS: [&str; 26] = [
 ];
 
 /// Cookies that load balancers and CDNs set for themselves. `AWSELBAuthSessionCookie` isn't listed,
-/// because it is a login.
+/// because it identifies a logged-in user.
 const GATEWAY_COOKIES: [&str; 15] = [
     "AWSALB",
     "AWSALBCORS",
@@ -166,8 +167,8 @@ pub(super) fn parameter_name(parameter: &str) -> &str {
 /// Substrings of the names of headers that change with every request.
 const IDS: [&str; 4] = ["trace", "span", "request-id", "correlation"];
 
-/// Headers that can't be ignored. `Origin` is one, because a response names the origin that may
-/// read it.
+/// Headers that can't be ignored. `Origin` is among them, because a response names the origin that
+/// may read it.
 const ALWAYS: [&str; 7] =
     ["authorization", "cookie", "range", "host", "idempotency-key", "x-idempotency-key", "origin"];
 
