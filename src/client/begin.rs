@@ -86,9 +86,9 @@ impl Call {
                 TryBegin::Replayed(entry) => Begin::Replayed(entry),
                 TryBegin::Follower(mut follower) => {
                     if live.read_ahead(self.hash()) {
-                        // A background thread is reading the response. Wait on the channel first,
-                        // because this thread may be the leader too, in which case the table would
-                        // report a deadlock.
+                        // A background thread is reading the response. This thread waits on the
+                        // follower's channel first, because it may also be the leader's thread, and
+                        // `wait_within` would then report a deadlock.
                         let _ = follower.receiver().recv_timeout(remaining());
                     }
                     follower.wait_within(remaining())?
@@ -141,7 +141,8 @@ impl Exchange {
             }
             ReceivedResponse::Stream(head, source) => {
                 let stream = self.call.stream(head, source);
-                // Add the leader's reader first, because a stream without readers closes.
+                // Add the leader's reader first, because a stream closes as soon as it has no
+                // readers.
                 let response = stream.respond();
                 self.complete(SharedOutcome::Stream(stream));
                 settings.apply(response)

@@ -22,7 +22,8 @@ pub(super) struct Client {
     pub table: Arc<DedupTable<Vec<u8>, Arc<TableEntry>>>,
     pub generations: Generations,
     /// Held for writing while a finished stream is replaced by its buffered response, so that no
-    /// caller finds the key missing in between. Callers hold it for reading while they begin.
+    /// caller finds the key missing in between. Callers hold it for reading while they call
+    /// `try_begin` on the table.
     pub begin_lock: parking_lot::RwLock<()>,
 }
 
@@ -34,8 +35,8 @@ impl Client {
         Self { config, table, generations, begin_lock }
     }
 
-    /// Removes `old` from the table. If another caller has already replaced it or started a new
-    /// request, that entry is left alone.
+    /// Removes `old` from the table. If another caller has already replaced `old` or started a new
+    /// request, the newer entry stays in the table.
     pub fn invalidate(&self, key: &Vec<u8>, old: &Arc<TableEntry>) -> Result<(), Error> {
         self.table.forget_if(key, |cached| Arc::ptr_eq(cached, old)).map(drop)
     }
@@ -47,9 +48,11 @@ pub(super) struct Call {
     pub options: Options,
     /// The caller's own ureq settings.
     pub settings: CallSettings,
-    /// The double-click window, during which the response is cached even if it is `no-store`.
+    /// The time for which the response is cached even if it has `no-store`, so that the second
+    /// click of a double click receives it.
     pub window: Duration,
-    /// This and `renew_before` are zero for writes, which are never renewed.
+    /// How long the response may be served stale. This field and `renew_before` are zero for
+    /// writes, whose responses are never refreshed.
     pub stale_for: Duration,
     pub renew_before: Duration,
     pub key: Vec<u8>,
@@ -130,8 +133,8 @@ impl Call {
 mod tests {
     use super::*;
 
-    /// Two callers can find the same outdated response. If the second removed the first one's new
-    /// request, the payment would be sent twice.
+    /// Two callers can find the same outdated response. If the second caller removed the request
+    /// that the first caller has since started, the payment would be sent twice.
     #[test]
     fn invalidate_keeps_newer_request() {
         let client = Client::new(Builder::default());

@@ -38,7 +38,8 @@ impl Exchange {
         }
     }
 
-    /// Passes the lead to a follower, which may have a longer timeout.
+    /// Cancels the lead, so that a follower sends the request again. That follower may have a
+    /// longer timeout.
     pub fn cancel(self) {
         let waiters = self.lead.followers();
         let _ = self.lead.cancel();

@@ -1,11 +1,12 @@
-//! Write generations per host and caller, which prevent a request from receiving a response that
-//! predates a write.
+//! Prevents a request from receiving a response that predates a write. Each host, and each caller
+//! of a host, has a *generation*: a number that changes when a write is sent. A request shares a
+//! response only within one generation.
 //!
 //! | Request | Stops matching earlier identical requests after |
 //! |-|-|
 //! | read | any caller writes to its host |
 //! | PUT, DELETE | its caller sends a different write to the host |
-//! | POST, PATCH | as for PUT, but only once it has completed |
+//! | POST, PATCH | the same as for PUT, but only if the earlier request has completed |
 //!
 //! A POST or PATCH in flight is always joined, because a second click must not pay again.
 
@@ -18,8 +19,9 @@ use ureq::http::request::Parts;
 
 use crate::platform::sync::Mutex;
 
-/// Minimum number of recently used hosts and callers that are tracked. An untracked one gets a new
-/// generation, which only prevents sharing.
+/// Minimum number of recently used hosts and callers that are tracked. A host or caller that is no
+/// longer tracked gets a new generation. That is safe, because its requests merely stop sharing
+/// earlier responses.
 const CAPACITY: usize = 10_000;
 
 #[derive(Default)]
@@ -75,8 +77,8 @@ impl Generations {
         self.hasher.hash_one(key)
     }
 
-    /// Returns the current generation for a request. `written` is the hash of its key if it is a
-    /// write.
+    /// Returns the current generation for a request. `written` is the hash of the request's key if
+    /// the request is a write.
     pub fn generation(&self, scope: WriteScope, written: Option<u64>) -> u64 {
         let mut last = self.last.lock();
         match written {

@@ -11,8 +11,9 @@ use ureq::http::request::Parts;
 use ureq::http::{HeaderName, Method};
 
 /// Builds a key from the method, URL, headers and body, and from `config_hash`, which covers the
-/// headers that ureq adds. If ureq stores cookies, `agent` (its ID and cookie generation) is
-/// included too. `caller` is ignored for requests with an `Idempotency-Key`.
+/// headers that ureq adds. If ureq stores cookies, the key also includes `agent`, which consists of
+/// the agent's ID and its count of responses that have set cookies. `caller` is ignored for
+/// requests with an `Idempotency-Key`.
 pub(super) fn request_key(
     parts: &Parts,
     body: &[u8],
@@ -88,13 +89,14 @@ trait WithoutCookies {
 
 impl WithoutCookies for Agent {}
 
-/// Builds the key for a user-supplied value. Its prefix keeps it distinct from request keys.
+/// Builds the key for a user-supplied value. A prefix distinguishes the result from the keys that
+/// `request_key` builds.
 pub(super) fn custom_key(key: &[u8]) -> Vec<u8> {
     [b"c", key].concat()
 }
 
-/// Returns `true` if an empty request with this method is sent with no body rather than an empty
-/// one.
+/// Returns `true` if a request with this method and no content is sent without a body, rather than
+/// with a body of length 0.
 pub(super) fn has_no_body(method: &Method) -> bool {
     !matches!(*method, Method::POST | Method::PUT | Method::PATCH)
 }

@@ -1,7 +1,8 @@
 //! Responses that the leader reads incrementally while followers wait for the complete body.
 //!
-//! Once there are followers, a background thread reads ahead. Otherwise they could wait forever,
-//! because the leader may leave the response unread or even wait for one of them.
+//! As soon as there are followers, a background thread reads the body ahead of the leader. Without
+//! that thread the followers could wait forever, because the leader may leave the response unread,
+//! or may itself wait for a follower.
 
 use std::collections::HashMap;
 use std::io::{self, Read};
@@ -48,8 +49,8 @@ impl LiveBodies {
         head.respond(LeaderReader(body))
     }
 
-    /// Called by a follower that has just joined. Returns `true` if a background thread is reading
-    /// the response.
+    /// Starts reading the response with this key hash in the background, on behalf of a follower
+    /// that has just joined. Returns `true` if a background thread is reading the response.
     pub fn read_ahead(&self, hash: u64) -> bool {
         let body = self.0.lock().get(&hash).and_then(Weak::upgrade);
         body.is_some_and(|body| body.read_ahead())
@@ -66,7 +67,8 @@ struct State {
     reader: Option<BodyReader<'static>>,
     /// `None` once the lead has been settled.
     exchange: Option<(Exchange, ResponseHead)>,
-    /// The bytes received so far. Once the lead is settled, only those still needed by the leader.
+    /// The bytes received so far. After the lead is settled, only the bytes that the leader hasn't
+    /// consumed are retained.
     body: Vec<u8>,
     /// Number of bytes of `body` that the leader has consumed.
     consumed: usize,
@@ -159,8 +161,9 @@ impl Read for LeaderReader {
 
 impl Drop for LeaderReader {
     /// Handles a leader that stops reading early. A repeatable request is cancelled so that a
-    /// follower can send it again. Any other request has been executed, so followers get the rest
-    /// from the background thread or, if there is none, the truncated response.
+    /// follower can send it again. Any other request has been executed, so it isn't sent again. Its
+    /// followers get the complete response if a background thread is reading it, and otherwise the
+    /// truncated response.
     fn drop(&mut self) {
         self.0.read_ahead(); // A follower may have joined without calling this yet.
         let mut state = self.0.state.lock();

@@ -30,23 +30,25 @@
 //! - A different write has since been sent to the same host: by any caller if the request is a
 //!   read, or by the same [caller](Wish::caller) if it is a write. A POST or PATCH still joins an
 //!   identical request in flight.
-//! - Coalescing is off, the request body is too large, or an inner middleware sends it on behalf of
-//!   an identical request.
+//! - Coalescing is off, the request body is too large, or an inner middleware sends the request
+//!   while it is handling an identical one.
 //!
 //! If a waiting request cannot get the leader's response, the result depends on whether it is safe
 //! to repeat:
 //!
 //! | Cause | Idempotent request | Non-idempotent request |
 //! |-|-|-|
-//! | `wait` elapses | is sent | keeps waiting, or fails if you have set `wait` |
-//! | the leader times out | one follower becomes the leader | fails: it may have been executed |
+//! | the timeout [`wait`](Options::wait) elapses | is sent | keeps waiting, or fails if you have set `wait` |
+//! | the leader times out | one follower becomes the leader | fails, because the leader's request may have been executed |
 //! | the response is too large to share | is sent | fails |
 //! | the leader panics | one follower becomes the leader | one follower becomes the leader |
 //!
-//! The error after `wait` is a [`Timeout`](crate::ErrorKind::Timeout) in [`ureq::Error::Other`].
+//! If a request fails because `wait` has elapsed, the error is a
+//! [`Timeout`](crate::ErrorKind::Timeout) in [`ureq::Error::Other`].
 
-// Modules depend only on those later in this order: `begin`, `live`, `exchange`, `call`,
-// `operation`, `retry`, `outcome`, `stream`, `parts`, then the remaining leaf modules.
+// Each module depends only on the modules that follow it in this order: `begin`, `live`,
+// `exchange`, `call`, `operation`, `retry`, `outcome`, `stream`, `parts`, then the remaining leaf
+// modules.
 
 mod begin;
 mod call;
@@ -93,7 +95,7 @@ use live::LiveBodies;
 ///
 /// Two requests are identical if their method, URL, body and headers are equal. Tracing headers
 /// such as `X-Request-Id` and [ignored](Builder::ignore_header) headers may differ, but credentials
-/// may not. Requests are compared in full, not by hash.
+/// must be equal. Requests are compared in full, not by hash.
 ///
 /// A server that sends requests on behalf of many users must [set the caller](Wish::caller).
 /// Otherwise identical concurrent requests from two users count as one.
@@ -122,8 +124,8 @@ pub struct Coalesce {
     live: Arc<LiveBodies>,
     /// Identifies the agent. Each clone gets a new ID.
     agent: u64,
-    /// Number of responses that have set cookies. After each, the agent may be signed in as a
-    /// different user.
+    /// Number of responses that have set cookies. After each such response, the agent may be signed
+    /// in as a different user.
     cookies: AtomicU64,
 }
 
@@ -150,8 +152,8 @@ impl Coalesce {
         self.client.table.stats()
     }
 
-    /// Removes the response cached under a [custom key](Wish::key). Returns `true` if there was
-    /// one.
+    /// Removes the response cached under a [custom key](Wish::key). Returns `true` if a response
+    /// was cached.
     ///
     /// # Errors
     /// [`Forked`](crate::ErrorKind::Forked).
@@ -221,7 +223,8 @@ impl Middleware for Coalesce {
         let has_key = parts.headers.contains_key(policy::IDEMPOTENCY_KEY);
         let is_named = overrides.key.is_some() || has_key;
         let written = (!reads).then(|| self.client.generations.hash(&key));
-        // A named write keeps its identity regardless of later writes.
+        // A write with a custom key or an `Idempotency-Key` is identified by that key, so later
+        // writes don't give it a new generation.
         let generation =
             if is_named && !reads { 0 } else { self.client.generations.generation(scope, written) };
         let joins_in_flight = is_named || matches!(parts.method, Method::POST | Method::PATCH);
@@ -289,8 +292,8 @@ impl Coalesce {
         let uri = request.uri().clone();
         let result = next.handle(request);
         // ureq also stores cookies set by redirects but exposes only the final response, so assume
-        // that any redirect has set one.
-        // A response created by another middleware has no extensions, and so no URI.
+        // that any redirect has set one. A response that another middleware has created has no
+        // extensions, and therefore no final URI to compare.
         let may_set = |response: &Response<Body>| {
             response.headers().contains_key(SET_COOKIE)
                 || identity::agents_keep_cookies()

@@ -27,8 +27,9 @@ const MAX_BUFFERED: usize = 1 << 20;
 /// `Idempotency-Key` executes it once, even if it is sent again by a retry, by a second click or
 /// after this program restarts.
 ///
-/// The name identifies the operation, so it must include everything that distinguishes it: use
-/// `order-7/payment`, not `payment`. A second payment needs a different name.
+/// The name identifies the operation, so it must include everything that distinguishes this
+/// operation from others: use `order-7/payment`, not `payment`. A second payment needs a different
+/// name.
 ///
 /// ```no_run
 /// use onceflight::client::Operation;
@@ -130,8 +131,8 @@ impl Operation {
         })
     }
 
-    /// The retry loop. `send` makes one attempt with the given timeout and must return every status
-    /// as a response.
+    /// The retry loop. `send` makes one attempt with the given timeout and must return an error
+    /// status as a response rather than as an error.
     fn send_with_retries<B>(
         &self,
         agent: &Agent,

@@ -1,5 +1,5 @@
-//! Options at three levels. Per-request options override the profile, which replaces the
-//! middleware's defaults.
+//! Options at three levels: the middleware's defaults, named profiles, and per-request options. A
+//! profile replaces the defaults, and per-request options override both.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -39,9 +39,12 @@ pub struct Options {
     pub enabled: bool,
     /// How long a response is cached for later requests. Failures, including 5xx, are never cached.
     pub ttl: Duration,
-    /// How long a request waits for an identical one before it is sent itself. A POST or PATCH
-    /// without an `Idempotency-Key` is never sent in that case. It waits indefinitely with the
-    /// default of 30 s, and fails with [`Timeout`](crate::ErrorKind::Timeout) with any other value.
+    /// How long a request waits for an identical request. After this time, the waiting request is
+    /// sent separately.
+    ///
+    /// A POST or PATCH without an `Idempotency-Key` isn't safe to repeat, so it isn't sent. If
+    /// `wait` has its default value of 30 s, such a request keeps waiting indefinitely. With any
+    /// other value, it fails with [`Timeout`](crate::ErrorKind::Timeout).
     pub wait: Duration,
     /// Maximum size of a coalesced request body, in bytes. A larger request is sent separately,
     /// with chunked encoding if it has no `Content-Length`.
@@ -205,16 +208,17 @@ impl Builder {
     /// `Cache-Control: no-store` is cached for exactly this long.
     ///
     /// For a request with a [caller](Wish::caller), the default is 500 ms, or [`ttl`](Self::ttl) if
-    /// that is set and shorter. Without a caller it is 0, because identical writes may come from
-    /// two users or be intentional. [`Wish::ttl`] can lower it for one request.
+    /// you have set a shorter TTL. Without a caller the default is 0, because identical writes may
+    /// come from two users or be intentional. [`Wish::ttl`] can lower this minimum for one request.
     pub fn mutation_ttl(mut self, ttl: Duration) -> Self {
         self.mutation_ttl = Some(ttl);
         self
     }
 
     /// Sets how long the response to a read may be served stale after its TTL. The first request
-    /// that finds it stale is sent, while all others get the stale response immediately. If that
-    /// request fails, its caller gets the stale response too.
+    /// that finds the stale response is sent to the server, while all other requests get the stale
+    /// response immediately. If the request that was sent fails, its caller gets the stale response
+    /// too.
     pub fn stale_for(mut self, time: Duration) -> Self {
         self.stale_for = time;
         self

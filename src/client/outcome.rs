@@ -74,8 +74,8 @@ pub(super) fn receive(
     let (parts, body) = response.into_parts();
     let is_events = body.mime_type() == Some("text/event-stream");
     let is_lines = matches!(body.mime_type(), Some("application/x-ndjson" | "application/jsonl"));
-    // A streamed GET may be a session or a feed that each caller needs separately, so it is shared
-    // only if it is marked public.
+    // The stream that a GET returns may be a session or a feed that each caller needs separately.
+    // It is therefore shared only if it has `Cache-Control: public`.
     let is_public = has_cache_directive(&parts, "public");
     let is_shareable =
         matches!(purpose, ResponseConsumer::Followers { is_get } if !is_get || is_public);

@@ -19,8 +19,8 @@ pub(super) struct ResponseHead {
 impl ResponseHead {
     pub fn of(parts: Parts, body: &Body) -> Self {
         let mime = body.mime_type().map(str::to_owned);
-        // ureq decodes text as the body is first read, so drop the charset to avoid decoding it
-        // twice.
+        // ureq converts a text body to UTF-8 when the body is first read. The charset is dropped
+        // here, so that the body isn't converted a second time.
         let is_text = mime.as_deref().is_some_and(|mime| mime.starts_with("text/"));
         let charset = body.charset().filter(|_| !is_text).map(str::to_owned);
         Self { parts: Box::new(parts), mime, charset }
@@ -50,11 +50,12 @@ impl ResponseHead {
 
 /// The reason that a body is truncated.
 pub(super) struct BodyError {
-    /// The original error, which goes to the first reader. Some of ureq's errors cannot be
-    /// reconstructed.
+    /// The original error, which goes to the first reader. It is retained because `failure` can't
+    /// reproduce all of ureq's errors.
     error: Mutex<Option<ureq::Error>>,
     pub failure: SharedFailure,
-    /// Whether the leader merely stopped reading, as opposed to a failure.
+    /// Whether the body is truncated because the leader stopped reading it, rather than because of
+    /// a failure.
     pub is_abandoned: bool,
 }
 
@@ -113,7 +114,8 @@ impl SharedFailure {
             ureq::Error::StatusCode(status) => Self::Status(*status),
             ureq::Error::Timeout(which) => Self::Timeout(*which),
             ureq::Error::Io(error) => Self::Io(error.kind(), error.to_string()),
-            // A protocol error cannot be reconstructed. An I/O error is equally retryable.
+            // A protocol error can't be cloned or rebuilt, so it becomes an I/O error, which is
+            // also retryable.
             ureq::Error::Protocol(error) => Self::Io(io::ErrorKind::InvalidData, error.to_string()),
             ureq::Error::HostNotFound => Self::HostNotFound,
             ureq::Error::ConnectionFailed => Self::ConnectionFailed,

@@ -35,8 +35,8 @@ pub(super) fn is_trace(name: &HeaderName) -> bool {
     TRACE_HEADERS.contains(&name) || TRACE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Returns `true` if the request has no side effects. GraphQL sends queries by POST, so its body is
-/// inspected.
+/// Returns `true` if the request has no side effects. GraphQL sends queries by POST, so the body of
+/// a POST to a GraphQL path is inspected.
 pub(super) fn reads(parts: &Parts, body: &[u8]) -> bool {
     let Parts { method, uri, .. } = parts;
     if method == Method::POST && uri.path().to_lowercase().contains("graphql") {

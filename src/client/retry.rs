@@ -100,8 +100,8 @@ impl fmt::Debug for IdempotencyKey {
 /// Adds the `Idempotency-Key` header from the request's extensions, unless the method is safe.
 pub(super) fn add_key_header(request: &mut Request<SendBody>) {
     let Some(key) = request.extensions().get::<IdempotencyKey>() else { return };
-    // Safe methods need no key. `header` is called first so that the key counts as used and `retry`
-    // still repeats them.
+    // Safe methods need no key. `header` is still called for them, because it marks the key as
+    // used, and `retry` repeats a request only if its key was used.
     if let Some(key) = key.header()
         && !request.method().is_safe()
     {
@@ -117,8 +117,8 @@ pub(super) fn add_key_header(request: &mut Request<SendBody>) {
 /// `send` receives the key and the attempt number, starting at 1. It must either add the key to the
 /// request's extensions and use an agent with the [`Coalesce`](super::Coalesce) middleware, or set
 /// the header from [`IdempotencyKey::as_str`]. **An agent without the middleware ignores the
-/// extension**, and this cannot be detected in advance. Such a request is sent once without a key
-/// and is not retried.
+/// extension**, and `retry` cannot detect that before the first attempt. Such a request is sent
+/// once without a key and is not retried.
 ///
 /// Each call is a new operation.
 ///

@@ -118,9 +118,10 @@ impl CallSettings {
         timeouts.min_by_key(|(time, _)| *time)
     }
 
-    /// Configures a request for sending after the caller has `waited` for another. The time waited
-    /// is deducted from its timeouts. Error statuses are returned as responses, because followers
-    /// may need the response even if this caller does not.
+    /// Configures a request for sending. `waited` is the time that the caller has already spent
+    /// waiting for an identical request, and is deducted from its timeouts. Error statuses are
+    /// returned as responses, because followers may need the response even if this caller wants an
+    /// error.
     pub fn prepare(&self, parts: &mut Parts, waited: Duration) {
         if let Some(request) = with_extensions_of(parts).middleware_config() {
             let remaining =

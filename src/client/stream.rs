@@ -1,10 +1,10 @@
 //! A server-sent event or JSON lines stream that all callers with an identical request read from
 //! the beginning.
 //!
-//! The leader completes as soon as the head arrives, and the table holds the stream for as long as
-//! new callers may join. Whichever reader is furthest ahead reads from the connection, so a slow
-//! reader does not block the others. The connection closes when the last reference to the stream is
-//! dropped.
+//! The leader settles its lead as soon as the response head arrives, and the table holds the stream
+//! for as long as new callers may join. Whichever reader is furthest ahead reads from the
+//! connection, so a slow reader does not block the others. The connection closes when the last
+//! reference to the stream is dropped.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
@@ -32,13 +32,13 @@ pub(super) struct StreamOptions {
     /// Whether the complete response is cached for later callers.
     pub is_cached: bool,
     /// Whether to read to the end even without readers, because a caller with an idempotency key is
-    /// expected to retry.
+    /// expected to retry and then needs the whole stream.
     pub drains: bool,
     pub close: Box<Close>,
 }
 
-/// Stops new callers from joining the stream. It receives the complete body if that is available
-/// and should be cached.
+/// A callback that stops new callers from joining the stream. It receives the complete body if the
+/// body is available and should be cached.
 type Close = dyn Fn(&SharedStream, Option<Vec<u8>>) + Send + Sync;
 
 #[derive(Default)]
