@@ -288,6 +288,14 @@ impl Case<'_> {
 
     fn fences_increase(&self) -> bool {
         let fence = |call: &Call| Some(call.work.first()?.lead?.fence);
+        if fence(self.call) == Some(1) && !self.is_over_store {
+            // In memory, a lead that is superseded before it reads its fence gets the lowest one.
+            let before_work = self.call.span.start..self.call.work[0].span.start;
+            let supersedes = |it: &Call| it.invalidates() || self.call.request.lease == SHORT;
+            if self.others().any(|it| supersedes(it) && overlap(&it.span, &before_work)) {
+                return true;
+            }
+        }
         let earlier = self.others().filter(|it| it.led_by() < self.call.span.start);
         fence(self.call).is_none_or(|own| earlier.filter_map(fence).all(|earlier| earlier < own))
     }
