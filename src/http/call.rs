@@ -21,10 +21,10 @@ pub(crate) enum HttpCall {
 const MAX_CALL_LEN: usize = 1 << 20;
 
 /// The tokens that can start a GraphQL document.
-const OPERATIONS: [&str; 5] = ["{", "query", "mutation", "subscription", "fragment"];
+const DOCUMENT_STARTS: [&str; 5] = ["{", "query", "mutation", "subscription", "fragment"];
 
 /// The members that refer to a persisted document instead of containing its text.
-const STORED: [&str; 3] = ["documentId", "id", "doc_id"];
+const DOCUMENT_ID_MEMBERS: [&str; 3] = ["documentId", "id", "doc_id"];
 
 impl HttpCall {
     pub fn of(content_type: &[u8], body: &[u8]) -> Self {
@@ -52,10 +52,10 @@ impl HttpCall {
     pub fn effective_status(self, body: &[u8]) -> StatusCode {
         let (marker, classify): (&[u8], fn(&Value) -> u16) = match self {
             Self::Plain => return StatusCode::OK,
-            Self::GraphQl => (b"\"errors\"", graphql),
-            Self::JsonRpc => (b"\"error\"", json_rpc),
+            Self::GraphQl => (b"\"errors\"", graphql_status),
+            Self::JsonRpc => (b"\"error\"", json_rpc_status),
         };
-        if !has(body, marker) {
+        if !contains(body, marker) {
             return StatusCode::OK;
         }
         let Ok(parsed) = serde_json::from_slice::<Value>(body) else { return StatusCode::OK };
@@ -68,7 +68,7 @@ impl HttpCall {
 fn parse(text: &[u8]) -> Option<Value> {
     let markers = ["\"query\"", "\"jsonrpc\"", "\"variables\"", "\"extensions\"", "\"documentId\""];
     let may_be_call =
-        text.len() <= MAX_CALL_LEN && markers.iter().any(|it| has(text, it.as_bytes()));
+        text.len() <= MAX_CALL_LEN && markers.iter().any(|it| contains(text, it.as_bytes()));
     may_be_call.then(|| serde_json::from_slice(text).ok())?
 }
 
@@ -76,10 +76,10 @@ fn is_graphql(call: &Value) -> bool {
     let is_graphql_member = |name: &String| {
         ["query", "operationName", "variables", "extensions"]
             .iter()
-            .chain(&STORED)
+            .chain(&DOCUMENT_ID_MEMBERS)
             .any(|it| it == name)
     };
-    let is_stored = STORED.iter().any(|&name| call[name].is_string())
+    let is_stored = DOCUMENT_ID_MEMBERS.iter().any(|&name| call[name].is_string())
         && call.as_object().is_some_and(|members| members.keys().all(is_graphql_member));
     is_stored || has_hash(call) || call["query"].as_str().is_some_and(is_document)
 }
@@ -93,17 +93,17 @@ fn has_hash(call: &Value) -> bool {
 /// Returns the nesting depth of the member `query` if every call in a JSON text carries the hash of
 /// its query. The hash then identifies the query, so the fingerprint can ignore that member.
 pub(super) fn depth_of_hashed_query(text: &[u8]) -> Option<usize> {
-    let parsed = has(text, b"\"persistedQuery\"").then(|| parse(text))??;
+    let parsed = contains(text, b"\"persistedQuery\"").then(|| parse(text))??;
     calls(&parsed).all(has_hash).then(|| 1 + usize::from(parsed.is_array()))
 }
 
 fn is_document(text: &str) -> bool {
     // The document isn't parsed, so only its first token is checked.
     let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
-    first.is_some_and(|line| OPERATIONS.iter().any(|word| line.starts_with(word)))
+    first.is_some_and(|line| DOCUMENT_STARTS.iter().any(|word| line.starts_with(word)))
 }
 
-fn graphql(response: &Value) -> u16 {
+fn graphql_status(response: &Value) -> u16 {
     let errors = response["errors"].as_array().map_or(&[][..], Vec::as_slice);
     let is_result = |(name, value): (&String, &Value)| name != "__typename" && !value.is_null();
     match response.get("data") {
@@ -135,7 +135,7 @@ fn requests_query_text(error: &Value) -> bool {
         || starts_with(&error["extensions"]["code"], "PERSISTED_QUERY_NOT_")
 }
 
-fn json_rpc(response: &Value) -> u16 {
+fn json_rpc_status(response: &Value) -> u16 {
     match response.get("error").filter(|error| !error.is_null()) {
         None => 200,
         Some(error) => match error["code"].as_i64() {
@@ -152,7 +152,7 @@ fn calls(parsed: &Value) -> impl Iterator<Item = &Value> {
     parsed.as_array().map_or(std::slice::from_ref(parsed), Vec::as_slice).iter()
 }
 
-fn has(body: &[u8], marker: &[u8]) -> bool {
+fn contains(body: &[u8], marker: &[u8]) -> bool {
     memmem::find(body, marker).is_some()
 }
 

@@ -29,7 +29,7 @@ pub(crate) const TRAILER: &str = "onceflight-trailer-";
 
 /// The field that identifies the client of a response that sets cookies: see `request/cookies.rs`.
 /// The first release replays it as an ordinary header.
-pub(super) const CLIENT: &str = "onceflight-client";
+pub(super) const CLIENT_HEADER: &str = "onceflight-client";
 
 /// Encodes headers and a body as a record's data.
 pub(crate) fn write<'f>(fields: impl IntoIterator<Item = HeaderField<'f>>, body: &[u8]) -> Vec<u8> {

@@ -105,7 +105,7 @@ type ByStatus = dyn Fn(StatusCode) -> Keep + Send + Sync;
 pub(crate) struct Rules {
     pub require: Box<Require>,
     /// Whether `require` was set explicitly, in which case it also applies to gRPC calls.
-    pub requires_calls: bool,
+    pub is_require_explicit: bool,
     pub principal: Box<Principal>,
     /// The first release's function for the principal, if it differs from `principal`.
     pub legacy_principal: Option<Box<Principal>>,
@@ -152,7 +152,7 @@ impl Default for Rules {
     fn default() -> Self {
         Self {
             require: Box::new(|method, _| Requirement::usual(method)),
-            requires_calls: false,
+            is_require_explicit: false,
             principal: Box::new(authorization),
             legacy_principal: None,
             is_verified: false,

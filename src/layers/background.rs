@@ -32,7 +32,7 @@ use crate::platform::timer::{Timer, TimerEvent, TimerHandler, TimerKind};
 /// executions must be recorded before that.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 
-pub(super) type Hook = Arc<dyn Fn(Task) + Send + Sync>;
+pub(super) type SpawnHook = Arc<dyn Fn(Task) + Send + Sync>;
 
 /// The result of an execution whose response head has arrived.
 pub(super) struct StartedResponse<R> {
@@ -59,18 +59,18 @@ type ExecutionTask<R, E> = Pin<Box<dyn Future<Output = ExecutionResult<R, E>> + 
 /// disconnected. If the runtime's shutdown cancels such executions, their retries get 409
 /// `outcome-unknown`.
 pub async fn finished() {
-    if with_cancellation(sleep(SHUTDOWN_TIMEOUT), ALL.finished()).await.is_none() {
-        let left = ALL.0.lock().count;
+    if with_cancellation(sleep(SHUTDOWN_TIMEOUT), ALL_EXECUTIONS.finished()).await.is_none() {
+        let left = ALL_EXECUTIONS.0.lock().count;
         log::warn!(target: "onceflight", "{left} requests are still executing {SHUTDOWN_TIMEOUT:?} after the server stopped");
     }
 }
 
 /// The running executions of all layers.
-static ALL: LazyLock<Running> = LazyLock::new(Running::default);
+static ALL_EXECUTIONS: LazyLock<ExecutionCounter> = LazyLock::new(ExecutionCounter::default);
 
 /// Counts running executions.
 #[derive(Default)]
-pub(super) struct Running(Mutex<State>);
+pub(super) struct ExecutionCounter(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -111,7 +111,7 @@ pub(super) async fn with_cancellation<T>(
     .await
 }
 
-impl Running {
+impl ExecutionCounter {
     fn begin(&self) {
         self.0.lock().count += 1;
     }
@@ -139,11 +139,11 @@ impl Running {
 }
 
 /// Counts one execution as running, for its layer and globally, until it is dropped.
-struct RunningGuard(Arc<Running>);
+struct RunningGuard(Arc<ExecutionCounter>);
 
 impl RunningGuard {
-    fn begin(layer: Arc<Running>) -> Self {
-        ALL.begin();
+    fn begin(layer: Arc<ExecutionCounter>) -> Self {
+        ALL_EXECUTIONS.begin();
         layer.begin();
         Self(layer)
     }
@@ -152,36 +152,36 @@ impl RunningGuard {
 impl Drop for RunningGuard {
     fn drop(&mut self) {
         self.0.end();
-        ALL.end();
+        ALL_EXECUTIONS.end();
     }
 }
 
 /// A flag that is set when an execution's client has disconnected, and the execution has moved from
 /// its request's task to a task of its own.
-pub(super) type ClientLeft = Arc<AtomicBool>;
+pub(super) type ClientDisconnected = Arc<AtomicBool>;
 
 /// The runtime and span in which an execution continues without its client.
 pub(super) struct Background {
     runtime: Runtime,
     run: RunningGuard,
     span: RequestSpan,
-    pub client_left: ClientLeft,
+    pub disconnected: ClientDisconnected,
 }
 
 enum Runtime {
-    Hook(Hook),
+    SpawnHook(SpawnHook),
     Tokio(Handle),
 }
 
 impl Background {
     /// Returns `None` if there is neither a spawn hook nor a tokio runtime.
-    pub fn new(hook: Option<&Hook>, layer: &Arc<Running>) -> Option<Self> {
+    pub fn new(hook: Option<&SpawnHook>, layer: &Arc<ExecutionCounter>) -> Option<Self> {
         let runtime = match hook {
-            Some(hook) => Runtime::Hook(Arc::clone(hook)),
+            Some(hook) => Runtime::SpawnHook(Arc::clone(hook)),
             None => Runtime::Tokio(Handle::try_current().ok()?),
         };
         let run = RunningGuard::begin(Arc::clone(layer));
-        Some(Self { runtime, run, span: telemetry::current(), client_left: Arc::default() })
+        Some(Self { runtime, run, span: telemetry::current(), disconnected: Arc::default() })
     }
 
     /// Spawns a task, which counts as a running execution until it ends.
@@ -192,7 +192,7 @@ impl Background {
             drop(run);
         });
         match self.runtime {
-            Runtime::Hook(hook) => hook(Box::pin(task)),
+            Runtime::SpawnHook(hook) => hook(Box::pin(task)),
             Runtime::Tokio(handle) => drop(handle.spawn(task)),
         }
     }
@@ -255,7 +255,7 @@ impl<R: Send + 'static, E: Send + 'static> Future for SpawnOnDrop<R, E> {
 impl<R: Send + 'static, E: Send + 'static> Drop for SpawnOnDrop<R, E> {
     fn drop(&mut self) {
         let Some((execution, background)) = self.0.take() else { return };
-        background.client_left.store(true, Ordering::Relaxed);
+        background.disconnected.store(true, Ordering::Relaxed);
         background.spawn(async {
             // Dropping the response tells the remaining task that its client has disconnected.
             let rest = execution.await.ok().and_then(|started| started.rest);

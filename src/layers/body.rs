@@ -211,10 +211,10 @@ pub(super) async fn read_limited<B: HttpBody>(
                 // body without sending it.
                 let expected = len.max(announced.min(2 * len));
                 if len > max_len {
-                    return Collected::Partial(read.and(bytes), body, Limit::Length);
+                    return Collected::Partial(read.into_chunks_with(bytes), body, Limit::Length);
                 }
                 if !reservation.grow(expected) {
-                    return Collected::Partial(read.and(bytes), body, Limit::Memory);
+                    return Collected::Partial(read.into_chunks_with(bytes), body, Limit::Memory);
                 }
                 read.push(bytes, (len <= announced).then_some(expected));
             }
@@ -252,7 +252,7 @@ impl Concatenation {
     }
 
     /// Returns the bytes read so far, followed by `chunk`.
-    fn and(self, chunk: Bytes) -> Vec<Bytes> {
+    fn into_chunks_with(self, chunk: Bytes) -> Vec<Bytes> {
         [self.into_bytes(), chunk].into_iter().filter(|it| !it.is_empty()).collect()
     }
 }

@@ -24,7 +24,7 @@ use ::http::{HeaderValue, Request, Response, StatusCode, response};
 use bytes::Bytes;
 use http_body::Body as _;
 
-use super::background::{ClientLeft, StartedResponse, sleep, with_cancellation};
+use super::background::{ClientDisconnected, StartedResponse, sleep, with_cancellation};
 use super::body::{Collected, Limit, read_limited};
 use super::fields::declare_trailers;
 use super::inner::Inner;
@@ -36,7 +36,7 @@ use crate::asynchronous::{BlockingTask, StoreLead};
 use crate::error::Error;
 use crate::http::headers::{NO, fields};
 use crate::http::outcome::settlement::Settlement;
-use crate::http::outcome::{AppResponse, Content, OnDoubt, is_events};
+use crate::http::outcome::{AppResponse, Content, OnDoubt, is_event_stream};
 use crate::http::{Execution, Idempotency, Keep, Keyed, Problem};
 use crate::table::Role;
 
@@ -48,13 +48,13 @@ pub(super) struct StartedExecution<B> {
     pub warning: Option<Error>,
 }
 
-/// Calls the inner service, and settles the request's key. `client_left` is `None` if a disconnect
+/// Calls the inner service, and settles the request's key. `disconnected` is `None` if a disconnect
 /// of the client cancels the execution.
 pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
     settings: Arc<LayerSettings>,
     mut inner: S,
     started: StartedExecution<B>,
-    client_left: Option<ClientLeft>,
+    disconnected: Option<ClientDisconnected>,
 ) -> Result<StartedResponse<S::Reply>, S::Error> {
     let StartedExecution { lead, keyed, mut request, warning } = started;
     let method = request.method().clone();
@@ -63,12 +63,12 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
     // The response is requested unencoded, because it is stored for retries, which may not accept
     // the same encodings as this request.
     request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-    let outlives_client = client_left.is_some();
-    let unsettled = Unsettled {
+    let outlives_client = disconnected.is_some();
+    let unsettled = LeadGuard {
         lead: Some(lead),
         keyed: Arc::clone(&keyed),
         settings: Arc::clone(&settings),
-        client_left,
+        disconnected,
     };
     let mut response = match inner.call(request).await {
         Ok(response) => response,
@@ -88,7 +88,8 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
     // A response without a length is streamed to the client if a background task can collect it for
     // the store. Its client may read it incrementally, and the content type doesn't reveal whether
     // that is the case. Event streams are always streamed.
-    let has_events = head.headers.get(CONTENT_TYPE).is_some_and(|it| is_events(it.as_bytes()));
+    let has_events =
+        head.headers.get(CONTENT_TYPE).is_some_and(|it| is_event_stream(it.as_bytes()));
     let streams = has_events || outlives_client && body.size_hint().exact().is_none();
     let max_len = unsettled.lead.as_ref().map_or(0, StoreLead::max_response_len);
     let mut reservation = settings.memory.reservation_for_outcome();
@@ -192,15 +193,15 @@ fn no_response(server: &Idempotency, keyed: &Keyed, head: response::Parts) -> Re
 
 /// The lead of a running execution. If this value is dropped because of a panic or a cancellation,
 /// the outcome is unknown.
-struct Unsettled {
+struct LeadGuard {
     lead: Option<StoreLead>,
     keyed: Arc<Keyed>,
     settings: Arc<LayerSettings>,
     /// Present if only a panic or the runtime's shutdown can interrupt the execution.
-    client_left: Option<ClientLeft>,
+    disconnected: Option<ClientDisconnected>,
 }
 
-impl Unsettled {
+impl LeadGuard {
     /// Returns the settlement for this response, and an error if its `Onceflight-Keep` is invalid.
     fn decide(
         &self,
@@ -239,7 +240,7 @@ impl Unsettled {
     /// Settles the lead after the inner service has returned an error.
     async fn fail(mut self, executed: Option<Executed>) {
         // The execution has ended by itself, so `drop` must not treat it as interrupted.
-        self.client_left = None;
+        self.disconnected = None;
         // The caller gets the service's error. If the store also fails, the outcome stays unknown.
         let _ = match executed {
             Some(Executed::No) => {
@@ -275,18 +276,18 @@ impl Unsettled {
     }
 }
 
-impl Drop for Unsettled {
+impl Drop for LeadGuard {
     fn drop(&mut self) {
         if self.lead.is_none() {
             return;
         }
-        let why = match &self.client_left {
+        let why = match &self.disconnected {
             // The handler may have depended on its request's task, for example on a task-local
             // value. The key is blocked, because each retry could otherwise repeat the handler's
             // side effects and then panic again.
-            Some(left) if thread::panicking() => {
-                left.load(Relaxed).then_some("a handler panicked after its client disconnected")
-            }
+            Some(disconnected) if thread::panicking() => disconnected
+                .load(Relaxed)
+                .then_some("a handler panicked after its client disconnected"),
             // The runtime is shutting down, for example for an upgrade. The key is blocked, so that
             // the restarted server doesn't repeat the execution.
             Some(_) => Some(

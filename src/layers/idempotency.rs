@@ -26,7 +26,7 @@ use super::{
 };
 use crate::asynchronous::StoreBegin;
 use crate::error::{Error, ErrorKind};
-use crate::http::request::{Recipient, hide_keep, is_from_proxy};
+use crate::http::request::{Recipient, is_from_proxy, remove_keep_header};
 use crate::http::{Idempotency, Keyed, Problem};
 use crate::table::Role;
 
@@ -243,7 +243,7 @@ impl<S: Inner<B>, B: HttpBody> Service<Request<B>> for IdempotencyService<S> {
             let future = self.inner.call(request.map(Body::passed));
             return Box::pin(async move {
                 let mut response = future.await?.map(Body::passed);
-                hide_keep(is_from_proxy, response.headers_mut());
+                remove_keep_header(is_from_proxy, response.headers_mut());
                 if let Some((key, policy)) = requested_header.zip(policy) {
                     policy.learn(response.headers());
                     allow_key(&key, response.status(), response.headers_mut());
@@ -271,12 +271,12 @@ async fn respond<S: Inner<B>, B: HttpBody>(
     let to = Recipient::of(request.headers());
     let reads_gzip = gunzip::is_accepted(request.headers());
     let preflight = preflight::preflight(&request);
-    let begun = match key {
+    let started = match key {
         Ok(key) => begin(&settings, request, key, &to).await,
         Err(problem) => Err(Box::new(settings.idempotency.refuse(&to, &problem))),
     };
-    let begun = match begun {
-        Ok(begun) => begun,
+    let started = match started {
+        Ok(started) => started,
         Err(mut reply) => {
             let is_granted = reply.headers().contains_key(ACCESS_CONTROL_ALLOW_ORIGIN);
             if let Some(preflight) = preflight.filter(|_| !is_granted && settings.preflight.is_on())
@@ -287,8 +287,8 @@ async fn respond<S: Inner<B>, B: HttpBody>(
         }
     };
     let background = Background::new(settings.spawn.as_ref(), &settings.running);
-    let client_left = background.as_ref().map(|background| background.client_left.clone());
-    let execution = execute(Arc::clone(&settings), inner, begun, client_left);
+    let disconnected = background.as_ref().map(|background| background.disconnected.clone());
+    let execution = execute(Arc::clone(&settings), inner, started, disconnected);
     let Some(background) = background else { return Ok(execution.await?.response) };
     background.run_to_completion(execution).await.unwrap_or_else(|| {
         let lost = Problem::NoResponse(StatusCode::INTERNAL_SERVER_ERROR);
@@ -310,7 +310,7 @@ async fn begin<B: HttpBody>(
              URL; upgrade onceflight";
         let error = Error::new(ErrorKind::Unsupported, why);
         log::error!(target: "onceflight", "{error}");
-        return Err(Box::new(server.refused(to, &Problem::Unavailable, error)));
+        return Err(Box::new(server.refuse_with_error(to, &Problem::Unavailable, error)));
     }
     let (head, body) = request.into_parts();
     let reject = |problem| Err(Box::new(server.refuse(to, &problem)));
@@ -339,8 +339,8 @@ async fn begin<B: HttpBody>(
     settings.observer.notify(Step::Asks, &head);
     let claim = server.request(&keyed);
     let claim = if settings.at_most_once { claim.at_most_once() } else { claim };
-    let begun = claim.begin_async().await;
-    let (role, stored) = match begun {
+    let started = claim.begin_async().await;
+    let (role, stored) = match started {
         Ok(StoreBegin::Lead(lead)) => {
             settings.observer.notify(Step::Leads, &head);
             let (warning, keyed) = (keyed.warning(), Arc::new(keyed));
@@ -356,7 +356,7 @@ async fn begin<B: HttpBody>(
         // This layer never declines to share, but another program with the same keys may.
         Ok(StoreBegin::Bypass) => return reject(Problem::InProgress),
         Err(error) => {
-            let refused = server.refused(to, &Problem::of(&error), error);
+            let refused = server.refuse_with_error(to, &Problem::of(&error), error);
             return Err(Box::new(attach_record_key(server, &keyed, refused).await));
         }
     };

@@ -4,7 +4,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use super::background::{Hook, Running};
+use super::background::{ExecutionCounter, SpawnHook};
 use super::{Memory, StepObserver, cors};
 use crate::http::outcome::OnDoubt;
 use crate::http::{Idempotency, Keep};
@@ -53,8 +53,8 @@ pub(super) struct LayerSettings {
     pub hold: bool,
     pub repeats_failures: bool,
     pub classify: Option<ErrorClassifier>,
-    pub spawn: Option<Hook>,
-    pub running: Arc<Running>,
+    pub spawn: Option<SpawnHook>,
+    pub running: Arc<ExecutionCounter>,
     pub preflight: cors::PreflightPolicy,
     pub memory: Memory,
     pub observer: StepObserver,

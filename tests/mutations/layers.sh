@@ -17,7 +17,7 @@ mutation once-forgotten layers keys::proxy_in_front_receives_the_settlement src/
 broken once-coalesced coalesce::coalesced_writes_share_any_response_except_a_new_session coalesce/registry.rs \
     's/fits && may_share_write/false && may_share_write/'
 broken late-cut-off unknown_outcome::execution_continues_after_its_client_disconnects background.rs \
-    's/background\.client_left\.store\(true.*?;/$& if true { return }/'
+    's/background\.disconnected\.store\(true.*?;/$& if true { return }/'
 broken late-at-the-stop unknown_outcome::a_program_can_await_one_of_its_layers background.rs 's/if state\.count == 0 \{(\s+return;)/if true {$1/'
 broken late-done-twice unknown_outcome::runtime_shutdown_blocks_the_key execution.rs 's/if why\.is_some\(\) \|\| /if /'
 broken nested-by-another-axum nested_router::nested_prefixes_separate_requests_in_axum_0_7 mod.rs 's/current\.or_else\(previous\)/current/'
@@ -46,11 +46,11 @@ broken shared-stale window::a_response_is_replayed_as_long_as_it_is_fresh coales
 broken stream-last coalesce::last_reader_keeps_waiting_after_its_timeout coalesce/dispatch.rs \
     's/if !self\.readers\.last\(\)\.is_some_and\(FetchReader::is_last\)/if true/'
 broken stream-locked readers::leaving_reader_drops_its_waker_outside_the_lock coalesce/buffer.rs \
-    's/self\.dropped\.waker = left\.waker\.take\(\);/drop(left.waker.take());/'
+    's/self\.dropped\.waker = removed\.waker\.take\(\);/drop(removed.waker.take());/'
 broken stream-ended readers::no_reader_depends_on_another coalesce/reader.rs \
     's/let shared_waker = Waker::from\(Arc::clone\(&self\.fetch\)\);(\s+let guard = PanicGuard\(&self\);\s+let polled)/let shared_waker = cx.waker().clone();$1/'
 broken stream-woken readers::reader_woken_during_another_poll_is_woken_again coalesce/reader.rs 's/if was_woken/if false/'
-broken stream-unbounded readers::lagging_reader_is_disconnected_without_delaying_others coalesce/buffer.rs 's/while !self\.fits\(len, max_len\.saturating_mul\(MAX_LAG_FACTOR\)\)\s+&& self\.disconnect_slowest\(\)\s+\{\}//'
+broken stream-unbounded readers::lagging_reader_is_disconnected_without_delaying_others coalesce/buffer.rs 's/while !self\.try_make_room\(len, max_len\.saturating_mul\(MAX_LAG_FACTOR\)\)\s+&& self\.disconnect_slowest\(\)\s+\{\}//'
 mutation stream-reset proxy connections::rejected_http_2_upload_receives_its_response \
     src/bin/onceflight/server/upload.rs 's/if !body\.is_end_stream\(\) =>/if false =>/'
 mutation lost-at-the-end proxy backend::unsafe_request_avoids_connections_that_may_be_closing \

@@ -31,7 +31,7 @@ pub(crate) struct HttpHook {
     unique: Option<UniqueKey>,
     fallbacks: Option<Arc<Fallbacks>>,
     /// Whether the [lookback period](super::legacy::Lookback) was active when the request arrived.
-    looks_back: bool,
+    in_lookback: bool,
     /// Whether the record's name is final, so that `before_claim` doesn't look up the fallback
     /// names.
     is_name_resolved: bool,
@@ -55,7 +55,7 @@ impl HttpHook {
     pub fn new(
         unique: Option<UniqueKey>,
         fallbacks: Option<Arc<Fallbacks>>,
-        looks_back: bool,
+        in_lookback: bool,
     ) -> Self {
         // For a unique key, the fallback names are looked up only after the request has been
         // granted the lead.
@@ -63,7 +63,7 @@ impl HttpHook {
         Self {
             unique,
             fallbacks,
-            looks_back,
+            in_lookback,
             is_name_resolved,
             note: None,
             origin: None,
@@ -116,7 +116,7 @@ impl HttpHook {
     ) -> Result<Option<Arc<RecordKey>>, Error> {
         self.fallbacks
             .as_ref()
-            .map_or(Ok(None), |it| it.find_name(table, key, self.looks_back, deadline))
+            .map_or(Ok(None), |it| it.find_name(table, key, self.in_lookback, deadline))
     }
 
     /// Redirects the request from the shared record to the caller's own record, whose fingerprint
@@ -184,7 +184,7 @@ impl Hook for HttpHook {
             claim,
             unique,
             fallbacks: self.fallbacks.as_deref(),
-            looks_back: self.looks_back,
+            in_lookback: self.in_lookback,
             deadline,
         };
         match review.decide(claimed)? {

@@ -46,7 +46,7 @@ pub(super) struct UniqueClaim<'a> {
     pub claim: &'a Claim<'a>,
     pub unique: &'a UniqueKey,
     pub fallbacks: Option<&'a Fallbacks>,
-    pub looks_back: bool,
+    pub in_lookback: bool,
     pub deadline: Instant,
 }
 
@@ -99,8 +99,8 @@ impl<'a> UniqueClaim<'a> {
             Claimed::Lead(grant) => return self.lead(grant, foreign),
             Claimed::Completed(response) => accept(match unseal(&response) {
                 Some((sealed_for, response)) if sealed_for == mark => Claimed::Completed(response),
-                Some((_, response)) => withheld(&response),
-                None if foreign.is_some() => withheld(&response),
+                Some((_, response)) => withhold(&response),
+                None if foreign.is_some() => withhold(&response),
                 None => Claimed::Completed(response),
             }),
             claimed => accept(claimed),
@@ -120,9 +120,9 @@ impl<'a> UniqueClaim<'a> {
             };
             grant.checkpoint = Some(own.into());
         }
-        let Self { store, writer, request, claim, unique, fallbacks, looks_back, deadline } = self;
+        let Self { store, writer, request, claim, unique, fallbacks, in_lookback, deadline } = self;
         let outcome = match &unique.own {
-            Some(own) => CopyClaim { store, writer, request, fallbacks, looks_back, deadline }
+            Some(own) => CopyClaim { store, writer, request, fallbacks, in_lookback, deadline }
                 .run(own, claim)?,
             None => CopyOutcome::Skipped,
         };
@@ -157,7 +157,7 @@ impl<'a> UniqueClaim<'a> {
         Ok(match (&record.response, record.state) {
             _ if reader_match == ReaderMatch::Same => Claimed::Mismatch,
             (Some(response), _) => {
-                withheld(&unseal(response).map_or_else(|| response.clone(), |it| it.1))
+                withhold(&unseal(response).map_or_else(|| response.clone(), |it| it.1))
             }
             (None, RecordState::InProgress) if is_lost && !claim.take_over => Claimed::Unknown,
             // The store doesn't notify a caller whose fingerprint differs from the record's.
@@ -219,7 +219,7 @@ fn reader_of(record: &Record) -> Vec<u8> {
 }
 
 /// Returns the result for a caller that may not read this response.
-fn withheld(response: &Response) -> Claimed {
+fn withhold(response: &Response) -> Claimed {
     if is_undecided(response) { Claimed::Unknown } else { Claimed::Completed(carried_out()) }
 }
 

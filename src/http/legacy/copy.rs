@@ -45,7 +45,7 @@ pub(in crate::http) struct CopyClaim<'a> {
     pub writer: &'a mut dyn RecordWriter,
     pub request: &'a ClaimRequest,
     pub fallbacks: Option<&'a Fallbacks>,
-    pub looks_back: bool,
+    pub in_lookback: bool,
     pub deadline: Instant,
 }
 
@@ -68,11 +68,11 @@ impl CopyClaim<'_> {
     /// Claims `own`, the caller's own name. `claim` is the claim with which the request was granted
     /// the shared record.
     pub fn run(mut self, own: &Arc<RecordKey>, claim: &Claim<'_>) -> Result<CopyOutcome, Error> {
-        if !self.looks_back && !is_verified(claim.fingerprint.unwrap_or_default()) {
+        if !self.in_lookback && !is_verified(claim.fingerprint.unwrap_or_default()) {
             return Ok(CopyOutcome::Skipped);
         }
         let key = &self.request.key;
-        let fallbacks = self.fallbacks.filter(|_| self.looks_back).into_iter();
+        let fallbacks = self.fallbacks.filter(|_| self.in_lookback).into_iter();
         let names = fallbacks.flat_map(|it| it.caller_names.iter().chain(&it.legacy_names));
         for name in names.filter(|&name| *name != **own && *name != **key) {
             if self.has_original(name)? {

@@ -21,12 +21,12 @@ pub(crate) struct Fallbacks {
 }
 
 impl Fallbacks {
-    /// Returns the first name that has a record. Legacy names count only if `looks_back` is true.
+    /// Returns the first name that has a record. Legacy names count only if `in_lookback` is true.
     pub fn find_name(
         &self,
         table: &StoreTable,
         key: &RecordKey,
-        looks_back: bool,
+        in_lookback: bool,
         deadline: Instant,
     ) -> Result<Option<Arc<RecordKey>>, Error> {
         // This process has a response for the key that it hasn't managed to store yet. The lookup
@@ -34,7 +34,7 @@ impl Fallbacks {
         if table.has_unrecorded(key) {
             return Ok(None);
         }
-        let legacy_names = if looks_back { &self.legacy_names[..] } else { &[] };
+        let legacy_names = if in_lookback { &self.legacy_names[..] } else { &[] };
         // The current name goes first, because another caller may have used one of this caller's
         // previous names.
         let current = (!self.caller_names.is_empty()).then_some(key);
@@ -56,7 +56,7 @@ impl Fallbacks {
     ) -> Result<Option<Target>, Error> {
         let Some(record) = store.read(&target.key, deadline)? else { return Ok(Some(target)) };
         let stored = record.fingerprint.as_deref();
-        let known = self.legacy_fingerprints.iter().find(|&known| Some(&**known) == stored);
-        Ok(known.map(|known| Target { fingerprint: Some(Arc::clone(known)), ..target }))
+        let legacy = self.legacy_fingerprints.iter().find(|&legacy| Some(&**legacy) == stored);
+        Ok(legacy.map(|legacy| Target { fingerprint: Some(Arc::clone(legacy)), ..target }))
     }
 }

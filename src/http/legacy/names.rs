@@ -51,11 +51,13 @@ impl Rules {
     pub fn caller_fallbacks(
         &self,
         key: &str,
-        of: &ReceivedRequest<'_>,
+        received: &ReceivedRequest<'_>,
         names: &Names,
     ) -> Option<Fallbacks> {
-        let caller_names =
-            names.operation.is_none().then(|| self.earlier_caller_names(key, of, &names.own))?;
+        let caller_names = names
+            .operation
+            .is_none()
+            .then(|| self.earlier_caller_names(key, received, &names.own))?;
         (!caller_names.is_empty()).then(|| Fallbacks { caller_names, ..Fallbacks::default() })
     }
 
@@ -106,7 +108,7 @@ impl Rules {
     ) -> Vec<RecordKey> {
         let host = received.host.filter(|_| !self.old_names);
         let keys = host.zip(received.caller).into_iter().flat_map(|(host, caller)| {
-            caller.earlier.iter().map(move |earlier| self.key_at(key, host, earlier))
+            caller.earlier.iter().map(move |earlier| self.record_key(key, host, earlier))
         });
         keys.filter_map(|key| RecordKey::new(own.scope, key).ok()).collect()
     }

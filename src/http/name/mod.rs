@@ -72,7 +72,7 @@ impl Rules {
         let ignored = IgnoredFields::with(&self.ignored_fields);
         let own = OwnName {
             scope,
-            key: self.key_at(key, host, received.caller.map_or("", |it| &it.name)),
+            key: self.record_key(key, host, received.caller.map_or("", |it| &it.name)),
             fingerprint: self.fingerprint(received, &ignored),
             ignores_new_fields: ignored.has_new_fields(),
         };
@@ -87,7 +87,7 @@ impl Rules {
 
     /// Returns a record's key. `caller` is empty unless the proxy has identified the caller by its
     /// cookies.
-    pub(super) fn key_at(&self, key: &str, host: &[u8], caller: &str) -> String {
+    pub(super) fn record_key(&self, key: &str, host: &[u8], caller: &str) -> String {
         let service = self.service_of(host);
         // Replacing invalid UTF-8 can make the text longer.
         let mut service = String::from_utf8_lossy(&service).into_owned();

@@ -49,7 +49,7 @@ impl Rules {
         } else {
             self.scope(&self.anonymous_principal, received.method, &received.decoded_path())
         };
-        let mut name = self.key_at(key, host, "");
+        let mut name = self.record_key(key, host, "");
         if is_random_uuid(key.as_bytes()) {
             name[..key.len()].make_ascii_lowercase();
         }

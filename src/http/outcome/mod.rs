@@ -104,7 +104,7 @@ impl<'a> AppResponse<'a> {
 
 /// Returns whether this content type is an event stream. The head of such a response is sent before
 /// the work is done, so it only shows that the work has started.
-pub(crate) fn is_events(content_type: &[u8]) -> bool {
+pub(crate) fn is_event_stream(content_type: &[u8]) -> bool {
     const EVENTS: [&str; 6] = [
         "text/event-stream",
         "application/x-ndjson",

@@ -5,7 +5,7 @@ use http::StatusCode;
 use percent_encoding::percent_decode;
 
 use crate::http::request::RequestSummary;
-use crate::http::request::host::bare;
+use crate::http::request::host::normalize;
 use crate::http::rules::Rules;
 
 /// A parsed `Location`. Missing parts are inherited from the request.
@@ -54,7 +54,7 @@ impl Rules {
         let is_secured = request.scheme == b"http"
             && target.scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"https"));
         let is_renamed =
-            !request.host.is_empty() && target.host.is_some_and(|it| bare(it) != request.host);
+            !request.host.is_empty() && target.host.is_some_and(|it| normalize(it) != request.host);
         path != request.path || is_secured || is_renamed
     }
 

@@ -10,8 +10,8 @@
 //! | `Keep` | was executed | the same as a later retry | gets the replay, or 409 `response-not-kept` if the response was too large or truncated |
 //! | `Free` | wasn't executed | the response. Followers in other processes get it only if no earlier attempt was in doubt or left a checkpoint | is executed, even with another payload (but see below) |
 //! | `Abandon` | is in doubt | the response, in this process only | is executed as the next attempt. With `at_most_once`, or if the table blocks a key after its leader is lost, the retry gets 409 `outcome-unknown` |
-//! | `HoldAsRefusal` | is in doubt | the same as a later retry | gets 409 `outcome-unknown` for the TTL, because that rejection is stored as the response |
-//! | `FreeButBound` | is in doubt | the response, in this process only | is executed if it has the same payload |
+//! | `StoreRejection` | is in doubt | the same as a later retry | gets 409 `outcome-unknown` for the TTL, because that rejection is stored as the response |
+//! | `FreeForSamePayload` | is in doubt | the response, in this process only | is executed if it has the same payload |
 //!
 //! A follower that gets no response, for example because the response is incomplete, is treated
 //! like a retry. `Free` restores the key's state from before this attempt. If an earlier attempt
@@ -29,8 +29,8 @@
 //! | first matching server | [`OnDoubt`] | unanswered | answered |
 //! |-|-|-|-|
 //! | any with `at_most_once` | `at_most_once` | `Abandon` | `Abandon` |
-//! | the proxy by default, whose table blocks a key after its leader is lost | `holds_unanswered`, `repeats_failures` | `HoldAsRefusal` | `FreeButBound` |
-//! | any other layer with `hold` | `holds_unanswered` | `HoldAsRefusal` | `Abandon` |
+//! | the proxy by default, whose table blocks a key after its leader is lost | `holds_unanswered`, `repeats_failures` | `StoreRejection` | `FreeForSamePayload` |
+//! | any other layer with `hold` | `holds_unanswered` | `StoreRejection` | `Abandon` |
 //! | any other, including the proxy with `--take-over` | none | `Abandon` | `Abandon` |
 //!
 //! In these cases, a request is in doubt without a response, or its key is settled elsewhere:
@@ -51,7 +51,7 @@ use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
 use crate::http::headers::KEEP;
 use crate::http::problem::Problem;
-use crate::http::record::{self, CLIENT, NOT_KEPT, TRAILER};
+use crate::http::record::{self, CLIENT_HEADER, NOT_KEPT, TRAILER};
 use crate::http::request::{Recipient, RequestSummary};
 use crate::http::rules::{Keep, Rules};
 
@@ -77,10 +77,10 @@ enum Ending {
     Keep,
     Free,
     Abandon,
-    HoldAsRefusal,
+    StoreRejection,
     /// Releases the key after storing this status as a checkpoint, which binds the key to its
     /// payload. If the checkpoint can't be stored, the lead is abandoned instead.
-    FreeButBound(StatusCode),
+    FreeForSamePayload(StatusCode),
 }
 
 /// A lead in any table, or in a transaction.
@@ -94,8 +94,8 @@ pub(crate) trait Settles {
     fn abandon(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error>;
     /// Sets the failure message for operators, unless the application has set one.
     fn explain(&mut self, _text: &str) {}
-    /// Stores a checkpoint, and returns whether that succeeded. Only `Ending::FreeButBound` calls
-    /// this method.
+    /// Stores a checkpoint, and returns whether that succeeded. Only `Ending::FreeForSamePayload`
+    /// calls this method.
     fn set_checkpoint(&mut self, _checkpoint: &[u8]) -> bool {
         false
     }
@@ -106,7 +106,7 @@ impl Rules {
         let verdict = self.verdict(response);
         let ending = response.ending(verdict.keep);
         let (status, record) = match ending {
-            Ending::HoldAsRefusal => {
+            Ending::StoreRejection => {
                 (Problem::OutcomeUnknown.status(), Some(self.unknown_record()))
             }
             _ => (response.status, self.record(response)),
@@ -123,8 +123,8 @@ impl Rules {
     pub fn record(&self, response: &AppResponse<'_>) -> Option<Vec<u8>> {
         let Content::Whole { body, trailers } = response.content else { return None };
         let client = response.request.and_then(|request| request.client);
-        let mark = response.header("set-cookie").and_then(|_| self.mark(client));
-        let mark = mark.as_ref().map(|mark| (CLIENT.as_bytes(), mark.as_bytes()));
+        let mark = response.header("set-cookie").and_then(|_| self.client_mark(client));
+        let mark = mark.as_ref().map(|mark| (CLIENT_HEADER.as_bytes(), mark.as_bytes()));
         let names: Vec<_> = trailers.iter().map(|it| [TRAILER.as_bytes(), it.0].concat()).collect();
         let trailers = names.iter().zip(trailers).map(|(name, &(_, value))| (&name[..], value));
         let headers = response.headers.iter().copied().filter(|(name, _)| !self.strips(name));
@@ -153,7 +153,7 @@ impl Rules {
     /// Returns the text that identifies the client in a record that sets cookies, so that only this
     /// client gets them in a replay. Returns `None` if `Set-Cookie` isn't stored or `old_names` is
     /// set.
-    fn mark(&self, client: Option<Fingerprint>) -> Option<String> {
+    fn client_mark(&self, client: Option<Fingerprint>) -> Option<String> {
         let matters = !self.strips(b"set-cookie") && !self.old_names;
         matters.then(|| client.map_or_else(|| "none".into(), |client| client.to_string()))
     }
@@ -173,8 +173,8 @@ impl AppResponse<'_> {
         match (keep, keep == Keep::MayHaveHappened && self.is_unanswered()) {
             (Keep::Response, _) => Ending::Keep,
             (Keep::NothingHappened, _) => Ending::Free,
-            (_, true) if holds_unanswered && !at_most_once => Ending::HoldAsRefusal,
-            (_, false) if repeats_failures => Ending::FreeButBound(self.status),
+            (_, true) if holds_unanswered && !at_most_once => Ending::StoreRejection,
+            (_, false) if repeats_failures => Ending::FreeForSamePayload(self.status),
             _ => Ending::Abandon,
         }
     }
@@ -191,7 +191,7 @@ impl AppResponse<'_> {
     /// | is in doubt: unanswered, or the view has raised an exception | `unknown` | applies its own options |
     /// | is an answered failure | nothing | classifies the status as this server does; `unknown` would make it block the key |
     fn for_proxy(&self, verdict: Verdict, ending: Ending) -> Option<Verdict> {
-        let is_blocked_here = self.on_doubt.at_most_once || ending == Ending::HoldAsRefusal;
+        let is_blocked_here = self.on_doubt.at_most_once || ending == Ending::StoreRejection;
         match verdict.keep {
             Keep::NothingHappened => Some(verdict),
             Keep::Response if !matches!(self.content, Content::Begun) => Some(verdict),
@@ -212,11 +212,13 @@ impl Settlement {
         let (status, record) = (self.status, self.record.as_deref());
         match self.ending {
             Ending::Free => lead.free(status, record),
-            Ending::FreeButBound(failed) if lead.set_checkpoint(failed.as_str().as_bytes()) => {
+            Ending::FreeForSamePayload(failed)
+                if lead.set_checkpoint(failed.as_str().as_bytes()) =>
+            {
                 lead.free(status, record)
             }
-            Ending::Abandon | Ending::FreeButBound(_) => lead.abandon(status, record),
-            Ending::Keep | Ending::HoldAsRefusal => {
+            Ending::Abandon | Ending::FreeForSamePayload(_) => lead.abandon(status, record),
+            Ending::Keep | Ending::StoreRejection => {
                 match lead.complete(status, record.unwrap_or(NOT_KEPT), self.verdict.ttl) {
                     Err(error) if error.kind() == ErrorKind::TooLarge => {
                         lead.complete(status, NOT_KEPT, self.verdict.ttl)

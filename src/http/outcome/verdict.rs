@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
 
-use super::{AppResponse, Content, grpc, is_events};
+use super::{AppResponse, Content, grpc, is_event_stream};
 use crate::error::{Error, ErrorKind};
 use crate::http::call::HttpCall;
 use crate::http::headers::{KEEP, NO, is_grpc};
@@ -74,7 +74,7 @@ impl Rules {
         let mut verdict = response.by_header().unwrap_or_else(|| self.by_status(response).into());
         verdict.keep = response.known.unwrap_or(verdict.keep);
         if verdict.keep == Keep::Response {
-            verdict = response.corrected(verdict);
+            verdict = response.reconsider_success(verdict);
         }
         if verdict.keep == Keep::MayHaveHappened && response.signals.only_database {
             verdict = Verdict { undoes: true, ..Keep::NothingHappened.into() };
@@ -152,15 +152,17 @@ impl AppResponse<'_> {
     }
 
     /// Applies the second pass to an apparent success.
-    fn corrected(&self, success: Verdict) -> Verdict {
+    fn reconsider_success(&self, success: Verdict) -> Verdict {
         let signals = self.signals;
         // Form errors count only with status 200, because with any other status the user doesn't
         // see the page that shows them.
         let shows_errors = signals.shows_errors && self.status == StatusCode::OK;
         let kind = self.content_type();
         let is_certain = self.known.is_some() || self.by_header().is_some();
-        let outcome_is_at_end =
-            || !is_certain && (is_events(kind) || is_grpc(kind) || self.call() != HttpCall::Plain);
+        let outcome_is_at_end = || {
+            !is_certain
+                && (is_event_stream(kind) || is_grpc(kind) || self.call() != HttpCall::Plain)
+        };
         let is_broken = matches!(self.content, Content::Broken);
         if shows_errors || signals.reports_error && !signals.has_written {
             Keep::NothingHappened.into()

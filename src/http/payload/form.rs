@@ -68,13 +68,13 @@ fn normalize_newlines(text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
     if !text.contains(&b'\r') {
         return text;
     }
-    let mut normalize_newlines = Vec::with_capacity(text.len());
+    let mut normalized = Vec::with_capacity(text.len());
     for (at, &byte) in text.iter().enumerate() {
         if byte != b'\r' || text.get(at + 1) != Some(&b'\n') {
-            normalize_newlines.push(byte);
+            normalized.push(byte);
         }
     }
-    normalize_newlines.into()
+    normalized.into()
 }
 
 /// Parses multipart parts as fields. Returns `None` if a part isn't a form field, or if there are

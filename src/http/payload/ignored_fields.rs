@@ -96,7 +96,7 @@ impl<'r> IgnoredFields<'r> {
         if custom.is_empty() && hashed.is_none() {
             return text;
         }
-        without(&text, |name, depth| {
+        remove_members(&text, |name, depth| {
             let is_custom = custom.iter().any(|it| it.as_bytes() == name);
             self.track(is_custom || name == b"query" && hashed == Some(depth))
         })
@@ -110,7 +110,7 @@ impl<'r> IgnoredFields<'r> {
 
 /// Removes members from valid JSON without whitespace. `is_ignored` receives a member's name and
 /// nesting depth.
-fn without(text: &[u8], is_ignored: impl Fn(&[u8], usize) -> bool) -> Vec<u8> {
+fn remove_members(text: &[u8], is_ignored: impl Fn(&[u8], usize) -> bool) -> Vec<u8> {
     let mut output = Vec::with_capacity(text.len());
     let (mut rest, mut depth) = (text, 0);
     // The depth of the member that is being skipped.

@@ -32,12 +32,12 @@ pub(super) fn text(body: &str) -> Option<Vec<u8>> {
         from: 0,
         rewritten: Vec::new(),
         segments: Vec::with_capacity(body.len() / 16),
-        cut: 0,
+        closed_segments: 0,
         members: Vec::with_capacity(32),
     };
     reader.read()?;
     reader.record(reader.at);
-    Some(joined(reader.body, &reader.rewritten, &reader.segments))
+    Some(join_segments(reader.body, &reader.rewritten, &reader.segments))
 }
 
 struct Reader<'b> {
@@ -50,7 +50,7 @@ struct Reader<'b> {
     rewritten: Vec<u8>,
     segments: Vec<Segment>,
     /// The number of segments that can no longer be extended.
-    cut: usize,
+    closed_segments: usize,
     /// The members of the open objects, innermost last.
     members: Vec<Member>,
 }
@@ -127,7 +127,7 @@ impl Reader<'_> {
                     b',' if first == ARRAY => break,
                     b']' if first == ARRAY => {}
                     b',' => {
-                        self.cut(self.at - 1);
+                        self.close_segment(self.at - 1);
                         self.from = self.at;
                         if self.next()? != b'"' {
                             return None;
@@ -136,7 +136,7 @@ impl Reader<'_> {
                         break;
                     }
                     b'}' if first != ARRAY => {
-                        self.cut(self.at - 1);
+                        self.close_segment(self.at - 1);
                         self.from = self.at - 1;
                         let members = &mut self.members[first as usize..];
                         sort(self.body, &self.rewritten, members, &mut self.segments)?;
@@ -176,7 +176,7 @@ impl Reader<'_> {
         if self.from == end {
             return;
         }
-        if self.segments.len() == self.cut {
+        if self.segments.len() == self.closed_segments {
             self.segment(self.from, end);
         } else {
             // The text between two runs of whitespace may be as short as a comma. It is copied and
@@ -191,7 +191,7 @@ impl Reader<'_> {
     #[inline(always)]
     fn record_rewritten(&mut self, start: usize) {
         let (start, end) = (self.body.len() + start, self.body.len() + self.rewritten.len());
-        match self.segments[self.cut..].last_mut() {
+        match self.segments[self.closed_segments..].last_mut() {
             Some(last) if last.end == u32(start) => last.end = u32(end),
             _ => self.segment(start, end),
         }
@@ -205,9 +205,9 @@ impl Reader<'_> {
 
     /// Ends a segment at the start or end of a member.
     #[inline(always)]
-    fn cut(&mut self, end: usize) {
+    fn close_segment(&mut self, end: usize) {
         self.record(end);
-        self.cut = self.segments.len();
+        self.closed_segments = self.segments.len();
     }
 
     #[inline(always)]
@@ -220,9 +220,9 @@ impl Reader<'_> {
     /// Reads a member's name and colon, after its opening quote.
     #[inline(always)]
     fn name(&mut self) -> Option<()> {
-        self.cut(self.at - 1);
+        self.close_segment(self.at - 1);
         self.from = self.at - 1;
-        let first = u32(self.cut);
+        let first = u32(self.closed_segments);
         let (start, end) = self.string()?;
         if self.next()? != b':' {
             return None;
@@ -238,7 +238,7 @@ impl Reader<'_> {
     fn string(&mut self) -> Option<(usize, usize)> {
         let start = self.at;
         loop {
-            self.at += plain(&self.body[self.at..]);
+            self.at += unescaped_len(&self.body[self.at..]);
             match self.body.get(self.at)? {
                 b'"' => {
                     self.at += 1;
@@ -337,7 +337,7 @@ fn sort(
     Some(())
 }
 
-fn joined(body: &[u8], rewritten: &[u8], segments: &[Segment]) -> Vec<u8> {
+fn join_segments(body: &[u8], rewritten: &[u8], segments: &[Segment]) -> Vec<u8> {
     const SHORT: usize = 32;
     let mut text = vec![0; body.len() + rewritten.len() + SHORT];
     let (mut end, mut next) = (0, 0);
@@ -379,7 +379,7 @@ fn bytes<'a>(body: &'a [u8], rewritten: &'a [u8], start: u32, end: u32) -> &'a [
 }
 
 /// Returns the number of bytes before the next quote, backslash or control character.
-fn plain(bytes: &[u8]) -> usize {
+fn unescaped_len(bytes: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 255;
     // The lowest set bit is exact, because a borrow only affects bytes above a match.
     let below = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word;
@@ -427,7 +427,7 @@ fn rewrite_string(body: &[u8], start: usize, to: &mut Vec<u8>) -> Option<usize> 
     let mut rest = &body[start..];
     to.push(b'"');
     loop {
-        let (same, after) = rest.split_at(plain(rest));
+        let (same, after) = rest.split_at(unescaped_len(rest));
         to.extend_from_slice(same);
         rest = match after {
             [b'"', rest @ ..] => {

@@ -54,7 +54,7 @@ pub(super) fn field<'b>(content_type: &[u8], body: &'b [u8], name: &str) -> Opti
     let fields = match Kind::of(content_type) {
         Kind::Form if may_have() => form::encoded(body, &all),
         Kind::FormData if may_have() => {
-            form::parts(inner(&multipart::parts(content_type, body)?), &all)
+            form::parts(inner_parts(&multipart::parts(content_type, body)?), &all)
         }
         _ => None,
     };
@@ -79,11 +79,11 @@ fn write_canonical(
         },
         Kind::FormData => {
             let parts = multipart::parts(content_type, body)?;
-            fields::write(to, "form-data", &form::parts(inner(&parts), ignored)?);
+            fields::write(to, "form-data", &form::parts(inner_parts(&parts), ignored)?);
         }
         Kind::Multipart => {
             let parts = multipart::parts(content_type, body)?;
-            inner(&parts).iter().fold(to.field("multipart"), Fingerprinter::field);
+            inner_parts(&parts).iter().fold(to.field("multipart"), Fingerprinter::field);
         }
         Kind::Other => return None,
     }
@@ -116,7 +116,7 @@ impl Kind {
 }
 
 /// Returns the parts without the preamble and epilogue, which servers ignore.
-fn inner<'p, 'b>(parts: &'p [&'b [u8]]) -> &'p [&'b [u8]] {
+fn inner_parts<'p, 'b>(parts: &'p [&'b [u8]]) -> &'p [&'b [u8]] {
     &parts[1..parts.len() - 1]
 }
 

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::headers::{HeaderField, KEEP, REPLAYED, find, is_cors_header, is_field, to_map};
 use super::problem::Problem;
-use super::record::{self, CLIENT};
+use super::record::{self, CLIENT_HEADER};
 use super::request::{Format, Recipient};
 use super::rules::Rules;
 use crate::fingerprint::Fingerprint;
@@ -55,14 +55,14 @@ impl Rules {
             Err(problem) => return self.refusal(to, &problem),
         };
         let is_client = |mark| client.is_some_and(|client| client.to_string().as_bytes() == mark);
-        let is_first_client = find(&stored.fields, CLIENT).is_none_or(is_client);
+        let is_first_client = find(&stored.fields, CLIENT_HEADER).is_none_or(is_client);
         let granted = find(&stored.fields, "access-control-allow-origin");
         let is_granted =
             to.origin.as_deref().is_none_or(|it| granted == Some(it) || granted == Some(b"*"));
         let is_omitted = |name: &[u8]| {
             let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
             is(REPLAYED)
-                || is(CLIENT)
+                || is(CLIENT_HEADER)
                 || is("set-cookie") && !is_first_client
                 || is_cors_header(name) && !is_granted
         };

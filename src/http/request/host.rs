@@ -11,13 +11,13 @@ pub(crate) const MAX_HOST_LEN: usize = 253;
 impl Rules {
     pub fn alias(&mut self, hosts: impl IntoIterator<Item: AsRef<str>>) {
         let name = |host: &[u8]| host.strip_prefix(b"www.").unwrap_or(host).to_vec();
-        self.aliases.extend(hosts.into_iter().map(|it| name(&bare(it.as_ref().as_bytes()))));
+        self.aliases.extend(hosts.into_iter().map(|it| name(&normalize(it.as_ref().as_bytes()))));
     }
 
     /// Returns the name that all hosts of a service share. It is empty if the host is ignored. An
     /// IP address is ignored, because a retry may reach another machine.
     pub fn service_of(&self, host: &[u8]) -> Vec<u8> {
-        let host = bare(host);
+        let host = normalize(host);
         let host = host.strip_prefix(b"www.").unwrap_or(&host);
         if is_address(host) || self.aliases.iter().any(|alias| alias == b"*") {
             return Vec::new();
@@ -35,8 +35,8 @@ fn is_address(host: &[u8]) -> bool {
 }
 
 /// Returns a host in lower case, without a default port or trailing dot.
-pub(crate) fn bare(host: &[u8]) -> Vec<u8> {
-    let host = first(host);
+pub(crate) fn normalize(host: &[u8]) -> Vec<u8> {
+    let host = first_entry(host);
     let host = &host[..host.len().min(MAX_HOST_LEN)];
     let name = host.strip_suffix(b":443").or(host.strip_suffix(b":80")).unwrap_or(host);
     name.strip_suffix(b".").unwrap_or(name).to_vec()
@@ -44,7 +44,7 @@ pub(crate) fn bare(host: &[u8]) -> Vec<u8> {
 
 /// Returns the first entry of a forwarded header, in lower case. That entry describes the client's
 /// request, and each proxy appends an entry of its own.
-pub(super) fn first(forwarded: &[u8]) -> Vec<u8> {
+pub(super) fn first_entry(forwarded: &[u8]) -> Vec<u8> {
     let first = forwarded.split(|&byte| byte == b',').next().unwrap_or_default();
     first.trim_ascii().to_ascii_lowercase()
 }

@@ -11,7 +11,7 @@ const X_HEADER: &str = "x-idempotency-key";
 /// Maximum length of an unquoted key, in characters.
 pub(crate) const MAX_LEN: usize = 255;
 
-const SEVERAL: &str = "There is more than one Idempotency-Key";
+const MULTIPLE_KEYS: &str = "There is more than one Idempotency-Key";
 
 /// Returns whether a header with this name carries the key.
 #[cfg_attr(not(feature = "tower"), allow(dead_code))]
@@ -26,7 +26,7 @@ pub(crate) fn of(headers: &HeaderMap, strict: bool) -> Result<Option<String>, Pr
     let (first, other) = (values.next(), others.next());
     let Some(value) = first.or(other) else { return Ok(None) };
     if values.next().is_some() || others.next().is_some() || other.is_some_and(|it| it != value) {
-        return Err(Problem::KeyInvalid(SEVERAL));
+        return Err(Problem::KeyInvalid(MULTIPLE_KEYS));
     }
     read(value.as_bytes(), strict).map(Some)
 }
@@ -44,7 +44,7 @@ pub(crate) fn read(value: &[u8], strict: bool) -> Result<String, Problem> {
 fn parse(value: &[u8], strict: bool) -> Result<String, &'static str> {
     match value {
         [b'"', quoted @ ..] => unquote(quoted),
-        token if !strict => bare(token),
+        token if !strict => parse_token(token),
         _ => Err("The key has no quotes; write Idempotency-Key: \"...\""),
     }
 }
@@ -72,16 +72,16 @@ fn unquote(quoted: &[u8]) -> Result<String, &'static str> {
     }
     match bytes.as_slice() {
         [] => Ok(key),
-        [b',', ..] => Err(SEVERAL),
+        [b',', ..] => Err(MULTIPLE_KEYS),
         _ => Err("The key has extra characters after its closing quote"),
     }
 }
 
-fn bare(token: &[u8]) -> Result<String, &'static str> {
+fn parse_token(token: &[u8]) -> Result<String, &'static str> {
     let mut key = String::new();
     for &byte in token {
         match byte {
-            b',' => return Err(SEVERAL),
+            b',' => return Err(MULTIPLE_KEYS),
             b'"' | b'\\' => {
                 return Err("A key with quotes or backslashes must itself be in quotes");
             }

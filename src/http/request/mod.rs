@@ -15,9 +15,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use percent_encoding::percent_decode;
 
 pub(super) use self::accept::Format;
-pub(crate) use self::recipient::{Recipient, hide_keep, is_from_proxy};
+pub(crate) use self::recipient::{Recipient, is_from_proxy, remove_keep_header};
 
-use self::host::{bare, first};
+use self::host::{first_entry, normalize};
 use super::call::HttpCall;
 use super::payload;
 use super::rules::Rules;
@@ -118,7 +118,12 @@ impl fmt::Display for RequestSummary {
 /// Formats the note for operators.
 impl fmt::Display for ReceivedRequest<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_note(f, &self.host.map(bare).unwrap_or_default(), &self.decoded_path(), self.user())
+        write_note(
+            f,
+            &self.host.map(normalize).unwrap_or_default(),
+            &self.decoded_path(),
+            self.user(),
+        )
     }
 }
 
@@ -140,8 +145,8 @@ impl ReceivedRequest<'_> {
 impl Rules {
     pub fn summarize(&self, received: &ReceivedRequest<'_>) -> RequestSummary {
         RequestSummary {
-            host: received.host.map(bare).unwrap_or_default(),
-            scheme: received.scheme.map(first).unwrap_or_default(),
+            host: received.host.map(normalize).unwrap_or_default(),
+            scheme: received.scheme.map(first_entry).unwrap_or_default(),
             path: received.decoded_path().into_owned(),
             query: received.query.unwrap_or_default().to_vec(),
             client: cookies::client(&self.secret, &received.cookies),

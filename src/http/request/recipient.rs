@@ -48,7 +48,7 @@ pub(crate) fn is_from_proxy(request: &HeaderMap) -> bool {
 
 /// Removes `Onceflight-Keep` from the response to a request without a key. The header is retained
 /// for the `onceflight` proxy, which may need it to settle a key of its own.
-pub(crate) fn hide_keep(is_from_proxy: bool, response: &mut HeaderMap) {
+pub(crate) fn remove_keep_header(is_from_proxy: bool, response: &mut HeaderMap) {
     if !is_from_proxy {
         response.remove(KEEP);
     }

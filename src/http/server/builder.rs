@@ -86,7 +86,7 @@ impl Builder {
         require: impl Fn(&Method, &Uri) -> Requirement + Send + Sync + 'static,
     ) -> Self {
         self.rules.require = Box::new(require);
-        self.rules.requires_calls = true;
+        self.rules.is_require_explicit = true;
         self
     }
 

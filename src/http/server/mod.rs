@@ -23,7 +23,7 @@ use super::legacy::{Fallbacks, Lookback};
 use super::name::unique::OperationName;
 use super::name::{LatestCallers, Names};
 use super::problem::Problem;
-use super::request::{Recipient, RequestSummary, hide_keep, is_from_proxy, key};
+use super::request::{Recipient, RequestSummary, is_from_proxy, key, remove_keep_header};
 use super::rules::{Requirement, Rules};
 use crate::asynchronous::StoreBegin;
 use crate::error::{Error, ErrorKind};
@@ -99,7 +99,7 @@ pub struct Keyed {
     /// identity: see `name/mod.rs`.
     uses_own_name: bool,
     /// Whether the store may contain records of earlier releases.
-    looks_back: bool,
+    in_lookback: bool,
     /// Other names and fingerprints that the request's record may have.
     fallbacks: Option<Arc<Fallbacks>>,
     pub(crate) request: RequestSummary,
@@ -125,7 +125,7 @@ impl Keyed {
             let own = self.uses_own_name.then(|| RecordKey::new(own.scope, &own.key));
             UniqueKey { own: own.and_then(Result::ok).map(Arc::new) }
         });
-        HttpHook::new(unique, self.fallbacks.clone(), self.looks_back)
+        HttpHook::new(unique, self.fallbacks.clone(), self.in_lookback)
     }
 
     /// Returns the current name of the request's record.
@@ -173,7 +173,7 @@ impl Idempotency {
             Ok(None) => {
                 let is_from_proxy = is_from_proxy(request.headers());
                 let mut response = self.unkeyed(request, handler);
-                hide_keep(is_from_proxy, response.headers_mut());
+                remove_keep_header(is_from_proxy, response.headers_mut());
                 return response;
             }
             Err(problem) => return self.refusal_to(request.headers(), &problem),
@@ -183,8 +183,9 @@ impl Idempotency {
             Ok(Begin::Lead(lead)) => {
                 request.extensions_mut().insert(Execution::of(&keyed.key, &lead));
                 let mut response = handler(request);
-                let content = settle::whole(&response);
-                let (settlement, settled) = self.conclude(Some(&keyed), lead, &response, content);
+                let content = settle::whole_content(&response);
+                let (settlement, settled) =
+                    self.settle_lead(Some(&keyed), lead, &response, content);
                 if let Some(error) = settled.err().or_else(|| keyed.warning()) {
                     response.extensions_mut().insert(error);
                 }
@@ -196,7 +197,7 @@ impl Idempotency {
             // This type never declines to share a result, but another program that uses the same
             // keys may decline. There is then no response to replay.
             Ok(Begin::Bypass) => self.refuse(to, &Problem::InProgress),
-            Err(error) => self.refused(to, &Problem::of(&error), error),
+            Err(error) => self.refuse_with_error(to, &Problem::of(&error), error),
         }
     }
 
@@ -247,7 +248,7 @@ impl Idempotency {
         match key::of(request.headers(), self.rules.strict)? {
             None if requirement == Requirement::Required => {
                 let usual = Recipient::of(request.headers()).requirement(requirement);
-                let is_required = self.rules.requires_calls || usual == Requirement::Required;
+                let is_required = self.rules.is_require_explicit || usual == Requirement::Required;
                 if is_required { Err(Problem::KeyMissing) } else { Ok(None) }
             }
             key => Ok(key),
@@ -265,9 +266,9 @@ impl Idempotency {
         self.rules.receive(request, path, Some(request.body().as_ref()), |received| {
             let names = self.rules.names(&key, received);
             let has_other_credentials = self.callers.differ(&self.rules, &key, received, &names);
-            let looks_back = self.lookback.is_active(self.table.shared());
-            let uses_own_name = looks_back || received.is_verified;
-            let fallbacks = if looks_back {
+            let in_lookback = self.lookback.is_active(self.table.shared());
+            let uses_own_name = in_lookback || received.is_verified;
+            let fallbacks = if in_lookback {
                 Some(self.rules.fallbacks(&key, request.headers(), received, &names.own))
             } else {
                 self.rules.caller_fallbacks(&key, received, &names)
@@ -277,7 +278,7 @@ impl Idempotency {
                 key,
                 names,
                 uses_own_name,
-                looks_back,
+                in_lookback,
                 fallbacks,
                 request,
                 has_other_credentials,

@@ -55,7 +55,10 @@ impl IdempotencyTable {
         if !may_be_http_scope || self.look_up(key)?.is_some() {
             return Ok(exact);
         }
-        match &self.shared().with_store(|store, deadline| with_host(store, &exact, deadline))?[..] {
+        match &self
+            .shared()
+            .with_store(|store, deadline| find_with_suffix(store, &exact, deadline))?[..]
+        {
             [] => Ok(exact),
             [record] => Ok(record.clone()),
             [one, other, ..] => {
@@ -71,7 +74,7 @@ impl IdempotencyTable {
 
 /// Returns the records whose keys consist of the key in `name` and a host or caller suffix. Copies
 /// for earlier releases (`../legacy/copy.rs`) are excluded.
-fn with_host(
+fn find_with_suffix(
     store: &dyn Store,
     name: &RecordKey,
     deadline: Instant,

@@ -94,7 +94,7 @@ impl Idempotency {
     }
 
     /// Returns a rejection with `error` in its extensions, for the server's log.
-    pub(crate) fn refused(
+    pub(crate) fn refuse_with_error(
         &self,
         to: &Recipient,
         problem: &Problem,

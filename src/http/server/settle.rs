@@ -26,7 +26,7 @@ impl Idempotency {
         lead: Lead<'_>,
         response: &Response<Vec<u8>>,
     ) -> Result<(), Error> {
-        self.conclude(Some(keyed), lead, response, whole(response)).1
+        self.settle_lead(Some(keyed), lead, response, whole_content(response)).1
     }
 
     /// Like [`settle_for`](Self::settle_for), but without the request. A redirect is then
@@ -35,7 +35,7 @@ impl Idempotency {
     /// # Errors
     /// Those of [`settle_for`](Self::settle_for).
     pub fn settle(&self, lead: Lead<'_>, response: &Response<Vec<u8>>) -> Result<(), Error> {
-        self.conclude(None, lead, response, whole(response)).1
+        self.settle_lead(None, lead, response, whole_content(response)).1
     }
 
     /// Settles the lead for a response that is too large to store. A retry gets a rejection that
@@ -58,31 +58,34 @@ impl Idempotency {
         lead: Lead<'_>,
         response: &Response<B>,
     ) -> Result<(), Error> {
-        self.conclude(None, lead, response, Content::TooLarge).1
+        self.settle_lead(None, lead, response, Content::TooLarge).1
     }
 
     /// Classifies a response according to this instance's options: see the table of the
     /// [module](crate::http).
     pub fn keep_of(&self, keyed: &Keyed, response: &Response<impl AsRef<[u8]>>) -> Keep {
-        self.read(Some(keyed), response, whole(response), |it| self.rules.verdict(it).keep)
+        self.with_app_response(Some(keyed), response, whole_content(response), |it| {
+            self.rules.verdict(it).keep
+        })
     }
 
     /// Converts a response to its stored form, for use when you settle a lead yourself. A replay of
     /// that form has no `Set-Cookie`.
     pub fn keep(&self, response: &Response<Vec<u8>>) -> StoredResponse {
-        let data = self.read(None, response, whole(response), |it| self.rules.record(it));
+        let data = self
+            .with_app_response(None, response, whole_content(response), |it| self.rules.record(it));
         StoredResponse::new(response.status().as_u16().into(), &data.unwrap_or_default())
     }
 
     /// Settles the lead. Returns the chosen settlement, and the result of carrying it out.
-    pub(super) fn conclude<B>(
+    pub(super) fn settle_lead<B>(
         &self,
         keyed: Option<&Keyed>,
         lead: Lead<'_>,
         response: &Response<B>,
         content: Content<'_>,
     ) -> (Settlement, Result<(), Error>) {
-        self.read(keyed, response, content, |app_response| {
+        self.with_app_response(keyed, response, content, |app_response| {
             let settlement = self.rules.settlement(app_response);
             let settled = settlement.carry_out(&mut Some(lead)).and_then(|()| app_response.check());
             (settlement, settled)
@@ -90,7 +93,7 @@ impl Idempotency {
     }
 
     /// Converts a response to an [`AppResponse`], and passes the result to `with`.
-    pub(super) fn read<B, T>(
+    pub(super) fn with_app_response<B, T>(
         &self,
         keyed: Option<&Keyed>,
         response: &Response<B>,
@@ -104,7 +107,7 @@ impl Idempotency {
     }
 }
 
-pub(super) fn whole(response: &Response<impl AsRef<[u8]>>) -> Content<'_> {
+pub(super) fn whole_content(response: &Response<impl AsRef<[u8]>>) -> Content<'_> {
     Content::Whole { body: response.body().as_ref(), trailers: &[] }
 }
 

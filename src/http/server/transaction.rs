@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use http::{Request, Response};
 
-use super::settle::whole;
+use super::settle::whole_content;
 use super::{Execution, Idempotency, Keyed};
 use crate::error::{Error, ErrorKind};
 use crate::http::headers::{KEEP, NO};
 use crate::http::outcome::settlement::Settles;
 use crate::http::problem::Problem;
 use crate::http::record::NOT_KEPT;
-use crate::http::request::{Recipient, hide_keep};
+use crate::http::request::{Recipient, remove_keep_header};
 use crate::idempotency::{BeginIn, LeadIn, RefusedIn, Uncommitted};
 use crate::response::Response as StoredResponse;
 use crate::store::Transaction;
@@ -49,10 +49,12 @@ impl Idempotency {
             Ok(None) => {
                 let mut response = self.unkeyed(request, |request| handler(request, &mut tx));
                 let commits =
-                    self.read(None, &response, whole(&response), |it| self.rules.commits(it));
-                hide_keep(to.is_proxy, response.headers_mut());
+                    self.with_app_response(None, &response, whole_content(&response), |it| {
+                        self.rules.commits(it)
+                    });
+                remove_keep_header(to.is_proxy, response.headers_mut());
                 if commits && let Err(error) = tx.check().and_then(|()| tx.commit()) {
-                    return self.refused(&to, &Problem::CommitFailed, error);
+                    return self.refuse_with_error(&to, &Problem::CommitFailed, error);
                 }
                 return response;
             }
@@ -65,7 +67,7 @@ impl Idempotency {
             }
             // Another program that uses the same keys has declined to share, as in `handle`.
             Ok(BeginIn::Bypass) => self.refuse(&to, &Problem::InProgress),
-            Err(error) => self.refused(&to, &Problem::of(&error), error),
+            Err(error) => self.refuse_with_error(&to, &Problem::of(&error), error),
         }
     }
 
@@ -80,9 +82,10 @@ impl Idempotency {
         request.extensions_mut().insert(Execution::in_transaction(&keyed.key, &lead));
         let (method, to) = (request.method().clone(), &keyed.request.recipient);
         let response = handler(request, &mut tx);
-        let (commits, settlement) = self.read(Some(keyed), &response, whole(&response), |it| {
-            (self.rules.commits(it), self.rules.settlement(it))
-        });
+        let (commits, settlement) =
+            self.with_app_response(Some(keyed), &response, whole_content(&response), |it| {
+                (self.rules.commits(it), self.rules.settlement(it))
+            });
         if !commits {
             // The transaction must be rolled back before the lead is dropped, because dropping the
             // lead lets the next follower claim the key.
@@ -96,7 +99,7 @@ impl Idempotency {
         match written.map(|written| written.commit(tx)) {
             Ok(Ok(())) => self.first_with(settlement.for_proxy, &method, response),
             Ok(Err(error)) => {
-                let mut refusal = self.refused(to, &Problem::CommitFailed, error);
+                let mut refusal = self.refuse_with_error(to, &Problem::CommitFailed, error);
                 if to.is_proxy {
                     // The proxy may safely forward a retry, because this server finds out from the
                     // retry's key whether the commit succeeded.
@@ -104,7 +107,7 @@ impl Idempotency {
                 }
                 refusal
             }
-            Err(error) => self.refused(to, &Problem::of(&error), error),
+            Err(error) => self.refuse_with_error(to, &Problem::of(&error), error),
         }
     }
 }

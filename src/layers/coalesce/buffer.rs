@@ -8,7 +8,7 @@ use ::http::HeaderMap;
 use bytes::Bytes;
 use http_body::Frame;
 
-use super::sharing::Cached;
+use super::sharing::CacheMetadata;
 use crate::layers::BoxError;
 use crate::layers::memory::Reservation;
 
@@ -37,14 +37,14 @@ pub(super) struct Buffer {
     /// Whether a chunk that a prefetcher read has exceeded the size or memory limit. The log keeps
     /// that chunk, and all prefetchers stop.
     is_full: bool,
-    pub caching: Option<Cached>,
+    pub caching: Option<CacheMetadata>,
     /// Values to drop after the lock is released.
-    pub dropped: Dropped,
+    pub dropped: DeferredDrops,
 }
 
 /// Values whose destructors may run user code.
 #[derive(Default)]
-pub(super) struct Dropped {
+pub(super) struct DeferredDrops {
     entries: Vec<Entry>,
     waker: Option<Waker>,
 }
@@ -52,7 +52,7 @@ pub(super) struct Dropped {
 struct Entry {
     chunk: Chunk,
     /// The number of readers that haven't read this chunk yet.
-    left: usize,
+    pending_readers: usize,
 }
 
 #[derive(Default)]
@@ -82,7 +82,7 @@ impl Buffer {
             reservation,
             is_full: false,
             caching: None,
-            dropped: Dropped::default(),
+            dropped: DeferredDrops::default(),
         }
     }
 
@@ -102,7 +102,7 @@ impl Buffer {
     /// disconnected.
     pub fn add_prefetcher(&mut self, other: usize) -> Option<usize> {
         let next = self.next_of(other)?;
-        self.log.iter_mut().skip(next - self.offset).for_each(|entry| entry.left += 1);
+        self.log.iter_mut().skip(next - self.offset).for_each(|entry| entry.pending_readers += 1);
         let cursor = self.add_cursor();
         *self.cursor(cursor) = Cursor { next, is_prefetcher: true, ..Cursor::default() };
         Some(cursor)
@@ -153,7 +153,7 @@ impl Buffer {
         }
         cursor.next += 1;
         let entry = &mut self.log[at];
-        entry.left = entry.left.saturating_sub(1);
+        entry.pending_readers = entry.pending_readers.saturating_sub(1);
         let chunk = entry.chunk.clone();
         self.discard_read();
         Some(Ok(chunk))
@@ -173,7 +173,7 @@ impl Buffer {
         if self.caching.is_some() {
             return;
         }
-        let read = self.log.iter().take_while(|entry| entry.left == 0).count();
+        let read = self.log.iter().take_while(|entry| entry.pending_readers == 0).count();
         for entry in self.log.drain(..read) {
             self.offset += 1;
             self.bytes -= entry.chunk.len();
@@ -186,28 +186,28 @@ impl Buffer {
     /// size of a cached body.
     pub fn push(&mut self, chunk: Chunk, cursor: usize, max_len: usize) {
         let len = chunk.len();
-        if self.caching.is_some() && !self.fits(len, max_len) {
+        if self.caching.is_some() && !self.try_make_room(len, max_len) {
             self.caching = None;
             self.discard_read();
         }
         if self.cursor(cursor).is_prefetcher {
-            self.is_full |= !self.fits(len, max_len.saturating_mul(MAX_LAG_FACTOR));
+            self.is_full |= !self.try_make_room(len, max_len.saturating_mul(MAX_LAG_FACTOR));
         } else {
-            while !self.fits(len, max_len.saturating_mul(MAX_LAG_FACTOR))
+            while !self.try_make_room(len, max_len.saturating_mul(MAX_LAG_FACTOR))
                 && self.disconnect_slowest()
             {}
         }
         self.cursor(cursor).next += 1;
-        let left = self.reader_count - 1;
-        if left == 0 && self.caching.is_none() {
+        let pending_readers = self.reader_count - 1;
+        if pending_readers == 0 && self.caching.is_none() {
             self.offset += 1;
         } else {
             self.bytes += len;
-            self.log.push_back(Entry { chunk, left });
+            self.log.push_back(Entry { chunk, pending_readers });
         }
     }
 
-    fn fits(&mut self, more: usize, max_len: usize) -> bool {
+    fn try_make_room(&mut self, more: usize, max_len: usize) -> bool {
         let bytes = self.bytes + more;
         let is_only_reader = self.reader_count == 1 && self.caching.is_none();
         is_only_reader || (bytes <= max_len && self.reservation.resize(bytes.max(self.reserved)))
@@ -233,17 +233,17 @@ impl Buffer {
     fn remove_reader(&mut self, next: usize) {
         self.reader_count -= 1;
         for entry in self.log.iter_mut().skip(next - self.offset) {
-            entry.left = entry.left.saturating_sub(1);
+            entry.pending_readers = entry.pending_readers.saturating_sub(1);
         }
         self.discard_read();
     }
 
     /// Removes a cursor.
     pub fn leave(&mut self, cursor: usize) {
-        let Some(mut left) = self.cursors[cursor].take() else { return };
-        self.dropped.waker = left.waker.take();
-        if !left.is_disconnected {
-            self.remove_reader(left.next);
+        let Some(mut removed) = self.cursors[cursor].take() else { return };
+        self.dropped.waker = removed.waker.take();
+        if !removed.is_disconnected {
+            self.remove_reader(removed.next);
         }
     }
 

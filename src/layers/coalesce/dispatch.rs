@@ -16,14 +16,14 @@ use bytes::Bytes;
 
 use super::explain::{self, Leader};
 use super::fetch::{Fetch, HeadOutcome, InnerError, InnerFuture, SentRequest};
-use super::identity::{Aspects, Compared, Identity};
+use super::identity::{Aspects, ComparableRequest, Identity};
 use super::invalidation::read_tags;
 use super::miss::{Miss, Next, PastMisses};
 use super::pages;
 use super::reader::FetchReader;
 use super::registry::Registry;
 use super::search::Page;
-use super::sharing::{Cached, RequestFacts, Sharing, conflicts};
+use super::sharing::{CacheMetadata, RequestFacts, Sharing, conflicts};
 use crate::layers::background::with_cancellation;
 use crate::layers::body::{Boxed, Collected, read_limited};
 use crate::layers::inner::Inner;
@@ -154,7 +154,7 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
 struct Waiter<'s> {
     registry: &'s Arc<Registry>,
     identity: Arc<Identity>,
-    compared: Arc<Compared>,
+    compared: Arc<ComparableRequest>,
     /// The aspects in which this request must equal the sender of a fetch that it joins.
     aspects: Aspects,
     /// The number of writes, to any path, that had succeeded when this request arrived.
@@ -175,7 +175,7 @@ impl<'s> Waiter<'s> {
         head: &Parts,
         body: &[u8],
     ) -> Self {
-        let compared = Arc::new(Compared::new(&identity, head, body));
+        let compared = Arc::new(ComparableRequest::new(&identity, head, body));
         // `changes` is 0 for a write. Each write increments the counters of its own tags, so
         // identical writes would otherwise get different keys and never join each other.
         let changes = if compared.reads && !registry.settings.window.is_zero() {
@@ -309,7 +309,7 @@ impl<'s> Waiter<'s> {
         // A 5xx sets no hint, because it says nothing about whether the next page can be shared.
         let is_5xx = sharing.is_some_and(|it| it.is_failure);
         if matches!(miss, Miss::Page(_)) && next == Next::Bypass && !is_5xx {
-            hints.after_page(self.compared.resource(), settings.hit_for_pass);
+            hints.record_unshareable_page(self.compared.resource(), settings.hit_for_pass);
         }
         next == Next::Retry || next == Next::RetryUntilTimeout && self.has_time_left()
     }
@@ -432,7 +432,7 @@ fn error<E: 'static>(failure: InnerError) -> E {
 fn shared<R>(
     head: &response::Parts,
     reader: FetchReader,
-    cached: Option<Cached>,
+    cached: Option<CacheMetadata>,
 ) -> Response<Body<R>> {
     let mut response = Response::from_parts(head.clone(), Body::boxed(Box::pin(reader)));
     if let Some(cached) = cached {

@@ -8,7 +8,7 @@
 //! | `Done` | the body has ended or failed, the response went to one reader, or all readers have left; only a cached response can be joined |
 //!
 //! No user code runs under the lock. Values are taken out before they are polled, woken or cloned,
-//! and [`Locked`] drops discarded values after unlocking.
+//! and [`StateGuard`] drops discarded values after unlocking.
 
 use std::any::Any;
 use std::ops::{Deref, DerefMut};
@@ -19,9 +19,9 @@ use std::task::{Wake, Waker};
 use ::http::{HeaderMap, Response, response};
 
 use super::buffer::{Buffer, SENDER};
-use super::identity::{Compared, FetchKey, Identity};
+use super::identity::{ComparableRequest, FetchKey, Identity};
 use super::search::Search;
-use super::sharing::{Cached, RequestFacts, Sharing};
+use super::sharing::{CacheMetadata, RequestFacts, Sharing};
 use crate::layers::body::Boxed;
 use crate::layers::memory::Reservation;
 use crate::platform::sync::{Mutex, MutexGuard};
@@ -46,7 +46,7 @@ pub(super) struct Fetch {
 /// The request that was sent to the inner service.
 pub(super) struct SentRequest {
     pub key: FetchKey,
-    pub compared: Arc<Compared>,
+    pub compared: Arc<ComparableRequest>,
     pub facts: RequestFacts,
     /// The rules by which the request was compared.
     pub identity: Arc<Identity>,
@@ -67,12 +67,12 @@ pub(super) struct State {
 }
 
 /// A lock guard that drops discarded values after unlocking.
-pub(super) struct Locked<'f> {
+pub(super) struct StateGuard<'f> {
     /// `None` only during `drop`.
     state: Option<MutexGuard<'f, State>>,
 }
 
-impl Deref for Locked<'_> {
+impl Deref for StateGuard<'_> {
     type Target = State;
 
     fn deref(&self) -> &State {
@@ -80,13 +80,13 @@ impl Deref for Locked<'_> {
     }
 }
 
-impl DerefMut for Locked<'_> {
+impl DerefMut for StateGuard<'_> {
     fn deref_mut(&mut self) -> &mut State {
         self.state.as_mut().expect("the guard is held until drop")
     }
 }
 
-impl Drop for Locked<'_> {
+impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
         let dropped = std::mem::take(&mut self.buffer.dropped);
         self.state = None;
@@ -147,8 +147,8 @@ impl Fetch {
         joins.then(|| state.buffer.add_cursor())
     }
 
-    pub fn lock(&self) -> Locked<'_> {
-        Locked { state: Some(self.state.lock()) }
+    pub fn lock(&self) -> StateGuard<'_> {
+        StateGuard { state: Some(self.state.lock()) }
     }
 
     pub fn is_awaiting_head(&self) -> bool {
@@ -156,7 +156,7 @@ impl Fetch {
     }
 
     /// Returns the cache metadata if the response is complete and cached.
-    pub fn cached(&self) -> Option<Cached> {
+    pub fn cached(&self) -> Option<CacheMetadata> {
         self.lock().cached()
     }
 
@@ -197,7 +197,7 @@ impl State {
     }
 
     /// Returns the cache metadata if the response is complete and cached.
-    pub fn cached(&self) -> Option<Cached> {
+    pub fn cached(&self) -> Option<CacheMetadata> {
         self.buffer.caching.filter(|_| matches!(self.stage, Stage::Done(Ok(()))))
     }
 

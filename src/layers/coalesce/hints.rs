@@ -26,7 +26,7 @@ use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use super::identity::{Aspects, Compared, Resource, Visitor};
+use super::identity::{Aspects, ComparableRequest, Resource, Visitor};
 use crate::hash::RandomState;
 use crate::platform::clock;
 
@@ -94,20 +94,20 @@ impl Hints {
 
     /// Records that the response to `sender` is shareable among requests that are equal in
     /// `aspects`.
-    pub fn after_shareable(&self, sender: &Compared, aspects: Aspects) {
+    pub fn record_shareable(&self, sender: &ComparableRequest, aspects: Aspects) {
         for mark in [Mark::Visitor(sender.visitor()), Mark::Sessions(sender.resource())] {
             self.bucket(mark.hash()).mark.clear(mark.hash());
         }
         self.learn(sender.resource(), aspects);
     }
 
-    pub fn after_unshareable(&self, sender: &Compared, hit_for_pass: Duration) {
+    pub fn record_unshareable(&self, sender: &ComparableRequest, hit_for_pass: Duration) {
         let resource = sender.resource();
         let (visitor, sessions) = (Mark::Visitor(sender.visitor()), Mark::Sessions(resource));
-        if sender.aspects().intersects(Aspects::IGNORED) && !self.has(visitor, hit_for_pass) {
+        if sender.aspects().intersects(Aspects::IGNORED) && !self.has_mark(visitor, hit_for_pass) {
             // A single private page may mean that only one user is logged in. After a second
             // private page, every session is assumed to get its own page.
-            if self.has(sessions, hit_for_pass) {
+            if self.has_mark(sessions, hit_for_pass) {
                 self.learn(resource, self.learned(resource) | Aspects::IGNORED);
             }
             self.set(sessions, hit_for_pass);
@@ -116,13 +116,13 @@ impl Hints {
     }
 
     /// Records that a page of this resource may contain an idempotency key.
-    pub fn after_page(&self, resource: Resource, hit_for_pass: Duration) {
+    pub fn record_unshareable_page(&self, resource: Resource, hit_for_pass: Duration) {
         self.set(Mark::Page(resource), hit_for_pass.min(MAX_PAGE_BYPASS));
     }
 
-    pub fn should_bypass(&self, request: &Compared, hit_for_pass: Duration) -> bool {
-        self.has(Mark::Visitor(request.visitor()), hit_for_pass)
-            || self.has(Mark::Page(request.resource()), hit_for_pass)
+    pub fn should_bypass(&self, request: &ComparableRequest, hit_for_pass: Duration) -> bool {
+        self.has_mark(Mark::Visitor(request.visitor()), hit_for_pass)
+            || self.has_mark(Mark::Page(request.resource()), hit_for_pass)
     }
 
     fn set(&self, mark: Mark, time: Duration) {
@@ -130,7 +130,7 @@ impl Hints {
         self.bucket(mark.hash()).mark.set(mark.hash(), until);
     }
 
-    fn has(&self, mark: Mark, max_duration: Duration) -> bool {
+    fn has_mark(&self, mark: Mark, max_duration: Duration) -> bool {
         let until = self.bucket(mark.hash()).mark.get(mark.hash());
         let left = until.map_or(0, |until| until.wrapping_sub(self.now()));
         left > 0 && Duration::from_millis(left.into()) <= max_duration
@@ -160,11 +160,11 @@ impl Hints {
     /// full duration.
     fn now(&self) -> u32 {
         let since = (clock::now() - self.start) / 1_000_000;
-        u32::try_from(since & LOW).unwrap_or(0)
+        u32::try_from(since & LOW_32_BITS).unwrap_or(0)
     }
 }
 
-const LOW: u64 = 0xffff_ffff;
+const LOW_32_BITS: u64 = 0xffff_ffff;
 
 /// A 32-bit value, tagged with the upper 32 bits of its hash.
 #[derive(Default)]
@@ -173,11 +173,11 @@ struct Slot(AtomicU64);
 impl Slot {
     /// Returns `None` if the slot belongs to another hash.
     fn get(&self, hash: u64) -> Option<u32> {
-        u32::try_from(self.0.load(Relaxed) ^ (hash & !LOW)).ok()
+        u32::try_from(self.0.load(Relaxed) ^ (hash & !LOW_32_BITS)).ok()
     }
 
     fn set(&self, hash: u64, number: u32) {
-        self.0.store(hash & !LOW | u64::from(number), Relaxed);
+        self.0.store(hash & !LOW_32_BITS | u64::from(number), Relaxed);
     }
 
     fn clear(&self, hash: u64) {

@@ -52,11 +52,11 @@ pub(super) async fn search_for_key(headers: &HeaderMap, reader: &FetchReader) ->
     }
     let new = || Box::new(Search::new(headers, settings.max_body));
     let search = &reader.fetch().search;
-    if let Some(page) = search.lock().get_or_insert_with(new).found() {
+    if let Some(page) = search.lock().get_or_insert_with(new).result() {
         return page;
     }
     let Some(mut prefetcher) = reader.prefetcher() else { return Page::OutOfMemory };
-    let mut number = 0;
+    let mut index = 0;
     let reading = poll_fn(|cx| {
         while reader.may_prefetch() {
             let frame = ready!(Pin::new(&mut prefetcher).poll_frame(cx));
@@ -70,11 +70,11 @@ pub(super) async fn search_for_key(headers: &HeaderMap, reader: &FetchReader) ->
             let mut search = search.lock();
             let search = search.get_or_insert_with(new);
             match frame.as_ref().and_then(|frame| frame.data_ref()) {
-                Some(chunk) => search.take(number, chunk),
+                Some(chunk) => search.feed(index, chunk),
                 None => return Poll::Ready(search.end()),
             }
-            number += 1;
-            if let Some(page) = search.found() {
+            index += 1;
+            if let Some(page) = search.result() {
                 return Poll::Ready(page);
             }
         }
@@ -90,7 +90,8 @@ pub(super) async fn search_for_key(headers: &HeaderMap, reader: &FetchReader) ->
 /// Restricts a request's `Accept-Encoding` to an encoding that can be searched.
 pub(super) fn restrict_encoding(request: &mut HeaderMap) {
     if let Some(codings) = request.get(ACCEPT_ENCODING) {
-        let coding = if accept::names(codings.as_bytes(), b"gzip") { "gzip" } else { "identity" };
+        let coding =
+            if accept::contains(codings.as_bytes(), b"gzip") { "gzip" } else { "identity" };
         request.insert(ACCEPT_ENCODING, HeaderValue::from_static(coding));
     }
 }
@@ -122,7 +123,7 @@ pub(super) async fn read_public<R: HttpBody>(
 /// part contains no key.
 fn search(headers: &HeaderMap, body: &[u8], max_len: usize) -> Option<PublicPage> {
     let mut search = Search::new(headers, max_len);
-    search.take(0, body);
+    search.feed(0, body);
     match search.end() {
         Page::WithKey => Some(PublicPage::WithKey),
         page => (page == Page::WithoutKey || body.is_empty()).then_some(PublicPage::WithoutKey),

@@ -183,7 +183,7 @@ impl FetchReader {
         outcome.unwrap_or(HeadOutcome::Nothing)
     }
 
-    fn count(&mut self, read: Result<Chunk, BoxError>) -> Result<Frame<Bytes>, BoxError> {
+    fn consume(&mut self, read: Result<Chunk, BoxError>) -> Result<Frame<Bytes>, BoxError> {
         let chunk = read?;
         self.remaining =
             self.remaining.map(|remaining| remaining.saturating_sub(chunk.len() as u64));
@@ -209,7 +209,7 @@ impl Body for FetchReader {
                 if let Err(why) = &read {
                     log::warn!(target: "onceflight", "a shared response failed for one of its readers: {why}");
                 }
-                return Poll::Ready(Some(self.count(read)));
+                return Poll::Ready(Some(self.consume(read)));
             }
             match &mut state.stage {
                 Stage::Streaming(body) => {
@@ -254,7 +254,7 @@ impl Body for FetchReader {
             self.registry.cache(&self.fetch, cached);
         }
         self.fetch.wake_by_ref();
-        Poll::Ready(read.map(|read| self.count(read)))
+        Poll::Ready(read.map(|read| self.consume(read)))
     }
 
     fn is_end_stream(&self) -> bool {

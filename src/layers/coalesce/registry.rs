@@ -13,7 +13,7 @@ use super::hints::Hints;
 use super::identity::{Aspects, FetchKey, Identity};
 use super::pages;
 use super::sharing::{
-    Cached, Freshness, Sharing, depends, freshness, has_lifetime, may_share_write,
+    CacheMetadata, Freshness, Sharing, depends, freshness, has_lifetime, may_share_write,
 };
 use crate::layers::{Memory, StepObserver, Task};
 use crate::platform::clock;
@@ -85,8 +85,8 @@ impl Registry {
         let is_failure = response.status.is_server_error();
         if sender.reads && !is_failure {
             match depends {
-                Ok(aspects) => self.hints.after_shareable(sender, aspects),
-                Err(_) => self.hints.after_unshareable(sender, settings.hit_for_pass),
+                Ok(aspects) => self.hints.record_shareable(sender, aspects),
+                Err(_) => self.hints.record_unshareable(sender, settings.hit_for_pass),
             }
         }
         let mut caching = depends.is_ok() && !settings.window.is_zero();
@@ -97,9 +97,10 @@ impl Registry {
             caching = false;
         }
         let cached = caching.then(|| {
-            let Freshness { age, left } = freshness(&sent.facts, response, SystemTime::now());
-            let (until, has_lifetime) = (clock::from_now(left), has_lifetime(&response.headers));
-            Cached { until, received: clock::now(), age, has_lifetime }
+            let Freshness { age, remaining } = freshness(&sent.facts, response, SystemTime::now());
+            let (until, has_lifetime) =
+                (clock::from_now(remaining), has_lifetime(&response.headers));
+            CacheMetadata { until, received: clock::now(), age, has_lifetime }
         });
         // A coalesced write was executed on behalf of all its readers, so they may share even a
         // response that reads could not.
@@ -125,7 +126,7 @@ impl Registry {
     }
 
     /// Caches a complete response.
-    pub fn cache(&self, fetch: &Arc<Fetch>, cached: Cached) {
+    pub fn cache(&self, fetch: &Arc<Fetch>, cached: CacheMetadata) {
         let fresh = Duration::from_nanos(cached.until.saturating_sub(clock::now()));
         let window = self.settings.window.min(fresh);
         let Some(Sharing { depends: Ok(aspects), .. }) = fetch.sharing.get() else { return };

@@ -54,8 +54,8 @@ pub(super) struct Search {
 }
 
 enum Input {
-    Plain(Text),
-    Gzip(Box<MultiGzDecoder<Text>>),
+    Unencoded(Scanner),
+    Gzip(Box<MultiGzDecoder<Scanner>>),
     Done(Page),
 }
 
@@ -74,9 +74,9 @@ pub(super) fn is_gzip(headers: &HeaderMap) -> Option<bool> {
 impl Search {
     /// Creates a search for a page of up to `max_len` bytes after decompression.
     pub fn new(headers: &HeaderMap, max_len: usize) -> Self {
-        let text = Text { end: Vec::new(), remaining: max_len, has_key: false };
+        let text = Scanner { end: Vec::new(), remaining: max_len, has_key: false };
         let input = match is_gzip(headers) {
-            Some(false) => Input::Plain(text),
+            Some(false) => Input::Unencoded(text),
             Some(true) => Input::Gzip(Box::new(MultiGzDecoder::new(text))),
             None => Input::Done(Page::Encoded),
         };
@@ -84,19 +84,19 @@ impl Search {
     }
 
     /// Returns the result once it is known.
-    pub fn found(&self) -> Option<Page> {
+    pub fn result(&self) -> Option<Page> {
         if let Input::Done(page) = self.input { Some(page) } else { None }
     }
 
     /// Searches the chunk with this index, unless another reader has already supplied it.
-    pub fn take(&mut self, number: usize, chunk: &[u8]) {
-        if number < self.chunks {
+    pub fn feed(&mut self, index: usize, chunk: &[u8]) {
+        if index < self.chunks {
             return;
         }
         self.chunks += 1;
         self.len = self.len.saturating_add(chunk.len());
         let (written, text) = match &mut self.input {
-            Input::Plain(text) => (text.write_all(chunk), &*text),
+            Input::Unencoded(text) => (text.write_all(chunk), &*text),
             Input::Gzip(gzip) => {
                 (gzip.write_all(chunk).and_then(|()| gzip.flush()), gzip.get_ref())
             }
@@ -118,7 +118,7 @@ impl Search {
                 Ok(()) => Page::WithoutKey,
                 Err(_) => Page::Unsearchable,
             },
-            Input::Plain(_) | Input::Gzip(_) => Page::WithoutKey,
+            Input::Unencoded(_) | Input::Gzip(_) => Page::WithoutKey,
         };
         self.input = Input::Done(page);
         page
@@ -126,7 +126,7 @@ impl Search {
 }
 
 /// A sink that searches the decompressed page.
-struct Text {
+struct Scanner {
     /// The most recent bytes, because a name may span two chunks.
     end: Vec<u8>,
     /// The number of bytes that the length limit still allows.
@@ -134,7 +134,7 @@ struct Text {
     has_key: bool,
 }
 
-impl Write for Text {
+impl Write for Scanner {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let bytes = &bytes[..bytes.len().min(16 * OVERLAP)];
         self.remaining =

@@ -21,7 +21,7 @@ use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, response};
 
 use super::identity::relevance::{Relevance, cookies, name};
-use super::identity::{Aspects, Compared, Identity, accept};
+use super::identity::{Aspects, ComparableRequest, Identity, accept};
 use crate::http::headers::essence;
 use crate::http::outcome::grpc;
 use crate::layers::body::is_endless;
@@ -37,12 +37,12 @@ pub(super) struct Sharing {
     /// Whether the response is a 5xx, which says nothing about whether the next response can be
     /// shared.
     pub is_failure: bool,
-    pub cached: Option<Cached>,
+    pub cached: Option<CacheMetadata>,
 }
 
 /// The metadata of a cached response.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Cached {
+pub(super) struct CacheMetadata {
     /// When the response stops being fresh.
     pub until: Timestamp,
     pub received: Timestamp,
@@ -94,7 +94,7 @@ impl RequestFacts {
 /// The reason why the response is unshareable, for the log.
 pub(super) fn depends(
     identity: &Identity,
-    request: &Compared,
+    request: &ComparableRequest,
     response: &response::Parts,
 ) -> Result<Aspects, &'static str> {
     let headers = &response.headers;
@@ -173,7 +173,7 @@ fn varied(identity: &Identity, name: &str) -> Option<Aspects> {
 /// Adjusts `varied` for content negotiation. All waiting requests have the same first preferences.
 /// The rest of an `Accept*` list matters only if the server chose something other than the first
 /// preference. That applies whether or not `Vary` names the header.
-fn negotiated(request: &Compared, response: &response::Parts, varied: Aspects) -> Aspects {
+fn negotiated(request: &ComparableRequest, response: &response::Parts, varied: Aspects) -> Aspects {
     let declared = |name| response.headers.get(name).map(HeaderValue::as_bytes);
     let preferred = |aspect| accept::preferred(request.list(aspect));
     let mut aspects = varied.without(Aspects::CODINGS);
@@ -200,14 +200,14 @@ fn negotiated(request: &Compared, response: &response::Parts, varied: Aspects) -
 /// Returns the aspects that keep `ours` from getting the response to `theirs`. `depends` has the
 /// aspects that the response depends on.
 pub(super) fn conflicts(
-    ours: &Compared,
-    theirs: &Compared,
+    ours: &ComparableRequest,
+    theirs: &ComparableRequest,
     response: &HeaderMap,
     mut depends: Aspects,
 ) -> Aspects {
     let declared = |name| response.get(name).map(HeaderValue::as_bytes);
     let mut codings = response.get_all(CONTENT_ENCODING).iter();
-    if codings.all(|coding| accept::names(ours.list(Aspects::CODINGS), coding.as_bytes())) {
+    if codings.all(|coding| accept::contains(ours.list(Aspects::CODINGS), coding.as_bytes())) {
         depends = depends.without(Aspects::CODINGS);
     } else {
         depends |= Aspects::CODINGS;
@@ -246,12 +246,13 @@ impl Identity {
     /// parameters, other requests are assumed to differ in it. A [`public`](Self::public) page is
     /// assumed to contain no key.
     pub fn shares_for(&self, request: &Parts, response: &response::Parts) -> Option<Duration> {
-        let compared = Compared::new(self, request, b"");
+        let compared = ComparableRequest::new(self, request, b"");
         let mut response = response.clone();
         response.extensions.insert(PublicPage::WithoutKey);
         let lists = Aspects::PREFERRED | Aspects::TYPES | Aspects::LANGUAGES | Aspects::CODINGS;
         let depends = depends(self, &compared, &response).ok()?.without(lists);
-        let fresh = || freshness(&RequestFacts::of(request), &response, SystemTime::now()).left;
+        let fresh =
+            || freshness(&RequestFacts::of(request), &response, SystemTime::now()).remaining;
         (!depends.intersects(compared.aspects())).then(fresh)
     }
 }
@@ -270,7 +271,7 @@ pub(super) fn may_share_write(facts: &RequestFacts, response: &response::Parts) 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Freshness {
     pub age: Duration,
-    pub left: Duration,
+    pub remaining: Duration,
 }
 
 /// Computes the freshness of a shareable response.
@@ -286,7 +287,7 @@ pub(super) fn freshness(
     // An invalid age is treated as infinite.
     let age = received.map_or(Duration::MAX, Duration::from_secs).max(apparent);
     let lifetime = lifetime(facts, response, date.unwrap_or(now));
-    Freshness { age, left: lifetime.saturating_sub(age) }
+    Freshness { age, remaining: lifetime.saturating_sub(age) }
 }
 
 /// Returns a response's freshness lifetime. If the response declares none and its status is
@@ -397,7 +398,7 @@ mod tests {
             (false, vec![("vary", "X-Forwarded-For")]),
             (true, vec![("vary", "accept, X-Trace")]),
         ] {
-            let request = Compared::new(&identity, &Request::new(()).into_parts().0, b"");
+            let request = ComparableRequest::new(&identity, &Request::new(()).into_parts().0, b"");
             let depends = depends(&identity, &request, &response(200, &headers));
             assert_eq!(shared, depends.is_ok(), "{headers:?}");
         }
@@ -407,7 +408,7 @@ mod tests {
     fn freshness_follows_status_and_cache_headers() {
         let now = httpdate::parse_http_date(NOW).unwrap();
         let left = |facts: &RequestFacts, status, headers: &[(&str, &str)]| {
-            freshness(facts, &response(status, headers), now).left.as_secs()
+            freshness(facts, &response(status, headers), now).remaining.as_secs()
         };
         let (anonymous, ada) = (&facts(&[]), &facts(&[("authorization", "ada")]));
         let forever = Duration::MAX.as_secs();

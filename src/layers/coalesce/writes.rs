@@ -57,7 +57,7 @@ impl Write {
             return response;
         }
         write.count();
-        response.map(|body| Body::boxed(Box::pin(Streamed { body, write: Some(write) })))
+        response.map(|body| Body::boxed(Box::pin(StreamedWriteBody { body, write: Some(write) })))
     }
 
     fn count(&self) {
@@ -74,12 +74,12 @@ impl Drop for Write {
     }
 }
 
-struct Streamed<R> {
+struct StreamedWriteBody<R> {
     body: Body<R>,
     write: Option<Write>,
 }
 
-impl<R: HttpBody> http_body::Body for Streamed<R> {
+impl<R: HttpBody> http_body::Body for StreamedWriteBody<R> {
     type Data = Bytes;
     type Error = BoxError;
 

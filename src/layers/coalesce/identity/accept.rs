@@ -16,7 +16,7 @@ pub(crate) fn preferred(list: &[u8]) -> &[u8] {
 }
 
 /// Returns whether a list contains `wanted` with a nonzero weight.
-pub(crate) fn names(list: &[u8], wanted: &[u8]) -> bool {
+pub(crate) fn contains(list: &[u8], wanted: &[u8]) -> bool {
     weighted(list).any(|(member, weight)| weight > 0 && member.eq_ignore_ascii_case(wanted))
 }
 
@@ -70,7 +70,7 @@ mod tests {
             assert_eq!(ranked.join(&b' '), expected.as_bytes(), "{list}");
             assert_eq!(preferred(list.as_bytes()), ranked.first().copied().unwrap_or_default());
         }
-        assert!(names(b"br, GZIP", b"gzip") && !names(b"br, gzip;q=0", b"gzip"));
+        assert!(contains(b"br, GZIP", b"gzip") && !contains(b"br, gzip;q=0", b"gzip"));
         assert!(
             accepts_language(b"fr, de-CH;q=0.5", b"de-DE") && !accepts_language(b"fr, den", b"de")
         );

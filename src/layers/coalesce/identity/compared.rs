@@ -14,7 +14,7 @@ use super::relevance::{self, Relevance};
 use crate::fingerprint::{Fingerprint, RequestKey};
 use crate::layers::original_uri;
 
-pub(crate) struct Compared {
+pub(crate) struct ComparableRequest {
     core: Fingerprint,
     /// Whether the method is safe, like GET. Other methods are coalesced only if the operator
     /// enables them.
@@ -90,7 +90,7 @@ impl Details {
             }
             ACCEPT_ENCODING => {
                 self.add_ranked(aspect, value);
-                if !accept::names(value, b"gzip") {
+                if !accept::contains(value, b"gzip") {
                     return;
                 }
                 b"gzip"
@@ -117,7 +117,7 @@ impl Details {
     }
 }
 
-impl Compared {
+impl ComparableRequest {
     pub fn new(identity: &Identity, request: &Parts, body: &[u8]) -> Self {
         let uri = original_uri(&request.uri, &request.extensions);
         let reads = request.method.is_safe();

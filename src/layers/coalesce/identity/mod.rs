@@ -18,7 +18,7 @@ use ::http::request::Parts;
 use ::http::{HeaderName, Method, Uri};
 
 pub(crate) use aspects::Aspects;
-pub(crate) use compared::{Compared, FetchKey, Resource, Visitor};
+pub(crate) use compared::{ComparableRequest, FetchKey, Resource, Visitor};
 
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
@@ -224,7 +224,7 @@ impl Identity {
     /// Returns a hash of the parts that are compared before the response is known. The same request
     /// has different hashes in different processes.
     pub fn key(&self, request: &Parts, body: &[u8]) -> Fingerprint {
-        Compared::new(self, request, body).fingerprint()
+        ComparableRequest::new(self, request, body).fingerprint()
     }
 }
 

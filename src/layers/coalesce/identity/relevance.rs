@@ -9,7 +9,7 @@ use super::aspects::Aspects;
 use crate::http::request::cookies::{is_analytics, is_one_of};
 
 /// Analytics parameters, which distinguish visitors rather than pages.
-const PARAMETERS: [&str; 26] = [
+const ANALYTICS_PARAMETERS: [&str; 26] = [
     "utm_*",
     "gclid",
     "gclsrc",
@@ -137,7 +137,7 @@ impl Identity {
         let name = parameter_name(parameter);
         match self.parameters.of(name) {
             Some(true) => Relevance::Always,
-            _ if is_one_of(name, &PARAMETERS) => Relevance::As(Aspects::QUERY),
+            _ if is_one_of(name, &ANALYTICS_PARAMETERS) => Relevance::As(Aspects::QUERY),
             Some(false) => Relevance::As(Aspects::IGNORED_PARAMETERS),
             None => Relevance::Always,
         }
@@ -152,7 +152,7 @@ impl Identity {
             ACCEPT_ENCODING => Some(Aspects::CODINGS),
             _ if is_always_compared(name) => None,
             _ => Aspects::of_header(name.as_str()).or_else(|| {
-                let is_id = || IDS.iter().any(|word| name.as_str().contains(word));
+                let is_id = || ID_HEADER_WORDS.iter().any(|word| name.as_str().contains(word));
                 counts.map(|_| if is_id() { Aspects::ROUTE } else { Aspects::IGNORED_HEADERS })
             }),
         };
@@ -165,16 +165,16 @@ pub(super) fn parameter_name(parameter: &str) -> &str {
 }
 
 /// Substrings of the names of headers that change with every request.
-const IDS: [&str; 4] = ["trace", "span", "request-id", "correlation"];
+const ID_HEADER_WORDS: [&str; 4] = ["trace", "span", "request-id", "correlation"];
 
 /// Headers that can't be ignored. `Origin` is among them, because a response names the origin that
 /// may read it.
-const ALWAYS: [&str; 7] =
+const ALWAYS_COMPARED: [&str; 7] =
     ["authorization", "cookie", "range", "host", "idempotency-key", "x-idempotency-key", "origin"];
 
 pub(super) fn is_always_compared(name: &HeaderName) -> bool {
     let name = name.as_str();
-    ALWAYS.contains(&name) || name.starts_with("accept") || name.starts_with("if-")
+    ALWAYS_COMPARED.contains(&name) || name.starts_with("accept") || name.starts_with("if-")
 }
 
 /// Returns a request's cookies as `name=value`.
