@@ -9,7 +9,7 @@ use ureq::http::Response;
 use super::call::Call;
 use super::event::EventKind;
 use super::exchange::Exchange;
-use super::live::LiveBodies;
+use super::incremental::IncrementalBodies;
 use super::outcome::{self, ReceivedResponse, SharedOutcome, TableEntry};
 use super::{options, policy};
 use crate::asynchronous::{OwnedBegin, OwnedLead};
@@ -19,7 +19,11 @@ use crate::table::{Begin, TryBegin};
 type HttpResult = Result<Response<Body>, ureq::Error>;
 
 impl Call {
-    pub fn run(self, live: &LiveBodies, send: impl FnOnce() -> HttpResult) -> HttpResult {
+    pub fn run(
+        self,
+        incremental: &IncrementalBodies,
+        send: impl FnOnce() -> HttpResult,
+    ) -> HttpResult {
         // A request that is not safe to repeat waits indefinitely unless the user has changed the
         // default `wait`.
         let wait = Some(self.options.wait)
@@ -28,11 +32,11 @@ impl Call {
             .settings
             .shortest_timeout()
             .filter(|(time, _)| wait.is_none_or(|wait| *time < wait));
-        match self.begin(live, caller_timeout.map(|(time, _)| time).or(wait)) {
+        match self.begin(incremental, caller_timeout.map(|(time, _)| time).or(wait)) {
             Ok(OwnedBegin::Lead(lead)) => {
                 let (old, settings) =
                     (lead.stale().filter(|old| old.generation >= self.generation), self.settings);
-                let result = Exchange { lead, call: self }.settle(live, send());
+                let result = Exchange { lead, call: self }.settle(incremental, send());
                 match old {
                     Some(old) if has_failed(&result) => old.outcome.to_response(&settings),
                     _ => result,
@@ -64,7 +68,7 @@ impl Call {
 
     fn begin(
         &self,
-        live: &LiveBodies,
+        incremental: &IncrementalBodies,
         limit: Option<Duration>,
     ) -> Result<OwnedBegin<Vec<u8>, Arc<TableEntry>>, Error> {
         let remaining =
@@ -75,9 +79,9 @@ impl Call {
                 request = request.stale_for(self.stale_for).renew_before(self.renew_before);
             }
             let begin_lock = self.client.begin_lock.read();
-            let begun = request.try_begin();
+            let role = request.try_begin();
             drop(begin_lock);
-            let begun = match begun? {
+            let role = match role? {
                 TryBegin::Lead(lead) => Begin::Lead(lead),
                 // A cached stream is still in progress, so report it as shared.
                 TryBegin::Replayed(entry) if matches!(entry.outcome, SharedOutcome::Stream(_)) => {
@@ -85,7 +89,7 @@ impl Call {
                 }
                 TryBegin::Replayed(entry) => Begin::Replayed(entry),
                 TryBegin::Follower(mut follower) => {
-                    if live.read_ahead(self.hash()) {
+                    if incremental.read_ahead(self.hash()) {
                         // A background thread is reading the response. This thread waits on the
                         // follower's channel first, because it may also be the leader's thread, and
                         // `wait_within` would then report a deadlock.
@@ -94,7 +98,7 @@ impl Call {
                     follower.wait_within(remaining())?
                 }
             };
-            match begun {
+            match role {
                 Begin::Lead(lead) => {
                     let lead = OwnedLead::new(Arc::clone(&self.client.table), lead.into_parts());
                     return Ok(OwnedBegin::Lead(lead));
@@ -117,7 +121,7 @@ impl Call {
 
 impl Exchange {
     /// Settles the lead with the server's response, and returns that response to the leader.
-    fn settle(self, live: &LiveBodies, result: HttpResult) -> HttpResult {
+    fn settle(self, incremental: &IncrementalBodies, result: HttpResult) -> HttpResult {
         let settings = self.call.settings;
         match outcome::receive(result, self.call.options.max_response, self.call.consumer) {
             ReceivedResponse::Buffered(outcome) if outcome.is_timeout() && self.call.repeatable => {
@@ -147,7 +151,9 @@ impl Exchange {
                 self.complete(SharedOutcome::Stream(stream));
                 settings.apply(response)
             }
-            ReceivedResponse::Live(head, reader) => Ok(live.respond(self, head, reader)),
+            ReceivedResponse::Incremental(head, reader) => {
+                Ok(incremental.respond(self, head, reader))
+            }
         }
     }
 }

@@ -77,19 +77,23 @@ impl Generations {
         self.hasher.hash_one(key)
     }
 
-    /// Returns the current generation for a request. `written` is the hash of the request's key if
-    /// the request is a write.
-    pub fn generation(&self, scope: WriteScope, written: Option<u64>) -> u64 {
+    /// Returns the current generation for a request. `write_hash` is the hash of the request's key
+    /// if the request is a write.
+    pub fn generation(&self, scope: WriteScope, write_hash: Option<u64>) -> u64 {
         let mut last = self.last.lock();
-        match written {
+        match write_hash {
             None => last.generation(scope.host, 0, false),
             Some(hash) => last.generation(scope.caller, hash, false),
         }
     }
 
     /// Records a write now, and again when the returned guard is dropped.
-    pub fn start_write(&self, scope: WriteScope, written: Option<u64>) -> Option<WriteGuard<'_>> {
-        let guard = written.map(|hash| WriteGuard { generations: self, scope, hash });
+    pub fn start_write(
+        &self,
+        scope: WriteScope,
+        write_hash: Option<u64>,
+    ) -> Option<WriteGuard<'_>> {
+        let guard = write_hash.map(|hash| WriteGuard { generations: self, scope, hash });
         if let Some(guard) = &guard {
             guard.record();
         }

@@ -32,7 +32,7 @@ pub(super) fn request_key(
     let mut key = vec![b'r'];
     field(&mut key, &config_hash.to_le_bytes());
     field(&mut key, caller.unwrap_or_default());
-    if agents_keep_cookies() {
+    if agents_store_cookies() {
         field(&mut key, &agent.0.to_le_bytes());
         field(&mut key, &agent.1.to_le_bytes());
     }
@@ -45,9 +45,9 @@ pub(super) fn request_key(
     headers.sort_by_key(|(name, _)| name.as_str());
     for (name, value) in headers {
         field(&mut key, name.as_str().as_bytes());
-        field(&mut key, &without(value.as_bytes(), boundary));
+        field(&mut key, &remove_all(value.as_bytes(), boundary));
     }
-    field(&mut key, &without(body, boundary));
+    field(&mut key, &remove_all(body, boundary));
     key
 }
 
@@ -60,7 +60,7 @@ fn boundary_of(content_type: &[u8]) -> Option<&[u8]> {
     (!boundary.is_empty()).then_some(boundary)
 }
 
-fn without<'b>(bytes: &'b [u8], part: Option<&[u8]>) -> Cow<'b, [u8]> {
+fn remove_all<'b>(bytes: &'b [u8], part: Option<&[u8]>) -> Cow<'b, [u8]> {
     let Some(part) = part else { return bytes.into() };
     let (mut result, mut rest) = (Vec::new(), bytes);
     while let Some(at) = rest.windows(part.len()).position(|it| it == part) {
@@ -73,13 +73,13 @@ fn without<'b>(bytes: &'b [u8], part: Option<&[u8]>) -> Cow<'b, [u8]> {
 
 /// Returns `true` if ureq was built with its `cookies` feature. Only then does `Agent` have an
 /// inherent `cookie_jar_lock`, which takes precedence over the fallback trait method below.
-pub(super) fn agents_keep_cookies() -> bool {
-    static KEEP: LazyLock<bool> = LazyLock::new(|| {
+pub(super) fn agents_store_cookies() -> bool {
+    static STORES_COOKIES: LazyLock<bool> = LazyLock::new(|| {
         #[allow(unused_imports)]
         use WithoutCookies as _;
         size_of_val(&Agent::new_with_defaults().cookie_jar_lock()) > 0
     });
-    *KEEP
+    *STORES_COOKIES
 }
 
 #[allow(dead_code, reason = "unused where agents have the method")]

@@ -46,7 +46,7 @@
 //! If a request fails because `wait` has elapsed, the error is a
 //! [`Timeout`](crate::ErrorKind::Timeout) in [`ureq::Error::Other`].
 
-// Each module depends only on the modules that follow it in this order: `begin`, `live`,
+// Each module depends only on the modules that follow it in this order: `begin`, `incremental`,
 // `exchange`, `call`, `operation`, `retry`, `outcome`, `stream`, `parts`, then the remaining leaf
 // modules.
 
@@ -56,7 +56,7 @@ mod event;
 mod exchange;
 mod generations;
 mod identity;
-mod live;
+mod incremental;
 mod operation;
 mod options;
 mod outcome;
@@ -88,7 +88,7 @@ use crate::error::Error;
 use crate::table::Stats;
 use call::{Call, Client};
 use generations::WriteScope;
-use live::LiveBodies;
+use incremental::IncrementalBodies;
 
 /// A middleware that merges identical concurrent requests into one. Give a clone to each
 /// [`ureq::Agent`] that should share responses.
@@ -121,7 +121,7 @@ use live::LiveBodies;
 /// ```
 pub struct Coalesce {
     client: Arc<Client>,
-    live: Arc<LiveBodies>,
+    incremental: Arc<IncrementalBodies>,
     /// Identifies the agent. Each clone gets a new ID.
     agent: u64,
     /// Number of responses that have set cookies. After each such response, the agent may be signed
@@ -141,10 +141,10 @@ impl Coalesce {
         Builder::default()
     }
 
-    fn with_new_agent_id(client: Arc<Client>, live: Arc<LiveBodies>) -> Self {
+    fn with_new_agent_id(client: Arc<Client>, incremental: Arc<IncrementalBodies>) -> Self {
         static NEXT_AGENT: AtomicU64 = AtomicU64::new(0);
         let agent = NEXT_AGENT.fetch_add(1, Ordering::Relaxed);
-        Self { client, live, agent, cookies: AtomicU64::new(0) }
+        Self { client, incremental, agent, cookies: AtomicU64::new(0) }
     }
 
     /// Returns counts of the requests that were sent, are waiting or shared a response.
@@ -172,7 +172,7 @@ impl Builder {
 impl Clone for Coalesce {
     /// Returns a handle for another agent.
     fn clone(&self) -> Self {
-        Self::with_new_agent_id(Arc::clone(&self.client), Arc::clone(&self.live))
+        Self::with_new_agent_id(Arc::clone(&self.client), Arc::clone(&self.incremental))
     }
 }
 
@@ -192,7 +192,7 @@ impl Middleware for Coalesce {
         let overrides = request.extensions().get::<Wish>().cloned().unwrap_or_default();
         let mut options = self.client.config.options(&overrides)?;
         let (mut parts, body) = request.into_parts();
-        let agent = identity::agents_keep_cookies().then_some(self.agent);
+        let agent = identity::agents_store_cookies().then_some(self.agent);
         let scope = self.client.generations.scope(&parts, overrides.caller.as_deref(), agent);
         if !options.enabled {
             return self.send_uncoalesced(Request::from_parts(parts, body), next, scope);
@@ -222,11 +222,14 @@ impl Middleware for Coalesce {
         };
         let has_key = parts.headers.contains_key(policy::IDEMPOTENCY_KEY);
         let is_named = overrides.key.is_some() || has_key;
-        let written = (!reads).then(|| self.client.generations.hash(&key));
+        let write_hash = (!reads).then(|| self.client.generations.hash(&key));
         // A write with a custom key or an `Idempotency-Key` is identified by that key, so later
         // writes don't give it a new generation.
-        let generation =
-            if is_named && !reads { 0 } else { self.client.generations.generation(scope, written) };
+        let generation = if is_named && !reads {
+            0
+        } else {
+            self.client.generations.generation(scope, write_hash)
+        };
         let joins_in_flight = is_named || matches!(parts.method, Method::POST | Method::PATCH);
         if overrides.key.is_none() && (reads || !joins_in_flight) {
             key.extend_from_slice(&generation.to_le_bytes());
@@ -252,15 +255,15 @@ impl Middleware for Coalesce {
             start: Instant::now(),
         };
         let (settings, start) = (call.settings, call.start);
-        call.run(&self.live, || {
+        call.run(&self.incremental, || {
             settings.prepare(&mut parts, start.elapsed());
             if sent.is_empty() && identity::has_no_body(&parts.method) {
                 let request = Request::from_parts(parts, SendBody::none());
-                return self.send(request, next, scope, written);
+                return self.send(request, next, scope, write_hash);
             }
             let mut sent = &sent[..];
             let request = Request::from_parts(parts, ureq::AsSendBody::as_body(&mut sent));
-            self.send(request, next, scope, written)
+            self.send(request, next, scope, write_hash)
         })
     }
 }
@@ -276,9 +279,9 @@ impl Coalesce {
     ) -> Result<Response<Body>, ureq::Error> {
         static NEXT_WRITE: AtomicU64 = AtomicU64::new(0);
         let number = NEXT_WRITE.fetch_add(1, Ordering::Relaxed);
-        let written = !policy::is_safe(request.method());
-        let written = written.then(|| self.client.generations.hash(&number.to_le_bytes()));
-        self.send(request, next, scope, written)
+        let is_write = !policy::is_safe(request.method());
+        let write_hash = is_write.then(|| self.client.generations.hash(&number.to_le_bytes()));
+        self.send(request, next, scope, write_hash)
     }
 
     fn send(
@@ -286,9 +289,9 @@ impl Coalesce {
         request: Request<SendBody>,
         next: MiddlewareNext,
         scope: WriteScope,
-        written: Option<u64>,
+        write_hash: Option<u64>,
     ) -> Result<Response<Body>, ureq::Error> {
-        let _guard = self.client.generations.start_write(scope, written);
+        let _guard = self.client.generations.start_write(scope, write_hash);
         let uri = request.uri().clone();
         let result = next.handle(request);
         // ureq also stores cookies set by redirects but exposes only the final response, so assume
@@ -296,7 +299,7 @@ impl Coalesce {
         // extensions, and therefore no final URI to compare.
         let may_set = |response: &Response<Body>| {
             response.headers().contains_key(SET_COOKIE)
-                || identity::agents_keep_cookies()
+                || identity::agents_store_cookies()
                     && !response.extensions().is_empty()
                     && *response.get_uri() != uri
         };

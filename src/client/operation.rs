@@ -143,7 +143,7 @@ impl Operation {
         let deadline = clock::instant_after(self.within);
         let parts = parts_of(request);
         let settings = settings::of_agent(agent, &parts);
-        let is_single = self.at_most_once && !policy::is_safe(&parts.method);
+        let sends_at_most_once = self.at_most_once && !policy::is_safe(&parts.method);
         let mut attempt = 1;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
@@ -158,15 +158,14 @@ impl Operation {
                 }
                 ReceivedResponse::Failed(_, error) => Err(error),
                 ReceivedResponse::TooLong(response) => Ok(response),
-                ReceivedResponse::Live(head, reader) | ReceivedResponse::Stream(head, reader) => {
-                    Ok(head.respond(reader))
-                }
+                ReceivedResponse::Incremental(head, reader)
+                | ReceivedResponse::Stream(head, reader) => Ok(head.respond(reader)),
             };
             let retry_after = match &result {
-                Err(error) if is_single && !retry::is_unsent(error) => {
+                Err(error) if sends_at_most_once && !retry::is_unsent(error) => {
                     return Err(self.unknown(error));
                 }
-                Ok(response) if !is_single && is_retryable(response) => {
+                Ok(response) if !sends_at_most_once && is_retryable(response) => {
                     retry::retry_after(response.headers()).unwrap_or_default()
                 }
                 Err(error) if retry::is_retryable(error) => Duration::ZERO,

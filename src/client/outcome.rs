@@ -41,7 +41,7 @@ pub(super) enum ReceivedResponse {
     /// Too large to share. The leader gets the bytes already read, followed by the rest.
     TooLong(Response<Body>),
     /// The leader reads the body incrementally, and followers wait for all of it.
-    Live(ResponseHead, BodyReader<'static>),
+    Incremental(ResponseHead, BodyReader<'static>),
     /// The leader and its followers all read the body incrementally.
     Stream(ResponseHead, BodyReader<'static>),
 }
@@ -89,7 +89,8 @@ pub(super) fn receive(
     let head = ResponseHead::of(parts, &body);
     let mut reader = body.into_reader();
     if is_stream || !should_buffer {
-        let variant = if is_stream { ReceivedResponse::Stream } else { ReceivedResponse::Live };
+        let variant =
+            if is_stream { ReceivedResponse::Stream } else { ReceivedResponse::Incremental };
         return variant(head, reader);
     }
     let mut body = Vec::new();

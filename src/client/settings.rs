@@ -48,7 +48,7 @@ impl From<&Config> for CallSettings {
 }
 
 thread_local! {
-    static SEEN: Cell<Option<CallSettings>> = const { Cell::new(None) };
+    static RECORDED_SETTINGS: Cell<Option<CallSettings>> = const { Cell::new(None) };
 }
 
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Resolver for SettingsProbe {
         config: &Config,
         _: NextTimeout,
     ) -> Result<ResolvedSocketAddrs, ureq::Error> {
-        SEEN.set(Some(config.into()));
+        RECORDED_SETTINGS.set(Some(config.into()));
         Err(ureq::Error::HostNotFound)
     }
 }
@@ -79,7 +79,7 @@ pub(super) fn of_agent(agent: &Agent, parts: &Parts) -> CallSettings {
 fn read(request: Option<ConfigBuilder<HttpCrateScope<()>>>) -> CallSettings {
     static PROBE: LazyLock<Agent> =
         LazyLock::new(|| Agent::with_parts(Config::default(), (), SettingsProbe));
-    SEEN.set(None);
+    RECORDED_SETTINGS.set(None);
     if let Some(request) = request {
         let _ = PROBE.run(request.proxy(None).build());
     }
@@ -91,7 +91,7 @@ fn read(request: Option<ConfigBuilder<HttpCrateScope<()>>>) -> CallSettings {
         recv_response: None,
         config_hash: 0,
     };
-    SEEN.take().unwrap_or(expired)
+    RECORDED_SETTINGS.take().unwrap_or(expired)
 }
 
 fn with_extensions_of(parts: &Parts) -> Request<()> {

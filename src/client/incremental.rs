@@ -21,9 +21,9 @@ use crate::platform::sync::{Condvar, Mutex, MutexGuard};
 
 /// The responses being read incrementally, by the hash of the request key.
 #[derive(Default)]
-pub(super) struct LiveBodies(Mutex<HashMap<u64, Weak<LiveBody>>>);
+pub(super) struct IncrementalBodies(Mutex<HashMap<u64, Weak<IncrementalBody>>>);
 
-impl LiveBodies {
+impl IncrementalBodies {
     /// Registers the response and returns it to the leader.
     pub fn respond(
         &self,
@@ -40,7 +40,8 @@ impl LiveBodies {
             end: None,
             is_reading_ahead: false,
         };
-        let body = Arc::new(LiveBody { state: Mutex::new(state), progress: Condvar::default() });
+        let body =
+            Arc::new(IncrementalBody { state: Mutex::new(state), progress: Condvar::default() });
         let mut bodies = self.0.lock();
         bodies.retain(|_, body| body.strong_count() > 0);
         bodies.insert(hash, Arc::downgrade(&body));
@@ -57,7 +58,7 @@ impl LiveBodies {
     }
 }
 
-struct LiveBody {
+struct IncrementalBody {
     state: Mutex<State>,
     progress: Condvar,
 }
@@ -76,7 +77,7 @@ struct State {
     is_reading_ahead: bool,
 }
 
-impl LiveBody {
+impl IncrementalBody {
     fn read_ahead(self: &Arc<Self>) -> bool {
         let mut state = self.state.lock();
         let Some((exchange, _)) = &state.exchange else { return false };
@@ -138,7 +139,7 @@ impl LiveBody {
 }
 
 /// The leader's body reader.
-struct LeaderReader(Arc<LiveBody>);
+struct LeaderReader(Arc<IncrementalBody>);
 
 impl Read for LeaderReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
