@@ -15,6 +15,7 @@ from fractions import Fraction
 from pathlib import Path
 from subprocess import CompletedProcess
 from typing import NamedTuple, NoReturn
+from unittest import mock
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -76,8 +77,11 @@ class Refusing:
     loads = dumps
 
 
+SOURCE = {"result": "old"}
+
+
 def load(day: date, region: str = "eu") -> str:
-    return "old"
+    return SOURCE["result"]
 
 
 def decorated(table: Table) -> list:
@@ -172,6 +176,15 @@ class Checks:
         before = table.stats().leads
         self.assertEqual([function(date(2020, 2, 29)) for function in decorated(table)], ["old", "old"])
         self.assertEqual(table.stats().leads, before)
+
+    def test_renew_replaces_a_stored_result(self) -> None:
+        with closing(self.kind()) as store, mock.patch.dict(SOURCE, result="new"):
+            store.load("5f91736/tables")
+            with Table(store.url, scope="keys", store_timeout=120) as table:
+                function, day = decorated(table)[0], date(2020, 2, 29)
+                self.assertEqual([function(day), function.renew(day)], ["old", "new"])
+                SOURCE["result"] = "computed again"
+                self.assertEqual(function(day), "new")
 
     def test_results_expire_as_requested(self) -> None:
         table = self.table("expiry")
