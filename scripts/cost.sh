@@ -1,22 +1,22 @@
 #!/usr/bin/env bash
-# What calls cost, in instructions and allocations, against tests/cost/bounds.txt: cost.sh
-# The library is optimized as it is shipped. It has tables over a store, which each call of C has to tell from those in
-# memory, but of the stores only the one in memory.
+# Checks the instructions and allocations of each workload against tests/cost/bounds.txt: cost.sh [--record]
+# The library is optimized like a release. It includes store-backed tables, because each C call has to distinguish them
+# from in-memory tables, but its only store is MemoryStore.
 # The workloads named cpp_* go through the C++ header, and use the shared library with FEATURES=core.
-# With --record, the bounds are written anew: 3 % above the instructions measured, and the very allocations.
+# --record rewrites the bounds, to 3% above the measured instructions and to exactly the measured allocations.
 #
-# Instructions are callgrind's, of the calling thread: what 2 N rounds have more than N, divided by N, so that
-# start-up drops out. They repeat from run to run where compiler and C library are the same; times never do. What the
-# kernel does isn't in them, and a look at the clock is a system call here, where it usually is none.
+# Callgrind counts the calling thread's instructions for N and for 2N rounds. The difference, divided by N, excludes
+# startup. Unlike times, these counts are reproducible with the same compiler and C library. They don't include the
+# kernel's work, and reading the clock is a system call under callgrind, although it normally isn't.
 set -euo pipefail
 shopt -s inherit_errexit
 cd "$(dirname "$0")/.."
 
 bounds=tests/cost/bounds.txt
-rounds=10000 # as in tests/cost/meter.rs
-slack=3      # per cent
+rounds=10000 # This must match tests/cost/meter.rs.
+slack=3      # percent
 
-unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS # they would change what is counted
+unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS RUSTC_WORKSPACE_WRAPPER # These would change the generated code.
 program=$(cargo test --locked --release --package onceflight-instrumented --test cost --no-run --message-format=json |
     sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
 toolchain="$(rustc --version | cut -d' ' -f1,2), g++ $(g++ -dumpversion), $(uname -m), $(getconf GNU_LIBC_VERSION || echo 'another C library')"
@@ -34,18 +34,18 @@ g++ -std=c++17 -O2 -Wall -Wextra -Werror -pthread -Iinclude tests/cost/cpp.cpp "
 workloads() { "$program" workloads && "$work/cpp" workloads; }
 program_of() { if [[ $1 == cpp_* ]]; then echo "$work/cpp"; else echo "$program"; fi; }
 
-# One core and no environment, whatever the machine: the environment decides where the stack begins.
+# The workloads run on one core and with an empty environment, whose size would otherwise shift the stack's alignment.
 core=$(taskset -cp $$ | sed 's/.*: \([0-9]*\).*/\1/')
 bare=(env -i PATH="$PATH" taskset -c "$core")
 
-# total WORKLOAD ROUNDS: all instructions of the main thread.
+# total WORKLOAD ROUNDS prints the instructions of the main thread.
 total() {
     "${bare[@]}" valgrind --tool=callgrind --separate-threads=yes --callgrind-out-file="$work/callgrind" \
         "$(program_of "$1")" measure "$1" "$2" >"$work/log" 2>&1 || { cat "$work/log" >&2 && return 1; }
     sed -n 's/^summary: *//p' "$work/callgrind-01"
 }
 
-# instructions WORKLOAD: those of an iteration, rounded up.
+# instructions WORKLOAD prints the instructions per iteration, rounded up.
 instructions() {
     local once twice
     # A workload named background_* runs one iteration per 100 rounds, and only the library's threads are counted.
@@ -61,22 +61,22 @@ instructions() {
     echo $(((twice - once + rounds - 1) / rounds))
 }
 
-# allocations WORKLOAD: those of an iteration.
+# allocations WORKLOAD prints the allocations per iteration.
 allocations() {
     local count
     count=$("$(program_of "$1")" measure "$1" $rounds)
     awk "BEGIN { print $count / $rounds }"
 }
 
-# A counter that counts nothing would find everything cheap.
+# A workload with a known cost shows that the counters work. Broken counters would pass every bound.
 planted=$(instructions planted)
 if ((planted <= 100 || $("$program" measure planted $rounds) != rounds)); then
-    echo "the planted cost was not counted: this check checks nothing"
+    echo "the counters are broken: they missed the cost of the planted workload"
     exit 1
 fi
 
 if [[ ${1:-} == --record ]]; then
-    echo "# The most that an iteration of each workload may cost: instructions, allocations.
+    echo "# The maximum instructions and allocations per iteration of each workload.
 # Written by scripts/cost.sh --record; the workloads are in tests/cost.
 # Recorded with $toolchain." >"$work/bounds"
     while read -r name _; do
@@ -86,7 +86,7 @@ if [[ ${1:-} == --record ]]; then
     cp "$work/bounds" "$bounds"
 fi
 
-grep -qF "$toolchain" "$bounds" || echo "These bounds are of other tools than $toolchain: some difference may be theirs."
+grep -qF "$toolchain" "$bounds" || echo "The bounds were not recorded with $toolchain, which may explain a difference."
 failed=0
 "$program" || failed=1 # The Rust program checks its own allocations.
 while read -r name _; do
@@ -99,7 +99,7 @@ while read -r name goal; do
     measured=$(instructions "$name")
     bound=$(awk -v name="$name" '$1 == name { print $2 }' "$bounds")
     verdict=
-    ((measured <= ${bound:-0})) || failed=1 verdict='  TOO MUCH'
+    ((measured <= ${bound:-0})) || failed=1 verdict='  OVER THE BOUND'
     printf '%-20s %12s %8s %8s%s\n' "$name" "$measured" "$bound" "$goal" "$verdict"
 done < <(workloads)
 exit $failed

@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# Installs what is missing on a Debian machine, for the tests or for another suite: setup.sh [SUITE].
-# Rust itself it only asks for: how you install that is yours to choose. With rustup it adds what the suite needs.
+# Installs the packages that a suite needs on Debian: setup.sh [SUITE].
+# Rust must already be installed. The script uses rustup to add missing components and toolchains.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 suite=${1:-test}
 
-# need PACKAGE COMMAND...: the package is wanted if the command fails.
+# need PACKAGE COMMAND... marks the package as missing if the command fails.
 missing=()
 need() {
     "${@:2}" >/dev/null 2>&1 || missing+=("$1")
 }
-# programs NAME...: of packages that have their names, or NAME=PACKAGE.
+# programs NAME[=PACKAGE]... marks the package of each missing program. The package defaults to the program's name.
 programs() {
     local program
     for program; do need "${program#*=}" command -v "${program%=*}"; done
@@ -28,11 +28,11 @@ else
     need postgresql sh -c 'command -v initdb || ls /usr/lib/postgresql/*/bin/initdb'
     need pgbouncer test -x /usr/sbin/pgbouncer
     need libmariadb-dev pkg-config --exists libmariadb
-    need mariadb-server-core test -x /usr/sbin/mariadbd # the whole package brings a service
+    need mariadb-server-core test -x /usr/sbin/mariadbd # mariadb-server would also install a service.
     [[ $suite == test ]] || programs valgrind llvm-symbolizer=llvm
 fi
 if [[ $suite == nightly ]]; then
-    # A browser, the languages of examples/, and other platforms.
+    # These are a browser, the languages in examples/, and the tools for other platforms.
     programs chromium node=nodejs npm go=golang-go ruby javac=default-jdk-headless php=php-cli mcs=mono-mcs mono=mono-runtime luajit \
         musl-gcc=musl-tools aarch64-linux-gnu-g++=g++-aarch64-linux-gnu qemu-aarch64=qemu-user qemu-aarch64-static=qemu-user-static \
         debootstrap dpkg-architecture=dpkg-dev ip=iproute2 systemd-analyze=systemd cron
@@ -43,7 +43,7 @@ fi
 
 as_root() { if ((EUID == 0)); then "$@"; else sudo "$@"; fi; }
 
-# install_packages PACKAGE...: no server among them is started, now or with the machine. The tests have their own.
+# install_packages PACKAGE... neither starts nor enables any service, because the tests run their own servers.
 install_packages() (
     ours=(/etc/postgresql-common/createcluster.d/onceflight.conf)
     trap 'as_root rm -f "${ours[@]}"' EXIT
@@ -62,12 +62,12 @@ install_packages() (
 
 if ((${#missing[@]})); then
     echo "installing: ${missing[*]}"
-    command -v apt-get >/dev/null || { echo "setup: no apt-get here; install the like of these yourself" >&2 && exit 1; }
+    command -v apt-get >/dev/null || { echo "setup: apt-get was not found; install the equivalent packages yourself" >&2 && exit 1; }
     install_packages "${missing[@]}"
 fi
 
-# Cargo itself says if it is too old.
-command -v cargo >/dev/null || { echo "setup: cargo isn't here: install Rust (https://rustup.rs)" >&2 && exit 1; }
+# The version isn't checked here, because Cargo reports a toolchain that is too old.
+command -v cargo >/dev/null || { echo "setup: cargo was not found; install Rust (https://rustup.rs)" >&2 && exit 1; }
 [[ $suite != docs ]] || exit 0
 cargo fmt --version >/dev/null 2>&1 || rustup component add rustfmt
 cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
@@ -86,5 +86,5 @@ if [[ $suite == nightly ]] && ! command -v cargo-deny >/dev/null; then
     fi
 fi
 
-# `make test` does this beside its build.
+# `make test` installs the Python tools concurrently with its build.
 [[ $suite == @(test|sanitize) ]] || scripts/tools.sh ffi-tests/python/packages-nightly.txt

@@ -1,19 +1,19 @@
 # shellcheck shell=bash
-# Breaks src/http in one place at a time, and demands that a case of the conformance suite fails for it.
+# Mutation tests for src/http. Each mutation must make the named case of the conformance suite fail.
 #
-# | mutation | the guarantee that is taken out |
+# | mutation | the guarantee that it removes |
 # |-|-|
-# | key-* | a key that can't be used is refused |
-# | scope-* | another caller, method, path or host has other keys, and earlier names are found |
-# | payload-* | the same key for something else is refused |
-# | status-* | what a response says of the key |
-# | kept-* | a response comes back as it was, and nothing of the moment with it |
-# | shared-* | a failure is told to those who wait |
-# | told-* | a refusal says what it has to |
-# | left-* | what an execution leaves is there for the next one |
-# | disabled-* | keys that are disabled count for nothing, and that is said |
+# | key-* | an invalid key is rejected |
+# | scope-* | keys are separate per caller, method, path and host, and legacy records are found |
+# | payload-* | a key that is reused with another payload is rejected |
+# | status-* | the response's status decides whether the key is released |
+# | kept-* | a response is replayed unchanged, except for its transient headers |
+# | shared-* | waiting requests receive the leader's failure |
+# | told-* | a rejection has the required status, headers and body |
+# | left-* | the next attempt receives the checkpoint |
+# | disabled-* | a key is ignored where keys are disabled, and the response says so |
 
-# broken NAME CASE FILE PERL: with FILE of src/http changed by PERL, CASE must fail.
+# broken NAME CASE FILE PERL: CASE must fail after the PERL substitution is applied to src/http/FILE.
 broken() { mutation "$1" http_target "$2" "src/http/$3" "$4"; }
 
 broken key-doubled test_05 request/key.rs 's/if values\.next\(\)\.is_some\(\)/if false/'

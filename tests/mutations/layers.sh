@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# Breaks the layers of tower in one place at a time, and demands that a test fails for it.
+# Mutation tests for the tower layers. Each mutation must make the named test fail.
 
-# broken NAME TEST FILE PERL: with FILE of src/layers changed by PERL, TEST must fail.
+# broken NAME TEST FILE PERL: TEST must fail after the PERL substitution is applied to src/layers/FILE.
 broken() { mutation "$1" layers "$2" "src/layers/$3" "$4"; }
 
 mutation once-said layers unknown_outcome::inner_service_reports_whether_a_request_was_executed src/http/outcome/settlement.rs \

@@ -1,10 +1,10 @@
 # shellcheck shell=bash
-# Breaks the table in one place at a time: a model must fail. (The state machine has unit tests, and mutations in units.sh.)
+# Mutation tests for the table's concurrency. Each must make the named model fail. units.sh covers the state machine.
 
-# broken NAME MODEL FILE PERL [FILE PERL]: with each FILE changed by its PERL, MODEL must fail.
+# broken NAME MODEL FILE PERL [FILE PERL]: MODEL must fail after each PERL substitution is applied to its FILE.
 broken() { mutation "$1" schedules "${@:2}"; }
 
-# What is left to do once the shard is unlocked.
+# Work that is deferred until the shard is unlocked.
 broken followers-not-woken settle::completion_is_shared src/table/table.rs \
     's/waiters\.wake_all\(\);//'
 broken offer-not-told notify::wrong_follower_is_woken src/table/table.rs \
@@ -54,7 +54,7 @@ broken work-ends-with-any-caller work::polling_caller_is_dropped src/table/work.
 broken error-not-shared work::work_fails_while_others_poll src/table/run_async.rs \
     's/follower\.waiter\.accept_errors::<E>\(\);//'
 
-# Forgotten, and closed.
+# `forget` and `close`.
 broken forgotten-flight-visible forget::forgotten_flight_completes_uncached src/table/entry.rs \
     's/!self\.flight\.is_forgotten\(\)/true/'
 broken retained-after-close close::close_wakes_followers_and_leads_still_settle src/table/settle.rs \
@@ -79,7 +79,7 @@ broken room-held-while-destructors-run window::destructor_of_evicted_value_needs
     's/reservation\.settle\(keeps\);/if keeps {\n reservation.settle(true);\n }/' src/table/maintenance.rs \
     's/self\.settle\(false\);/self.evicted.clear();\n self.settle(false);/'
 
-# The window. `before` decides about every replay.
+# Cached results.
 broken replayed-at-its-end window::expired_response_is_never_replayed src/platform/clock.rs \
     's/(fn before\b.*?)now\(\) < deadline/$1now() <= deadline/s'
 broken next-sweep-not-scheduled window::slow_sweep_schedules_the_next src/table/window.rs \

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# Breaks the shared library in one place at a time and demands that a Python test fails for it.
+# Mutation tests for the shared library. Each mutation must make the named Python test fail.
 
-# mutation NAME PACKAGE TEST FILE PERL: with FILE changed by PERL, TEST must fail on that PACKAGE's library.
+# mutation NAME PACKAGE TEST FILE PERL: TEST must fail on PACKAGE's library after PERL is applied to FILE.
 locks=src/ffi/file_locks.rs tests=test_sqlite_file_locks.py::TwoCopies
 
 mutation two-sqlites-are-one-owner onceflight-c $tests::test_nothing_is_done_twice_while_sqlite3_opens_and_closes_the_file $locks \

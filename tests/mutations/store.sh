@@ -1,17 +1,17 @@
 # shellcheck shell=bash
-# Breaks a store, or the table over it, in one place at a time and demands that a test fails for it.
+# Mutation tests for the stores and the store-backed table. Each mutation must make the named test fail.
 
-# broken NAME TARGET TEST FILE PERL [FILE PERL]...: with each FILE changed by its PERL, TEST of that TARGET must fail.
+# broken NAME TARGET TEST FILE PERL [FILE PERL]...: TEST of TARGET must fail after each PERL is applied to its FILE.
 broken() { mutation "$@"; }
 
-# rule NAME TEST: the same in several stores, of which each has an
-# at STORE FILE PERL [FILE PERL]...: with each FILE of src/store/STORE changed by its PERL, TEST must fail there.
+# rule NAME TEST begins a group of mutations that remove one guarantee from several stores. In TEST, % is the store.
+# at STORE FILE PERL [FILE PERL]... adds the group's mutation for one store. Each FILE is relative to src/store/STORE.
 rule() { rule=$1 test=$2; }
 at() {
     local store=$1 patches=() file
     for ((n = 2; n < $#; n += 2)); do
         file=src/store/$store/${!n}
-        patches+=("${file/$store\/..\//}" "${@:n+1:1}") # ../rules.rs is what stores have in common
+        patches+=("${file/$store\/..\//}" "${@:n+1:1}") # A path such as ../rules.rs names code that the stores share.
     done
     mutation "$rule-$store" store "${test/\%/$store}" "${patches[@]}"
 }
@@ -197,7 +197,7 @@ broken told-after-questions idempotency store_failures::async_follower_gets_its_
 broken waits-in-groups layers asynchronous::hung_store_fails_all_queued_callers_together src/idempotency/claim/pending.rs \
     's/if clock::passed\(late_from\)/if false/'
 
-# The first purge would wake the same thread.
+# The mutation also removes the first purge, which would wake the same thread.
 broken slept-heartbeat-late crash suspend::sqlite::lease_is_renewed_promptly_after_resume src/idempotency/pool.rs 's/at\.min\(slice\)/at/' \
     src/idempotency/leases/housekeeper.rs 's/FIRST_PURGE_DELAY: Duration = Duration::from_secs\(5\)/FIRST_PURGE_DELAY: Duration = Duration::from_secs(5000)/'
 broken slept-response-replayed crash suspend::sqlite::responses_expire_during_suspension src/platform/clock.rs 's/now\(\)\.saturating_sub\(awake\)/0/'

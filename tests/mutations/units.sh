@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# Breaks the table in one place at a time: a unit test of the crate must fail.
+# Mutation tests for the crate's unit tests. Each mutation must make the named test fail.
 
-# broken NAME TEST FILE PERL [FILE PERL]...: with each FILE changed by its PERL, TEST must fail.
+# broken NAME TEST FILE PERL [FILE PERL]...: TEST must fail after each PERL substitution is applied to its FILE.
 broken() { mutation "$1" onceflight "${@:2}"; }
 
 # The state machine.
@@ -30,7 +30,7 @@ broken held-flight-makes-room table::flight::tests::on_lease_expired_hold src/ta
 broken offer-to-a-sleeper-ends table::flight::tests::offer_to_blocking_follower_never_expires src/table/flight.rs \
     's/if queue\.blocks\(to\)/if false/'
 
-# Alarms.
+# Timers.
 broken promoted-lease-not-watched table::table::tests::lease_timer_is_set_for_each_leader_with_followers src/table/table.rs \
     's/let waited_for = !over && /let waited_for = !over \&\& flight.attempt() == 1 \&\& /'
 
@@ -38,7 +38,7 @@ broken promoted-lease-not-watched table::table::tests::lease_timer_is_set_for_ea
 broken parked-among-the-parents-threads platform::sync::tests::contended_lock_works_after_fork src/platform/sync.rs \
     's/if fork::generation\(\) == 0 \{ self\.0\.lock\(\)/if true { self.0.lock()/'
 
-# Numbers.
+# Lead IDs and fences.
 broken fence-of-the-leads-number table::settle::tests::fences_increase_when_lead_ids_wrap src/table/settle.rs \
     's/LAST\.fetch_add\(1, Ordering::Relaxed\) \+ 1/lead.get()/'
 broken fence-with-the-keys-hash table::settle::tests::keys_have_consecutive_fences src/table/settle.rs \
@@ -46,11 +46,11 @@ broken fence-with-the-keys-hash table::settle::tests::keys_have_consecutive_fenc
 broken thread-numbers-begin-anew platform::thread::tests::exhausted_serials_do_not_wrap src/platform/thread.rs \
     's/number\.checked_add\(1\)/Some(number.wrapping_add(1))/'
 
-# What a write changes.
+# Invalidation by writes.
 broken shared-own layers::coalesce::invalidation::tests::write_invalidates_its_path_parents_and_caller \
     src/layers/coalesce/invalidation.rs 's/credentials\.chain\(.*?cookies\)\)/credentials/'
 
-# What a request's body means.
+# Payload fingerprints.
 broken same-token-counts http::payload::tests::forms_are_compared_by_fields src/http/payload/ignored_fields.rs 's/    "_token",/    "_tokens",/'
 broken same-file-without-type http::payload::tests::uploads_are_compared_by_parts src/http/payload/form.rs \
     's/in &headers \{/in \&headers[..1] {/'
