@@ -46,16 +46,16 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns the latest last-use time that counts as expired at `now`, or `None` if no session
-    /// can have expired yet.
+    /// Returns the expiry cutoff at `now`: a session has expired if it was last used at or before
+    /// the cutoff. Returns `None` if no session can have expired yet.
     #[inline]
-    pub fn expired_until(&self, now: u64) -> Option<u64> {
+    pub fn expiry_cutoff(&self, now: u64) -> Option<u64> {
         // The clamp ensures that a timeout of `u64::MAX` never elapses.
         now.min(u64::MAX - 1).checked_sub(self.timeout)
     }
 
-    /// Returns the remaining capacity of a table that holds `bytes`. It is unlimited unless
-    /// `refuse_when_full` is set, because the table can evict sessions.
+    /// Returns the remaining capacity of a table that holds `bytes`. Without `refuse_when_full`,
+    /// the capacity is unlimited, because the table can evict sessions to make room.
     #[inline]
     pub fn remaining_capacity(&self, bytes: u64) -> u64 {
         if self.refuse_when_full { self.max_bytes.saturating_sub(bytes) } else { u64::MAX }
@@ -130,8 +130,8 @@ impl Builder {
         Self(Limits { max_session_bytes: max as u64, ..self.0 })
     }
 
-    /// Sets the maximum total size of all cached responses, in bytes. When it is exceeded, the
-    /// least recently used sessions are evicted. Defaults to 256 MiB.
+    /// Sets the maximum total size of all cached responses, in bytes. When the responses exceed
+    /// this size, the least recently used sessions are evicted. Defaults to 256 MiB.
     #[must_use]
     pub fn max_bytes(self, max: usize) -> Self {
         Self(Limits { max_bytes: max as u64, ..self.0 })
@@ -184,7 +184,7 @@ impl SessionTable {
     /// the table would have to evict sessions although it [rejects new clients when
     /// full](Builder::refuse_when_full). The limits are unchanged.
     pub fn set_limits(&mut self, limits: Builder) -> Result<(), Error> {
-        self.check_closed()?;
+        self.check_no_open_request()?;
         let limits = limits.0;
         limits.check()?;
         if limits == self.limits {
@@ -209,13 +209,13 @@ impl SessionTable {
     /// from a backup.
     ///
     /// A table whose log may have been started by a release without this method uses plain counters
-    /// until it is upgraded. Apply this as a log entry once all replicas run this version, because
+    /// until it is upgraded. Apply this as a log entry after all replicas run this version, because
     /// older versions cannot read snapshots of the table afterwards.
     ///
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid): a request is still in progress.
     pub fn upgrade(&mut self) -> Result<(), Error> {
-        self.check_closed()?;
+        self.check_no_open_request()?;
         self.incarnations.upgrade();
         Ok(())
     }

@@ -1,5 +1,8 @@
 //! One client's session: its window of sequence numbers and the replies cached for them.
 //!
+//! The window starts at the *floor*, which is the lowest unacknowledged sequence number. A
+//! *tombstone* records that a request was executed although its response was not cached.
+//!
 //! | Sequence number | Meaning | Result of `begin` |
 //! |-|-|-|
 //! | below the floor | acknowledged; the reply was discarded | `SeqStale` |
@@ -23,8 +26,9 @@ use super::ring::Ring;
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
 
-/// Number of low bits of an incarnation that hold its tag. Clients may store incarnations in JSON,
-/// where integers are exact up to 53 bits. The remaining 29 bits allow 500 million registrations.
+/// Number of low bits of an incarnation that hold its tag, which is a hash of the registration.
+/// Clients may store incarnations in JSON, where integers are exact up to 53 bits. That leaves 29
+/// bits for the registration count, enough for 500 million registrations.
 pub(super) const TAG_BITS: u32 = 24;
 
 #[derive(Clone, Debug)]
@@ -38,7 +42,8 @@ pub(super) struct Session {
     pub incarnation: u64,
     /// Log time of the last use, in milliseconds.
     pub last_used: u64,
-    /// The value of the table's use counter at the last use. Sorting by it gives the LRU order.
+    /// The value of the table's use counter at the last use. Sorting sessions by this value gives
+    /// the LRU order.
     pub stamp: u64,
     /// The lowest unacknowledged sequence number.
     floor: u64,
@@ -94,7 +99,8 @@ impl Session {
         Ok(if offset < self.ring.len() { self.ring.get(seq) } else { None })
     }
 
-    /// Looks up a reply beyond the window, which may exist if `set_limits` has shrunk the window.
+    /// Looks up a reply beyond the window. Such a reply may exist if `set_limits` has shrunk the
+    /// window.
     #[cold]
     #[inline(never)]
     fn lookup_beyond_window(&self, seq: u64) -> Result<Option<&SessionReply>, Error> {

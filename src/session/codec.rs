@@ -14,14 +14,14 @@
 //! | 56 | 8 | log time, in milliseconds |
 //! | 64 | 8 | registration counter |
 //! | 72 | 4 | flags (version 2 only) |
-//! | 76 | 8 | last registration whose untagged count is still accepted (only with flag bit 3) |
+//! | 76 | 8 | highest count still accepted as an untagged incarnation (only with flag bit 3) |
 //!
 //! | Flag bit | Meaning |
 //! |-|-|
 //! | 0 | a full table rejects new clients |
 //! | 1 | the limits have changed, so older replies may exceed them |
 //! | 2 | the table has not seen a request yet |
-//! | 3 | incarnations are tagged |
+//! | 3 | incarnations are tagged; see `incarnation.rs` |
 //!
 //! A session:
 //!
@@ -32,7 +32,7 @@
 //! | 1, n | nonce: length, bytes (only if the client registered) |
 //! | 8 | registration count |
 //! | 8 | log time of the last use, in milliseconds |
-//! | 8 | floor |
+//! | 8 | floor: the lowest unacknowledged sequence number |
 //! | 1 | number of replies |
 //! | … | replies, in order of sequence number |
 //!
@@ -63,8 +63,8 @@ use crate::fingerprint::Fingerprint;
 
 const MAGIC: &[u8; 8] = b"1flight\n";
 const VERSION: u32 = 1;
-/// Used only for tables that set a flag. Version 1 readers reject it, which is intended, because
-/// they could not apply such a table's log correctly.
+/// The version of a table that sets a flag. Readers of version 1 reject this version. That is
+/// intended, because they could not apply such a table's log correctly.
 const VERSION_WITH_FLAGS: u32 = 2;
 
 const REFUSE_WHEN_FULL: u32 = 1;
@@ -72,8 +72,8 @@ const LIMITS_CHANGED: u32 = 2;
 const NEW: u32 = 4;
 const TAGGED: u32 = 8;
 
-/// Exclusive upper bound on decoded counters. A counter that starts below it cannot overflow in
-/// practice.
+/// Exclusive upper bound on decoded counters. A counter that starts below this bound cannot
+/// overflow in practice.
 pub(super) const MAX_COUNTER: u64 = 1 << 63;
 
 const DIGEST: u8 = 1;

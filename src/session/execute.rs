@@ -4,7 +4,7 @@ use super::errors::request_not_begun;
 use super::lru::ClientSlot;
 use super::open_request::{OpenRequest, RequestLookup, VacantReply};
 use super::reply::SessionReply;
-use super::{SEQUENTIAL, SessionRequest, SessionTable, begins_session};
+use super::{SEQUENTIAL, SessionRequest, SessionTable, creates_session};
 use crate::error::{Error, ErrorKind};
 use crate::response::Response;
 
@@ -85,7 +85,7 @@ impl SessionTable {
         request: &SessionRequest<'_>,
         now_ms: u64,
     ) -> Result<SessionBegin, Error> {
-        Ok(match self.enter(request, now_ms)? {
+        Ok(match self.look_up_request(request, now_ms)? {
             RequestLookup::Lead(mut vacant) => {
                 vacant.open(request);
                 SessionBegin::Lead
@@ -97,12 +97,12 @@ impl SessionTable {
     /// The common part of `begin` and `apply`. For a new request, the result borrows the session so
     /// that `apply` can record the response without a second lookup.
     #[inline(always)]
-    fn enter(
+    fn look_up_request(
         &mut self,
         request: &SessionRequest<'_>,
         now_ms: u64,
     ) -> Result<RequestLookup<'_>, Error> {
-        self.check_closed()?;
+        self.check_no_open_request()?;
         request.check()?;
         self.advance(now_ms);
         let slot = self.find_or_admit(request)?;
@@ -113,7 +113,7 @@ impl SessionTable {
         let ack = match request.ack {
             ack if request.incarnation == SEQUENTIAL => {
                 if let Some(changes) = &mut self.changes {
-                    changes.changed(slot);
+                    changes.mark_changed(slot);
                 }
                 if let Some(reply) = session.sequential_reply(seq, request.digest.as_ref())? {
                     return reply.response().map(RequestLookup::Replayed);
@@ -124,7 +124,7 @@ impl SessionTable {
             ack => ack,
         };
         if let Some(changes) = &mut self.changes {
-            changes.changed(slot);
+            changes.mark_changed(slot);
             changes.floor_raised |= ack > session.floor();
         }
         let (freed, spare) = session.raise_floor(ack);
@@ -140,10 +140,10 @@ impl SessionTable {
     fn find_or_admit(&mut self, request: &SessionRequest<'_>) -> Result<ClientSlot, Error> {
         let SessionRequest { client, incarnation, seq, .. } = *request;
         match self.find_live(client) {
-            Some(slot) => self.check(slot, incarnation).map(|()| slot),
-            None if begins_session(incarnation, seq) => {
+            Some(slot) => self.accept_incarnation(slot, incarnation).map(|()| slot),
+            None if creates_session(incarnation, seq) => {
                 let (slot, _) = self.admit(client, None)?;
-                self.check(slot, incarnation).map(|()| slot)
+                self.accept_incarnation(slot, incarnation).map(|()| slot)
             }
             None => Err(ErrorKind::Expired.into()),
         }
@@ -166,7 +166,7 @@ impl SessionTable {
         status: i32,
         data: &[u8],
     ) -> Result<Response, Error> {
-        let OpenRequest { slot, seq, digest, spare, .. } = self.close(request)?;
+        let OpenRequest { slot, seq, digest, spare, .. } = self.take_open_request(request)?;
         let (limits, session) = (&self.limits, self.lru.get_mut(slot));
         let (bytes, open) = (self.bytes, &mut self.open);
         let vacant = VacantReply { slot, session, limits, bytes, spare, open };
@@ -182,7 +182,7 @@ impl SessionTable {
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid): this request is not in progress. The table is unchanged.
     pub fn abandon(&mut self, request: &SessionRequest<'_>) -> Result<(), Error> {
-        let open = self.close(request)?;
+        let open = self.take_open_request(request)?;
         self.put_tombstone(&open);
         Ok(())
     }
@@ -195,7 +195,7 @@ impl SessionTable {
     /// Marks the request in progress as failed. The caller may still record or abandon it;
     /// otherwise [`abandon_failed`](Self::abandon_failed) abandons it.
     pub(crate) fn fail(&mut self, request: &SessionRequest<'_>) -> Result<(), Error> {
-        let mut open = self.close(request)?;
+        let mut open = self.take_open_request(request)?;
         open.failed = true;
         self.open = Some(open);
         Ok(())
@@ -210,7 +210,7 @@ impl SessionTable {
     }
 
     #[inline(always)]
-    fn close(&mut self, request: &SessionRequest<'_>) -> Result<OpenRequest, Error> {
+    fn take_open_request(&mut self, request: &SessionRequest<'_>) -> Result<OpenRequest, Error> {
         let open = self.open.take_if(|open| {
             open.seq == request.seq
                 && open.incarnation == request.incarnation
@@ -234,7 +234,7 @@ impl SessionTable {
         now_ms: u64,
         execute: impl FnOnce() -> (i32, D),
     ) -> Result<Applied, Error> {
-        match self.enter(request, now_ms)? {
+        match self.look_up_request(request, now_ms)? {
             RequestLookup::Replayed(response) => Ok(Applied { response, replayed: true }),
             RequestLookup::Lead(mut vacant) => {
                 let guard = vacant.open_on_panic(request);

@@ -1,15 +1,17 @@
 //! Log time and session expiry.
 //!
-//! An expired session becomes invisible to callers immediately, but later changes free its memory
-//! in batches, because a million sessions can expire at once. Until it is removed, it is the first
-//! candidate for eviction and is omitted from snapshots. Replicas therefore behave identically even
-//! if they have removed different numbers of expired sessions.
+//! An expired session becomes invisible to callers immediately. Its memory is freed later: each
+//! change to the table removes one batch of expired sessions, because a million sessions can expire
+//! at once. Until an expired session is removed, it is the first candidate for eviction and is
+//! omitted from snapshots. Replicas therefore behave identically even if they have removed
+//! different numbers of expired sessions.
 
 use super::SessionTable;
 use super::lru::ClientSlot;
 use crate::error::Error;
 
-/// Maximum number of expired sessions that one change removes. This takes about a millisecond.
+/// Maximum number of expired sessions that one change removes. Removing that many takes about a
+/// millisecond.
 pub(super) const EXPIRY_BATCH: usize = 1024;
 
 impl SessionTable {
@@ -20,7 +22,7 @@ impl SessionTable {
     /// # Errors
     /// [`Invalid`](crate::ErrorKind::Invalid): a request is still in progress.
     pub fn expire(&mut self, now_ms: u64) -> Result<u64, Error> {
-        self.check_closed()?;
+        self.check_no_open_request()?;
         let before = self.len();
         self.advance(now_ms);
         Ok((before - self.len()) as u64)
@@ -28,8 +30,8 @@ impl SessionTable {
 
     /// Returns the number of live sessions.
     pub fn len(&self) -> usize {
-        let expired = match self.limits.expired_until(self.clock) {
-            Some(time) if self.clock >= self.due => self.lru.count_used_until(time),
+        let expired = match self.limits.expiry_cutoff(self.clock) {
+            Some(time) if self.clock >= self.next_expiry => self.lru.count_used_until(time),
             _ => 0,
         };
         self.lru.len() - expired
@@ -39,18 +41,18 @@ impl SessionTable {
     #[inline]
     pub(super) fn advance(&mut self, now_ms: u64) {
         self.clock = self.clock.max(now_ms);
-        if self.clock >= self.due {
+        if self.clock >= self.next_expiry {
             self.remove_expired(EXPIRY_BATCH);
         }
     }
 
-    /// Removes up to `max` expired sessions. A table with `refuse_when_full` removes more if their
-    /// bytes could otherwise cause a response to be rejected. The remaining expired sessions are
-    /// thus unobservable, which keeps replicas consistent.
+    /// Removes up to `max` expired sessions. A table with `refuse_when_full` removes more of them
+    /// while their cached responses leave no room for a response of the maximum size. The expired
+    /// sessions that remain therefore cannot affect any result, which keeps replicas consistent.
     #[cold]
     pub(super) fn remove_expired(&mut self, max: usize) {
         let mut removed = 0;
-        self.due = loop {
+        self.next_expiry = loop {
             let Some(slot) = self.lru.oldest() else { break u64::MAX };
             let due = self.expiry(self.lru.get(slot).last_used);
             // Sessions are in LRU order, so no other session expires before this one.
@@ -73,16 +75,17 @@ impl SessionTable {
 
     #[inline(always)]
     pub(super) fn is_expired(&self, slot: ClientSlot) -> bool {
-        self.clock >= self.due && self.is_due(slot)
+        self.clock >= self.next_expiry && self.has_timed_out(slot)
     }
 
     #[cold]
     #[inline(never)]
-    fn is_due(&self, slot: ClientSlot) -> bool {
+    fn has_timed_out(&self, slot: ClientSlot) -> bool {
         self.is_expired_at(self.expiry(self.lru.get(slot).last_used))
     }
 
-    /// Finds a client's session. If it has expired, removes it and returns `None`.
+    /// Finds a client's session. If the session has expired, this method removes it and returns
+    /// `None`.
     #[inline(always)]
     pub(super) fn find_live(&mut self, client: &[u8]) -> Option<ClientSlot> {
         let slot = self.lru.find(client)?;

@@ -4,15 +4,15 @@
 //! issued since the backup was taken. An incarnation therefore combines the count with a tag
 //! derived from the client name and nonce.
 //!
-//! The first releases issued and accepted only the plain count. Their logs must have the same
-//! effect in this version, and they must be able to apply the log of a mixed-version cluster. The
-//! log itself therefore determines the numbering scheme:
+//! The first releases issued and accepted only the plain count. This version must apply their logs
+//! with the same effect, and those releases must be able to apply the log of a mixed-version
+//! cluster. The log itself therefore determines the numbering scheme:
 //!
-//! | [`Numbering`] | Log so far | `register` returns | Accepted from clients |
+//! | [`Numbering`] | The log contains | `register` returns | Clients may send |
 //! |-|-|-|-|
-//! | `New` | no requests | tagged | either |
-//! | `Counted` | the first request was untagged | count | either |
-//! | `Tagged` | a tagged request, or `upgrade` | tagged | tagged; count for older registrations |
+//! | `New` | no request yet | tagged | tagged, or count |
+//! | `Counted` | only untagged requests | count | tagged, or count |
+//! | `Tagged` | a tagged request, or `upgrade` | tagged | tagged, or a count issued earlier |
 
 use super::SEQUENTIAL;
 use super::client::{Session, TAG_BITS};
@@ -23,7 +23,8 @@ pub(super) enum Numbering {
     New,
     Counted,
     Tagged {
-        /// The last registration that may have been issued a plain count.
+        /// The count of the last registration whose client may have received an untagged
+        /// incarnation.
         after: u64,
     },
 }

@@ -2,9 +2,9 @@
 //!
 //! Sessions are stored in copy-on-write chunks. [`SessionLru::share`] copies one pointer per chunk,
 //! and a chunk is cloned only if it changes while a snapshot still refers to it. The LRU list and
-//! the name index refer to slots and are not part of a snapshot, which recovers the order from each
-//! session's [`stamp`](Session::stamp). Storing the list links in the chunks would make every use
-//! modify up to three chunks.
+//! the name index refer to slots and are not part of a snapshot. A snapshot recovers the LRU order
+//! from each session's [`stamp`](Session::stamp). The list links are stored outside the chunks,
+//! because every use of a session would otherwise modify up to three chunks.
 //!
 //! The name index is never iterated, so the random hash seed cannot affect the order of sessions.
 
@@ -25,7 +25,8 @@ const CHUNK_LEN: usize = 32;
 pub(super) struct SessionChunk([Option<Session>; CHUNK_LEN], Order);
 
 impl Clone for SessionChunk {
-    /// Marked cold so that the copy stays out of the common path, where the chunk is not shared.
+    /// This method is marked cold so that the copy stays out of the common path, where the chunk is
+    /// not shared.
     #[cold]
     #[inline(never)]
     fn clone(&self) -> Self {
@@ -60,14 +61,14 @@ const NONE: ClientSlot = ClientSlot::MAX;
 struct Link {
     older: ClientSlot,
     newer: ClientSlot,
-    /// Time of the session's last use, or [`FREE`] for a vacant slot. It is duplicated here because
-    /// scanning the links touches far less memory than scanning the sessions. For the newest
-    /// session, the current value is in [`SessionLru::now`] instead.
+    /// Time of the session's last use, or [`FREE`] for a vacant slot. The time is copied from the
+    /// session because scanning the links touches far less memory than scanning the sessions. For
+    /// the newest session, the current value is in [`SessionLru::now`] instead.
     used: u64,
 }
 
-/// The last-use time of a vacant slot. It is later than any cutoff, so vacant slots are never
-/// counted.
+/// The last-use time of a vacant slot. This value is later than any expiry cutoff, so
+/// `count_used_until` never counts a vacant slot.
 const FREE: u64 = u64::MAX;
 
 pub(super) struct SessionLru {
@@ -81,9 +82,9 @@ pub(super) struct SessionLru {
     now: u64,
     /// All stamps of this table are greater than this value. It is random, so that rows left in the
     /// same database by an earlier table can be recognized by their stamps.
-    pub since: u64,
+    pub base_stamp: u64,
     /// The most recently issued stamp.
-    pub uses: u64,
+    pub last_stamp: u64,
     names: HashTable<ClientSlot>,
     hasher: RandomState,
 }
@@ -91,7 +92,7 @@ pub(super) struct SessionLru {
 impl SessionLru {
     pub fn new() -> Self {
         // Stamps must stay below 2^63, so starting below 2^62 leaves at least 2^62 uses.
-        let since = std::hash::RandomState::new().hash_one(()) >> 2;
+        let base_stamp = std::hash::RandomState::new().hash_one(()) >> 2;
         Self {
             chunks: Vec::new(),
             links: Vec::new(),
@@ -99,8 +100,8 @@ impl SessionLru {
             oldest: NONE,
             newest: NONE,
             now: 0,
-            since,
-            uses: since,
+            base_stamp,
+            last_stamp: base_stamp,
             names: HashTable::new(),
             hasher: RandomState::new(),
         }
@@ -199,16 +200,16 @@ impl SessionLru {
             self.make_newest(slot);
         }
         self.now = now;
-        self.uses += 1;
-        let uses = self.uses;
+        self.last_stamp += 1;
+        let stamp = self.last_stamp;
         let session = self.get_mut(slot);
         session.last_used = now;
-        session.stamp = uses;
+        session.stamp = stamp;
         session
     }
 
-    /// Combines `unlink` and `append`. `slot` must not be the newest, which saves their checks for
-    /// null links.
+    /// Combines `unlink` and `append`. `slot` must not be the newest session, so this method can
+    /// omit most of their checks for null links.
     #[inline(always)]
     fn make_newest(&mut self, slot: ClientSlot) {
         let Link { older, newer, .. } = self.links[slot as usize];

@@ -17,14 +17,16 @@
 //! | higher incarnation | `Fenced` | | |
 //! | same incarnation | [depends on `seq`](SessionTable::begin) | depends on the nonce | ends it |
 //!
-//! An implicit request with sequence number 1, or any sequential request, creates a missing session
-//! and is executed. Registering with the session's nonce returns the same incarnation, and a
-//! different nonce replaces the session. Expiry and eviction also end a session.
+//! If a client has no session, its [implicit](SessionRequest::implicit) request with sequence
+//! number 1, or any [sequential](SessionRequest::sequential) request, creates one and is executed.
+//! Registering with the session's nonce returns the same incarnation, and a different nonce
+//! replaces the session. Expiry and eviction also end a session.
 //!
 //! # Invariants
 //!
-//! - The same calls produce the same results and byte-identical snapshots on every replica. Neither
-//!   depends on a clock, a random number, I/O or the iteration order of a hash map.
+//! - The same calls produce the same results and byte-identical snapshots on every replica. Results
+//!   and snapshots never depend on a clock, a random number, I/O or the iteration order of a hash
+//!   map.
 //! - Log time never decreases, and each call expires sessions before it does anything else.
 //! - Between a `begin` that returns `Lead` and its `record`, every other change is rejected.
 //! - No request is executed twice during the lifetime of its session.
@@ -104,13 +106,14 @@ pub const MAX_NAME: usize = 255;
 /// ```
 pub struct SessionTable {
     limits: Limits,
-    /// Whether `set_limits` has changed the limits, so that older replies may exceed them.
+    /// Whether `set_limits` has changed the limits. If so, older replies may exceed the current
+    /// limits.
     limits_changed: bool,
     lru: SessionLru,
     /// Log time, in milliseconds.
     clock: u64,
     /// A lower bound on the time at which the next session expires.
-    due: u64,
+    next_expiry: u64,
     incarnations: Incarnations,
     /// Total size of all cached responses.
     bytes: u64,
@@ -155,7 +158,7 @@ impl SessionTable {
             limits_changed: false,
             lru: SessionLru::new(),
             clock: 0,
-            due: u64::MAX,
+            next_expiry: u64::MAX,
             incarnations: Incarnations { count: 0, numbering: Numbering::New },
             bytes: 0,
             open: None,
@@ -191,7 +194,7 @@ impl SessionTable {
         let (client, nonce) = (client.as_ref(), nonce.as_ref());
         check_name(client, "client")?;
         check_name(nonce, "nonce")?;
-        self.check_closed()?;
+        self.check_no_open_request()?;
         self.advance(now_ms);
         if let Some(slot) = self.find_live(client) {
             let session = self.lru.get(slot);
@@ -216,20 +219,20 @@ impl SessionTable {
         incarnation: u64,
         now_ms: u64,
     ) -> Result<(), Error> {
-        self.check_closed()?;
+        self.check_no_open_request()?;
         self.advance(now_ms);
         let slot = self.find_live(client.as_ref()).ok_or(ErrorKind::Expired)?;
-        self.check(slot, incarnation)?;
+        self.accept_incarnation(slot, incarnation)?;
         self.touch(slot);
         Ok(())
     }
 
-    /// Ends the session with this incarnation. A delayed duplicate of the entry is harmless,
+    /// Ends the session with this incarnation. A delayed duplicate of the log entry is harmless,
     /// because the client's next session has a different incarnation.
     ///
     /// Clients that do not register have no incarnation, and their sessions must be left to expire.
-    /// Ending one earlier would allow a delayed duplicate of its first request to be executed
-    /// again.
+    /// Ending such a session early would allow a delayed duplicate of the client's first request to
+    /// be executed again.
     ///
     /// # Errors
     /// - [`Expired`](ErrorKind::Expired), [`Fenced`](ErrorKind::Fenced): the session has already
@@ -241,18 +244,18 @@ impl SessionTable {
         client: impl AsRef<[u8]>,
         incarnation: u64,
     ) -> Result<(), Error> {
-        self.check_closed()?;
+        self.check_no_open_request()?;
         if !has_incarnation(incarnation) {
             let detail = "the client hasn't registered, so it has no incarnation to end; its session ends by expiring";
             return Err(Error::new(ErrorKind::Malformed, detail));
         }
         let slot = self.find_live(client.as_ref()).ok_or(ErrorKind::Expired)?;
-        self.check(slot, incarnation)?;
+        self.accept_incarnation(slot, incarnation)?;
         self.remove(slot);
         Ok(())
     }
 
-    /// Ends a client's session regardless of its incarnation. A delayed duplicate of the entry
+    /// Ends a client's session regardless of its incarnation. A delayed duplicate of the log entry
     /// would also end the client's next session, so use
     /// [`unregister_incarnation`](Self::unregister_incarnation) if duplicates are possible.
     ///
@@ -260,7 +263,7 @@ impl SessionTable {
     /// - [`Expired`](ErrorKind::Expired): the client has no session.
     /// - [`Invalid`](ErrorKind::Invalid): a request is still in progress.
     pub fn unregister(&mut self, client: impl AsRef<[u8]>) -> Result<(), Error> {
-        self.check_closed()?;
+        self.check_no_open_request()?;
         let slot = self.find_live(client.as_ref()).ok_or(ErrorKind::Expired)?;
         self.remove(slot);
         Ok(())
@@ -276,8 +279,9 @@ impl SessionTable {
         self.clock
     }
 
-    /// Returns the total size of all cached responses, in bytes. This includes expired sessions
-    /// that have not been removed yet; each change removes up to 1,024 of them.
+    /// Returns the total size of all cached responses, in bytes. The total includes the responses
+    /// of expired sessions that have not been removed yet. Each change removes up to 1,024 such
+    /// sessions.
     pub fn response_bytes(&self) -> u64 {
         self.bytes
     }
@@ -295,20 +299,21 @@ impl SessionTable {
         })
     }
 
-    fn check_closed(&self) -> Result<(), Error> {
+    fn check_no_open_request(&self) -> Result<(), Error> {
         if self.open.is_some() { Err(request_in_progress()) } else { Ok(()) }
     }
 
     /// Checks that `incarnation` refers to the session in `slot`, and updates the numbering scheme.
     #[inline(always)]
-    fn check(&mut self, slot: ClientSlot, incarnation: u64) -> Result<(), Error> {
+    fn accept_incarnation(&mut self, slot: ClientSlot, incarnation: u64) -> Result<(), Error> {
         let session = self.lru.get(slot);
         self.incarnations.check(session, incarnation)?;
         self.incarnations.observe(session, incarnation);
         Ok(())
     }
 
-    /// Creates a session as the most recently used, evicting another if the table is full.
+    /// Creates a session and makes it the most recently used. If the table is full, the least
+    /// recently used session is evicted first.
     #[cold]
     fn admit(&mut self, client: &[u8], nonce: Option<&[u8]>) -> Result<(ClientSlot, u64), Error> {
         while self.lru.len() >= self.limits.max_sessions as usize {
@@ -322,21 +327,21 @@ impl SessionTable {
         let session = Session::new(client, nonce, self.incarnations.count);
         let incarnation = self.incarnations.issued(&session);
         let slot = self.lru.insert(session);
-        self.due = self.due.min(self.expiry(self.clock));
+        self.next_expiry = self.next_expiry.min(self.expiry(self.clock));
         self.touch(slot);
         Ok((slot, incarnation))
     }
 
     fn touch(&mut self, slot: ClientSlot) {
-        self.changed(slot);
+        self.mark_changed(slot);
         self.lru.touch(slot, self.clock);
     }
 
     /// Marks the session's row as needing to be saved.
     #[inline]
-    fn changed(&mut self, slot: ClientSlot) {
+    fn mark_changed(&mut self, slot: ClientSlot) {
         if let Some(changes) = &mut self.changes {
-            changes.changed(slot);
+            changes.mark_changed(slot);
         }
     }
 
@@ -344,14 +349,15 @@ impl SessionTable {
         let session = self.lru.remove(slot);
         self.bytes -= session.bytes();
         if let Some(changes) = &mut self.changes {
-            changes.removed(session.into_client());
+            changes.mark_removed(session.into_client());
         }
     }
 }
 
-/// Returns `true` if such a request creates a session when its client has none.
+/// Returns `true` if a request with this incarnation and sequence number creates a session for a
+/// client that has no session yet.
 #[inline]
-fn begins_session(incarnation: u64, seq: u64) -> bool {
+fn creates_session(incarnation: u64, seq: u64) -> bool {
     match incarnation {
         0 => seq == 1,
         incarnation => incarnation == SEQUENTIAL,

@@ -2,15 +2,16 @@
 //!
 //! | State of the request | [`submit`](Node::submit) on the leader |
 //! |-|-|
-//! | executed, or sure to be rejected | returns immediately, [unless behind](Node::catching_up) |
+//! | executed, or certain to be rejected | returns at once, unless [catching up](Node::catching_up) |
 //! | being proposed or applied on this node | joins the flight and shares its outcome |
 //! | otherwise | proposes the entry and waits until it is applied |
 //!
-//! A flight starts with a proposal and ends with the outcome of applying its entry. If this node
-//! loses leadership, the flight ends with `Unknown`, because the entry may or may not be in the
-//! surviving log. If the proposer times out, the next waiting caller proposes the entry again. This
-//! is safe because the session table prevents an entry that is logged twice from being executed
-//! twice. Flights are not replicated.
+//! Callers that submit the same request form a *flight*. The flight starts when one of them
+//! proposes the log entry, and ends with the outcome of applying that entry. If this node loses
+//! leadership, the flight ends with `Unknown`, because the entry may or may not be in the surviving
+//! log. If the proposer times out, the next waiting caller proposes the entry again. This is safe
+//! because the session table prevents an entry that is logged twice from being executed twice.
+//! Flights are not replicated.
 //!
 //! The `sessions` and `proposals` locks are never held while another lock is acquired or while user
 //! code runs. Flights use the locks of the [`DedupTable`].
@@ -71,7 +72,7 @@ pub struct Node {
     /// whole request, because an entry with the same sequence number but a different payload or
     /// acknowledgement, proposed by another node, may be applied first.
     proposals: Mutex<HashMap<Vec<u8>, Sender<ApplyOutcome>>>,
-    /// Whether entries committed by previous leaders may not have been applied here yet.
+    /// Whether this node might still have to apply entries that previous leaders committed.
     behind: AtomicBool,
     /// Whether the application reports leadership changes with `catching_up` and `caught_up`.
     reports_leadership: AtomicBool,
@@ -146,13 +147,13 @@ impl Node {
         propose: impl FnOnce() -> Result<(), E>,
     ) -> Result<Response, E> {
         request.check()?;
-        let known = || {
+        let cached_outcome = || {
             let sessions = self.sessions.lock();
             Some(sessions.table.final_result(request, self.is_behind())?.map(Output::Response))
         };
         let digest = request.digest.as_ref().map(|digest| &digest.as_bytes()[..]);
         let (flight, entry) = (flight_key(request), entry_key(request));
-        match self.propose_and_wait(&flight, &entry, digest, timeout, known, propose)? {
+        match self.propose_and_wait(&flight, &entry, digest, timeout, cached_outcome, propose)? {
             Output::Response(response) => Ok(response),
             Output::Incarnation(_) => unreachable!("requests and registrations have distinct keys"),
         }
@@ -186,11 +187,11 @@ impl Node {
         entry: &[u8],
         digest: Option<&[u8]>,
         timeout: Duration,
-        known: impl Fn() -> Option<ApplyOutcome>,
+        cached_outcome: impl Fn() -> Option<ApplyOutcome>,
         propose: impl FnOnce() -> Result<(), E>,
     ) -> Result<Output, E> {
-        if let Some(known) = known() {
-            return Ok(known?);
+        if let Some(outcome) = cached_outcome() {
+            return Ok(outcome?);
         }
         let deadline = Instant::now().checked_add(timeout);
         let mut request = self.flights.request(flight).timeout(timeout);
@@ -206,7 +207,7 @@ impl Node {
         self.proposals.lock().insert(entry.to_vec(), proposal);
         // Check again: the entry may have been applied, and its flight ended, since the first
         // check.
-        let mut outcome = known();
+        let mut outcome = cached_outcome();
         if outcome.is_none() {
             if let Err(error) = self.withdraw_on_panic(entry, propose) {
                 self.proposals.lock().remove(entry);
@@ -263,8 +264,9 @@ impl Node {
     ) -> Result<Applied, Error> {
         let entry = entry_key(request);
         let applied = self.withdraw_on_panic(&entry, || self.apply_entry(request, now_ms, execute));
-        // While this node is behind, the entry comes from a previous leader. If its client does not
-        // register, the entry may belong to an older session than the request waiting here.
+        // While this node is catching up, the entry comes from a previous leader. If the entry's
+        // client does not register, the entry may belong to an older session than the request that
+        // is waiting on this node, so its outcome is not passed to that request.
         if request.has_incarnation() || !self.is_behind() {
             let output = applied.as_ref().map(|it| Output::Response(it.response.clone()));
             self.notify_proposer(&entry, output.map_err(Error::clone));
@@ -316,7 +318,8 @@ impl Node {
         incarnation
     }
 
-    /// Runs user code. If it panics, withdraws the proposal so that waiting callers get `Unknown`.
+    /// Runs user code. If that code panics, the proposal is withdrawn so that waiting callers get
+    /// `Unknown`.
     fn withdraw_on_panic<R>(&self, entry: &[u8], call: impl FnOnce() -> R) -> R {
         struct Guard<'a>(&'a Node, &'a [u8]);
 
@@ -337,13 +340,14 @@ impl Node {
         let proposal = self.proposals.lock().remove(entry);
         if let Some(proposal) = proposal {
             // The channel has capacity for this single message, so sending fails only if the
-            // proposer has gone.
+            // proposer has stopped waiting.
             let _ = proposal.try_send(outcome);
         }
     }
 
     /// Reports that the node may be behind the committed log. Call this at startup and on becoming
-    /// the leader, before serving any request. Raft libraries report leadership changes.
+    /// the leader, before serving any request. Your Raft library reports when the node becomes the
+    /// leader.
     ///
     /// Until [`caught_up`](Self::caught_up), requests from clients that do not register go through
     /// the log, because the cached replies may belong to earlier requests with the same sequence
@@ -437,7 +441,8 @@ impl Node {
     }
 
     /// Takes a snapshot as [`SessionTable::freeze`] does. Entries can be applied while the snapshot
-    /// is being written. If another thread is executing an entry, this blocks until it finishes.
+    /// is being written. If another thread is executing an entry, this method blocks until that
+    /// execution finishes.
     ///
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid): the current thread is executing an entry, or an execution
@@ -504,7 +509,8 @@ impl Node {
     }
 }
 
-/// Releases the callers of `freeze` if an execution panics. The request stays open in the table.
+/// Wakes the callers of `freeze` if an execution panics. The request stays in progress in the
+/// table.
 struct EndEntryOnPanic<'a>(&'a Node);
 
 impl Drop for EndEntryOnPanic<'_> {
@@ -513,8 +519,8 @@ impl Drop for EndEntryOnPanic<'_> {
     }
 }
 
-/// Returns the flight key of a request. It is unambiguous because the fields after the client name
-/// have a fixed length.
+/// Returns the flight key of a request. The key is unambiguous because the fields after the client
+/// name have a fixed length.
 fn flight_key(request: &SessionRequest<'_>) -> Vec<u8> {
     let mut key = Vec::with_capacity(request.client.len() + 17);
     key.push(b'r');

@@ -1,7 +1,7 @@
 //! Read-only lookups, which let a leader respond to a retry without appending to the log.
 
 use super::reply::SessionReply;
-use super::{SEQUENTIAL, SessionRequest, SessionTable, begins_session};
+use super::{SEQUENTIAL, SessionRequest, SessionTable, creates_session};
 use crate::error::{Error, ErrorKind};
 use crate::response::Response;
 
@@ -9,10 +9,10 @@ impl SessionTable {
     /// Returns the cached response to a request without changing the table. A leader can use it to
     /// respond to a retry without appending to the log.
     ///
-    /// `None` means that this replica has not executed the request, so it should be proposed. While
-    /// the log has unapplied entries, only a response, [`SeqStale`](ErrorKind::SeqStale) and
-    /// [`Fenced`](ErrorKind::Fenced) are final, because one of those entries may create the
-    /// session.
+    /// `None` means that this replica has not executed the request, so the request should be
+    /// proposed. While the log has unapplied entries, one of them may still create the session. The
+    /// only final results are then a response, [`SeqStale`](ErrorKind::SeqStale) and
+    /// [`Fenced`](ErrorKind::Fenced).
     ///
     /// # Errors
     /// [`Expired`](ErrorKind::Expired), [`Fenced`](ErrorKind::Fenced),
@@ -46,7 +46,7 @@ impl SessionTable {
         let SessionRequest { client, incarnation, seq, .. } = *request;
         let slot = match self.lru.find(client) {
             Some(slot) if !self.is_expired(slot) => slot,
-            _ if begins_session(incarnation, seq) => return Ok(None),
+            _ if creates_session(incarnation, seq) => return Ok(None),
             _ => return Err(ErrorKind::Expired.into()),
         };
         let session = self.lru.get(slot);
@@ -62,7 +62,8 @@ impl SessionTable {
     /// Returns the request's result if no unapplied log entry can change it.
     ///
     /// A client that does not register may have started a new session in those entries and reused
-    /// its sequence numbers. Its results are therefore final only if the node is not `behind`.
+    /// its sequence numbers. The results for such a client are therefore final only if `behind` is
+    /// false, which means that the node has applied all entries of previous leaders.
     pub(super) fn final_result(
         &self,
         request: &SessionRequest<'_>,
@@ -79,11 +80,11 @@ impl SessionTable {
                 Err(error) => Some(Err(error)),
             };
         }
-        let known = self
+        let lookup = self
             .incarnations
             .check(session, request.incarnation)
             .and_then(|()| session.lookup(request.seq, self.limits.window));
-        match known {
+        match lookup {
             Ok(reply) => reply.map(|reply| reply.replay(request.digest.as_ref())),
             Err(error) => match error.kind() {
                 ErrorKind::Fenced | ErrorKind::SeqStale => Some(Err(error)),

@@ -4,9 +4,12 @@ use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
 use crate::response::Response;
 
-/// A cached response or a tombstone, the size of one pointer. The digest, if any, is stored as the
-/// label of the response's allocation. A tombstone has one extra label byte, so its label length is
-/// odd.
+/// A cached response, or a *tombstone*, which records that a request was executed although its
+/// response was not cached. This type has the size of one pointer.
+///
+/// A `Response` has room for a few extra bytes, called its *label*. The label holds the request's
+/// digest, if there is one. A tombstone appends one more byte, so an odd label length identifies a
+/// tombstone.
 #[derive(Clone, Debug)]
 pub(super) struct SessionReply(Response);
 
@@ -20,8 +23,8 @@ impl SessionReply {
         (Self(response), shared)
     }
 
-    /// Like `cached`, but reuses the allocation of `spare` if possible. This often succeeds because
-    /// one client's responses tend to have the same length.
+    /// Like `cached`, but reuses the allocation of `spare` if possible. Reuse often succeeds
+    /// because one client's responses tend to have the same length.
     #[inline(always)]
     pub fn reusing(
         spare: Option<Self>,

@@ -56,8 +56,9 @@ impl<'a> SessionRequest<'a> {
     /// A request is executed if its sequence number is higher than all previous ones. Otherwise it
     /// is a retry and gets the response cached for its number or, if there is none, the latest
     /// response. With a [`digest`](Self::digest), a retry only gets a response that matches both
-    /// its number and its digest. Anything else is a [`Conflict`](ErrorKind::Conflict), which
-    /// happens, for example, if the numbers come from a clock that has gone backwards.
+    /// its number and its digest. If no such response is cached, the result is a
+    /// [`Conflict`](ErrorKind::Conflict). That happens, for example, if the numbers come from a
+    /// clock that has gone backwards.
     ///
     /// A session is created on demand, so a retry that arrives after the session has expired is
     /// executed again. A client that restarts its numbering must register first.
@@ -109,8 +110,9 @@ impl<'a> SessionRequest<'a> {
         if valid { Ok(()) } else { Err(self.malformed()) }
     }
 
-    /// An overlong name is also reported as `Malformed`, because `TooLarge` would tell the client
-    /// that the request was executed.
+    /// Returns the error for a request that failed validation. An overlong client name is also
+    /// reported as `Malformed`, because `TooLarge` would tell the client that the request was
+    /// executed.
     #[cold]
     fn malformed(&self) -> Error {
         let detail = match *self {

@@ -3,7 +3,8 @@
 
 use super::reply::SessionReply;
 
-/// A client that waits for each reply needs only one slot, which is stored inline.
+/// The slots of the ring buffer. A client that waits for each reply needs only one slot, which is
+/// stored inline.
 #[derive(Clone, Debug)]
 pub(super) enum Ring {
     One(Option<SessionReply>),

@@ -10,9 +10,10 @@
 //! | session | stamp of the last use (8 bytes), session, checksum |
 //!
 //! A table restored from a snapshot does not know which rows an earlier table left in the database.
-//! Each table starts its stamps at a random number, so the stamp range identifies its own rows.
-//! [`SessionTable::load`] skips all other rows, and the next save deletes them. The first releases
-//! neither wrote nor read the stamp range.
+//! Each session row has a *stamp*, which is the value of a counter that increases with every use of
+//! a session. Each table starts that counter at a random number, so the table's stamp range
+//! identifies its own rows. [`SessionTable::load`] skips all other rows, and the next save deletes
+//! them. The first releases neither wrote nor read the stamp range.
 
 use super::SessionTable;
 use super::client::Session;
@@ -99,9 +100,9 @@ pub trait Save {
 
 /// The stamp range that identifies a table's rows.
 struct Stamps {
-    since: u64,
-    /// `None` for a table row written by the first releases, in which case all rows belong to the
-    /// table.
+    base_stamp: u64,
+    /// The end of the range. The first releases wrote no range, so this is `None` for their table
+    /// rows, and all session rows then belong to the table.
     last: Option<u64>,
 }
 
@@ -115,17 +116,18 @@ fn read_table(row: &[u8]) -> Result<(Header, Stamps), Error> {
     let mut from = SessionReader::verified_with_header(row)?;
     let header = Header::read(&mut from)?;
     if from.is_empty() {
-        return Ok((header, Stamps { since: 0, last: None }));
+        return Ok((header, Stamps { base_stamp: 0, last: None }));
     }
-    let (since, last) = (from.u64()?, from.u64()?);
-    if since > last || last >= MAX_COUNTER || !from.is_empty() {
+    let (base_stamp, last) = (from.u64()?, from.u64()?);
+    if base_stamp > last || last >= MAX_COUNTER || !from.is_empty() {
         return Err(format_error("the table's row has impossible stamps"));
     }
-    Ok((header, Stamps { since, last: Some(last) }))
+    Ok((header, Stamps { base_stamp, last: Some(last) }))
 }
 
-/// A stamp less than this far beyond the range means that the table row is outdated. The random
-/// stamps of another table are almost certainly farther away.
+/// If a session's stamp exceeds the table's range by less than this distance, the session belongs
+/// to the same table, and the table row is outdated. The random stamps of another table are almost
+/// certainly farther away.
 const SAME_TABLE_DISTANCE: u64 = 1 << 40;
 
 fn read_row(row: &[u8], header: &Header, stamps: &Stamps) -> Result<Row, Error> {
@@ -136,7 +138,7 @@ fn read_row(row: &[u8], header: &Header, stamps: &Stamps) -> Result<Row, Error> 
             "the table's own row is older than those of its sessions; keep it in a table of its own, since a SQL key may be NULL more than once",
         ));
     }
-    if stamps.last.is_some_and(|last| stamp <= stamps.since || stamp > last) {
+    if stamps.last.is_some_and(|last| stamp <= stamps.base_stamp || stamp > last) {
         return Ok(Row::Earlier(Name::new(from.name()?)));
     }
     let session = read_session(&mut from, header)?;
@@ -214,7 +216,7 @@ pub(super) struct SessionChanges {
 
 impl SessionChanges {
     #[inline]
-    pub fn changed(&mut self, slot: ClientSlot) {
+    pub fn mark_changed(&mut self, slot: ClientSlot) {
         let at = slot as usize;
         if at >= self.dirty.len() {
             self.dirty.resize(at + 1, false);
@@ -224,7 +226,7 @@ impl SessionChanges {
         }
     }
 
-    pub fn removed(&mut self, client: Name) {
+    pub fn mark_removed(&mut self, client: Name) {
         self.removed.push(client);
     }
 
@@ -247,16 +249,16 @@ impl SessionTable {
     /// except after [`load`](Self::load).
     ///
     /// Call this in the transaction that changes your state. If that transaction does not commit,
-    /// reload the table, because it is then ahead of the database.
+    /// reload the table, because the table then has changes that the database lacks.
     ///
     /// # Errors
     /// - Any error from `to`. The next save writes the same rows again.
     /// - [`Invalid`](crate::ErrorKind::Invalid): a request is still in progress.
     pub fn save<S: Save>(&mut self, to: &mut S) -> Result<(), S::Error> {
-        self.check_closed()?;
+        self.check_no_open_request()?;
         let changes = self.changes.get_or_insert_with(|| {
             let mut all = SessionChanges { replaces_all: true, ..SessionChanges::default() };
-            self.lru.slots().for_each(|slot| all.changed(slot));
+            self.lru.slots().for_each(|slot| all.mark_changed(slot));
             all
         });
         if changes.replaces_all {
@@ -282,7 +284,7 @@ impl SessionTable {
         // rows.
         let sessions = u32::try_from(self.lru.len()).unwrap_or(u32::MAX);
         Header { sessions, ..self.header() }.write(&mut row);
-        for stamp in [self.lru.since, self.lru.uses] {
+        for stamp in [self.lru.base_stamp, self.lru.last_stamp] {
             row.extend_from_slice(&stamp.to_le_bytes());
         }
         to.put_table(&append_checksum(row))?;
@@ -306,7 +308,7 @@ impl SessionTable {
         for row in sessions {
             match read_row(row.as_ref(), &header, &stamps)? {
                 Row::Current(stamp, session) => found.push((stamp, session)),
-                Row::Earlier(client) => changes.removed(client),
+                Row::Earlier(client) => changes.mark_removed(client),
             }
         }
         if found.len() != header.sessions as usize {
@@ -317,35 +319,35 @@ impl SessionTable {
             )));
         }
         let mut table = Self::from_header(&header);
-        (table.lru.since, table.lru.uses) = (stamps.since, stamps.since);
+        (table.lru.base_stamp, table.lru.last_stamp) = (stamps.base_stamp, stamps.base_stamp);
         table.append_rows(found, stamps.last.unwrap_or(0))?;
         table.changes = Some(changes);
         Ok(table)
     }
 
-    /// Appends sessions in stamp order. They must be more recently used than all existing sessions.
-    /// `last` is the end of the stamp range in the table row.
+    /// Appends sessions in stamp order. Each of them must have been used more recently than every
+    /// session that is already in the table. `last` is the end of the stamp range in the table row.
     fn append_rows(&mut self, mut rows: Vec<(u64, Session)>, last: u64) -> Result<(), Error> {
         rows.sort_by_key(|(stamp, _)| *stamp);
         for (stamp, session) in rows {
             self.append_restored(session)?;
-            self.restamp(stamp)?;
+            self.restore_stamp(stamp)?;
         }
-        self.lru.uses = self.lru.uses.max(last);
+        self.lru.last_stamp = self.lru.last_stamp.max(last);
         Ok(())
     }
 
-    /// Gives the newest session the stamp from its row, so that it remains correctly ordered
-    /// relative to rows that are not rewritten.
-    fn restamp(&mut self, stamp: u64) -> Result<(), Error> {
+    /// Gives the newest session the stamp from its row, so that the session remains correctly
+    /// ordered relative to rows that are not rewritten.
+    fn restore_stamp(&mut self, stamp: u64) -> Result<(), Error> {
         let Some(slot) = self.lru.newest() else { return Ok(()) };
-        if stamp < self.lru.uses {
+        if stamp < self.lru.last_stamp {
             return Err(format_error("two rows have the same stamp"));
         }
         if stamp >= MAX_COUNTER {
             return Err(format_error("the number of uses is impossible"));
         }
-        self.lru.uses = stamp;
+        self.lru.last_stamp = stamp;
         self.lru.get_mut(slot).stamp = stamp;
         Ok(())
     }
@@ -359,14 +361,14 @@ impl SessionTable {
     /// database. `rows` must cover every client whose row has changed. Returns `false` if the table
     /// has to be reloaded instead.
     ///
-    /// The only unsaved local changes at this point are uses of existing sessions. They are
-    /// preserved, and those sessions become the most recently used.
+    /// The only unsaved local changes at this point are uses of existing sessions. Those uses are
+    /// preserved, and the sessions concerned become the most recently used.
     pub(super) fn catch_up(&mut self, table: &[u8], rows: Vec<ClientRow>) -> Result<bool, Error> {
         let (header, stamps) = read_table(table)?;
         let Some(changes) = self.changes.as_mut().filter(|changes| !changes.has_removed()) else {
             return Ok(false);
         };
-        let (Some(last), true) = (stamps.last, stamps.since == self.lru.since) else {
+        let (Some(last), true) = (stamps.last, stamps.base_stamp == self.lru.base_stamp) else {
             return Ok(false);
         };
         if header.limits != self.limits {
@@ -396,7 +398,8 @@ impl SessionTable {
         self.clock = self.clock.max(header.clock);
         self.incarnations = header.incarnations;
         self.limits_changed = header.limits_changed;
-        self.lru.uses = self.lru.newest().map_or(stamps.since, |slot| self.lru.get(slot).stamp);
+        self.lru.last_stamp =
+            self.lru.newest().map_or(stamps.base_stamp, |slot| self.lru.get(slot).stamp);
         self.append_rows(found, last)?;
         used_here.sort_by_key(|session| session.stamp);
         for session in used_here {

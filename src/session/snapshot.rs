@@ -18,8 +18,8 @@ use crate::error::Error;
 /// A point-in-time view of a [`SessionTable`], unaffected by later changes to the table.
 ///
 /// The snapshot shares its sessions with the table. Before the table modifies a shared session, it
-/// copies that session and up to 31 others. A snapshot can be sent to another thread and can
-/// outlive the table.
+/// copies the chunk of up to 32 sessions that contains it. A snapshot can be sent to another thread
+/// and can outlive the table.
 ///
 /// ```
 /// use onceflight::SessionTable;
@@ -80,7 +80,7 @@ impl Snapshot {
     }
 
     fn sessions_in_lru_order(&self) -> Vec<&Session> {
-        let expired = self.header.limits.expired_until(self.header.clock);
+        let expired = self.header.limits.expiry_cutoff(self.header.clock);
         let is_live = |session: &&Session| expired.is_none_or(|time| session.last_used > time);
         let sessions = self.chunks.iter().flat_map(|chunk| chunk.sessions());
         let mut sessions: Vec<_> = sessions.filter(is_live).collect();
@@ -108,7 +108,7 @@ impl SessionTable {
     /// # Errors
     /// [`Invalid`](crate::ErrorKind::Invalid): a request is still in progress.
     pub fn freeze(&self) -> Result<Snapshot, Error> {
-        self.check_closed()?;
+        self.check_no_open_request()?;
         Ok(Snapshot { header: self.header(), chunks: self.lru.share() })
     }
 
@@ -163,9 +163,9 @@ impl SessionTable {
         if self.bytes > self.limits.max_bytes {
             return Err(format_error("it has more bytes than its max_bytes allows"));
         }
-        self.due = self.due.min(self.expiry(session.last_used));
-        self.lru.uses += 1;
-        session.stamp = self.lru.uses;
+        self.next_expiry = self.next_expiry.min(self.expiry(session.last_used));
+        self.lru.last_stamp += 1;
+        session.stamp = self.lru.last_stamp;
         self.lru.insert(session);
         Ok(())
     }

@@ -4,22 +4,23 @@
 //! | Result of a call | Transaction | In-memory table |
 //! |-|-|-|
 //! | executed, registered, kept alive, ... | commits user and session rows | matches the file |
-//! | replayed or rejected | writes nothing | use, ack and time are saved by the next write |
+//! | replayed or rejected | writes nothing | is ahead of the file until the next write |
 //! | removed an expired session | commits session rows | matches the file |
-//! | rejected because of an unsaved ack | commits session rows | matches the file |
+//! | rejected because of an unsaved acknowledgement | commits session rows | matches the file |
 //! | failed at any point | rolls back | invalid; reloaded by the next call |
 //! | another process has written | | reloads the changed rows, or all rows |
 //!
 //! The in-memory table is a cache of the file. Every transaction compares the change counter in the
-//! table row with the cached one, so correctness depends neither on how the previous call ended nor
-//! on other writers. A circular change log lists the clients whose rows each recent change wrote.
-//! The first releases do not write this log, so a process that finds a gap in it reloads all
-//! sessions.
+//! table row with the cached counter, so correctness depends neither on how the previous call ended
+//! nor on other writers. For each recent change, a circular change log lists the clients whose rows
+//! were written. The first releases do not write this log, so a process that finds a gap in it
+//! reloads all sessions.
 //!
-//! The side effects of a replay or rejection may be lost in a crash. This is safe: the client
-//! repeats its ack with the next request, and a session that only served replays expires relative
-//! to its last executed request. Any state that a rejection depends on is committed before the call
-//! returns, so the request is also rejected after a restart.
+//! A replay or rejection updates the session's last use, its acknowledgement and the log time only
+//! in memory, so a crash may lose those updates. The loss is safe. The client repeats its
+//! acknowledgement with the next request, and the session's timeout then counts from its last
+//! executed request. Any state that a rejection depends on is committed before the call returns, so
+//! the request is also rejected after a restart.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -163,7 +164,7 @@ impl DurableSessions {
     /// - Any error from [`SessionTable::apply`].
     /// - Any error from `execute`. The request is rolled back and may be retried.
     /// - [`Store`](ErrorKind::Store): if the commit failed, the request may or may not have been
-    ///   executed. A retry resolves this.
+    ///   executed. A retry then either replays the response or executes the request.
     /// - [`Format`](ErrorKind::Format), [`Forked`](ErrorKind::Forked): see [`open`](Self::open).
     pub fn apply<D: AsRef<[u8]>, E: From<Error>>(
         &mut self,
@@ -312,16 +313,16 @@ impl DurableSessions {
         self.check()?;
         let _inside = InsideSqlite::enter();
         let Self { connection, file, table, cached_change } = self;
-        let at = |fault: SqliteFault| fault.at(&file.path);
-        let transaction = lock(connection).map_err(at)?;
-        refresh(&transaction, table, cached_change).map_err(at)?;
+        let to_error = |fault: SqliteFault| fault.at(&file.path);
+        let transaction = lock(connection).map_err(to_error)?;
+        refresh(&transaction, table, cached_change).map_err(to_error)?;
         // Invalidate the cache for now. If an error or a panic rolls the transaction back, the next
         // call reloads the table.
         let change = cached_change.take();
         let result = match operation(table, &transaction)? {
             Effect::Unchanged(result) if !table.must_save(&result) => result,
             Effect::Unchanged(result) | Effect::Changed(result) => {
-                commit(transaction, table).map_err(at)?;
+                commit(transaction, table).map_err(to_error)?;
                 *cached_change = change.map(|change| change + 1);
                 return Ok(result?);
             }
@@ -332,8 +333,8 @@ impl DurableSessions {
 }
 
 impl SessionTable {
-    /// Returns `true` if `result` may depend on unsaved changes. Without them, a reloaded table
-    /// could execute a request that has already been rejected.
+    /// Returns `true` if `result` may depend on unsaved changes. If those changes were lost, a
+    /// reloaded table could execute a request that has already been rejected.
     fn must_save<T>(&self, result: &Result<T, Error>) -> bool {
         let Some(changes) = &self.changes else { return false };
         let stale = matches!(result, Err(error) if error.kind() == ErrorKind::SeqStale);
@@ -488,7 +489,7 @@ impl<'t> Rows<'t> {
         Self { transaction, clients: Vec::new() }
     }
 
-    fn wrote(&mut self, client: &[u8]) {
+    fn add_to_change_log(&mut self, client: &[u8]) {
         self.clients.push(u8::try_from(client.len()).expect("a client's name"));
         self.clients.extend_from_slice(client);
     }
@@ -516,14 +517,14 @@ impl Save for Rows<'_> {
         let put = "INSERT INTO onceflight_sessions VALUES (?1, ?2)
             ON CONFLICT DO UPDATE SET row = excluded.row";
         self.transaction.prepare_cached(put)?.execute((client, row))?;
-        self.wrote(client);
+        self.add_to_change_log(client);
         Ok(())
     }
 
     fn delete_session(&mut self, client: &[u8]) -> Result<(), SqliteFault> {
         let delete = "DELETE FROM onceflight_sessions WHERE client = ?1";
         self.transaction.prepare_cached(delete)?.execute([client])?;
-        self.wrote(client);
+        self.add_to_change_log(client);
         Ok(())
     }
 }

@@ -10,7 +10,7 @@ broken time-expires-late expiry::session_expires_exactly_at_timeout expiry.rs \
     's/self\.clock >= due &&/self.clock > due \&\&/'
 broken time-ends-what-is-to-stay expiry::max_timeout_never_expires expiry.rs 's/ && due != u64::MAX//'
 broken time-next-expiry-missed expiry::next_expiry_is_correct_after_removal mod.rs \
-    's/self\.due = self\.due\.min\(self\.expiry\(self\.clock\)\);//'
+    's/self\.next_expiry = self\.next_expiry\.min\(self\.expiry\(self\.clock\)\);//'
 skips_expiry() {
     broken "time-skips-expiry-$1" expiry::every_change_expires_sessions_first "$2" \
         "s/(pub fn $1\(.*?)self\.advance\(now_ms\);/\$1let _ = now_ms;/s"
@@ -76,13 +76,13 @@ broken limit-bytes-of-the-gone limits::response_bytes_matches_cached_responses m
 broken limit-bytes-of-the-acknowledged limits::response_bytes_matches_cached_responses execute.rs 's/self\.bytes -= freed;/let _ = freed;/'
 
 open_to() {
-    broken "open-to-$1" open_request::other_changes_are_rejected_without_effect "$2" "s/(pub fn $1\(.*?)self\.check_closed\(\)\?;/\$1/s"
+    broken "open-to-$1" open_request::other_changes_are_rejected_without_effect "$2" "s/(pub fn $1\(.*?)self\.check_no_open_request\(\)\?;/\$1/s"
 }
 for method in register keep_alive unregister; do open_to $method mod.rs; done
 open_to begin execute.rs
 open_to expire expiry.rs
-broken open-to-a-snapshot open_request::other_changes_are_rejected_without_effect snapshot.rs 's/self\.check_closed\(\)\?;//'
-broken open-to-a-save open_request::other_changes_are_rejected_without_effect save.rs 's/self\.check_closed\(\)\?;//'
+broken open-to-a-snapshot open_request::other_changes_are_rejected_without_effect snapshot.rs 's/self\.check_no_open_request\(\)\?;//'
+broken open-to-a-save open_request::other_changes_are_rejected_without_effect save.rs 's/self\.check_no_open_request\(\)\?;//'
 broken open-forgotten-by-a-panic open_request::panic_leaves_request_open open_request.rs 's/self\.0\.open\(self\.1\);//'
 broken open-recorded-under-another-number open_request::record_requires_matching_request execute.rs 's/open\.seq == request\.seq/open.seq > 0/'
 broken open-recorded-by-another-life open_request::record_requires_matching_request execute.rs 's/&& open\.incarnation == request\.incarnation//'
@@ -119,20 +119,20 @@ broken format-client-twice forged::invalid_session_fields_are_rejected snapshot.
 broken rows-of-the-gone-stay rows::removed_sessions_lose_their_rows save.rs 's/to\.delete_session\(client\.get\(\)\)\?;//'
 broken rows-unchanged-are-written rows::save_writes_only_changed_rows save.rs \
     's/if let Some\(changes\) = &mut self\.changes \{\s+changes\.clear\(\);\s+\}//'
-broken rows-change-unnoticed rows::save_writes_only_changed_rows mod.rs 's/changes\.changed\(slot\);/let _ = slot;/g'
+broken rows-change-unnoticed rows::save_writes_only_changed_rows mod.rs 's/changes\.mark_changed\(slot\);/let _ = slot;/g'
 broken rows-lost-by-a-failure rows::failed_save_is_completed_by_next save.rs \
     's/for &slot in &changes\.slots \{/for slot in std::mem::take(\&mut changes.slots) {/'
 broken rows-in-their-own-order rows::saved_table_loads_identically save.rs 's/rows\.sort_by_key.*?;//'
 broken rows-stamps-anew rows::loaded_table_saves_only_new_changes save.rs \
-    's/self\.restamp\(stamp\)\?;/let _ = stamp;/; s/stamps\.last\.unwrap_or\(0\)/0/'
+    's/self\.restore_stamp\(stamp\)\?;/let _ = stamp;/; s/stamps\.last\.unwrap_or\(0\)/0/'
 broken rows-uses-to-come rows::overflowing_stamp_is_rejected save.rs 's/if stamp >= MAX_COUNTER/if false/'
 broken rows-of-an-earlier-table rows::rows_of_earlier_table_are_skipped_and_deleted save.rs \
-    's/stamp <= stamps\.since \|\| stamp > last/stamp > last \&\& last == 0/'
+    's/stamp <= stamps\.base_stamp \|\| stamp > last/stamp > last \&\& last == 0/'
 broken rows-missing rows::inconsistent_rows_are_rejected save.rs 's/if found\.len\(\) != header\.sessions as usize/if false/'
 
 broken node-answers-while-behind node::lagging_leader_does_not_replay_from_old_session peek.rs \
     's/if behind && /if behind \&\& false \&\& /'
-broken node-looks-once node::concurrent_apply_always_completes_submit node.rs 's/let mut outcome = known\(\);/let mut outcome = None;/'
+broken node-looks-once node::concurrent_apply_always_completes_submit node.rs 's/let mut outcome = cached_outcome\(\);/let mut outcome = None;/'
 broken node-mark-of-no-digest node::name_ending_in_numbers_does_not_collide node.rs \
     's/entry\.push\(request\.digest\.is_some\(\)\.into\(\)\);//'
 broken node-any-payload-answers node::entry_with_different_payload_does_not_complete_caller node.rs \
