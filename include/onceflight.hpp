@@ -81,8 +81,9 @@
 
 #include "onceflight.h"
 
-// These macros propagate errors both with and without exceptions. FAIL leaves the function with an
-// error, TRY does so if a call has failed, and LET also binds the call's value to a name.
+// These macros propagate errors both with and without exceptions. FAIL exits the function with an
+// error. TRY exits the function if a call has failed. LET is like TRY, and also binds the call's
+// value to a name.
 #if defined(__cpp_exceptions) || defined(__EXCEPTIONS) || defined(_CPPUNWIND)
 #define ONCEFLIGHT_EXCEPTIONS 1
 #define ONCEFLIGHT_FAIL(...) throw __VA_ARGS__
@@ -103,7 +104,8 @@
 
 namespace onceflight {
 
-// Return types differ without exceptions, and one program may contain both kinds of file.
+// Return types differ when exceptions are disabled. The inline namespace lets one program link
+// files that were compiled with exceptions and files that were compiled without them.
 #if !ONCEFLIGHT_EXCEPTIONS
 inline namespace without_exceptions {
 #endif
@@ -150,7 +152,8 @@ public:
     ///
     /// @param request The key, as anything that converts to `std::string_view`, or a Request.
     /// @param work Any callable. It may take a `Lead &`, for example to ask which attempt this is.
-    /// That lead is empty if the leader has declined to share its result.
+    /// That lead is empty if this caller bypasses the table because the key's leader declined to
+    /// share its result.
     /// @param caller Identifies the calling module; leave it at its default. A plugin that shares
     /// an object or an exception stays loaded until the process exits, even after `dlclose`.
     ///
@@ -160,9 +163,9 @@ public:
     /// | any other `T` (in memory only) | a `Result<T>`. All callers share one object |
     /// | a reference to `T` | a `Result<T>` with a copy |
     /// | a `Cached<T>` | a `Result<T>`, cached with its own TTL and weight |
-    /// | an Expected of one of these | the same. An error is treated as if `work` threw it |
+    /// | an Expected of one of these | as for its value. An error counts as thrown by `work` |
     ///
-    /// If `work` throws, its followers receive the same exception object, as from a
+    /// If `work` throws, the followers receive the same exception object, as from a
     /// `std::shared_future`, so catch it by const reference. With a store, followers in this
     /// process receive WorkFailed instead. Exceptions are never cached: the next call runs the work
     /// again, unless the table has `at_most_once`.
@@ -190,7 +193,7 @@ public:
     template <typename T>
     [[nodiscard]] Fallible<std::shared_ptr<const T>> get(std::string_view key) const;
 
-    /// Caches a value for the table's TTL, replacing any other.
+    /// Caches a value for the table's TTL, replacing any result that the key already has.
     ///
     /// As in `run`, strings and Body are cached as bytes, and anything else as an object. If the
     /// key is in flight, its followers still receive their leader's result, but that result is not
@@ -198,15 +201,15 @@ public:
     ///
     /// @param key The key.
     /// @param value The value, which is moved or copied into the table.
-    /// @param weight The bytes that an object counts towards `max_completed_bytes`. Bytes always
-    /// count by their length.
+    /// @param weight The bytes that an object counts towards `max_completed_bytes`. For a string or
+    /// a Body, `weight` is ignored and the length counts.
     /// @param caller See `run`.
     template <typename Value>
     Fallible<void> insert(std::string_view key, Value &&value, std::size_t weight = 0,
                           const char *caller = __builtin_FILE()) const;
 
     /// Removes a key's cached result. If the key is in flight, its followers still receive the
-    /// result, but it is not cached.
+    /// result, but that result is not cached.
     Fallible<void> forget(std::string_view key) const;
 
     /// Forgets every key of an in-memory table. This is atomic for each key, not for the table.
@@ -280,12 +283,12 @@ private:
 
 /// How a caller of Table::run obtained its result.
 enum class Role {
-    led,        ///< It did the work. The followers received the result, if it was Ran::kept.
-    shared,     ///< It waited for the leader.
+    led,        ///< The caller did the work. The followers received the result if Ran::kept is true.
+    shared,     ///< The caller waited for the leader.
     replayed,   ///< The result was cached.
     bypassed,   ///< The leader declined to share, so this caller did the work too.
-    overtaken,  ///< It did the work, but the followers received the result of a newer leader.
-    unrecorded, ///< It did the work, but the store has not recorded it, so it may run again.
+    overtaken,  ///< The caller did the work, but the followers received the result of a newer leader.
+    unrecorded, ///< The caller did the work, but the store has no record of it, so the work may run again.
 };
 
 /// A result in bytes. The meaning of the status is up to the program.
@@ -299,9 +302,9 @@ class Ran {
 public:
     /// Returns how this caller obtained the result.
     [[nodiscard]] Role role() const noexcept { return role_; }
-    /// Returns false if the result exceeded `max_response_len`, so that only this caller has it.
-    /// With a store or `at_most_once`, other callers receive ONCEFLIGHT_E_NOT_KEPT and the work is
-    /// not repeated. Otherwise each of them does the work itself.
+    /// Returns false if the result exceeded `max_response_len`. Only this caller then has the
+    /// result. With a store or `at_most_once`, other callers receive ONCEFLIGHT_E_NOT_KEPT and the
+    /// work is not repeated. Otherwise each of them does the work itself.
     [[nodiscard]] bool kept() const noexcept { return kept_; }
     /// Returns the number of callers in this process that waited for this result.
     [[nodiscard]] std::uint64_t followers() const noexcept { return followers_; }
@@ -435,7 +438,8 @@ private:
 /// lives as long as a caller holds it or the table caches it.
 ///
 /// One of the library's threads may destroy the object. `exit` and the end of `main` wait up to 8
-/// seconds for such a destructor. If it uses static objects, construct them before the table.
+/// seconds for such a destructor. If the destructor uses static objects, construct them before the
+/// table.
 template <typename T>
 class Result : public Ran {
 public:
@@ -476,9 +480,9 @@ private:
     std::int32_t code_;
 };
 
-/// Reports to a follower of a store-backed table that the leader's work threw an exception. It
-/// carries that exception's message. The code is ONCEFLIGHT_E_UNKNOWN, because the work may have
-/// taken effect.
+/// Reports to a follower of a store-backed table that the leader's work threw an exception.
+/// `what()` returns the message of that exception. The code is ONCEFLIGHT_E_UNKNOWN, because the
+/// work may have taken effect.
 class WorkFailed : public Error {
 public:
     explicit WorkFailed(std::string_view text) : Error(ONCEFLIGHT_E_UNKNOWN, std::string(text)) {}
@@ -499,8 +503,8 @@ namespace detail {
 
 } // namespace detail
 
-/// A value or an Error, like C++23's `std::expected`. Accessing the value of an error throws it, or
-/// aborts if exceptions are disabled.
+/// A value or an Error, like C++23's `std::expected`. If it holds an error, accessing the value
+/// throws that error, or aborts if exceptions are disabled.
 template <typename T>
 class [[nodiscard]] Expected {
 public:
@@ -516,21 +520,21 @@ public:
 
     [[nodiscard]] bool has_value() const noexcept { return state_.index() == 0; }
     [[nodiscard]] explicit operator bool() const noexcept { return has_value(); }
-    /// Returns the error. There must be one.
+    /// Returns the error. `has_value()` must be false.
     [[nodiscard]] const Error &error() const { return std::get<1>(state_); }
 
-    [[nodiscard]] T &value() & { return of(state_); }
-    [[nodiscard]] const T &value() const & { return of(state_); }
-    [[nodiscard]] T value() && { return std::move(of(state_)); }
-    [[nodiscard]] T &operator*() & { return of(state_); }
-    [[nodiscard]] const T &operator*() const & { return of(state_); }
-    [[nodiscard]] T operator*() && { return std::move(of(state_)); }
-    [[nodiscard]] T *operator->() { return std::addressof(of(state_)); }
-    [[nodiscard]] const T *operator->() const { return std::addressof(of(state_)); }
+    [[nodiscard]] T &value() & { return value_of(state_); }
+    [[nodiscard]] const T &value() const & { return value_of(state_); }
+    [[nodiscard]] T value() && { return std::move(value_of(state_)); }
+    [[nodiscard]] T &operator*() & { return value_of(state_); }
+    [[nodiscard]] const T &operator*() const & { return value_of(state_); }
+    [[nodiscard]] T operator*() && { return std::move(value_of(state_)); }
+    [[nodiscard]] T *operator->() { return std::addressof(value_of(state_)); }
+    [[nodiscard]] const T *operator->() const { return std::addressof(value_of(state_)); }
 
 private:
     template <typename State>
-    static auto &of(State &state)
+    static auto &value_of(State &state)
     {
         if (state.index() != 0)
             detail::raise(std::get<1>(state));
@@ -551,7 +555,7 @@ public:
 
     [[nodiscard]] bool has_value() const noexcept { return !error_; }
     [[nodiscard]] explicit operator bool() const noexcept { return has_value(); }
-    /// Returns the error. There must be one.
+    /// Returns the error. `has_value()` must be false.
     [[nodiscard]] const Error &error() const { return error_.value(); }
 
     void value() const
@@ -589,7 +593,8 @@ T unwrap(Fallible<T> &&result)
 #endif
 }
 
-/// Records the first error of a chain of setters, which cannot return it without exceptions.
+/// Reports an invalid argument of a chained setter. A setter cannot return an error, so when
+/// exceptions are disabled, the first error is saved until `check` is called.
 class Setters {
 public:
 #if ONCEFLIGHT_EXCEPTIONS
@@ -619,7 +624,8 @@ inline std::string last_error(std::int32_t code)
     return text;
 }
 
-/// Fails with the calling thread's last error. It is separate so that `check` can be inlined.
+/// Fails with the calling thread's last error. This is a separate function so that `check` can be
+/// inlined.
 [[gnu::cold]] inline Fallible<void> fail_with(std::int32_t code)
 {
     ONCEFLIGHT_FAIL(Error(code, last_error(code)));
@@ -681,7 +687,7 @@ inline std::optional<std::string_view> view(const onceflight_slice &slice) noexc
     return std::string_view(reinterpret_cast<const char *>(slice.data), slice.len);
 }
 
-/// Converts a timeout for the C API. A negative one has already expired, and becomes 0.
+/// Converts a timeout for the C API. A negative timeout has already expired, and becomes 0.
 inline std::uint64_t to_ms(milliseconds timeout) noexcept
 {
     if (timeout == forever)
@@ -762,9 +768,9 @@ public:
     Options &open_timeout(Duration time) { return set(onceflight_options_set_open_timeout_ms, time); }
     /// Lets Table::open succeed while the store is unavailable.
     Options &open_late(bool on = true) { return set(onceflight_options_set_open_late, on ? 1 : 0); }
-    /// Sets how long a lead may stay unread in a Queue.
+    /// Sets how long an Event that grants a lead may stay unread in a Queue.
     Options &offer(Duration time) { return set(onceflight_options_set_offer_ms, time); }
-    /// Sets after how long a wait is logged.
+    /// Sets how long a caller may wait before the library logs a warning.
     Options &log_wait_after(Duration time) { return set(onceflight_options_set_log_wait_after_ms, time); }
     /// Limits the number of keys in flight.
     Options &max_in_flight(std::uint64_t keys) { return set(onceflight_options_set_max_in_flight, keys); }
@@ -781,8 +787,8 @@ public:
     Options &max_response_len(std::uint64_t bytes) { return set(onceflight_options_set_max_response_len, bytes); }
     /// Chooses what happens when a leader cancels.
     Options &on_cancel(OnCancel policy) { return set(onceflight_options_set_on_cancel, static_cast<std::uint64_t>(policy)); }
-    /// Never repeats work that may have taken effect. Callers receive ONCEFLIGHT_E_UNKNOWN until
-    /// the key is resolved.
+    /// Never repeats work that may have taken effect. After a leader is lost, callers receive
+    /// ONCEFLIGHT_E_UNKNOWN until the key is completed or released.
     Options &at_most_once(bool on = true)
     {
         return set(onceflight_options_set_at_most_once, on ? 1 : 0);
@@ -834,7 +840,7 @@ struct Request {
     bool same_thread = false;                 ///< See ONCEFLIGHT_SAME_THREAD. `run` always sets it.
     bool recover = false;                     ///< See ONCEFLIGHT_RECOVER.
 
-    /// Returns the C form of this request, which points into it.
+    /// Returns the C form of this request. The result points to this object's key and fingerprint.
     [[nodiscard]] onceflight_request raw() const noexcept
     {
         onceflight_request raw = ONCEFLIGHT_REQUEST_INIT;
@@ -872,10 +878,10 @@ public:
     {
     }
 
-    /// Caches the object for `time` instead of the request's or the table's TTL. With zero, only
-    /// the followers receive it.
+    /// Caches the object for `time` instead of the request's or the table's TTL. With a TTL of
+    /// zero, the followers receive the object, but it is not cached.
     [[nodiscard]] Cached ttl(Duration time) const noexcept { return {object_, detail::to_ms(time), weight_}; }
-    /// Counts `bytes` towards `max_completed_bytes`. An object that outweighs the whole limit is
+    /// Counts `bytes` towards `max_completed_bytes`. An object whose weight exceeds that limit is
     /// shared with the followers, but not cached.
     [[nodiscard]] Cached weight(std::size_t bytes) const noexcept { return {object_, ttl_ms_, bytes}; }
 
@@ -973,7 +979,7 @@ public:
 
     /// Extends the lease, so that it expires `lease` from now.
     Fallible<void> renew(Duration lease) { return detail::check(onceflight_renew(table_.get(), id_, detail::to_ms(lease))); }
-    /// Saves progress for the next leader, in case this one is lost.
+    /// Saves progress for the next leader, in case the current leader is lost.
     Fallible<void> checkpoint(std::string_view bytes)
     {
         return detail::check(onceflight_checkpoint(table_.get(), id_, detail::bytes(bytes), bytes.size()));
@@ -1013,14 +1019,15 @@ private:
 
     Lead(Handle table, onceflight_lead id) : table_(id == 0 ? nullptr : std::move(table)), id_(id) {}
 
-    /// Marks the lead as settled if `code` says so, which keeps the destructor from abandoning it.
-    std::int32_t update(std::int32_t code) noexcept
+    /// Marks the lead as settled if `code` shows that it has ended, so that the destructor does not
+    /// abandon it. Returns `code`.
+    std::int32_t mark_if_settled(std::int32_t code) noexcept
     {
         if (code == ONCEFLIGHT_OK || code == ONCEFLIGHT_E_STALE)
             id_ = 0;
         return code;
     }
-    Fallible<void> check_settled(std::int32_t code) { return detail::check(update(code)); }
+    Fallible<void> check_settled(std::int32_t code) { return detail::check(mark_if_settled(code)); }
 
     Handle table_;
     onceflight_lead id_ = 0;
@@ -1034,12 +1041,14 @@ public:
     [[nodiscard]] bool replayed() const noexcept { return code_ == ONCEFLIGHT_REPLAYED; }
     [[nodiscard]] bool pending() const noexcept { return code_ == ONCEFLIGHT_PENDING; }
     [[nodiscard]] bool bypassed() const noexcept { return code_ == ONCEFLIGHT_BYPASS; }
-    /// Only an Event can have failed, because `begin` throws its errors.
+    /// Returns whether the outcome is an error. Only the outcome of an Event can be one, because
+    /// `begin` reports its errors directly.
     [[nodiscard]] bool failed() const noexcept { return code_ < 0; }
     /// Returns the C result code, such as ONCEFLIGHT_LEAD.
     [[nodiscard]] std::int32_t code() const noexcept { return code_; }
 
-    /// Returns the lead, which is empty unless `leads()`. Move it out to keep it.
+    /// Returns the lead, which is empty unless `leads()`. Move the lead out if it has to outlive
+    /// this outcome.
     [[nodiscard]] Lead &lead() noexcept { return lead_; }
     /// Returns the response, which is empty unless `shared()` or `replayed()`.
     [[nodiscard]] const Response &response() const & noexcept { return response_; }
@@ -1085,7 +1094,7 @@ public:
     }
 
     /// Like Table::begin, but never blocks. If the caller has to wait, the outcome is `pending()`
-    /// and an Event with `tag` follows. With a store, that is always the case.
+    /// and an Event with `tag` follows. With a store, the outcome is always `pending()`.
     [[nodiscard]] Fallible<Outcome> begin(const Request &request, std::uint64_t tag) const
     {
         onceflight_lead lead = 0;
@@ -1207,8 +1216,8 @@ public:
     /// Executes a request, or replays its response. `work()` returns a string or a Body.
     ///
     /// If the work throws, the request counts as executed, because the state may be partly changed.
-    /// Call `record` before any other change, save or snapshot; otherwise a retry receives
-    /// ONCEFLIGHT_E_TOO_LARGE.
+    /// To give retries a response in that case, call `record` before any other change, save or
+    /// snapshot. Otherwise a retry receives ONCEFLIGHT_E_TOO_LARGE.
     template <typename Work>
     Fallible<Answer> apply(const SessionRequest &request, Duration now, Work &&work)
     {
@@ -1238,8 +1247,8 @@ public:
         return replayed(code, response);
     }
 
-    /// Records the response of the current request. If it is too large, the table records only that
-    /// the request was executed.
+    /// Records the response of the current request. If the response is too large, the table records
+    /// only that the request was executed.
     Fallible<void> record(const SessionRequest &request, std::int32_t status, std::string_view body)
     {
         return detail::check(onceflight_sessions_record(get(), detail::bytes(request.client), request.client.size(),
@@ -1281,13 +1290,14 @@ public:
         return detail::check(onceflight_sessions_keep_alive(get(), detail::bytes(client), client.size(), incarnation, time));
     }
 
-    /// Ends the session of one incarnation. A delayed duplicate of the entry has no effect.
+    /// Ends the session of one incarnation. A delayed duplicate of the log entry has no effect.
     Fallible<void> unregister(std::string_view client, std::uint64_t incarnation)
     {
         return detail::check(onceflight_sessions_unregister_incarnation(get(), detail::bytes(client), client.size(), incarnation));
     }
 
-    /// Changes the limits that are set. Apply this from a log entry.
+    /// Changes the limits that were set in `limits`. Call this while applying a log entry, so that
+    /// all replicas change at the same point.
     Fallible<void> set_limits(const SessionLimits &limits)
     {
         ONCEFLIGHT_TRY(limits.check());
@@ -1298,7 +1308,7 @@ public:
     /// onceflight_sessions_upgrade.
     Fallible<void> upgrade() { return detail::check(onceflight_sessions_upgrade(get())); }
 
-    /// Ends a client's session, whatever its incarnation. A delayed duplicate of the entry also
+    /// Ends a client's session, whatever its incarnation. A delayed duplicate of the log entry also
     /// ends the client's next session.
     Fallible<void> unregister(std::string_view client)
     {
@@ -1323,11 +1333,11 @@ public:
         return Response(bytes);
     }
 
-    /// Starts `clock` at the last timestamp in the log. Call this once the node is the leader and
+    /// Starts `clock` at the last timestamp in the log. Call this after the node is the leader and
     /// has applied all committed entries.
     Fallible<void> start_clock() { return detail::check(onceflight_sessions_start_clock(get())); }
-    /// Returns the timestamp for the next entry that this leader proposes. It does not depend on
-    /// the wall clock.
+    /// Returns the timestamp for the next entry that this leader proposes. The timestamp does not
+    /// depend on the wall clock.
     [[nodiscard]] Fallible<milliseconds> clock() const
     {
         std::uint64_t now = 0;
@@ -1336,7 +1346,8 @@ public:
     }
 
     /// Calls `put(client, row)` for each row that has changed since the last save. Write the rows
-    /// in the transaction that changes your state, and reload the table if it does not commit.
+    /// in the transaction that changes your state, and reload the table if that transaction does
+    /// not commit.
     ///
     /// Both arguments are optional string views. An absent client means the table's own row, and an
     /// absent row means that the client's row must be deleted.
@@ -1461,8 +1472,8 @@ inline std::uint8_t *digest_buffer(std::string &out)
     return text;
 }
 
-/// Returns the next line of the library's log, or nothing after the timeout. Lines are collected
-/// from the first call on. See onceflight_log_next.
+/// Returns the next line of the library's log, or nothing after the timeout. Collection starts with
+/// the first call. See onceflight_log_next.
 [[nodiscard]] inline Fallible<std::optional<std::string>> next_log_line(Duration timeout = {})
 {
     std::string line;
@@ -1491,8 +1502,8 @@ namespace detail {
 template <typename T>
 inline char type_mark = 0;
 
-/// Identifies a type. Each plugin may have its own mark, so `type_info` is compared too if both
-/// modules have RTTI.
+/// Identifies a type. Each plugin may have its own copy of `type_mark`, so `type_info` is compared
+/// too if both modules have RTTI.
 struct Type {
     template <typename T>
     static Type of() noexcept
@@ -1540,7 +1551,8 @@ struct Shared {
 };
 
 /// Gives up ownership of an object that was passed to a C function, unless that function rejected
-/// it. After a panic the library may have destroyed the object, so a leak is the only safe choice.
+/// the object. After ONCEFLIGHT_E_PANIC the library may have destroyed the object, so a leak is the
+/// only safe choice.
 inline std::int32_t transfer(std::unique_ptr<Shared> &object, std::int32_t code) noexcept
 {
     if (code == ONCEFLIGHT_OK || code == ONCEFLIGHT_E_PANIC)
@@ -1593,7 +1605,8 @@ Fallible<T> evaluate(Work &&work, Lead &lead, const Convert &convert)
     }
 }
 
-/// A type that converts to numbers as well as to strings, such as a JSON value, is an object.
+/// Whether a result of type `T` is shared as bytes. A type that converts to numbers as well as to
+/// strings, such as a JSON value, is shared as an object instead.
 template <typename T>
 inline constexpr bool is_bytes = std::is_convertible_v<T, Body> || std::is_convertible_v<T, std::string_view> ||
                                  (std::is_convertible_v<T, std::string> && !std::is_convertible_v<T, double>);
@@ -1625,9 +1638,9 @@ struct RunVoid<Work, Key, std::enable_if_t<std::is_convertible_v<Key, Request> &
 /// The status of a response that carries a failure message. It is the same in every language.
 inline constexpr std::int32_t failed_status = 0x6661696c; // "fail"
 
-/// Fails with the failure that the response describes. It is separate so that `check_failure` can
-/// be inlined.
-[[gnu::cold]] inline Fallible<void> fail_as_leader(const Response &response)
+/// Fails with the failure that the response describes. This is a separate function so that
+/// `check_failure` can be inlined.
+[[gnu::cold]] inline Fallible<void> fail_with_leader_error(const Response &response)
 {
     if (const auto failure = Shared::get<Failure>(response.get()))
 #if ONCEFLIGHT_EXCEPTIONS
@@ -1645,7 +1658,7 @@ inline constexpr std::int32_t failed_status = 0x6661696c; // "fail"
 inline Fallible<void> check_failure(const Response &response)
 {
     if (response.status() == failed_status)
-        return fail_as_leader(response);
+        return fail_with_leader_error(response);
     return Fallible<void>();
 }
 
@@ -1767,7 +1780,8 @@ Fallible<typename detail::RunVoid<Work, Key>::type> Table::run(Key &&request, Wo
     return run_bytes(std::forward<Key>(request), std::forward<Work>(work), caller);
 }
 
-/// Begins the request of a `run`. A plain key is not copied into a Request, which would allocate.
+/// Begins the request of a `run`. A key that is passed as a string is not copied into a Request,
+/// because the copy would allocate.
 template <typename Key>
 std::int32_t Table::begin_run(Key &&request, onceflight_lead &lead, onceflight_response *&response) const
 {
@@ -1798,7 +1812,8 @@ Fallible<Answer> Table::run_bytes(Key &&request, Work &&work, const char *caller
     return receive_bytes(outcome, owned);
 }
 
-/// Runs the work and completes its lead. `id` is 0 if the leader has declined to share its result.
+/// Runs the work and completes its lead. `id` is 0 if this caller bypasses the table because the
+/// key's leader declined to share its result. There is then no lead to complete.
 ///
 /// Every path returns `answer`, so that the compiler constructs it in the caller's storage.
 template <typename Work>
@@ -1818,14 +1833,15 @@ Fallible<Answer> Table::produce_bytes(onceflight_lead id, Work &&work, const cha
     const Body &body = *std::get_if<Body>(&answer.value_);
     const auto code = onceflight_complete_counted(lead.table_.get(), lead.id_, body.status, detail::bytes(body.data),
                                                   body.data.size(), &answer.followers_);
-    if (lead.update(code) != ONCEFLIGHT_OK) {
+    if (lead.mark_if_settled(code) != ONCEFLIGHT_OK) {
         ONCEFLIGHT_LET(ran, finish(lead, code, body.status, answer.followers_));
         static_cast<Ran &>(answer) = ran;
     }
     return answer;
 }
 
-/// Returns another caller's result, or fails with its failure or with the error of `begin_run`.
+/// Returns the result of another caller's work. Fails if that work failed, or if `outcome` is an
+/// error code.
 inline Fallible<Answer> Table::receive_bytes(std::int32_t outcome, onceflight_response *owned)
 {
     ONCEFLIGHT_TRY(detail::check(outcome));
@@ -1840,8 +1856,8 @@ Fallible<Result<Object>> Table::run_object(Key &&request, const char *caller, co
     if (stored_)
         ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "other processes can't share a C++ object: with a store, the work must "
                                                     "return nothing, a Body, or bytes as a std::string or std::string_view"));
-    // This must precede `begin`. It may wait for a plugin that is being loaded, and that plugin's
-    // constructors may wait for this key.
+    // The plugin must be pinned before this caller takes the lead. Pinning waits for any other
+    // plugin that is being loaded, and that plugin's constructors may be waiting for this key.
     ONCEFLIGHT_TRY(detail::check(onceflight_keep_loaded(caller)));
     onceflight_lead id = 0;
     onceflight_response *owned = nullptr;
@@ -1863,10 +1879,11 @@ Fallible<Result<Object>> Table::run_object(Key &&request, const char *caller, co
     return Result<Object>(ran, std::move(produced.object_));
 }
 
-/// Runs the work. If it fails, the followers receive the failure and the next attempt its message.
+/// Runs the work. If the work fails, the followers receive the failure, and the next attempt can
+/// read the failure's message.
 ///
-/// The Table may be destroyed during the work, for example at exit. From here on, `run` therefore
-/// uses only the lead's own reference to the handle.
+/// The Table may be destroyed during the work, for example at exit. Once the work has started,
+/// `run` therefore uses only the lead's own reference to the handle.
 template <typename Make>
 auto Table::attempt(Lead &lead, bool stored, const char *caller, const Make &make) -> decltype(make(lead))
 {
@@ -1889,8 +1906,9 @@ auto Table::attempt(Lead &lead, bool stored, const char *caller, const Make &mak
 #endif
 }
 
-/// Abandons the lead, because failed work may have taken effect: the next attempt learns of it, and
-/// `at_most_once` blocks the key. If this call fails, the lead's destructor abandons it.
+/// Abandons the lead, because failed work may have taken effect. The next leader then sees that
+/// there was an earlier attempt, or `at_most_once` blocks the key. If the C call fails, the lead's
+/// destructor abandons the lead.
 inline void Table::fail(Lead &lead, std::string_view text, std::unique_ptr<detail::Shared> failure,
                         const char *caller) noexcept
 {
@@ -1907,7 +1925,7 @@ inline void Table::fail(Lead &lead, std::string_view text, std::unique_ptr<detai
     auto code = abandon(text.size());
     if (code == ONCEFLIGHT_E_TOO_LARGE)
         code = abandon(0);
-    lead.update(detail::transfer(failure, code));
+    lead.mark_if_settled(detail::transfer(failure, code));
     if (followers > 0)
         onceflight_keep_loaded(caller);
 }
@@ -1921,7 +1939,7 @@ inline Fallible<Ran> Table::finish(Lead &lead, std::int32_t code, std::int32_t s
         ran.kept_ = false;
         code = onceflight_complete_oversized(lead.table_.get(), lead.id_, status);
     }
-    if (lead.update(code) == ONCEFLIGHT_E_STALE || code == ONCEFLIGHT_E_STORE) {
+    if (lead.mark_if_settled(code) == ONCEFLIGHT_E_STALE || code == ONCEFLIGHT_E_STORE) {
         ran.role_ = code == ONCEFLIGHT_E_STALE ? Role::overtaken : Role::unrecorded;
         return ran;
     }
