@@ -75,10 +75,11 @@
 ///
 /// - Functions return ONCEFLIGHT_OK, a positive outcome, or a negative error code. After an error,
 ///   onceflight_last_error returns a message on the same thread.
-/// - Any thread may call a function, but a signal handler may not.
-/// - Pointers are borrowed for the duration of the call. A NULL pointer is ONCEFLIGHT_E_NULL,
-///   unless its length is 0.
-/// - Out-parameters are zeroed first, and only those that belong to the outcome are then set.
+/// - Any thread may call a function, but a signal handler must not.
+/// - Pointers are borrowed for the duration of the call. A NULL pointer causes ONCEFLIGHT_E_NULL,
+///   unless the accompanying length is 0.
+/// - Out-parameters are zeroed first, and the function then sets only those that apply to its
+///   outcome.
 /// - Durations are in milliseconds, and sizes are in bytes.
 /// - Handles may be freed in any order, and freeing NULL does nothing.
 /// - After `fork`, the parent's tables, queues and sessions return ONCEFLIGHT_E_FORKED in the
@@ -120,7 +121,7 @@ extern "C" {
 /// @defgroup core Core calls
 /// @{
 
-/// Tracks the keys that are in flight, and their cached responses. It is thread-safe.
+/// Tracks the keys that are in flight, and caches responses. A table is thread-safe.
 typedef struct onceflight_table onceflight_table;
 
 /// The options of a table. They may be used by one thread at a time.
@@ -157,8 +158,9 @@ int32_t onceflight_begin(const onceflight_table *table, const uint8_t *key, size
 ///
 /// @retval ONCEFLIGHT_E_STALE Another leader has taken over, so the response was not shared.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled. Complete it with fewer bytes, or
-/// call onceflight_complete_oversized. With a store, the work is recorded as done without a
-/// response if you abandon or decline the lead, or leave it unsettled for a minute.
+/// call onceflight_complete_oversized. If the table has a store and you instead abandon or decline
+/// the lead, or leave it unsettled for a minute, the store records that the work was done, without
+/// a response.
 /// @retval ONCEFLIGHT_E_STORE The lead is still unsettled. Complete it again, or abandon it to make
 /// the library retry storing the response in the background.
 int32_t onceflight_complete(const onceflight_table *table, onceflight_lead lead, int32_t status,
@@ -202,10 +204,10 @@ void onceflight_response_free(onceflight_response *response);
 /// Returns another reference to the same response, which must be freed too. Returns NULL for NULL.
 onceflight_response *onceflight_response_retain(const onceflight_response *response);
 
-/// Closes the table, abandons its leads, and frees it.
+/// Closes the table, abandons its leads, and frees the table.
 ///
 /// Every other call on the table must have returned or be blocked. Blocked calls return
-/// ONCEFLIGHT_E_CLOSED. An SQLite file is closed on return, unless another table uses it.
+/// ONCEFLIGHT_E_CLOSED. An SQLite file is closed on return, unless another table uses the file.
 void onceflight_table_free(onceflight_table *table);
 
 /// @}
@@ -226,7 +228,7 @@ void onceflight_table_free(onceflight_table *table);
 /// The caller received a cached or stored response.
 #define ONCEFLIGHT_REPLAYED 3
 
-/// There is no outcome yet. A call that was given a queue delivers it there.
+/// There is no outcome yet. If the call was given a queue, the outcome will arrive on that queue.
 #define ONCEFLIGHT_PENDING 4
 
 /// The leader declined to share its response. The caller does the work itself and settles nothing.
@@ -298,7 +300,7 @@ void onceflight_table_free(onceflight_table *table);
 /// The sequence number is above the window. The client must acknowledge earlier responses first.
 #define ONCEFLIGHT_E_WINDOW_FULL -23
 
-/// The sequence number is in use with another payload.
+/// The sequence number was already used with a different payload.
 #define ONCEFLIGHT_E_CONFLICT -24
 
 /// The session request is inconsistent.
@@ -325,13 +327,15 @@ int32_t onceflight_last_error(char *buffer, size_t *size);
 
 // =================================================================================================
 /// @defgroup options Table options
-/// The defaults are those of a new onceflight_options. Passing ONCEFLIGHT_DEFAULT restores one.
+/// A new onceflight_options has the defaults that are documented here. Passing ONCEFLIGHT_DEFAULT
+/// to a setter restores the default of that option.
 /// @{
 
 /// As a timeout, TTL or limit: no limit.
 #define ONCEFLIGHT_FOREVER UINT64_MAX
 
-/// Selects the default: the table's value in a request, and the library's value in an option.
+/// Selects the default. In a request, the default is the table's value. In a table option, it is
+/// the library's value.
 #define ONCEFLIGHT_DEFAULT (UINT64_MAX - 1)
 
 /// Creates options with default values. The result is never NULL.
@@ -342,8 +346,8 @@ void onceflight_options_free(onceflight_options *options);
 
 /// Sets how long responses are cached.
 ///
-/// Default: 0 in memory, so that only the followers receive a response. With a store it is 24
-/// hours, or unlimited with `at_most_once`.
+/// Default: 0 in memory, so that only the followers receive a response. With a store, the default
+/// is 24 hours, or unlimited with `at_most_once`.
 int32_t onceflight_options_set_completed_ttl_ms(onceflight_options *options, uint64_t value);
 
 /// Sets how long after its TTL a response is still served while it is being refreshed.
@@ -361,8 +365,9 @@ int32_t onceflight_options_set_renew_before_ms(onceflight_options *options, uint
 /// If 1, never repeats work that may have taken effect, such as a payment.
 ///
 /// After a leader is lost, the key is blocked without a TTL, and callers receive
-/// ONCEFLIGHT_E_UNKNOWN. The key is unblocked when that leader or a request with ONCEFLIGHT_RECOVER
-/// completes it, or by onceflight_evict (in memory, onceflight_forget).
+/// ONCEFLIGHT_E_UNKNOWN. The key is unblocked when the lost leader completes it after all, or when
+/// a request with ONCEFLIGHT_RECOVER completes it. You can also release the key with
+/// onceflight_evict, or with onceflight_forget in an in-memory table.
 ///
 /// An in-memory table remembers a success only for `completed_ttl_ms`, so set that too. This option
 /// is the same as setting `on_lease_expired` to ONCEFLIGHT_HOLD.
@@ -424,8 +429,9 @@ int32_t onceflight_options_set_on_cancel(onceflight_options *options, uint64_t v
 /// or ONCEFLIGHT_HOLD.
 int32_t onceflight_options_set_on_lease_expired(onceflight_options *options, uint64_t value);
 
-/// Sets after how long a wait is logged; see onceflight_log_next. With ONCEFLIGHT_FOREVER, the
-/// table starts no thread for this. Default: 30 seconds.
+/// Sets how long a caller may wait before the library logs a warning; see onceflight_log_next. With
+/// ONCEFLIGHT_FOREVER, the table logs no such warnings and starts no thread to monitor waits.
+/// Default: 30 seconds.
 int32_t onceflight_options_set_log_wait_after_ms(onceflight_options *options, uint64_t value);
 
 /// @}
@@ -436,8 +442,8 @@ int32_t onceflight_options_set_log_wait_after_ms(onceflight_options *options, ui
 
 /// Returns the cached response of a key. This never waits and never takes the lead.
 ///
-/// A response within `stale_for_ms` is returned too, without being refreshed. Fingerprints are not
-/// compared.
+/// A response whose TTL ended less than `stale_for_ms` ago is returned too, and this call does not
+/// start its refresh. Fingerprints are not compared.
 ///
 /// @retval ONCEFLIGHT_REPLAYED `*response` is the cached response. Free it.
 /// @retval ONCEFLIGHT_OK Nothing is cached, and `*response` is NULL. The key may be in flight.
@@ -446,7 +452,8 @@ int32_t onceflight_options_set_log_wait_after_ms(onceflight_options *options, ui
 int32_t onceflight_get(const onceflight_table *table, const uint8_t *key, size_t key_len,
                        onceflight_response **response);
 
-/// Caches a response for the table's TTL, replacing any other. The bytes are copied.
+/// Caches a response for the table's TTL, replacing any response that the key already has. The
+/// bytes are copied.
 ///
 /// If the key is in flight, its followers still receive their leader's response, but that response
 /// is not cached. After an error, the table is unchanged.
@@ -457,16 +464,17 @@ int32_t onceflight_get(const onceflight_table *table, const uint8_t *key, size_t
 int32_t onceflight_insert(const onceflight_table *table, const uint8_t *key, size_t key_len,
                           int32_t status, const uint8_t *data, size_t len);
 
-/// Removes a key's cached response. It is not an error if there is none.
+/// Removes a key's cached response. The call also succeeds if there is none.
 ///
-/// If the key is in flight, its followers still receive the response, but it is not cached. In
-/// memory, the next caller leads immediately. With a store, it first waits for the current leader.
+/// If the key is in flight, its followers still receive the response, but that response is not
+/// cached. In memory, the next caller becomes a leader immediately. With a store, the next caller
+/// first waits for the current leader to finish.
 int32_t onceflight_forget(const onceflight_table *table, const uint8_t *key, size_t key_len);
 
 /// Like onceflight_forget, but only if `response` is still the key's cached response.
 ///
-/// Two callers that both reject a response therefore cannot remove a newer one, or hide a flight
-/// that a third caller has started.
+/// If two callers reject the same response, the second call therefore has no effect. It neither
+/// removes a newer response nor forgets a flight that a third caller has started in the meantime.
 ///
 /// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store.
 int32_t onceflight_forget_response(const onceflight_table *table, const uint8_t *key,
@@ -491,17 +499,18 @@ int32_t onceflight_clear(const onceflight_table *table);
 /// Lets this caller lead a key that `at_most_once` has blocked.
 #define ONCEFLIGHT_RECOVER 2
 
-/// After three consecutive refreshes of a stale response have failed, this caller receives the
-/// stale response instead of the lead, for a period that grows from 1 to 30 seconds. With a store,
-/// each process counts its own failures.
+/// Delays further refreshes of a stale response after three consecutive refreshes have failed.
+/// During the delay, which grows from 1 to 30 seconds, this caller receives the stale response
+/// instead of the lead. With a store, each process counts its own failures.
 #define ONCEFLIGHT_BACK_OFF 8
 
-/// This caller receives a stale response, and never leads its refresh. It still leads if nothing is
-/// cached.
+/// This caller receives a stale response, and never leads its refresh. The caller can still become
+/// the leader if nothing is cached.
 #define ONCEFLIGHT_NO_REFRESH 16
 
-/// Begins the key's guard instead of the key itself. The guard is a separate key, whose lead ends
-/// when the key is forgotten or evicted in any process. It needs a store. See onceflight_replace.
+/// Requests the lead of the key's *guard* instead of the lead of the key itself. The guard is a
+/// separate, internal key. Its lead ends when any process forgets or evicts the guarded key. This
+/// flag needs a table with a store. See onceflight_replace.
 #define ONCEFLIGHT_GUARD 32
 
 struct onceflight_http_name;
@@ -535,7 +544,7 @@ typedef struct onceflight_request {
     uint64_t renew_before_ms;
 } onceflight_request;
 
-/// The initializer of an onceflight_request, which waits without a timeout.
+/// The initializer of an onceflight_request. It sets the timeout to ONCEFLIGHT_FOREVER.
 #define ONCEFLIGHT_REQUEST_INIT \
     { sizeof(onceflight_request), NULL, 0, NULL, 0, ONCEFLIGHT_FOREVER, ONCEFLIGHT_DEFAULT, \
       ONCEFLIGHT_DEFAULT, 0, NULL, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT }
@@ -544,14 +553,16 @@ typedef struct onceflight_request {
 int32_t onceflight_begin_request(const onceflight_table *table, const onceflight_request *request,
                                  onceflight_lead *lead, onceflight_response **response);
 
-/// Caches a response with the request's TTL, staleness and fingerprint, in place of any other.
+/// Replaces the key's cached response. The new response has the request's TTL, `stale_for_ms`,
+/// `renew_before_ms` and fingerprint.
 ///
-/// The key is never vacant in between, so no other caller starts the work. In memory, running work
-/// is treated as in onceflight_insert. With a store, this call waits for it, up to `timeout_ms`.
+/// The key is never vacant during the replacement, so no other caller starts the work. If the key
+/// is in flight, an in-memory table behaves as in onceflight_insert. With a store, this call waits
+/// for the current leader, for up to `timeout_ms`.
 ///
-/// `guard` is 0, or a lead that was begun with ONCEFLIGHT_GUARD before the response was computed.
-/// It keeps a response that may be outdated from being stored after onceflight_forget. The caller
-/// still settles it.
+/// `guard` is 0, or a lead that you obtained with ONCEFLIGHT_GUARD before you computed the
+/// response. If the key has been forgotten since then, the response may be outdated, and this call
+/// does not store it. You must still settle the guard's lead.
 ///
 /// @retval ONCEFLIGHT_E_STALE The guard has ended, and the response was not stored.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The response exceeds a limit of the table or of the store.
@@ -568,8 +579,9 @@ typedef struct onceflight_slice {
 
 /// Derives a 16-byte fingerprint from the fields of a payload.
 ///
-/// Field boundaries matter, so "ab", "c" differs from "a", "bc". `secret` has 16 bytes, and NULL
-/// selects a fixed secret that is the same in all processes. `fingerprint` is zeroed on failure.
+/// Field boundaries matter: the fields "ab" and "c" have a different fingerprint from the fields
+/// "a" and "bc". `secret` has 16 bytes, and NULL selects a fixed secret that is the same in all
+/// processes. `fingerprint` is zeroed on failure.
 int32_t onceflight_fingerprint(const onceflight_slice *fields, size_t count, const uint8_t *secret,
                                uint8_t *fingerprint);
 
@@ -593,7 +605,8 @@ int32_t onceflight_request_key(const char *method, const char *url, const oncefl
 /// @defgroup settle More ways to settle a lead
 /// @{
 
-/// Like onceflight_complete, with a TTL for this response. With 0, only the followers receive it.
+/// Like onceflight_complete, with a TTL for this response. With a TTL of 0, the followers receive
+/// the response, but it is not cached.
 int32_t onceflight_complete_for(const onceflight_table *table, onceflight_lead lead, int32_t status,
                                 const uint8_t *data, size_t len, uint64_t ttl_ms);
 
@@ -629,9 +642,9 @@ int32_t onceflight_abandon_with(const onceflight_table *table, onceflight_lead l
 /// Settles a lead whose work has failed, and gives the followers in this process a response that
 /// describes the failure. The bytes are copied, and the response is not cached.
 ///
-/// An in-memory table then forgets the key, so that a retry may have another fingerprint. If the
-/// table has a store or `at_most_once`, the key has a checkpoint, or an earlier leader was lost,
-/// this is the same as onceflight_abandon_with.
+/// An in-memory table then forgets the key, so a retry may have a different fingerprint. This
+/// function behaves like onceflight_abandon_with instead if the table has a store or
+/// `at_most_once`, if the key has a checkpoint, or if an earlier leader was lost.
 int32_t onceflight_fail_with(const onceflight_table *table, onceflight_lead lead, int32_t status,
                              const uint8_t *data, size_t len);
 
@@ -642,7 +655,7 @@ int32_t onceflight_decline(const onceflight_table *table, onceflight_lead lead);
 
 // =================================================================================================
 /// @defgroup leads Leases, checkpoints and attempts
-/// A leader may use these calls until it settles.
+/// A leader may use these calls until it settles its lead.
 /// @{
 
 /// The result of onceflight_lead_details. Initialize it with ONCEFLIGHT_LEAD_INFO_INIT.
@@ -650,8 +663,8 @@ typedef struct onceflight_lead_info {
     /// The size of this struct, which the initializer sets.
     size_t struct_size;
     /// A fencing token. It increases with every leader of a key, so another system can reject a
-    /// superseded leader. Read it before the work starts: in memory, it is 1 once another leader
-    /// may have taken over.
+    /// superseded leader. Read the token before the work starts. In an in-memory table, a leader
+    /// that first reads its token after it has been superseded receives 1, the lowest token.
     uint64_t fence;
     /// 1 for the first leader of a flight, and one more for each successor.
     uint32_t attempt;
@@ -674,27 +687,28 @@ uint64_t onceflight_followers(const onceflight_table *table, onceflight_lead lea
 /// original length.
 int32_t onceflight_renew(const onceflight_table *table, onceflight_lead lead, uint64_t lease_ms);
 
-/// Saves progress for the next leader, in case this one is lost. The bytes are copied, and replace
-/// any previous checkpoint.
+/// Saves progress for the next leader, in case the current leader is lost. The bytes are copied,
+/// and replace any previous checkpoint.
 int32_t onceflight_checkpoint(const onceflight_table *table, onceflight_lead lead,
                               const uint8_t *data, size_t len);
 
-/// Sets a failure message in UTF-8, which is stored when the lead is settled.
+/// Sets a UTF-8 failure message. The message is stored when the lead is settled.
 ///
-/// The next attempt reads it with onceflight_last_failure, and operators with `onceflight inspect`.
-/// It is truncated to 4096 bytes. An in-memory table retains it only if the lead is abandoned.
+/// The next attempt reads the message with onceflight_last_failure, and operators read it with
+/// `onceflight inspect`. The message is truncated to 4096 bytes. An in-memory table retains it only
+/// if the lead is abandoned.
 int32_t onceflight_set_failure(const onceflight_table *table, onceflight_lead lead,
                                const uint8_t *text, size_t len);
 
-/// Returns the failure message of the previous attempt as the body of `*text`, or NULL. Free the
-/// response. If the table has a store, this call queries it.
+/// Returns the failure message of the previous attempt as the body of `*text`, which you must free.
+/// `*text` is NULL if there is no message. If the table has a store, this call queries the store.
 int32_t onceflight_last_failure(const onceflight_table *table, onceflight_lead lead,
                                 onceflight_response **text);
 
 /// Returns the stale response that a lead is refreshing, or NULL. Free the response.
 ///
-/// With it, the leader can reply immediately and leave the refresh to another thread. This call
-/// never blocks.
+/// The leader can reply with the stale response immediately and leave the refresh to another
+/// thread. This call never blocks.
 int32_t onceflight_stale(const onceflight_table *table, onceflight_lead lead,
                          onceflight_response **response);
 
@@ -708,11 +722,11 @@ int32_t onceflight_stale(const onceflight_table *table, onceflight_lead lead,
 /// Completes a lead with an object instead of bytes. Other callers read it with
 /// onceflight_response_object.
 ///
-/// `destroy(object)` is called once, when the last reference to the response is released, unless
-/// `destroy` is NULL. That may happen on any thread, including one of the library's when the TTL
-/// expires. onceflight_table_close_wait waits for such a call, and so do `exit` and the end of
-/// `main`, for up to 8 seconds. The plugin that contains `destroy` stays loaded; see
-/// onceflight_keep_loaded.
+/// Unless `destroy` is NULL, `destroy(object)` is called exactly once, when the last reference to
+/// the response is released. The call may happen on any thread, including a thread of the library
+/// when the TTL expires. onceflight_table_close_wait waits for a destructor that is running on such
+/// a thread. `exit` and the end of `main` also wait for it, for up to 8 seconds. The shared library
+/// (the *plugin*) that contains `destroy` stays loaded; see onceflight_keep_loaded.
 ///
 /// After an error, the caller still owns the object. The exception is ONCEFLIGHT_E_PANIC: the
 /// library may then have cached or destroyed the object, so the caller must not destroy it.
@@ -726,7 +740,7 @@ int32_t onceflight_complete_object(const onceflight_table *table, onceflight_lea
 /// Like onceflight_complete_object, with a TTL and a weight for this object.
 ///
 /// `ttl_ms` may be ONCEFLIGHT_DEFAULT. `weight` is the number of bytes that the object counts
-/// towards `max_completed_bytes`. An object that outweighs the whole limit is shared with the
+/// towards `max_completed_bytes`. An object whose weight exceeds that limit is shared with the
 /// followers, but not cached.
 int32_t onceflight_complete_object_for(const onceflight_table *table, onceflight_lead lead,
                                        void *object, void (*destroy)(void *object), uint64_t ttl_ms,
@@ -745,8 +759,8 @@ int32_t onceflight_insert_object(const onceflight_table *table, const uint8_t *k
 
 /// Like onceflight_abandon_with, but the response also carries an object, such as an exception.
 ///
-/// `object`, `destroy` and `*followers` are as in onceflight_complete_object, except that a plugin
-/// stays loaded only if there were followers.
+/// `object`, `destroy` and `*followers` are as in onceflight_complete_object, except that the
+/// plugin that contains `destroy` stays loaded only if there were followers.
 ///
 /// @retval ONCEFLIGHT_E_INVALID The table has a store.
 int32_t onceflight_abandon_with_object(const onceflight_table *table, onceflight_lead lead,
@@ -757,11 +771,11 @@ int32_t onceflight_abandon_with_object(const onceflight_table *table, onceflight
 /// Keeps the plugin that contains this address loaded until the process exits, even after
 /// `dlclose`.
 ///
-/// onceflight_complete_object does this too. Call it before you begin if another plugin's
-/// constructor may wait for the object, because the dynamic loader is locked while that constructor
-/// runs.
+/// onceflight_complete_object also keeps the plugin loaded, and needs the dynamic loader's lock to
+/// do so. The loader holds that lock while a plugin's constructor runs. If such a constructor may
+/// wait for your object, call this function before you begin the request, to avoid a deadlock.
 ///
-/// @retval ONCEFLIGHT_E_UNSUPPORTED The loader cannot keep the plugin.
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The loader cannot keep the plugin loaded.
 int32_t onceflight_keep_loaded(const void *code);
 
 /// @}
@@ -796,7 +810,8 @@ typedef struct onceflight_event {
 /// Creates a queue that has a file descriptor.
 int32_t onceflight_queue_new(onceflight_queue **queue);
 
-/// Creates a queue without a file descriptor, which is cheap enough to have one per thread.
+/// Creates a queue without a file descriptor. Such a queue is cheap enough for each thread to have
+/// its own.
 int32_t onceflight_queue_new_blocking(onceflight_queue **queue);
 
 /// Returns a file descriptor that is readable while the queue has an event, for poll, epoll or
@@ -808,14 +823,14 @@ int onceflight_queue_fd(const onceflight_queue *queue);
 
 /// Like onceflight_begin_request, but never blocks.
 ///
-/// A lead that is delivered through the queue is only an offer. It passes to the next follower if
-/// it stays unread for `offer_ms`, or if the queue is freed.
+/// A lead that is delivered through the queue is only an offer. The next follower becomes the
+/// leader instead if the event stays unread for `offer_ms`, or if the queue is freed.
 ///
 /// If the request's timeout expires while another caller leads, the event's outcome is
 /// ONCEFLIGHT_E_TIMEOUT. A slow store may delay that event by up to two seconds.
 ///
 /// @retval ONCEFLIGHT_PENDING The outcome will arrive on the queue, as an event with `tag`. With a
-/// store, every successful call returns this.
+/// store, every successful call returns this code.
 int32_t onceflight_begin_async(const onceflight_table *table, const onceflight_request *request,
                                const onceflight_queue *queue, uint64_t tag, onceflight_lead *lead,
                                onceflight_response **response);
@@ -833,8 +848,8 @@ int32_t onceflight_queue_next(const onceflight_queue *queue, uint64_t timeout_ms
 /// @retval ONCEFLIGHT_E_INVALID There is no such wait. Its event may have been taken already.
 int32_t onceflight_queue_leave(const onceflight_queue *queue, uint64_t tag);
 
-/// Frees a queue. Its waits are cancelled, its unread responses are freed, and its unread leads
-/// pass to the next followers.
+/// Frees a queue. Its waits are cancelled, its unread responses are freed, and each lead in an
+/// unread event is granted to the key's next follower instead.
 ///
 /// Every other call on the queue must have returned or be blocked. Blocked calls return
 /// ONCEFLIGHT_E_CLOSED.
@@ -842,7 +857,8 @@ void onceflight_queue_free(onceflight_queue *queue);
 
 /// Like onceflight_complete_for, but never blocks. `ttl_ms` may be ONCEFLIGHT_DEFAULT.
 ///
-/// @retval ONCEFLIGHT_OK The lead is settled, and no event follows. This is always so in memory.
+/// @retval ONCEFLIGHT_OK The lead is settled, and no event follows. An in-memory table never
+/// returns ONCEFLIGHT_PENDING.
 /// @retval ONCEFLIGHT_PENDING A thread of the library updates the store, and an event with `tag`
 /// reports the result. The response is stored even if you first free the table or the queue, or
 /// call onceflight_queue_leave.
@@ -863,16 +879,17 @@ int32_t onceflight_cancel_async(const onceflight_table *table, onceflight_lead l
 int32_t onceflight_abandon_async(const onceflight_table *table, onceflight_lead lead,
                                  const onceflight_queue *queue, uint64_t tag);
 
-/// Sets how long a lead may stay unread in a queue before it passes to the next follower. Default:
-/// 5 seconds.
+/// Sets how long an event that grants a lead may stay unread in a queue. After that time, the next
+/// follower becomes the leader instead. Default: 5 seconds.
 int32_t onceflight_options_set_offer_ms(onceflight_options *options, uint64_t value);
 
 /// @}
 
 // =================================================================================================
 /// @defgroup batches Batches
-/// Create a batch, and call onceflight_batch_next until it returns ONCEFLIGHT_OK. Whenever it names
-/// requests that need work, do the work and call onceflight_batch_complete.
+/// Create a batch, and call onceflight_batch_next until it returns ONCEFLIGHT_OK. Whenever it
+/// returns ONCEFLIGHT_LEAD, do the work for the requests that it lists, and call
+/// onceflight_batch_complete.
 /// @{
 
 /// Requests that are begun and completed together. A batch may be used by one thread at a time.
@@ -885,9 +902,10 @@ int32_t onceflight_batch_new(const onceflight_table *table, const onceflight_req
 
 /// Waits until some requests need work, or all have an outcome.
 ///
-/// `timeout_ms` limits this call, and each request also has its own timeout. Unsettled leads from
-/// the previous call are abandoned first, so a batch never waits while it leads. `places` must have
-/// one element for each request of the batch.
+/// `timeout_ms` limits this call, and each request also has its own timeout. This call first
+/// abandons any lead that the previous call returned and that is still unsettled, so a batch never
+/// waits for one key while it holds the lead of another. `places` must have one element for each
+/// request of the batch.
 ///
 /// @retval ONCEFLIGHT_LEAD Do the work for `*count` requests, whose indexes are in `places`.
 /// @retval ONCEFLIGHT_OK All requests have an outcome.
@@ -897,33 +915,36 @@ int32_t onceflight_batch_next(onceflight_batch *batch, uint64_t timeout_ms, size
 
 /// Completes `count` of the requests that onceflight_batch_next last returned.
 ///
-/// Request `places[i]` is completed with `statuses[i]` and `results[i]`. `statuses` may be NULL,
-/// for all zeros. The bytes are copied.
+/// Request `places[i]` is completed with `statuses[i]` and `results[i]`. If `statuses` is NULL,
+/// every status is 0. The bytes are copied.
 ///
 /// If some requests fail, the others are still completed, and the first error is returned. After
 /// ONCEFLIGHT_E_TOO_LARGE or ONCEFLIGHT_E_STORE you may continue, because the batch records that
 /// the work was done.
 ///
-/// @retval ONCEFLIGHT_E_INVALID An index is repeated or needs no work. Nothing was completed.
+/// @retval ONCEFLIGHT_E_INVALID An index occurs twice, or its request needs no work. Nothing was
+/// completed.
 int32_t onceflight_batch_complete(onceflight_batch *batch, const size_t *places,
                                   const int32_t *statuses, const onceflight_slice *results,
                                   size_t count);
 
-/// Returns the outcome of the request at index `place`, which may be any error of onceflight_begin
-/// or onceflight_complete.
+/// Returns the outcome of the request at index `place`. The outcome is one of the codes below, or
+/// any error of onceflight_begin or onceflight_complete.
 ///
 /// @retval ONCEFLIGHT_OK You completed the request with `*response`. Free it.
-/// @retval ONCEFLIGHT_SHARED Another caller completed it with `*response`. Free it.
+/// @retval ONCEFLIGHT_SHARED Another caller completed the request with `*response`. Free it.
 /// @retval ONCEFLIGHT_REPLAYED `*response` was cached. Free it.
-/// @retval ONCEFLIGHT_LEAD It needs work. Use `*lead` for a fence or a checkpoint, or to settle the
-/// request in another way.
-/// @retval ONCEFLIGHT_BYPASS It needs work, and has no lead.
-/// @retval ONCEFLIGHT_PENDING It has no outcome yet.
-/// @retval ONCEFLIGHT_E_CANCELLED Its leader cancelled, or you provided no result for it.
+/// @retval ONCEFLIGHT_LEAD The request needs work. With `*lead`, you can read the fence, save a
+/// checkpoint, or settle the request without onceflight_batch_complete.
+/// @retval ONCEFLIGHT_BYPASS The request needs work, but has no lead because its leader declined to
+/// share.
+/// @retval ONCEFLIGHT_PENDING The request has no outcome yet.
+/// @retval ONCEFLIGHT_E_CANCELLED The request's leader cancelled, or you provided no result for the
+/// request.
 int32_t onceflight_batch_outcome(const onceflight_batch *batch, size_t place, onceflight_lead *lead,
                                  onceflight_response **response);
 
-/// Abandons a batch's unsettled leads, and frees it.
+/// Abandons a batch's unsettled leads, and frees the batch.
 void onceflight_batch_free(onceflight_batch *batch);
 
 /// @}
@@ -984,16 +1005,17 @@ typedef struct onceflight_stats {
 
 /// Returns the counters since the table was created, and its current gauges.
 ///
-/// With a store, they cover only this process, and `completed`, `completed_bytes` and `evictions`
-/// are 0.
+/// With a store, the values cover only this process, and `completed`, `completed_bytes` and
+/// `evictions` are 0.
 int32_t onceflight_table_stats(const onceflight_table *table, onceflight_stats *stats);
 
 /// Takes the next line from the library's log, waiting up to `timeout_ms`.
 ///
-/// The log has the warnings that no call returns: for example, a store became unavailable or
-/// recovered, a lead was taken over, or a caller has waited for a long time. It never contains
-/// keys, payloads or passwords. Lines are collected from the first call on, and the last 256 are
-/// retained. `buffer` and `size` are as in onceflight_last_error.
+/// The log contains warnings about events that no call reports as an error: for example, a store
+/// became unavailable or recovered, a lead was taken over, or a caller has waited for a long time.
+/// The log never contains keys, payloads or passwords. Collection starts with the first call of
+/// this function, and the last 256 are retained. `buffer` and `size` are as in
+/// onceflight_last_error.
 ///
 /// @retval ONCEFLIGHT_E_TIMEOUT No line arrived in time.
 /// @retval ONCEFLIGHT_E_BUFFER The buffer is too small. The line remains in the log.
@@ -1040,8 +1062,8 @@ int32_t onceflight_table_open(const char *url, const onceflight_options *options
 /// has at most 1024 bytes, which are copied. Default: empty.
 int32_t onceflight_options_set_scope(onceflight_options *options, const uint8_t *scope, size_t len);
 
-/// Sets how long the store may take to respond, including when it is opened. Settling a lead is
-/// retried for the same time. Default: 5 seconds.
+/// Sets how long the store may take to respond, including when it is opened. A failed attempt to
+/// settle a lead is retried for up to the same duration. Default: 5 seconds.
 int32_t onceflight_options_set_store_timeout_ms(onceflight_options *options, uint64_t value);
 
 /// Sets how long onceflight_table_open waits for a store that is starting. Default: the value of
@@ -1078,7 +1100,8 @@ int32_t onceflight_stored(const onceflight_table *table, const uint8_t *key, siz
 int32_t onceflight_inspect(const onceflight_table *table, const uint8_t *key, size_t key_len,
                            size_t max, onceflight_response **records);
 
-/// Like onceflight_inspect without a key, for any scope.
+/// Like onceflight_inspect with a NULL key, but lists the records of `scope` instead of those of
+/// the table's own scope.
 int32_t onceflight_list_scope(const onceflight_table *table, const uint8_t *scope, size_t scope_len,
                               size_t max, onceflight_response **records);
 
@@ -1086,11 +1109,12 @@ int32_t onceflight_list_scope(const onceflight_table *table, const uint8_t *scop
 /// If you find that the work was not done, call onceflight_evict.
 ///
 /// `*records` is as in onceflight_inspect, without "fence". "since" is the number of seconds for
-/// which the key has been blocked, and "note" describes an HTTP request. Either may be null.
+/// which the key has been blocked, and "note" describes an HTTP request. Both members may be null.
 int32_t onceflight_undecided(const onceflight_table *table, size_t max,
                              onceflight_response **records);
 
-/// Removes a key's record, even if it is in progress. Returns 1 if there was one, and otherwise 0.
+/// Removes a key's record, even if the key's work is in progress. Returns 1 if there was a record,
+/// and otherwise 0.
 ///
 /// The current leader then receives ONCEFLIGHT_E_STALE, and the next caller leads. `scope` is the
 /// table's scope, or the decoded "scope" from onceflight_undecided.
@@ -1099,8 +1123,8 @@ int32_t onceflight_undecided(const onceflight_table *table, size_t max,
 int32_t onceflight_evict(const onceflight_table *table, const uint8_t *scope, size_t scope_len,
                          const uint8_t *key, size_t key_len);
 
-/// Evicts all records of a scope, and sets `*count` to their number. Keys that are begun during the
-/// call may remain.
+/// Evicts all records of a scope, and sets `*count` to their number. A record that is created
+/// during the call may remain.
 ///
 /// @retval ONCEFLIGHT_E_STORE Some records may remain. Call again.
 /// @retval ONCEFLIGHT_E_UNSUPPORTED The table is in memory, or its store cannot list records.
@@ -1134,16 +1158,17 @@ typedef struct onceflight_value {
     const char *name;
     /// ONCEFLIGHT_SQL_NULL, ONCEFLIGHT_SQL_INTEGER or ONCEFLIGHT_SQL_BYTES.
     int32_t kind;
-    /// The value of an integer.
+    /// The value if `kind` is ONCEFLIGHT_SQL_INTEGER.
     int64_t number;
-    /// The value of bytes. This is never NULL.
+    /// The value if `kind` is ONCEFLIGHT_SQL_BYTES. The pointer is never NULL.
     const uint8_t *data;
     /// The length of `data`.
     size_t len;
 } onceflight_value;
 
-/// Creates the steps of the operation `verb`. Put its arguments, and then call
-/// onceflight_steps_next as long as that returns ONCEFLIGHT_PENDING.
+/// Creates the state machine for the operation `verb`. Pass the operation's arguments with
+/// onceflight_steps_put, and then call onceflight_steps_next for as long as it returns
+/// ONCEFLIGHT_PENDING.
 ///
 /// `database` is "sqlite", "postgres" or "mysql". "postgresql", "pgsql" and "mariadb" are aliases.
 /// These operations are stable; others are private to the Python package:
@@ -1162,7 +1187,7 @@ typedef struct onceflight_value {
 /// | "completed" | The work was done. The results "status" and "body" are its response |
 /// | "mismatch" | The key is in use with another fingerprint |
 /// | "in progress" | A table or a framework leads the key outside a transaction |
-/// | "silent" | That leader was lost, or a claim committed without "settle". The work may be done |
+/// | "silent" | The work may have been done: a leader was lost, or committed without "settle" |
 ///
 /// @retval ONCEFLIGHT_E_INVALID There is no such operation.
 /// @retval ONCEFLIGHT_E_UNSUPPORTED The library was built without this database.
@@ -1170,9 +1195,9 @@ int32_t onceflight_steps_new(const char *database, const char *verb, onceflight_
 
 /// Passes one value to the steps: `number`, or `len` bytes at `data`, depending on `kind`.
 ///
-/// Before the first onceflight_steps_next, the value is the argument `name`. Afterwards it is the
-/// next column of the query's result, row by row, and `name` may be NULL. A number in a row may be
-/// passed as decimal text.
+/// Before the first onceflight_steps_next, the value is the argument `name`. After that call, pass
+/// the rows of the query's result, one column per call and one row after another. `name` may then
+/// be NULL. A number in a row may be passed as decimal text.
 int32_t onceflight_steps_put(onceflight_steps *steps, const char *name, int32_t kind,
                              int64_t number, const uint8_t *data, size_t len);
 
@@ -1182,8 +1207,8 @@ int32_t onceflight_steps_put(onceflight_steps *steps, const char *name, int32_t 
 /// call. If the query failed, pass -1 and continue, so that the steps can release their locks
 /// before they return an error.
 ///
-/// @retval ONCEFLIGHT_PENDING Run onceflight_steps_sql with the parameters from
-/// onceflight_steps_get, and put its rows.
+/// @retval ONCEFLIGHT_PENDING Run the query from onceflight_steps_sql with the parameters from
+/// onceflight_steps_get, and pass the resulting rows to onceflight_steps_put.
 /// @retval ONCEFLIGHT_OK The operation is finished, and onceflight_steps_get has its results.
 /// @retval ONCEFLIGHT_E_INVALID An argument is missing or unknown.
 /// @retval ONCEFLIGHT_E_STORE A query failed, or a record is corrupt. Roll back.
@@ -1194,8 +1219,9 @@ int32_t onceflight_steps_next(onceflight_steps *steps, int64_t count);
 /// Parameters are written as `:name`, and each occurs once. Bind bytes as binary data, not as text.
 const char *onceflight_steps_sql(const onceflight_steps *steps);
 
-/// Reads the query's parameter at `index`, in order of appearance, or a result once the operation
-/// is finished. Returns 1, or 0 if the index is out of range.
+/// Reads the query's parameter at `index`. Parameters are numbered in the order in which they
+/// appear in the query. After the operation has finished, this function reads the result at `index`
+/// instead. Returns 1, or 0 if the index is out of range.
 int32_t onceflight_steps_get(const onceflight_steps *steps, size_t index, onceflight_value *value);
 
 /// Frees the steps, whether or not they are finished.
@@ -1208,7 +1234,8 @@ void onceflight_steps_free(onceflight_steps *steps);
 /// onceflight_last_error.
 ///
 /// The statement "schema" creates the tables, for use in a migration, and needs no server. In
-/// Postgres it also adds whatever is missing. In SQLite it is for a file without these tables.
+/// Postgres, the statement also adds any missing parts to existing tables. In SQLite, run it only
+/// on a file that does not have these tables yet.
 ///
 /// **Postgres** has "claim", "complete", "release", "abandon" and "purge", which deletes expired
 /// records. A comment in each statement explains its parameters and columns. `$1` is the
@@ -1220,29 +1247,31 @@ void onceflight_steps_free(onceflight_steps *steps);
 /// contacted. Your connection must use the database that has the tables. "claim" is a CALL, so read
 /// all of its results. To run "schema" in the `mysql` client, precede it with `DELIMITER $$`.
 ///
-/// **SQLite** ("sqlite:") needs no path, because this call opens nothing. The first table that is
-/// opened on a file creates the schema. Run all statements in one transaction that starts with
-/// BEGIN IMMEDIATE. The process may have tables open on the same file only with the shared library
-/// on Linux. Otherwise its two copies of SQLite would release each other's locks.
+/// **SQLite** ("sqlite:") needs no path, because this call opens nothing. The first onceflight
+/// table that is opened on a file creates the schema. Run all statements in one transaction that
+/// starts with BEGIN IMMEDIATE. Your process may also open a onceflight table on the same file, but
+/// only if it uses the shared library on Linux. In any other configuration, your copy of SQLite and
+/// the library's copy would release each other's locks.
 ///
-/// - "connection": run it after opening your connection, if your SQLite is older than 3.51.3. Those
-///   versions can corrupt the file in a WAL checkpoint, so it leaves checkpoints to the open
-///   tables.
+/// - "connection" turns off automatic WAL checkpoints on your connection, and leaves them to the
+///   onceflight tables that have the file open. Run it after opening the connection if your SQLite
+///   is older than 3.51.3, because those versions can corrupt the file during a checkpoint.
 /// - "look" (`:id :token :fingerprint :following :take_over :boot :now :wall`) reads the record.
-///   Check the row's scope and key, because the ID is only a hash. The column `verdict` is "vacant"
-///   (as for no row: lead with attempt 1 and a NULL checkpoint), "succeed" (lead with the next
-///   attempt and the row's checkpoint), "held" (this token already leads), "completed" (`status`
-///   and `body` are the response), or one of the errors "mismatch", "in progress" and "unknown".
+///   Check the row's scope and key, because the ID is only a hash. The column `verdict` says what
+///   to do. For "vacant", or if there is no row, run "lead" with attempt 1 and a NULL checkpoint.
+///   For "succeed", run "lead" with the next attempt number and the row's checkpoint. "held" means
+///   that this token already has the lead. "completed" means that `status` and `body` are the
+///   response. The verdicts "mismatch", "in progress" and "unknown" are errors.
 /// - "lead" (`:id :scope :key :fingerprint :token :attempt :checkpoint :boot :lease_until :ends
 ///   :keep`) takes the lead and returns the epoch, which is the fence.
-/// - "complete" (`:id :token :epoch :status :body :expires`) stores the response. It changes one
-///   row unless the lead is stale, as do the next two.
+/// - "complete" (`:id :token :epoch :status :body :expires`) stores the response. This statement,
+///   "cancel" and "abandon" each change one row, or none if the lead is stale.
 /// - "cancel" (`:id :token :epoch`) ends a lead whose work had no effect.
 /// - "abandon" (`:id :token :epoch`) ends a lead if this or an earlier attempt may have taken
 ///   effect.
 /// - "purge" (`:before :max`) deletes up to `:max` expired records. Set `:before` to a few seconds
-///   before `:wall`, so that waiting callers still receive their response. Run it periodically if
-///   the program has no table open.
+///   before `:wall`, so that waiting callers still receive their response. Run the statement
+///   periodically if the program has no onceflight table open.
 ///
 /// | Parameter | Value |
 /// |-|-|
@@ -1254,9 +1283,9 @@ void onceflight_steps_free(onceflight_steps *steps);
 /// | `:now` | CLOCK_BOOTTIME in nanoseconds |
 /// | `:wall` | Unix time in milliseconds |
 /// | `:following` | The epoch of the flight that the caller waited for, or NULL |
-/// | `:take_over` | 1 to succeed a lost leader, or 0 for at-most-once |
+/// | `:take_over` | 1 to take over from a lost leader, or 0 for at-most-once |
 /// | `:lease_until` | The end of the lease in the unit of `:now`. NULL within one transaction |
-/// | `:ends` | The same in the unit of `:wall` |
+/// | `:ends` | The end of the lease in the unit of `:wall` |
 /// | `:keep` | How long a lost lead is remembered, in milliseconds. NULL is forever |
 /// | `:expires` | When the response expires, in the unit of `:wall`. NULL is never |
 /// | `:status`, `:body` | The response: a 32-bit integer, and bytes that are not NULL |
@@ -1316,13 +1345,13 @@ typedef struct onceflight_http_options {
     const char *login_pages;
     /// If 1, every response is stored and replayed, whatever its status.
     uint32_t replay_all;
-    /// If 1, records have their legacy names. Set this during a rolling upgrade from a release for
-    /// which docs/upgrading.md asks for it.
+    /// If 1, records are named as in earlier releases, so that old and new processes find each
+    /// other's records. docs/upgrading.md says which rolling upgrades need this option.
     uint32_t old_names;
     /// The HTML template for rejections that are shown in a browser, or NULL for a plain page. Its
     /// placeholders are `{title}` (what happened), `{payment}` (whether the user has paid),
-    /// `{advice}` (what to do), `{status}`, `{name}` (the end of the problem type), and `{form}`,
-    /// which becomes the HTML comment "form".
+    /// `{advice}` (what to do), `{status}`, `{name}` (the end of the problem type), and `{form}`
+    /// (replaced with an HTML comment that contains the word "form").
     const char *page;
     /// Newline-separated form fields and JSON members to exclude from the fingerprint. With NULL,
     /// only common form tokens are excluded.
@@ -1377,7 +1406,7 @@ typedef struct onceflight_http_request {
     /// The length of the whole body.
     size_t body_len;
     /// X-Forwarded-Host if present, or else Host, or else an empty string. With NULL, hosts are not
-    /// distinguished, and records are named as with `old_names`.
+    /// distinguished, and records are named as if the option `old_names` were set.
     const uint8_t *host;
     /// The length of `host`.
     size_t host_len;
@@ -1391,8 +1420,8 @@ typedef struct onceflight_http_request {
     const uint8_t *content_encoding;
     /// The length of `content_encoding`.
     size_t content_encoding_len;
-    /// The principal that this server passed when it used legacy names (see `old_names`), or NULL
-    /// if that was the same as `principal`.
+    /// The principal that this server passed for the same client to earlier releases (see
+    /// `old_names`). Pass NULL if it equals `principal`.
     const uint8_t *former_principal;
     /// The length of `former_principal`.
     size_t former_principal_len;
@@ -1419,8 +1448,8 @@ typedef struct onceflight_http_request {
     { sizeof(onceflight_http_request), NULL, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, \
       0, NULL, 0, NULL, NULL, 0, NULL, 0, NULL, 0, 0, NULL, 0, NULL, 0, 0, 0 }
 
-/// Selects the default rule: the method decides whether a key is needed, and the status decides
-/// whether the response is stored.
+/// Selects the default rule. As a requirement, it lets the method decide whether a key is needed.
+/// As a decision, it lets the status decide whether the response is stored.
 #define ONCEFLIGHT_HTTP_USUAL 0
 
 /// A requirement: the key is ignored.
@@ -1439,8 +1468,8 @@ int32_t onceflight_http_requirement(const char *method);
 /// Validates a request's headers before its body is read.
 ///
 /// `requirement` is one of the requirements above, or ONCEFLIGHT_HTTP_USUAL. `key` is the
-/// Idempotency-Key header, with commas between several values, or NULL. `content_length` is that
-/// header, or NULL or empty.
+/// Idempotency-Key header, with commas between several values, or NULL. `content_length` is the
+/// Content-Length header, and is NULL or empty if the request has none.
 ///
 /// @retval ONCEFLIGHT_OK Read the body and call onceflight_http_identify.
 /// @retval ONCEFLIGHT_BYPASS The request needs no key. Execute it normally.
@@ -1449,10 +1478,10 @@ int32_t onceflight_http_check(const onceflight_http *http, int32_t requirement, 
                               const uint8_t *key, size_t key_len, const char *content_length,
                               onceflight_response **response);
 
-/// Like onceflight_http_check, with the whole request, whose payload is not read.
+/// Like onceflight_http_check, but takes the whole request. The payload is not read.
 ///
 /// A client that prefers HTML is rejected with an HTML page. A gRPC call needs no key, unless
-/// `requirement` says so.
+/// `requirement` is ONCEFLIGHT_HTTP_REQUIRED.
 int32_t onceflight_http_check_for(const onceflight_http *http, int32_t requirement,
                                   const onceflight_http_request *request,
                                   const char *content_length, onceflight_response **response);
@@ -1463,12 +1492,12 @@ typedef struct onceflight_http_name {
     size_t struct_size;
     /// The length of `key`.
     size_t key_len;
-    /// 1 if another principal has sent the same key and payload, so that both requests are
-    /// executed. Log a warning, because this usually means that one client's credentials have
-    /// changed.
+    /// 1 if another principal has sent the same key and payload. Both requests are then executed.
+    /// Log a warning, because the usual cause is that one client's credentials have changed.
     uint32_t is_from_another;
-    /// 1 if an older release may have stored `earlier_fingerprint`. Retry with that after
-    /// ONCEFLIGHT_E_MISMATCH. A request with `http_name` does so automatically.
+    /// 1 if an older release may have stored `earlier_fingerprint`. After ONCEFLIGHT_E_MISMATCH,
+    /// begin the request again with that fingerprint. The library does so itself for a request that
+    /// has `http_name` set.
     uint32_t has_earlier;
     /// The fingerprint of the payload.
     uint8_t fingerprint[16];
@@ -1479,24 +1508,26 @@ typedef struct onceflight_http_name {
     uint8_t key[288];
     /// The length of `name`.
     size_t name_len;
-    /// The record's name for `onceflight inspect` and `onceflight evict`: the digits, the client's
-    /// key and the host. See also `operation`.
+    /// The record's name for `onceflight inspect` and `onceflight evict`: the 32 hexadecimal digits
+    /// that encode the record's scope, the client's key and the host. See also `operation`.
     uint8_t name[544];
-    /// Private: 1 if `name` is a legacy name.
+    /// Private: 1 if `name` has the format that older releases used.
     uint32_t is_old;
     /// Private: the number of `former_scopes`.
     uint32_t former_count;
-    /// Private: the scopes that older releases may have used instead of the digits.
+    /// Private: the scopes that older releases may have used for this record.
     uint8_t former_scopes[2][16];
     /// Private: the fingerprint that the first release may have stored.
     uint8_t first_fingerprint[16];
     /// The length of `operation`. It is 0 unless the key is globally unique.
     size_t operation_len;
-    /// The record's name for a globally unique key, which does not depend on the principal.
+    /// The record's name if the key is globally unique. Unlike `name`, it does not depend on the
+    /// principal.
     uint8_t operation[544];
     /// The length of `marked_fingerprint`.
     size_t marked_len;
-    /// Private: for a globally unique key, the fingerprint and who may read the response.
+    /// Private: for a globally unique key, the payload's fingerprint, followed by a mark that
+    /// identifies who may read the response.
     uint8_t marked_fingerprint[40];
     /// The length of `note`.
     size_t note_len;
@@ -1529,8 +1560,8 @@ int32_t onceflight_http_identify(const onceflight_http *http,
 /// ONCEFLIGHT_HTTP_NOTHING_HAPPENED or ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED.
 int32_t onceflight_http_keep(int32_t status);
 
-/// Settles a lead according to its HTTP response. Unless `table` is NULL, the lead has ended
-/// whatever this returns, and the client should receive the response.
+/// Settles a lead according to its HTTP response. Unless `table` is NULL, the lead ends even if
+/// this function returns an error. Send the response to the client in either case.
 ///
 /// `keep` is the application's decision, or ONCEFLIGHT_HTTP_USUAL. `head` has the header lines in
 /// HTTP/1.1 format. Do not send an Onceflight-Keep header to the client. If the body is too large
@@ -1538,7 +1569,7 @@ int32_t onceflight_http_keep(int32_t status);
 /// that the request was executed.
 ///
 /// @retval ONCEFLIGHT_E_INVALID An argument or a header is invalid, so the response was not stored.
-/// onceflight_last_error names it.
+/// onceflight_last_error names the argument or header.
 int32_t onceflight_http_settle(const onceflight_table *table, onceflight_lead lead,
                                const onceflight_http *http, int32_t keep, int32_t status,
                                const uint8_t *head, size_t head_len, const uint8_t *body,
@@ -1557,13 +1588,14 @@ int32_t onceflight_http_settle_for(const onceflight_table *table, onceflight_lea
 int32_t onceflight_http_first_status(const onceflight_http *http, const char *method,
                                      int32_t status);
 
-/// Builds the reply for a request whose begin returned the response `kept`. It is the original
-/// response, marked as a replay, or a rejection if that was not stored. Free `*response`.
+/// Builds the reply for a request whose begin returned the response `kept`. The reply is the
+/// original response, marked as a replay. If the original response was not stored, the reply is a
+/// rejection. Free `*response`.
 int32_t onceflight_http_replay(const onceflight_http *http, const char *method,
                                const onceflight_response *kept, onceflight_response **response);
 
 /// Like onceflight_http_replay, with the request. Set-Cookie is replayed only if the client has the
-/// same cookies as the original one.
+/// same cookies as the client that sent the original request.
 int32_t onceflight_http_replay_for(const onceflight_http *http,
                                    const onceflight_http_request *request,
                                    const onceflight_response *kept, onceflight_response **response);
@@ -1602,10 +1634,10 @@ int32_t onceflight_http_refuse_for(const onceflight_http *http,
                                    const onceflight_http_request *request, int32_t reason,
                                    onceflight_response **response);
 
-/// A signal: the view rendered a form with validation errors.
+/// A signal: the view (the request handler) rendered a form with validation errors.
 #define ONCEFLIGHT_HTTP_SHOWS_ERRORS 1
 
-/// A signal: the view left the user an error message, and no success message.
+/// A signal: the view added an error message for the user, and no success message.
 #define ONCEFLIGHT_HTTP_TELLS_OF_AN_ERROR 2
 
 /// A signal: the view wrote to the database, and did not roll back.
@@ -1614,11 +1646,12 @@ int32_t onceflight_http_refuse_for(const onceflight_http *http,
 /// A signal: the view raised an exception, or its transaction cannot commit.
 #define ONCEFLIGHT_HTTP_HAS_FAILED 8
 
-/// A signal: the body is still to come. Pass it to onceflight_http_judge_answer before sending the
-/// headers of a stream.
+/// A signal: the body has not been produced yet. Pass this signal to onceflight_http_judge_answer
+/// before sending the headers of a stream.
 #define ONCEFLIGHT_HTTP_HAS_BEGUN 64
 
-/// A signal: the view changes only the database that has the records, so a rollback undoes it.
+/// A signal: the view changes only the database that has the records, so a rollback undoes all of
+/// the view's effects.
 #define ONCEFLIGHT_HTTP_ONLY_DATABASE 16
 
 /// A signal: the server never repeats a request that may have taken effect.
@@ -1643,7 +1676,7 @@ typedef struct onceflight_http_answer {
     const uint8_t *body;
     /// The length of `body`, or SIZE_MAX if it is too large to store.
     size_t body_len;
-    /// The trailer lines, such as grpc-status. A replay has them as headers, with the prefix
+    /// The trailer lines, such as grpc-status. A replay sends them as headers, with the prefix
     /// "onceflight-trailer-".
     const uint8_t *trailers;
     /// The length of `trailers`.
@@ -1677,8 +1710,8 @@ typedef struct onceflight_http_verdict {
 /// The initializer of an onceflight_http_verdict.
 #define ONCEFLIGHT_HTTP_VERDICT_INIT { sizeof(onceflight_http_verdict), 0, NULL, 0, 0, { 0 } }
 
-/// Like onceflight_http_settle_for, with trailers and signals. `verdict` may be NULL, and its
-/// `record` is not set.
+/// Like onceflight_http_settle_for, with trailers and signals. `verdict` may be NULL. This function
+/// does not set `verdict->record`.
 int32_t onceflight_http_settle_answer(const onceflight_table *table, onceflight_lead lead,
                                       const onceflight_http *http,
                                       const onceflight_http_request *request,
@@ -1704,10 +1737,12 @@ int32_t onceflight_http_judge_answer(const onceflight_http *http,
 /// A kind of server: middleware in front of any application.
 #define ONCEFLIGHT_HTTP_MIDDLEWARE 0
 
-/// A kind of server: a view that stores its records in the application's database.
+/// A kind of server: a view (a request handler) that stores its records in the application's
+/// database.
 #define ONCEFLIGHT_HTTP_VIEW 1
 
-/// A kind of server: such a view, where each waiting request occupies one of a few workers.
+/// A kind of server: like ONCEFLIGHT_HTTP_VIEW, but the server has few workers, and each waiting
+/// request occupies one of them.
 #define ONCEFLIGHT_HTTP_VIEW_IN_WORKER 2
 
 /// The default durations from docs/http.md. Initialize it with ONCEFLIGHT_HTTP_DEFAULTS_INIT.
@@ -1761,12 +1796,12 @@ typedef struct onceflight_session_limits {
     /// The maximum size of one session's responses. A response that does not fit is treated as too
     /// large. Default: 16 MiB.
     uint64_t max_session_bytes;
-    /// The maximum size of all responses, at least `max_session_bytes`. Above it, the least
-    /// recently used sessions are evicted. Default: 256 MiB.
+    /// The maximum size of all responses, at least `max_session_bytes`. When the responses exceed
+    /// this size, the least recently used sessions are evicted. Default: 256 MiB.
     uint64_t max_bytes;
-    /// If 1, a full table evicts no session, since its client may still retry. New clients receive
-    /// ONCEFLIGHT_E_OVERLOADED, and a response that would exceed `max_bytes` is treated as too
-    /// large.
+    /// If 1, a full table evicts no session, because the session's client may still retry a
+    /// request. New clients receive ONCEFLIGHT_E_OVERLOADED, and a response that would exceed
+    /// `max_bytes` is treated as too large.
     uint64_t refuse_when_full;
 } onceflight_session_limits;
 
@@ -1804,21 +1839,23 @@ int32_t onceflight_sessions_register(onceflight_sessions *sessions, const uint8_
 /// The incarnation of a client that sends one request at a time, with increasing sequence numbers
 /// that may start anywhere.
 ///
-/// A number above all previous ones is executed. Any other is a retry, and receives its own
-/// response or, if that is gone, the latest one. With a digest, it receives its own response or
-/// ONCEFLIGHT_E_CONFLICT; pass one if the numbers come from a clock, which may go backwards. A
-/// session is created on first use. A client that restarts from 1 must register first.
+/// A request whose number is above all previous numbers is executed. Any other request is a retry.
+/// A retry receives the response to its own number or, if that response was discarded, the latest
+/// response. A retry with a digest receives either its own response or ONCEFLIGHT_E_CONFLICT, so
+/// pass a digest if the numbers come from a clock, which may go backwards. A session is created on
+/// first use. A client that restarts from 1 must register first.
 #define ONCEFLIGHT_SEQUENTIAL UINT64_MAX
 
 /// Decides whether to execute a request from the log. After an error, do not execute it.
 ///
-/// - `incarnation` comes from onceflight_sessions_register, or is ONCEFLIGHT_SEQUENTIAL. With 0,
-///   the client's request number 1 registers it, and without an `ack` its window follows `seq`.
+/// - `incarnation` comes from onceflight_sessions_register, or is ONCEFLIGHT_SEQUENTIAL. A client
+///   that does not register passes 0. Its request number 1 then creates the session, and if the
+///   client sends no `ack`, the window advances with `seq`.
 /// - `seq` is the client's sequence number, starting at 1. Requests may arrive in any order.
-/// - `ack` is the lowest number for which the client has no reply, at most `seq`, or 0. Responses
-///   below it are discarded.
-/// - `digest` identifies the payload by 16 bytes, for example from onceflight_fingerprint. It may
-///   be NULL.
+/// - `ack` is the lowest sequence number for which the client has no reply, and is at most `seq`.
+///   The responses to lower numbers are discarded. 0 acknowledges nothing.
+/// - `digest` points to 16 bytes that identify the payload, for example from
+///   onceflight_fingerprint. It may be NULL.
 ///
 /// @retval ONCEFLIGHT_LEAD Execute the request, then call onceflight_sessions_record. Until then,
 /// the table rejects snapshots and all other changes.
@@ -1829,8 +1866,8 @@ int32_t onceflight_sessions_register(onceflight_sessions *sessions, const uint8_
 /// @retval ONCEFLIGHT_E_WINDOW_FULL The client must acknowledge earlier requests first.
 /// @retval ONCEFLIGHT_E_CONFLICT The number was executed with another digest.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The request was executed, but its response was not stored.
-/// @retval ONCEFLIGHT_E_MALFORMED `seq` is 0 or UINT64_MAX, `ack` is above it, or `client` is too
-/// long.
+/// @retval ONCEFLIGHT_E_MALFORMED `seq` is 0 or UINT64_MAX, `ack` is above `seq`, or `client` is
+/// too long.
 /// @retval ONCEFLIGHT_E_INVALID Another request is being executed.
 int32_t onceflight_sessions_begin(onceflight_sessions *sessions, const uint8_t *client,
                                   size_t client_len, uint64_t incarnation, uint64_t seq,
@@ -1855,8 +1892,8 @@ int32_t onceflight_sessions_abandon(onceflight_sessions *sessions, const uint8_t
 
 /// Marks the request that is being executed as failed.
 ///
-/// The caller may still record or abandon it. Otherwise the next change, save or snapshot abandons
-/// it, so that other clients are not rejected.
+/// The caller may still record or abandon the request. Otherwise the next change, save or snapshot
+/// abandons the request, so that it does not block the requests of other clients.
 ///
 /// @retval ONCEFLIGHT_E_INVALID This request is not being executed. Nothing was changed.
 int32_t onceflight_sessions_fail(onceflight_sessions *sessions, const uint8_t *client,
@@ -1866,10 +1903,10 @@ int32_t onceflight_sessions_fail(onceflight_sessions *sessions, const uint8_t *c
 /// reply to a retry without a log entry.
 ///
 /// The errors are those of onceflight_sessions_begin. While this replica has unapplied entries,
-/// ONCEFLIGHT_E_EXPIRED is not conclusive, so propose the request in that case too.
+/// ONCEFLIGHT_E_EXPIRED is not conclusive, so propose the request after that error too.
 ///
 /// @retval ONCEFLIGHT_REPLAYED `*response` is the response. Free it.
-/// @retval ONCEFLIGHT_OK The request is unknown here. Propose it.
+/// @retval ONCEFLIGHT_OK This replica has not executed the request. Propose it to the log.
 int32_t onceflight_sessions_peek(const onceflight_sessions *sessions, const uint8_t *client,
                                  size_t client_len, uint64_t incarnation, uint64_t seq,
                                  onceflight_response **response);
@@ -1879,17 +1916,17 @@ int32_t onceflight_sessions_peek_request(const onceflight_sessions *sessions, co
                                          size_t client_len, uint64_t incarnation, uint64_t seq,
                                          const uint8_t *digest, onceflight_response **response);
 
-/// Restarts a session's timeout.
+/// Restarts a session's idle timeout.
 int32_t onceflight_sessions_keep_alive(onceflight_sessions *sessions, const uint8_t *client,
                                        size_t client_len, uint64_t incarnation, uint64_t now_ms);
 
-/// Ends the session of one incarnation. A delayed duplicate of the entry has no effect.
+/// Ends the session of one incarnation. A delayed duplicate of the log entry has no effect.
 ///
 /// A client that never registered cannot end its session, because a delayed duplicate of its first
 /// request would then be executed again. Its session has to expire.
 ///
 /// @retval ONCEFLIGHT_E_EXPIRED The session has already ended.
-/// @retval ONCEFLIGHT_E_FENCED A newer incarnation has replaced it.
+/// @retval ONCEFLIGHT_E_FENCED A newer incarnation has replaced the session.
 /// @retval ONCEFLIGHT_E_MALFORMED `incarnation` is 0 or ONCEFLIGHT_SEQUENTIAL.
 int32_t onceflight_sessions_unregister_incarnation(onceflight_sessions *sessions,
                                                    const uint8_t *client, size_t client_len,
@@ -1897,51 +1934,54 @@ int32_t onceflight_sessions_unregister_incarnation(onceflight_sessions *sessions
 
 /// Ends a client's session, whatever its incarnation.
 ///
-/// Prefer onceflight_sessions_unregister_incarnation, because a delayed duplicate of this entry
-/// also ends the client's next session.
+/// Prefer onceflight_sessions_unregister_incarnation, because a delayed duplicate of the log entry
+/// for this function also ends the client's next session.
 ///
 /// @retval ONCEFLIGHT_E_EXPIRED There is no session.
 int32_t onceflight_sessions_unregister(onceflight_sessions *sessions, const uint8_t *client,
                                        size_t client_len);
 
 /// Removes the sessions that have timed out at `now_ms`, and sets `*expired` to their number. Every
-/// change with a `now_ms` does this too, so the call is needed only when the log is otherwise idle.
+/// other function that changes the table and takes a `now_ms` also removes such sessions, so this
+/// call is needed only while the log is idle.
 int32_t onceflight_sessions_expire(onceflight_sessions *sessions, uint64_t now_ms,
                                    uint64_t *expired);
 
-/// Starts onceflight_sessions_clock at the last timestamp in the log. Call this once the node is
-/// the leader and has applied all committed entries.
+/// Starts onceflight_sessions_clock at the last timestamp in the log. Call this function after the
+/// node is the leader and has applied all committed entries.
 int32_t onceflight_sessions_start_clock(const onceflight_sessions *sessions);
 
 /// Returns the timestamp for the next entry that this leader proposes.
 ///
-/// It is the last timestamp in the log plus the time since onceflight_sessions_start_clock, so a
-/// wrong wall clock cannot expire sessions.
+/// The result is the last timestamp in the log plus the time since onceflight_sessions_start_clock,
+/// so a wrong wall clock cannot expire sessions.
 int32_t onceflight_sessions_clock(const onceflight_sessions *sessions, uint64_t *now_ms);
 
-/// Changes the limits that are not ONCEFLIGHT_DEFAULT. `refuse_when_full` can only be turned on.
+/// Changes each limit whose field in `limits` is not ONCEFLIGHT_DEFAULT. `refuse_when_full` can
+/// only be turned on.
 ///
-/// Apply this from a log entry, so that all replicas change at the same point. Sessions above the
-/// new limits are evicted, the least recently used first. Older releases cannot read a snapshot of
-/// such a table.
+/// Call this function while applying a log entry, so that all replicas change at the same point. If
+/// the table exceeds the new limits, the least recently used sessions are evicted. After the limits
+/// have changed, older releases cannot read the table's snapshots.
 ///
 /// @retval ONCEFLIGHT_E_INVALID A limit is out of range, or the table has `refuse_when_full` and
-/// already exceeds it. Nothing was changed.
+/// already exceeds a new limit. Nothing was changed.
 int32_t onceflight_sessions_set_limits(onceflight_sessions *sessions,
                                        const onceflight_session_limits *limits);
 
 /// Switches to incarnations that stay unique even after a restore from a backup.
 ///
-/// Until then, a table whose log may have been started by an older release uses a counter. Apply
-/// this from a log entry once all replicas are upgraded, because older releases cannot read a
-/// snapshot of such a table.
+/// Until this call, a table whose log may have been started by an older release uses a plain
+/// counter as the incarnation. Call this function while applying a log entry, and only after all
+/// replicas have been upgraded, because older releases cannot read the table's snapshots
+/// afterwards.
 int32_t onceflight_sessions_upgrade(onceflight_sessions *sessions);
 
 /// Returns a snapshot as the body of `*bytes`. Free the response.
 ///
-/// Store it together with the snapshot of your state. Replicas that have applied the same log
-/// produce the same bytes. Other threads are blocked only briefly, and their later changes are not
-/// included.
+/// Store the bytes together with the snapshot of your state. Replicas that have applied the same
+/// log produce the same bytes. Other threads are blocked only briefly, and their later changes are
+/// not included.
 ///
 /// @retval ONCEFLIGHT_E_INVALID A request is being executed.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The snapshot has 4 GiB or more.
@@ -1960,7 +2000,8 @@ typedef struct onceflight_rows onceflight_rows;
 /// Returns the changes since the last save, as rows for your own database. Free `*rows`.
 ///
 /// The first save returns all rows, except those that onceflight_sessions_load read. Write the rows
-/// in the transaction that changes your state, and reload the table if it does not commit.
+/// in the transaction that changes your state, and reload the table if that transaction does not
+/// commit.
 ///
 /// @retval ONCEFLIGHT_E_INVALID A request is being executed.
 int32_t onceflight_sessions_save(onceflight_sessions *sessions, onceflight_rows **rows);
@@ -1970,14 +2011,14 @@ size_t onceflight_rows_count(const onceflight_rows *rows);
 
 /// Returns 1 if the database's existing rows must be deleted first, and otherwise 0.
 ///
-/// This is the case for the first save of a table that was not loaded. If you leave the old rows,
-/// onceflight_sessions_load skips them and the next save deletes them.
+/// This is the case for the first save of a table that was not loaded. If you do not delete the old
+/// rows, onceflight_sessions_load skips them and the next save deletes them.
 int32_t onceflight_rows_replace_all(const onceflight_rows *rows);
 
 /// Returns the row at `index`. Both slices are valid until the rows are freed.
 ///
-/// If `client->data` is NULL, this is the table's own row, of which there is one. If `row->data` is
-/// NULL, delete the client's row. Otherwise, replace it.
+/// If `client->data` is NULL, the row is the single row that describes the table itself. If
+/// `row->data` is NULL, delete the client's row. Otherwise, insert or replace the row.
 ///
 /// @retval ONCEFLIGHT_E_INVALID The index is out of range.
 int32_t onceflight_rows_at(const onceflight_rows *rows, size_t index, onceflight_slice *client,
@@ -2028,12 +2069,12 @@ int32_t onceflight_options_set(onceflight_options *options, const char *name, ui
 int32_t onceflight_begin_event(const onceflight_table *table, const uint8_t *key, size_t key_len,
                                onceflight_event *event);
 
-/// Completes the lead of an event with a response that identifies the lead, for bindings that hold
-/// the result themselves. The status is INT32_MIN, and the body is the 8 bytes of the lead in
-/// native byte order.
+/// Completes the lead in `*event` with a response that contains only the lead's ID. A language
+/// binding can keep the real result itself, and look it up by that ID. The status is INT32_MIN, and
+/// the body is the 8 bytes of the lead in native byte order.
 int32_t onceflight_complete_event(const onceflight_table *table, const onceflight_event *event);
 
-/// Like onceflight_begin_async, for a plain key with the table's options.
+/// Like onceflight_begin_async, but takes a key instead of a request, and uses the table's options.
 int32_t onceflight_begin_queued(const onceflight_table *table, const uint8_t *key, size_t key_len,
                                 uint64_t timeout_ms, const onceflight_queue *queue, uint64_t tag,
                                 onceflight_lead *lead, onceflight_response **response);
@@ -2050,7 +2091,8 @@ int32_t onceflight_queue_take(const onceflight_queue *queue, uint64_t timeout_ms
 /// Has no effect. It is accepted for compatibility.
 #define ONCEFLIGHT_IN_TURN 4
 
-/// Does nothing. It exists for programs that use ONCEFLIGHT_IN_TURN.
+/// Does nothing. The function remains so that older programs, which call it together with
+/// ONCEFLIGHT_IN_TURN, still link.
 void onceflight_turn_done(void);
 
 /// @}

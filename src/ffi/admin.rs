@@ -16,7 +16,8 @@ use crate::idempotency::internal::StoreTable;
 use crate::response::Response;
 use crate::store::{Record, RecordKey, RecordState, Undecided};
 
-/// Removes a key's record, even if it is in progress. Returns 1 if there was one, and otherwise 0.
+/// Removes a key's record, even if the key's work is in progress. Returns 1 if there was a record,
+/// and otherwise 0.
 ///
 /// The current leader then receives ONCEFLIGHT_E_STALE, and the next caller leads. `scope` is the
 /// table's scope, or the decoded "scope" from onceflight_undecided.
@@ -37,7 +38,7 @@ pub unsafe extern "C" fn onceflight_evict(
         let (scope, key) = unsafe {
             (bytes(scope, scope_len, "scope")?, key_bytes(table.lengths(), key, key_len, "key")?)
         };
-        Ok(stored(table)?.evict(&RecordKey::new(scope, key)?)?.into())
+        Ok(store_table(table)?.evict(&RecordKey::new(scope, key)?)?.into())
     })
 }
 
@@ -61,7 +62,7 @@ pub unsafe extern "C" fn onceflight_inspect(
 ) -> i32 {
     // SAFETY: the caller follows the header's rules for pointers.
     unsafe {
-        list(table, records, |shared| {
+        write_json_array(table, records, |shared| {
             let scope = &shared.config().scope;
             if key.is_null() {
                 let found =
@@ -76,7 +77,8 @@ pub unsafe extern "C" fn onceflight_inspect(
     }
 }
 
-/// Like onceflight_inspect without a key, for any scope.
+/// Like onceflight_inspect with a NULL key, but lists the records of `scope` instead of those of
+/// the table's own scope.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_list_scope(
     table: *const onceflight_table,
@@ -87,15 +89,15 @@ pub unsafe extern "C" fn onceflight_list_scope(
 ) -> i32 {
     // SAFETY: the caller follows the header's rules for pointers.
     unsafe {
-        list(table, records, |shared| {
+        write_json_array(table, records, |shared| {
             let found = shared.list_scope(bytes(scope, scope_len, "scope")?, max)?;
             Ok(found.iter().map(|record| record_json(record, None)).collect())
         })
     }
 }
 
-/// Evicts all records of a scope, and sets `*count` to their number. Keys that are begun during the
-/// call may remain.
+/// Evicts all records of a scope, and sets `*count` to their number. A record that is created
+/// during the call may remain.
 ///
 /// @retval ONCEFLIGHT_E_STORE Some records may remain. Call again.
 /// @retval ONCEFLIGHT_E_UNSUPPORTED The table is in memory, or its store cannot list records.
@@ -111,7 +113,7 @@ pub unsafe extern "C" fn onceflight_evict_scope(
         let (out, table, scope) = unsafe {
             (Out::reset(count, 0, "count")?, table_ref(table)?, bytes(scope, scope_len, "scope")?)
         };
-        out.put(stored(table)?.evict_scope(scope)? as u64);
+        out.put(store_table(table)?.evict_scope(scope)? as u64);
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -120,7 +122,7 @@ pub unsafe extern "C" fn onceflight_evict_scope(
 /// If you find that the work was not done, call onceflight_evict.
 ///
 /// `*records` is as in onceflight_inspect, without "fence". "since" is the number of seconds for
-/// which the key has been blocked, and "note" describes an HTTP request. Either may be null.
+/// which the key has been blocked, and "note" describes an HTTP request. Both members may be null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_undecided(
     table: *const onceflight_table,
@@ -129,7 +131,7 @@ pub unsafe extern "C" fn onceflight_undecided(
 ) -> i32 {
     // SAFETY: the caller follows the header's rules for pointers.
     unsafe {
-        list(table, records, |shared| {
+        write_json_array(table, records, |shared| {
             Ok(shared.undecided(max)?.iter().map(undecided_json).collect())
         })
     }
@@ -137,7 +139,7 @@ pub unsafe extern "C" fn onceflight_undecided(
 
 /// # Safety
 /// `table` as for `table_ref`; `records` is NULL or writable.
-unsafe fn list(
+unsafe fn write_json_array(
     table: *const onceflight_table,
     records: *mut *mut onceflight_response,
     read: impl FnOnce(&StoreTable) -> Result<Vec<String>, CallFailure>,
@@ -146,7 +148,7 @@ unsafe fn list(
         // SAFETY: the caller upholds this function's safety contract.
         let (out, table) =
             unsafe { (Out::reset(records, std::ptr::null_mut(), "records")?, table_ref(table)?) };
-        let shared = stored(table)?;
+        let shared = store_table(table)?;
         shared.check_fork()?;
         let array = format!("[{}]", read(&shared)?.join(","));
         out.put(into_handle(Response::new(0, array.as_bytes())));
@@ -154,7 +156,7 @@ unsafe fn list(
     })
 }
 
-fn stored(table: &Table) -> Result<Arc<StoreTable>, CallFailure> {
+fn store_table(table: &Table) -> Result<Arc<StoreTable>, CallFailure> {
     let backend: &dyn Any = &*table.backend();
     let store = backend.downcast_ref::<StoreBackend>().ok_or_else(|| {
         let detail = "this call needs a store-backed table; in memory, use forget to remove a key";
@@ -171,7 +173,7 @@ fn record_json(record: &Record, failure: Option<&str>) -> String {
         (RecordState::Completed, ..) => "completed",
         (RecordState::Released, ..) => "cancelled",
     };
-    let (scope, key) = (digits(record.key.scope()), digits(record.key.key()));
+    let (scope, key) = (to_hex(record.key.scope()), to_hex(record.key.key()));
     let (attempt, fence, failure) = (record.attempt, record.epoch, json_string(failure));
     format!(
         r#"{{"attempt":{attempt},"failure":{failure},"fence":{fence},"key":"{key}","scope":"{scope}","state":"{state}"}}"#
@@ -179,7 +181,7 @@ fn record_json(record: &Record, failure: Option<&str>) -> String {
 }
 
 fn undecided_json(record: &Undecided) -> String {
-    let (scope, key) = (digits(record.key.scope()), digits(record.key.key()));
+    let (scope, key) = (to_hex(record.key.scope()), to_hex(record.key.key()));
     let since = record.since.map_or("null".into(), |since| format!("{:?}", since.as_secs_f64()));
     let (attempt, note) = (record.attempt, json_string(record.note.as_deref()));
     let failure = json_string(record.last_failure.as_deref());
@@ -188,7 +190,8 @@ fn undecided_json(record: &Undecided) -> String {
     )
 }
 
-/// Quotes a string for JSON. A build with a store but without HTTP has no JSON library.
+/// Quotes a string for JSON. `serde_json` is not used here, because a build can have a store
+/// without that dependency.
 fn json_string(text: Option<&str>) -> String {
     let Some(text) = text else { return "null".into() };
     let mut quoted = String::from('"');
@@ -202,7 +205,7 @@ fn json_string(text: Option<&str>) -> String {
     quoted + "\""
 }
 
-fn digits(bytes: &[u8]) -> String {
+fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}"); // Writing to a `String` cannot fail.
         text

@@ -11,7 +11,7 @@ use super::code::{
 };
 use super::key::{bytes, onceflight_slice};
 use super::out::Out;
-use super::request::{Parsed, Versioned, onceflight_request, parse, read, timeout};
+use super::request::{ParsedRequest, Versioned, onceflight_request, parse, read, timeout};
 use super::response::{into_handle, onceflight_response};
 use super::table::{onceflight_lead, onceflight_table, table_ref};
 use crate::error::Error;
@@ -23,10 +23,10 @@ use crate::table::many::firsts;
 /// Requests that are begun and completed together. A batch may be used by one thread at a time.
 pub struct onceflight_batch {
     source: Box<dyn Batch>,
-    /// For each request, the index of the first one with the same key and fingerprint.
+    /// For each request, the index of the first request with the same key and fingerprint.
     firsts: Vec<usize>,
     states: Vec<KeyState>,
-    /// The requests that need work, and that `next` has not returned yet.
+    /// The indexes of the requests that need work and that `next` has not returned yet.
     undelivered: Vec<usize>,
     /// The requests that `next` returned last, with their leads.
     delivered: Vec<(usize, Option<u64>)>,
@@ -35,8 +35,9 @@ pub struct onceflight_batch {
 
 enum KeyState {
     Pending,
-    /// The request needs work. It has no lead if its leader declined to share.
-    Missing(Option<u64>),
+    /// The caller has to do the work for this request. The value is the ID of the lead, or `None`
+    /// if another leader declined to share its result.
+    NeedsWork(Option<u64>),
     Done(i32, Response),
     Failed(CallFailure),
 }
@@ -72,9 +73,10 @@ pub unsafe extern "C" fn onceflight_batch_new(
 
 /// Waits until some requests need work, or all have an outcome.
 ///
-/// `timeout_ms` limits this call, and each request also has its own timeout. Unsettled leads from
-/// the previous call are abandoned first, so a batch never waits while it leads. `places` must have
-/// one element for each request of the batch.
+/// `timeout_ms` limits this call, and each request also has its own timeout. This call first
+/// abandons any lead that the previous call returned and that is still unsettled, so a batch never
+/// waits for one key while it holds the lead of another. `places` must have one element for each
+/// request of the batch.
 ///
 /// @retval ONCEFLIGHT_LEAD Do the work for `*count` requests, whose indexes are in `places`.
 /// @retval ONCEFLIGHT_OK All requests have an outcome.
@@ -105,14 +107,15 @@ pub unsafe extern "C" fn onceflight_batch_next(
 
 /// Completes `count` of the requests that onceflight_batch_next last returned.
 ///
-/// Request `places[i]` is completed with `statuses[i]` and `results[i]`. `statuses` may be NULL,
-/// for all zeros. The bytes are copied.
+/// Request `places[i]` is completed with `statuses[i]` and `results[i]`. If `statuses` is NULL,
+/// every status is 0. The bytes are copied.
 ///
 /// If some requests fail, the others are still completed, and the first error is returned. After
 /// ONCEFLIGHT_E_TOO_LARGE or ONCEFLIGHT_E_STORE you may continue, because the batch records that
 /// the work was done.
 ///
-/// @retval ONCEFLIGHT_E_INVALID An index is repeated or needs no work. Nothing was completed.
+/// @retval ONCEFLIGHT_E_INVALID An index occurs twice, or its request needs no work. Nothing was
+/// completed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_batch_complete(
     batch: *mut onceflight_batch,
@@ -148,17 +151,19 @@ pub unsafe extern "C" fn onceflight_batch_complete(
     })
 }
 
-/// Returns the outcome of the request at index `place`, which may be any error of onceflight_begin
-/// or onceflight_complete.
+/// Returns the outcome of the request at index `place`. The outcome is one of the codes below, or
+/// any error of onceflight_begin or onceflight_complete.
 ///
 /// @retval ONCEFLIGHT_OK You completed the request with `*response`. Free it.
-/// @retval ONCEFLIGHT_SHARED Another caller completed it with `*response`. Free it.
+/// @retval ONCEFLIGHT_SHARED Another caller completed the request with `*response`. Free it.
 /// @retval ONCEFLIGHT_REPLAYED `*response` was cached. Free it.
-/// @retval ONCEFLIGHT_LEAD It needs work. Use `*lead` for a fence or a checkpoint, or to settle the
-/// request in another way.
-/// @retval ONCEFLIGHT_BYPASS It needs work, and has no lead.
-/// @retval ONCEFLIGHT_PENDING It has no outcome yet.
-/// @retval ONCEFLIGHT_E_CANCELLED Its leader cancelled, or you provided no result for it.
+/// @retval ONCEFLIGHT_LEAD The request needs work. With `*lead`, you can read the fence, save a
+/// checkpoint, or settle the request without onceflight_batch_complete.
+/// @retval ONCEFLIGHT_BYPASS The request needs work, but has no lead because its leader declined to
+/// share.
+/// @retval ONCEFLIGHT_PENDING The request has no outcome yet.
+/// @retval ONCEFLIGHT_E_CANCELLED The request's leader cancelled, or you provided no result for the
+/// request.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_batch_outcome(
     batch: *const onceflight_batch,
@@ -181,15 +186,15 @@ pub unsafe extern "C" fn onceflight_batch_outcome(
             ))
         })?;
         match &batch.states[first] {
-            // `next` hands out all of `undelivered` at once, so it has either every missing key or
-            // none.
-            KeyState::Missing(_) if !batch.undelivered.is_empty() => Ok(ONCEFLIGHT_PENDING),
-            KeyState::Missing(Some(number)) if first == place => {
-                lead.put(*number);
+            // A request counts as pending until `next` has returned it. `next` returns all of
+            // `undelivered` at once, so a non-empty list contains every request that needs work.
+            KeyState::NeedsWork(_) if !batch.undelivered.is_empty() => Ok(ONCEFLIGHT_PENDING),
+            KeyState::NeedsWork(Some(lead_id)) if first == place => {
+                lead.put(*lead_id);
                 Ok(ONCEFLIGHT_LEAD)
             }
-            KeyState::Missing(None) if first == place => Ok(ONCEFLIGHT_BYPASS),
-            KeyState::Pending | KeyState::Missing(_) => Ok(ONCEFLIGHT_PENDING),
+            KeyState::NeedsWork(None) if first == place => Ok(ONCEFLIGHT_BYPASS),
+            KeyState::Pending | KeyState::NeedsWork(_) => Ok(ONCEFLIGHT_PENDING),
             KeyState::Done(code, found) => {
                 response.put(into_handle(found.clone()));
                 Ok(if first != place && *code == ONCEFLIGHT_OK { ONCEFLIGHT_SHARED } else { *code })
@@ -199,7 +204,7 @@ pub unsafe extern "C" fn onceflight_batch_outcome(
     })
 }
 
-/// Abandons a batch's unsettled leads, and frees it.
+/// Abandons a batch's unsettled leads, and frees the batch.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_batch_free(batch: *mut onceflight_batch) {
     entry(|| {
@@ -209,7 +214,7 @@ pub unsafe extern "C" fn onceflight_batch_free(batch: *mut onceflight_batch) {
             if batch.source.check_fork().is_ok() {
                 batch.close();
             } else {
-                mem::forget(batch); // A thread of the parent may have held its locks.
+                mem::forget(batch); // Its locks may have been held at the time of the fork.
             }
         }
         Ok(ONCEFLIGHT_OK)
@@ -217,7 +222,7 @@ pub unsafe extern "C" fn onceflight_batch_free(batch: *mut onceflight_batch) {
 }
 
 impl onceflight_batch {
-    fn new(table: &Table, requests: Vec<Result<Parsed<'_>, CallFailure>>) -> Self {
+    fn new(table: &Table, requests: Vec<Result<ParsedRequest<'_>, CallFailure>>) -> Self {
         let firsts = firsts(requests.iter().enumerate().map(|(at, request)| {
             request.as_ref().map(|it| (it.key, it.fingerprint)).map_err(|_| at)
         }));
@@ -240,12 +245,12 @@ impl onceflight_batch {
     fn record(&mut self, outcomes: Outcomes) {
         for (index, outcome) in outcomes {
             let state = outcome.map_or_else(|it| KeyState::Failed(it.into()), KeyState::from);
-            self.undelivered.extend(matches!(state, KeyState::Missing(_)).then_some(index));
+            self.undelivered.extend(matches!(state, KeyState::NeedsWork(_)).then_some(index));
             self.states[index] = state;
         }
     }
 
-    /// Returns the result code and the indexes of the requests that it refers to.
+    /// Returns the result code and the indexes of the requests to which the code applies.
     fn next(&mut self, until: Timestamp) -> Result<(i32, Vec<usize>), Error> {
         self.source.check_fork()?;
         self.abandon();
@@ -267,7 +272,7 @@ impl onceflight_batch {
     }
 
     fn lead(&self, index: usize) -> Option<u64> {
-        if let KeyState::Missing(lead) = self.states[index] { lead } else { None }
+        if let KeyState::NeedsWork(lead) = self.states[index] { lead } else { None }
     }
 
     fn complete(&mut self, all: &[(usize, Response)]) -> Result<(), CallFailure> {
@@ -276,7 +281,7 @@ impl onceflight_batch {
             let is_delivered = self.delivered.binary_search_by_key(index, |it| it.0).is_ok();
             if first_uses[at] != at
                 || !is_delivered
-                || !matches!(self.states[*index], KeyState::Missing(_))
+                || !matches!(self.states[*index], KeyState::NeedsWork(_))
             {
                 return Err(CallFailure::invalid(format!(
                     "request {index} needs no result; pass each index that onceflight_batch_next returned exactly once"
@@ -303,7 +308,8 @@ impl onceflight_batch {
         first
     }
 
-    /// Records that the work of an oversized response was done, and returns its error.
+    /// Records that a request was executed although its response is too large, and returns the
+    /// error to report for that request.
     fn too_large(&self, lead: Option<u64>, unkept: &Response) -> CallFailure {
         let recorded = lead.map_or(Ok(()), |lead| self.source.complete_oversized(lead, unkept));
         let max = self.max_response_len;
@@ -319,7 +325,7 @@ impl onceflight_batch {
         let mut leads = Vec::new();
         for (index, lead) in mem::take(&mut self.delivered) {
             leads.extend(lead);
-            if matches!(self.states[index], KeyState::Missing(_)) {
+            if matches!(self.states[index], KeyState::NeedsWork(_)) {
                 let detail = "the caller gave no result for this request";
                 self.states[index] =
                     KeyState::Failed(CallFailure::new(ONCEFLIGHT_E_CANCELLED, detail));
@@ -336,12 +342,12 @@ impl onceflight_batch {
 }
 
 impl From<BeginOutcome<Response>> for KeyState {
-    fn from(arrived: BeginOutcome<Response>) -> Self {
-        match arrived {
-            BeginOutcome::Lead(granted) => Self::Missing(Some(granted.id.get())),
+    fn from(outcome: BeginOutcome<Response>) -> Self {
+        match outcome {
+            BeginOutcome::Lead(granted) => Self::NeedsWork(Some(granted.id.get())),
             BeginOutcome::Shared(response) => Self::Done(ONCEFLIGHT_SHARED, response),
             BeginOutcome::Replayed(response) => Self::Done(ONCEFLIGHT_REPLAYED, response),
-            BeginOutcome::Bypass => Self::Missing(None),
+            BeginOutcome::Bypass => Self::NeedsWork(None),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::backend::Next;
+use super::backend::BeginState;
 use super::code::{
     CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_LEAD, ONCEFLIGHT_REPLAYED, ONCEFLIGHT_SHARED, entry,
 };
@@ -33,9 +33,9 @@ pub unsafe extern "C" fn onceflight_begin(
     response: *mut *mut onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers are valid. The table may be freed only once this call is
-        // blocked in `wait`, which does not access it.
-        let (outs, table) = unsafe { (Outs::reset(lead, response)?, table_ref(table)?) };
+        // SAFETY: the caller's pointers are valid. The caller does not free the table before this
+        // call is blocked in `wait`, which does not access the table.
+        let (outs, table) = unsafe { (BeginOutParams::reset(lead, response)?, table_ref(table)?) };
         // SAFETY: the caller's key is readable during this call.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
         let hash = match table.begin_fast(key, 0) {
@@ -75,9 +75,9 @@ pub unsafe extern "C" fn onceflight_begin_request(
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
-        let outs = unsafe { Outs::reset(lead, response) }?;
+        let outs = unsafe { BeginOutParams::reset(lead, response) }?;
         // SAFETY: as above.
-        if let Some(plain) = unsafe { onceflight_request::if_plain(request) } {
+        if let Some(plain) = unsafe { onceflight_request::read_if_default_options(request) } {
             // SAFETY: as above.
             let table = unsafe { table_ref(table) }?;
             // SAFETY: as above.
@@ -88,8 +88,8 @@ pub unsafe extern "C" fn onceflight_begin_request(
                 return Ok(outs.put(begun));
             }
         }
-        // SAFETY: the caller frees the table only once this call is blocked in `wait`, where
-        // nothing reads it.
+        // SAFETY: the caller does not free the table before this call is blocked in `wait`, which
+        // does not access the table.
         let (next, timeout) = unsafe { start(table, request) }?;
         // `next` does not borrow the table, which may be freed from here on.
         Ok(outs.put(next.wait(timeout)?))
@@ -104,7 +104,7 @@ pub unsafe extern "C" fn onceflight_begin_request(
 unsafe fn start(
     table: *const onceflight_table,
     request: *const onceflight_request,
-) -> Result<(Next, Duration), CallFailure> {
+) -> Result<(BeginState, Duration), CallFailure> {
     // SAFETY: the caller upholds this function's safety contract.
     let table = unsafe { table_ref(table) }?;
     table.check_fork()?;
@@ -128,13 +128,13 @@ pub(super) fn outcome(
 
 /// The out-parameters of a begin.
 #[derive(Clone, Copy)]
-pub(super) struct Outs {
+pub(super) struct BeginOutParams {
     lead: *mut onceflight_lead,
     response: *mut *mut onceflight_response,
 }
 
-impl Outs {
-    /// Zeroes both out-parameters, even if the other one is NULL.
+impl BeginOutParams {
+    /// Zeroes each out-parameter that is not NULL, and then fails if either of them is NULL.
     ///
     /// # Safety
     /// Each pointer is NULL or writable until the call returns.

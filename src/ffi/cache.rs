@@ -6,7 +6,7 @@ use super::backend::{MemoryBackend, Table};
 use super::code::{
     CallFailure, ONCEFLIGHT_E_UNSUPPORTED, ONCEFLIGHT_OK, ONCEFLIGHT_REPLAYED, entry,
 };
-use super::object::adopt;
+use super::object::response_with_object;
 use super::out::Out;
 use super::request::key_bytes;
 use super::response::{into_handle, onceflight_response};
@@ -18,8 +18,8 @@ const INSERT_ALTERNATIVE: &str = "use onceflight_begin and onceflight_complete (
 
 /// Returns the cached response of a key. This never waits and never takes the lead.
 ///
-/// A response within `stale_for_ms` is returned too, without being refreshed. Fingerprints are not
-/// compared.
+/// A response whose TTL ended less than `stale_for_ms` ago is returned too, and this call does not
+/// start its refresh. Fingerprints are not compared.
 ///
 /// @retval ONCEFLIGHT_REPLAYED `*response` is the cached response. Free it.
 /// @retval ONCEFLIGHT_OK Nothing is cached, and `*response` is NULL. The key may be in flight.
@@ -45,7 +45,8 @@ pub unsafe extern "C" fn onceflight_get(
     })
 }
 
-/// Caches a response for the table's TTL, replacing any other. The bytes are copied.
+/// Caches a response for the table's TTL, replacing any response that the key already has. The
+/// bytes are copied.
 ///
 /// If the key is in flight, its followers still receive their leader's response, but that response
 /// is not cached. After an error, the table is unchanged.
@@ -95,7 +96,7 @@ pub unsafe extern "C" fn onceflight_insert_object(
         let memory = in_memory(table, "insert", INSERT_ALTERNATIVE)?;
         // SAFETY: as above.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
-        memory.insert(key, adopt(object, destroy)?, weight)?;
+        memory.insert(key, response_with_object(object, destroy)?, weight)?;
         Ok(ONCEFLIGHT_OK)
     })
 }

@@ -17,7 +17,7 @@ pub const ONCEFLIGHT_LEAD: i32 = 1;
 pub const ONCEFLIGHT_SHARED: i32 = 2;
 /// The caller received a cached or stored response.
 pub const ONCEFLIGHT_REPLAYED: i32 = 3;
-/// There is no outcome yet. A call that was given a queue delivers it there.
+/// There is no outcome yet. If the call was given a queue, the outcome will arrive on that queue.
 pub const ONCEFLIGHT_PENDING: i32 = 4;
 /// The leader declined to share its response. The caller does the work itself and settles nothing.
 pub const ONCEFLIGHT_BYPASS: i32 = 5;
@@ -65,7 +65,7 @@ pub const ONCEFLIGHT_E_FENCED: i32 = -21;
 pub const ONCEFLIGHT_E_SEQ_STALE: i32 = -22;
 /// The sequence number is above the window. The client must acknowledge earlier responses first.
 pub const ONCEFLIGHT_E_WINDOW_FULL: i32 = -23;
-/// The sequence number is in use with another payload.
+/// The sequence number was already used with a different payload.
 pub const ONCEFLIGHT_E_CONFLICT: i32 = -24;
 /// The session request is inconsistent.
 pub const ONCEFLIGHT_E_MALFORMED: i32 = -25;
@@ -223,7 +223,7 @@ fn report_panic(panic: Box<dyn Any + Send>) -> i32 {
         Err(panic) => match panic.downcast::<&str>() {
             Ok(text) => (*text).to_owned(),
             Err(other) => {
-                // The payload's destructor might panic too.
+                // The payload is leaked, because its destructor might panic too.
                 std::mem::forget(other);
                 String::new()
             }

@@ -1,5 +1,6 @@
 //! A function that exists only for compatibility.
 
-/// Does nothing. It exists for programs that use ONCEFLIGHT_IN_TURN.
+/// Does nothing. The function remains so that older programs, which call it together with
+/// ONCEFLIGHT_IN_TURN, still link.
 #[unsafe(no_mangle)]
 pub extern "C" fn onceflight_turn_done() {}

@@ -1,26 +1,28 @@
-//! Lets two copies of SQLite in one process share a file: the C library's, and another such as that
-//! of Python's `sqlite3`.
+//! Lets two copies of SQLite in one process share a file. One copy is linked into this library, and
+//! the other may be, for example, that of Python's `sqlite3` module.
 //!
 //! SQLite uses POSIX locks, which belong to the process. Two copies therefore do not exclude each
-//! other, and when either closes a descriptor of the file, both lose their locks. This module
-//! replaces four system calls in the library's copy:
+//! other, and when either closes a descriptor of the file, both lose their locks. Open file
+//! description (OFD) locks have neither problem. This module replaces four system calls in the
+//! library's copy:
 //!
 //! | Call | Replacement |
 //! |-|-|
-//! | `fcntl` | Takes description locks, which exclude the other copy and survive its `close` |
-//! | `close` | Is deferred until the file has no locks, because it would drop the other copy's |
+//! | `fcntl` | Takes OFD locks, which exclude the other copy and survive its `close` |
+//! | `close` | Is deferred until the file has no locks, to preserve the other copy's locks |
 //! | `open` | Reuses a descriptor whose `close` was deferred |
-//! | `mmap` | Keeps the mapping from a forked child, where it would keep the file's locks alive |
+//! | `mmap` | Stops a forked child from inheriting the mapping, which would keep the file locked |
 //!
 //! SQLite may lock through one descriptor of a file and unlock through another, so all locks are
-//! taken on the file's first descriptor, its *lock descriptor*. That stays open until SQLite has
-//! closed every descriptor of the file.
+//! taken on the file's first descriptor, its *lock descriptor*. The lock descriptor stays open
+//! until SQLite has closed every descriptor of the file.
 //!
-//! A forked child closes the inherited descriptors immediately, because they would keep the locks
-//! of a killed parent alive. The fork handlers hold the mutex, so no fork interrupts a call that
-//! changes the registry.
+//! A forked child closes the inherited descriptors immediately, because they would keep the
+//! parent's locks in place after the parent was killed. The fork handlers hold the mutex, so no
+//! fork interrupts a call that changes the registry.
 //!
-//! Lock order: SQLite's own locks, then this module's mutex, which is a leaf.
+//! Lock order: SQLite's own locks, then this module's mutex. No other lock is acquired while that
+//! mutex is held.
 
 #![allow(unsafe_code)] // SQLite takes its system calls as C functions.
 
@@ -55,7 +57,8 @@ struct Registry {
 struct OpenFile {
     device: u64,
     inode: u64,
-    /// Never empty. The first one is the lock descriptor.
+    /// The file's descriptors. The list is never empty, and its first element is the lock
+    /// descriptor.
     descriptors: Vec<Descriptor>,
 }
 
@@ -63,13 +66,14 @@ struct Descriptor {
     fd: c_int,
     /// `O_RDONLY` or `O_RDWR`.
     access: c_int,
-    /// Whether SQLite has closed the descriptor, which is still open in the kernel.
+    /// Whether SQLite has called `close` for the descriptor. The real `close` is deferred, so the
+    /// descriptor is still open.
     is_closed: bool,
 }
 
-/// Replaces the system calls. This must precede the first file that SQLite opens, and is
-/// idempotent. It does nothing if SQLite is shared with other code, or if the kernel has no open
-/// file description locks.
+/// Replaces the system calls. Call this function before SQLite opens its first file. Repeated calls
+/// have no effect. The function does nothing if SQLite is shared with other code, or if the kernel
+/// has no open file description locks.
 pub(super) fn install() {
     static HAS_FORK_HANDLERS: AtomicBool = AtomicBool::new(false);
 
@@ -79,22 +83,27 @@ pub(super) fn install() {
         unsafe { libc::pthread_atfork(Some(before_fork), Some(in_parent), Some(in_child)) };
     }
     let mut registry = REGISTRY.lock();
-    if !mem::replace(&mut registry.installed, true) && is_own_copy() && has_description_locks() {
+    if !mem::replace(&mut registry.installed, true)
+        && has_private_sqlite()
+        && has_description_locks()
+    {
         replace_calls();
     }
 }
 
 /// Returns whether SQLite is linked into this shared library. A copy in the program or in a system
 /// library has other users, whose open files would be missing from the registry.
-fn is_own_copy() -> bool {
-    let library = module(install as *const c_void);
+fn has_private_sqlite() -> bool {
+    let library = module_base(install as *const c_void);
     // SAFETY: `getauxval` has no preconditions.
-    let program = module(unsafe { libc::getauxval(libc::AT_ENTRY) } as *const c_void);
-    library.is_some() && library != program && library == module(sqlite3_vfs_find as *const c_void)
+    let program = module_base(unsafe { libc::getauxval(libc::AT_ENTRY) } as *const c_void);
+    library.is_some()
+        && library != program
+        && library == module_base(sqlite3_vfs_find as *const c_void)
 }
 
 /// Returns the base address of the program or library that contains `address`.
-fn module(address: *const c_void) -> Option<usize> {
+fn module_base(address: *const c_void) -> Option<usize> {
     let mut found = MaybeUninit::<libc::Dl_info>::uninit();
     // SAFETY: `dladdr` does not dereference the address, and initializes `found` on success.
     let base = unsafe {
@@ -104,7 +113,8 @@ fn module(address: *const c_void) -> Option<usize> {
 }
 
 fn has_description_locks() -> bool {
-    // The root directory has no POSIX locks that closing it could drop.
+    // The probe uses the root directory, because closing a regular file could drop POSIX locks that
+    // the process holds on it.
     File::open("/").is_ok_and(|file| {
         let mut lock = whole_file(F_RDLCK);
         // SAFETY: the descriptor is open, and `lock` is writable.
@@ -119,8 +129,9 @@ fn replace_calls() {
     type Fcntl = unsafe extern "C" fn(c_int, c_int, *mut libc::flock) -> c_int;
     type Mmap =
         unsafe extern "C" fn(*mut c_void, usize, c_int, c_int, c_int, libc::off_t) -> *mut c_void;
-    // SAFETY: SQLite calls each function with the type given here; see `fcntl` for the variadic
-    // one. This copy is not in use yet, so no other thread reads the pointers.
+    // SAFETY: SQLite calls each function with the type given here; the comment on `fcntl` explains
+    // why its variadic call is sound. This copy of SQLite is not in use yet, so no other thread
+    // reads the pointers.
     unsafe {
         let vfs = sqlite3_vfs_find(ptr::null());
         let Some(set) = vfs.as_ref().and_then(|vfs| vfs.xSetSystemCall) else { return };
@@ -139,7 +150,8 @@ unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: c_int) -> c_i
     if flags & libc::O_EXCL == 0
         && let Ok(found) = fs::symlink_metadata(name)
         && let Some(file) = registry.file(found.dev(), found.ino())
-        // SQLite rejects the descriptors of the standard streams, and would retry forever.
+        // Descriptors 0 to 2 are never reused, because SQLite rejects them and would call `open`
+        // again forever.
         && let Some(reused) = file.descriptors.iter_mut().find(|it| it.is_closed && it.access == access && it.fd > 2)
     {
         reused.is_closed = false;
@@ -165,13 +177,14 @@ unsafe extern "C" fn close(fd: c_int) -> c_int {
         return unsafe { libc::close(fd) };
     };
     closed.is_closed = true;
-    // Files from earlier calls are retried too, because the other copy may have unlocked them.
+    // Every file with a deferred `close` is checked again, because the other copy of SQLite may
+    // have unlocked it in the meantime.
     registry.files.retain(|file| !file.close_if_unlocked());
     0
 }
 
 /// SQLite calls this as a variadic function. On 64-bit Linux, the third argument is passed in the
-/// same register either way.
+/// same register for variadic and ordinary functions.
 unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: *mut libc::flock) -> c_int {
     let command = match command {
         libc::F_GETLK => F_OFD_GETLK,
@@ -229,13 +242,16 @@ impl Registry {
 }
 
 impl OpenFile {
-    /// Once SQLite has closed all descriptors of the file, releases their locks, and closes them
-    /// unless another owner has a lock on it. Returns whether they were closed.
+    /// Closes the file's descriptors if SQLite no longer uses any of them and nobody else has a
+    /// lock on the file. If somebody else has a lock, this method only releases this copy's locks.
+    /// Returns whether the descriptors were closed.
     fn close_if_unlocked(&self) -> bool {
         if self.descriptors.iter().any(|it| !it.is_closed) {
             return false;
         }
-        // Locking the whole file excludes new locks until the lock descriptor is closed last.
+        // A write lock on the whole file succeeds only if nobody else has a lock. It also prevents
+        // new locks while the descriptors are being closed, because the lock descriptor is closed
+        // last.
         let unlocked = self.lock(F_WRLCK);
         if unlocked {
             // SAFETY: SQLite has closed the descriptors, and the caller discards this entry.
@@ -277,7 +293,8 @@ extern "C" fn in_child() {
             // The list is leaked, because a fork handler must not use the allocator.
             let inherited = ManuallyDrop::new(mem::take(&mut registry.files));
             for descriptor in inherited.iter().flat_map(|file| &file.descriptors) {
-                // SAFETY: a child never uses or closes its parent's tables, which own these.
+                // SAFETY: a child never uses or closes its parent's tables, which own these
+                // descriptors.
                 unsafe { libc::close(descriptor.fd) };
             }
         }

@@ -20,8 +20,8 @@ use crate::http::rules::Rules;
 use crate::http::{Keep, Requirement};
 use crate::response::Response;
 
-/// Selects the default rule: the method decides whether a key is needed, and the status decides
-/// whether the response is stored.
+/// Selects the default rule. As a requirement, it lets the method decide whether a key is needed.
+/// As a decision, it lets the status decide whether the response is stored.
 pub const ONCEFLIGHT_HTTP_USUAL: i32 = 0;
 /// A requirement: the key is ignored.
 pub const ONCEFLIGHT_HTTP_OFF: i32 = 1;
@@ -76,13 +76,13 @@ pub struct onceflight_http_options {
     pub login_pages: *const c_char,
     /// If 1, every response is stored and replayed, whatever its status.
     pub replay_all: u32,
-    /// If 1, records have their legacy names. Set this during a rolling upgrade from a release for
-    /// which docs/upgrading.md asks for it.
+    /// If 1, records are named as in earlier releases, so that old and new processes find each
+    /// other's records. docs/upgrading.md says which rolling upgrades need this option.
     pub old_names: u32,
     /// The HTML template for rejections that are shown in a browser, or NULL for a plain page. Its
     /// placeholders are `{title}` (what happened), `{payment}` (whether the user has paid),
-    /// `{advice}` (what to do), `{status}`, `{name}` (the end of the problem type), and `{form}`,
-    /// which becomes the HTML comment "form".
+    /// `{advice}` (what to do), `{status}`, `{name}` (the end of the problem type), and `{form}`
+    /// (replaced with an HTML comment that contains the word "form").
     pub page: *const c_char,
     /// Newline-separated form fields and JSON members to exclude from the fingerprint. With NULL,
     /// only common form tokens are excluded.
@@ -115,9 +115,11 @@ pub unsafe extern "C" fn onceflight_http_new(
 
 /// A kind of server: middleware in front of any application.
 pub const ONCEFLIGHT_HTTP_MIDDLEWARE: i32 = 0;
-/// A kind of server: a view that stores its records in the application's database.
+/// A kind of server: a view (a request handler) that stores its records in the application's
+/// database.
 pub const ONCEFLIGHT_HTTP_VIEW: i32 = 1;
-/// A kind of server: such a view, where each waiting request occupies one of a few workers.
+/// A kind of server: like ONCEFLIGHT_HTTP_VIEW, but the server has few workers, and each waiting
+/// request occupies one of them.
 pub const ONCEFLIGHT_HTTP_VIEW_IN_WORKER: i32 = 2;
 
 /// The default durations from docs/http.md. Initialize it with ONCEFLIGHT_HTTP_DEFAULTS_INIT.
@@ -273,8 +275,8 @@ pub(super) unsafe fn method<'a>(name: *const c_char) -> Result<&'a str, CallFail
     unsafe { optional(name, "method") }?.ok_or_else(|| CallFailure::null("method"))
 }
 
-/// Parses a method. An invalid one is treated as GET, which needs no key.
-pub(super) fn parsed(method: &str) -> Method {
+/// Parses a method. An invalid method is treated as GET, which needs no key.
+pub(super) fn parse_method(method: &str) -> Method {
     Method::from_bytes(method.as_bytes()).unwrap_or(Method::GET)
 }
 
@@ -285,7 +287,7 @@ pub unsafe extern "C" fn onceflight_http_requirement(method: *const c_char) -> i
     entry(|| {
         // SAFETY: the caller's string is valid during this call.
         let method = unsafe { self::method(method) }?;
-        Ok(match Requirement::usual(&parsed(method)) {
+        Ok(match Requirement::usual(&parse_method(method)) {
             Requirement::Off => ONCEFLIGHT_HTTP_OFF,
             Requirement::Optional => ONCEFLIGHT_HTTP_OPTIONAL,
             Requirement::Required => ONCEFLIGHT_HTTP_REQUIRED,

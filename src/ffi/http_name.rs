@@ -1,4 +1,5 @@
-//! The identity of an HTTP request's record. `onceflight_http_identify` writes it for a begin.
+//! The identity of an HTTP request's record. `onceflight_http_identify` computes it, and
+//! `onceflight_begin_request` uses it in place of a key and a fingerprint.
 
 use std::marker::PhantomData;
 use std::ptr::NonNull;
@@ -14,12 +15,12 @@ pub struct onceflight_http_name {
     pub struct_size: usize,
     /// The length of `key`.
     pub key_len: usize,
-    /// 1 if another principal has sent the same key and payload, so that both requests are
-    /// executed. Log a warning, because this usually means that one client's credentials have
-    /// changed.
+    /// 1 if another principal has sent the same key and payload. Both requests are then executed.
+    /// Log a warning, because the usual cause is that one client's credentials have changed.
     pub is_from_another: u32,
-    /// 1 if an older release may have stored `earlier_fingerprint`. Retry with that after
-    /// ONCEFLIGHT_E_MISMATCH. A request with `http_name` does so automatically.
+    /// 1 if an older release may have stored `earlier_fingerprint`. After ONCEFLIGHT_E_MISMATCH,
+    /// begin the request again with that fingerprint. The library does so itself for a request that
+    /// has `http_name` set.
     pub has_earlier: u32,
     /// The fingerprint of the payload.
     pub fingerprint: [u8; 16],
@@ -30,24 +31,26 @@ pub struct onceflight_http_name {
     pub key: [u8; 288],
     /// The length of `name`.
     pub name_len: usize,
-    /// The record's name for `onceflight inspect` and `onceflight evict`: the digits, the client's
-    /// key and the host. See also `operation`.
+    /// The record's name for `onceflight inspect` and `onceflight evict`: the 32 hexadecimal digits
+    /// that encode the record's scope, the client's key and the host. See also `operation`.
     pub name: [u8; 544],
-    /// Private: 1 if `name` is a legacy name.
+    /// Private: 1 if `name` has the format that older releases used.
     pub is_old: u32,
     /// Private: the number of `former_scopes`.
     pub former_count: u32,
-    /// Private: the scopes that older releases may have used instead of the digits.
+    /// Private: the scopes that older releases may have used for this record.
     pub former_scopes: [[u8; 16]; 2],
     /// Private: the fingerprint that the first release may have stored.
     pub first_fingerprint: [u8; 16],
     /// The length of `operation`. It is 0 unless the key is globally unique.
     pub operation_len: usize,
-    /// The record's name for a globally unique key, which does not depend on the principal.
+    /// The record's name if the key is globally unique. Unlike `name`, it does not depend on the
+    /// principal.
     pub operation: [u8; 544],
     /// The length of `marked_fingerprint`.
     pub marked_len: usize,
-    /// Private: for a globally unique key, the fingerprint and who may read the response.
+    /// Private: for a globally unique key, the payload's fingerprint, followed by a mark that
+    /// identifies who may read the response.
     pub marked_fingerprint: [u8; 40],
     /// The length of `note`.
     pub note_len: usize,
@@ -55,16 +58,16 @@ pub struct onceflight_http_name {
     pub note: [u8; 768],
 }
 
-/// A validated `onceflight_http_name`. It is not a reference, because the struct is shorter in
-/// older headers.
+/// A validated `onceflight_http_name`. This type holds a pointer instead of a reference, because a
+/// program that was built with an older header passes a shorter struct.
 #[derive(Clone, Copy)]
 pub(super) struct HttpName<'a>(NonNull<onceflight_http_name>, PhantomData<&'a ()>);
 
 /// Borrows a field of an `HttpName`.
 macro_rules! field {
     ($name:expr, $field:ident) => {
-        // SAFETY: `read` has checked the size for the fields before `operation_len`, and
-        // `is_unique` and `note` do for the others.
+        // SAFETY: `read` has checked that the struct contains the fields before `operation_len`.
+        // `is_unique` and `note` check the struct's size before any later field is accessed.
         unsafe { &(*$name.0.as_ptr()).$field }
     };
 }
@@ -76,7 +79,7 @@ impl<'a> HttpName<'a> {
     pub unsafe fn read(name: *const onceflight_http_name) -> Result<Option<Self>, CallFailure> {
         let Some(name) = NonNull::new(name.cast_mut()) else { return Ok(None) };
         let name = Self(name, PhantomData);
-        let fits = |len: &usize| (DIGITS..=544).contains(len);
+        let fits = |len: &usize| (SCOPE_HEX_LEN..=544).contains(len);
         let is_valid = *field!(name, struct_size)
             >= std::mem::offset_of!(onceflight_http_name, operation_len)
             && fits(field!(name, name_len))
@@ -90,7 +93,8 @@ impl<'a> HttpName<'a> {
         Ok(Some(name))
     }
 
-    /// Returns whether the key is globally unique. With an older header, no key is.
+    /// Returns whether the key is globally unique. The result is always `false` if the program was
+    /// built with a header that lacks the `operation` fields.
     pub fn is_unique(self) -> bool {
         *field!(self, struct_size) >= std::mem::offset_of!(onceflight_http_name, note_len)
             && *field!(self, operation_len) > 0
@@ -105,16 +109,16 @@ impl<'a> HttpName<'a> {
     }
 
     /// Returns the record's key in an in-memory table.
-    pub fn text(self) -> &'a [u8] {
+    pub fn record_name(self) -> &'a [u8] {
         if self.is_unique() {
             &field!(self, operation)[..*field!(self, operation_len)]
         } else {
-            self.own_text()
+            self.per_user_name()
         }
     }
 
     /// Returns the record's per-user key, which includes the principal.
-    pub fn own_text(self) -> &'a [u8] {
+    pub fn per_user_name(self) -> &'a [u8] {
         &field!(self, name)[..*field!(self, name_len)]
     }
 
@@ -126,15 +130,16 @@ impl<'a> HttpName<'a> {
         }
     }
 
-    /// Returns the payload's fingerprint, without the mark of who may read the response.
+    /// Returns the payload's fingerprint, without the mark that identifies who may read the
+    /// response.
     pub fn payload(self) -> &'a [u8] {
         field!(self, fingerprint)
     }
 
     /// Returns the names that the first release may have given this record.
-    pub fn legacy_texts(self) -> impl Iterator<Item = Vec<u8>> {
+    pub fn legacy_names(self) -> impl Iterator<Item = Vec<u8>> {
         let (key, len) = (field!(self, key), *field!(self, key_len));
-        let key = &key[DIGITS.min(len)..len.min(key.len())];
+        let key = &key[SCOPE_HEX_LEN.min(len)..len.min(key.len())];
         let scopes = field!(self, former_scopes).iter().take(*field!(self, former_count) as usize);
         scopes.map(move |&scope| [Fingerprint::from(scope).to_string().as_bytes(), key].concat())
     }
@@ -144,22 +149,23 @@ impl<'a> HttpName<'a> {
         [field!(self, earlier_fingerprint), field!(self, first_fingerprint)]
     }
 
-    /// Splits `text` into the scope and the key of a record in a store. A table that has a scope
-    /// of its own keeps it.
+    /// Splits `text` into the scope and the key of a record in a store. If the table has a scope of
+    /// its own, or the name is in the legacy format, the record uses the table's scope and all of
+    /// `text` is the key.
     pub fn split(self, text: &'a [u8], table_scope: &[u8]) -> (Vec<u8>, &'a [u8]) {
         let has_own_scope = table_scope.is_empty() && *field!(self, is_old) == 0;
-        match digits(text).filter(|_| has_own_scope) {
-            Some(scope) => (scope.into(), &text[DIGITS..]),
+        match parse_scope(text).filter(|_| has_own_scope) {
+            Some(scope) => (scope.into(), &text[SCOPE_HEX_LEN..]),
             None => (table_scope.into(), text),
         }
     }
 }
 
 /// The length of a scope in hexadecimal.
-pub(super) const DIGITS: usize = 32;
+pub(super) const SCOPE_HEX_LEN: usize = 32;
 
 /// Parses the scope at the start of a name.
-pub(super) fn digits(name: &[u8]) -> Option<[u8; 16]> {
-    let text = str::from_utf8(name.get(..DIGITS)?).ok()?;
+pub(super) fn parse_scope(name: &[u8]) -> Option<[u8; 16]> {
+    let text = str::from_utf8(name.get(..SCOPE_HEX_LEN)?).ok()?;
     u128::from_str_radix(text, 16).ok().map(u128::to_be_bytes)
 }

@@ -9,7 +9,7 @@ use super::code::{
     ONCEFLIGHT_E_NOT_KEPT, ONCEFLIGHT_E_OVERLOADED, ONCEFLIGHT_E_TIMEOUT, ONCEFLIGHT_E_TOO_LARGE,
     ONCEFLIGHT_E_UNKNOWN, ONCEFLIGHT_E_WOULD_DEADLOCK, ONCEFLIGHT_OK, entry,
 };
-use super::http::{http_ref, method, onceflight_http, parsed, with_reply};
+use super::http::{http_ref, method, onceflight_http, parse_method, with_reply};
 use super::http_request::{HttpRequest, onceflight_http_request};
 use super::key::bytes;
 use super::response::{borrow, onceflight_response};
@@ -31,8 +31,9 @@ pub const ONCEFLIGHT_HTTP_NOT_EXECUTED: i32 = 503;
 /// A reason for a rejection: the execution failed without a response, and may have taken effect.
 pub const ONCEFLIGHT_HTTP_NO_RESPONSE: i32 = 500;
 
-/// Builds the reply for a request whose begin returned the response `kept`. It is the original
-/// response, marked as a replay, or a rejection if that was not stored. Free `*response`.
+/// Builds the reply for a request whose begin returned the response `kept`. The reply is the
+/// original response, marked as a replay. If the original response was not stored, the reply is a
+/// rejection. Free `*response`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_replay(
     http: *const onceflight_http,
@@ -46,14 +47,14 @@ pub unsafe extern "C" fn onceflight_http_replay(
             let method = self::method(method)?;
             let kept = borrow(kept).ok_or_else(|| CallFailure::null("kept"))?;
             let kept = (kept.status(), kept.data());
-            let reply = http.rules.replay(&Recipient::default(), None, &parsed(method), kept);
+            let reply = http.rules.replay(&Recipient::default(), None, &parse_method(method), kept);
             Ok(out.put_reply(&reply, ONCEFLIGHT_OK))
         })
     }
 }
 
 /// Like onceflight_http_replay, with the request. Set-Cookie is replayed only if the client has the
-/// same cookies as the original one.
+/// same cookies as the client that sent the original request.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_replay_for(
     http: *const onceflight_http,
@@ -95,7 +96,7 @@ pub unsafe extern "C" fn onceflight_http_replay_stored(
 fn replay<'k>(rules: &Rules, request: &HttpRequest<'_>, kept: (i32, &'k [u8])) -> Reply<'k> {
     let received = &request.received;
     let client = cookies::client(&rules.secret, &received.cookies);
-    rules.replay(&received.recipient, client, &parsed(received.method), kept)
+    rules.replay(&received.recipient, client, &parse_method(received.method), kept)
 }
 
 /// Builds the reply for a request that was not executed. Free `*response`.
@@ -171,6 +172,6 @@ pub unsafe extern "C" fn onceflight_http_first_status(
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
         let (rules, method) = unsafe { (&http_ref(http)?.rules, self::method(method)?) };
-        Ok(rules.first_status(&parsed(method), super::http::status(status)?).as_u16().into())
+        Ok(rules.first_status(&parse_method(method), super::http::status(status)?).as_u16().into())
     })
 }

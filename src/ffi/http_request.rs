@@ -5,7 +5,7 @@ use std::ffi::{CStr, c_char};
 use super::code::{CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_OK, ONCEFLIGHT_REFUSED};
 use super::http::{
     ONCEFLIGHT_HTTP_OFF, ONCEFLIGHT_HTTP_OPTIONAL, ONCEFLIGHT_HTTP_REQUIRED, ONCEFLIGHT_HTTP_USUAL,
-    method, onceflight_http, optional, parsed, with_reply,
+    method, onceflight_http, optional, parse_method, with_reply,
 };
 use super::http_name::onceflight_http_name;
 use super::key::{bytes, text};
@@ -54,7 +54,7 @@ pub struct onceflight_http_request {
     /// The length of the whole body.
     pub body_len: usize,
     /// X-Forwarded-Host if present, or else Host, or else an empty string. With NULL, hosts are not
-    /// distinguished, and records are named as with `old_names`.
+    /// distinguished, and records are named as if the option `old_names` were set.
     pub host: *const u8,
     /// The length of `host`.
     pub host_len: usize,
@@ -68,8 +68,8 @@ pub struct onceflight_http_request {
     pub content_encoding: *const u8,
     /// The length of `content_encoding`.
     pub content_encoding_len: usize,
-    /// The principal that this server passed when it used legacy names (see `old_names`), or NULL
-    /// if that was the same as `principal`.
+    /// The principal that this server passed for the same client to earlier releases (see
+    /// `old_names`). Pass NULL if it equals `principal`.
     pub former_principal: *const u8,
     /// The length of `former_principal`.
     pub former_principal_len: usize,
@@ -104,8 +104,8 @@ unsafe impl Versioned for onceflight_http_name {
 /// Validates a request's headers before its body is read.
 ///
 /// `requirement` is one of the requirements above, or ONCEFLIGHT_HTTP_USUAL. `key` is the
-/// Idempotency-Key header, with commas between several values, or NULL. `content_length` is that
-/// header, or NULL or empty.
+/// Idempotency-Key header, with commas between several values, or NULL. `content_length` is the
+/// Content-Length header, and is NULL or empty if the request has none.
 ///
 /// @retval ONCEFLIGHT_OK Read the body and call onceflight_http_identify.
 /// @retval ONCEFLIGHT_BYPASS The request needs no key. Execute it normally.
@@ -129,10 +129,10 @@ pub unsafe extern "C" fn onceflight_http_check(
     }
 }
 
-/// Like onceflight_http_check, with the whole request, whose payload is not read.
+/// Like onceflight_http_check, but takes the whole request. The payload is not read.
 ///
 /// A client that prefers HTML is rejected with an HTML page. A gRPC call needs no key, unless
-/// `requirement` says so.
+/// `requirement` is ONCEFLIGHT_HTTP_REQUIRED.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_check_for(
     http: *const onceflight_http,
@@ -148,7 +148,7 @@ pub unsafe extern "C" fn onceflight_http_check_for(
             let to = &received.recipient;
             let requirement = match requirement {
                 ONCEFLIGHT_HTTP_USUAL => {
-                    to.requirement(Requirement::usual(&parsed(received.method)))
+                    to.requirement(Requirement::usual(&parse_method(received.method)))
                 }
                 ONCEFLIGHT_HTTP_OFF => Requirement::Off,
                 ONCEFLIGHT_HTTP_OPTIONAL => Requirement::Optional,
@@ -282,19 +282,20 @@ impl onceflight_http {
         let second = if own.fingerprint == earlier { first } else { earlier };
         name.earlier_fingerprint = if has_earlier { *second.as_bytes() } else { [0; 16] };
         name.first_fingerprint = *first.as_bytes();
-        // For programs that begin with `key`, the scope must distinguish hosts.
+        // Some programs use the field `key` instead of `http_name`. That field has no room for the
+        // host, so the host is hashed into its scope.
         let scope = match own.key.strip_prefix(&*key) {
             Some("") | None => own.scope,
             Some(host) => {
                 Fingerprint::keyed(&rules.secret, [own.scope.as_bytes(), host.as_bytes()])
             }
         };
-        name.key_len = put(&mut name.key, &scope, &key);
-        name.name_len = put(&mut name.name, &own.scope, &own.key);
+        name.key_len = write_name(&mut name.key, &scope, &key);
+        name.name_len = write_name(&mut name.name, &own.scope, &own.key);
         if let Some(operation) = operation {
             name.marked_len = operation.fingerprint.len();
             name.marked_fingerprint[..name.marked_len].copy_from_slice(&operation.fingerprint);
-            name.operation_len = put(&mut name.operation, &operation.scope, &operation.key);
+            name.operation_len = write_name(&mut name.operation, &operation.scope, &operation.key);
         }
         for principal in [Some(received.principal), *legacy_principal].into_iter().flatten() {
             let scope = rules.scope(principal, received.method, received.path);
@@ -308,8 +309,8 @@ impl onceflight_http {
     }
 }
 
-/// Writes the name of a key, and returns its length.
-fn put(name: &mut [u8], scope: &Fingerprint, key: &str) -> usize {
+/// Writes the hexadecimal scope and the key into `name`, and returns the number of bytes written.
+fn write_name(name: &mut [u8], scope: &Fingerprint, key: &str) -> usize {
     let text = format!("{scope}{key}");
     name[..text.len()].copy_from_slice(text.as_bytes());
     text.len()

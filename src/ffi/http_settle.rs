@@ -25,20 +25,21 @@ use crate::http::record::NOT_KEPT;
 use crate::response::Response;
 use crate::table::internal::Settle;
 
-/// A signal: the view rendered a form with validation errors.
+/// A signal: the view (the request handler) rendered a form with validation errors.
 pub const ONCEFLIGHT_HTTP_SHOWS_ERRORS: u64 = 1;
-/// A signal: the view left the user an error message, and no success message.
+/// A signal: the view added an error message for the user, and no success message.
 pub const ONCEFLIGHT_HTTP_TELLS_OF_AN_ERROR: u64 = 2;
 /// A signal: the view wrote to the database, and did not roll back.
 pub const ONCEFLIGHT_HTTP_HAS_WRITTEN: u64 = 4;
 /// A signal: the view raised an exception, or its transaction cannot commit.
 pub const ONCEFLIGHT_HTTP_HAS_FAILED: u64 = 8;
-/// A signal: the view changes only the database that has the records, so a rollback undoes it.
+/// A signal: the view changes only the database that has the records, so a rollback undoes all of
+/// the view's effects.
 pub const ONCEFLIGHT_HTTP_ONLY_DATABASE: u64 = 16;
 /// A signal: the server never repeats a request that may have taken effect.
 pub const ONCEFLIGHT_HTTP_AT_MOST_ONCE: u64 = 32;
-/// A signal: the body is still to come. Pass it to onceflight_http_judge_answer before sending the
-/// headers of a stream.
+/// A signal: the body has not been produced yet. Pass this signal to onceflight_http_judge_answer
+/// before sending the headers of a stream.
 pub const ONCEFLIGHT_HTTP_HAS_BEGUN: u64 = 64;
 /// A signal: the body was truncated, or the server stopped reading it.
 pub const ONCEFLIGHT_HTTP_BROKE_OFF: u64 = 128;
@@ -61,7 +62,7 @@ pub struct onceflight_http_answer {
     pub body: *const u8,
     /// The length of `body`, or SIZE_MAX if it is too large to store.
     pub body_len: usize,
-    /// The trailer lines, such as grpc-status. A replay has them as headers, with the prefix
+    /// The trailer lines, such as grpc-status. A replay sends them as headers, with the prefix
     /// "onceflight-trailer-".
     pub trailers: *const u8,
     /// The length of `trailers`.
@@ -100,8 +101,8 @@ unsafe impl Versioned for onceflight_http_verdict {
     const MIN_SIZE: usize = std::mem::offset_of!(Self, keep) + size_of::<i32>();
 }
 
-/// Settles a lead according to its HTTP response. Unless `table` is NULL, the lead has ended
-/// whatever this returns, and the client should receive the response.
+/// Settles a lead according to its HTTP response. Unless `table` is NULL, the lead ends even if
+/// this function returns an error. Send the response to the client in either case.
 ///
 /// `keep` is the application's decision, or ONCEFLIGHT_HTTP_USUAL. `head` has the header lines in
 /// HTTP/1.1 format. Do not send an Onceflight-Keep header to the client. If the body is too large
@@ -109,7 +110,7 @@ unsafe impl Versioned for onceflight_http_verdict {
 /// that the request was executed.
 ///
 /// @retval ONCEFLIGHT_E_INVALID An argument or a header is invalid, so the response was not stored.
-/// onceflight_last_error names it.
+/// onceflight_last_error names the argument or header.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_settle(
     table: *const onceflight_table,
@@ -122,7 +123,7 @@ pub unsafe extern "C" fn onceflight_http_settle(
     body: *const u8,
     body_len: usize,
 ) -> i32 {
-    let answer = &plain(keep, status, (head, head_len), (body, body_len));
+    let answer = &basic_answer(keep, status, (head, head_len), (body, body_len));
     // SAFETY: the caller's pointers are valid during this call.
     unsafe { onceflight_http_settle_answer(table, lead, http, null(), answer, null_mut()) }
 }
@@ -142,13 +143,13 @@ pub unsafe extern "C" fn onceflight_http_settle_for(
     body: *const u8,
     body_len: usize,
 ) -> i32 {
-    let answer = &plain(keep, status, (head, head_len), (body, body_len));
+    let answer = &basic_answer(keep, status, (head, head_len), (body, body_len));
     // SAFETY: the caller's pointers are valid during this call.
     unsafe { onceflight_http_settle_answer(table, lead, http, request, answer, null_mut()) }
 }
 
-/// Like onceflight_http_settle_for, with trailers and signals. `verdict` may be NULL, and its
-/// `record` is not set.
+/// Like onceflight_http_settle_for, with trailers and signals. `verdict` may be NULL. This function
+/// does not set `verdict->record`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_settle_answer(
     table: *const onceflight_table,
@@ -176,7 +177,8 @@ pub unsafe extern "C" fn onceflight_http_settle_answer(
             Ok(classified.validity)
         })();
         if settled.is_err() {
-            // The client still receives its response, so the next attempt must learn of this one.
+            // The request was executed and its client still receives the response. Abandoning the
+            // lead tells the next attempt that this attempt may have taken effect.
             let _ = lead.abandon(0, None);
         }
         settled?.map(|()| ONCEFLIGHT_OK)
@@ -200,7 +202,7 @@ pub unsafe extern "C" fn onceflight_http_judge(
     body_len: usize,
     verdict: *mut onceflight_http_verdict,
 ) -> i32 {
-    let answer = plain(keep, status, (head, head_len), (body, body_len));
+    let answer = basic_answer(keep, status, (head, head_len), (body, body_len));
     // SAFETY: the caller's pointers are valid during this call.
     unsafe { onceflight_http_judge_answer(http, request, &raw const answer, verdict) }
 }
@@ -231,7 +233,7 @@ pub unsafe extern "C" fn onceflight_http_judge_answer(
     })
 }
 
-fn plain(
+fn basic_answer(
     keep: i32,
     status: i32,
     (head, head_len): (*const u8, usize),
@@ -244,7 +246,8 @@ fn plain(
 
 struct Classified {
     settlement: Settlement,
-    /// The first error in the response. The request was executed regardless.
+    /// The first validation error in the response, if any. The request was executed even if its
+    /// response is invalid.
     validity: Result<(), CallFailure>,
 }
 

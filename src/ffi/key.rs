@@ -58,7 +58,7 @@ pub(super) unsafe fn text<'a>(
 }
 
 /// # Safety
-/// `slices` points to `count` slices. As for `bytes` with each of them.
+/// `slices` points to `count` slices. Each slice meets the requirements of `bytes`.
 pub(super) unsafe fn slices<'a>(
     slices: *const onceflight_slice,
     count: usize,
@@ -140,8 +140,9 @@ pub unsafe extern "C" fn onceflight_request_key(
 
 /// Derives a 16-byte fingerprint from the fields of a payload.
 ///
-/// Field boundaries matter, so "ab", "c" differs from "a", "bc". `secret` has 16 bytes, and NULL
-/// selects a fixed secret that is the same in all processes. `fingerprint` is zeroed on failure.
+/// Field boundaries matter: the fields "ab" and "c" have a different fingerprint from the fields
+/// "a" and "bc". `secret` has 16 bytes, and NULL selects a fixed secret that is the same in all
+/// processes. `fingerprint` is zeroed on failure.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_fingerprint(
     fields: *const onceflight_slice,

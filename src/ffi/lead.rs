@@ -19,8 +19,8 @@ pub struct onceflight_lead_info {
     /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
     /// A fencing token. It increases with every leader of a key, so another system can reject a
-    /// superseded leader. Read it before the work starts: in memory, it is 1 once another leader
-    /// may have taken over.
+    /// superseded leader. Read the token before the work starts. In an in-memory table, a leader
+    /// that first reads its token after it has been superseded receives 1, the lowest token.
     pub fence: u64,
     /// 1 for the first leader of a flight, and one more for each successor.
     pub attempt: u32,
@@ -85,8 +85,8 @@ pub unsafe extern "C" fn onceflight_renew(
     unsafe { with_backend(table, |backend| backend.renew(lead, lease)) }
 }
 
-/// Saves progress for the next leader, in case this one is lost. The bytes are copied, and replace
-/// any previous checkpoint.
+/// Saves progress for the next leader, in case the current leader is lost. The bytes are copied,
+/// and replace any previous checkpoint.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_checkpoint(
     table: *const onceflight_table,
@@ -104,10 +104,11 @@ pub unsafe extern "C" fn onceflight_checkpoint(
     })
 }
 
-/// Sets a failure message in UTF-8, which is stored when the lead is settled.
+/// Sets a UTF-8 failure message. The message is stored when the lead is settled.
 ///
-/// The next attempt reads it with onceflight_last_failure, and operators with `onceflight inspect`.
-/// It is truncated to 4096 bytes. An in-memory table retains it only if the lead is abandoned.
+/// The next attempt reads the message with onceflight_last_failure, and operators read it with
+/// `onceflight inspect`. The message is truncated to 4096 bytes. An in-memory table retains it only
+/// if the lead is abandoned.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_set_failure(
     table: *const onceflight_table,
@@ -125,8 +126,8 @@ pub unsafe extern "C" fn onceflight_set_failure(
     })
 }
 
-/// Returns the failure message of the previous attempt as the body of `*text`, or NULL. Free the
-/// response. If the table has a store, this call queries it.
+/// Returns the failure message of the previous attempt as the body of `*text`, which you must free.
+/// `*text` is NULL if there is no message. If the table has a store, this call queries the store.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_last_failure(
     table: *const onceflight_table,

@@ -1,5 +1,5 @@
-//! The library's log for programs in other languages. They poll it, because the C ABI has no
-//! callbacks. The first call installs a `log` logger that queues the lines.
+//! The library's log for programs in other languages. Those programs poll the log, because the C
+//! ABI has no callbacks. The first call installs a `log` logger that queues the lines.
 
 use std::collections::VecDeque;
 use std::ffi::c_char;
@@ -59,10 +59,11 @@ fn queue() -> Arc<Queue> {
 
 /// Takes the next line from the library's log, waiting up to `timeout_ms`.
 ///
-/// The log has the warnings that no call returns: for example, a store became unavailable or
-/// recovered, a lead was taken over, or a caller has waited for a long time. It never contains
-/// keys, payloads or passwords. Lines are collected from the first call on, and the last 256 are
-/// retained. `buffer` and `size` are as in onceflight_last_error.
+/// The log contains warnings about events that no call reports as an error: for example, a store
+/// became unavailable or recovered, a lead was taken over, or a caller has waited for a long time.
+/// The log never contains keys, payloads or passwords. Collection starts with the first call of
+/// this function, and the last 256 are retained. `buffer` and `size` are as in
+/// onceflight_last_error.
 ///
 /// @retval ONCEFLIGHT_E_TIMEOUT No line arrived in time.
 /// @retval ONCEFLIGHT_E_BUFFER The buffer is too small. The line remains in the log.

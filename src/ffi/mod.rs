@@ -18,14 +18,14 @@
 //!
 //! Functions whose feature is disabled are not exported.
 //!
-//! - Handles are boxes or counted references. Responses, queues and tables own what they need of
-//!   each other, so they may be freed in any order.
-//! - A lead is an ID that the library looks up, so using one that has ended is safe.
+//! - Handles are boxes or counted references. Responses, queues and tables hold counted references
+//!   to any state that they share, so they may be freed in any order.
+//! - A lead is an ID that the library looks up, so using a lead that has ended is safe.
 //! - There are no callbacks other than object destructors, because many languages cannot run code
-//!   on a foreign thread. Queues take their place.
+//!   on a foreign thread. Event queues replace callbacks.
 //! - Structs begin with their size, so that older and newer headers work. A field that the library
 //!   does not know must be 0.
-//! - The library stays loaded after `dlclose`, because its threads outlive that.
+//! - The library stays loaded after `dlclose`, because its background threads may still be running.
 
 #![allow(non_camel_case_types)] // cbindgen prints these names unchanged.
 #![allow(clippy::missing_safety_doc)] // The header states the contract once, at its top.

@@ -14,11 +14,11 @@ use crate::response::{Object, Response};
 /// Completes a lead with an object instead of bytes. Other callers read it with
 /// onceflight_response_object.
 ///
-/// `destroy(object)` is called once, when the last reference to the response is released, unless
-/// `destroy` is NULL. That may happen on any thread, including one of the library's when the TTL
-/// expires. onceflight_table_close_wait waits for such a call, and so do `exit` and the end of
-/// `main`, for up to 8 seconds. The plugin that contains `destroy` stays loaded; see
-/// onceflight_keep_loaded.
+/// Unless `destroy` is NULL, `destroy(object)` is called exactly once, when the last reference to
+/// the response is released. The call may happen on any thread, including a thread of the library
+/// when the TTL expires. onceflight_table_close_wait waits for a destructor that is running on such
+/// a thread. `exit` and the end of `main` also wait for it, for up to 8 seconds. The shared library
+/// (the *plugin*) that contains `destroy` stays loaded; see onceflight_keep_loaded.
 ///
 /// After an error, the caller still owns the object. The exception is ONCEFLIGHT_E_PANIC: the
 /// library may then have cached or destroyed the object, so the caller must not destroy it.
@@ -41,7 +41,7 @@ pub unsafe extern "C" fn onceflight_complete_object(
 /// Like onceflight_complete_object, with a TTL and a weight for this object.
 ///
 /// `ttl_ms` may be ONCEFLIGHT_DEFAULT. `weight` is the number of bytes that the object counts
-/// towards `max_completed_bytes`. An object that outweighs the whole limit is shared with the
+/// towards `max_completed_bytes`. An object whose weight exceeds that limit is shared with the
 /// followers, but not cached.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete_object_for(
@@ -57,16 +57,17 @@ pub unsafe extern "C" fn onceflight_complete_object_for(
         // SAFETY: the caller's pointers are valid during this call.
         let (out, table) = unsafe { (Out::reset(followers, 0, "followers")?, table_ref(table)?) };
         let (memory, ttl) =
-            (table.for_objects()?, (ttl_ms != ONCEFLIGHT_DEFAULT).then(|| duration(ttl_ms)));
-        out.put(memory.complete_object(lead, adopt(object, destroy)?, ttl, weight)? as u64);
+            (table.memory_for_objects()?, (ttl_ms != ONCEFLIGHT_DEFAULT).then(|| duration(ttl_ms)));
+        out.put(memory.complete_object(lead, response_with_object(object, destroy)?, ttl, weight)?
+            as u64);
         Ok(ONCEFLIGHT_OK)
     })
 }
 
 /// Like onceflight_abandon_with, but the response also carries an object, such as an exception.
 ///
-/// `object`, `destroy` and `*followers` are as in onceflight_complete_object, except that a plugin
-/// stays loaded only if there were followers.
+/// `object`, `destroy` and `*followers` are as in onceflight_complete_object, except that the
+/// plugin that contains `destroy` stays loaded only if there were followers.
 ///
 /// @retval ONCEFLIGHT_E_INVALID The table has a store.
 #[unsafe(no_mangle)]
@@ -88,11 +89,12 @@ pub unsafe extern "C" fn onceflight_abandon_with_object(
         }
         // SAFETY: the caller's bytes are readable during this call.
         let data = unsafe { limited_bytes(table, data, len, "data") }?;
-        let memory = table.for_objects()?;
+        let memory = table.memory_for_objects()?;
         let response = Response::with_object(status, data, Object { at: object, destroy });
         let reached = memory.abandon_with_object(lead, response)?;
-        // This must follow the settlement, because the loader may be waiting for a follower. The
-        // plugin is still loaded, since its call has not returned.
+        // Keeping the plugin loaded needs the dynamic loader's lock, which a follower may hold
+        // while it waits in a library constructor. The lead must therefore be settled first. The
+        // plugin cannot have been unloaded yet, because its call to this function has not returned.
         if let Some(destroy) = destroy.filter(|_| reached > 0) {
             dylib::keep(destroy as *const c_void);
         }
@@ -104,11 +106,11 @@ pub unsafe extern "C" fn onceflight_abandon_with_object(
 /// Keeps the plugin that contains this address loaded until the process exits, even after
 /// `dlclose`.
 ///
-/// onceflight_complete_object does this too. Call it before you begin if another plugin's
-/// constructor may wait for the object, because the dynamic loader is locked while that constructor
-/// runs.
+/// onceflight_complete_object also keeps the plugin loaded, and needs the dynamic loader's lock to
+/// do so. The loader holds that lock while a plugin's constructor runs. If such a constructor may
+/// wait for your object, call this function before you begin the request, to avoid a deadlock.
 ///
-/// @retval ONCEFLIGHT_E_UNSUPPORTED The loader cannot keep the plugin.
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The loader cannot keep the plugin loaded.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_keep_loaded(code: *const c_void) -> i32 {
     entry(|| keep_loaded(code).map(|()| ONCEFLIGHT_OK))
@@ -123,7 +125,7 @@ fn keep_loaded(code: *const c_void) -> Result<(), CallFailure> {
 }
 
 /// Wraps an object in a response, and keeps the module of its destructor loaded.
-pub(super) fn adopt(
+pub(super) fn response_with_object(
     object: *mut c_void,
     destroy: Option<unsafe extern "C" fn(*mut c_void)>,
 ) -> Result<Response, CallFailure> {

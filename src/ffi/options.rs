@@ -12,7 +12,8 @@ use crate::{OnCancel, OnLeaseExpired};
 
 /// As a timeout, TTL or limit: no limit.
 pub const ONCEFLIGHT_FOREVER: u64 = u64::MAX;
-/// Selects the default: the table's value in a request, and the library's value in an option.
+/// Selects the default. In a request, the default is the table's value. In a table option, it is
+/// the library's value.
 pub const ONCEFLIGHT_DEFAULT: u64 = u64::MAX - 1;
 
 /// The first follower becomes the leader. This is the default for `on_cancel`.
@@ -40,13 +41,15 @@ const MAX_SCOPE: usize = 1024;
 #[cfg(feature = "store")]
 const _: () = assert!(MAX_SCOPE == crate::store::RecordKey::MAX_SCOPE);
 
-/// The limits that the C ABI checks itself, before it reads the bytes.
+/// The length limits that the C ABI checks before it reads a caller's bytes.
 #[derive(Clone, Copy)]
-pub(super) struct Lengths {
+pub(super) struct LengthLimits {
     pub key: usize,
     pub response: usize,
-    /// HTTP responses have a default limit in memory too. A larger one is recorded as executed,
-    /// whereas one that exceeded the cache's capacity would be executed again.
+    /// The limit for HTTP responses, which has the store's default even in an in-memory table. For
+    /// a response above this limit, the table records that the request was executed. Without the
+    /// limit, a response that exceeded the cache's capacity would not be cached, and a retry would
+    /// execute the request again.
     pub http_response: usize,
 }
 
@@ -55,8 +58,8 @@ pub(super) fn duration(ms: u64) -> Duration {
     if ms == ONCEFLIGHT_FOREVER { FOREVER } else { Duration::from_millis(ms) }
 }
 
-impl Lengths {
-    pub fn of(config: &TableConfig, options: &onceflight_options) -> Self {
+impl LengthLimits {
+    pub fn new(config: &TableConfig, options: &onceflight_options) -> Self {
         let http_response = options.apply_to(TableConfig::over_store()).max_response_len;
         Self { key: config.max_key_len, response: config.max_response_len, http_response }
     }
@@ -176,7 +179,8 @@ pub(super) unsafe fn set(options: *mut onceflight_options, name: &str, value: u6
         // SAFETY: `options` is NULL or live, and no other thread uses it.
         let options = unsafe { options.as_mut() }.ok_or_else(|| CallFailure::null("options"))?;
         let is_default = value == ONCEFLIGHT_DEFAULT;
-        // The value 1 is valid for every option, so it checks only the name.
+        // For `ONCEFLIGHT_DEFAULT`, only the name needs checking. The value 1 serves for that,
+        // because it is valid for every option.
         apply(&mut TableConfig::default(), name, if is_default { 1 } else { value })?;
         let name = if name == "at_most_once" { "on_lease_expired" } else { name };
         if is_default {
@@ -206,8 +210,8 @@ pub unsafe extern "C" fn onceflight_options_set(
 
 /// Sets how long responses are cached.
 ///
-/// Default: 0 in memory, so that only the followers receive a response. With a store it is 24
-/// hours, or unlimited with `at_most_once`.
+/// Default: 0 in memory, so that only the followers receive a response. With a store, the default
+/// is 24 hours, or unlimited with `at_most_once`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_completed_ttl_ms(
     options: *mut onceflight_options,
@@ -229,8 +233,9 @@ pub unsafe extern "C" fn onceflight_options_set_lease_ms(
     unsafe { set(options, "lease_ms", value) }
 }
 
-/// Sets after how long a wait is logged; see onceflight_log_next. With ONCEFLIGHT_FOREVER, the
-/// table starts no thread for this. Default: 30 seconds.
+/// Sets how long a caller may wait before the library logs a warning; see onceflight_log_next. With
+/// ONCEFLIGHT_FOREVER, the table logs no such warnings and starts no thread to monitor waits.
+/// Default: 30 seconds.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_log_wait_after_ms(
     options: *mut onceflight_options,
@@ -262,8 +267,8 @@ pub unsafe extern "C" fn onceflight_options_set_max_lead_ms(
     unsafe { set(options, "max_lead_ms", value) }
 }
 
-/// Sets how long a lead may stay unread in a queue before it passes to the next follower. Default:
-/// 5 seconds.
+/// Sets how long an event that grants a lead may stay unread in a queue. After that time, the next
+/// follower becomes the leader instead. Default: 5 seconds.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_offer_ms(
     options: *mut onceflight_options,
@@ -273,8 +278,8 @@ pub unsafe extern "C" fn onceflight_options_set_offer_ms(
     unsafe { set(options, "offer_ms", value) }
 }
 
-/// Sets how long the store may take to respond, including when it is opened. Settling a lead is
-/// retried for the same time. Default: 5 seconds.
+/// Sets how long the store may take to respond, including when it is opened. A failed attempt to
+/// settle a lead is retried for up to the same duration. Default: 5 seconds.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_store_timeout_ms(
     options: *mut onceflight_options,
@@ -397,8 +402,9 @@ pub unsafe extern "C" fn onceflight_options_set_on_lease_expired(
 /// If 1, never repeats work that may have taken effect, such as a payment.
 ///
 /// After a leader is lost, the key is blocked without a TTL, and callers receive
-/// ONCEFLIGHT_E_UNKNOWN. The key is unblocked when that leader or a request with ONCEFLIGHT_RECOVER
-/// completes it, or by onceflight_evict (in memory, onceflight_forget).
+/// ONCEFLIGHT_E_UNKNOWN. The key is unblocked when the lost leader completes it after all, or when
+/// a request with ONCEFLIGHT_RECOVER completes it. You can also release the key with
+/// onceflight_evict, or with onceflight_forget in an in-memory table.
 ///
 /// An in-memory table remembers a success only for `completed_ttl_ms`, so set that too. This option
 /// is the same as setting `on_lease_expired` to ONCEFLIGHT_HOLD.

@@ -1,17 +1,20 @@
 //! The event queue, which delivers outcomes to an event loop through one file descriptor.
 //!
+//! A *wait* is one call whose outcome has not been delivered yet. A lead that is delivered through
+//! the queue is an *offer*, which expires if the event loop does not read it in time.
+//!
 //! | A wait is | In `State` | Next step |
 //! |-|-|-|
 //! | waiting | in `waits`, with its follower | The flight wakes it, which makes it ready |
 //! | ready | also in `ready` | `CompletionQueue::next` takes its follower and polls it |
-//! | polled | in `waits`, without its follower | It yields an event, or waits if its offer expired |
+//! | polled | in `waits`, without its follower | It yields an event, or has to wait again |
 //!
 //! The pipe contains one byte while `ready` is not empty, so that its descriptor is readable. Some
 //! event loops consume that byte. The queue therefore reads the pipe without blocking, and writes
 //! the byte again if events remain.
 //!
-//! Lock order: the queue's mutex, then that of a flight's waiters. Followers are polled and dropped
-//! with the queue unlocked, because both operations lock the table.
+//! Lock order: the queue's mutex, then the mutex of a flight's waiters. Followers are polled and
+//! dropped with the queue unlocked, because both operations lock the table.
 
 use std::collections::BTreeMap;
 use std::io::{PipeReader, PipeWriter, Read, Write};
@@ -19,7 +22,7 @@ use std::os::fd::AsRawFd;
 use std::sync::{Arc, Weak};
 
 use super::backend::{EventFollower, Table};
-use super::begin::{Outs, outcome};
+use super::begin::{BeginOutParams, outcome};
 use super::code::{
     CallFailure, ONCEFLIGHT_E_CLOSED, ONCEFLIGHT_E_TIMEOUT, ONCEFLIGHT_OK, ONCEFLIGHT_PENDING,
     entry, prepare_process,
@@ -27,7 +30,9 @@ use super::code::{
 use super::options::duration;
 use super::out::Out;
 use super::queue_event::onceflight_event;
-use super::request::{OutFields, Parsed, Versioned, key_bytes, onceflight_request, parse, timeout};
+use super::request::{
+    OutFields, ParsedRequest, Versioned, key_bytes, onceflight_request, parse, timeout,
+};
 use super::response::{onceflight_response, onceflight_response_free};
 use super::table::{onceflight_lead, onceflight_table, table_ref};
 use crate::error::{Error, ErrorKind};
@@ -44,15 +49,17 @@ pub struct onceflight_queue(Arc<CompletionQueue>);
 pub(super) struct CompletionQueue {
     state: Mutex<State>,
     not_empty: Condvar,
-    /// Wakes callers of `onceflight_queue_leave` when a wait has been polled. If they shared
-    /// `not_empty`, one of them could consume the notification that was meant for a reader.
+    /// Wakes callers of `onceflight_queue_leave` when a wait has been polled. If those callers
+    /// waited on `not_empty`, one of them could consume a notification that was meant for a caller
+    /// of `next`.
     polled: Condvar,
     /// A queue for blocking threads has no pipe.
     pipe: Option<(PipeReader, PipeWriter)>,
     generation: u64,
 }
 
-/// A wait's tag, which need not be unique, and its sequence number. Waits are thus sorted by tag.
+/// A wait's tag, which need not be unique, and its sequence number. The tag comes first, so that
+/// waits with the same tag are adjacent in `State::waits`.
 pub(super) type WaitId = (u64, u64);
 
 #[derive(Default)]
@@ -62,7 +69,8 @@ struct State {
     ready: BTreeMap<u64, WaitId>,
     /// The last sequence number that was given to a wait or to an entry of `ready`.
     last: u64,
-    /// Whether the byte is in the pipe, unless the event loop has read it.
+    /// Whether the queue has written the byte to the pipe and not read it back. The event loop may
+    /// have consumed the byte in the meantime.
     signalled: bool,
     freed: bool,
 }
@@ -72,7 +80,8 @@ struct Wait {
     follower: Option<EventFollower>,
     /// The wait's key in `State::ready`.
     ready: Option<u64>,
-    /// Whether a caller of `onceflight_queue_leave` waits until it has been polled.
+    /// Whether a caller of `onceflight_queue_leave` is blocked until another thread finishes
+    /// polling this wait.
     awaited: bool,
 }
 
@@ -85,7 +94,7 @@ struct QueueWaker {
 impl Waker for QueueWaker {
     fn wake(&self) {
         if let Some(queue) = self.queue.upgrade() {
-            queue.ready(self.wait);
+            queue.mark_ready(self.wait);
         }
     }
 }
@@ -97,14 +106,15 @@ impl CompletionQueue {
 
     /// Returns the id of a new wait, and its waker.
     pub(super) fn register(self: &Arc<Self>, tag: u64) -> (WaitId, Arc<dyn Waker>) {
-        let wait = (tag, self.state.lock().number());
+        let wait = (tag, self.state.lock().next_sequence_number());
         (wait, Arc::new(QueueWaker { queue: Arc::downgrade(self), wait }))
     }
 
-    /// Marks a wait as ready. If it is not in the queue yet, `park` will notice its outcome.
-    fn ready(&self, wait: WaitId) {
+    /// Marks a wait as ready. If the wait is not in the queue yet, this does nothing, and `park`
+    /// later finds that the follower is ready.
+    fn mark_ready(&self, wait: WaitId) {
         let mut state = self.state.lock();
-        let number = state.number();
+        let number = state.next_sequence_number();
         let Some(entry) = state.waits.get_mut(&wait) else { return };
         if entry.follower.is_none() || entry.ready.is_some() {
             return;
@@ -124,7 +134,8 @@ impl CompletionQueue {
         }
     }
 
-    /// Updates the pipe after a wait has left `ready`. It stays readable if other waits are ready.
+    /// Updates the pipe after a wait has been removed from `ready`. The pipe stays readable if
+    /// other waits are ready.
     fn update_signal(&self, state: &mut MutexGuard<'_, State>) {
         let Some((reader, _)) = &self.pipe else { return };
         if !state.ready.is_empty() {
@@ -137,7 +148,8 @@ impl CompletionQueue {
         }
     }
 
-    /// Adds a follower. It may have an outcome already.
+    /// Adds a follower to the queue, and marks its wait as ready if the follower already has an
+    /// outcome.
     pub(super) fn park(&self, id: WaitId, follower: EventFollower) {
         let is_ready = {
             let mut state = self.state.lock();
@@ -155,17 +167,18 @@ impl CompletionQueue {
             is_ready
         };
         if is_ready {
-            self.ready(id);
+            self.mark_ready(id);
         }
     }
 
-    /// Begins a request. If the caller has to wait, the outcome arrives here with `tag`.
+    /// Begins a request. If the caller has to wait, the outcome arrives on this queue as an event
+    /// with `tag`.
     fn begin(
         self: &Arc<Self>,
         table: &Table,
-        request: &Parsed<'_>,
+        request: &ParsedRequest<'_>,
         tag: u64,
-        outs: Outs,
+        outs: BeginOutParams,
     ) -> Result<i32, CallFailure> {
         let (id, waker) = self.register(tag);
         match table.backend().begin_async(request, waker)? {
@@ -177,12 +190,12 @@ impl CompletionQueue {
         }
     }
 
-    /// Returns the first event, and waits for it until the deadline.
+    /// Returns the oldest event. If there is none, waits for one until the deadline.
     fn next(&self, deadline: Timestamp) -> Result<onceflight_event, CallFailure> {
         let mut state = self.state.lock();
         loop {
             if state.freed {
-                return Err(freed());
+                return Err(freed_error());
             }
             if let Some((_, id)) = state.ready.pop_first() {
                 self.update_signal(&mut state);
@@ -192,7 +205,8 @@ impl CompletionQueue {
                 drop(state);
                 let polled = follower.poll();
                 match polled {
-                    // The follower's offer has expired, or it now follows another flight.
+                    // The follower's offer has expired, or the follower has joined another flight,
+                    // so it waits again.
                     None => self.park(id, follower),
                     Some(result) => {
                         drop(follower);
@@ -228,7 +242,7 @@ fn has_byte(reader: &PipeReader) -> bool {
 }
 
 impl State {
-    fn number(&mut self) -> u64 {
+    fn next_sequence_number(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
@@ -245,13 +259,13 @@ fn event(tag: u64, result: Result<Option<BeginOutcome<Response>>, Error>) -> onc
     event
 }
 
-fn freed() -> CallFailure {
+fn freed_error() -> CallFailure {
     CallFailure::new(ONCEFLIGHT_E_CLOSED, "the queue was freed")
 }
 
 /// # Safety
 /// `queue` is NULL or a queue that isn't freed before this returns.
-pub(super) unsafe fn share(
+pub(super) unsafe fn clone_queue(
     queue: *const onceflight_queue,
 ) -> Result<Arc<CompletionQueue>, CallFailure> {
     // SAFETY: the caller upholds this function's safety contract.
@@ -265,7 +279,7 @@ pub(super) unsafe fn share(
 pub unsafe extern "C" fn onceflight_queue_new(queue: *mut *mut onceflight_queue) -> i32 {
     // SAFETY: the caller follows the header's rules for pointers.
     unsafe {
-        make(queue, || {
+        create_queue(queue, || {
             let (reader, writer) = std::io::pipe().map_err(|error| {
                 let detail = format!(
                     "the queue can't make a pipe ({error}); the process may have too many open files"
@@ -284,16 +298,17 @@ pub unsafe extern "C" fn onceflight_queue_new(queue: *mut *mut onceflight_queue)
     }
 }
 
-/// Creates a queue without a file descriptor, which is cheap enough to have one per thread.
+/// Creates a queue without a file descriptor. Such a queue is cheap enough for each thread to have
+/// its own.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_new_blocking(queue: *mut *mut onceflight_queue) -> i32 {
     // SAFETY: the caller follows the header's rules for pointers.
-    unsafe { make(queue, || Ok(None)) }
+    unsafe { create_queue(queue, || Ok(None)) }
 }
 
 /// # Safety
 /// `queue` is NULL or writable.
-unsafe fn make(
+unsafe fn create_queue(
     queue: *mut *mut onceflight_queue,
     pipe: impl FnOnce() -> Result<Option<(PipeReader, PipeWriter)>, CallFailure>,
 ) -> i32 {
@@ -339,7 +354,7 @@ pub unsafe extern "C" fn onceflight_queue_next(
     entry(|| {
         // SAFETY: the caller's pointers are valid. The queue is not freed before this call blocks,
         // and from then on the `Arc` keeps it alive.
-        let (out, queue) = unsafe { (OutFields::reset(event, "event")?, share(queue)?) };
+        let (out, queue) = unsafe { (OutFields::reset(event, "event")?, clone_queue(queue)?) };
         out.put(&queue.next(clock::after(clock::span(duration(timeout_ms))))?);
         Ok(ONCEFLIGHT_OK)
     })
@@ -352,10 +367,11 @@ pub unsafe extern "C" fn onceflight_queue_next(
 pub unsafe extern "C" fn onceflight_queue_leave(queue: *const onceflight_queue, tag: u64) -> i32 {
     entry(|| {
         // SAFETY: the caller's queue is valid during this call.
-        let queue = unsafe { share(queue) }?;
+        let queue = unsafe { clone_queue(queue) }?;
         let mut found = false;
         let mut state = queue.state.lock();
-        // A wait that another thread is polling becomes an event there, or returns to the queue.
+        // If another thread is polling the wait, this thread blocks until that thread has either
+        // turned the wait into an event or returned it to the queue.
         while let Some((&id, wait)) = state.waits.range_mut((tag, 0)..=(tag, u64::MAX)).next() {
             let Some(follower) = wait.follower.take() else {
                 wait.awaited = true;
@@ -375,7 +391,7 @@ pub unsafe extern "C" fn onceflight_queue_leave(queue: *const onceflight_queue, 
         if found {
             Ok(ONCEFLIGHT_OK)
         } else if state.freed {
-            Err(freed())
+            Err(freed_error())
         } else {
             Err(CallFailure::invalid(format!(
                 "no caller waits with tag {tag}; its event may have been taken already"
@@ -384,8 +400,8 @@ pub unsafe extern "C" fn onceflight_queue_leave(queue: *const onceflight_queue, 
     })
 }
 
-/// Frees a queue. Its waits are cancelled, its unread responses are freed, and its unread leads
-/// pass to the next followers.
+/// Frees a queue. Its waits are cancelled, its unread responses are freed, and each lead in an
+/// unread event is granted to the key's next follower instead.
 ///
 /// Every other call on the queue must have returned or be blocked. Blocked calls return
 /// ONCEFLIGHT_E_CLOSED.
@@ -417,14 +433,14 @@ pub unsafe extern "C" fn onceflight_queue_free(queue: *mut onceflight_queue) {
 
 /// Like onceflight_begin_request, but never blocks.
 ///
-/// A lead that is delivered through the queue is only an offer. It passes to the next follower if
-/// it stays unread for `offer_ms`, or if the queue is freed.
+/// A lead that is delivered through the queue is only an offer. The next follower becomes the
+/// leader instead if the event stays unread for `offer_ms`, or if the queue is freed.
 ///
 /// If the request's timeout expires while another caller leads, the event's outcome is
 /// ONCEFLIGHT_E_TIMEOUT. A slow store may delay that event by up to two seconds.
 ///
 /// @retval ONCEFLIGHT_PENDING The outcome will arrive on the queue, as an event with `tag`. With a
-/// store, every successful call returns this.
+/// store, every successful call returns this code.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_begin_async(
     table: *const onceflight_table,
@@ -436,8 +452,9 @@ pub unsafe extern "C" fn onceflight_begin_async(
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
-        let (outs, table, queue) =
-            unsafe { (Outs::reset(lead, response)?, table_ref(table)?, share(queue)?) };
+        let (outs, table, queue) = unsafe {
+            (BeginOutParams::reset(lead, response)?, table_ref(table)?, clone_queue(queue)?)
+        };
         table.check_fork()?;
         // SAFETY: as above.
         let parsed = unsafe { parse(request, table.lengths()) }?;
@@ -445,7 +462,7 @@ pub unsafe extern "C" fn onceflight_begin_async(
     })
 }
 
-/// Like onceflight_begin_async, for a plain key with the table's options.
+/// Like onceflight_begin_async, but takes a key instead of a request, and uses the table's options.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_begin_queued(
     table: *const onceflight_table,
@@ -459,12 +476,13 @@ pub unsafe extern "C" fn onceflight_begin_queued(
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
-        let (outs, table, queue) =
-            unsafe { (Outs::reset(lead, response)?, table_ref(table)?, share(queue)?) };
+        let (outs, table, queue) = unsafe {
+            (BeginOutParams::reset(lead, response)?, table_ref(table)?, clone_queue(queue)?)
+        };
         table.check_fork()?;
         // SAFETY: the caller's key is readable during this call.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
-        queue.begin(table, &Parsed::plain(key, timeout(timeout_ms)), tag, outs)
+        queue.begin(table, &ParsedRequest::with_defaults(key, timeout(timeout_ms)), tag, outs)
     })
 }
 
@@ -488,20 +506,20 @@ pub unsafe extern "C" fn onceflight_queue_take(
     let taken = unsafe { onceflight_queue_next(queue, timeout_ms, &raw mut event) };
     // SAFETY: each pointer is NULL or writable.
     unsafe {
-        put(tag, event.tag);
-        put(outcome, event.outcome);
-        put(lead, event.lead);
+        write_unless_null(tag, event.tag);
+        write_unless_null(outcome, event.outcome);
+        write_unless_null(lead, event.lead);
         if response.is_null() {
             onceflight_response_free(event.response);
         }
-        put(response, event.response);
+        write_unless_null(response, event.response);
     }
     taken
 }
 
 /// # Safety
 /// `target` is NULL, or may be written.
-unsafe fn put<T>(target: *mut T, value: T) {
+unsafe fn write_unless_null<T>(target: *mut T, value: T) {
     if !target.is_null() {
         // SAFETY: the caller upholds this function's safety contract.
         unsafe { target.write(value) };
@@ -516,13 +534,13 @@ mod tests {
     use crate::ffi::begin::onceflight_begin_request;
     use crate::ffi::code::ONCEFLIGHT_LEAD;
     use crate::ffi::options::ONCEFLIGHT_FOREVER;
-    use crate::ffi::request::plain;
+    use crate::ffi::request::default_request;
     use crate::ffi::table::{onceflight_table_free, onceflight_table_new};
     use crate::platform::signals::spawn_failure;
 
-    /// Catches a wait that never ends, for a leader whose lease no thread watches. (Where a table
-    /// of another test has started that thread, this shows nothing: nextest gives each test a
-    /// process.)
+    /// A follower must learn that its leader's lease has expired even if the timer thread cannot be
+    /// started. The test is meaningful only in a process of its own, as under nextest, because
+    /// another test may already have started that thread.
     #[test]
     fn queue_reports_lost_leader_without_timer_thread() {
         // On a stalled machine, the lease may expire before the follower begins.
@@ -530,8 +548,10 @@ mod tests {
     }
 
     fn reports_lost_leader(lease_ms: u64) -> bool {
-        let request =
-            onceflight_request { lease_ms, ..plain(b"k".as_ptr(), 1, ONCEFLIGHT_FOREVER) };
+        let request = onceflight_request {
+            lease_ms,
+            ..default_request(b"k".as_ptr(), 1, ONCEFLIGHT_FOREVER)
+        };
         let mut event =
             onceflight_event { struct_size: size_of::<onceflight_event>(), ..Versioned::zeroed() };
         let (mut table, mut queue, mut lead, mut response) =

@@ -24,10 +24,11 @@ pub unsafe extern "C" fn onceflight_stored(
     })
 }
 
-/// Removes a key's cached response. It is not an error if there is none.
+/// Removes a key's cached response. The call also succeeds if there is none.
 ///
-/// If the key is in flight, its followers still receive the response, but it is not cached. In
-/// memory, the next caller leads immediately. With a store, it first waits for the current leader.
+/// If the key is in flight, its followers still receive the response, but that response is not
+/// cached. In memory, the next caller becomes a leader immediately. With a store, the next caller
+/// first waits for the current leader to finish.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_forget(
     table: *const onceflight_table,
@@ -46,8 +47,8 @@ pub unsafe extern "C" fn onceflight_forget(
 
 /// Like onceflight_forget, but only if `response` is still the key's cached response.
 ///
-/// Two callers that both reject a response therefore cannot remove a newer one, or hide a flight
-/// that a third caller has started.
+/// If two callers reject the same response, the second call therefore has no effect. It neither
+/// removes a newer response nor forgets a flight that a third caller has started in the meantime.
 ///
 /// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store.
 #[unsafe(no_mangle)]

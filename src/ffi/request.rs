@@ -1,10 +1,11 @@
-//! Requests, and extensible structs: their first field is their size in the caller's header.
+//! Requests, and support for extensible structs. The first field of an extensible struct holds the
+//! struct's size according to the header that the caller was built with.
 
 use std::time::Duration;
 
 use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE, ONCEFLIGHT_E_UNSUPPORTED};
 use super::http_name::{HttpName, onceflight_http_name};
-use super::options::{Lengths, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_FOREVER, duration};
+use super::options::{LengthLimits, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_FOREVER, duration};
 use crate::platform::clock::{FOREVER, span};
 use crate::table::internal::{Refresh, Staleness, TableConfig};
 
@@ -14,15 +15,16 @@ pub const ONCEFLIGHT_SAME_THREAD: u32 = 1;
 pub const ONCEFLIGHT_RECOVER: u32 = 2;
 /// Has no effect. It is accepted for compatibility.
 pub const ONCEFLIGHT_IN_TURN: u32 = 4;
-/// After three consecutive refreshes of a stale response have failed, this caller receives the
-/// stale response instead of the lead, for a period that grows from 1 to 30 seconds. With a store,
-/// each process counts its own failures.
+/// Delays further refreshes of a stale response after three consecutive refreshes have failed.
+/// During the delay, which grows from 1 to 30 seconds, this caller receives the stale response
+/// instead of the lead. With a store, each process counts its own failures.
 pub const ONCEFLIGHT_BACK_OFF: u32 = 8;
-/// This caller receives a stale response, and never leads its refresh. It still leads if nothing is
-/// cached.
+/// This caller receives a stale response, and never leads its refresh. The caller can still become
+/// the leader if nothing is cached.
 pub const ONCEFLIGHT_NO_REFRESH: u32 = 16;
-/// Begins the key's guard instead of the key itself. The guard is a separate key, whose lead ends
-/// when the key is forgotten or evicted in any process. It needs a store. See onceflight_replace.
+/// Requests the lead of the key's *guard* instead of the lead of the key itself. The guard is a
+/// separate, internal key. Its lead ends when any process forgets or evicts the guarded key. This
+/// flag needs a table with a store. See onceflight_replace.
 pub const ONCEFLIGHT_GUARD: u32 = 32;
 
 /// A key, with options that apply to one call. Initialize it with ONCEFLIGHT_REQUEST_INIT.
@@ -63,7 +65,7 @@ impl onceflight_request {
     /// # Safety
     /// As for [`read`].
     #[inline(always)]
-    pub(super) unsafe fn if_plain(request: *const Self) -> Option<Self> {
+    pub(super) unsafe fn read_if_default_options(request: *const Self) -> Option<Self> {
         if request.is_null() {
             return None;
         }
@@ -85,7 +87,8 @@ impl onceflight_request {
     }
 }
 
-/// A larger size means that the struct was not initialized.
+/// The largest accepted `struct_size`. A larger value means that the caller did not initialize the
+/// struct.
 const MAX_STRUCT_SIZE: usize = 4096;
 
 /// A struct whose first field is its size in the caller's header.
@@ -93,8 +96,8 @@ const MAX_STRUCT_SIZE: usize = 4096;
 /// # Safety
 /// The type is `#[repr(C)]`, begins with a `usize`, and any bytes are a valid value.
 pub(super) unsafe trait Versioned: Copy {
-    /// The smallest accepted size. When a release adds a field, this becomes that field's offset,
-    /// which must not lie in the old trailing padding.
+    /// The smallest accepted size. When a release first adds a field, this constant becomes the
+    /// offset of that field. The new field must not lie in the trailing padding of the old struct.
     const MIN_SIZE: usize;
 
     fn zeroed() -> Self {
@@ -118,7 +121,8 @@ fn check_size<T: Versioned>(size: usize) -> Result<(), CallFailure> {
     Ok(())
 }
 
-/// Reads the fields that the caller's header has. The others have the values of `init`.
+/// Reads the fields that the caller's header has. The remaining fields take their values from
+/// `init`.
 ///
 /// # Safety
 /// `from` is NULL or points to as many bytes as its `struct_size` says.
@@ -188,7 +192,7 @@ impl<T: Versioned> OutFields<T> {
 }
 
 /// A validated request. `None` selects the table's value.
-pub(super) struct Parsed<'a> {
+pub(super) struct ParsedRequest<'a> {
     pub key: &'a [u8],
     pub fingerprint: Option<&'a [u8]>,
     pub timeout: Duration,
@@ -203,9 +207,9 @@ pub(super) struct Parsed<'a> {
     pub http: Option<HttpName<'a>>,
 }
 
-impl<'a> Parsed<'a> {
-    /// Returns the request of `onceflight_begin`.
-    pub fn plain(key: &'a [u8], timeout: Duration) -> Self {
+impl<'a> ParsedRequest<'a> {
+    /// Returns a request that overrides none of the table's options.
+    pub fn with_defaults(key: &'a [u8], timeout: Duration) -> Self {
         Self {
             key,
             fingerprint: None,
@@ -230,8 +234,9 @@ impl<'a> Parsed<'a> {
         }
         let default = config.staleness;
         let requested = Staleness {
-            stale_for: own(self.stale_for_ms).map_or(default.stale_for, span),
-            renew_before: own(self.renew_before_ms).map_or(default.renew_before, span),
+            stale_for: duration_override(self.stale_for_ms).map_or(default.stale_for, span),
+            renew_before: duration_override(self.renew_before_ms)
+                .map_or(default.renew_before, span),
         };
         (requested != default).then_some(requested)
     }
@@ -247,7 +252,7 @@ pub(super) fn timeout(ms: u64) -> Duration {
 /// `data` is NULL, or points to `len` bytes that do not change while the result is used.
 #[inline(always)]
 pub(super) unsafe fn key_bytes<'a>(
-    lengths: &Lengths,
+    lengths: &LengthLimits,
     data: *const u8,
     len: usize,
     argument: &'static str,
@@ -261,7 +266,8 @@ pub(super) unsafe fn key_bytes<'a>(
     Ok(unsafe { std::slice::from_raw_parts(data, len) })
 }
 
-/// Accepts only a NULL pointer with a length of 0. It is separate to keep the hot path short.
+/// Checks a key that is NULL or too long, and accepts it only if it is NULL with a length of 0.
+/// This is a separate function to keep the hot path short.
 #[cold]
 fn check_null_or_long_key(
     data: *const u8,
@@ -276,8 +282,12 @@ fn check_null_or_long_key(
     if data.is_null() && len > 0 { Err(CallFailure::null(argument)) } else { Ok(()) }
 }
 
-/// A request with the table's lease and ttl.
-pub(super) fn plain(key: *const u8, key_len: usize, timeout_ms: u64) -> onceflight_request {
+/// Returns a request that uses the table's lease and TTL.
+pub(super) fn default_request(
+    key: *const u8,
+    key_len: usize,
+    timeout_ms: u64,
+) -> onceflight_request {
     onceflight_request {
         struct_size: size_of::<onceflight_request>(),
         key,
@@ -298,15 +308,15 @@ pub(super) fn plain(key: *const u8, key_len: usize, timeout_ms: u64) -> onceflig
 /// As for [`read`], and its key and fingerprint are readable while the result lives.
 pub(super) unsafe fn parse<'a>(
     request: *const onceflight_request,
-    lengths: &Lengths,
-) -> Result<Parsed<'a>, CallFailure> {
+    lengths: &LengthLimits,
+) -> Result<ParsedRequest<'a>, CallFailure> {
     const KNOWN: u32 = ONCEFLIGHT_SAME_THREAD
         | ONCEFLIGHT_RECOVER
         | ONCEFLIGHT_IN_TURN
         | ONCEFLIGHT_BACK_OFF
         | ONCEFLIGHT_NO_REFRESH
         | ONCEFLIGHT_GUARD;
-    let init = plain(std::ptr::null(), 0, ONCEFLIGHT_FOREVER);
+    let init = default_request(std::ptr::null(), 0, ONCEFLIGHT_FOREVER);
     // SAFETY: the caller upholds this function's safety contract.
     let request = unsafe { read(request, init, "request") }?;
     if request.flags & !KNOWN != 0 {
@@ -326,13 +336,13 @@ pub(super) unsafe fn parse<'a>(
     let http = unsafe { HttpName::read(request.http_name) }?;
     // A pointer that is not NULL means that there is a fingerprint, even an empty one.
     let fingerprint = (!request.fingerprint.is_null()).then_some(fingerprint);
-    Ok(Parsed {
-        key: http.map_or(key, HttpName::text),
+    Ok(ParsedRequest {
+        key: http.map_or(key, HttpName::record_name),
         fingerprint: http.map_or(fingerprint, |name| Some(name.fingerprint())),
         http,
         timeout: timeout(request.timeout_ms),
-        lease: own(request.lease_ms),
-        ttl: own(request.ttl_ms),
+        lease: duration_override(request.lease_ms),
+        ttl: duration_override(request.ttl_ms),
         stale_for_ms: request.stale_for_ms,
         renew_before_ms: request.renew_before_ms,
         same_thread: request.flags & ONCEFLIGHT_SAME_THREAD != 0,
@@ -347,6 +357,6 @@ pub(super) unsafe fn parse<'a>(
 }
 
 /// Converts a duration, or returns `None` for `ONCEFLIGHT_DEFAULT`.
-fn own(ms: u64) -> Option<Duration> {
+fn duration_override(ms: u64) -> Option<Duration> {
     (ms != ONCEFLIGHT_DEFAULT).then(|| duration(ms))
 }

@@ -19,8 +19,9 @@ use crate::table::internal::Settle;
 ///
 /// @retval ONCEFLIGHT_E_STALE Another leader has taken over, so the response was not shared.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled. Complete it with fewer bytes, or
-/// call onceflight_complete_oversized. With a store, the work is recorded as done without a
-/// response if you abandon or decline the lead, or leave it unsettled for a minute.
+/// call onceflight_complete_oversized. If the table has a store and you instead abandon or decline
+/// the lead, or leave it unsettled for a minute, the store records that the work was done, without
+/// a response.
 /// @retval ONCEFLIGHT_E_STORE The lead is still unsettled. Complete it again, or abandon it to make
 /// the library retry storing the response in the background.
 #[unsafe(no_mangle)]
@@ -38,7 +39,8 @@ pub unsafe extern "C" fn onceflight_complete(
     })
 }
 
-/// Like onceflight_complete, with a TTL for this response. With 0, only the followers receive it.
+/// Like onceflight_complete, with a TTL for this response. With a TTL of 0, the followers receive
+/// the response, but it is not cached.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete_for(
     table: *const onceflight_table,
@@ -80,9 +82,9 @@ pub unsafe extern "C" fn onceflight_complete_counted(
     })
 }
 
-/// Completes the lead of an event with a response that identifies the lead, for bindings that hold
-/// the result themselves. The status is INT32_MIN, and the body is the 8 bytes of the lead in
-/// native byte order.
+/// Completes the lead in `*event` with a response that contains only the lead's ID. A language
+/// binding can keep the real result itself, and look it up by that ID. The status is INT32_MIN, and
+/// the body is the 8 bytes of the lead in native byte order.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete_event(
     table: *const onceflight_table,
@@ -199,9 +201,9 @@ pub unsafe extern "C" fn onceflight_abandon_with(
 /// Settles a lead whose work has failed, and gives the followers in this process a response that
 /// describes the failure. The bytes are copied, and the response is not cached.
 ///
-/// An in-memory table then forgets the key, so that a retry may have another fingerprint. If the
-/// table has a store or `at_most_once`, the key has a checkpoint, or an earlier leader was lost,
-/// this is the same as onceflight_abandon_with.
+/// An in-memory table then forgets the key, so a retry may have a different fingerprint. This
+/// function behaves like onceflight_abandon_with instead if the table has a store or
+/// `at_most_once`, if the key has a checkpoint, or if an earlier leader was lost.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_fail_with(
     table: *const onceflight_table,
@@ -230,7 +232,7 @@ pub unsafe extern "C" fn onceflight_decline(
     unsafe { with_backend(table, |backend| backend.settle(lead, Settle::Decline)) }
 }
 
-/// Completes a lead with bytes, and returns the number of followers that it reached.
+/// Completes a lead with bytes, and returns the number of followers that received the response.
 ///
 /// # Safety
 /// As for `table_ref`, and for `bytes`.
@@ -278,8 +280,8 @@ unsafe fn complete_slow(
     Ok(table.backend().complete(lead, status, Some(data), ttl)?)
 }
 
-/// Borrows the bytes of a completion. If they exceed the limit, a store-backed table records that
-/// the work was executed.
+/// Borrows the bytes of a completion. If they exceed the limit, the call fails, and a store-backed
+/// table records that the work was executed.
 ///
 /// # Safety
 /// As for `bytes`.

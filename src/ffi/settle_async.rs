@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::backend::{EventFollower, Table};
 use super::code::{CallFailure, ONCEFLIGHT_OK, ONCEFLIGHT_PENDING, entry};
 use super::options::{ONCEFLIGHT_DEFAULT, duration};
-use super::queue::{onceflight_queue, share};
+use super::queue::{clone_queue, onceflight_queue};
 use super::settle::response_bytes;
 use super::table::{onceflight_lead, onceflight_table, table_ref};
 use crate::response::Response;
@@ -13,7 +13,8 @@ use crate::table::internal::{Settle, Waker};
 
 /// Like onceflight_complete_for, but never blocks. `ttl_ms` may be ONCEFLIGHT_DEFAULT.
 ///
-/// @retval ONCEFLIGHT_OK The lead is settled, and no event follows. This is always so in memory.
+/// @retval ONCEFLIGHT_OK The lead is settled, and no event follows. An in-memory table never
+/// returns ONCEFLIGHT_PENDING.
 /// @retval ONCEFLIGHT_PENDING A thread of the library updates the store, and an event with `tag`
 /// reports the result. The response is stored even if you first free the table or the queue, or
 /// call onceflight_queue_leave.
@@ -96,10 +97,10 @@ unsafe fn settle(
     }
 }
 
-/// Starts to settle a lead. Unless that finishes immediately, an event reports the result.
+/// Starts to settle a lead. Unless the lead is settled immediately, an event reports the result.
 ///
 /// # Safety
-/// As for `table_ref` and `share`.
+/// As for `table_ref` and `clone_queue`.
 unsafe fn settle_on_queue(
     table: *const onceflight_table,
     queue: *const onceflight_queue,
@@ -111,7 +112,7 @@ unsafe fn settle_on_queue(
         let table = unsafe { table_ref(table) }?;
         table.check_fork()?;
         // SAFETY: the caller upholds this function's safety contract.
-        let queue = unsafe { share(queue) }?;
+        let queue = unsafe { clone_queue(queue) }?;
         let (wait, waker) = queue.register(tag);
         let Some(pending) = begin(table, waker)? else { return Ok(ONCEFLIGHT_OK) };
         queue.park(wait, pending);

@@ -14,7 +14,8 @@ use super::key::text;
 /// onceflight_last_error.
 ///
 /// The statement "schema" creates the tables, for use in a migration, and needs no server. In
-/// Postgres it also adds whatever is missing. In SQLite it is for a file without these tables.
+/// Postgres, the statement also adds any missing parts to existing tables. In SQLite, run it only
+/// on a file that does not have these tables yet.
 ///
 /// **Postgres** has "claim", "complete", "release", "abandon" and "purge", which deletes expired
 /// records. A comment in each statement explains its parameters and columns. `$1` is the
@@ -26,29 +27,31 @@ use super::key::text;
 /// contacted. Your connection must use the database that has the tables. "claim" is a CALL, so read
 /// all of its results. To run "schema" in the `mysql` client, precede it with `DELIMITER $$`.
 ///
-/// **SQLite** ("sqlite:") needs no path, because this call opens nothing. The first table that is
-/// opened on a file creates the schema. Run all statements in one transaction that starts with
-/// BEGIN IMMEDIATE. The process may have tables open on the same file only with the shared library
-/// on Linux. Otherwise its two copies of SQLite would release each other's locks.
+/// **SQLite** ("sqlite:") needs no path, because this call opens nothing. The first onceflight
+/// table that is opened on a file creates the schema. Run all statements in one transaction that
+/// starts with BEGIN IMMEDIATE. Your process may also open a onceflight table on the same file, but
+/// only if it uses the shared library on Linux. In any other configuration, your copy of SQLite and
+/// the library's copy would release each other's locks.
 ///
-/// - "connection": run it after opening your connection, if your SQLite is older than 3.51.3. Those
-///   versions can corrupt the file in a WAL checkpoint, so it leaves checkpoints to the open
-///   tables.
+/// - "connection" turns off automatic WAL checkpoints on your connection, and leaves them to the
+///   onceflight tables that have the file open. Run it after opening the connection if your SQLite
+///   is older than 3.51.3, because those versions can corrupt the file during a checkpoint.
 /// - "look" (`:id :token :fingerprint :following :take_over :boot :now :wall`) reads the record.
-///   Check the row's scope and key, because the ID is only a hash. The column `verdict` is "vacant"
-///   (as for no row: lead with attempt 1 and a NULL checkpoint), "succeed" (lead with the next
-///   attempt and the row's checkpoint), "held" (this token already leads), "completed" (`status`
-///   and `body` are the response), or one of the errors "mismatch", "in progress" and "unknown".
+///   Check the row's scope and key, because the ID is only a hash. The column `verdict` says what
+///   to do. For "vacant", or if there is no row, run "lead" with attempt 1 and a NULL checkpoint.
+///   For "succeed", run "lead" with the next attempt number and the row's checkpoint. "held" means
+///   that this token already has the lead. "completed" means that `status` and `body` are the
+///   response. The verdicts "mismatch", "in progress" and "unknown" are errors.
 /// - "lead" (`:id :scope :key :fingerprint :token :attempt :checkpoint :boot :lease_until :ends
 ///   :keep`) takes the lead and returns the epoch, which is the fence.
-/// - "complete" (`:id :token :epoch :status :body :expires`) stores the response. It changes one
-///   row unless the lead is stale, as do the next two.
+/// - "complete" (`:id :token :epoch :status :body :expires`) stores the response. This statement,
+///   "cancel" and "abandon" each change one row, or none if the lead is stale.
 /// - "cancel" (`:id :token :epoch`) ends a lead whose work had no effect.
 /// - "abandon" (`:id :token :epoch`) ends a lead if this or an earlier attempt may have taken
 ///   effect.
 /// - "purge" (`:before :max`) deletes up to `:max` expired records. Set `:before` to a few seconds
-///   before `:wall`, so that waiting callers still receive their response. Run it periodically if
-///   the program has no table open.
+///   before `:wall`, so that waiting callers still receive their response. Run the statement
+///   periodically if the program has no onceflight table open.
 ///
 /// | Parameter | Value |
 /// |-|-|
@@ -60,9 +63,9 @@ use super::key::text;
 /// | `:now` | CLOCK_BOOTTIME in nanoseconds |
 /// | `:wall` | Unix time in milliseconds |
 /// | `:following` | The epoch of the flight that the caller waited for, or NULL |
-/// | `:take_over` | 1 to succeed a lost leader, or 0 for at-most-once |
+/// | `:take_over` | 1 to take over from a lost leader, or 0 for at-most-once |
 /// | `:lease_until` | The end of the lease in the unit of `:now`. NULL within one transaction |
-/// | `:ends` | The same in the unit of `:wall` |
+/// | `:ends` | The end of the lease in the unit of `:wall` |
 /// | `:keep` | How long a lost lead is remembered, in milliseconds. NULL is forever |
 /// | `:expires` | When the response expires, in the unit of `:wall`. NULL is never |
 /// | `:status`, `:body` | The response: a 32-bit integer, and bytes that are not NULL |
@@ -140,8 +143,8 @@ fn sqlite(statement: &str) -> Option<String> {
     })
 }
 
-/// Returns a Postgres statement. A full URL is opened, because statements contain the schema's
-/// name.
+/// Returns a Postgres statement. For a full URL, this function connects to the server, because
+/// statements contain the schema's name.
 #[cfg(feature = "postgres")]
 fn postgres(url: &str, statement: &str) -> Result<Option<String>, CallFailure> {
     use crate::store::{PostgresStatement, PostgresStore};

@@ -19,10 +19,10 @@ pub const ONCEFLIGHT_SQL_BYTES: i32 = 2;
 /// may be used by one thread at a time.
 pub struct onceflight_steps {
     steps: Steps,
-    /// The values that were put since the last step.
+    /// The values that `onceflight_steps_put` has added since the last step.
     arguments: NamedValues,
     sql: Option<CString>,
-    /// The parameters of `sql`, or the results.
+    /// The parameters of `sql`, or the operation's results after it has finished.
     values: Vec<(CString, SqlValue)>,
 }
 
@@ -33,16 +33,17 @@ pub struct onceflight_value {
     pub name: *const c_char,
     /// ONCEFLIGHT_SQL_NULL, ONCEFLIGHT_SQL_INTEGER or ONCEFLIGHT_SQL_BYTES.
     pub kind: i32,
-    /// The value of an integer.
+    /// The value if `kind` is ONCEFLIGHT_SQL_INTEGER.
     pub number: i64,
-    /// The value of bytes. This is never NULL.
+    /// The value if `kind` is ONCEFLIGHT_SQL_BYTES. The pointer is never NULL.
     pub data: *const u8,
     /// The length of `data`.
     pub len: usize,
 }
 
-/// Creates the steps of the operation `verb`. Put its arguments, and then call
-/// onceflight_steps_next as long as that returns ONCEFLIGHT_PENDING.
+/// Creates the state machine for the operation `verb`. Pass the operation's arguments with
+/// onceflight_steps_put, and then call onceflight_steps_next for as long as it returns
+/// ONCEFLIGHT_PENDING.
 ///
 /// `database` is "sqlite", "postgres" or "mysql". "postgresql", "pgsql" and "mariadb" are aliases.
 /// These operations are stable; others are private to the Python package:
@@ -61,7 +62,7 @@ pub struct onceflight_value {
 /// | "completed" | The work was done. The results "status" and "body" are its response |
 /// | "mismatch" | The key is in use with another fingerprint |
 /// | "in progress" | A table or a framework leads the key outside a transaction |
-/// | "silent" | That leader was lost, or a claim committed without "settle". The work may be done |
+/// | "silent" | The work may have been done: a leader was lost, or committed without "settle" |
 ///
 /// @retval ONCEFLIGHT_E_INVALID There is no such operation.
 /// @retval ONCEFLIGHT_E_UNSUPPORTED The library was built without this database.
@@ -87,9 +88,9 @@ pub unsafe extern "C" fn onceflight_steps_new(
 
 /// Passes one value to the steps: `number`, or `len` bytes at `data`, depending on `kind`.
 ///
-/// Before the first onceflight_steps_next, the value is the argument `name`. Afterwards it is the
-/// next column of the query's result, row by row, and `name` may be NULL. A number in a row may be
-/// passed as decimal text.
+/// Before the first onceflight_steps_next, the value is the argument `name`. After that call, pass
+/// the rows of the query's result, one column per call and one row after another. `name` may then
+/// be NULL. A number in a row may be passed as decimal text.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_steps_put(
     steps: *mut onceflight_steps,
@@ -122,8 +123,8 @@ pub unsafe extern "C" fn onceflight_steps_put(
 /// call. If the query failed, pass -1 and continue, so that the steps can release their locks
 /// before they return an error.
 ///
-/// @retval ONCEFLIGHT_PENDING Run onceflight_steps_sql with the parameters from
-/// onceflight_steps_get, and put its rows.
+/// @retval ONCEFLIGHT_PENDING Run the query from onceflight_steps_sql with the parameters from
+/// onceflight_steps_get, and pass the resulting rows to onceflight_steps_put.
 /// @retval ONCEFLIGHT_OK The operation is finished, and onceflight_steps_get has its results.
 /// @retval ONCEFLIGHT_E_INVALID An argument is missing or unknown.
 /// @retval ONCEFLIGHT_E_STORE A query failed, or a record is corrupt. Roll back.
@@ -158,8 +159,9 @@ pub unsafe extern "C" fn onceflight_steps_sql(steps: *const onceflight_steps) ->
     sql.map_or(ptr::null(), |sql| sql.as_ptr())
 }
 
-/// Reads the query's parameter at `index`, in order of appearance, or a result once the operation
-/// is finished. Returns 1, or 0 if the index is out of range.
+/// Reads the query's parameter at `index`. Parameters are numbered in the order in which they
+/// appear in the query. After the operation has finished, this function reads the result at `index`
+/// instead. Returns 1, or 0 if the index is out of range.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_steps_get(
     steps: *const onceflight_steps,

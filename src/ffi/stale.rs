@@ -37,8 +37,8 @@ pub unsafe extern "C" fn onceflight_options_set_renew_before_ms(
 
 /// Returns the stale response that a lead is refreshing, or NULL. Free the response.
 ///
-/// With it, the leader can reply immediately and leave the refresh to another thread. This call
-/// never blocks.
+/// The leader can reply with the stale response immediately and leave the refresh to another
+/// thread. This call never blocks.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_stale(
     table: *const onceflight_table,
@@ -57,14 +57,16 @@ pub unsafe extern "C" fn onceflight_stale(
     })
 }
 
-/// Caches a response with the request's TTL, staleness and fingerprint, in place of any other.
+/// Replaces the key's cached response. The new response has the request's TTL, `stale_for_ms`,
+/// `renew_before_ms` and fingerprint.
 ///
-/// The key is never vacant in between, so no other caller starts the work. In memory, running work
-/// is treated as in onceflight_insert. With a store, this call waits for it, up to `timeout_ms`.
+/// The key is never vacant during the replacement, so no other caller starts the work. If the key
+/// is in flight, an in-memory table behaves as in onceflight_insert. With a store, this call waits
+/// for the current leader, for up to `timeout_ms`.
 ///
-/// `guard` is 0, or a lead that was begun with ONCEFLIGHT_GUARD before the response was computed.
-/// It keeps a response that may be outdated from being stored after onceflight_forget. The caller
-/// still settles it.
+/// `guard` is 0, or a lead that you obtained with ONCEFLIGHT_GUARD before you computed the
+/// response. If the key has been forgotten since then, the response may be outdated, and this call
+/// does not store it. You must still settle the guard's lead.
 ///
 /// @retval ONCEFLIGHT_E_STALE The guard has ended, and the response was not stored.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The response exceeds a limit of the table or of the store.

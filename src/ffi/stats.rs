@@ -48,8 +48,8 @@ unsafe impl Versioned for onceflight_stats {
 
 /// Returns the counters since the table was created, and its current gauges.
 ///
-/// With a store, they cover only this process, and `completed`, `completed_bytes` and `evictions`
-/// are 0.
+/// With a store, the values cover only this process, and `completed`, `completed_bytes` and
+/// `evictions` are 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_stats(
     table: *const onceflight_table,

@@ -11,7 +11,7 @@ use super::request::timeout;
 use crate::error::Error;
 use crate::platform::thread::join::InUse;
 
-/// Tracks the keys that are in flight, and their cached responses. It is thread-safe.
+/// Tracks the keys that are in flight, and caches responses. A table is thread-safe.
 pub struct onceflight_table {
     table: Table,
     /// This field is dropped last, after the table has told its threads to stop.
@@ -117,10 +117,10 @@ pub unsafe extern "C" fn onceflight_table_close_wait(
     })
 }
 
-/// Closes the table, abandons its leads, and frees it.
+/// Closes the table, abandons its leads, and frees the table.
 ///
 /// Every other call on the table must have returned or be blocked. Blocked calls return
-/// ONCEFLIGHT_E_CLOSED. An SQLite file is closed on return, unless another table uses it.
+/// ONCEFLIGHT_E_CLOSED. An SQLite file is closed on return, unless another table uses the file.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_free(table: *mut onceflight_table) {
     entry(|| {

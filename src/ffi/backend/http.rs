@@ -1,4 +1,8 @@
-//! The rules for beginning an HTTP request, whose record may have more than one name.
+//! Begins an HTTP request, whose record may have more than one name.
+//!
+//! The record of a globally unique key, such as a UUID, has a *shared name* that is the same for
+//! all users. If a second verified user sends the same key, that user's record gets a *per-user
+//! name*. Records that earlier releases wrote have *legacy names*.
 //!
 //! The in-memory rules follow those of the store-backed table, with one exception: a caller does
 //! not wait for a leader that has other credentials, but is told that the request is in progress.
@@ -6,10 +10,10 @@
 use std::sync::Arc;
 
 use super::memory::MemoryBackend;
-use super::{Next, StoreBackend};
+use super::{BeginState, StoreBackend};
 use crate::error::{Error, ErrorKind};
 use crate::ffi::http_name::HttpName;
-use crate::ffi::request::Parsed;
+use crate::ffi::request::ParsedRequest;
 use crate::http::hook::{HttpHook, UniqueKey};
 use crate::http::legacy::Fallbacks;
 use crate::http::reader::{ReaderMatch, carried_out, compare, is_verified};
@@ -19,7 +23,8 @@ use crate::idempotency::internal::ClaimRequest;
 use crate::store::RecordKey;
 use crate::table::internal::{BeginOutcome, Granted, Settle, Waker};
 
-// The buffers of `onceflight_http_name` fit the longest name (scope, key and host) and note.
+// The buffers of `onceflight_http_name` must fit the longest note and the longest name, which
+// consists of a scope, a key and a host.
 const _: () = assert!(32 + key::MAX_LEN + 1 + MAX_HOST_LEN <= 544 && MAX_NOTE_LEN <= 768);
 
 impl StoreBackend {
@@ -31,14 +36,14 @@ impl StoreBackend {
     ) -> Result<ClaimRequest, Error> {
         let scope = &self.table.config().scope;
         let mut names = Vec::new();
-        for text in name.legacy_texts() {
+        for text in name.legacy_names() {
             names.push(RecordKey::new(scope, text)?);
         }
         names.retain(|name| *name != *request.key);
         let legacy_fingerprints = name.legacy_fingerprints().into_iter().map(Arc::from).collect();
         let fallbacks =
             Fallbacks { caller_names: Vec::new(), legacy_names: names, legacy_fingerprints };
-        let (own_scope, own_key) = name.split(name.own_text(), scope);
+        let (own_scope, own_key) = name.split(name.per_user_name(), scope);
         let own = name.is_unique().then(|| RecordKey::new(own_scope, own_key)).transpose()?;
         let unique = own.map(|own| UniqueKey { own: Some(Arc::new(own)) });
         let mut hook =
@@ -55,14 +60,16 @@ impl MemoryBackend {
     pub(super) fn begin_http(
         &self,
         name: HttpName<'_>,
-        parsed: &Parsed<'_>,
+        parsed: &ParsedRequest<'_>,
         waker: Option<Arc<dyn Waker>>,
-    ) -> Result<Next, Error> {
-        if self.has_own_record(name) {
-            return self.begin_own(name, parsed, waker);
+    ) -> Result<BeginState, Error> {
+        if self.has_per_user_record(name) {
+            return self.begin_per_user(name, parsed, waker);
         }
         match self.begin_key(self.query(parsed.key), parsed, waker.clone()) {
-            Ok(Next::Ready(BeginOutcome::Lead(granted))) if self.has_own_record(name) => {
+            Ok(BeginState::Ready(BeginOutcome::Lead(granted)))
+                if self.has_per_user_record(name) =>
+            {
                 self.begin_again(name, &granted, parsed, waker)
             }
             Err(error) if name.is_unique() && error.kind() == ErrorKind::Mismatch => {
@@ -72,33 +79,40 @@ impl MemoryBackend {
         }
     }
 
-    /// Returns whether the caller is a verified user with a per-user record for this key. The user
-    /// who owned the shared name may have released it since, so `begin_http` checks this both
-    /// before it begins and after it obtains the lead.
-    fn has_own_record(&self, name: HttpName<'_>) -> bool {
+    /// Returns whether the caller is a verified user with a per-user record for this key.
+    ///
+    /// A concurrent retry may create that record at any time, and the user who held the shared name
+    /// may then release it. `begin_http` therefore checks both before and after it obtains the lead
+    /// for the shared name.
+    fn has_per_user_record(&self, name: HttpName<'_>) -> bool {
         is_verified(name.fingerprint())
-            && self.table.fingerprint_of(self.query(name.own_text())).is_some()
+            && self.table.fingerprint_of(self.query(name.per_user_name())).is_some()
     }
 
-    /// Begins under the per-user name.
-    fn begin_own(
+    /// Begins the request under its per-user name.
+    fn begin_per_user(
         &self,
         name: HttpName<'_>,
-        parsed: &Parsed<'_>,
+        parsed: &ParsedRequest<'_>,
         waker: Option<Arc<dyn Waker>>,
-    ) -> Result<Next, Error> {
-        let (key, fingerprint) = (name.own_text(), Some(name.payload()));
-        self.begin_key(self.query(key), &Parsed { key, fingerprint, http: None, ..*parsed }, waker)
+    ) -> Result<BeginState, Error> {
+        let (key, fingerprint) = (name.per_user_name(), Some(name.payload()));
+        self.begin_key(
+            self.query(key),
+            &ParsedRequest { key, fingerprint, http: None, ..*parsed },
+            waker,
+        )
     }
 
-    /// Releases a lead and starts over, because the same request has begun under its other name.
+    /// Releases a lead and begins the request again, because a duplicate of the request has created
+    /// a record under the other of its two names.
     fn begin_again(
         &self,
         name: HttpName<'_>,
         granted: &Granted,
-        parsed: &Parsed<'_>,
+        parsed: &ParsedRequest<'_>,
         waker: Option<Arc<dyn Waker>>,
-    ) -> Result<Next, Error> {
+    ) -> Result<BeginState, Error> {
         let how = if granted.attempt > 1 { Settle::Abandon } else { Settle::Cancel };
         let _ = self.table.settle(granted.id, how);
         self.begin_http(name, parsed, waker)
@@ -108,9 +122,9 @@ impl MemoryBackend {
     fn begin_after_mismatch(
         &self,
         name: HttpName<'_>,
-        parsed: &Parsed<'_>,
+        parsed: &ParsedRequest<'_>,
         waker: Option<Arc<dyn Waker>>,
-    ) -> Result<Next, Error> {
+    ) -> Result<BeginState, Error> {
         let (query, own_fingerprint) = (self.query(parsed.key), name.fingerprint());
         let Some((stored, is_done)) = self.table.fingerprint_of(query) else {
             return self.begin_http(name, parsed, waker);
@@ -126,17 +140,17 @@ impl MemoryBackend {
                         .fingerprint_of(query)
                         .is_some_and(|it| compare(own_fingerprint, &it.0) == ReaderMatch::Same)
                 };
-                return match self.begin_own(name, parsed, waker.clone())? {
-                    // The other user has released the key since, and a retry of this request has
-                    // claimed it.
-                    Next::Ready(BeginOutcome::Lead(granted)) if is_own() => {
+                return match self.begin_per_user(name, parsed, waker.clone())? {
+                    // The other user has meanwhile released the shared name, and a retry of this
+                    // request has claimed that name.
+                    BeginState::Ready(BeginOutcome::Lead(granted)) if is_own() => {
                         self.begin_again(name, &granted, parsed, waker)
                     }
                     next => Ok(next),
                 };
             }
             ReaderMatch::Unsure { .. } if is_done => {
-                return Ok(Next::Ready(BeginOutcome::Replayed(carried_out())));
+                return Ok(BeginState::Ready(BeginOutcome::Replayed(carried_out())));
             }
             ReaderMatch::Unsure { is_same_payload } => {
                 let to = if is_same_payload { own_fingerprint } else { &stored };

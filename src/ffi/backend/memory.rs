@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Backend, Batch, EventFollower, LeadDetails, Next, Outcomes};
+use super::{Backend, Batch, BeginState, EventFollower, LeadDetails, Outcomes};
 use crate::Stats;
 use crate::error::{Error, ErrorKind};
-use crate::ffi::request::Parsed;
+use crate::ffi::request::ParsedRequest;
 use crate::hash::RandomState;
 use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
 use crate::platform::thread;
@@ -81,13 +81,14 @@ impl MemoryBackend {
         self.table.complete(lead_id(lead), completion).map_err(|(error, _)| error)
     }
 
-    /// Leads, replays or follows. With a waker, no thread blocks for the follower.
+    /// Makes the caller the leader, returns the cached response, or adds the caller as a follower.
+    /// A follower that has a `waker` is notified through it, instead of blocking a thread.
     fn begin_request(
         &self,
         query: BytesQuery<'_>,
-        request: &Parsed<'_>,
+        request: &ParsedRequest<'_>,
         waker: Option<Arc<dyn Waker>>,
-    ) -> Result<Next, Error> {
+    ) -> Result<BeginState, Error> {
         if request.is_guard {
             return Err(no_guards());
         }
@@ -102,9 +103,9 @@ impl MemoryBackend {
     pub(super) fn begin_key(
         &self,
         query: BytesQuery<'_>,
-        request: &Parsed<'_>,
+        request: &ParsedRequest<'_>,
         waker: Option<Arc<dyn Waker>>,
-    ) -> Result<Next, Error> {
+    ) -> Result<BeginState, Error> {
         let follow = match waker {
             _ if request.timeout.is_zero() => Follow::No,
             None => Follow::Blocking,
@@ -118,16 +119,16 @@ impl MemoryBackend {
         let converted =
             MemoryRequest { options, fingerprint: request.fingerprint, follow, deadline };
         Ok(match self.table.begin(query, &converted, waker.as_ref())? {
-            MemoryBegun::Lead(granted) => Next::Ready(BeginOutcome::Lead(granted)),
-            MemoryBegun::Replayed(response) => Next::Ready(BeginOutcome::Replayed(response)),
+            MemoryBegun::Lead(granted) => BeginState::Ready(BeginOutcome::Lead(granted)),
+            MemoryBegun::Replayed(response) => BeginState::Ready(BeginOutcome::Replayed(response)),
             MemoryBegun::Follow(joined) => {
-                Next::Wait(Waiter::new(joined, query.hash, &converted, waker))
+                BeginState::Wait(Waiter::new(joined, query.hash, &converted, waker))
             }
         })
     }
 
     #[inline(always)]
-    fn lead_options(&self, request: &Parsed<'_>) -> LeadOptions {
+    fn lead_options(&self, request: &ParsedRequest<'_>) -> LeadOptions {
         let config = &self.table.config;
         let defaults = &self.table.defaults;
         LeadOptions {
@@ -152,33 +153,33 @@ impl Backend for MemoryBackend {
         self.table.check_fork()
     }
 
-    fn begin(&self, request: &Parsed<'_>) -> Result<Next, Error> {
+    fn begin(&self, request: &ParsedRequest<'_>) -> Result<BeginState, Error> {
         self.begin_request(self.query(request.key), request, None)
     }
 
     fn begin_async(
         &self,
-        request: &Parsed<'_>,
+        request: &ParsedRequest<'_>,
         waker: Arc<dyn Waker>,
     ) -> Result<Result<EventFollower, BeginOutcome<Response>>, Error> {
         Ok(match self.begin_request(self.query(request.key), request, Some(waker))? {
-            Next::Ready(outcome) => Err(outcome),
-            Next::Wait(waiter) => Ok(EventFollower::Memory(Box::new(waiter))),
-            Next::Claim(_) => unreachable!("only a store is claimed"),
+            BeginState::Ready(outcome) => Err(outcome),
+            BeginState::Wait(waiter) => Ok(EventFollower::Memory(Box::new(waiter))),
+            BeginState::Claim(_) => unreachable!("only a store is claimed"),
         })
     }
 
-    fn begin_batch(&self, requests: Vec<(usize, Parsed<'_>)>) -> (Box<dyn Batch>, Outcomes) {
+    fn begin_batch(&self, requests: Vec<(usize, ParsedRequest<'_>)>) -> (Box<dyn Batch>, Outcomes) {
         let (mut following, mut outcomes) = (Vec::new(), Vec::new());
         let waker: Arc<dyn Waker> = Arc::new(NoWaker);
         for (index, request) in requests {
             let (query, deadline) = (self.query(request.key), clock::from_now(request.timeout));
             match self.begin_request(query, &request, Some(Arc::clone(&waker))) {
-                Ok(Next::Ready(outcome)) => outcomes.push((index, Ok(outcome))),
-                Ok(Next::Wait(waiter)) => {
+                Ok(BeginState::Ready(outcome)) => outcomes.push((index, Ok(outcome))),
+                Ok(BeginState::Wait(waiter)) => {
                     following.push(Following { index, hash: query.hash, deadline, waiter });
                 }
-                Ok(Next::Claim(_)) => unreachable!("only a store is claimed"),
+                Ok(BeginState::Claim(_)) => unreachable!("only a store is claimed"),
                 Err(error) => outcomes.push((index, Err(error))),
             }
         }
@@ -268,7 +269,7 @@ impl Backend for MemoryBackend {
 
     fn replace(
         &self,
-        request: &Parsed<'_>,
+        request: &ParsedRequest<'_>,
         guard: Option<u64>,
         response: Response,
     ) -> Result<(), Error> {

@@ -20,10 +20,10 @@ pub(super) use self::memory::MemoryBackend;
 pub(super) use self::store::StoreBackend;
 #[cfg(feature = "store")]
 use self::store::open as open_store;
-pub(super) use self::wait::{EventFollower, Next};
+pub(super) use self::wait::{BeginState, EventFollower};
 use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE};
-use super::options::{Lengths, MAX_LEN, onceflight_options};
-use super::request::Parsed;
+use super::options::{LengthLimits, MAX_LEN, onceflight_options};
+use super::request::ParsedRequest;
 use crate::Stats;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::Timestamp;
@@ -34,22 +34,22 @@ use crate::table::internal::{BeginOutcome, BytesQuery, Settle, TableConfig, Wake
 pub(super) trait Backend: Any + Send + Sync {
     fn check_fork(&self) -> Result<(), Error>;
 
-    /// Starts a request whose caller may block in [`Next::wait`].
-    fn begin(&self, request: &Parsed<'_>) -> Result<Next, Error>;
+    /// Starts a request whose caller may block in [`BeginState::wait`].
+    fn begin(&self, request: &ParsedRequest<'_>) -> Result<BeginState, Error>;
 
     /// Starts a request without blocking. Returns `Err` with the outcome if it is already known.
     /// Otherwise `waker` is called when the follower should be polled.
     fn begin_async(
         &self,
-        request: &Parsed<'_>,
+        request: &ParsedRequest<'_>,
         waker: Arc<dyn Waker>,
     ) -> Result<Result<EventFollower, BeginOutcome<Response>>, Error>;
 
     /// Starts the requests of a batch, each with its index. Also returns the outcomes that are
     /// already known.
-    fn begin_batch(&self, requests: Vec<(usize, Parsed<'_>)>) -> (Box<dyn Batch>, Outcomes);
+    fn begin_batch(&self, requests: Vec<(usize, ParsedRequest<'_>)>) -> (Box<dyn Batch>, Outcomes);
 
-    /// Completes a lead, and returns the number of followers in this process that it reached.
+    /// Completes a lead, and returns the number of followers in this process that were notified.
     /// Without `data`, other callers learn only that the work was executed.
     fn complete(
         &self,
@@ -104,10 +104,11 @@ pub(super) trait Backend: Any + Send + Sync {
     /// Returns the outdated response that a lead is refreshing.
     fn stale(&self, lead: u64) -> Option<Response>;
 
-    /// Caches a response in place of the key's current one, unless the lead `guard` has ended.
+    /// Replaces the key's cached response. If `guard` is the ID of a lead that has ended, the call
+    /// fails and stores nothing.
     fn replace(
         &self,
-        request: &Parsed<'_>,
+        request: &ParsedRequest<'_>,
         guard: Option<u64>,
         response: Response,
     ) -> Result<(), Error>;
@@ -129,7 +130,8 @@ pub(super) trait Backend: Any + Send + Sync {
 pub(super) trait Batch: Send + Sync {
     fn check_fork(&self) -> Result<(), Error>;
 
-    /// Returns the index of the next request to wait for, or `None` if all have an outcome.
+    /// Returns the index of the next request to wait for, or `None` if every request has an
+    /// outcome.
     fn awaited(&self) -> Option<usize>;
 
     /// Waits until some requests have an outcome, or until the deadline.
@@ -140,7 +142,7 @@ pub(super) trait Batch: Send + Sync {
     /// Records that the work of a lead was executed, although its response is too large.
     fn complete_oversized(&self, lead: u64, unkept: &Response) -> Result<(), Error>;
 
-    /// Abandons those of the leads that are not settled yet.
+    /// Abandons each of `leads` that is not settled yet.
     fn abandon(&self, leads: Vec<u64>);
 
     /// Cancels leads that `begin_batch` returned and that the caller never received.
@@ -158,7 +160,7 @@ pub(super) struct LeadDetails {
 
 pub(super) struct Table {
     kind: Kind,
-    lengths: Lengths,
+    lengths: LengthLimits,
 }
 
 enum Kind {
@@ -175,7 +177,7 @@ impl Table {
         };
         let config = options.apply_to(defaults);
         config.check()?;
-        let lengths = Lengths::of(&config, options);
+        let lengths = LengthLimits::new(&config, options);
         let kind = match url {
             None => Kind::Memory(MemoryBackend::new(config)),
             Some(url) => Kind::Store(open_store(url, config, options.opens_late())?),
@@ -184,7 +186,7 @@ impl Table {
     }
 
     #[inline]
-    pub fn lengths(&self) -> &Lengths {
+    pub fn lengths(&self) -> &LengthLimits {
         &self.lengths
     }
 
@@ -206,8 +208,9 @@ impl Table {
         }
     }
 
-    /// Like `memory`, for the calls that share an object.
-    pub fn for_objects(&self) -> Result<&MemoryBackend, Error> {
+    /// Returns the in-memory backend for a call that shares an object. Fails if the table has a
+    /// store, because a store can hold only bytes.
+    pub fn memory_for_objects(&self) -> Result<&MemoryBackend, Error> {
         self.memory().ok_or_else(|| {
             Error::new(ErrorKind::Invalid, "a store can't hold an object; complete with bytes")
         })
@@ -221,8 +224,9 @@ impl Table {
         }
     }
 
-    /// Handles the two common outcomes of a plain `begin`: a cached response, and the lead of a
-    /// vacant key. Otherwise nothing changes, and `Err` has the key's hash for `begin_slow`.
+    /// Handles the two common cases of a `begin` without per-request options: the key has a cached
+    /// response, or the key is vacant and the caller becomes its leader. In any other case, this
+    /// method changes nothing and returns `Err` with the key's hash, which `begin_slow` needs.
     /// `thread` identifies the thread that will settle the lead, or is 0.
     #[inline(always)]
     pub fn begin_fast(&self, key: &[u8], thread: u32) -> Result<BeginOutcome<Response>, u64> {
@@ -231,11 +235,16 @@ impl Table {
         memory.table.begin_fast(query, thread).ok_or(query.hash)
     }
 
-    /// Continues a plain `begin` that `begin_fast` could not handle.
+    /// Continues a `begin` that `begin_fast` could not handle.
     #[inline(never)]
-    pub fn begin_slow(&self, key: &[u8], hash: u64, timeout: Duration) -> Result<Next, Error> {
+    pub fn begin_slow(
+        &self,
+        key: &[u8],
+        hash: u64,
+        timeout: Duration,
+    ) -> Result<BeginState, Error> {
         self.check_fork()?;
-        let request = Parsed::plain(key, timeout);
+        let request = ParsedRequest::with_defaults(key, timeout);
         match &self.kind {
             Kind::Memory(memory) => memory.begin_key(BytesQuery { key, hash }, &request, None),
             Kind::Store(store) => store.begin(&request),
@@ -257,8 +266,8 @@ impl Drop for Table {
     }
 }
 
-/// A reference to a backend. It owns a store backend, because C programs may free the table while
-/// a call is blocked in the store. In-memory operations never block.
+/// A reference to a backend. For a store, the reference is an `Arc`, because C programs may free
+/// the table while a call is blocked in the store. In-memory operations never block.
 pub(super) enum BackendRef<'a> {
     Memory(&'a MemoryBackend),
     Store(Arc<dyn Backend>),

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::wait::{EventResult, StoreCall};
-use super::{Backend, Batch, EventFollower, LeadDetails, Next, Outcomes};
+use super::{Backend, Batch, BeginState, EventFollower, LeadDetails, Outcomes};
 use crate::Stats;
 use crate::error::Error;
-use crate::ffi::http_name::{DIGITS, digits};
-use crate::ffi::request::Parsed;
+use crate::ffi::http_name::{SCOPE_HEX_LEN, parse_scope};
+use crate::ffi::request::ParsedRequest;
 #[cfg(feature = "capi")]
 use crate::http::legacy::Lookback;
 use crate::idempotency::internal::{
@@ -30,13 +30,14 @@ pub struct StoreBackend {
     pub lookback: Arc<Lookback>,
 }
 
-/// Opens the store at `url`. With `late`, this succeeds even if no server responds yet.
-pub fn open(url: &str, config: TableConfig, late: bool) -> Result<Arc<dyn Backend>, Error> {
+/// Opens the store at `url`. If `open_late` is set, the call succeeds even if the server is not
+/// reachable yet.
+pub fn open(url: &str, config: TableConfig, open_late: bool) -> Result<Arc<dyn Backend>, Error> {
     #[cfg(all(feature = "sqlite", target_os = "linux", target_pointer_width = "64"))]
     if url.starts_with("sqlite:") {
         crate::ffi::file_locks::install();
     }
-    let open = if late { StoreTable::open_late } else { StoreTable::open };
+    let open = if open_late { StoreTable::open_late } else { StoreTable::open };
     Ok(Arc::new(StoreBackend {
         table: open(url, config)?,
         #[cfg(feature = "capi")]
@@ -46,11 +47,11 @@ pub fn open(url: &str, config: TableConfig, late: bool) -> Result<Arc<dyn Backen
 
 impl StoreBackend {
     /// Converts a C request into the table's form.
-    fn request(&self, request: &Parsed<'_>) -> Result<ClaimRequest, Error> {
+    fn request(&self, request: &ParsedRequest<'_>) -> Result<ClaimRequest, Error> {
         let config = self.table.config();
         let key = match request.http {
             Some(name) => {
-                let (scope, key) = name.split(name.text(), &config.scope);
+                let (scope, key) = name.split(name.record_name(), &config.scope);
                 RecordKey::new(scope, key)?
             }
             None => RecordKey::new(&config.scope, request.key)?,
@@ -107,21 +108,21 @@ impl Backend for StoreBackend {
         self.table.check_fork()
     }
 
-    fn begin(&self, request: &Parsed<'_>) -> Result<Next, Error> {
+    fn begin(&self, request: &ParsedRequest<'_>) -> Result<BeginState, Error> {
         let attempt = ClaimAttempt::new(&self.table, self.request(request)?, None);
-        Ok(Next::Claim(Box::new(move || attempt.run().map(into_outcome))))
+        Ok(BeginState::Claim(Box::new(move || attempt.run().map(into_outcome))))
     }
 
     fn begin_async(
         &self,
-        request: &Parsed<'_>,
+        request: &ParsedRequest<'_>,
         waker: Arc<dyn Waker>,
     ) -> Result<Result<EventFollower, BeginOutcome<Response>>, Error> {
         let pending = PendingBegin::begin(&self.table, self.request(request)?, waker)?;
         Ok(Ok(EventFollower::Store(Box::new(pending))))
     }
 
-    fn begin_batch(&self, requests: Vec<(usize, Parsed<'_>)>) -> (Box<dyn Batch>, Outcomes) {
+    fn begin_batch(&self, requests: Vec<(usize, ParsedRequest<'_>)>) -> (Box<dyn Batch>, Outcomes) {
         let (mut valid, mut rejected) = (Vec::new(), Vec::new());
         for (index, request) in requests {
             match self.request(&request) {
@@ -155,8 +156,8 @@ impl Backend for StoreBackend {
     ) -> Result<Option<EventFollower>, Error> {
         let response = response(status, data);
         self.table.check_fork()?;
-        // The response is queued first, so that it is stored even if the table is freed before the
-        // thread runs.
+        // The response is queued before the worker thread starts the call, so that the response is
+        // stored even if the table is freed in between.
         self.table.driver.queue_response(lead, response.clone(), ttl);
         self.spawn_settle(lead, waker, move |it| it.table.driver.complete(lead, &response, ttl))
             .inspect_err(|_| self.table.driver.unqueue_response(lead))
@@ -167,7 +168,7 @@ impl Backend for StoreBackend {
         let abandons = matches!(how, Settle::Abandon | Settle::AbandonWith(_));
         self.table.driver.settle(lead, how).inspect_err(|_| {
             if abandons {
-                // The store is unavailable, so the table retries in the background.
+                // The store is unavailable, so the table retries the abandonment in the background.
                 self.table.driver.drop_lead(lead, clock::instant_after(Duration::ZERO));
             }
         })
@@ -225,7 +226,7 @@ impl Backend for StoreBackend {
 
     fn replace(
         &self,
-        request: &Parsed<'_>,
+        request: &ParsedRequest<'_>,
         guard: Option<u64>,
         response: Response,
     ) -> Result<(), Error> {
@@ -242,8 +243,8 @@ impl Backend for StoreBackend {
             return Ok(true);
         }
         // The key may be the name of an HTTP request's record: a hexadecimal scope, then the key.
-        match digits(key).filter(|_| scope.is_empty()) {
-            Some(scope) => self.table.forget(&RecordKey::new(scope, &key[DIGITS..])?),
+        match parse_scope(key).filter(|_| scope.is_empty()) {
+            Some(scope) => self.table.forget(&RecordKey::new(scope, &key[SCOPE_HEX_LEN..])?),
             None => Ok(false),
         }
     }

@@ -1,4 +1,5 @@
-//! Requests that have no outcome yet: on a blocked thread, or on an event queue.
+//! Requests that are waiting for their outcome, either on a blocked thread or through an event
+//! queue.
 
 use std::time::Duration;
 
@@ -9,14 +10,14 @@ use crate::table::internal::{BeginOutcome, BytesKey, Waiter};
 
 /// The state of a blocking `begin`. It does not borrow the table, whose handle may be freed while
 /// the caller waits.
-pub enum Next {
+pub enum BeginState {
     Ready(BeginOutcome<Response>),
     Wait(Waiter<BytesKey, Response>),
-    /// Claims the key in a store.
+    /// The table has a store, and this closure claims the key there. The closure may block.
     Claim(Box<dyn FnOnce() -> Result<BeginOutcome<Response>, Error>>),
 }
 
-impl Next {
+impl BeginState {
     /// Blocks until there is an outcome.
     pub fn wait(self, timeout: Duration) -> Result<BeginOutcome<Response>, Error> {
         match self {

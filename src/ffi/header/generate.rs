@@ -28,7 +28,7 @@ pub fn generate(root: &Path) -> [(&'static str, String); 2] {
         .write(&mut output);
     let output = String::from_utf8(output).expect("cbindgen writes UTF-8");
     let items: Vec<_> = output.trim().split("\n\n").map(Item::parse).collect();
-    [("onceflight.h", manual(&items)), ("onceflight-ffi.h", without_macros(&items))]
+    [("onceflight.h", documented_header(&items)), ("onceflight-ffi.h", ffi_header(&items))]
 }
 
 /// One declaration in cbindgen's output.
@@ -76,7 +76,7 @@ impl<'a> Item<'a> {
 }
 
 /// Fills in the template.
-fn manual(items: &[Item<'_>]) -> String {
+fn documented_header(items: &[Item<'_>]) -> String {
     let mut unplaced: Vec<_> = items.iter().collect();
     let mut header = String::new();
     for line in TEMPLATE.lines() {
@@ -102,7 +102,7 @@ fn manual(items: &[Item<'_>]) -> String {
 }
 
 /// Returns the header for parsers without a preprocessor, in which the constants are one enum.
-fn without_macros(items: &[Item<'_>]) -> String {
+fn ffi_header(items: &[Item<'_>]) -> String {
     let (mut constants, mut declarations) = (Vec::new(), Vec::new());
     for item in items {
         if let Some(definition) = item.code.strip_prefix("#define ") {

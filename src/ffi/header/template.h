@@ -75,10 +75,11 @@
 ///
 /// - Functions return ONCEFLIGHT_OK, a positive outcome, or a negative error code. After an error,
 ///   onceflight_last_error returns a message on the same thread.
-/// - Any thread may call a function, but a signal handler may not.
-/// - Pointers are borrowed for the duration of the call. A NULL pointer is ONCEFLIGHT_E_NULL,
-///   unless its length is 0.
-/// - Out-parameters are zeroed first, and only those that belong to the outcome are then set.
+/// - Any thread may call a function, but a signal handler must not.
+/// - Pointers are borrowed for the duration of the call. A NULL pointer causes ONCEFLIGHT_E_NULL,
+///   unless the accompanying length is 0.
+/// - Out-parameters are zeroed first, and the function then sets only those that apply to its
+///   outcome.
 /// - Durations are in milliseconds, and sizes are in bytes.
 /// - Handles may be freed in any order, and freeing NULL does nothing.
 /// - After `fork`, the parent's tables, queues and sessions return ONCEFLIGHT_E_FORKED in the
@@ -138,7 +139,8 @@ extern "C" {
 
 // =================================================================================================
 /// @defgroup options Table options
-/// The defaults are those of a new onceflight_options. Passing ONCEFLIGHT_DEFAULT restores one.
+/// A new onceflight_options has the defaults that are documented here. Passing ONCEFLIGHT_DEFAULT
+/// to a setter restores the default of that option.
 /// @{
 
 %items ONCEFLIGHT_FOREVER ONCEFLIGHT_DEFAULT onceflight_options_new onceflight_options_free
@@ -167,7 +169,7 @@ extern "C" {
 struct onceflight_http_name;
 
 %items onceflight_request
-/// The initializer of an onceflight_request, which waits without a timeout.
+/// The initializer of an onceflight_request. It sets the timeout to ONCEFLIGHT_FOREVER.
 #define ONCEFLIGHT_REQUEST_INIT \
     { sizeof(onceflight_request), NULL, 0, NULL, 0, ONCEFLIGHT_FOREVER, ONCEFLIGHT_DEFAULT, \
       ONCEFLIGHT_DEFAULT, 0, NULL, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT }
@@ -186,7 +188,7 @@ struct onceflight_http_name;
 
 // =================================================================================================
 /// @defgroup leads Leases, checkpoints and attempts
-/// A leader may use these calls until it settles.
+/// A leader may use these calls until it settles its lead.
 /// @{
 
 %items onceflight_lead_info
@@ -224,8 +226,9 @@ struct onceflight_http_name;
 
 // =================================================================================================
 /// @defgroup batches Batches
-/// Create a batch, and call onceflight_batch_next until it returns ONCEFLIGHT_OK. Whenever it names
-/// requests that need work, do the work and call onceflight_batch_complete.
+/// Create a batch, and call onceflight_batch_next until it returns ONCEFLIGHT_OK. Whenever it
+/// returns ONCEFLIGHT_LEAD, do the work for the requests that it lists, and call
+/// onceflight_batch_complete.
 /// @{
 
 %items onceflight_batch onceflight_batch_*

@@ -1,6 +1,6 @@
 //! Registering, renewing and ending a client's session.
 
-use super::{change, known, onceflight_sessions};
+use super::{client_name, lock_for_change, onceflight_sessions};
 use crate::ffi::code::{ONCEFLIGHT_OK, entry};
 use crate::ffi::key::bytes;
 use crate::ffi::out::Out;
@@ -28,14 +28,14 @@ pub unsafe extern "C" fn onceflight_sessions_register(
         let (out, mut table, client, nonce) = unsafe {
             let out = Out::reset(incarnation, 0, "incarnation")?;
             let client = bytes(client, client_len, "client");
-            (out, change(sessions)?, client?, bytes(nonce, nonce_len, "nonce")?)
+            (out, lock_for_change(sessions)?, client?, bytes(nonce, nonce_len, "nonce")?)
         };
         out.put(table.register(client, nonce, now_ms)?);
         Ok(ONCEFLIGHT_OK)
     })
 }
 
-/// Restarts a session's timeout.
+/// Restarts a session's idle timeout.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_keep_alive(
     sessions: *mut onceflight_sessions,
@@ -46,19 +46,20 @@ pub unsafe extern "C" fn onceflight_sessions_keep_alive(
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
-        let (mut table, client) = unsafe { (change(sessions)?, known(client, client_len)?) };
+        let (mut table, client) =
+            unsafe { (lock_for_change(sessions)?, client_name(client, client_len)?) };
         table.keep_alive(client, incarnation, now_ms)?;
         Ok(ONCEFLIGHT_OK)
     })
 }
 
-/// Ends the session of one incarnation. A delayed duplicate of the entry has no effect.
+/// Ends the session of one incarnation. A delayed duplicate of the log entry has no effect.
 ///
 /// A client that never registered cannot end its session, because a delayed duplicate of its first
 /// request would then be executed again. Its session has to expire.
 ///
 /// @retval ONCEFLIGHT_E_EXPIRED The session has already ended.
-/// @retval ONCEFLIGHT_E_FENCED A newer incarnation has replaced it.
+/// @retval ONCEFLIGHT_E_FENCED A newer incarnation has replaced the session.
 /// @retval ONCEFLIGHT_E_MALFORMED `incarnation` is 0 or ONCEFLIGHT_SEQUENTIAL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_unregister_incarnation(
@@ -69,7 +70,8 @@ pub unsafe extern "C" fn onceflight_sessions_unregister_incarnation(
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
-        let (mut table, client) = unsafe { (change(sessions)?, known(client, client_len)?) };
+        let (mut table, client) =
+            unsafe { (lock_for_change(sessions)?, client_name(client, client_len)?) };
         table.unregister_incarnation(client, incarnation)?;
         Ok(ONCEFLIGHT_OK)
     })
@@ -77,8 +79,8 @@ pub unsafe extern "C" fn onceflight_sessions_unregister_incarnation(
 
 /// Ends a client's session, whatever its incarnation.
 ///
-/// Prefer onceflight_sessions_unregister_incarnation, because a delayed duplicate of this entry
-/// also ends the client's next session.
+/// Prefer onceflight_sessions_unregister_incarnation, because a delayed duplicate of the log entry
+/// for this function also ends the client's next session.
 ///
 /// @retval ONCEFLIGHT_E_EXPIRED There is no session.
 #[unsafe(no_mangle)]
@@ -89,14 +91,16 @@ pub unsafe extern "C" fn onceflight_sessions_unregister(
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
-        let (mut table, client) = unsafe { (change(sessions)?, known(client, client_len)?) };
+        let (mut table, client) =
+            unsafe { (lock_for_change(sessions)?, client_name(client, client_len)?) };
         table.unregister(client)?;
         Ok(ONCEFLIGHT_OK)
     })
 }
 
 /// Removes the sessions that have timed out at `now_ms`, and sets `*expired` to their number. Every
-/// change with a `now_ms` does this too, so the call is needed only when the log is otherwise idle.
+/// other function that changes the table and takes a `now_ms` also removes such sessions, so this
+/// call is needed only while the log is idle.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_expire(
     sessions: *mut onceflight_sessions,
@@ -105,7 +109,8 @@ pub unsafe extern "C" fn onceflight_sessions_expire(
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
-        let (out, mut table) = unsafe { (Out::reset(expired, 0, "expired")?, change(sessions)?) };
+        let (out, mut table) =
+            unsafe { (Out::reset(expired, 0, "expired")?, lock_for_change(sessions)?) };
         out.put(table.expire(now_ms)?);
         Ok(ONCEFLIGHT_OK)
     })

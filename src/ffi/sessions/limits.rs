@@ -1,6 +1,6 @@
 //! The limits of a table of sessions.
 
-use super::{change, onceflight_sessions};
+use super::{lock_for_change, onceflight_sessions};
 use crate::ffi::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use crate::ffi::options::ONCEFLIGHT_DEFAULT;
 use crate::ffi::request::{Versioned, read};
@@ -25,12 +25,12 @@ pub struct onceflight_session_limits {
     /// The maximum size of one session's responses. A response that does not fit is treated as too
     /// large. Default: 16 MiB.
     pub max_session_bytes: u64,
-    /// The maximum size of all responses, at least `max_session_bytes`. Above it, the least
-    /// recently used sessions are evicted. Default: 256 MiB.
+    /// The maximum size of all responses, at least `max_session_bytes`. When the responses exceed
+    /// this size, the least recently used sessions are evicted. Default: 256 MiB.
     pub max_bytes: u64,
-    /// If 1, a full table evicts no session, since its client may still retry. New clients receive
-    /// ONCEFLIGHT_E_OVERLOADED, and a response that would exceed `max_bytes` is treated as too
-    /// large.
+    /// If 1, a full table evicts no session, because the session's client may still retry a
+    /// request. New clients receive ONCEFLIGHT_E_OVERLOADED, and a response that would exceed
+    /// `max_bytes` is treated as too large.
     pub refuse_when_full: u64,
 }
 
@@ -50,14 +50,15 @@ pub(super) const DEFAULTS: onceflight_session_limits = onceflight_session_limits
     refuse_when_full: 0,
 };
 
-/// Changes the limits that are not ONCEFLIGHT_DEFAULT. `refuse_when_full` can only be turned on.
+/// Changes each limit whose field in `limits` is not ONCEFLIGHT_DEFAULT. `refuse_when_full` can
+/// only be turned on.
 ///
-/// Apply this from a log entry, so that all replicas change at the same point. Sessions above the
-/// new limits are evicted, the least recently used first. Older releases cannot read a snapshot of
-/// such a table.
+/// Call this function while applying a log entry, so that all replicas change at the same point. If
+/// the table exceeds the new limits, the least recently used sessions are evicted. After the limits
+/// have changed, older releases cannot read the table's snapshots.
 ///
 /// @retval ONCEFLIGHT_E_INVALID A limit is out of range, or the table has `refuse_when_full` and
-/// already exceeds it. Nothing was changed.
+/// already exceeds a new limit. Nothing was changed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_set_limits(
     sessions: *mut onceflight_sessions,
@@ -65,8 +66,9 @@ pub unsafe extern "C" fn onceflight_sessions_set_limits(
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
-        let (mut table, limits) = unsafe { (change(sessions)?, read(limits, DEFAULTS, "limits")?) };
-        let limits = set(table.limits(), &limits)?;
+        let (mut table, limits) =
+            unsafe { (lock_for_change(sessions)?, read(limits, DEFAULTS, "limits")?) };
+        let limits = override_limits(table.limits(), &limits)?;
         table.set_limits(limits)?;
         Ok(ONCEFLIGHT_OK)
     })
@@ -74,41 +76,42 @@ pub unsafe extern "C" fn onceflight_sessions_set_limits(
 
 /// Switches to incarnations that stay unique even after a restore from a backup.
 ///
-/// Until then, a table whose log may have been started by an older release uses a counter. Apply
-/// this from a log entry once all replicas are upgraded, because older releases cannot read a
-/// snapshot of such a table.
+/// Until this call, a table whose log may have been started by an older release uses a plain
+/// counter as the incarnation. Call this function while applying a log entry, and only after all
+/// replicas have been upgraded, because older releases cannot read the table's snapshots
+/// afterwards.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_upgrade(sessions: *mut onceflight_sessions) -> i32 {
     entry(|| {
         // SAFETY: the caller's pointer is valid during this call.
-        unsafe { change(sessions)? }.upgrade()?;
+        unsafe { lock_for_change(sessions)? }.upgrade()?;
         Ok(ONCEFLIGHT_OK)
     })
 }
 
 /// Overrides the builder's limits with those that are not `ONCEFLIGHT_DEFAULT`.
-pub(super) fn set(
+pub(super) fn override_limits(
     mut builder: Builder,
     limits: &onceflight_session_limits,
 ) -> Result<Builder, CallFailure> {
     let set = |value: u64| (value != ONCEFLIGHT_DEFAULT).then_some(value);
     if let Some(max) = set(limits.max_sessions) {
-        builder = builder.max_sessions(narrow(max, "max_sessions")?);
+        builder = builder.max_sessions(to_u32(max, "max_sessions")?);
     }
     if let Some(window) = set(limits.window) {
-        builder = builder.window(narrow(window, "window")?);
+        builder = builder.window(to_u32(window, "window")?);
     }
     if let Some(timeout) = set(limits.timeout_ms) {
         builder = builder.timeout_ms(timeout);
     }
     if let Some(max) = set(limits.max_response_len) {
-        builder = builder.max_response_len(count(max));
+        builder = builder.max_response_len(saturating_usize(max));
     }
     if let Some(max) = set(limits.max_session_bytes) {
-        builder = builder.max_session_bytes(count(max));
+        builder = builder.max_session_bytes(saturating_usize(max));
     }
     if let Some(max) = set(limits.max_bytes) {
-        builder = builder.max_bytes(count(max));
+        builder = builder.max_bytes(saturating_usize(max));
     }
     match limits.refuse_when_full {
         0 => Ok(builder),
@@ -119,12 +122,12 @@ pub(super) fn set(
     }
 }
 
-fn narrow(value: u64, argument: &'static str) -> Result<u32, CallFailure> {
+fn to_u32(value: u64, argument: &'static str) -> Result<u32, CallFailure> {
     u32::try_from(value).map_err(|_| {
         CallFailure::invalid(format!("{argument} can't be {value}; that is too large"))
     })
 }
 
-fn count(value: u64) -> usize {
+fn saturating_usize(value: u64) -> usize {
     usize::try_from(value).unwrap_or(usize::MAX)
 }

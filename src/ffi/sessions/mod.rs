@@ -1,8 +1,8 @@
 //! The sessions of a replicated state machine, which applies its log to this table.
 //!
 //! A mutex lets any number of threads use the table. The caller has to apply the entries in the
-//! order of the log. A snapshot locks the table only while it is frozen, and is written with the
-//! table unlocked.
+//! order of the log. Taking a snapshot locks the table only to create a copy-on-write view, which
+//! is then serialized without the lock.
 
 mod clients;
 mod limits;
@@ -14,7 +14,7 @@ pub use limits::*;
 pub use requests::*;
 pub use rows::*;
 
-use self::limits::{DEFAULTS, set};
+use self::limits::{DEFAULTS, override_limits};
 use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE, ONCEFLIGHT_OK, entry, prepare_process};
 use super::key::bytes;
 use super::out::Out;
@@ -59,9 +59,9 @@ pub unsafe extern "C" fn onceflight_sessions_with_limits(
 ) -> i32 {
     // SAFETY: the header's rules for pointers cover the requirements of each helper.
     unsafe {
-        make(sessions, || {
+        create_table(sessions, || {
             let limits = read(limits, DEFAULTS, "limits")?;
-            Ok(set(SessionTable::builder(), &limits)?.build()?)
+            Ok(override_limits(SessionTable::builder(), &limits)?.build()?)
         })
     }
 }
@@ -71,18 +71,19 @@ pub unsafe extern "C" fn onceflight_sessions_with_limits(
 pub unsafe extern "C" fn onceflight_sessions_free(sessions: *mut onceflight_sessions) {
     entry(|| {
         // SAFETY: the table is NULL or live.
-        let forked = unsafe { sessions.as_ref() }.is_none_or(onceflight_sessions::forked);
-        // At the fork, another thread may have been changing the table.
+        let forked = unsafe { sessions.as_ref() }.is_none_or(onceflight_sessions::is_forked);
+        // An inherited table is leaked, because another thread may have been changing it at the
+        // time of the fork.
         if !forked {
-            // SAFETY: the box came from `make`, and the caller transfers it.
+            // SAFETY: the box came from `create_table`, and the caller transfers it.
             drop(unsafe { Box::from_raw(sessions) });
         }
         Ok(ONCEFLIGHT_OK)
     });
 }
 
-/// Starts onceflight_sessions_clock at the last timestamp in the log. Call this once the node is
-/// the leader and has applied all committed entries.
+/// Starts onceflight_sessions_clock at the last timestamp in the log. Call this function after the
+/// node is the leader and has applied all committed entries.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_start_clock(
     sessions: *const onceflight_sessions,
@@ -97,8 +98,8 @@ pub unsafe extern "C" fn onceflight_sessions_start_clock(
 
 /// Returns the timestamp for the next entry that this leader proposes.
 ///
-/// It is the last timestamp in the log plus the time since onceflight_sessions_start_clock, so a
-/// wrong wall clock cannot expire sessions.
+/// The result is the last timestamp in the log plus the time since onceflight_sessions_start_clock,
+/// so a wrong wall clock cannot expire sessions.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_clock(
     sessions: *const onceflight_sessions,
@@ -153,9 +154,9 @@ pub unsafe extern "C" fn onceflight_sessions_stats(
 
 /// Returns a snapshot as the body of `*bytes`. Free the response.
 ///
-/// Store it together with the snapshot of your state. Replicas that have applied the same log
-/// produce the same bytes. Other threads are blocked only briefly, and their later changes are not
-/// included.
+/// Store the bytes together with the snapshot of your state. Replicas that have applied the same
+/// log produce the same bytes. Other threads are blocked only briefly, and their later changes are
+/// not included.
 ///
 /// @retval ONCEFLIGHT_E_INVALID A request is being executed.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The snapshot has 4 GiB or more.
@@ -168,7 +169,7 @@ pub unsafe extern "C" fn onceflight_sessions_snapshot(
         // SAFETY: the caller's pointers are valid during this call.
         let (out, frozen) = unsafe {
             let out = Out::reset(bytes, std::ptr::null_mut(), "bytes")?;
-            (out, change(sessions)?.freeze()?)
+            (out, lock_for_change(sessions)?.freeze()?)
         };
         let snapshot = frozen.to_bytes();
         if u32::try_from(snapshot.len()).is_err() {
@@ -192,12 +193,12 @@ pub unsafe extern "C" fn onceflight_sessions_restore(
     sessions: *mut *mut onceflight_sessions,
 ) -> i32 {
     // SAFETY: the caller's pointers are valid during this call.
-    unsafe { make(sessions, || Ok(SessionTable::restore(bytes(data, len, "data")?)?)) }
+    unsafe { create_table(sessions, || Ok(SessionTable::restore(bytes(data, len, "data")?)?)) }
 }
 
 /// # Safety
 /// `sessions` is NULL or writable.
-unsafe fn make(
+unsafe fn create_table(
     sessions: *mut *mut onceflight_sessions,
     table: impl FnOnce() -> Result<SessionTable, CallFailure>,
 ) -> i32 {
@@ -215,7 +216,7 @@ unsafe fn make(
 }
 
 impl onceflight_sessions {
-    fn forked(&self) -> bool {
+    fn is_forked(&self) -> bool {
         fork::generation() != self.generation
     }
 }
@@ -227,17 +228,18 @@ unsafe fn lock<'a>(
 ) -> Result<MutexGuard<'a, SessionTable>, CallFailure> {
     // SAFETY: the caller upholds this function's safety contract.
     let sessions = unsafe { sessions.as_ref() }.ok_or_else(|| CallFailure::null("sessions"))?;
-    if sessions.forked() {
+    if sessions.is_forked() {
         return Err(CallFailure::from(ErrorKind::Forked));
     }
     Ok(sessions.table.lock())
 }
 
-/// Locks the table for a change or a copy of it.
+/// Locks the table for a change, a save or a snapshot. A request that was marked as failed is
+/// abandoned first, because the table rejects those operations while a request is in progress.
 ///
 /// # Safety
 /// As for [`lock`].
-unsafe fn change<'a>(
+unsafe fn lock_for_change<'a>(
     sessions: *const onceflight_sessions,
 ) -> Result<MutexGuard<'a, SessionTable>, CallFailure> {
     // SAFETY: the caller upholds this function's safety contract.
@@ -246,11 +248,12 @@ unsafe fn change<'a>(
     Ok(table)
 }
 
-/// Borrows a client's name. A name above the limit is not read, because its length may be garbage.
+/// Borrows a client's name. A name above the limit cannot have a session, so the result is
+/// `Expired`. Such a name is not read, because its length may be garbage.
 ///
 /// # Safety
 /// As for [`bytes`].
-unsafe fn known<'a>(client: *const u8, len: usize) -> Result<&'a [u8], CallFailure> {
+unsafe fn client_name<'a>(client: *const u8, len: usize) -> Result<&'a [u8], CallFailure> {
     if len > MAX_NAME {
         return Err(CallFailure::from(ErrorKind::Expired));
     }

@@ -1,6 +1,6 @@
 //! Executing, recording and replaying the requests in the log.
 
-use super::{change, known, lock, onceflight_sessions};
+use super::{client_name, lock, lock_for_change, onceflight_sessions};
 use crate::error::Error;
 use crate::ffi::code::{ONCEFLIGHT_LEAD, ONCEFLIGHT_OK, ONCEFLIGHT_REPLAYED, entry};
 use crate::ffi::key::bytes;
@@ -11,21 +11,23 @@ use crate::session::{SessionBegin, SessionRequest, SessionTable};
 /// The incarnation of a client that sends one request at a time, with increasing sequence numbers
 /// that may start anywhere.
 ///
-/// A number above all previous ones is executed. Any other is a retry, and receives its own
-/// response or, if that is gone, the latest one. With a digest, it receives its own response or
-/// ONCEFLIGHT_E_CONFLICT; pass one if the numbers come from a clock, which may go backwards. A
-/// session is created on first use. A client that restarts from 1 must register first.
+/// A request whose number is above all previous numbers is executed. Any other request is a retry.
+/// A retry receives the response to its own number or, if that response was discarded, the latest
+/// response. A retry with a digest receives either its own response or ONCEFLIGHT_E_CONFLICT, so
+/// pass a digest if the numbers come from a clock, which may go backwards. A session is created on
+/// first use. A client that restarts from 1 must register first.
 pub const ONCEFLIGHT_SEQUENTIAL: u64 = u64::MAX;
 
 /// Decides whether to execute a request from the log. After an error, do not execute it.
 ///
-/// - `incarnation` comes from onceflight_sessions_register, or is ONCEFLIGHT_SEQUENTIAL. With 0,
-///   the client's request number 1 registers it, and without an `ack` its window follows `seq`.
+/// - `incarnation` comes from onceflight_sessions_register, or is ONCEFLIGHT_SEQUENTIAL. A client
+///   that does not register passes 0. Its request number 1 then creates the session, and if the
+///   client sends no `ack`, the window advances with `seq`.
 /// - `seq` is the client's sequence number, starting at 1. Requests may arrive in any order.
-/// - `ack` is the lowest number for which the client has no reply, at most `seq`, or 0. Responses
-///   below it are discarded.
-/// - `digest` identifies the payload by 16 bytes, for example from onceflight_fingerprint. It may
-///   be NULL.
+/// - `ack` is the lowest sequence number for which the client has no reply, and is at most `seq`.
+///   The responses to lower numbers are discarded. 0 acknowledges nothing.
+/// - `digest` points to 16 bytes that identify the payload, for example from
+///   onceflight_fingerprint. It may be NULL.
 ///
 /// @retval ONCEFLIGHT_LEAD Execute the request, then call onceflight_sessions_record. Until then,
 /// the table rejects snapshots and all other changes.
@@ -36,8 +38,8 @@ pub const ONCEFLIGHT_SEQUENTIAL: u64 = u64::MAX;
 /// @retval ONCEFLIGHT_E_WINDOW_FULL The client must acknowledge earlier requests first.
 /// @retval ONCEFLIGHT_E_CONFLICT The number was executed with another digest.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The request was executed, but its response was not stored.
-/// @retval ONCEFLIGHT_E_MALFORMED `seq` is 0 or UINT64_MAX, `ack` is above it, or `client` is too
-/// long.
+/// @retval ONCEFLIGHT_E_MALFORMED `seq` is 0 or UINT64_MAX, `ack` is above `seq`, or `client` is
+/// too long.
 /// @retval ONCEFLIGHT_E_INVALID Another request is being executed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_begin(
@@ -56,7 +58,7 @@ pub unsafe extern "C" fn onceflight_sessions_begin(
         let (out, mut table, client, digest) = unsafe {
             let out = Out::reset(response, std::ptr::null_mut(), "response")?;
             let digest = digest.cast::<[u8; 16]>().as_ref();
-            (out, change(sessions)?, bytes(client, client_len, "client")?, digest)
+            (out, lock_for_change(sessions)?, bytes(client, client_len, "client")?, digest)
         };
         let mut request = SessionRequest::new(client, incarnation, seq).ack(ack);
         if let Some(digest) = digest {
@@ -114,8 +116,8 @@ pub unsafe extern "C" fn onceflight_sessions_abandon(
 
 /// Marks the request that is being executed as failed.
 ///
-/// The caller may still record or abandon it. Otherwise the next change, save or snapshot abandons
-/// it, so that other clients are not rejected.
+/// The caller may still record or abandon the request. Otherwise the next change, save or snapshot
+/// abandons the request, so that it does not block the requests of other clients.
 ///
 /// @retval ONCEFLIGHT_E_INVALID This request is not being executed. Nothing was changed.
 #[unsafe(no_mangle)]
@@ -151,10 +153,10 @@ unsafe fn end(
 /// reply to a retry without a log entry.
 ///
 /// The errors are those of onceflight_sessions_begin. While this replica has unapplied entries,
-/// ONCEFLIGHT_E_EXPIRED is not conclusive, so propose the request in that case too.
+/// ONCEFLIGHT_E_EXPIRED is not conclusive, so propose the request after that error too.
 ///
 /// @retval ONCEFLIGHT_REPLAYED `*response` is the response. Free it.
-/// @retval ONCEFLIGHT_OK The request is unknown here. Propose it.
+/// @retval ONCEFLIGHT_OK This replica has not executed the request. Propose it to the log.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_peek(
     sessions: *const onceflight_sessions,
@@ -168,7 +170,7 @@ pub unsafe extern "C" fn onceflight_sessions_peek(
         // SAFETY: the caller's pointers are valid during this call.
         let (out, table, client) = unsafe {
             let out = Out::reset(response, std::ptr::null_mut(), "response")?;
-            (out, lock(sessions)?, known(client, client_len)?)
+            (out, lock(sessions)?, client_name(client, client_len)?)
         };
         Ok(match table.peek(client, incarnation, seq)? {
             Some(found) => out.put_response(found, ONCEFLIGHT_REPLAYED),
@@ -193,7 +195,7 @@ pub unsafe extern "C" fn onceflight_sessions_peek_request(
         let (out, table, client, digest) = unsafe {
             let out = Out::reset(response, std::ptr::null_mut(), "response")?;
             let digest = digest.cast::<[u8; 16]>().as_ref();
-            (out, lock(sessions)?, known(client, client_len)?, digest)
+            (out, lock(sessions)?, client_name(client, client_len)?, digest)
         };
         let mut request = SessionRequest::new(client, incarnation, seq);
         if let Some(digest) = digest {

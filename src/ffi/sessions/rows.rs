@@ -1,7 +1,7 @@
 //! Saves sessions as rows in the caller's database. The changes are returned as a list, because the
 //! C ABI has no callbacks.
 
-use super::{change, make, onceflight_sessions};
+use super::{create_table, lock_for_change, onceflight_sessions};
 use crate::ffi::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use crate::ffi::key::{bytes, onceflight_slice, slices};
 use crate::ffi::out::Out;
@@ -15,7 +15,8 @@ pub struct onceflight_rows(SavedRows);
 /// Returns the changes since the last save, as rows for your own database. Free `*rows`.
 ///
 /// The first save returns all rows, except those that onceflight_sessions_load read. Write the rows
-/// in the transaction that changes your state, and reload the table if it does not commit.
+/// in the transaction that changes your state, and reload the table if that transaction does not
+/// commit.
 ///
 /// @retval ONCEFLIGHT_E_INVALID A request is being executed.
 #[unsafe(no_mangle)]
@@ -25,8 +26,9 @@ pub unsafe extern "C" fn onceflight_sessions_save(
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's pointers are valid during this call.
-        let (out, mut table) =
-            unsafe { (Out::reset(rows, std::ptr::null_mut(), "rows")?, change(sessions)?) };
+        let (out, mut table) = unsafe {
+            (Out::reset(rows, std::ptr::null_mut(), "rows")?, lock_for_change(sessions)?)
+        };
         let mut found = SavedRows::default();
         table.save(&mut found)?;
         out.put(Box::into_raw(Box::new(onceflight_rows(found))));
@@ -43,8 +45,8 @@ pub unsafe extern "C" fn onceflight_rows_count(rows: *const onceflight_rows) -> 
 
 /// Returns 1 if the database's existing rows must be deleted first, and otherwise 0.
 ///
-/// This is the case for the first save of a table that was not loaded. If you leave the old rows,
-/// onceflight_sessions_load skips them and the next save deletes them.
+/// This is the case for the first save of a table that was not loaded. If you do not delete the old
+/// rows, onceflight_sessions_load skips them and the next save deletes them.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_rows_replace_all(rows: *const onceflight_rows) -> i32 {
     // SAFETY: `rows` is NULL or valid during this call.
@@ -53,8 +55,8 @@ pub unsafe extern "C" fn onceflight_rows_replace_all(rows: *const onceflight_row
 
 /// Returns the row at `index`. Both slices are valid until the rows are freed.
 ///
-/// If `client->data` is NULL, this is the table's own row, of which there is one. If `row->data` is
-/// NULL, delete the client's row. Otherwise, replace it.
+/// If `client->data` is NULL, the row is the single row that describes the table itself. If
+/// `row->data` is NULL, delete the client's row. Otherwise, insert or replace the row.
 ///
 /// @retval ONCEFLIGHT_E_INVALID The index is out of range.
 #[unsafe(no_mangle)]
@@ -77,13 +79,13 @@ pub unsafe extern "C" fn onceflight_rows_at(
                 rows.len()
             ))
         })?;
-        let (whose, argument) = match found {
+        let (client_slice, row_slice) = match found {
             SavedRow::Table(row) => (NONE, slice(row)),
             SavedRow::Session(client, row) => (slice(client.get()), slice(row)),
             SavedRow::Deleted(client) => (slice(client.get()), NONE),
         };
-        client.put(whose);
-        row.put(argument);
+        client.put(client_slice);
+        row.put(row_slice);
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -119,7 +121,7 @@ pub unsafe extern "C" fn onceflight_sessions_load(
 ) -> i32 {
     // SAFETY: the caller's pointers are valid during this call.
     unsafe {
-        make(sessions, || {
+        create_table(sessions, || {
             let table = bytes(table, table_len, "table");
             let rows = slices(rows, count, "rows");
             Ok(SessionTable::load(table?, rows?)?)
