@@ -10,7 +10,7 @@ from unittest import mock
 
 from test_stale import LONG, InMemory, Query, wait_for_refreshes
 
-from onceflight import Table, dedupe
+from onceflight import Cancelled, Table, dedupe
 from onceflight._common import loops
 from onceflight._table import background
 
@@ -318,6 +318,30 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         until_waiting(table, 2)
         query.outcomes.put("second")
         self.assertEqual([*(each.result() for each in queued), load(), query.calls], ["second"] * 4 + [3])
+
+    def test_queued_renewal_does_not_share_a_renewal_that_started_earlier(self):
+        """The table delivers a response again to a caller whose local group still follows the completed lead."""
+        for is_cancelled in (False, True):
+            table, query = self.table(), Query("old")
+            load = dedupe(table, key=lambda: "k", scope=self.key())(query)
+            load()
+            first = Thread(load.renew)
+            until(lambda: query.calls == 2, "the first renewal")
+            begin, guard_calls, responses = table.begin, itertools.count(), []
+
+            def repeat_first_response(key, **options):
+                call = next(guard_calls) if "_request" in options and key.startswith(b"renew of ") else None
+                if call == 0:
+                    responses.append(begin(key, **options))
+                    if is_cancelled:  # An earlier cancellation doesn't show when the next renewal started.
+                        raise Cancelled("an earlier guard was cancelled")
+                return responses[0] if call in (0, 1) else begin(key, **options)
+
+            with self.subTest(is_cancelled), mock.patch.object(table, "begin", repeat_first_response):
+                second = Thread(load.renew)
+                until_waiting(table, 1)
+                query.outcomes.put("first"), query.outcomes.put("second")
+                self.assertEqual([first.result(), second.result(), load()], ["first", "second", "second"])
 
     def test_oversized_renew_leaves_the_old_result(self):
         table = self.table(max_response_len=1000)

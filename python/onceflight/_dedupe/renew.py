@@ -13,6 +13,7 @@ then be based on outdated data. A *guard* detects that:
 from __future__ import annotations
 
 import hashlib
+import os
 from contextlib import suppress
 from ctypes import byref
 from typing import TYPE_CHECKING, Any, Callable
@@ -91,7 +92,10 @@ class Renewal:
             table._objects.begin_renewal(self._name, self)
             return True
         request = FRESH.put(table._make_request(self._name, self._options["timeout"], 0, None, None, GUARD))
-        label, has_waited = b"renew of " + self._name, False  # The label keeps it apart from the key's own lead.
+        label = b"renew of " + self._name  # The label keeps the guard apart from the key's own lead.
+        # The first response may come from a renewal that started before this call, and the table can deliver that
+        # response more than once. Only a different response proves that a later renewal has run.
+        first_response: bytes | None = None
         while True:
             with suppress(Cancelled):
                 if self._is_async:
@@ -101,19 +105,24 @@ class Renewal:
                 if isinstance(begun, Lead):
                     self._guard = begun
                     return True
-                if has_waited and isinstance(begun, Response) and begun.data == self._receipt():
+                if not isinstance(begun, Response):
+                    continue
+                if first_response is None:
+                    first_response = begun.data
+                elif begun.data != first_response and begun.data.startswith(self._request_digest()):
                     return False
-            has_waited = True
 
-    def _receipt(self) -> bytes:
-        """The response that tells queued renewals which request has a new result."""
+    def _request_digest(self) -> bytes:
+        """Identifies the key and the fingerprint, because renewals with different fingerprints share one guard."""
         return hashlib.sha256(to_name([self._name, self._options.get("fingerprint")])).digest()[:16]
 
     def _release_guard(self) -> None:
         self._table._objects.end_renewal(self._name, self)
         if self._guard is not None:
+            # The receipt tells queued renewals which request has a new result. Its random part identifies this renewal.
+            receipt = self._request_digest() + os.urandom(16) if self._is_published else b""
             with suppress(OnceflightError):  # The guard's lease expires if this fails.
-                self._guard.complete_for(0, self._receipt() if self._is_published else b"")
+                self._guard.complete_for(0, receipt)
 
     def _request(self) -> Request:
         timeout, ttl, lease, fingerprint = map(self._options.get, ("timeout", "ttl", "lease", "fingerprint"))
