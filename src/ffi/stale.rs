@@ -60,9 +60,11 @@ pub unsafe extern "C" fn onceflight_stale(
 /// Replaces the key's cached response. The new response has the request's TTL, `stale_for_ms`,
 /// `renew_before_ms` and fingerprint.
 ///
-/// The key is never vacant during the replacement, so no other caller starts the work. If the key
-/// is in flight, an in-memory table behaves as in onceflight_insert. With a store, this call waits
-/// for the current leader, for up to `timeout_ms`.
+/// If the call succeeds, the key is never vacant during the replacement, so no other caller starts
+/// the work. With a store, a call that fails after it has claimed the key can lose the old response.
+///
+/// If the key is in flight, an in-memory table behaves as in onceflight_insert. With a store, this
+/// call waits for the current leader, for up to `timeout_ms`.
 ///
 /// `guard` is 0, or a lead that you obtained with ONCEFLIGHT_GUARD before you computed the
 /// response. If the key has been forgotten since then, the response may be outdated, and this call

@@ -1,8 +1,11 @@
-//! Replaces a stored response without a moment in which the key is vacant.
+//! Replaces a stored response. If the replacement succeeds, the key is never vacant in between.
 //!
 //! The new response is computed outside the key's lead, so that other callers keep getting the old
 //! one. It is then stored by a claim that turns the completed record into a lead in one step, and
 //! by that lead's completion. Callers that arrive between the two wait for the completion.
+//!
+//! That claim discards the old response. If a later step fails, the key can therefore be left
+//! without any response.
 //!
 //! A `forget` during the computation must win, because the new response may be based on outdated
 //! data. The caller therefore leads the key's *guard*, an auxiliary record, while it computes.
