@@ -14,26 +14,22 @@
 //! `forget` in another process is noticed only by the group's next claim, because followers don't
 //! query the store.
 
-use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::forgets::{ForgetLog, TrackedKey};
 use super::leases::GrantedLead;
 use super::listener::Subscription;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::Timestamp;
-use crate::platform::sync::Mutex;
-use crate::store::{RecordId, RecordKey, Response, Token};
+use crate::store::{RecordKey, Response, Token};
 use crate::table::internal::{
     BeginOutcome, BytesKey, Completion, Granted, MemoryTable, Settle, SharedValue, TableConfig,
     lead_id,
 };
 
 const SHARDS: usize = 64;
-
-/// The number of calls of `forget` that a shard remembers by key.
-const FORGET_LOG_LEN: usize = 128;
 
 pub(crate) struct LocalGroups {
     /// One flight per group. A group's ID is the ID of that flight's current lead.
@@ -45,17 +41,7 @@ pub(crate) struct LocalGroups {
 #[derive(Default)]
 struct Shard {
     last_sequence: AtomicU64,
-    /// This lock is a leaf.
-    forgets: Mutex<ForgetLog>,
-}
-
-#[derive(Default)]
-struct ForgetLog {
-    /// The latest calls, oldest first.
-    recent: VecDeque<(RecordId, Sequence)>,
-    /// The last call that was dropped from `recent`. It counts for every key, which can only cause
-    /// an unnecessary store request.
-    dropped: Sequence,
+    forgets: Arc<ForgetLog>,
 }
 
 /// The position of a store request among this table's requests for the same key.
@@ -63,7 +49,8 @@ struct ForgetLog {
 pub(crate) struct Sequence(u64);
 
 impl Sequence {
-    /// Marks an outcome that doesn't come from a record, so that no `forget` can invalidate it.
+    /// Marks an outcome that doesn't come from a record, and is therefore valid regardless of when a
+    /// caller began. A `forget` on this table still invalidates the outcome's [`SeenLead`].
     pub const FOR_ALL: Self = Self(u64::MAX);
 }
 
@@ -100,6 +87,8 @@ pub(crate) struct ClaimPermit {
     /// The group's ID, or 0 once the permit is consumed.
     pub group: u64,
     pub token: Token,
+    /// The group's key, which must be tracked for as long as the group can share an outcome.
+    pub tracked_key: Arc<TrackedKey>,
     /// The epoch of the lead whose outcome the group waits for.
     pub awaited: Option<u64>,
     /// The last request for which the store reported the awaited lead as in progress.
@@ -144,19 +133,12 @@ impl LocalGroups {
 
     /// Records that the store has forgotten a key.
     pub fn record_forget(&self, key: &RecordKey) {
-        let mut log = self.shard(key).forgets.lock();
-        if log.recent.len() == FORGET_LOG_LEN
-            && let Some((_, oldest)) = log.recent.pop_front()
-        {
-            log.dropped = oldest;
-        }
-        log.recent.push_back((key.id(), self.next_sequence(key)));
+        self.shard(key).forgets.record(key.id(), self.next_sequence(key));
     }
 
-    /// Returns a number that is no lower than that of the key's last `forget` on this table.
-    pub fn forgotten_at(&self, key: &RecordKey) -> Sequence {
-        let (id, log) = (key.id(), self.shard(key).forgets.lock());
-        log.recent.iter().rfind(|(record, _)| *record == id).map_or(log.dropped, |(_, at)| *at)
+    /// Makes the table record each `forget` of a key for as long as the returned handle exists.
+    pub fn track(&self, key: &RecordKey) -> Arc<TrackedKey> {
+        Arc::new(self.shard(key).forgets.track(key.id(), self.last_sequence(key)))
     }
 
     fn shard(&self, key: &RecordKey) -> &Shard {
@@ -209,27 +191,21 @@ pub(crate) fn require_body(response: &Response) -> Result<Response, Error> {
     if response.is_kept() { Ok(response.clone()) } else { Err(Error::not_kept(response.status())) }
 }
 
-impl SequencedOutcome {
-    /// Returns an outcome that is valid for all followers.
-    pub fn for_all(outcome: GroupOutcome) -> Self {
-        Self { outcome, sequence: Sequence::FOR_ALL, lead: None }
-    }
-}
-
 impl ClaimPermit {
     /// Wraps the lead of a group's flight. `has_rejoined` says that the caller comes from an
-    /// earlier group, as its followers may. `forgotten_at` is the last `forget` before it began.
+    /// earlier group, as its followers may. `tracked_key` is the caller's own handle.
     pub fn new(
         groups: &Arc<LocalGroups>,
         granted: Granted,
         has_rejoined: bool,
-        forgotten_at: Sequence,
+        tracked_key: &Arc<TrackedKey>,
     ) -> Result<Self, Error> {
         // The permit exists before anything can fail, so that an error passes the group on.
         let mut permit = Self {
             groups: Arc::clone(groups),
             group: granted.id.get(),
             token: Token::NOBODY,
+            tracked_key: Arc::clone(tracked_key),
             awaited: None,
             last_in_progress: Sequence::FOR_ALL,
             has_successor: false,
@@ -242,7 +218,7 @@ impl ClaimPermit {
         if granted.attempt > 1
             && let Ok(details) = groups.flights.details(granted.id)
             && let Some([epoch, sequence]) = details.note
-            && Sequence(sequence) > forgotten_at
+            && Sequence(sequence) > tracked_key.forgotten_at
         {
             (permit.awaited, permit.last_in_progress) = (Some(epoch), Sequence(sequence));
         }

@@ -8,6 +8,7 @@
 // | `table.rs` | owns the parts below, and closes them in order |
 // | `claim/` | takes one caller from its request to its outcome |
 // | `group.rs` | coalesces the local callers of a key, so that only one of them queries the store |
+// | `forgets.rs` | the last `forget` of each key that has a local caller or lead |
 // | `leases/` | the leads of this process: state machine, registry, driver, heartbeat, housekeeper |
 // | `listener.rs` | notifications about records that other processes settle |
 // | `hook.rs` | the extension point for protocols that need more than one record per request |
@@ -21,6 +22,7 @@ mod batch;
 mod blocking;
 mod builder;
 mod claim;
+mod forgets;
 mod group;
 mod hook;
 mod lead;

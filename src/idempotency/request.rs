@@ -417,6 +417,8 @@ impl ClaimRequest {
             fingerprint: self.fingerprint.clone(),
             held: Held { token: permit.token, epoch: grant.epoch },
             claimed_at,
+            tracked_key: Arc::clone(&permit.tracked_key),
+            tracked_target: None,
             attempt: grant.attempt,
             ttl: self.ttl,
             retention: retention(self.ttl),

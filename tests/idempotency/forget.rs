@@ -5,8 +5,8 @@ use std::task::{Context, Waker};
 use std::thread;
 use std::time::Duration;
 
-use onceflight::idempotency::Begin;
-use onceflight::{Error, ErrorKind};
+use onceflight::idempotency::{Begin, Lead};
+use onceflight::{Error, ErrorKind, OnCancel};
 
 use crate::support::*;
 
@@ -14,7 +14,7 @@ use crate::support::*;
 /// the key. The reply to `operation` is in transit meanwhile.
 fn outcomes_before_and_after_forget(operation: Operation) -> [Result<u32, i32>; 2] {
     let [one, two] = processes(default_options);
-    let completes = |lead: onceflight::idempotency::Lead<'_>| lead.complete(response(1)).unwrap();
+    let completes = |lead: Lead<'_>| lead.complete(response(1)).unwrap();
     let outcome = |begun: Result<Begin<'_>, Error>| match begun {
         Ok(Begin::Lead(lead)) => Ok(lead.attempt()),
         other => Err(other.status()),
@@ -226,18 +226,76 @@ fn later_caller_does_not_share_a_response_forgotten_before_the_subscription() {
     });
 }
 
-/// A table remembers only a limited number of keys that it has forgotten.
+fn forget_many_other_keys(process: &Process) {
+    for number in 0..16_384_u32 {
+        process.forget(number.to_le_bytes()).unwrap();
+    }
+}
+
 #[test]
 fn forget_stays_in_effect_after_many_others() {
     let [one] = processes(default_options);
     let lead = one.begin("k").lead();
     one.forget("k").unwrap();
-    for number in 0..16_384_u32 {
-        one.forget(number.to_le_bytes()).unwrap();
-    }
+    forget_many_other_keys(&one);
     thread::scope(|scope| {
         let later = follow(scope, &one, "k");
         lead.complete(response(1)).unwrap();
         later.join().unwrap().lead().cancel().unwrap();
     });
+}
+
+#[test]
+fn forgetting_other_keys_does_not_affect_followers() {
+    let [one] = processes(|table| table.ttl(Duration::ZERO));
+    let lead = one.begin("k").lead();
+    forget_many_other_keys(&one);
+    thread::scope(|scope| {
+        let follower = follow(scope, &one, "k");
+        lead.complete(response(1)).unwrap();
+        assert_eq!(1, follower.join().unwrap().shared());
+    });
+}
+
+#[test]
+fn forgetting_other_keys_does_not_affect_an_unrecorded_response() {
+    let [one] = processes(|table| table.store_timeout(SHORT).lease(LONG));
+    let lead = one.begin("k").lead();
+    forget_many_other_keys(&one);
+    one.flaky.every(Operation::Complete, Fault::Fail);
+    drop(lead.complete(response(1)).unwrap_err());
+    assert_eq!(1, one.begin("k").replayed());
+}
+
+/// Forgets a key during its lead, and checks that a caller that begins afterwards leads. Returns
+/// the outcome of a caller that began before the `forget`.
+fn settle_after_forget(process: &Process, settle: fn(Lead<'_>)) -> Result<Begin<'_>, Error> {
+    let lead = process.begin("k").lead();
+    thread::scope(|scope| {
+        let earlier = follow(scope, process, "k");
+        process.forget("k").unwrap();
+        let later = follow(scope, process, "k");
+        settle(lead);
+        later.join().unwrap().lead().cancel().unwrap();
+        earlier.join().unwrap()
+    })
+}
+
+#[test]
+fn later_caller_does_not_share_the_response_of_a_forgotten_release() {
+    let releases: [fn(Lead<'_>); 2] = [
+        |lead| lead.cancel_with(response(1)).unwrap(),
+        |lead| lead.abandon_with(response(1)).unwrap(),
+    ];
+    for release in releases {
+        let [one] = processes(default_options);
+        assert_eq!(1, settle_after_forget(&one, release).shared());
+    }
+}
+
+#[test]
+fn later_caller_does_not_share_a_forgotten_cancellation() {
+    let [one] = processes(|table| table.on_cancel(OnCancel::FailAll));
+    let earlier = settle_after_forget(&one, |lead| lead.cancel().unwrap());
+    assert_eq!(ErrorKind::Cancelled, kind(earlier));
 }

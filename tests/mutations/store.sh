@@ -241,7 +241,10 @@ at memcached mod.rs 's/let ttl = if item\.is_forgotten\(\)/let ttl = if false/'
 
 broken forgotten-here-while-loaded idempotency \
     forget::response_forgotten_in_flight_reaches_only_earlier_callers src/idempotency/group.rs \
-    's/log\.recent\.push_back\(/drop(/'
+    's/self\.shard\(key\)\.forgets\.record\(/if false { $&/; s/key\.id\(\), self\.next_sequence\(key\)\);/$& }/'
+broken forgotten-release-is-shared idempotency \
+    forget::later_caller_does_not_share_the_response_of_a_forgotten_release src/idempotency/leases/driver/settle.rs \
+    's/\(Sequence::FOR_ALL, Some\(lead\.as_seen\(\)\)\)/(Sequence::FOR_ALL, None)/'
 broken forgets-anothers-lead idempotency forget::forget_does_not_release_another_processes_lead src/idempotency/leases/driver/invalidate.rs \
     's/self\.store\.release\(key, lead\.held, release, self\.deadline\(\)\)\?/{ let _ = release; self.evict(key)?; Settled::Done }/'
 broken hung-server-takes-others-along idempotency leases::hung_server_does_not_delay_heartbeats_to_other_servers \

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::{Error, ErrorKind};
+use crate::idempotency::forgets::TrackedKey;
 use crate::idempotency::group::{ClaimPermit, SeenLead, Sequence, SequencedOutcome};
 use crate::idempotency::request::{Begun, ClaimRequest};
 use crate::idempotency::stale::copies;
@@ -59,8 +60,10 @@ pub(crate) struct ClaimAttempt {
     /// The last store request that was sent before this caller began. Only later results are valid
     /// for it.
     began_after: Sequence,
-    /// The last `forget` of its key on this table before it began.
-    forgotten_at: Sequence,
+    /// Provides the last `forget` of the caller's key on this table before the caller began.
+    tracked_key: Arc<TrackedKey>,
+    /// The key of the latest claim, if a hook has redirected that claim to another key.
+    tracked_target: Option<Arc<TrackedKey>>,
     /// The lead that it waited for in an earlier group.
     awaited: Option<SeenLead>,
     /// Whether it comes from an earlier group, whose outcome was too old for it.
@@ -115,7 +118,8 @@ impl ClaimAttempt {
             may_skip_refresh: true,
             log_wait_at: from_now(shared.config.log_wait_after),
             began_after: shared.groups.last_sequence(&request.key),
-            forgotten_at: shared.groups.forgotten_at(&request.key),
+            tracked_key: shared.groups.track(&request.key),
+            tracked_target: None,
             awaited: None,
             has_rejoined: false,
             shared: Arc::clone(shared),

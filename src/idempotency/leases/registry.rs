@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::state::{Effects, Env, Event, LeadState, Phase, StagedResult};
+use crate::idempotency::forgets::TrackedKey;
 use crate::idempotency::group::{SeenLead, Sequence};
 use crate::idempotency::hook::LeadHook;
 use crate::idempotency::pool::Timer;
@@ -32,6 +33,10 @@ pub(crate) struct ActiveLead {
     pub held: Held,
     /// The number of the claim that granted it.
     pub claimed_at: Sequence,
+    /// The key of the lead's group.
+    pub tracked_key: Arc<TrackedKey>,
+    /// The lead's own key, if a hook has redirected the claim away from the group's key.
+    pub tracked_target: Option<Arc<TrackedKey>>,
     pub attempt: u32,
     pub ttl: Duration,
     /// How long the store remembers the lead after it is lost or cancelled.
@@ -54,6 +59,15 @@ pub(crate) struct ActiveLead {
 impl ActiveLead {
     pub fn as_seen(&self) -> SeenLead {
         SeenLead { epoch: self.held.epoch, seen_at: self.claimed_at }
+    }
+
+    /// Returns whether this table has forgotten the lead's key since the claim.
+    pub fn is_forgotten(&self) -> bool {
+        match &self.tracked_target {
+            // `claimed_at` comes from the counter of the group's key, so it doesn't apply here.
+            Some(target) => target.is_forgotten_since(target.forgotten_at),
+            None => self.tracked_key.is_forgotten_since(self.claimed_at),
+        }
     }
 
     pub fn refresh_claim(&self) -> RefreshClaim<'_> {

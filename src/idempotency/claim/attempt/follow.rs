@@ -68,7 +68,8 @@ impl ClaimAttempt {
                 if self.accepts(&found) {
                     return done(found.outcome.to_begun());
                 }
-                self.awaited = found.lead.filter(|lead| lead.seen_at > self.forgotten_at);
+                self.awaited =
+                    found.lead.filter(|lead| lead.seen_at > self.tracked_key.forgotten_at);
                 self.has_rejoined = true;
                 (ClaimState::Joining, ClaimStep::Continue)
             }
@@ -81,13 +82,13 @@ impl ClaimAttempt {
     /// isn't valid for a caller that may recover.
     pub(super) fn accepts(&self, found: &SequencedOutcome) -> bool {
         found.sequence > self.began_after
-            && found.lead.is_none_or(|lead| lead.seen_at > self.forgotten_at)
+            && found.lead.is_none_or(|lead| lead.seen_at > self.tracked_key.forgotten_at)
             && !(self.request.recover && found.outcome.is_unknown())
     }
 
     fn on_permit(&self, granted: Granted) -> Transition {
         let permit =
-            ClaimPermit::new(&self.shared.groups, granted, self.has_rejoined, self.forgotten_at);
+            ClaimPermit::new(&self.shared.groups, granted, self.has_rejoined, &self.tracked_key);
         match permit.and_then(|permit| self.shared.driver.ensure_started().map(|()| permit)) {
             Ok(mut permit) => {
                 if let Some(lead) = self.awaited {

@@ -27,6 +27,8 @@ impl ClaimAttempt {
         if let Err(error) = self.request.before_claim(shared, deadline) {
             return self.on_store_error(permit, started, error);
         }
+        let is_redirected = self.request.key.id() != self.sequence_key.id();
+        self.tracked_target = is_redirected.then(|| shared.groups.track(&self.request.key));
         let may_wait = self.may_wait();
         let slot = permit.is_locked.then(|| LockWaitSlot::acquire(&shared.lock_waiters));
         if matches!(slot, Some(None)) && may_wait && !clock::passed(self.deadline) {
@@ -143,7 +145,8 @@ impl ClaimAttempt {
     ) -> Transition {
         let Self { shared, request, .. } = self;
         let has_hook = hook.is_some();
-        let lead = request.to_lead(&shared.config, &permit, grant, (sequence, sent), hook);
+        let mut lead = request.to_lead(&shared.config, &permit, grant, (sequence, sent), hook);
+        lead.tracked_target.clone_from(&self.tracked_target);
         let Some(granted) = shared.driver.register(reservation, lead) else {
             // The table has closed, and the program may exit soon, so this thread tries the
             // release.

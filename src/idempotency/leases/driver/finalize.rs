@@ -112,9 +112,7 @@ impl LeadDriver {
             (sequence, GroupOutcome::Failed(ErrorKind::Mismatch.into()))
         } else if follows {
             (sequence, GroupOutcome::Shared(result.response))
-        } else if !clock::passed(result.expires_at)
-            && self.groups.forgotten_at(&lead.key) < lead.claimed_at
-        {
+        } else if !clock::passed(result.expires_at) && !lead.is_forgotten() {
             (sequence, GroupOutcome::Replayed(result.response))
         } else {
             (Sequence::FOR_ALL, GroupOutcome::Failed(error))

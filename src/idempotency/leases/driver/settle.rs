@@ -67,7 +67,11 @@ impl LeadDriver {
             increment(&self.counters.cancels);
         }
         if settled.is_some_and(|(_, effects)| effects.followers == Followers::Share) {
-            let share = |outcome| self.groups.resolve(id, SequencedOutcome::for_all(outcome));
+            // The outcome names its lead, so that callers that began after a `forget` reject it.
+            let (sequence, seen) = (Sequence::FOR_ALL, Some(lead.as_seen()));
+            let share = |outcome| {
+                self.groups.resolve(id, SequencedOutcome { outcome, sequence, lead: seen });
+            };
             match how {
                 Settle::Cancel if !promotes => {
                     share(GroupOutcome::Failed(ErrorKind::Cancelled.into()));
