@@ -1,8 +1,8 @@
 //! The crate's [`Error`] type and its [kinds](ErrorKind).
 //!
-//! An error is cheap to clone, so that every follower of a flight can receive it. Its message
-//! states the cause and the remedy, and programs branch on its kind. The C ABI maps each kind to
-//! one code, and takes the description of that code from this module.
+//! An error is cheap to clone, so that every follower of a failed leader can receive it. The
+//! message states the cause and the remedy for a human reader, while programs branch on the kind.
+//! The C ABI maps each kind to one code, and takes the description of that code from this module.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -33,7 +33,7 @@ pub enum ErrorKind {
     Stale,
     /// The leader cancelled, and the table's policy is [`OnCancel::FailAll`](crate::OnCancel).
     Cancelled,
-    /// The key is in use with another fingerprint, which means another payload.
+    /// The key is in use with a different fingerprint, so it was reused for a different payload.
     Mismatch,
     /// The thread would wait for itself, directly or through other threads.
     WouldDeadlock,
@@ -74,7 +74,7 @@ pub enum ErrorKind {
 macro_rules! messages {
     ($($kind:ident: $text:literal,)*) => {
         impl ErrorKind {
-            /// Returns the message of an error that has none of its own.
+            /// Returns the default message for errors of this kind.
             const fn text(self) -> &'static str {
                 match self {
                     $(Self::$kind => $text,)*
@@ -148,19 +148,21 @@ impl fmt::Display for ErrorKind {
 /// println!("{error}");
 /// ```
 ///
-/// If a store's driver or the operating system caused the error, that error is its
-/// [`source`](std::error::Error::source). Two errors are equal if their kinds and messages are.
+/// If a store's driver or the operating system caused the failure, the underlying error is
+/// available as the [`source`](std::error::Error::source). Two errors are equal if they have the
+/// same kind and message.
 #[derive(Clone, Debug)]
 pub struct Error {
     kind: ErrorKind,
     detail: Detail,
-    /// The leader's status for `NotKept`, or `UNAVAILABLE` or `FULL` for `Store`. A plain integer
-    /// fits into the struct's padding, which keeps errors small on fast paths.
+    /// For the kind `NotKept`, this is the status of the leader's response. For the kind `Store`,
+    /// it is `UNAVAILABLE`, `FULL` or zero. A plain integer fits into the struct's padding, which
+    /// keeps errors small on fast paths.
     status: i32,
 }
 
 /// The message and the source of an error. Errors are returned on fast paths, so the rare variant
-/// with a source is behind a pointer and does not enlarge the others.
+/// with a source is behind a pointer and does not enlarge the enum.
 #[derive(Clone, Debug)]
 enum Detail {
     None,
@@ -204,7 +206,8 @@ impl Error {
         self.caused_by(Arc::from(source.into()))
     }
 
-    /// Gives this error the source of `other`, which it restates or reclassifies.
+    /// Copies the source of `other` to this error. Use this method when an error replaces `other`
+    /// with a different message or kind.
     #[cfg(feature = "store")]
     pub(crate) fn with_source_of(self, other: &Self) -> Self {
         let Detail::Caused(other) = &other.detail else { return self };
@@ -219,13 +222,14 @@ impl Error {
         Self { kind, detail: Detail::Caused(Arc::new(caused)), status }
     }
 
-    /// Creates a store error for a server that does not respond. It may be starting.
+    /// Creates a store error for a server that does not respond, for example because it is still
+    /// starting.
     #[cfg(feature = "servers")]
     pub(crate) fn unavailable(detail: impl Into<Cow<'static, str>>) -> Self {
         Self { status: UNAVAILABLE, ..Self::store(detail) }
     }
 
-    /// Returns whether the server was unreachable or had no connection to spare.
+    /// Returns whether the server was unreachable or had reached its connection limit.
     #[cfg(feature = "store")]
     pub(crate) fn is_unavailable(&self) -> bool {
         self.kind == ErrorKind::Store && matches!(self.status, UNAVAILABLE | FULL)
@@ -253,8 +257,8 @@ impl Error {
         self.kind
     }
 
-    /// Returns the leader's status if the kind is [`NotKept`](ErrorKind::NotKept) and the table has
-    /// a store.
+    /// Returns the status of the response that was not stored. This is `None` unless the kind is
+    /// [`NotKept`](ErrorKind::NotKept) and the error comes from a store-backed table.
     pub const fn status(&self) -> Option<i32> {
         if matches!(self.kind, ErrorKind::NotKept) && !matches!(self.detail, Detail::None) {
             Some(self.status)
@@ -263,7 +267,8 @@ impl Error {
         }
     }
 
-    /// Adds advice about rayon to a deadlock error. It applies only to Rust callers.
+    /// Adds advice about rayon to a deadlock error. Only the Rust API calls this method, because
+    /// the advice does not apply to other languages.
     #[cold]
     pub(crate) fn for_rust(self) -> Self {
         if self != ErrorKind::WouldDeadlock.into() {
@@ -341,9 +346,10 @@ impl std::error::Error for Error {
 ///
 /// # With `anyhow`
 ///
-/// `E` need not implement [`std::error::Error`], so the work may return an `anyhow::Error`. For the
-/// same reason, the work's error is not a [`source`](std::error::Error::source). After `?` has
-/// converted a `RunError`, downcast to it to reach that error:
+/// `E` need not implement [`std::error::Error`], so the work may return an `anyhow::Error`. Because
+/// `E` has no such bound, the work's error cannot be exposed as a
+/// [`source`](std::error::Error::source). To reach the work's error after `?` has produced an
+/// `anyhow::Error`, downcast to `RunError`:
 ///
 /// ```
 /// use onceflight::{DedupTable, RunError};
@@ -415,7 +421,8 @@ impl<E: fmt::Debug + fmt::Display> std::error::Error for RunError<E> {
     }
 }
 
-/// Implements the error traits for a type that returns a rejected lead with its `error` field.
+/// Implements the error traits for a wrapper such as `Refused`, which hands a lead back to its
+/// caller. The implementations delegate to the wrapper's `error` field.
 macro_rules! impl_rejection {
     ($refused:ty $(; $($generics:tt)+)?) => {
         impl$(<$($generics)+>)? From<$refused> for $crate::error::Error {

@@ -1,7 +1,7 @@
 //! The default hasher: SipHash-1-3 with random keys, which resists hash flooding.
 //!
-//! It uses the `siphasher` crate, because std's implementation hashes integers as byte slices and
-//! takes twice as long.
+//! The hasher comes from the `siphasher` crate, because std's implementation hashes integers as
+//! byte slices and takes twice as long.
 
 use std::fmt;
 use std::hash::{BuildHasher, Hasher};
@@ -9,7 +9,8 @@ use std::hash::{BuildHasher, Hasher};
 use siphasher::sip::SipHasher13;
 
 /// A table's default hasher. It is randomly seeded, so an attacker who controls the keys cannot
-/// make them collide. For trusted keys, pass a faster hasher to [`hasher`](crate::Builder::hasher).
+/// make the keys collide. For trusted keys, pass a faster hasher to
+/// [`hasher`](crate::Builder::hasher).
 ///
 /// ```
 /// use onceflight::{DedupTable, RandomState};

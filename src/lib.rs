@@ -1,8 +1,9 @@
 //! Request deduplication (singleflight) for threaded programs.
 //!
 //! For each key one caller, the *leader*, does the work. The other callers with that key, the
-//! *followers*, block and receive its result. If the leader is lost, exactly one follower takes
-//! over, and the lost leader can no longer change the outcome.
+//! *followers*, block and receive its result. If the leader is *lost*, for example because it
+//! panics or its lease expires, exactly one follower takes over, and the lost leader can no longer
+//! change the outcome.
 //!
 //! ```
 //! use onceflight::DedupTable;
@@ -27,7 +28,7 @@
 //! |-|-|-|
 //! | threads or tasks in one process | [`DedupTable`] | |
 //! | several processes, or results that must survive a crash | `IdempotencyTable` | `sqlite`, `postgres`, `mysql`, `redis`, `memcached` |
-//! | an HTTP server whose clients repeat requests | `http::Idempotency`; for axum, hyper and tonic `layers` | `http`; `tower` |
+//! | an HTTP server whose clients repeat requests | `http::Idempotency`, or `layers` for axum, hyper and tonic | `http`; `tower` |
 //! | an HTTP client | `client` | `ureq` |
 //! | a replicated state machine | [`SessionTable`] | |
 //!

@@ -12,13 +12,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use crate::platform::sanitizer;
 use crate::table::internal::StoredResponse;
 
-/// Stored as a response's bytes, so that releases without [`NotKept`](crate::ErrorKind::NotKept)
-/// find a completed key and don't execute the work again. The NUL keeps it from being JSON or
-/// another text.
-const UNKEPT: &[u8] = b"\0onceflight: the work was executed; its response was not kept";
+/// The bytes that are stored in place of a response that could not be kept. Library versions that
+/// predate [`NotKept`](crate::ErrorKind::NotKept) read them as an ordinary response, and therefore
+/// do not execute the work again. The leading NUL prevents the bytes from being mistaken for JSON
+/// or other text.
+const NOT_KEPT_MARKER: &[u8] = b"\0onceflight: the work was executed; its response was not kept";
 
-/// The header of a response's allocation. It is followed by the data, and then by a label or an
-/// `Object`.
+/// The header of a response's allocation, or *block*. The header is followed by the data, and then
+/// by a label or an `Object`. A *label* is a short byte string of internal metadata that is not
+/// part of the data.
 #[repr(C, align(8))]
 pub(crate) struct BlockHead {
     ref_count: AtomicU32,
@@ -28,16 +30,16 @@ pub(crate) struct BlockHead {
     has_object: bool,
 }
 
-/// An object that a C leader attaches to an in-memory response. It is destroyed with the last
-/// reference.
+/// An object that a leader attaches to an in-memory response through the C API. The object is
+/// destroyed when the last reference to the response is dropped.
 #[derive(Clone, Copy)]
 pub(crate) struct Object {
     pub at: *mut c_void,
     pub destroy: Option<unsafe extern "C" fn(*mut c_void)>,
 }
 
-const HEAD: usize = size_of::<BlockHead>();
-const _: () = assert!(HEAD == 16, "each response has a head");
+const HEADER_LEN: usize = size_of::<BlockHead>();
+const _: () = assert!(HEADER_LEN == 16, "each response has a head");
 
 /// An immutable result that consists of a status and bytes. Clones share the same allocation.
 ///
@@ -83,8 +85,8 @@ impl Response {
         // header, data and label.
         unsafe {
             start.cast().write(head);
-            start.add(HEAD).copy_from_nonoverlapping(NonNull::from(data).cast(), data.len());
-            let label_at = start.add(HEAD + data.len());
+            start.add(HEADER_LEN).copy_from_nonoverlapping(NonNull::from(data).cast(), data.len());
+            let label_at = start.add(HEADER_LEN + data.len());
             label_at.copy_from_nonoverlapping(NonNull::from(label).cast(), label.len());
         }
         Self(start.cast())
@@ -92,15 +94,17 @@ impl Response {
 
     /// Creates the marker that records executed work whose response was not stored.
     pub(crate) fn unkept(status: i32) -> Self {
-        Self::new(status, UNKEPT)
+        Self::new(status, NOT_KEPT_MARKER)
     }
 
-    /// Returns whether the leader's response was stored. If not, this is only a marker that the
-    /// work was done: callers of a table get [`NotKept`](crate::ErrorKind::NotKept), and operators
-    /// see the marker in the record.
+    /// Returns whether the leader's response was stored.
+    ///
+    /// If this method returns `false`, `self` is only a marker that the work was done. The marker
+    /// is visible when a store's records are inspected; a caller that requests the key from a table
+    /// gets [`NotKept`](crate::ErrorKind::NotKept) instead.
     #[cfg(any(feature = "store", feature = "capi-core"))]
     pub fn is_kept(&self) -> bool {
-        self.data() != UNKEPT
+        self.data() != NOT_KEPT_MARKER
     }
 
     /// Creates a response that stores an object instead of a label.
@@ -115,7 +119,7 @@ impl Response {
     }
 
     fn object_ptr(&self) -> *mut Object {
-        self.0.as_ptr().wrapping_byte_add(HEAD + self.data().len()).cast()
+        self.0.as_ptr().wrapping_byte_add(HEADER_LEN + self.data().len()).cast()
     }
 
     pub(crate) fn object(&self) -> Option<Object> {
@@ -123,8 +127,8 @@ impl Response {
         self.head().has_object.then(|| unsafe { self.object_ptr().read_unaligned() })
     }
 
-    /// Drops the response without destroying its object, which the leader keeps. This must be the
-    /// only reference.
+    /// Drops the response without destroying its object, which the leader continues to own. `self`
+    /// must be the only reference.
     pub(crate) fn disown(self) {
         if let Some(object) = self.object() {
             debug_assert_eq!(self.head().ref_count.load(Ordering::Relaxed), 1);
@@ -153,14 +157,15 @@ impl Response {
         unsafe {
             self.0.as_mut().status = status;
             let start = self.0.cast::<u8>();
-            start.add(HEAD).copy_from_nonoverlapping(NonNull::from(data).cast(), data.len());
-            let label_at = start.add(HEAD + data.len());
+            start.add(HEADER_LEN).copy_from_nonoverlapping(NonNull::from(data).cast(), data.len());
+            let label_at = start.add(HEADER_LEN + data.len());
             label_at.copy_from_nonoverlapping(NonNull::from(label).cast(), label.len());
         }
         Some(self.clone_unique())
     }
 
-    /// Clones the only reference, which needs no atomic read-modify-write.
+    /// Clones a response that has no other references. No other thread can access the count, so a
+    /// plain store replaces the atomic increment.
     #[inline]
     fn clone_unique(&mut self) -> Self {
         debug_assert_eq!(self.head().ref_count.load(Ordering::Relaxed), 1);
@@ -183,12 +188,12 @@ impl Response {
     /// Returns the response's bytes.
     #[inline(always)]
     pub fn data(&self) -> &[u8] {
-        self.part(HEAD, self.head().data_len)
+        self.part(HEADER_LEN, self.head().data_len)
     }
 
     #[inline(always)]
     pub(crate) fn label(&self) -> &[u8] {
-        self.part(HEAD + self.head().data_len as usize, self.head().label_len.into())
+        self.part(HEADER_LEN + self.head().data_len as usize, self.head().label_len.into())
     }
 
     /// Returns the data or the label, given its offset and length.
@@ -230,7 +235,7 @@ impl Response {
 
 /// Returns the layout of a block with `len` bytes after the header.
 fn layout(len: usize) -> Layout {
-    Layout::from_size_align(HEAD + len, align_of::<BlockHead>()).expect("lengths of 32 bits")
+    Layout::from_size_align(HEADER_LEN + len, align_of::<BlockHead>()).expect("lengths of 32 bits")
 }
 
 fn allocate(layout: Layout) -> NonNull<u8> {

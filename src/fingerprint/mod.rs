@@ -1,6 +1,7 @@
 //! Fingerprints: 16-byte hashes that identify a payload.
 //!
-//! The fields are encoded in an unambiguous frame, which is hashed with SipHash-2-4-128.
+//! A payload's fields are encoded as one unambiguous byte string, called a *frame*, which is hashed
+//! with SipHash-2-4-128.
 //!
 //! Stores persist fingerprints, so the format must never change; a new format would need a new tag.
 //! `docs/design/fingerprint.md` defines the format, and `tests/vectors` checks it.
@@ -47,9 +48,10 @@ const FIELDS: &Tag = b"onceflight/fp/1\n";
 ///
 /// # Limits
 ///
-/// [`of`](Self::of) uses a public key, so it protects only against mistakes. An attacker who sees a
-/// fingerprint can test guesses of the payload, and can construct two payloads that collide. If
-/// that matters, use [`keyed`](Self::keyed) with a secret. A fingerprint is not a signature.
+/// [`of`](Self::of) uses a publicly known hash key, so it protects only against mistakes. An
+/// attacker who sees a fingerprint can test guesses of the payload, and can construct two payloads
+/// that collide. If that matters, use [`keyed`](Self::keyed) with a secret. A fingerprint is not a
+/// signature.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Fingerprint([u8; 16]);
 
@@ -71,8 +73,8 @@ impl Fingerprint {
 
     /// Returns the fingerprint of `fields` under a secret key.
     ///
-    /// Generate the secret randomly, and retain it for as long as the fingerprints. Fingerprints
-    /// made with different secrets do not match.
+    /// Generate the secret randomly, and retain it for as long as the fingerprints are stored.
+    /// Fingerprints made with different secrets do not match.
     ///
     /// ```
     /// use onceflight::Fingerprint;

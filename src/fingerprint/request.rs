@@ -1,8 +1,8 @@
 //! Request keys: bytes that identify an HTTP request.
 //!
-//! Requests that may differ in meaning never produce the same frame. Only differences that RFC 9110
+//! Requests that may differ in meaning never have the same encoding. Only differences that RFC 9110
 //! declares insignificant are ignored: the case of header names, whitespace around header values,
-//! and the order of headers with different names.
+//! and the relative order of headers with different names.
 
 use std::borrow::Cow;
 use std::fmt;

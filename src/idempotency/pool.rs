@@ -274,7 +274,7 @@ impl WorkerPool {
             self.0.timers_changed.notify_one();
         }
         let (resumed, length) = state.suspension;
-        (length > clock::span(time) && clock::before(resumed + SUSPENSION_MEMORY))
+        (length > clock::span(time) && clock::is_in_future(resumed + SUSPENSION_MEMORY))
             .then_some(resumed)
     }
 

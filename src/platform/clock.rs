@@ -1,7 +1,7 @@
 //! The monotonic clock for leases, TTLs and deadlines.
 //!
-//! It cannot be set, and on Linux it keeps running while the machine is suspended. Under the model
-//! checker it advances only when the model moves it.
+//! The clock cannot be set, and on Linux it keeps running while the machine is suspended. Under the
+//! model checker, it advances only when a model calls `advance`.
 
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ pub(crate) type Nanos = u64;
 /// An infinite duration in nanoseconds.
 pub(crate) const ENDLESS: Nanos = Nanos::MAX;
 
+/// Converts a duration to nanoseconds, saturating at [`ENDLESS`].
 pub(crate) fn span(duration: Duration) -> Nanos {
     u64::try_from(duration.as_nanos()).unwrap_or(ENDLESS)
 }
@@ -63,9 +64,9 @@ pub(crate) fn passed(deadline: Timestamp) -> bool {
 /// the coarse clock, which usually lags by a few milliseconds, and uses the precise one only if
 /// less than a second remains.
 #[inline(always)]
-pub(crate) fn before(deadline: Timestamp) -> bool {
+pub(crate) fn is_in_future(deadline: Timestamp) -> bool {
     const CLOSE: u64 = 1_000_000_000;
-    ticks() + CLOSE < deadline || now() < deadline
+    coarse_now() + CLOSE < deadline || now() < deadline
 }
 
 #[cfg(onceflight_shuttle)]
@@ -74,9 +75,9 @@ pub(crate) use model::now;
 pub(crate) use real::now;
 
 #[cfg(onceflight_shuttle)]
-use model::now as ticks;
+use model::now as coarse_now;
 #[cfg(not(onceflight_shuttle))]
-use real::ticks;
+use real::coarse_now;
 
 #[cfg(all(not(onceflight_shuttle), target_os = "linux"))]
 mod real {
@@ -88,11 +89,12 @@ mod real {
         read(libc::CLOCK_BOOTTIME)
     }
 
-    /// Returns the coarse time. Linux has no coarse clock that includes suspension, so each thread
-    /// measures the suspended time once per tick. A tick never spans a suspension, because the
-    /// clock advances while the kernel freezes the threads.
+    /// Returns the coarse time, which changes once per kernel timer *tick*. Linux has no coarse
+    /// clock that includes the time spent suspended, so each thread measures that time once per
+    /// tick and adds it. A tick never spans a suspension, because the clock advances while the
+    /// kernel freezes the threads.
     #[inline]
-    pub(super) fn ticks() -> Timestamp {
+    pub(super) fn coarse_now() -> Timestamp {
         std::thread_local! {
             /// The last tick that this thread saw, and the total suspended time at that tick.
             static LAST: Cell<(Timestamp, Nanos)> = const { Cell::new((0, 0)) };
@@ -136,13 +138,14 @@ mod real {
         span(START.elapsed()) + 1
     }
 
-    pub(super) fn ticks() -> Timestamp {
+    pub(super) fn coarse_now() -> Timestamp {
         now()
     }
 }
 
-/// Returns the nanoseconds since boot, on a monotonic clock shared by all processes. It includes
-/// suspension on Linux, but may not on other Unixes. Other systems use the wall clock.
+/// Returns the nanoseconds since boot, on a monotonic clock shared by all processes. The clock
+/// includes the time spent suspended on Linux, but might not include it on other Unix systems.
+/// Other systems use the wall clock.
 #[cfg(feature = "sqlite")]
 pub(crate) fn uptime() -> u64 {
     #[cfg(target_os = "linux")]
@@ -228,8 +231,9 @@ pub(crate) mod model {
         }
     }
 
-    /// Notifies due waiters until all have left. A waiter that has registered its deadline but is
-    /// not yet asleep would miss a single notification.
+    /// Repeatedly notifies the waiters whose deadline has passed, until all of them have returned
+    /// from their wait. A waiter that has registered its deadline but is not yet asleep would miss
+    /// a single notification.
     fn wake() {
         loop {
             let due = due();

@@ -1,9 +1,12 @@
 //! Pins shared libraries whose code a thread or an object may need after `dlclose`.
 //!
-//! A pinned module is never unloaded. Releasing it with its last object would call the loader
-//! between a result and its followers, and the loader may be waiting for one of them in the
-//! constructor of another plugin. Also, no compiler flag reliably determines which module's copy of
-//! a template the loader uses.
+//! A pinned module is never unloaded. Unpinning a module when its last object is destroyed could
+//! deadlock. The unpinning thread would call the dynamic loader while followers still wait for a
+//! result, and the loader may itself be waiting for one of those followers, in the constructor of
+//! another plugin.
+//!
+//! Compiler flags cannot replace pinning, because no flag reliably determines which module's copy
+//! of a C++ template the loader uses.
 
 #[cfg(unix)]
 #[allow(unsafe_code)] // the standard library has no dynamic loader
@@ -14,7 +17,8 @@ mod loader {
     /// Addresses in modules that are already pinned. Zero marks a free slot.
     static PINNED: [AtomicUsize; 512] = [const { AtomicUsize::new(0) }; 512];
 
-    /// Pins the module that contains `address`. Returns `false` if the loader rejects that.
+    /// Pins the module that contains `address`. Returns `false` if the dynamic loader refuses to
+    /// pin the module.
     pub(crate) fn keep(address: *const c_void) -> bool {
         let here = address.addr();
         // Once the cache is full, other addresses query the loader every time.
@@ -31,7 +35,8 @@ mod loader {
         pinned
     }
 
-    /// Pins the module that contains this library, because its threads outlive a `dlclose`.
+    /// Pins the module that contains this library, because the library's threads outlive a
+    /// `dlclose`.
     pub(crate) fn pin_self() {
         keep(PINNED.as_ptr().cast());
     }

@@ -1,9 +1,10 @@
 //! Fork detection.
 //!
 //! A child inherits every table's memory but none of the other threads, so a held lock stays locked
-//! and a leader never settles. Each table and queue therefore records the *generation* in which it
-//! was created, and returns `Forked` in any other. A `pthread_atfork` handler increments the
-//! generation, so a check costs one load where `getpid` would need a system call.
+//! and a leader never settles. Each table and queue therefore records the *generation*, or number
+//! of forks, at the time of its creation, and returns `Forked` if the generation has changed. A
+//! `pthread_atfork` handler increments the generation, so a check costs one load where `getpid`
+//! would need a system call.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,7 +1,7 @@
 //! The library's interface to the operating system and to async runtimes.
 //!
 //! Other modules take their locks, threads and clocks from here, so that the model checker can
-//! replace them. Of the rest of the crate, this module uses only the error type.
+//! replace them. This module depends on nothing else in the crate except the error type.
 
 pub(crate) mod clock;
 #[cfg(feature = "capi-core")]

@@ -3,7 +3,7 @@
 //! | Thread | Handling | Reason |
 //! |-|-|-|
 //! | A tokio worker | Hands off its other tasks before blocking | The leader may be one of them |
-//! | The last thread of a runtime | Rejects the wait if the leader is a task there | No thread could run that task |
+//! | The last thread of a runtime | Rejects the wait if the leader is a task of that runtime | No thread could run that task |
 //! | A rayon worker | `isolate` gives parallel work its own pool | rayon cannot hand off jobs lower on a thread's stack |
 
 use crate::platform::clock::Timestamp;
@@ -11,7 +11,8 @@ use crate::platform::clock::Timestamp;
 /// Blocks until woken or until `until`, by calling `sleep` with a deadline. Returns `false` if the
 /// wait would deadlock the runtime.
 ///
-/// `leader` returns the thread that began the lead, if only that lead can end the wait.
+/// `leader` returns the thread that began the awaited lead, or `None` if the wait can end without
+/// that leader.
 #[cfg_attr(not(feature = "tokio"), allow(unused_variables))]
 pub(crate) fn block(
     until: Timestamp,
@@ -28,12 +29,12 @@ pub(crate) fn block(
     true
 }
 
-/// Runs `work` in a dedicated rayon pool and blocks until it returns. Use it for work that uses
-/// rayon when the callers of its key are rayon jobs too.
+/// Runs `work` in a dedicated rayon pool and blocks until it returns. Wrap a key's work in this
+/// function if the work uses rayon and the callers that request the key are rayon jobs too.
 ///
 /// A rayon thread that waits for part of the work steals other jobs in the meantime. If a stolen
-/// job needs the same key, it waits for the work that its own thread has interrupted. A dedicated
-/// pool has no such jobs to steal.
+/// job needs the same key, that job waits for the work that is suspended lower on its own thread's
+/// stack, which is a deadlock. A dedicated pool has no such jobs to steal.
 ///
 /// Each call starts and stops as many threads as the caller's pool has, which is too expensive for
 /// very small work. The work must not request its own key, because that deadlock is not detected.
@@ -53,7 +54,7 @@ pub(crate) fn block(
 /// Panics if `work` panics or the threads cannot be started.
 #[cfg(feature = "rayon")]
 pub fn isolate<T: Send>(work: impl FnOnce() -> T + Send) -> T {
-    // Outside a pool, `current_num_threads` would start the global one. Zero selects rayon's
+    // Outside a pool, `current_num_threads` would start the global pool. Zero selects rayon's
     // default size.
     let size = rayon_core::current_thread_index().map_or(0, |_| rayon_core::current_num_threads());
     let pool = rayon_core::ThreadPoolBuilder::new().num_threads(size).build();
@@ -64,7 +65,7 @@ pub fn isolate<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Uses tokio's newer functions where they exist, without requiring a version that has them.
+/// Calls newer tokio functions if they exist, and falls back to stubs on older versions of tokio.
 ///
 /// Before 1.54, stable tokio cannot tell a worker from a thread that drives a `LocalSet`, where
 /// `block_in_place` panics. With those versions no thread counts as a worker, so a wait blocks its
@@ -136,16 +137,18 @@ mod worker {
     }
 
     thread_local! {
-        /// The probe outlives a wait, so that later tasks of a stalled runtime need not wait a
-        /// second each.
+        /// This thread's latest probe. It is kept after a wait ends, so that the stall of a runtime
+        /// is detected once instead of costing each later task another second.
         static PROBE: RefCell<Option<Probe>> = const { RefCell::new(None) };
     }
 
-    /// Empty tasks that a runtime would have run by `due` if it were making progress.
+    /// Empty tasks that test whether a runtime is making progress. If none of them has run by
+    /// `due`, the runtime is stalled.
     struct Probe {
         due: Timestamp,
         task: JoinHandle<()>,
-        /// A blocking task, which a multi-threaded runtime still runs if it is merely busy.
+        /// A blocking task, which a multi-threaded runtime can run even when all its workers are
+        /// busy.
         on_new_thread: Option<JoinHandle<()>>,
     }
 
@@ -158,7 +161,7 @@ mod worker {
         let me = thread::serial();
         let has_threads = runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
         let wait = || loop {
-            if leader_waits(me, leader()) && is_stalled(runtime, has_threads) {
+            if record_leader_and_check(me, leader()) && is_stalled(runtime, has_threads) {
                 reject_all(runtime_id(runtime));
             }
             if BLOCKED.lock().get(&me).is_some_and(|own| own.is_rejected) {
@@ -185,7 +188,7 @@ mod worker {
 
     /// Records which thread a worker waits for. Returns whether that thread is a blocked worker of
     /// the same runtime.
-    fn leader_waits(worker: u32, leader: Option<u32>) -> bool {
+    fn record_leader_and_check(worker: u32, leader: Option<u32>) -> bool {
         let mut blocked = BLOCKED.lock();
         blocked.entry(worker).and_modify(|own| own.leader = leader);
         is_stuck(&blocked, worker)
@@ -198,8 +201,8 @@ mod worker {
         blocked.get(leader).is_some_and(|leader| leader.runtime == *runtime)
     }
 
-    /// Rejects all stuck waits of a runtime at once. A single freed thread would be taken by the
-    /// next task, and the runtime would run one task per second.
+    /// Rejects all stuck waits of a runtime at once. If only one wait were rejected, the next task
+    /// would block the freed thread again, and the runtime would run only one task per second.
     fn reject_all(runtime: u64) {
         let mut blocked = BLOCKED.lock();
         let of_runtime = blocked.iter().filter(|(_, it)| it.runtime == runtime).map(|(at, _)| *at);

@@ -1,9 +1,10 @@
 //! Annotations for C and C++ programs that run under `ThreadSanitizer`.
 //!
-//! The installed library is not instrumented, so the sanitizer cannot see its locks. It would
-//! report a race between a leader that builds an object and a follower that reads it. Each C
-//! function therefore releases one process-wide token on entry and acquires it on return, as if the
-//! library had a single mutex. Without the sanitizer, an annotation costs one test of a static.
+//! The installed library is not instrumented, so the sanitizer cannot see its locks. The sanitizer
+//! would report a false race between a leader that builds an object and a follower that reads it.
+//! Each C function therefore releases one process-wide token on entry and acquires it on return, as
+//! if the library had a single mutex. Without the sanitizer, an annotation costs one test of a
+//! static.
 
 use std::ffi::c_void;
 use std::ptr;
@@ -34,8 +35,8 @@ pub(crate) fn detect() {
                 Ordering::Relaxed,
             );
         }
-        // SAFETY: the call has no preconditions. It keeps the program from seeing our failed
-        // lookup.
+        // SAFETY: the call has no preconditions. It clears the error of a failed lookup, which the
+        // program would otherwise see in its own call to `dlerror`.
         unsafe { libc::dlerror() };
         DETECTED.store(true, Ordering::Release);
     }

@@ -11,10 +11,10 @@ pub(crate) fn catch_panic<T>(call: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(call)).ok()
 }
 
-/// Calls `start` with every signal blocked. A thread that it starts inherits the mask.
+/// Calls `start` with every signal blocked. A thread that `start` spawns inherits the mask.
 #[cfg(unix)]
 #[allow(unsafe_code)] // the standard library has no signal masks
-pub(crate) fn blocked<T>(start: impl FnOnce() -> T) -> T {
+pub(crate) fn with_all_blocked<T>(start: impl FnOnce() -> T) -> T {
     use std::mem::MaybeUninit;
 
     let mut all = MaybeUninit::<libc::sigset_t>::uninit();
@@ -36,7 +36,7 @@ pub(crate) fn blocked<T>(start: impl FnOnce() -> T) -> T {
 }
 
 #[cfg(not(unix))]
-pub(crate) fn blocked<T>(start: impl FnOnce() -> T) -> T {
+pub(crate) fn with_all_blocked<T>(start: impl FnOnce() -> T) -> T {
     start()
 }
 

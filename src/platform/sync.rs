@@ -9,11 +9,12 @@
 //!
 //! Followers avoid `parking_lot`'s condvar for two reasons. Its `notify_all` passes the waiters
 //! through their mutex one at a time, so 512 followers take 3 to 7 times as long to wake. Also, the
-//! child of a fork inherits its table of parked threads, which crashes the child.
+//! child of a fork inherits `parking_lot`'s table of parked threads, and the outdated entries crash
+//! the child.
 //!
-//! Under `--cfg onceflight_shuttle`, these types are the model checker's, so it explores the
-//! production code. A timed wait then ends when the virtual clock passes its deadline (see
-//! `clock`).
+//! Under `--cfg onceflight_shuttle`, these types wrap those of the model checker, so the checker
+//! explores the production code. A timed wait then ends when the virtual clock passes its deadline
+//! (see `clock`).
 
 #[cfg(not(onceflight_shuttle))]
 mod real {
@@ -142,8 +143,8 @@ mod blocking {
             if deadline == NEVER {
                 return self.0.wait(guard).unwrap_or_else(PoisonError::into_inner);
             }
-            // Timeouts do not advance during suspension, so the cap limits the delay after a resume
-            // to one minute.
+            // A condvar's timeout does not advance while the machine is suspended. Waiting for at
+            // most a minute at a time limits how late the deadline is noticed after a resume.
             let left = clock::left_until(deadline).min(std::time::Duration::from_secs(60));
             self.0.wait_timeout(guard, left).unwrap_or_else(PoisonError::into_inner).0
         }
@@ -221,8 +222,8 @@ mod model {
     pub(crate) type ByteMutex<T> = Mutex<T>;
     pub(crate) type ByteGuard<'a, T> = MutexGuard<'a, T>;
 
-    /// Statics outlive an execution, so they use a real mutex. Code that holds it must not yield to
-    /// the model checker.
+    /// Statics outlive one execution of a model, so they use a real mutex. Code that holds this
+    /// mutex must not yield to the model checker.
     #[derive(Debug)]
     pub(crate) struct StaticMutex<T>(pub(crate) std::sync::Mutex<T>);
 

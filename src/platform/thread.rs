@@ -18,15 +18,15 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use crate::platform::fork;
 
-struct Numbers {
+struct Registry {
     free: BTreeSet<u32>,
     last: u32,
-    /// The serial number and OS thread ID of each thread, indexed by its number minus one. Both are
-    /// zero after it exits.
+    /// The serial number and OS thread ID of each thread, indexed by its number minus one. Both
+    /// values are zero after the thread exits.
     names: Vec<(u32, u32)>,
 }
 
-impl Numbers {
+impl Registry {
     const EMPTY: Self = Self { free: BTreeSet::new(), last: 0, names: Vec::new() };
 
     fn allocate(&mut self, name: (u32, u32)) -> u32 {
@@ -46,27 +46,27 @@ impl Numbers {
 }
 
 #[cfg(not(onceflight_shuttle))]
-fn numbers<T>(with: impl FnOnce(&mut Numbers) -> T) -> T {
+fn with_registry<T>(with: impl FnOnce(&mut Registry) -> T) -> T {
     use crate::platform::sync::{StaticMutex, static_mutex};
-    static NUMBERS: StaticMutex<Numbers> = static_mutex!(Numbers::EMPTY);
-    with(&mut NUMBERS.lock())
+    static REGISTRY: StaticMutex<Registry> = static_mutex!(Registry::EMPTY);
+    with(&mut REGISTRY.lock())
 }
 
 /// Each model has its own registry, since all its threads run on one OS thread.
 #[cfg(onceflight_shuttle)]
-fn numbers<T>(with: impl FnOnce(&mut Numbers) -> T) -> T {
+fn with_registry<T>(with: impl FnOnce(&mut Registry) -> T) -> T {
     std::thread_local! {
-        static NUMBERS: std::cell::RefCell<Numbers> =
-            const { std::cell::RefCell::new(Numbers::EMPTY) };
+        static REGISTRY: std::cell::RefCell<Registry> =
+            const { std::cell::RefCell::new(Registry::EMPTY) };
     }
-    NUMBERS.with_borrow_mut(with)
+    REGISTRY.with_borrow_mut(with)
 }
 
 /// The thread has no number yet.
-const NONE: u64 = u64::MAX;
-/// The thread is running its destructors. It must not take a new number, which would never be
-/// released.
-const ENDED: u64 = u64::MAX - 1;
+const UNASSIGNED: u64 = u64::MAX;
+/// The thread is running its thread-local destructors. It must not allocate a new number, because
+/// that number would never be released.
+const EXITING: u64 = u64::MAX - 1;
 
 /// The thread's identifiers. They share one variable, because each thread-local costs a lookup in a
 /// shared library.
@@ -83,7 +83,7 @@ crate::platform::sync::thread_local! {
     /// This has no destructor, so it stays readable while the thread exits.
     static IDS: ThreadIds = const {
         ThreadIds {
-            number: Cell::new(NONE),
+            number: Cell::new(UNASSIGNED),
             serial: Cell::new(0),
             mark: Cell::new(0),
             promised_leads: Cell::new(0),
@@ -92,39 +92,40 @@ crate::platform::sync::thread_local! {
 }
 
 crate::platform::sync::thread_local! {
-    static NUMBER_GUARD: NumberGuard = const { NumberGuard(Cell::new(NONE)) };
+    static NUMBER_GUARD: NumberGuard = const { NumberGuard(Cell::new(UNASSIGNED)) };
 }
 
-/// Releases the thread's number when it exits.
+/// Releases the thread's number when the thread exits.
 struct NumberGuard(Cell<u64>);
 
 impl Drop for NumberGuard {
     fn drop(&mut self) {
-        let _ = IDS.try_with(|own| own.number.set(ENDED));
+        let _ = IDS.try_with(|own| own.number.set(EXITING));
         let (generation, number) = split(self.0.get());
         if generation == fork::generation() {
-            numbers(|numbers| numbers.release(number));
+            with_registry(|registry| registry.release(number));
         }
     }
 }
 
-/// Returns this thread's number, or `None` if it is exiting.
+/// Returns this thread's number, or `None` if the thread is exiting.
 pub(crate) fn number() -> Option<NonZero<u32>> {
-    let own = IDS.try_with(|own| own.number.get()).unwrap_or(ENDED);
+    let own = IDS.try_with(|own| own.number.get()).unwrap_or(EXITING);
     let (generation, number) = split(own);
-    if generation == fork::generation() { NonZero::new(number) } else { take(own) }
+    if generation == fork::generation() { NonZero::new(number) } else { allocate_number(own) }
 }
 
-/// Returns this thread's offset from `first`, a result of [`first`]. The offset is very large if
-/// the thread has no number in that fork generation.
+/// Returns this thread's number minus one. `first` must be the result of [`first_id`] for a fork
+/// generation. If the thread has no number in that generation, the result is very large, so that
+/// using it as an index fails the bounds check.
 #[inline(always)]
-pub(crate) fn above(first: u64) -> usize {
-    let own = IDS.try_with(|own| own.number.get()).unwrap_or(ENDED);
+pub(crate) fn offset_from(first: u64) -> usize {
+    let own = IDS.try_with(|own| own.number.get()).unwrap_or(EXITING);
     usize::try_from(own.wrapping_sub(first)).unwrap_or(usize::MAX)
 }
 
 /// Returns the packed identifier of thread number 1 in a fork generation.
-pub(crate) fn first(generation: u64) -> u64 {
+pub(crate) fn first_id(generation: u64) -> u64 {
     generation << 32 | 1
 }
 
@@ -134,20 +135,20 @@ fn split(own: u64) -> (u64, u32) {
 }
 
 #[cold]
-fn take(own: u64) -> Option<NonZero<u32>> {
+fn allocate_number(own: u64) -> Option<NonZero<u32>> {
     // The destructor is registered first. If that fails, the thread is exiting.
-    if own == ENDED || NUMBER_GUARD.try_with(|_| ()).is_err() {
+    if own == EXITING || NUMBER_GUARD.try_with(|_| ()).is_err() {
         return None;
     }
     let name = (serial(), system::id());
-    let number = numbers(|numbers| numbers.allocate(name));
+    let number = with_registry(|registry| registry.allocate(name));
     let own = fork::generation() << 32 | u64::from(number);
     NUMBER_GUARD.with(|last| last.0.set(own));
     IDS.with(|current| current.number.set(own));
     NonZero::new(number)
 }
 
-/// Returns this thread's 31-bit serial number, or 0 if they are exhausted.
+/// Returns this thread's 31-bit serial number, or 0 if all serial numbers have been used.
 pub(crate) fn serial() -> u32 {
     static SERIALS: AtomicI32 = AtomicI32::new(1);
     IDS.with(|own| {
@@ -167,11 +168,12 @@ fn allocate_serial(serials: &AtomicI32) -> u32 {
 /// Set in a mark if the thread began the lead without promising to settle it.
 const UNPROMISED: u32 = 1 << 31;
 
-/// Returns the *mark* that a lead stores: a serial number, and whether that thread promised to
-/// settle the lead.
+/// Returns the *mark* with which a lead identifies its thread. A mark combines the thread's serial
+/// number with a flag that says whether the thread promised to settle the lead itself.
 ///
-/// `promised` is the promising thread's serial number, an existing mark, or 0. For 0, the result
-/// marks the current thread, which must already have a number.
+/// `promised` is the promising thread's serial number, an existing mark, or 0. If it is 0, the
+/// result identifies the current thread without a promise; that thread must already have a thread
+/// number.
 #[inline(always)]
 pub(crate) fn mark(promised: u32) -> u32 {
     if promised == 0 { IDS.try_with(|own| own.mark.get()).unwrap_or(0) } else { promised }
@@ -194,7 +196,8 @@ pub(crate) fn promised_leads() -> usize {
     IDS.with(|own| own.promised_leads.get())
 }
 
-/// Changes the count of [`promised_leads`] if `mark` is a promise of this thread.
+/// Changes the count of [`promised_leads`] if `mark` identifies the current thread and includes a
+/// promise.
 #[inline(always)]
 pub(crate) fn update_promised_leads(mark: u32, update: impl FnOnce(usize) -> usize) {
     if has_promised(mark) {
@@ -214,7 +217,7 @@ pub(crate) fn serial_of(mark: u32) -> u32 {
 /// Describes the marked thread by the name and ID that a debugger shows.
 pub(crate) fn describe(mark: u32) -> String {
     let serial = serial_of(mark);
-    match numbers(|numbers| numbers.names.iter().copied().find(|name| name.0 == serial)) {
+    match with_registry(|registry| registry.names.iter().copied().find(|name| name.0 == serial)) {
         Some((_, id)) => system::describe(id),
         None => "a thread that has ended".into(),
     }

@@ -2,18 +2,18 @@
 //!
 //! Timers handle expired leases and offers, the deadlines of non-blocking followers, expired
 //! responses and the logging of long waits. Blocked threads track their own deadlines. Timer
-//! threads start with the first event and stop with the last table.
+//! threads start when the first event is scheduled, and stop when the last table is dropped.
 //!
 //! | Kind | Runs | Threads |
 //! |-|-|-|
 //! | `Transition` | Library code and async wakers | One |
-//! | `Reaping` | User code: destructors of expired values, and the logger | One more than are busy, up to 8 |
+//! | `Reaping` | User code: destructors of expired values, and the logger | One per running handler plus one idle thread, up to 8 |
 //!
-//! A destructor may still be running after the last table is dropped. A normal exit waits for it,
-//! so that, for example, a file that it writes is not truncated.
+//! A destructor may still be running after the last table is dropped. A normal exit waits for such
+//! a destructor, which might otherwise be interrupted while it writes a file, for example.
 //!
-//! If a thread cannot be started, the next event and every blocking follower try again. Until one
-//! succeeds, those followers fire the events themselves.
+//! If a timer thread cannot be started, the attempt is repeated whenever an event is scheduled or a
+//! follower blocks. Until an attempt succeeds, the blocking followers fire the events themselves.
 //!
 //! Lock order: the timer's state → the list of running handlers. Neither is held while a handler
 //! runs.
@@ -29,8 +29,8 @@ use std::sync::{Arc, Weak};
 pub(crate) enum TimerEvent {
     /// The lease of lead `id`, or the offer to follower `id`, may have expired.
     Flight { hash: u32, id: u64 },
-    /// The deadline of a non-blocking follower has passed. Its ID can change, so the handler reads
-    /// it under the shard lock.
+    /// The deadline of a non-blocking follower has passed. The follower's ID can change, so the
+    /// handler reads the ID under the shard lock.
     Deadline { hash: u32, id: Arc<std::sync::atomic::AtomicU64> },
     /// A cached item has expired.
     Expiry,
@@ -76,8 +76,8 @@ struct Inner {
 struct State {
     events: BTreeMap<TimerKey, (Weak<dyn TimerHandler>, TimerEvent)>,
     next: u64,
-    /// The number of threads. The first starts with the first event, since most tables schedule
-    /// none.
+    /// The number of threads. No thread starts until an event is scheduled, because most tables
+    /// never schedule one.
     threads: usize,
     /// The number of threads that are waiting for an event.
     idle: usize,
@@ -121,8 +121,9 @@ impl Timer {
         key
     }
 
-    /// Returns how long a follower may block before it must call this method again. That is until
-    /// `deadline` if the timer has a thread; otherwise this method fires the due events itself.
+    /// Returns the time until which a follower may block before it must call this method again. If
+    /// the timer has a thread, that time is `deadline`. Otherwise this method fires the due events
+    /// itself, and returns the time of the next event or retry if that is earlier.
     pub(crate) fn before_wait(&self, deadline: Timestamp) -> Timestamp {
         if !self.0.lacks_thread.load(Ordering::Relaxed) {
             return deadline;
@@ -150,8 +151,8 @@ impl Timer {
 
 impl Drop for Timer {
     fn drop(&mut self) {
-        // The threads are not joined, because one may be in a user's destructor that waits for this
-        // thread.
+        // The threads are not joined, because one of them may be running a user's destructor that
+        // waits for the current thread.
         self.0.state.lock().stopped = true;
         self.0.changed.notify_all();
     }
@@ -209,13 +210,14 @@ mod service {
     /// The handlers that are running destructors on timer threads.
     struct Running {
         /// The addresses of the handlers.
-        at: Vec<usize>,
+        handlers: Vec<usize>,
         /// Whether the process is exiting. No further destructors may start, because their
         /// dependencies may be gone.
         ended: bool,
     }
 
-    static RUNNING: StaticMutex<Running> = static_mutex!(Running { at: Vec::new(), ended: false });
+    static RUNNING: StaticMutex<Running> =
+        static_mutex!(Running { handlers: Vec::new(), ended: false });
     static FINISHED: Condvar = Condvar::new();
     /// Whether the exit handler has been registered.
     static HAS_EXIT_HANDLER: AtomicBool = AtomicBool::new(false);
@@ -228,29 +230,30 @@ mod service {
         of.as_ptr().addr()
     }
 
-    /// Registers a running handler. Returns `false` if the process is exiting and it must not run.
-    fn begin(kind: TimerKind, handler: &Weak<dyn TimerHandler>) -> bool {
+    /// Registers a running handler. Returns `false` if the process is exiting and the handler must
+    /// not run.
+    fn register_handler(kind: TimerKind, handler: &Weak<dyn TimerHandler>) -> bool {
         if matches!(kind, TimerKind::Transition) {
             return true;
         }
         let mut running = RUNNING.lock();
         if !running.ended {
-            running.at.push(address(handler));
+            running.handlers.push(address(handler));
         }
         !running.ended
     }
 
-    fn end(kind: TimerKind, handler: &Weak<dyn TimerHandler>) {
+    fn unregister_handler(kind: TimerKind, handler: &Weak<dyn TimerHandler>) {
         if matches!(kind, TimerKind::Reaping) {
             let mut running = RUNNING.lock();
-            let found = running.at.iter().position(|at| *at == address(handler));
-            found.map(|at| running.at.swap_remove(at));
+            let found = running.handlers.iter().position(|at| *at == address(handler));
+            found.map(|at| running.handlers.swap_remove(at));
             FINISHED.notify_all();
         }
     }
 
     /// Waits until the handler at this address has finished running destructors. `None` waits for
-    /// all handlers, and prevents new ones from starting.
+    /// all handlers, and prevents further handlers from starting.
     ///
     /// # Errors
     ///
@@ -261,7 +264,7 @@ mod service {
         }
         let mut running = RUNNING.lock();
         running.ended |= handler.is_none();
-        while running.at.iter().any(|at| handler.is_none_or(|handler| handler == *at)) {
+        while running.handlers.iter().any(|at| handler.is_none_or(|handler| handler == *at)) {
             if clock::passed(until) {
                 return Err(ErrorKind::Timeout.into());
             }
@@ -270,8 +273,8 @@ mod service {
         Ok(())
     }
 
-    /// How long an exiting process waits for destructors. The wait is bounded because one may need
-    /// a lock that the exiting thread holds.
+    /// How long an exiting process waits for destructors. The wait is bounded because a destructor
+    /// may need a lock that the exiting thread holds.
     const EXIT_TIMEOUT: Nanos = 8_000_000_000;
 
     extern "C" fn at_exit() {
@@ -288,8 +291,8 @@ mod service {
                 TimerKind::Transition => TRANSITION.lock(),
                 TimerKind::Reaping => REAPING.lock(),
             };
-            // Fork generations reuse the slots of a `StaticMutex`, so the timer may be an
-            // ancestor's.
+            // Fork generations reuse the slots of a `StaticMutex`, so the timer may belong to an
+            // ancestor process.
             let ours =
                 |timer: &Arc<Self>| timer.0.generation == crate::platform::fork::generation();
             shared.upgrade().filter(ours).unwrap_or_else(|| {
@@ -310,7 +313,7 @@ mod service {
         if matches!(inner.kind, TimerKind::Reaping)
             && !HAS_EXIT_HANDLER.swap(true, Ordering::Relaxed)
         {
-            exit::first(at_exit);
+            exit::register(at_exit);
         }
         signals::spawn(name, move || serve(&inner)).is_ok()
     }
@@ -323,7 +326,7 @@ mod service {
             if clock::passed(next)
                 && let Some((_, (handler, event))) = state.events.pop_first()
             {
-                if !begin(inner.kind, &handler) {
+                if !register_handler(inner.kind, &handler) {
                     break;
                 }
                 inner.ensure_idle_thread(&mut state);
@@ -331,7 +334,7 @@ mod service {
                 // A panic in a user's destructor must not stop the timer that all tables share.
                 let fire = || handler.upgrade().map(|handler| handler.fire(event));
                 let _ = signals::catch_panic(fire);
-                end(inner.kind, &handler);
+                unregister_handler(inner.kind, &handler);
                 state = inner.state.lock();
             } else {
                 state.idle += 1;
@@ -340,7 +343,8 @@ mod service {
                 state = inner.changed.wait(state, next.min(until));
                 state.idle -= 1;
                 if state.idle > 0 && clock::passed(until) {
-                    // This thread may have consumed a notification that another must now handle.
+                    // This thread may have consumed a notification that another thread must now
+                    // handle.
                     inner.changed.notify_one();
                     break;
                 }

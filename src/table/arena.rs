@@ -1,17 +1,20 @@
 //! Makes glibc consolidate the freed blocks of expired and evicted responses in small batches.
 //!
 //! glibc defers consolidation until a large block is allocated or freed in the same arena. After a
-//! million responses have expired, that stalls the unlucky thread for half a second. The thread
-//! that drops responses may use a different arena, so it needs an allocation in theirs.
+//! million responses have expired, the deferred work stalls the thread that triggers it for half a
+//! second. Consolidating regularly avoids that stall. The thread that drops the responses may use a
+//! different arena than the thread that allocated them, so it triggers consolidation through an
+//! `ArenaAnchor` in the responses' arena.
 
 use std::hint::black_box;
 
-/// A small allocation in the arena of the thread that created it. It is empty without glibc.
+/// A small allocation in the arena of the thread that created it. Without glibc, nothing is
+/// allocated.
 #[derive(Default)]
 pub(super) struct ArenaAnchor(Box<[u8]>);
 
 impl ArenaAnchor {
-    pub fn here() -> Self {
+    pub fn in_current_arena() -> Self {
         let is_needed = cfg!(all(target_os = "linux", target_env = "gnu"));
         if is_needed { Self(Box::new([0])) } else { Self::default() }
     }
@@ -20,9 +23,9 @@ impl ArenaAnchor {
         self.0.is_empty()
     }
 
-    /// Triggers consolidation. A reallocated block stays in its arena on any thread, so growing and
-    /// then shrinking it frees a large block there.
-    pub fn merge(&mut self) {
+    /// Triggers consolidation. A block stays in its arena regardless of which thread reallocates
+    /// it, so growing and then shrinking the anchor frees a large block in that arena.
+    pub fn consolidate(&mut self) {
         const LARGE: usize = 65 << 10;
         if !self.is_none() {
             let mut block = std::mem::take(&mut self.0).into_vec();

@@ -1,4 +1,4 @@
-//! Exponential backoff for refreshes of a stale result that keep failing.
+//! Exponential backoff after repeated failures to refresh a stale result.
 
 use super::entry::Refresh;
 use crate::platform::clock::{Nanos, Timestamp};

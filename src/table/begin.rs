@@ -28,8 +28,8 @@ pub(crate) trait Query<K>: Copy {
     fn to_key(&self) -> K;
     /// Whether `to_key` runs user code, and so must be called with no lock held.
     const RUNS_USER_CODE: bool;
-    /// Returns whether `to_key` only copies a few words, so that it can be called before the
-    /// lookup.
+    /// Returns whether `to_key` only copies a few words. Such a key is created before the lookup,
+    /// even though it may not be needed.
     fn is_cheap(&self) -> bool {
         false
     }
@@ -61,7 +61,7 @@ impl<K, R> Shard<K, R> {
 
 /// Builds the entry for a new flight. If `key` is `None`, the key is created from `query`.
 #[inline(always)]
-fn entry_of<K: StoredKey, R, Q: Query<K>>(
+fn build_entry<K: StoredKey, R, Q: Query<K>>(
     local: &ThreadState<K, R>,
     query: Q,
     key: &mut Option<K>,
@@ -71,13 +71,14 @@ fn entry_of<K: StoredKey, R, Q: Query<K>>(
 ) -> Box<Entry<K, R>> {
     let mut entry = local.take_spare().unwrap_or_else(Entry::new);
     (entry.hash, entry.thread) = (folded(query.hash()), mark(thread));
-    // The old fields own nothing, so forgetting them avoids the cost of drop checks.
+    // The fields of a reused entry own no resources, so passing them to `mem::forget` avoids the
+    // cost of drop checks.
     match key.take() {
         Some(key) => forget(replace(&mut entry.key, key)),
         None => query.write_key(&mut entry.key),
     }
     forget(replace(&mut entry.extras, extras));
-    entry.flight = Flight::begun(id, until);
+    entry.flight = Flight::new(id, until);
     entry
 }
 
@@ -95,7 +96,8 @@ pub(crate) struct MemoryRequest<'a> {
 struct Caller<'a, R> {
     request: &'a MemoryRequest<'a>,
     waker: Option<&'a Arc<dyn Waker>>,
-    /// Boxed, so that a table without stale results moves and drops only one word.
+    /// The key's cached result. It is boxed so that a table without stale results moves and drops
+    /// only one word.
     lookup: Option<Box<CacheLookup<R>>>,
 }
 
@@ -141,8 +143,8 @@ pub(crate) enum MemoryBegun<K: StoredKey, R: StoredResponse> {
     Follow(Joined<K, R>),
 }
 
-/// The state of a newly queued follower. It keeps the table alive, because another thread may free
-/// the table's handle as soon as it sees this one waiting.
+/// The state of a newly queued follower. It holds a reference to the table, because another thread
+/// may free the table's handle as soon as the follower is visible in the queue.
 pub(crate) struct Joined<K: StoredKey, R: StoredResponse> {
     pub(super) table: Arc<MemoryTable<K, R>>,
     pub(super) waiters: Arc<Waiters<K, R>>,
@@ -150,16 +152,17 @@ pub(crate) struct Joined<K: StoredKey, R: StoredResponse> {
 }
 
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
-    /// The fast path of a begin with default options, for a cached or vacant key. Otherwise returns
-    /// `None` without changing anything. `tests/table/optimizations.rs` checks that it agrees with
-    /// `begin`.
+    /// The fast path of `begin` for default options and a cached or vacant key. For any other key,
+    /// it returns `None` without changing anything. `tests/table/optimizations.rs` checks that both
+    /// paths give the same results.
     #[inline(always)]
     pub fn begin_fast<Q: Query<K>>(&self, query: Q, thread: u32) -> Option<BeginOutcome<R>> {
         if self.is_forked() {
             return None;
         }
         let (hash, local) = (folded(query.hash()), self.threads.local_unlocked()?);
-        // A cheap key owns nothing. Without a destructor, the compiler can keep it in registers.
+        // A cheap key owns no resources, so it need not be dropped. `ManuallyDrop` lets the
+        // compiler keep the key in registers.
         let mut key = ManuallyDrop::new(query.is_cheap().then(|| query.to_key()));
         let shard = self.shards.lock(hash);
         if let Some((_, cached)) = shard.find_cached(hash, query) {
@@ -169,7 +172,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             return Some(BeginOutcome::Replayed(response));
         }
         let id = if key.is_none() && Q::RUNS_USER_CODE {
-            // A follower never copies the key.
+            // The flight is looked up before the key is copied, because a follower needs no copy.
             shard.find_flight(hash, query).is_none().then_some(())?;
             drop(shard);
             self.lead_with_new_key(local, query, thread)
@@ -193,7 +196,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.lead_fast(local, shard, query, &mut key, thread)
     }
 
-    /// Starts a flight for an uncached key, unless it has one or the table is closed or full.
+    /// Starts a flight for an uncached key. Returns `None` if the key is already in flight, or if
+    /// the table is closed or full.
     #[inline(always)]
     fn lead_fast<Q: Query<K>>(
         &self,
@@ -209,7 +213,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             return None;
         }
         let (id, until) = (shard.entries.next_id(hash), clock::after(self.defaults.lease));
-        shard.entries.insert(entry_of(local, query, key, thread, (id, until), None));
+        shard.entries.insert(build_entry(local, query, key, thread, (id, until), None));
         drop(shard);
         self.count_lead(local, thread, until);
         Some(id)
@@ -224,7 +228,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     ) -> Result<MemoryBegun<K, R>, Error> {
         self.check_fork()?;
         if request.options.staleness.is_set() {
-            self.expect_stale(request.options.staleness)?;
+            self.enable_stale(request.options.staleness)?;
         }
         let hash = folded(query.hash());
         let mut key = query.is_cheap().then(|| query.to_key());
@@ -292,7 +296,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                     extras.get_or_insert_with(|| Box::new(Extras::new(request.options))).replaces =
                         Some(lead);
                 }
-                shard.entries.insert(entry_of(
+                shard.entries.insert(build_entry(
                     &local,
                     query,
                     &mut key,
@@ -325,11 +329,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         local.counters.leads.increment();
         deadlock::lead_taken(thread);
         if until != NEVER {
-            self.expect_loss(until);
+            self.note_possible_loss(until);
         }
     }
 
-    /// Handles a caller whose key is in flight: it follows, or takes over if the leader is gone.
+    /// Handles a caller whose key is in flight. The caller becomes a follower, or takes over if the
+    /// leader is gone.
     #[cold]
     fn join(
         &self,
@@ -423,7 +428,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Granted { id, attempt: flight.attempt() }
     }
 
-    /// Accepts the lead if it is currently offered to this follower.
+    /// Accepts the lead if the lead is currently offered to this follower.
     pub(super) fn accept(&self, hash: u32, state: &FollowerState) -> Option<Granted> {
         let mut deferred = Deferred::default();
         let local = self.threads.local();
@@ -441,8 +446,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Some(granted)
     }
 
-    /// Returns the thread that began the lead that a follower waits for. Returns `None` if that
-    /// thread promised to settle the lead itself, or if the wait can end without the leader.
+    /// Returns the serial number of the thread on which this follower's leader called `begin`.
+    /// Returns `None` if that thread promised to settle the lead itself, or if the wait can end
+    /// without the leader.
     pub(super) fn leader_thread(&self, hash: u32, state: &FollowerState) -> Option<u32> {
         let mut shard = self.shards.lock(hash);
         let slot = shard.entries.find(hash, |entry| entry.has_follower(state.id()))?;
@@ -453,7 +459,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         (is_led && is_endless && !has_promised(entry.thread)).then(|| serial_of(entry.thread))
     }
 
-    /// Stops or resumes offering the lead to a follower. Pausing passes on an offer that it has.
+    /// Stops or resumes offering the lead to a follower. If a follower is paused while it has an
+    /// offer, the offer moves to the next follower.
     pub(super) fn set_paused(&self, hash: u32, state: &FollowerState, is_paused: bool) {
         let mut deferred = Deferred::default();
         let local = self.threads.local();
@@ -470,8 +477,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.finish(deferred);
     }
 
-    /// Removes a follower from the queue, and passes on any offer that it has. Returns `false` if
-    /// it was already removed and so has an outcome.
+    /// Removes a follower from the queue. If the follower has an offer, the offer moves to the next
+    /// follower. Returns `false` if the follower was already removed, in which case its outcome is
+    /// available.
     pub(super) fn leave(&self, hash: u32, state: &FollowerState, timed_out: bool) -> bool {
         let mut deferred = Deferred::default();
         let local = self.threads.local();

@@ -71,15 +71,16 @@ impl<K, V, S> Builder<K, V, S> {
         /// Sets the maximum time for which the heartbeat renews a lease.
         max_lead(max: Duration) = max_lead;
 
-        /// Sets how long a follower waits before a warning that names the leader's thread is
-        /// logged. `Duration::MAX` disables the warning.
+        /// Sets how long a follower waits before the table logs a warning. The warning names the
+        /// leader's thread. `Duration::MAX` disables the warning.
         log_wait_after(time: Duration) = log_wait_after;
 
         /// Sets the maximum number of keys in flight. Further keys are rejected with
         /// [`Overloaded`](crate::ErrorKind::Overloaded).
         ///
-        /// The limit is never exceeded, and is exact below 65,536. With a larger limit, rejections
-        /// may start up to one sixteenth early.
+        /// The limit is never exceeded. Below 65,536 it is exact. With a larger limit, threads
+        /// reserve capacity in batches, so rejections may start when as much as one sixteenth of
+        /// the capacity is still unused.
         max_in_flight(max: usize) = max_in_flight;
 
         /// Sets the maximum number of followers per key. Further callers are rejected with
@@ -93,16 +94,16 @@ impl<K, V, S> Builder<K, V, S> {
         /// Sets the maximum total weight of the cached values: the results of the
         /// [`weigher`](Self::weigher) plus the sizes of the fingerprints.
         ///
-        /// A value that exceeds the limit on its own is shared with its followers but not cached.
-        /// With [`at_most_once`](Self::at_most_once), later callers then get
+        /// A single value that exceeds the limit is shared with the waiting followers but not
+        /// cached. With [`at_most_once`](Self::at_most_once), later callers then get
         /// [`NotKept`](crate::ErrorKind::NotKept).
         max_bytes(max: usize) = max_bytes;
 
         /// Sets the maximum weight of a single value.
         ///
         /// Completing with a heavier value fails with [`TooLarge`](crate::ErrorKind::TooLarge), and
-        /// the lead can still be settled. [`run`](DedupTable::run) returns such a value to its own
-        /// caller, and each follower does the work itself. With
+        /// the lead can still be settled. [`run`](DedupTable::run) returns such a value only to the
+        /// leader, and each follower does the work itself. With
         /// [`at_most_once`](Self::at_most_once), all other callers get
         /// [`NotKept`](crate::ErrorKind::NotKept) instead.
         max_weight(max: usize) = max_weight;
@@ -110,14 +111,15 @@ impl<K, V, S> Builder<K, V, S> {
         /// Sets the policy for followers whose leader cancels.
         on_cancel(policy: OnCancel) = on_cancel;
 
-        /// Sets the policy for a key whose leader abandons it or lets its lease expire.
+        /// Sets the policy for a key whose leader abandons the work or lets the lease expire.
         on_lease_expired(policy: OnLeaseExpired) = on_lease_expired;
     }
 
     stale_options!(self => self.config.staleness);
 
-    /// Sets how long a non-blocking follower has to accept the lead before it is offered to the
-    /// next follower. The minimum is one millisecond.
+    /// Sets how long a non-blocking [`Follower`](crate::Follower) has to accept the lead when its
+    /// leader has cancelled or is lost. After this time, the lead is offered to the next follower.
+    /// The minimum is one millisecond.
     pub fn offer(mut self, offer: Duration) -> Self {
         self.config.offer = offer.max(Duration::from_millis(1));
         self
@@ -137,22 +139,23 @@ impl<K, V, S> Builder<K, V, S> {
         self
     }
 
-    /// Prevents work that may have taken effect from being repeated, as payments and orders
-    /// require. This is shorthand for `on_lease_expired(OnLeaseExpired::Hold)`.
+    /// Prevents the table from repeating work that may already have taken effect, such as a payment
+    /// or an order. This is shorthand for `on_lease_expired(OnLeaseExpired::Hold)`.
     ///
     /// If a leader abandons its key or its lease expires, callers get
     /// [`Unknown`](crate::ErrorKind::Unknown) until the old leader completes, a request with
     /// [`recover`](super::Request::recover) completes, or the key is forgotten. Until then the key
     /// counts towards [`max_in_flight`](Self::max_in_flight).
     ///
-    /// Set [`completed_ttl`](Self::completed_ttl) too: without it, the table forgets a success
-    /// immediately, and logs a warning when it is built.
+    /// Set [`completed_ttl`](Self::completed_ttl) too. Without a TTL, the table forgets a success
+    /// immediately, so the next call repeats the work. [`build`](Self::build) logs a warning in
+    /// that case.
     pub fn at_most_once(self) -> Self {
         self.on_lease_expired(OnLeaseExpired::Hold)
     }
 
     /// Sets the hasher for keys. The default, [`RandomState`](crate::RandomState), is safe for keys
-    /// that an attacker controls; a faster hasher may not be.
+    /// that an attacker controls; a faster hasher may be vulnerable to hash flooding.
     pub fn hasher<T>(self, hasher: T) -> Builder<K, V, T> {
         Builder { config: self.config, hooks: self.hooks, hasher }
     }

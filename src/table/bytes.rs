@@ -16,22 +16,22 @@ pub(crate) enum BytesKey {
 #[derive(Clone)]
 #[repr(C)]
 pub(crate) struct Short {
-    bytes: [u8; SHORT],
+    bytes: [u8; INLINE_CAPACITY],
     /// The length plus one. Zero is left as a niche for the enum's tag.
     len: NonZero<u8>,
 }
 
 /// The inline capacity, which fits the 36 characters of a UUID.
-const SHORT: usize = 39;
+const INLINE_CAPACITY: usize = 39;
 
 impl BytesKey {
-    /// Overwrites a key that owns no resources. Writing in place avoids reading a short key back in
-    /// order to move it.
+    /// Overwrites a key that owns no resources. A short key is written in place, because building
+    /// it elsewhere and then moving it would copy its bytes twice.
     #[inline(always)]
     fn write(&mut self, key: &[u8]) {
         let len = u8::try_from(key.len() + 1).ok().and_then(NonZero::new);
         match (&mut *self, len) {
-            (Self::Short(short), Some(len)) if key.len() <= SHORT => {
+            (Self::Short(short), Some(len)) if key.len() <= INLINE_CAPACITY => {
                 short.bytes[..key.len()].copy_from_slice(key);
                 short.len = len;
             }
@@ -42,7 +42,9 @@ impl BytesKey {
     #[inline(always)]
     fn get(&self) -> &[u8] {
         match self {
-            Self::Short(Short { bytes, len }) => &bytes[..usize::from(len.get() - 1).min(SHORT)],
+            Self::Short(Short { bytes, len }) => {
+                &bytes[..usize::from(len.get() - 1).min(INLINE_CAPACITY)]
+            }
             Self::Long(bytes) => bytes,
         }
     }
@@ -50,7 +52,7 @@ impl BytesKey {
 
 impl Default for BytesKey {
     fn default() -> Self {
-        Self::Short(Short { bytes: [0; SHORT], len: NonZero::<u8>::MIN })
+        Self::Short(Short { bytes: [0; INLINE_CAPACITY], len: NonZero::<u8>::MIN })
     }
 }
 

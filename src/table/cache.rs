@@ -1,7 +1,7 @@
 //! Direct access to cached results: `get`, `insert` and `clear`.
 //!
-//! Each operation changes a key in one critical section. A write hides the key's running flight
-//! exactly as `forget` does, so that an older result cannot overwrite it.
+//! Each operation changes a key in one critical section. A write detaches the key from its running
+//! flight, exactly as `forget` does, so that the flight's older result cannot overwrite the write.
 
 use std::borrow::Borrow;
 use std::hash::{BuildHasher, Hash};
@@ -26,9 +26,10 @@ where
 {
     /// Returns the cached value of a key, if there is one.
     ///
-    /// This method never waits for a leader and never becomes one: while the key's first value is
-    /// being computed, it returns `None`. In a table with [`stale_for`](super::Builder::stale_for)
-    /// it also returns a stale value, without refreshing it. Fingerprints are not compared.
+    /// This method neither waits for a leader nor makes the caller a leader. While the key's first
+    /// value is being computed, the method returns `None`. In a table with
+    /// [`stale_for`](super::Builder::stale_for) it also returns a stale value, without refreshing
+    /// it. Fingerprints are not compared.
     ///
     /// # Errors
     /// [`NotKept`](ErrorKind::NotKept) if the work was done but its value was too large to cache,
@@ -43,10 +44,11 @@ where
         Ok(self.table.get(self.query(key))?.map(SharedValue::into_value))
     }
 
-    /// Caches a value for the table's [TTL](super::Builder::completed_ttl), replacing any other.
+    /// Caches a value for the table's [TTL](super::Builder::completed_ttl), replacing any cached
+    /// value of the key.
     ///
     /// If the key is in flight, its followers still receive their leader's value, but that value is
-    /// not cached. Callers that arrive after this method has returned receive the inserted one.
+    /// not cached. Callers that arrive after this method has returned receive the inserted value.
     /// [`retain`](super::Builder::retain) is not consulted, and the value has no fingerprint.
     ///
     /// ```
@@ -66,7 +68,8 @@ where
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid) if the table caches nothing,
     /// [`TooLarge`](ErrorKind::TooLarge) if the value exceeds `max_weight` or `max_bytes`, and
-    /// [`Closed`](ErrorKind::Closed) or [`Forked`](ErrorKind::Forked). The table is then unchanged.
+    /// [`Closed`](ErrorKind::Closed) or [`Forked`](ErrorKind::Forked). After an error, the table is
+    /// unchanged.
     pub fn insert<Q>(&self, key: &Q, value: V) -> Result<(), Error>
     where
         K: Borrow<Q>,
@@ -84,8 +87,8 @@ where
 
     /// [Forgets](Self::forget) every key, including those that `at_most_once` has blocked.
     ///
-    /// Running flights still answer their followers, but their values are not cached. The operation
-    /// is atomic for each key, not for the table as a whole.
+    /// The followers of a running flight still receive their leader's value, but that value is not
+    /// cached. The operation is atomic for each key, not for the table as a whole.
     ///
     /// # Errors
     /// [`Forked`](ErrorKind::Forked).
@@ -113,9 +116,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Ok(Some(response))
     }
 
-    /// Caches a response with the TTL and staleness of `options`, and hides the key's flight.
-    /// `key` is `query.to_key()`, and `user_weight` is added to the size of the key and the
-    /// response. On an error, the response is handed back.
+    /// Caches a response with the TTL and staleness of `options`, and detaches any running flight
+    /// from the key, as `forget` does. `key` must be `query.to_key()`, and `user_weight` is added
+    /// to the size of the key and the response. On an error, the response is handed back.
     pub fn insert<Q: Query<K>>(
         &self,
         query: Q,
@@ -180,7 +183,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             let expires = expiry(ttl);
             self.window.insert(&mut shard.cached, CachedEntry::new(key, hash, expires, details));
             drop((shard, local));
-            if self.window.is_sooner(expires) {
+            if self.window.needs_earlier_sweep(expires) {
                 self.schedule_sweep(expires);
             }
             self.finish(deferred);
@@ -192,7 +195,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     fn check_insert(&self, weight: usize, options: &LeadOptions) -> Result<(), Error> {
         self.check_fork()?;
         if options.staleness.is_set() {
-            self.expect_stale(options.staleness)?;
+            self.enable_stale(options.staleness)?;
         }
         if options.ttl == 0 || self.config.max_completed == 0 {
             let detail = "this table caches nothing, so an inserted value would be lost; \
@@ -218,7 +221,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 
     /// Removes all cached responses, and passes `event` to every flight that `selects` accepts.
-    /// After the event, `selects` must reject the flight.
+    /// `selects` must reject a flight once the event has been applied to it, or this method would
+    /// not terminate.
     pub(super) fn drain(&self, event: FlightEvent, selects: fn(&Entry<K, R>) -> bool) {
         let (mut slabs, mut removed) = (Vec::new(), Vec::new());
         for number in 0..SHARDS {
@@ -245,7 +249,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 self.finish(deferred);
             }
         }
-        // Keys and values are dropped last, so that a panicking destructor strands no follower.
+        // Keys and values are dropped last, so that a panicking destructor cannot leave a follower
+        // waiting forever.
         drop((slabs, removed));
     }
 }

@@ -7,15 +7,17 @@ use crate::platform::clock::{self, Nanos, Timestamp};
 
 const CENTURY: Nanos = 100 * 365 * 24 * 60 * 60 * 1_000_000_000;
 
-/// A table may hold millions of these, so size matters: with a 16-byte key, an entry takes 56
-/// bytes.
+/// A cached response with its key and expiry.
+///
+/// A table may hold millions of entries, so their size matters: with a 16-byte key, an entry takes
+/// 56 bytes.
 pub(super) struct CachedEntry<K, R> {
     pub key: K,
     pub expires: Timestamp,
     body: Body<R>,
 }
 
-/// The hash is stored in both variants so that it shares a word with the tag.
+/// The hash is stored in both variants so that it shares a word with the enum's tag.
 enum Body<R> {
     Plain { hash: u32, response: R },
     Detailed { hash: u32, details: Box<Details<R>> },
@@ -42,7 +44,8 @@ pub(super) struct Freshness {
 }
 
 impl Freshness {
-    /// Returns how long a result with this TTL is cached and, if it can become stale, when it does.
+    /// Returns how long a result with this TTL is cached. If the result can become stale, also
+    /// returns its `Freshness`.
     pub fn new(staleness: Staleness, ttl: Nanos, made_by: LeadId) -> (Nanos, Option<Self>) {
         let (fresh, lasts) = staleness.lifetime(ttl);
         let freshness =
@@ -69,7 +72,8 @@ impl<K, R> CachedEntry<K, R> {
         hash
     }
 
-    /// Returns the response if the fingerprint matches, unless it has expired or can become stale.
+    /// Returns the response if the fingerprint matches and the response has not expired. A response
+    /// that can become stale is never returned, because `stale.rs` decides who receives it.
     #[inline(always)]
     pub fn replay(&self, fingerprint: Option<&[u8]>) -> Option<&R> {
         let same_fingerprint = self.fingerprint() == fingerprint && self.freshness().is_none();
@@ -89,7 +93,7 @@ impl<K, R> CachedEntry<K, R> {
     /// machine runs for a century.
     #[inline(always)]
     pub fn is_valid(&self) -> bool {
-        self.expires >= CENTURY || clock::before(self.expires)
+        self.expires >= CENTURY || clock::is_in_future(self.expires)
     }
 
     #[inline(always)]

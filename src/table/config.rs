@@ -121,8 +121,8 @@ impl TableConfig {
     }
 
     /// Returns the effective length of a requested lease. A heartbeat renews a lease while the
-    /// process is alive, up to `max_lead`. An in-memory table cannot outlive its process, so all
-    /// renewals are granted in advance.
+    /// process is alive, up to `max_lead`. An in-memory table cannot outlive its process, so it
+    /// needs no actual heartbeat: the lease is simply extended to `max_lead` from the start.
     pub fn lease_of(&self, lease: Duration) -> Nanos {
         let granted = self.heartbeat && lease != FOREVER;
         clock::span(if granted { lease.max(self.max_lead) } else { lease })

@@ -1,13 +1,13 @@
 //! Deadlock detection for blocking followers.
 //!
-//! A thread that leads one key may wait for another. If that key's leader waits for the first,
-//! directly or transitively, no thread can proceed. Detection covers only leads whose owner
+//! A thread that leads one key may wait for another. If that key's leader waits for the first
+//! thread, directly or transitively, no thread can proceed. Detection covers only leads whose owner
 //! promises to settle them on the thread that began them (`run`, `SAME_THREAD`).
 //!
-//! Every thread in a cycle holds a lead, so a thread without one adds no edge to the wait-for graph
-//! and pays only a thread-local read. Other threads add their edge and search for a cycle in one
-//! critical section, so the thread that closes a cycle always finds it. Waits with a deadline end
-//! by themselves and add no edge.
+//! Every thread in a cycle holds a lead. A thread that holds no lead therefore adds no edge to the
+//! wait-for graph, and pays only for a thread-local read. Any other thread adds its edge and
+//! searches for a cycle in one critical section, so the thread that closes a cycle always finds the
+//! cycle. Waits with a deadline end by themselves and add no edge.
 //!
 //! Lock order: the graph's lock is a leaf.
 
@@ -20,7 +20,8 @@ use crate::platform::thread::{has_promised, promised_leads, serial, update_promi
 
 static EDGES: StaticMutex<Edges> = static_mutex!(BTreeMap::new());
 
-/// Maps each waiting thread to its leader's thread, which can change during the wait.
+/// Maps each waiting thread to the thread of its leader. The value is atomic because the leader can
+/// change during the wait.
 type Edges = BTreeMap<u32, Arc<AtomicU32>>;
 
 /// Counts a lead that the current thread has promised to settle.

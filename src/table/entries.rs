@@ -11,7 +11,7 @@ use super::flight::LeadId;
 
 /// The number of hash bits in a lead ID, enough to distinguish a million flights.
 pub(super) const ID_HASH_BITS: u32 = 20;
-const IN_ID: u32 = (1 << ID_HASH_BITS) - 1;
+const ID_HASH_MASK: u32 = (1 << ID_HASH_BITS) - 1;
 
 pub(super) struct Entries<K, R> {
     last_id: u64,
@@ -34,14 +34,15 @@ pub(crate) fn lead_id(number: u64) -> LeadId {
 /// Returns the low bits of the key's hash that a lead ID contains.
 #[inline(always)]
 #[allow(clippy::cast_possible_truncation)] // Only the low bits are needed.
-pub(super) fn hash_in(id: LeadId) -> u32 {
-    id.get() as u32 & IN_ID
+pub(super) fn hash_bits(id: LeadId) -> u32 {
+    id.get() as u32 & ID_HASH_MASK
 }
 
-/// Returns the hash for `others`. All keys of a shard share their low bits, so the product is
-/// rotated.
+/// Returns the hash for `others`. The hashes in one shard have the same low bits, and so do their
+/// products with a constant. The rotation moves varying bits to the low end, where the hash table
+/// selects its bucket.
 fn spread(hash: u32) -> u64 {
-    u64::from(hash & IN_ID).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
+    u64::from(hash & ID_HASH_MASK).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
 }
 
 impl<K, R> Entries<K, R> {
@@ -54,7 +55,7 @@ impl<K, R> Entries<K, R> {
     #[inline(always)]
     pub fn next_id(&mut self, hash: u32) -> LeadId {
         self.last_id += 1;
-        lead_id(self.last_id << ID_HASH_BITS | u64::from(hash & IN_ID))
+        lead_id(self.last_id << ID_HASH_BITS | u64::from(hash & ID_HASH_MASK))
     }
 
     /// Finds the entry that satisfies `is`. Only the low `ID_HASH_BITS` of `hash` are used.
@@ -121,8 +122,8 @@ impl<K, R> Entries<K, R> {
         entry.expect("a slot that was found has an entry")
     }
 
-    /// Removes an entry and shrinks the table after a peak. Some capacity remains, so that two
-    /// flights in one shard do not allocate every time.
+    /// Removes an entry and shrinks the hash table if it is mostly empty. Some capacity remains, so
+    /// that two flights in one shard do not allocate every time.
     #[inline(never)]
     fn remove_other(&mut self, slot: Slot) -> Option<Box<Entry<K, R>>> {
         let (entry, _) = self.others.get_bucket_entry(slot.0).ok()?.remove();

@@ -11,8 +11,9 @@ use crate::platform::timer::TimerKey;
 
 /// A key in its stored form. The default value is a placeholder for an unused entry.
 pub(crate) trait StoredKey: Eq + Default + Send + Sync + 'static {
-    /// The approximate number of bytes that a cached entry uses in addition to its weight. It is
-    /// zero where the weight is defined by the user, and so need not be in bytes.
+    /// The approximate number of bytes that a cached entry uses in addition to its weight. The
+    /// overhead is zero for Rust keys, because the user's weigher defines their weights, which need
+    /// not be in bytes.
     const ENTRY_OVERHEAD: usize = 0;
 
     /// Returns a second reference to the key, without running user code.
@@ -41,7 +42,8 @@ pub(super) struct Entry<K, R> {
     pub flight: Flight,
     pub extras: Option<Box<Extras<K, R>>>,
     pub hash: u32,
-    /// The mark of the thread that began the lead. See `platform::thread::mark`.
+    /// Identifies the thread that began the lead, and whether that thread promised to settle it.
+    /// See `platform::thread::mark`.
     pub thread: u32,
 }
 
@@ -51,22 +53,23 @@ pub(crate) struct LeadOptions {
     pub lease: Nanos,
     pub ttl: Nanos,
     pub staleness: Staleness,
-    /// The thread that promises to settle the lead, or 0. See `deadlock.rs`.
+    /// The serial number of the thread that promises to settle the lead, or 0 if there is no such
+    /// promise. See `deadlock.rs`.
     pub thread: u32,
     /// Whether the caller may replace a lost leader regardless of the policy.
     pub recovers: bool,
     pub refresh: Refresh,
 }
 
-/// Whether a caller that finds a stale result, and no leader, leads its refresh. If it does not, it
-/// receives the stale result.
+/// Decides whether a caller refreshes a stale result that nobody else is refreshing. A caller that
+/// does not refresh the result receives the stale result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refresh {
-    /// The policy of `begin`.
+    /// Always refresh. This is the policy of `begin`.
     Always,
     /// The policy of `run`: refresh unless recent refreshes have failed (see `backoff.rs`).
     BackOff,
-    /// The policy of a caller that has no capacity for another background refresh.
+    /// Never refresh. This policy applies while the table is at its limit of background refreshes.
     Never,
 }
 
@@ -81,7 +84,7 @@ pub(super) struct Extras<K, R> {
     pub checkpoint: Option<Arc<[u8]>>,
     /// The number and the message of the most recent failed attempt.
     pub failure: Option<(u32, Arc<str>)>,
-    /// Opaque numbers that a higher layer passes from one leader to the next.
+    /// Two opaque numbers that a store-backed table passes from one leader to the next.
     pub note: Option<[u64; 2]>,
     /// The fencing token, or 0 if it has not been requested.
     pub fence: u64,
@@ -91,7 +94,8 @@ pub(super) struct Extras<K, R> {
     pub remote_wait: Option<Timestamp>,
     /// The last attempt that `long_waits.rs` has logged.
     pub logged: u32,
-    /// The lead that produced the stale result that this flight refreshes: see `stale.rs`.
+    /// If this flight refreshes a stale result, the ID of the lead that produced that result. See
+    /// `stale.rs`.
     pub replaces: Option<LeadId>,
     /// The ticket of a dormant flight: see `lost.rs`.
     pub dormant: Option<LeadId>,
@@ -121,7 +125,8 @@ impl<K, R> Extras<K, R> {
 #[derive(Default)]
 pub(super) struct Followers(pub BTreeMap<LeadId, QueuedFollower>);
 
-/// The queue of flights without extras. A static avoids the cost of dropping an empty map.
+/// The empty follower queue that stands in for a flight without `Extras`. A static avoids the cost
+/// of dropping an empty map.
 pub(super) static NO_FOLLOWERS: Followers = Followers(BTreeMap::new());
 
 pub(super) struct QueuedFollower {
@@ -132,14 +137,15 @@ pub(super) struct QueuedFollower {
     pub deadline: Timestamp,
     /// The time at which to log this wait as long.
     pub log_at: Timestamp,
-    /// Its batch is busy with other keys, so it is not offered the lead.
+    /// Whether offers of the lead skip this follower, because its batch is busy with other keys.
     pub is_paused: bool,
 }
 
 impl Followers {
-    /// Withdraws an offer from a follower. If its deadline has passed, removes it and returns its
-    /// state. Otherwise a `renumbered` ID moves it to the back of the queue.
-    pub fn take_back(
+    /// Withdraws an offer from a follower. If the follower's deadline has passed, the follower is
+    /// removed and its state is returned. Otherwise, if `renumbered` is set, the follower takes
+    /// that ID, which moves it to the back of the queue.
+    pub fn withdraw_offer(
         &mut self,
         follower: LeadId,
         renumbered: Option<LeadId>,
@@ -162,7 +168,8 @@ impl Followers {
         Some(state)
     }
 
-    /// Returns the thread on which a follower promises to settle if it leads, or 0.
+    /// Returns the thread on which a follower has promised to settle its lead, or 0 if it made no
+    /// promise.
     pub fn thread(&self, follower: LeadId) -> u32 {
         self.0.get(&follower).map_or(0, |follower| follower.options.thread)
     }
@@ -173,9 +180,9 @@ impl FollowerQueue for Followers {
         self.0.len()
     }
 
-    fn first(&self, except: Option<LeadId>, may: impl Fn(bool) -> bool) -> Option<LeadId> {
+    fn first(&self, except: Option<LeadId>, may_lead: impl Fn(bool) -> bool) -> Option<LeadId> {
         let mut others = self.0.iter().filter(|(id, it)| Some(**id) != except && !it.is_paused);
-        others.find(|(_, follower)| may(follower.options.recovers)).map(|(id, _)| *id)
+        others.find(|(_, follower)| may_lead(follower.options.recovers)).map(|(id, _)| *id)
     }
 
     fn has_paused(&self) -> bool {
@@ -194,7 +201,7 @@ impl FollowerQueue for Followers {
 impl<K: StoredKey, R> Entry<K, R> {
     /// Allocates a blank entry.
     pub fn new() -> Box<Self> {
-        let flight = Flight::begun(LeadId::MAX, NEVER);
+        let flight = Flight::new(LeadId::MAX, NEVER);
         Box::new(Self { key: K::default(), flight, extras: None, hash: 0, thread: 0 })
     }
 }
@@ -234,7 +241,7 @@ impl<K, R> Entry<K, R> {
     }
 
     /// Returns whether the flight has followers or lacks a leader.
-    pub fn needs_others(&self) -> bool {
+    pub fn has_followers_or_no_leader(&self) -> bool {
         self.followers() > 0 || !matches!(self.flight.stage(), FlightStage::Led(_))
     }
 

@@ -5,11 +5,12 @@
 //! 16 to 32 bytes per block, whereas a heap or timer wheel would take 8 to 16 bytes per response.
 //!
 //! Removing a response leaves its block's bound unchanged. A bound that is too low costs one scan
-//! of the block, after which the slab corrects it.
+//! of the block, after which the slab corrects the bound.
 
 use crate::platform::clock::{NEVER, Timestamp};
 
-/// The number of positions in a block, which is the most that a sweep examines under a shard lock.
+/// The number of positions in a block. A sweep examines at most one block each time it locks a
+/// shard.
 pub(super) const BLOCK_LEN: usize = if cfg!(onceflight_shuttle) { 2 } else { 128 };
 
 const ROOT: usize = 1;
@@ -28,7 +29,8 @@ impl ExpiryTree {
         self.first_leaf() * BLOCK_LEN
     }
 
-    /// Returns a tree that covers at least `len` positions, with the same bounds for them.
+    /// Returns a tree that covers at least `len` positions. The bounds of their blocks are copied
+    /// from this tree.
     #[cold]
     pub fn resized(&self, len: usize) -> Self {
         let blocks = len.div_ceil(BLOCK_LEN);

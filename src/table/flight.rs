@@ -1,23 +1,24 @@
 //! The state machine of a flight.
 //!
-//! A *flight* is the work for one key, from its first leader until its followers have an outcome.
-//! This module is pure: it uses no lock, clock or user code. Callers lock the key's shard and pass
-//! an event to `MemoryTable::apply`, which calls [`Flight::next`], stores the new state and
-//! performs the effects.
+//! A *flight* is the work for one key, from the arrival of the first leader until the followers
+//! have an outcome. When a leader cancels or is lost, the flight *offers* the lead to one follower,
+//! which must accept the offer to become the next leader. This module is pure: it uses no lock,
+//! clock or user code. Callers lock the key's shard and pass an event to `MemoryTable::apply`,
+//! which calls [`Flight::next`], stores the new state and performs the effects.
 //!
 //! | Stage | Meaning | Ends when |
 //! |-|-|-|
-//! | `Led` | A leader is working | It settles, or its lease expires and another caller takes over |
-//! | `Offered` | A follower may lead; an expired leader may still settle | The follower accepts, or the offer moves on |
-//! | `Lost` | The leader was lost and there are no followers | The next caller leads; under `Hold`, only one that recovers |
+//! | `Led` | A leader is working | The leader settles, or its lease expires and another caller takes over |
+//! | `Offered` | A follower may lead; an expired leader may still settle | The follower accepts, or the offer moves to another follower |
+//! | `Lost` | The leader was lost and there are no followers | The next caller leads; under `Hold`, that caller must use `recover` |
 //!
 //! The result of a flight has an [`Age`], and can become stale only if it has a [`Staleness`]. A
 //! flight for a key with a stale result is that result's *refresh*.
 //!
 //! | Age | Meaning | A new caller | Ends when |
 //! |-|-|-|-|
-//! | `Fresh` | More than `renew_before` of the TTL remains | Receives the result | Only `renew_before` remains |
-//! | `Stale` | A refresh is due | Leads, or receives the old result instead of following | A refresh caches a result, or `stale_for` after the TTL |
+//! | `Fresh` | More than `renew_before` of the TTL remains | Receives the result | Only `renew_before` of the TTL remains |
+//! | `Stale` | A refresh is due | Leads, or receives the old result instead of following | A refresh caches a result, or `stale_for` has passed since the TTL ended |
 //! | `Gone` | Expired, or stale for a caller that needs a fresh result | Leads or follows | |
 
 use std::num::NonZero;
@@ -35,32 +36,35 @@ pub(crate) struct Flight {
     leader: Option<LeadId>,
     /// The follower that has been offered the lead.
     offered: Option<LeadId>,
-    /// The expiry of the offer if there is one, and otherwise of the lease.
+    /// The time at which the offer expires or, if there is no offer, at which the lease expires.
     until: Timestamp,
     /// The attempt number, starting at 1.
     attempt: u32,
     /// Why the lead is on offer.
     reason: Reason,
-    /// The offer expired with no other follower to take it, so the next new caller may lead.
+    /// Whether the offer expired with no other follower to take it. If so, the next new caller may
+    /// lead.
     lapsed: bool,
-    /// An earlier leader was lost, so the work may have taken effect even if its successor cancels.
+    /// Whether an earlier leader was lost. If so, the work may have taken effect even if the
+    /// current leader cancels.
     may_have_run: bool,
-    /// `forget` has hidden the flight from new callers. Its leader may still complete, but has no
-    /// successor.
+    /// Whether `forget` has removed the key, so that new callers no longer find this flight. The
+    /// leader may still complete, but no follower can take over from it.
     forgotten: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FlightStage {
     Led(LeadId),
-    Offered { to: LeadId, late: Option<LeadId> },
+    Offered { to: LeadId, expired_leader: Option<LeadId> },
     Lost,
 }
 
 /// An input to the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FlightEvent {
-    /// A caller arrives. If it may lead, it does so as `id`, with a lease that ends at `until`.
+    /// A caller arrives. If the caller becomes the leader, its lead gets the ID `id` and a lease
+    /// that ends at `until`.
     Begin { id: LeadId, until: Timestamp, recovers: bool },
     /// The follower accepts the offered lead.
     Accept { until: Timestamp },
@@ -85,7 +89,7 @@ pub(crate) enum FlightEvent {
     Fail(ToFollowers),
     /// The leader extends its lease to `until`.
     Renew { until: Timestamp },
-    /// Hides the flight from new callers.
+    /// The key is forgotten, so new callers must no longer find this flight.
     Forget,
     /// The table closes.
     Close,
@@ -98,12 +102,12 @@ pub(crate) enum FlightEvent {
 pub(crate) enum ToFollowers {
     /// The leader's response, which `table.rs` passes alongside the event.
     Response,
-    /// The error of the leader's work. Like the response, it is not part of the event.
+    /// The error of the leader's work. `table.rs` passes the error alongside the event too.
     Error,
     /// Each follower must do the work itself.
     Bypass,
     Failed(ErrorKind),
-    /// Each follower must begin again.
+    /// Each follower must restart its request, as if it were a new caller.
     Again,
 }
 
@@ -154,10 +158,12 @@ impl Effects {
 /// The state machine's view of a flight's followers.
 pub(crate) trait FollowerQueue {
     fn len(&self) -> usize;
-    /// Returns the first follower other than `except` that is not paused and `may` lead, which is
-    /// decided by whether it recovers.
-    fn first(&self, except: Option<LeadId>, may: impl Fn(bool) -> bool) -> Option<LeadId>;
-    /// Returns whether a follower is paused, because its batch is busy with other keys.
+    /// Returns the first follower that can be offered the lead, skipping `except` and paused
+    /// followers. `may_lead` is called with each follower's `recovers` option, and decides whether
+    /// that follower is eligible.
+    fn first(&self, except: Option<LeadId>, may_lead: impl Fn(bool) -> bool) -> Option<LeadId>;
+    /// Returns whether any follower is paused. A follower is paused while its batch is busy with
+    /// other keys (see `many.rs`).
     fn has_paused(&self) -> bool;
     /// Returns whether the follower blocks a thread, and so cannot miss an offer.
     fn blocks(&self, follower: LeadId) -> bool;
@@ -170,7 +176,7 @@ pub(crate) struct FlightContext<'a, Q> {
     pub queue: &'a Q,
     pub now: Timestamp,
     pub policy: Policy,
-    /// Whether the table is closed, so that no new caller can arrive.
+    /// Whether the table is closed, in which case no new caller can arrive.
     pub closed: bool,
 }
 
@@ -185,7 +191,7 @@ impl<Q> Copy for FlightContext<'_, Q> {}
 impl Flight {
     /// Returns the initial state, in which the first caller leads.
     #[inline(always)]
-    pub fn begun(id: LeadId, until: Timestamp) -> Self {
+    pub fn new(id: LeadId, until: Timestamp) -> Self {
         Self {
             leader: Some(id),
             offered: None,
@@ -201,7 +207,7 @@ impl Flight {
     #[inline(always)]
     pub fn stage(&self) -> FlightStage {
         match (self.offered, self.leader) {
-            (Some(to), late) => FlightStage::Offered { to, late },
+            (Some(to), expired_leader) => FlightStage::Offered { to, expired_leader },
             (None, Some(leader)) => FlightStage::Led(leader),
             (None, None) => FlightStage::Lost,
         }
@@ -229,8 +235,9 @@ impl Flight {
         self.forgotten
     }
 
-    /// Returns whether the flight can be reclaimed, because it has no active leader and no
-    /// followers. Under `Hold` it must be retained unless it was forgotten.
+    /// Returns whether the flight can be reclaimed, which requires that it has no active leader and
+    /// no followers. Under `Hold`, such a flight blocks its key, so it can be reclaimed only after
+    /// the key is forgotten.
     pub fn is_abandoned(&self, queue: &impl FollowerQueue, now: Timestamp, policy: Policy) -> bool {
         (self.leader.is_none() || now >= self.until)
             && queue.len() == 0
@@ -249,58 +256,60 @@ impl Flight {
         match (event, self.stage()) {
             // A new caller finds the key in flight.
             (FlightEvent::Begin { .. }, FlightStage::Led(_)) if !ended => {
-                self.stays(ToCaller::Follow)
+                self.with_reply(ToCaller::Follow)
             }
             (FlightEvent::Begin { recovers, .. }, FlightStage::Led(_) | FlightStage::Lost)
                 if !policy.takes_over(recovers) =>
             {
-                self.stays(ToCaller::Unknown)
+                self.with_reply(ToCaller::Unknown)
             }
             (FlightEvent::Begin { id, until, .. }, FlightStage::Led(_) | FlightStage::Lost) => {
                 match self.offer_next(Reason::Lost, None, cx) {
                     Some((flight, effects)) => {
                         (flight, Effects { reply: ToCaller::Follow, ..effects })
                     }
-                    None => self.led(id, until, Reason::Lost),
+                    None => self.install_leader(id, until, Reason::Lost),
                 }
             }
             (FlightEvent::Begin { recovers, .. }, FlightStage::Offered { .. })
                 if !policy.may_lead(self.reason, recovers) =>
             {
-                self.stays(ToCaller::Unknown)
+                self.with_reply(ToCaller::Unknown)
             }
             (FlightEvent::Begin { id, until, .. }, FlightStage::Offered { to, .. })
                 if self.lapsed =>
             {
-                let (flight, effects) = self.led(id, until, self.reason);
+                let (flight, effects) = self.install_leader(id, until, self.reason);
                 (flight, Effects { returned: Some(to), requeue: true, ..effects })
             }
             (FlightEvent::Begin { .. }, FlightStage::Offered { .. }) => {
-                self.stays(ToCaller::Follow)
+                self.with_reply(ToCaller::Follow)
             }
 
             // The follower with the offer responds.
             (FlightEvent::Accept { until }, FlightStage::Offered { to, .. }) => {
-                self.led(to, until, self.reason)
+                self.install_leader(to, until, self.reason)
             }
-            (FlightEvent::PassOn, FlightStage::Offered { .. }) => self.passed_on(self.reason, cx),
+            (FlightEvent::PassOn, FlightStage::Offered { .. }) => {
+                self.offer_or_dismiss(self.reason, cx)
+            }
 
             (FlightEvent::Pause, FlightStage::Offered { to, .. }) => {
-                let (flight, effects) = self.passed_on(self.reason, cx);
+                let (flight, effects) = self.offer_or_dismiss(self.reason, cx);
                 (flight, Effects { returned: Some(to), ..effects })
             }
 
             // The lease or the offer may have expired.
-            (FlightEvent::Time, _) if !ended => self.stays(ToCaller::Done),
+            (FlightEvent::Time, _) if !ended => self.with_reply(ToCaller::Done),
             (FlightEvent::Time, FlightStage::Led(_)) if self.forgotten => {
                 self.deliver(ToFollowers::Again)
             }
             (FlightEvent::Time, FlightStage::Led(_)) if queue.len() > 0 => {
-                self.passed_on(Reason::Lost, cx)
+                self.offer_or_dismiss(Reason::Lost, cx)
             }
             (FlightEvent::Time, FlightStage::Offered { to, .. }) => {
                 if queue.len() == 1 && queue.deadline(to) > now {
-                    return Self { lapsed: true, until: NEVER, ..self }.stays(ToCaller::Done);
+                    return Self { lapsed: true, until: NEVER, ..self }.with_reply(ToCaller::Done);
                 }
                 let next = self.offer_next(self.reason, Some(to), cx);
                 let (flight, effects) =
@@ -308,32 +317,32 @@ impl Flight {
                 (flight, Effects { returned: Some(to), requeue: true, ..effects })
             }
 
-            // The leader settles. The table has already checked that it is not superseded.
-            (FlightEvent::Complete, _) => self.over(ToFollowers::Response),
+            // The leader settles. The table has already checked that the lead is not superseded.
+            (FlightEvent::Complete, _) => self.end(ToFollowers::Response),
             (FlightEvent::Cancel | FlightEvent::Abandon, _) if self.forgotten => {
-                self.over(ToFollowers::Again)
+                self.end(ToFollowers::Again)
             }
             (FlightEvent::Cancel, _) if !policy.promotes() => {
-                self.without_effect(ToFollowers::Failed(ErrorKind::Cancelled), closed)
+                self.end_without_effect(ToFollowers::Failed(ErrorKind::Cancelled), closed)
             }
             (FlightEvent::Cancel, FlightStage::Offered { .. }) if !self.may_have_run => {
-                Self { leader: None, reason: Reason::Cancelled, ..self }.stays(ToCaller::Done)
+                Self { leader: None, reason: Reason::Cancelled, ..self }.with_reply(ToCaller::Done)
             }
             (FlightEvent::Cancel | FlightEvent::Abandon, FlightStage::Offered { .. }) => {
-                Self { leader: None, ..self }.stays(ToCaller::Done)
+                Self { leader: None, ..self }.with_reply(ToCaller::Done)
             }
             (FlightEvent::Cancel, _) if !self.may_have_run => {
-                Self { leader: None, ..self }.passed_on(Reason::Cancelled, cx)
+                Self { leader: None, ..self }.offer_or_dismiss(Reason::Cancelled, cx)
             }
             (FlightEvent::Cancel | FlightEvent::Abandon, _) => {
-                Self { leader: None, ..self }.passed_on(Reason::Lost, cx)
+                Self { leader: None, ..self }.offer_or_dismiss(Reason::Lost, cx)
             }
-            (FlightEvent::CancelWith(delivery), _) => self.without_effect(delivery, closed),
+            (FlightEvent::CancelWith(delivery), _) => self.end_without_effect(delivery, closed),
             (FlightEvent::Fail(delivery), _) if policy.takes_over(false) => {
-                self.without_effect(delivery, closed)
+                self.end_without_effect(delivery, closed)
             }
             (FlightEvent::AbandonWith(delivery) | FlightEvent::Fail(delivery), _) => {
-                self.lost(delivery, closed)
+                self.mark_lost(delivery, closed)
             }
             (FlightEvent::Renew { until }, _) => {
                 let flight = Self { offered: None, until, lapsed: false, ..self };
@@ -342,19 +351,19 @@ impl Flight {
 
             // Events that come from neither the leader nor a follower.
             (FlightEvent::Forget, FlightStage::Led(_)) => {
-                Self { forgotten: true, ..self }.stays(ToCaller::Done)
+                Self { forgotten: true, ..self }.with_reply(ToCaller::Done)
             }
-            (FlightEvent::Forget, FlightStage::Offered { late: Some(_), .. }) => {
-                Self { forgotten: true, ..self }.withdrawn(now).deliver(ToFollowers::Again)
+            (FlightEvent::Forget, FlightStage::Offered { expired_leader: Some(_), .. }) => {
+                Self { forgotten: true, ..self }.withdraw_offer(now).deliver(ToFollowers::Again)
             }
-            (FlightEvent::Forget, _) => self.over(ToFollowers::Again),
+            (FlightEvent::Forget, _) => self.end(ToFollowers::Again),
             (
                 FlightEvent::Close,
-                FlightStage::Led(_) | FlightStage::Offered { late: Some(_), .. },
-            ) => self.withdrawn(now).deliver(ToFollowers::Failed(ErrorKind::Closed)),
-            (FlightEvent::Close, _) => self.over(ToFollowers::Failed(ErrorKind::Closed)),
+                FlightStage::Led(_) | FlightStage::Offered { expired_leader: Some(_), .. },
+            ) => self.withdraw_offer(now).deliver(ToFollowers::Failed(ErrorKind::Closed)),
+            (FlightEvent::Close, _) => self.end(ToFollowers::Failed(ErrorKind::Closed)),
             (FlightEvent::Reclaim, _) if self.is_abandoned(queue, now, policy) => {
-                self.over(ToFollowers::Failed(ErrorKind::Overloaded))
+                self.end(ToFollowers::Failed(ErrorKind::Overloaded))
             }
             (
                 FlightEvent::Accept { .. }
@@ -363,11 +372,11 @@ impl Flight {
                 | FlightEvent::Time
                 | FlightEvent::Reclaim,
                 _,
-            ) => self.stays(ToCaller::Done),
+            ) => self.with_reply(ToCaller::Done),
         }
     }
 
-    fn stays(self, reply: ToCaller) -> (Self, Effects) {
+    fn with_reply(self, reply: ToCaller) -> (Self, Effects) {
         (self, Effects::reply(reply))
     }
 
@@ -375,16 +384,16 @@ impl Flight {
         (self, Effects { delivery: Some(delivery), ..Effects::NONE })
     }
 
-    fn over(self, delivery: ToFollowers) -> (Self, Effects) {
+    fn end(self, delivery: ToFollowers) -> (Self, Effects) {
         (self, Effects { over: true, delivery: Some(delivery), ..Effects::NONE })
     }
 
     /// Makes `id` the next leader.
-    fn led(self, id: LeadId, until: Timestamp, reason: Reason) -> (Self, Effects) {
+    fn install_leader(self, id: LeadId, until: Timestamp, reason: Reason) -> (Self, Effects) {
         let flight = Self {
             attempt: self.attempt.saturating_add(1),
             may_have_run: self.may_have_run || reason == Reason::Lost,
-            ..Self::begun(id, until)
+            ..Self::new(id, until)
         };
         (flight, Effects::reply(ToCaller::Lead(reason)))
     }
@@ -403,7 +412,7 @@ impl Flight {
         Some((flight, Effects { notify: Some(to), ..Effects::NONE }))
     }
 
-    fn passed_on<Q: FollowerQueue>(
+    fn offer_or_dismiss<Q: FollowerQueue>(
         self,
         reason: Reason,
         cx: FlightContext<'_, Q>,
@@ -418,41 +427,44 @@ impl Flight {
         reason: Reason,
         cx: FlightContext<'_, Q>,
     ) -> (Self, Effects) {
-        // A paused follower learns whether it may lead when it begins again.
+        // A paused follower was skipped, but may be eligible to lead. The followers therefore
+        // restart their requests instead of failing.
         let delivery = if cx.queue.has_paused() {
             ToFollowers::Again
         } else {
             ToFollowers::Failed(ErrorKind::Unknown)
         };
         if self.leader.is_none() && (reason == Reason::Cancelled || cx.closed) {
-            self.over(delivery)
+            self.end(delivery)
         } else {
-            self.withdrawn(cx.now).deliver(delivery)
+            self.withdraw_offer(cx.now).deliver(delivery)
         }
     }
 
-    /// Withdraws any offer, in which case the previous leader's lease counts as expired.
-    fn withdrawn(self, now: Timestamp) -> Self {
+    /// Withdraws the offer, if there is one. After a withdrawal, the previous leader's lease counts
+    /// as expired.
+    fn withdraw_offer(self, now: Timestamp) -> Self {
         let until = if self.offered.is_some() { now } else { self.until };
         Self { offered: None, until, lapsed: false, ..self }
     }
 
     /// Ends an attempt that had no effect. The key becomes vacant unless an earlier attempt may
     /// have taken effect.
-    fn without_effect(self, delivery: ToFollowers, closed: bool) -> (Self, Effects) {
-        if self.may_have_run { self.lost(delivery, closed) } else { self.over(delivery) }
+    fn end_without_effect(self, delivery: ToFollowers, closed: bool) -> (Self, Effects) {
+        if self.may_have_run { self.mark_lost(delivery, closed) } else { self.end(delivery) }
     }
 
     /// Dismisses the followers, and leaves the flight for the next caller to take over.
-    fn lost(self, delivery: ToFollowers, closed: bool) -> (Self, Effects) {
+    fn mark_lost(self, delivery: ToFollowers, closed: bool) -> (Self, Effects) {
         if self.forgotten || closed {
-            return self.over(delivery);
+            return self.end(delivery);
         }
         Self { leader: None, offered: None, lapsed: false, ..self }.deliver(delivery)
     }
 }
 
-/// The period around the end of its TTL in which a result is stale.
+/// The period in which a result is stale: from `renew_before` before the end of the TTL until
+/// `stale_for` after it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Staleness {
     pub stale_for: Nanos,
@@ -465,7 +477,7 @@ impl Staleness {
     }
 
     /// Returns how long a result with this TTL is fresh and how long it is cached. With a TTL of
-    /// zero, as after an error, it is not cached at all.
+    /// zero, which is used for errors, the result is not cached at all.
     pub fn lifetime(self, ttl: Nanos) -> (Nanos, Nanos) {
         if ttl == 0 {
             return (0, 0);
@@ -506,7 +518,7 @@ impl Age {
     }
 
     /// Returns whether a caller receives a result of this age instead of leading or following.
-    pub fn answers(self, others_lead: bool) -> bool {
+    pub fn is_served(self, others_lead: bool) -> bool {
         match self {
             Self::Fresh => true,
             Self::Stale => others_lead,

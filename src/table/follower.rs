@@ -25,14 +25,14 @@ use crate::platform::sync::yield_now;
 use crate::platform::timer::{TimerEvent, TimerKey};
 
 /// The number of times that a thread yields before it sleeps. A yield on an idle core takes a third
-/// of a microsecond, so eight cost less than one wake-up.
+/// of a microsecond, so eight yields cost less than one wake-up.
 const YIELDS: usize = if cfg!(onceflight_shuttle) { 1 } else { 8 };
 
-/// With less time left, a thread sleeps immediately, because one yield can take milliseconds on a
-/// busy core.
+/// A thread whose deadline is closer than this sleeps without yielding first, because one yield can
+/// take milliseconds on a busy core.
 const MIN_TIME_TO_YIELD: Nanos = 1_000_000_000;
 
-const LAST_THREAD: &str = "this wait would never end: it blocks the last thread of a tokio runtime, and a task of that runtime leads; \
+const LAST_THREAD_MESSAGE: &str = "this wait would never end: it blocks the last thread of a tokio runtime, and a task of that runtime leads; \
     await `run_async` or `begin_async` instead";
 
 /// A queued follower. It keeps the table alive, so the table's handle may be freed during the wait.
@@ -81,13 +81,14 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         waiter
     }
 
-    /// Lets the wait end with an error if the leader's work fails with an `E`. Pass that error to
-    /// [`Self::run_error`].
+    /// Makes the wait fail if the leader's work fails with an `E`. To obtain the `E`, pass the
+    /// wait's error to [`Self::run_error`].
     pub(super) fn accept_errors<E: 'static>(&mut self) {
         self.accepts_error = |error| error.is::<E>();
     }
 
-    /// Returns the work's error if that ended the wait, and `error` otherwise.
+    /// Returns the error of the leader's work if the wait ended because the work failed. Otherwise
+    /// returns `error`.
     pub(super) fn run_error<E: Send + Sync + 'static>(&self, error: Error) -> RunError<E> {
         match self.waiters.outcome.get() {
             Some(FollowerOutcome::WorkError(work, _)) if error.kind() == ErrorKind::Cancelled => {
@@ -127,7 +128,8 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         self.state.has_timed_out()
     }
 
-    /// Schedules the follower's removal at its deadline, since no blocked thread is tracking that.
+    /// Schedules the follower's removal at its deadline. A non-blocking follower has no sleeping
+    /// thread that would notice the deadline.
     fn update_timer(&mut self) {
         if self.deadline != NEVER {
             let event = TimerEvent::Deadline { hash: self.folded(), id: self.state.shared_id() };
@@ -143,21 +145,22 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         }
         loop {
             if self.state.has_timed_out() {
-                return Some(Err(self.failed(ErrorKind::Timeout)));
+                return Some(Err(self.finish_with_error(ErrorKind::Timeout)));
             }
             if self.waiters.outcome.get().is_some() {
                 match self.outcome() {
-                    Ok(Some(arrived)) => return Some(Ok(arrived)),
+                    Ok(Some(outcome)) => return Some(Ok(outcome)),
                     Ok(None) => continue,
                     Err(error) => return Some(Err(error)),
                 }
             }
-            // The notification is cleared first, so that a later one is seen by the next poll.
+            // The notification is cleared first, so that the next poll sees any notification that
+            // arrives afterwards.
             if !self.waiters.take_notification(&self.state) {
                 return None;
             }
             if let Some(granted) = self.table.accept(self.folded(), &self.state) {
-                return Some(Ok(self.leads(granted)));
+                return Some(Ok(self.finish_with_lead(granted)));
             }
         }
     }
@@ -166,8 +169,8 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
     /// leaves the queue if `leave` is set, and otherwise keeps its position.
     pub fn wait(&mut self, deadline: Timestamp, leave: bool) -> Result<BeginOutcome<R>, Error> {
         loop {
-            if let Some(arrived) = self.poll() {
-                return arrived;
+            if let Some(outcome) = self.poll() {
+                return outcome;
             }
             let late = clock::passed(deadline);
             if late && !leave {
@@ -176,16 +179,18 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
             let error = if late {
                 ErrorKind::Timeout.into()
             } else if let Some(_edge) = deadlock::enter(&self.waiters.leader, deadline == NEVER) {
-                if self.yields(deadline) || self.sleep(deadline) {
+                if self.yield_for_outcome(deadline) || self.sleep(deadline) {
                     continue;
                 }
-                Error::new(ErrorKind::WouldDeadlock, LAST_THREAD)
+                Error::new(ErrorKind::WouldDeadlock, LAST_THREAD_MESSAGE)
             } else {
                 ErrorKind::WouldDeadlock.into()
             };
-            // If this follower was just offered the lead, the apparent deadlock is with itself.
+            // Deadlock detection treats the recipient of an offer as the leader. A follower that
+            // has just received an offer therefore appears to wait for itself, and accepting the
+            // offer resolves that false deadlock.
             if let Some(granted) = self.table.accept(self.folded(), &self.state) {
-                return Ok(self.leads(granted));
+                return Ok(self.finish_with_lead(granted));
             }
             if self.table.leave(self.folded(), &self.state, late) {
                 self.finish();
@@ -205,7 +210,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
 
     /// Yields a few times, which often lets the leader finish when cores are scarce. Returns
     /// whether the outcome is available.
-    fn yields(&self, deadline: Timestamp) -> bool {
+    fn yield_for_outcome(&self, deadline: Timestamp) -> bool {
         if deadline != NEVER && clock::passed(deadline.saturating_sub(MIN_TIME_TO_YIELD)) {
             return false;
         }
@@ -215,11 +220,11 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         })
     }
 
-    /// Takes the flight's outcome. Returns `None` if the follower began again and joined another
-    /// queue.
+    /// Takes the flight's outcome. Returns `None` if the follower had to restart its request and
+    /// has joined the queue of another flight.
     fn outcome(&mut self) -> Result<Option<BeginOutcome<R>>, Error> {
         let waiters = Arc::clone(&self.waiters);
-        let arrived = match waiters.outcome.get().expect("the caller checked the outcome") {
+        let outcome = match waiters.outcome.get().expect("the caller checked the outcome") {
             FollowerOutcome::Shared(response) => {
                 self.table.threads.local().counters.shared.increment();
                 BeginOutcome::Shared(response.clone())
@@ -228,9 +233,9 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
                 self.table.threads.local().counters.bypassed.increment();
                 BeginOutcome::Bypass
             }
-            FollowerOutcome::Failed(kind) => return Err(self.failed(*kind)),
+            FollowerOutcome::Failed(kind) => return Err(self.finish_with_error(*kind)),
             FollowerOutcome::WorkError(error, _) if (self.accepts_error)(error) => {
-                return Err(self.failed(ErrorKind::Cancelled));
+                return Err(self.finish_with_error(ErrorKind::Cancelled));
             }
             FollowerOutcome::WorkError(_, retry) => {
                 let (key, fingerprint) = &**retry.as_ref().expect("the flight has filled it in");
@@ -241,10 +246,11 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
             }
         };
         self.finish();
-        Ok(Some(arrived))
+        Ok(Some(outcome))
     }
 
-    /// Begins like a new caller, after a flight has ended without an outcome for this follower.
+    /// Restarts the request as if it came from a new caller, after a flight has ended without an
+    /// outcome for this follower.
     fn begin_again(
         &mut self,
         key: &K,
@@ -280,12 +286,12 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         }
     }
 
-    fn leads(&mut self, granted: Granted) -> BeginOutcome<R> {
+    fn finish_with_lead(&mut self, granted: Granted) -> BeginOutcome<R> {
         self.finish();
         BeginOutcome::Lead(granted)
     }
 
-    fn failed(&mut self, kind: ErrorKind) -> Error {
+    fn finish_with_error(&mut self, kind: ErrorKind) -> Error {
         self.finish();
         kind.into()
     }
@@ -322,7 +328,7 @@ impl<K: StoredKey, R: StoredResponse> Drop for Waiter<K, R> {
     }
 }
 
-/// The key with which the followers of a flight begin again, as returned by `StoredKey::share`.
+/// The query with which followers restart their request. `key` must come from `StoredKey::share`.
 struct SameKey<'a, K> {
     key: &'a K,
     hash: u64,
@@ -354,9 +360,10 @@ impl<K: StoredKey> Query<K> for SameKey<'_, K> {
 
 /// A caller that is queued for a flight. It can block, be awaited, or be used in a `select!`.
 ///
-/// Dropping a follower removes it from the queue without affecting other callers. If it is offered
-/// the lead and does not accept within the table's [`offer`](crate::Builder::offer) time, the next
-/// follower leads.
+/// Dropping a follower removes it from the queue without affecting other callers. If the leader
+/// cancels or is lost, the lead is offered to the first follower, which accepts it by waiting or
+/// being polled. If that follower does not accept within the table's
+/// [`offer`](crate::Builder::offer) time, the lead is offered to the next follower.
 ///
 /// ```
 /// use onceflight::{Begin, DedupTable, ErrorKind, TryBegin};
@@ -407,16 +414,16 @@ where
     /// returned the outcome.
     pub fn wait(mut self) -> Result<Begin<'t, K, V>, Error> {
         self.check_unused()?;
-        let arrived = self.waiter.wait(NEVER, true)?;
-        Ok(self.arrive(arrived))
+        let outcome = self.waiter.wait(NEVER, true)?;
+        Ok(self.wrap_outcome(outcome))
     }
 
     /// Like [`wait`](Self::wait), but leaves the queue after `timeout`.
     #[cfg(feature = "ureq")]
     pub(crate) fn wait_within(mut self, timeout: Duration) -> Result<Begin<'t, K, V>, Error> {
         self.check_unused()?;
-        let arrived = self.waiter.wait(clock::after(clock::span(timeout)), true)?;
-        Ok(self.arrive(arrived))
+        let outcome = self.waiter.wait(clock::after(clock::span(timeout)), true)?;
+        Ok(self.wrap_outcome(outcome))
     }
 
     /// Like [`wait`](Self::wait), but blocks for at most `timeout`. After a
@@ -425,21 +432,23 @@ where
     ///
     /// # Errors
     ///
-    /// After any other result, further calls return [`Invalid`](ErrorKind::Invalid).
+    /// Once this method has returned anything other than `Timeout`, further calls return
+    /// [`Invalid`](ErrorKind::Invalid).
     pub fn wait_timeout(&mut self, timeout: Duration) -> Result<Begin<'t, K, V>, Error> {
         self.check_unused()?;
         if let Some(receiver) = self.channel.get() {
             let _ = receiver.try_recv();
         }
-        let arrived = self.waiter.wait(clock::after(clock::span(timeout)), false)?;
-        Ok(self.arrive(arrived))
+        let outcome = self.waiter.wait(clock::after(clock::span(timeout)), false)?;
+        Ok(self.wrap_outcome(outcome))
     }
 
-    /// Returns a channel for use in `select!`. It receives a message when
+    /// Returns a channel for use in `select!`. The channel receives a message when
     /// [`wait_timeout`](Self::wait_timeout) can return the outcome without blocking.
     ///
-    /// If an offer of the lead has moved to another follower in the meantime, that call returns
-    /// `Timeout` and another message arrives later.
+    /// A message can announce an offer of the lead that moves to another follower before
+    /// `wait_timeout` is called. In that case `wait_timeout` returns `Timeout`, and the channel
+    /// receives another message later.
     pub fn receiver(&mut self) -> &Receiver<()> {
         let waiter = &mut self.waiter;
         self.channel.get_or_init(|| {
@@ -458,11 +467,11 @@ where
             return Some(Err(error));
         }
         let waiter = &mut self.waiter;
-        let arrived = waiter.poll().or_else(|| {
+        let outcome = waiter.poll().or_else(|| {
             waiter.watch(waker());
             waiter.poll()
         })?;
-        Some(arrived.map(|arrived| self.arrive(arrived)))
+        Some(outcome.map(|outcome| self.wrap_outcome(outcome)))
     }
 
     /// Returns the asynchronous work of the flight that this follower is queued for.
@@ -480,8 +489,8 @@ where
         Ok(())
     }
 
-    fn arrive(&self, arrived: BeginOutcome<SharedValue<V>>) -> Begin<'t, K, V> {
-        self.table.begun(self.waiter.options.thread, arrived.with_value())
+    fn wrap_outcome(&self, outcome: BeginOutcome<SharedValue<V>>) -> Begin<'t, K, V> {
+        self.table.wrap_outcome(self.waiter.options.thread, outcome.with_value())
     }
 }
 

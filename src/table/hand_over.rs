@@ -1,5 +1,7 @@
-//! Support for callers that may share a key despite different fingerprints. See
-//! `http/hook/unique.rs`.
+//! Transfers a key from one caller to another by changing the key's fingerprint.
+//!
+//! For HTTP keys that all callers share, the fingerprint also identifies the caller that may read
+//! the response. See `http/hook/unique.rs`.
 
 use super::begin::Query;
 use super::entry::{Entry, StoredKey, StoredResponse};
@@ -26,8 +28,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     ///
     /// # Errors
     ///
-    /// Returns `Timeout` if the key has a leader or no longer has the fingerprint `from`, and
-    /// `Unknown` if it has a checkpoint, which must not pass to a different caller.
+    /// Returns `Timeout` if the key has a leader or no longer has the fingerprint `from`. Returns
+    /// `Unknown` if the flight has a checkpoint, because one caller must not receive the checkpoint
+    /// of another.
     pub fn hand_over<Q: Query<K>>(
         &self,
         query: Q,

@@ -1,7 +1,7 @@
 //! The hash index of a slab, using open addressing with linear probing and one word per response.
 //!
 //! The low bits of a word are a slab position plus one, and the high bits are a tag from the hash.
-//! Zero marks an empty word. Storing tags separately would cost each cache hit another memory
+//! Zero marks an empty word. A separate array of tags would cost each cache hit another memory
 //! access.
 
 #[derive(Default)]
@@ -20,7 +20,7 @@ fn rotated(hash: u32) -> usize {
 
 impl SlabIndex {
     /// Builds the index for a slab whose entries have these hashes, in order.
-    pub fn of(hashes: impl ExactSizeIterator<Item = u32>) -> Self {
+    pub fn from_hashes(hashes: impl ExactSizeIterator<Item = u32>) -> Self {
         let words = (hashes.len() * 4).div_ceil(3).next_power_of_two().max(8);
         let mut index = Self { words: vec![0; words].into() };
         hashes.enumerate().for_each(|(pos, hash)| index.insert(hash, pos));
@@ -37,7 +37,8 @@ impl SlabIndex {
         self.words.len().wrapping_sub(1)
     }
 
-    /// Calls `check` for each position that may have this hash, and returns its first match.
+    /// Calls `check` for each position that may have this hash, and returns the first result that
+    /// is `Some`.
     #[inline(always)]
     pub fn find<T>(&self, hash: u32, check: impl Fn(usize) -> Option<T>) -> Option<T> {
         let (mask, rotated) = (self.mask(), rotated(hash));
@@ -61,12 +62,13 @@ impl SlabIndex {
 
     /// Updates the position of a response that has moved in the slab.
     #[inline]
-    pub fn change(&mut self, hash: u32, from: usize, to: usize) {
+    pub fn relocate(&mut self, hash: u32, from: usize, to: usize) {
         self.words[self.position(hash, self.word(hash, from))] = self.word(hash, to);
     }
 
-    /// Removes a position by backward-shift deletion. A probe stops at an empty word, so each later
-    /// word whose probe passes the gap moves into it.
+    /// Removes a position by backward-shift deletion. A probe stops at an empty word, so the
+    /// removal must leave no gap in the probe sequence of a later word. Each such word is moved
+    /// back into the gap.
     #[inline]
     pub fn remove(&mut self, pos: usize, hash_at: impl Fn(usize) -> u32) {
         let (mask, hash) = (self.mask(), hash_at(pos));

@@ -15,8 +15,10 @@ use super::{DedupTable, Key, Role, Value};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, Nanos};
 
-/// The right to settle a flight. Do the work, then call [`complete`](Self::complete) or another
-/// method that consumes the lead.
+/// The handle of the caller that must do the work for a key.
+///
+/// Do the work, then *settle* the lead by calling [`complete`](Self::complete) or another method
+/// that consumes it.
 ///
 /// Dropping a lead, including during a panic, abandons the flight: the work may have taken effect,
 /// and the next follower takes over. Once another leader has taken over, every fallible method
@@ -76,11 +78,11 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
     ///
     /// # Errors
     ///
-    /// Returns the value in a [`Refused`] with one of these errors:
+    /// On failure, returns a [`Refused`] that contains `value` and one of these errors:
     ///
     /// - [`Stale`](ErrorKind::Stale) if another leader has taken over.
-    /// - [`TooLarge`](ErrorKind::TooLarge) if the value exceeds `max_weight`. The flight is not
-    ///   settled, and the lead is returned too.
+    /// - [`TooLarge`](ErrorKind::TooLarge) if the value exceeds `max_weight`. The `Refused` then
+    ///   also contains the lead, which can still be settled.
     #[inline(always)]
     pub fn complete(self, value: V) -> Result<(), Refused<'t, K, V>> {
         self.finish(value, None)
@@ -121,7 +123,7 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
                 let lead = if error.kind() == ErrorKind::TooLarge {
                     Some(lead)
                 } else {
-                    lead.lost();
+                    lead.discard_superseded();
                     None
                 };
                 Err(Refused { error, value, lead })
@@ -130,8 +132,9 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
     }
 
     /// Reports that this attempt had no effect. Depending on the table's
-    /// [`OnCancel`](crate::OnCancel) policy, the first follower leads or all followers fail. An
-    /// earlier attempt that was lost still counts as possibly having taken effect.
+    /// [`OnCancel`](crate::OnCancel) policy, the first follower leads or all followers fail. If an
+    /// earlier leader of the key was lost, the table still assumes that the work may have taken
+    /// effect.
     pub fn cancel(self) -> Result<(), Error> {
         self.settle(Settle::Cancel)
     }
@@ -161,14 +164,14 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
     }
 
     /// Shares the error of failed work with the followers. If another leader has taken over, the
-    /// error concerns this caller alone.
+    /// followers do not receive the error.
     pub(super) fn fail<E: Send + Sync + 'static>(self, error: &Arc<E>) {
         let result = self.table.fail(self.parts.id, Arc::clone(error) as _);
         let _ = self.consume(result.map(drop));
     }
 
-    /// Ends a lead whose value is too large to share. Followers repeat the work, unless
-    /// `at_most_once` forbids that: then they and later callers get `NotKept`.
+    /// Ends a lead whose value is too large to share. Followers repeat the work, unless the table
+    /// is `at_most_once`. In that case, the followers and later callers get `NotKept`.
     pub(super) fn settle_oversized(self) -> Result<Role, Error> {
         if !self.table.is_at_most_once() {
             return self.decline().map(|()| Role::Led);
@@ -186,7 +189,7 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
     /// Disposes of a lead after an attempt to settle it, without abandoning its flight.
     fn consume(self, result: Result<(), Error>) -> Result<(), Error> {
         if result.is_err() {
-            self.lost();
+            self.discard_superseded();
         } else {
             std::mem::forget(self);
         }
@@ -203,8 +206,9 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
     /// leader.
     ///
     /// The token increases with each leader of a key, for the lifetime of the process. Call this
-    /// method before starting the work: a leader that has already been superseded, or whose key has
-    /// been forgotten or overwritten, gets 1, which is lower than any other token.
+    /// method before starting the work. If the first call comes after another leader has taken
+    /// over, or after the key was forgotten or overwritten, it returns 1, which is lower than any
+    /// other token.
     pub fn fence(&self) -> u64 {
         if self.table.is_forked() { 1 } else { self.table.fence(self.parts.id) }
     }
@@ -240,8 +244,8 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
     }
 
     /// Disposes of a superseded lead. There is nothing to abandon, but deadlock detection must stop
-    /// counting it for this thread.
-    fn lost(self) {
+    /// counting the lead for this thread.
+    fn discard_superseded(self) {
         deadlock::lead_settled(self.parts.thread);
         std::mem::forget(self);
     }
@@ -254,9 +258,11 @@ impl<K: Key, V: Value> Drop for Lead<'_, K, V> {
     }
 }
 
-/// Takes the lead's fields by value, like `complete_slow`, so that the compiler can keep a lead in
-/// registers. A lead in memory would be read with wider loads than it was written with, and that
-/// store-forwarding stall costs as much as a lock.
+/// Abandons the flight of a dropped lead.
+///
+/// This function takes the lead's fields by value, like `complete_slow`, so that the compiler can
+/// keep a lead in registers. A lead in memory would be read with wider loads than it was written
+/// with, and that store-forwarding stall costs as much as a lock.
 #[inline(never)]
 fn abandon<K: Key, V: Value>(table: &ValueTable<K, V>, lead: LeadId, thread: u32) {
     if table.settle(lead, Settle::Abandon).is_err() {
@@ -285,7 +291,8 @@ impl<K: Key, V: Value> DetachedLead<K, V> {
         Self { table, hooks, parts: lead.into_parts(), is_taken: false }
     }
 
-    /// Returns the work that the followers poll. A superseded lead gets work without followers.
+    /// Returns the work that the followers poll. For a superseded lead, returns a new `SharedWork`
+    /// that no follower can reach.
     pub fn work(&self) -> Arc<SharedWork> {
         self.table.work(self.parts.id).unwrap_or_default()
     }
@@ -305,10 +312,10 @@ impl<K: Key, V: Value> Drop for DetachedLead<K, V> {
     }
 }
 
-/// The error of a rejected completion. It returns the value and, if it can still be settled, the
-/// lead.
+/// The error of a rejected completion. It hands the value back to the caller. If the lead can still
+/// be settled, the error contains the lead too.
 ///
-/// Converting it into an [`Error`], as `?` does, drops the value and abandons the lead.
+/// Converting a `Refused` into an [`Error`], as `?` does, drops the value and abandons the lead.
 ///
 /// This type borrows the table, so `?` cannot convert it into every error type.
 /// `lead.complete(page).map_err(Error::from)?` always works.

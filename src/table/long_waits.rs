@@ -1,8 +1,8 @@
 //! Logs long waits, once per lead.
 //!
-//! A table has one timer for all its followers, blocking or not, and the first follower sets it.
-//! When it fires, a timer thread scans all flights and sets it again if any follower remains. A
-//! wait therefore costs one clock read.
+//! A table has one timer for all its followers, blocking or not, and the first follower sets that
+//! timer. When the timer fires, a background thread scans all flights, and sets the timer again if
+//! any follower remains. Each follower therefore pays for only one clock read.
 //!
 //! Log messages omit the key, because keys may be secret.
 //!
@@ -24,8 +24,9 @@ pub(super) struct LongWaits {
     /// The duration after which a wait is logged.
     pub after: Nanos,
     timer_key: Mutex<Option<TimerKey>>,
-    /// Whether the timer is set. It is cleared before a scan, so the shard lock guarantees that a
-    /// follower missed by the scan sees `false`.
+    /// Whether the timer is set. The flag is cleared before a scan. A follower that joins a shard
+    /// after the scan has passed it is ordered by the shard lock, so that follower sees `false` and
+    /// sets the timer again.
     is_set: AtomicBool,
 }
 
@@ -106,7 +107,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
     }
 
-    /// Adds the entry's wait to `found` if it is long, and returns when to check it again.
+    /// Adds the entry's wait to `found` if it is long, and returns the time at which to check the
+    /// entry again.
     fn check_waits(
         &self,
         entry: &mut Entry<K, R>,

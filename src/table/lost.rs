@@ -1,16 +1,17 @@
 //! Bounds the memory of flights whose leader was lost.
 //!
 //! When a leader is lost and no follower can succeed it, the flight stays in its shard, so that the
-//! next leader learns its attempt number and the previous failure. If any caller may take the key
-//! over and no checkpoint was saved, correctness does not depend on that information. Such a flight
-//! is *dormant*: it does not count as in flight, and only the most recent ones are retained.
+//! next leader learns its attempt number and the previous failure. Correctness does not depend on
+//! that information, unless the table is `at_most_once` or the flight has a checkpoint. Apart from
+//! those two cases, a lost flight is *dormant*: it does not count as in flight, and the table
+//! retains only the most recent dormant flights.
 //!
 //! Lock order: the queue's lock is a leaf.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::entries::{Entries, Slot, hash_in};
+use super::entries::{Entries, Slot, hash_bits};
 use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::{FlightEvent, LeadId};
 use super::table::{Deferred, MemoryTable};
@@ -19,8 +20,8 @@ use crate::platform::sync::Mutex;
 /// The maximum number of dormant flights in a table.
 const CAPACITY: usize = if cfg!(onceflight_shuttle) { 1 } else { 1024 };
 
-/// The keys, fingerprints and failure messages of dormant flights may use this fraction of the
-/// table's byte limit.
+/// The table's byte limit is divided by this number to give the limit for the keys, fingerprints
+/// and failure messages of dormant flights.
 const BYTE_LIMIT_DIVISOR: usize = 16;
 
 /// The dormant flights of a table, oldest first.
@@ -28,7 +29,8 @@ const BYTE_LIMIT_DIVISOR: usize = 16;
 pub(super) struct DormantFlights {
     /// The number of flights that are dormant now. It is used only for statistics.
     count: AtomicU64,
-    /// A ticket stays queued when its flight is taken over, and is ignored when it is dequeued.
+    /// One ticket for each time a flight became dormant. If a flight is taken over, its ticket
+    /// stays in the queue and is ignored when it reaches the front.
     queue: Mutex<Queue>,
 }
 
@@ -52,7 +54,7 @@ impl DormantFlights {
 
     /// Records that a flight is no longer dormant, because an event is about to change it.
     #[inline(always)]
-    pub fn wake<K, R>(&self, entry: &mut Entry<K, R>) {
+    pub fn unmark<K, R>(&self, entry: &mut Entry<K, R>) {
         if let Some(extras) = &mut entry.extras
             && extras.dormant.take().is_some()
         {
@@ -66,8 +68,8 @@ impl DormantFlights {
         queue.tickets.push_back(ticket);
     }
 
-    /// Dequeues the oldest ticket if a limit is exceeded. The newest one is always retained, so
-    /// that an immediate retry sees its attempt number however small the table is.
+    /// Dequeues the oldest ticket if a limit is exceeded. The newest ticket is always retained, so
+    /// that an immediate retry sees its attempt number even in a very small table.
     fn pop_excess(&self, max_bytes: usize) -> Option<Ticket> {
         let mut queue = self.queue.lock();
         let len = queue.tickets.len();
@@ -101,7 +103,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Some(Ticket { id, bytes: key + fingerprint + failure })
     }
 
-    /// Queues a dormant flight and removes the oldest ones. No lock may be held.
+    /// Queues a dormant flight and removes the oldest dormant flights if a limit is exceeded. No
+    /// lock may be held.
     #[cold]
     pub(super) fn enqueue_dormant(&self, ticket: Ticket) {
         self.dormant.push(ticket);
@@ -110,10 +113,10 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             let mut deferred = Deferred::default();
             {
                 let local = self.threads.local();
-                let mut shard = self.shards.lock(hash_in(id));
+                let mut shard = self.shards.lock(hash_bits(id));
                 let has_ticket =
                     |entry: &Entry<K, R>| entry.extras().is_some_and(|it| it.dormant == Some(id));
-                let Some(slot) = shard.entries.find(hash_in(id), has_ticket) else { continue };
+                let Some(slot) = shard.entries.find(hash_bits(id), has_ticket) else { continue };
                 self.apply(
                     &local,
                     &mut shard.entries,

@@ -44,15 +44,15 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 .entries
                 .find(hash, |it| it.flight.is_led_by(id) || it.flight.is_offered_to(id));
             let Some(slot) = concerned else { return };
-            // Clearing the fired timer allows a new one to be set for the same time.
+            // Clearing the fired timer allows a new timer to be set for the same time.
             shard.entries.at(slot).extras_or_new(&self.defaults).timer_key = None;
             self.apply(&local, &mut shard.entries, slot, FlightEvent::Time, None, &mut deferred);
         }
         self.finish(deferred);
     }
 
-    /// Removes a non-blocking follower whose deadline has passed. A follower that has an offer
-    /// stays, and may still accept it.
+    /// Removes a non-blocking follower whose deadline has passed. A follower that has been offered
+    /// the lead stays in the queue, and may still accept the offer.
     fn time_out(&self, hash: u32, id: &AtomicU64) {
         let mut deferred = Deferred::default();
         {
@@ -74,8 +74,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.finish(deferred);
     }
 
-    /// Reclaims a lost flight without followers, so that a new one can start. Returns `Overloaded`
-    /// if there is none.
+    /// Reclaims a lost flight without followers, so that a new flight can start. Returns
+    /// `Overloaded` if no flight can be reclaimed.
     #[cold]
     pub(super) fn free_capacity(&self) -> Result<(), Error> {
         const PAUSE: Nanos = 100_000_000;
@@ -93,10 +93,10 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
         // This check keeps each rejected begin from scanning every flight.
         let now = clock::now();
-        if now < self.lost_from.load(Ordering::Relaxed) {
+        if now < self.earliest_loss.load(Ordering::Relaxed) {
             return full();
         }
-        self.lost_from.store(NEVER, Ordering::Relaxed);
+        self.earliest_loss.store(NEVER, Ordering::Relaxed);
         let (mut found, mut next) = (None, NEVER);
         let start = cursor.shard;
         for number in (start..SHARDS).chain(0..start) {
@@ -107,12 +107,13 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             }
         }
         if found.is_some() {
-            self.expect_loss(now);
+            self.note_possible_loss(now);
         } else if next != NEVER {
-            // Any overdue flight that remains has followers or is blocked, so the next search is
-            // not urgent. The pause limits the CPU time spent searching.
+            // Any remaining flight with an expired lease has followers or blocks its key, and
+            // cannot be reclaimed, so the next search is not urgent. The pause limits the CPU time
+            // spent searching.
             let ended = clock::now();
-            self.expect_loss(next.max(ended + PAUSE.max(10 * (ended - now))));
+            self.note_possible_loss(next.max(ended + PAUSE.max(10 * (ended - now))));
         }
         drop(cursor);
         match found {
@@ -125,7 +126,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 
     /// Reclaims one abandoned flight in the shard at `cursor`, if there is one. Returns the
-    /// earliest time at which another may be lost.
+    /// earliest time at which another flight in that shard may lose its leader.
     fn reclaim(
         &self,
         cursor: &mut ScanCursor,
@@ -161,7 +162,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     #[cold]
     pub(super) fn schedule_sweep(&self, expires: Timestamp) {
         let mut sweep = self.sweep.lock();
-        let at = self.window.plan(expires);
+        let at = self.window.plan_sweep(expires);
         if self.is_closed() || sweep.is_some_and(|timer_key| timer_key.at() <= at) {
             return;
         }
@@ -181,7 +182,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             self.reaper.cancel(timer_key);
         }
         self.stop_watching_waits();
-        self.drain(FlightEvent::Close, Entry::needs_others);
+        self.drain(FlightEvent::Close, Entry::has_followers_or_no_leader);
     }
 
     /// Waits until background threads have finished dropping this table's expired responses. No new
@@ -206,7 +207,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 /// Reserved capacity for a response, and the entries that were evicted for it.
 ///
 /// Those entries are dropped only after the capacity is used or released, because a user's
-/// destructor may panic, or complete another key that needs capacity too.
+/// destructor may panic, or may complete another key and so need capacity itself.
 pub(super) struct Reservation<'a, K, R> {
     window: &'a Window,
     shards: &'a Shards<K, R>,

@@ -1,12 +1,13 @@
 //! The batch algorithm behind `run_many`, shared by all tables.
 //!
-//! A *batch* consists of the requests of one call, and proceeds in rounds. The first round begins
-//! every request without waiting. Each later round waits for one request and then collects any
-//! other outcomes that are ready. The caller does the work for a round's leads and settles them
-//! before the next round.
+//! A *batch* consists of the requests of one call, and proceeds in rounds. The first round calls
+//! `begin` for every request without waiting. Each later round waits for one request and then
+//! collects any other outcomes that are ready. The caller does the work for a round's leads and
+//! settles them before the next round.
 //!
-//! A batch therefore never waits while it holds a lead. It is offered the lead only for the key
-//! that it is waiting for, and is paused in all other queues, so a busy batch delays no other
+//! A batch therefore never waits while it holds a lead. A batch can be offered the lead only for
+//! the key that it is currently waiting for. Its followers in all other queues are *paused*, which
+//! means that offers skip them. As a result, a batch that is busy with its work delays no other
 //! caller.
 
 use std::collections::HashMap;
@@ -27,7 +28,7 @@ pub(crate) type Round<T> = Vec<(usize, Result<T, Error>)>;
 /// The result of `run_many`, with one element per key.
 pub(crate) type Outcomes<V> = Vec<Result<Outcome<V>, Error>>;
 
-/// A batch of requests. It owns its leads, and abandons them if it is dropped.
+/// A batch of requests. The batch owns its leads, and dropping the batch abandons them.
 pub(crate) trait Batch {
     type Value: Clone;
 
@@ -41,7 +42,8 @@ pub(crate) trait Batch {
     fn abandon(&mut self);
 }
 
-/// Maps each request to the index of the first equal request, which is the only one that begins.
+/// Maps each request to the index of the first equal request. Only that first request is executed,
+/// and its duplicates copy its result.
 pub(crate) fn firsts<T: Hash + Eq>(requests: impl Iterator<Item = T>) -> Vec<usize> {
     let mut seen = HashMap::with_capacity(requests.size_hint().0);
     requests.enumerate().map(|(index, request)| *seen.entry(request).or_insert(index)).collect()
@@ -56,8 +58,8 @@ pub(crate) fn run<B: Batch, E>(
     let mut outcomes: Vec<_> = firsts.iter().map(|_| None).collect();
     while let Some(round) = batch.next() {
         let mut missing = Vec::new();
-        for (index, arrived) in round {
-            outcomes[index] = Some(match arrived {
+        for (index, outcome) in round {
+            outcomes[index] = Some(match outcome {
                 Ok(BeginOutcome::Shared(value)) => Ok(Outcome { value, role: Role::Shared }),
                 Ok(BeginOutcome::Replayed(value)) => Ok(Outcome { value, role: Role::Replayed }),
                 Err(error) => Err(error.for_rust()),
@@ -107,8 +109,8 @@ pub(crate) fn of_another_table() -> Error {
 }
 
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
-    /// Returns whether a lead can still be settled, without counting a superseded one in the
-    /// statistics.
+    /// Returns whether a lead can still be settled. Unlike other operations, this check does not
+    /// count a superseded lead in the statistics.
     pub fn has_lead(&self, lead: LeadId) -> bool {
         self.find_lead(lead).is_some()
     }
@@ -146,12 +148,12 @@ impl<K: StoredKey, R: StoredResponse> Followers<K, R> {
         };
         waiter.set_paused(false);
         let leaves = *deadline <= until;
-        let arrived = waiter.wait(until.min(*deadline), leaves);
-        let is_late = arrived.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout);
+        let outcome = waiter.wait(until.min(*deadline), leaves);
+        let is_late = outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout);
         if is_late && !leaves && !waiter.has_timed_out() {
             return Vec::new();
         }
-        let mut round = vec![(*index, arrived)];
+        let mut round = vec![(*index, outcome)];
         self.0.remove(0);
         self.0
             .retain_mut(|it| it.waiter.poll().map(|found| round.push((it.index, found))).is_none());

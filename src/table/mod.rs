@@ -1,9 +1,9 @@
 //! The in-memory table.
 //!
-//! Start with `flight.rs`, the state machine for one key, and `table.rs`, which applies its events
-//! under the lock of a shard. `begin.rs` and `settle.rs` implement the operations of callers and
-//! leaders on top of those two. The public types wrap the same `MemoryTable` that the C ABI and the
-//! store-backed tables use.
+//! Start with `flight.rs`, the state machine for one key, and `table.rs`, which applies that
+//! machine's events under the lock of a shard. `begin.rs` and `settle.rs` implement the operations
+//! of callers and leaders on top of these two files. The public types wrap the same `MemoryTable`
+//! that the C ABI and the store-backed tables use.
 
 mod arena;
 mod backoff;
@@ -98,13 +98,16 @@ pub(crate) mod internal {
 
 /// An in-memory table that deduplicates concurrent requests by key.
 ///
-/// The first caller for a key becomes its *leader* and does the work. Callers that arrive while the
-/// work is running become *followers*: they wait and receive a clone of the leader's value. By
-/// default the value is then discarded; set [`completed_ttl`](Builder::completed_ttl) to cache it
-/// for later callers.
+/// The first caller for a key becomes the key's *leader* and does the work. While that work is
+/// running, it is called a *flight*, and the key is *in flight*. Callers that arrive during the
+/// flight become *followers*: they wait and receive a clone of the leader's value. By default the
+/// value is then discarded; set [`completed_ttl`](Builder::completed_ttl) to cache it for later
+/// callers.
 ///
 /// Most programs need only [`run`](Self::run), [`try_run`](Self::try_run) or
-/// [`run_async`](Self::run_async). Use [`begin`](Self::begin) to control how the work is settled.
+/// [`run_async`](Self::run_async). For more control, [`begin`](Self::begin) gives the leader a
+/// [`Lead`]. The leader then *settles* that lead explicitly, for example by completing or
+/// cancelling it.
 ///
 /// # Examples
 ///
@@ -121,11 +124,11 @@ pub(crate) mod internal {
 ///
 /// | State | `begin` | `complete` | `cancel` | Lead abandoned or lease expired | `decline` |
 /// |-|-|-|-|-|-|
-/// | Vacant | Leads | | | | |
-/// | In flight | Waits, then returns `Shared` | Followers receive the value, which is cached for its TTL | The first follower leads, or all get `Cancelled` | The first follower or the next caller leads, or all get `Unknown`, depending on the policy | All followers get `Bypass` |
+/// | Vacant | The caller leads | | | | |
+/// | In flight | Waits, then returns `Shared` | Followers receive the value, which is cached for its TTL | The first follower leads, or all followers get `Cancelled` | The first follower or the next caller leads, or all callers get `Unknown`, depending on the policy | All followers get `Bypass` |
 /// | Completed | Returns `Replayed` until the TTL expires | | | | |
-/// | [Stale](Builder::stale_for) | Leads, or returns `Replayed` if another caller leads | Replaces the old value | The old value stays | The old value stays | The old value stays |
-/// | Unknown | Returns `Unknown`, or leads with `recover` | Accepted from the old leader until another caller leads | | | |
+/// | [Stale](Builder::stale_for) | The caller leads a refresh, or gets `Replayed` if a refresh is running | Replaces the old value | The old value stays | The old value stays | The old value stays |
+/// | Unknown | Returns `Unknown`, unless the request uses [`recover`](Request::recover) to lead | The lost leader can still complete until another caller leads | | | |
 ///
 /// # Concurrency
 ///
@@ -187,7 +190,7 @@ pub enum Begin<'t, K: Key, V: Value> {
 pub enum TryBegin<'t, K: Key, V: Value, S = RandomState> {
     /// This caller is the leader. It must do the work and settle the lead.
     Lead(Lead<'t, K, V>),
-    /// Another caller is the leader, and this one has joined the queue of followers.
+    /// Another caller is the leader, and this caller has joined the queue of followers.
     Follower(Follower<'t, K, V, S>),
     /// A cached value.
     Replayed(V),
@@ -234,15 +237,15 @@ pub enum Role {
     /// The leader declined to share its value, so this caller did its own work.
     Bypassed,
     /// The caller did the work, but another leader had taken over. Only this caller has the value;
-    /// the followers receive the new leader's.
+    /// the followers receive the new leader's value.
     Overtaken,
     /// The caller did the work, but the store is unavailable. The process keeps retrying the write.
     /// The work may run again if the process exits first, or if the store stays unavailable for
     /// most of the lease. Only store-backed tables return this role.
     Unrecorded,
     /// The caller did the work, but the response was too large to store. Only this caller has the
-    /// value; all others get [`NotKept`](crate::ErrorKind::NotKept). An in-memory table returns
-    /// this role only with [`at_most_once`](Builder::at_most_once).
+    /// value; all other callers get [`NotKept`](crate::ErrorKind::NotKept). An in-memory table
+    /// returns this role only with [`at_most_once`](Builder::at_most_once).
     NotKept,
 }
 
@@ -251,7 +254,7 @@ where
     K: Hash + Key,
     V: Clone + Value,
 {
-    /// Creates a table that caches nothing, so only concurrent callers share a value. Use
+    /// Creates a table without caching, in which only concurrent callers share a value. Use
     /// [`builder`](Self::builder) to configure a table.
     pub fn new() -> Self {
         Self::builder().build()
@@ -273,8 +276,9 @@ where
     /// `key`.
     ///
     /// If `work` panics, the panic propagates to this caller and the first follower becomes the
-    /// leader. For work that can fail, use [`try_run`](Self::try_run): an `Err` that is returned
-    /// here as a value is cached like any other, unless [`retain`](Builder::retain) rejects it.
+    /// leader. For work that can fail, use [`try_run`](Self::try_run). If the work passed to `run`
+    /// returns a `Result`, an `Err` is cached like any other value, unless
+    /// [`retain`](Builder::retain) rejects it.
     ///
     /// For asynchronous work, use [`run_async`](Self::run_async). Wrap work that uses rayon in
     /// `onceflight::isolate`.
@@ -290,7 +294,8 @@ where
     /// - [`Cancelled`](crate::ErrorKind::Cancelled) if the leader cancels under
     ///   [`OnCancel::FailAll`].
     /// - [`Unknown`](crate::ErrorKind::Unknown) or [`NotKept`](crate::ErrorKind::NotKept) if
-    ///   [`at_most_once`](Builder::at_most_once) forbids repeating work that left no value.
+    ///   [`at_most_once`](Builder::at_most_once) forbids repeating the work, and the earlier
+    ///   attempt left no value to return.
     /// - [`Closed`](crate::ErrorKind::Closed) or [`Forked`](crate::ErrorKind::Forked) if the table
     ///   is no longer usable.
     pub fn run<Q>(&self, key: &Q, work: impl FnOnce() -> V) -> Result<Outcome<V>, Error>
@@ -317,7 +322,7 @@ where
     }
 
     /// Like [`begin`](Self::begin), but returns [`Timeout`](crate::ErrorKind::Timeout) after
-    /// waiting for `timeout`. With a zero timeout it never waits.
+    /// waiting for `timeout`. With a zero timeout, this method never waits.
     pub fn begin_timeout<Q>(&self, key: &Q, timeout: Duration) -> Result<Begin<'_, K, V>, Error>
     where
         K: Borrow<Q>,
@@ -368,15 +373,20 @@ where
         self.table.forget(self.query(key))
     }
 
-    /// Removes the cached value of `key` if `is` returns `true` for it. A running flight is not
-    /// affected. `is` runs under the shard lock, so it must not call user code.
-    pub(crate) fn forget_if<Q>(&self, key: &Q, is: impl FnOnce(&V) -> bool) -> Result<bool, Error>
+    /// Removes the cached value of `key` if `predicate` returns `true` for that value. A running
+    /// flight is not affected. `predicate` runs under the shard lock, so it must not call user
+    /// code.
+    pub(crate) fn forget_if<Q>(
+        &self,
+        key: &Q,
+        predicate: impl FnOnce(&V) -> bool,
+    ) -> Result<bool, Error>
     where
         K: Borrow<Q>,
         Q: Hash + Eq + ToOwned + ?Sized,
         Q::Owned: Into<K>,
     {
-        self.table.forget_if(self.query(key), |cached| is(cached))
+        self.table.forget_if(self.query(key), |cached| predicate(cached))
     }
 
     #[inline(always)]
@@ -392,7 +402,8 @@ impl<K: Key, V: Value, S> DedupTable<K, V, S> {
         self.table.close();
     }
 
-    /// Returns a snapshot of the table's counters. They are all zero in the child of a fork.
+    /// Returns a snapshot of the table's counters. In a table that a child process inherited
+    /// through a fork, all counters are zero.
     pub fn stats(&self) -> Stats {
         self.table.stats()
     }

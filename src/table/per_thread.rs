@@ -1,10 +1,11 @@
 //! A table's per-thread state: counters, reusable entries and in-flight permits.
 //!
-//! With this state, a begin and complete cycle writes to no shared cache line except that of the
-//! key's shard. The table's statistics are the sum of all threads' counters.
+//! A flight needs one *permit*, and the number of permits enforces `max_in_flight`. Because permits
+//! and counters are per thread, beginning and completing a flight writes to no shared cache line
+//! except that of the key's shard. The table's statistics are the sum of all threads' counters.
 //!
-//! Each state belongs to the thread that has its number (see `crate::platform::thread`). When that
-//! thread exits, the number and the state pass to a later thread.
+//! The states are indexed by thread number (see `crate::platform::thread`). When a thread exits,
+//! its number and its state pass to a later thread.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,29 +25,30 @@ pub(super) struct ThreadState<K, R> {
     batch: usize,
     /// The maximum number of unused permits that the thread retains.
     max_permits: usize,
-    owned: Owned<K, R>,
+    owned: OwnerOnly<K, R>,
 }
 
 type Spare<K, R> = Cell<Option<Box<Entry<K, R>>>>;
 
 /// The fields that only the owning thread accesses.
-struct Owned<K, R> {
+struct OwnerOnly<K, R> {
     /// Permits that the thread has acquired but not used.
     permits: Cell<usize>,
     /// A stack of reusable entries, whose length is `spare_count`.
-    spares: [Spare<K, R>; SPARES],
+    spares: [Spare<K, R>; MAX_SPARES],
     spare_count: Cell<usize>,
 }
 
-// SAFETY: The cells are reached only through `PerThread::local` and `local_unlocked`, which give a
-// state only to the thread that has its number or, for threads without a number, to the holder of a
-// lock. Numbers pass between threads through a lock. `PerThread::sum` reads only the atomic
-// counters. Entries can move between threads because keys and responses are `Send` and `Sync`.
-unsafe impl<K: Send + Sync, R: Send + Sync> Sync for Owned<K, R> {}
+// SAFETY: The cells are reached only through `PerThread::local` and `local_unlocked`, which give
+// each state only to the thread with the corresponding number. Threads without a number share one
+// state, which a lock protects. A number changes owner under a lock. `PerThread::sum` reads only
+// the atomic counters. Entries can move between threads because keys and responses are `Send` and
+// `Sync`.
+unsafe impl<K: Send + Sync, R: Send + Sync> Sync for OwnerOnly<K, R> {}
 
-/// Enough entries for the leads that a thread usually holds at once. One more would grow the state
-/// by 128 bytes.
-const SPARES: usize = 31;
+/// The maximum number of reusable entries per thread, which covers the leads that a thread usually
+/// holds at once. One more entry would grow the aligned state by 128 bytes.
+const MAX_SPARES: usize = 31;
 
 /// Counters that one thread writes and any thread may read.
 #[derive(Default)]
@@ -75,8 +77,8 @@ pub(super) struct Counter(AtomicU64);
 impl Counter {
     #[inline(always)]
     pub fn add(&self, more: u64) {
-        // With a single writer, this avoids a read-modify-write, which would cost as much as a
-        // lock.
+        // With a single writer, a load and a store suffice. An atomic read-modify-write would cost
+        // as much as a lock.
         self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
     }
 
@@ -91,18 +93,20 @@ impl Counter {
 }
 
 impl<K: StoredKey, R> ThreadState<K, R> {
-    /// Permits retained by one thread are unavailable to others. Batching is therefore enabled only
-    /// for large limits, and only for as many threads as can together retain a sixteenth of the
-    /// limit.
+    /// Creates the state for the thread with this number.
+    ///
+    /// Permits that one thread retains are unavailable to other threads. Threads therefore acquire
+    /// permits in batches only if the limit is large. Even then, only the lowest-numbered threads
+    /// do so, which bounds the retained permits to a sixteenth of the limit.
     fn new(number: u32, limit: usize) -> Self {
         let many = limit >= 1 << 16 && number as usize <= limit >> 10;
         Self {
             counters: Counters::default(),
             batch: if many { 32 } else { 1 },
             max_permits: if many { 64 } else { 0 },
-            owned: Owned {
+            owned: OwnerOnly {
                 permits: Cell::new(0),
-                spares: [const { Cell::new(None) }; SPARES],
+                spares: [const { Cell::new(None) }; MAX_SPARES],
                 spare_count: Cell::new(0),
             },
         }
@@ -117,8 +121,8 @@ impl<K: StoredKey, R> ThreadState<K, R> {
         entry
     }
 
-    /// Saves an entry for reuse. It must own nothing, because dropping its key or extras would run
-    /// user code.
+    /// Saves an entry for reuse. The entry must own no resources, because dropping its key or
+    /// extras would run user code.
     #[inline(always)]
     pub fn keep_spare(&self, entry: Box<Entry<K, R>>) {
         let spare_count = self.owned.spare_count.get();
@@ -134,7 +138,7 @@ impl<K: StoredKey, R> ThreadState<K, R> {
 /// The states of all threads, and the limit on flights.
 pub(super) struct PerThread<K, R> {
     /// The states of the first threads, stored inline for faster access.
-    first: [ThreadState<K, R>; FIRST],
+    first: [ThreadState<K, R>; INLINE_STATES],
     first_thread: u64,
     /// Chunk `n` holds the states of the 2^n threads whose numbers start at 2^n.
     chunks: [Chunk<K, R>; 32],
@@ -146,13 +150,14 @@ pub(super) struct PerThread<K, R> {
     taken: AtomicUsize,
 }
 
-/// One less than a power of two, so that the next thread number starts a chunk.
-const FIRST: usize = 7;
+/// The number of states that are stored inline. It is one less than a power of two, so that the
+/// next thread number starts a chunk.
+const INLINE_STATES: usize = 7;
 
 type Chunk<K, R> = OnceCell<Box<[ThreadState<K, R>]>>;
 
-/// Access to the calling thread's state. It must not be held while user code runs, or together with
-/// another such guard.
+/// Access to the calling thread's state. The guard must not be held while user code runs, and a
+/// thread must not hold two guards at once.
 pub(super) struct LocalGuard<'a, K, R> {
     state: &'a ThreadState<K, R>,
     _guard: Option<ByteGuard<'a, ()>>,
@@ -171,7 +176,7 @@ impl<K: StoredKey, R> PerThread<K, R> {
     pub fn new(limit: usize) -> Self {
         Self {
             first: std::array::from_fn(|_| ThreadState::new(1, limit)),
-            first_thread: thread::first(fork::generation()),
+            first_thread: thread::first_id(fork::generation()),
             chunks: [const { OnceCell::new() }; 32],
             exiting_lock: ByteMutex::new(()),
             exiting_state: ThreadState::new(u32::MAX, limit),
@@ -189,7 +194,7 @@ impl<K: StoredKey, R> PerThread<K, R> {
     /// Returns the calling thread's state, or `None` if the thread is exiting.
     #[inline(always)]
     pub fn local_unlocked(&self) -> Option<&ThreadState<K, R>> {
-        self.first.get(thread::above(self.first_thread)).or_else(|| self.local_slow())
+        self.first.get(thread::offset_from(self.first_thread)).or_else(|| self.local_slow())
     }
 
     #[cold]

@@ -20,7 +20,8 @@ pub enum OnCancel {
     FailAll,
 }
 
-/// The policy for a key whose leader is lost, because it abandoned the key or its lease expired.
+/// The policy for a key whose leader is lost. A leader is lost if it abandons the work or lets its
+/// lease expire.
 ///
 /// ```
 /// use onceflight::{Begin, DedupTable, ErrorKind, OnLeaseExpired};

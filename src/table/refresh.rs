@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::entry::Refresh;
 use super::work::Share;
 
-/// The number of background refreshes in one table above which callers take the stale result
-/// without starting another. Callers that check at the same instant may each add one more.
+/// The limit on background refreshes in one table. At the limit, callers receive the stale result
+/// without starting a refresh. The check is not atomic, so concurrent callers may each exceed the
+/// limit by one.
 const MAX_RUNNING: usize = 64;
 
 /// Starts and counts the background refreshes of one table.
@@ -51,8 +52,8 @@ impl Refresher {
 
     /// Makes `refresh` the shared work of its key, and spawns a task that polls it.
     ///
-    /// Callers that later wait for the key poll the work too, so it finishes even if `runtime` is
-    /// idle. `guard` is dropped when the task ends.
+    /// Callers that later wait for the key poll the work too, so the work finishes even if
+    /// `runtime` is idle. `guard` is dropped when the task ends.
     pub fn spawn_task<T: Send + 'static>(
         &self,
         runtime: &Runtime,

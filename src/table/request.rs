@@ -97,7 +97,7 @@ where
 
     /// Sets bytes that identify the payload. If the key is in use with a different fingerprint, the
     /// request fails with [`Mismatch`](crate::ErrorKind::Mismatch). A request without a fingerprint
-    /// matches only other requests without one.
+    /// matches only requests that also have no fingerprint.
     pub fn fingerprint(mut self, fingerprint: &'r [u8]) -> Self {
         self.fingerprint = Some(fingerprint);
         self
@@ -110,14 +110,16 @@ where
         self
     }
 
-    /// Promises that the lead will be settled on this thread. This enables deadlock detection: a
-    /// wait that could never end returns [`WouldDeadlock`](crate::ErrorKind::WouldDeadlock).
+    /// Promises that, if this request becomes the leader, its lead will be settled on the calling
+    /// thread. This enables deadlock detection: a wait that could never end returns
+    /// [`WouldDeadlock`](crate::ErrorKind::WouldDeadlock).
     pub fn same_thread(mut self) -> Self {
         self.same_thread = true;
         self
     }
 
-    /// Marks a request of `run` or one of its variants, which back off after failed refreshes.
+    /// Configures the request for `run` or one of its variants. These methods back off after
+    /// repeated failures to refresh a stale value.
     #[inline(always)]
     pub(super) fn for_run(mut self) -> Self {
         self.refresh = Refresh::BackOff;
@@ -137,8 +139,8 @@ where
         }
         let request = self.blocking_request();
         let query = self.table.query(self.key);
-        let arrived = Self::begin_as(self.table, query, &request, self.timeout)?;
-        Ok(self.table.begun(request.options.thread, arrived))
+        let outcome = Self::begin_as(self.table, query, &request, self.timeout)?;
+        Ok(self.table.wrap_outcome(request.options.thread, outcome))
     }
 
     /// Returns whether all options except `same_thread` have their defaults.
@@ -152,7 +154,8 @@ where
             && self.timeout == FOREVER
     }
 
-    /// Begins with the default options. `thread` is the thread that promises to settle, or 0.
+    /// Begins with the default options. `thread` is the serial number of the thread that promises
+    /// to settle the lead, or 0 if there is no such promise.
     #[inline(always)]
     pub(super) fn begin_default(
         table: &'t DedupTable<K, V, S>,
@@ -160,15 +163,15 @@ where
         thread: u32,
         refresh: Refresh,
     ) -> Result<Begin<'t, K, V>, Error> {
-        let arrived = match table.table.begin_fast(query, thread) {
-            Some(arrived) => arrived.with_value(),
+        let outcome = match table.table.begin_fast(query, thread) {
+            Some(outcome) => outcome.with_value(),
             None => Self::begin_slow(table, query, thread, refresh)?,
         };
-        Ok(table.begun(thread, arrived))
+        Ok(table.wrap_outcome(thread, outcome))
     }
 
-    /// Returns the parts of a `Lead`, because a `Lead` built by a non-inlined function could not
-    /// stay in registers.
+    /// The slow path of `begin_default`. It returns the fields of a `Lead` instead of the `Lead`
+    /// itself, because a `Lead` built by a non-inlined function could not stay in registers.
     #[inline(never)]
     fn begin_slow(
         table: &DedupTable<K, V, S>,
@@ -188,7 +191,7 @@ where
         request: &MemoryRequest<'_>,
         timeout: Duration,
     ) -> Result<BeginOutcome<V>, Error> {
-        let arrived = match table.table.begin(query, request, None)? {
+        let outcome = match table.table.begin(query, request, None)? {
             MemoryBegun::Replayed(value) => BeginOutcome::Replayed(value),
             MemoryBegun::Lead(granted) => BeginOutcome::Lead(granted),
             MemoryBegun::Follow(joined) => {
@@ -198,11 +201,11 @@ where
                     .map_err(Error::for_rust)?
             }
         };
-        Ok(arrived.with_value())
+        Ok(outcome.with_value())
     }
 
     /// Becomes the leader, or joins the followers without blocking. The request's timeout is
-    /// ignored; pass one to [`Follower::wait_timeout`] instead.
+    /// ignored; pass a timeout to [`Follower::wait_timeout`] instead.
     pub fn try_begin(self) -> Result<TryBegin<'t, K, V, S>, Error> {
         self.try_begin_as(&self.build_request(Follow::Later))
     }
@@ -250,8 +253,8 @@ where
     /// Like [`run`](Self::run), but refreshes a [stale](Self::stale_for) value on a background
     /// thread, so this caller also receives the old value immediately.
     ///
-    /// While 64 refreshes of the table are running in the background, callers receive the stale
-    /// value without starting another.
+    /// A table runs up to 64 refreshes in the background. At that limit, callers receive the stale
+    /// value without starting a refresh.
     ///
     /// ```
     /// use onceflight::DedupTable;
@@ -313,8 +316,8 @@ where
 impl<K: Key, V: Value, S> DedupTable<K, V, S> {
     /// Converts the internal result of a begin to the public type.
     #[inline(always)]
-    pub(super) fn begun(&self, thread: u32, arrived: BeginOutcome<V>) -> Begin<'_, K, V> {
-        match arrived {
+    pub(super) fn wrap_outcome(&self, thread: u32, outcome: BeginOutcome<V>) -> Begin<'_, K, V> {
+        match outcome {
             BeginOutcome::Lead(granted) => Begin::Lead(Lead::new(self, granted, thread)),
             BeginOutcome::Shared(value) => Begin::Shared(value),
             BeginOutcome::Replayed(value) => Begin::Replayed(value),

@@ -30,11 +30,12 @@ where
     ///
     /// All callers of `run_async` for the key share the leader's future, and any of them may poll
     /// it. The work continues if its original caller is dropped, and is cancelled when the last
-    /// caller is. It must therefore own its data, so write `async move`. If the work must run to
-    /// completion, spawn this call as a task.
+    /// caller is dropped. Because the work can outlive its original caller, it must own its data;
+    /// write it as an `async move` block. If the work must run to completion, spawn this call as a
+    /// task.
     ///
-    /// If the work panics, the panic resumes in the caller that supplied it and the first follower
-    /// becomes the leader.
+    /// If the work panics, the panic resumes in the caller that supplied the work, and the first
+    /// follower becomes the leader.
     ///
     /// ```
     /// # pollster::block_on(async {
@@ -116,7 +117,8 @@ where
     ) -> Result<Outcome<V>, RunError<E>> {
         let (table, timeout) = (self.table, self.timeout);
         self.refresh = match table.table.refresher.policy() {
-            // Without a runtime the refresh is in the foreground, where the limit does not apply.
+            // Without a runtime the refresh runs in the foreground, so the limit on background
+            // refreshes does not apply.
             Refresh::Never if Runtime::current().is_none() => Refresh::BackOff,
             policy => policy,
         };
@@ -181,7 +183,7 @@ async fn follow<K: Key, V: Clone + Value, S, E: Send + Sync + 'static>(
                 Poll::Pending if Arc::ptr_eq(share.work(), follower.work()) => {
                     return Poll::Pending;
                 }
-                // The follower has begun again, and now waits for another flight.
+                // The follower has restarted its request, and now waits for another flight.
                 Poll::Pending => share = Share::new(Arc::clone(follower.work()), timeout)?,
             }
         }

@@ -1,4 +1,5 @@
-//! The operations of a leader, such as settling and renewing, and `forget`.
+//! The operations of a leader, such as settling and renewing a lead. This file also implements
+//! `forget`.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::begin::Query;
 use super::cached::{self, CachedEntry, Details, Freshness, expiry};
 use super::deadlock;
-use super::entries::{Slot, hash_in};
+use super::entries::{Slot, hash_bits};
 use super::entry::{Entry, Extras, StoredKey, StoredResponse};
 use super::flight::{FlightEvent, LeadId, ToFollowers};
 use super::per_thread::{Counters, LocalGuard, ThreadState};
@@ -35,10 +36,10 @@ pub(crate) enum Settle<R> {
 }
 
 /// The event that ends a lead, and the outcome that comes with it.
-type Ending<K, R> = (FlightEvent, Option<FollowerOutcome<K, R>>);
+type SettleEvent<K, R> = (FlightEvent, Option<FollowerOutcome<K, R>>);
 
 impl<R> Settle<R> {
-    fn event<K>(self, counters: &Counters) -> Ending<K, R> {
+    fn event<K>(self, counters: &Counters) -> SettleEvent<K, R> {
         if matches!(self, Self::Cancel | Self::CancelWith(_) | Self::Refuse(_)) {
             counters.cancels.increment();
         }
@@ -74,7 +75,7 @@ pub(crate) struct Completion<R> {
     pub weight: usize,
     /// Whether the response may be cached.
     pub keep: bool,
-    /// The TTL, or `None` for that of the request.
+    /// The TTL, or `None` to use the request's TTL.
     pub ttl: Option<Nanos>,
 }
 
@@ -93,13 +94,13 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// settle.
     #[inline(always)]
     pub(super) fn find_lead(&self, lead: LeadId) -> Option<(Guard<'_, K, R>, Slot)> {
-        let hash = hash_in(lead);
+        let hash = hash_bits(lead);
         let shard = self.shards.lock(hash);
         let slot = shard.entries.find(hash, move |entry| entry.flight.is_led_by(lead))?;
         Some((shard, slot))
     }
 
-    fn find_live(
+    fn require_lead(
         &self,
         local: &ThreadState<K, R>,
         lead: LeadId,
@@ -122,8 +123,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// Ends a lead whose work has failed, and gives its followers a response that describes the
     /// failure. Returns how many followers there were.
     ///
-    /// The response is not cached. The key is then vacant, unless `at_most_once` blocks it, it has
-    /// a checkpoint, or an earlier leader was lost.
+    /// The response is not cached. The key becomes vacant, with three exceptions: `at_most_once`
+    /// blocks the key, the flight has a checkpoint, or an earlier leader was lost.
     pub fn fail_with(&self, lead: LeadId, response: R) -> Result<usize, Error> {
         self.fail_as(lead, ToFollowers::Response, FollowerOutcome::Shared(response))
     }
@@ -146,18 +147,18 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         })
     }
 
-    /// Ends a lead without a result to cache, by the event that `decide` returns.
+    /// Ends a lead without caching a result. `decide` chooses the event to apply.
     #[inline(always)]
     fn settle_by<T>(
         &self,
         lead: LeadId,
-        decide: impl FnOnce(&Counters, &Entry<K, R>) -> (Ending<K, R>, T),
+        decide: impl FnOnce(&Counters, &Entry<K, R>) -> (SettleEvent<K, R>, T),
     ) -> Result<T, Error> {
         self.check_fork()?;
         let mut deferred = Deferred::default();
         let (thread, old, seen) = {
             let local = self.threads.local();
-            let (mut shard, slot) = self.find_live(&local, lead)?;
+            let (mut shard, slot) = self.require_lead(&local, lead)?;
             let Shard { cached, entries } = &mut *shard;
             let entry = entries.at(slot);
             let ((event, outcome), seen) = decide(&local.counters, entry);
@@ -176,8 +177,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Ok(seen)
     }
 
-    /// The fast path for completing a flight that has no followers and caches nothing, so that its
-    /// response need not be built. Otherwise returns `false` without changing anything.
+    /// Completes a flight that has no followers and caches nothing. On this fast path, the response
+    /// need not be built. For any other flight, returns `false` without changing anything.
     #[inline(always)]
     pub fn complete_fast(&self, lead: LeadId, ttl: Option<Nanos>) -> bool {
         if ttl.unwrap_or(self.defaults.ttl) != 0 || self.is_forked() {
@@ -215,7 +216,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let mut reservation = None;
         loop {
             let local = self.threads.local();
-            let (mut shard, slot) = match self.find_live(&local, lead) {
+            let (mut shard, slot) = match self.require_lead(&local, lead) {
                 Ok(found) => found,
                 Err(error) => return Err((error, response)),
             };
@@ -230,7 +231,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             let ttl = ttl.unwrap_or(entry.options(&self.defaults).ttl);
             let fingerprint = entry.fingerprint().map_or(0, <[u8]>::len);
             let mut weight = weight.saturating_add(fingerprint);
-            // With `at_most_once`, a result that can never fit is still recorded as done.
+            // With `at_most_once`, a result that is too large for the cache is replaced by a
+            // marker, so that the work is not repeated.
             let only_records = !self.window.admits(weight) && self.is_at_most_once();
             if only_records {
                 weight = entry.key.weight() + fingerprint;
@@ -263,7 +265,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 
     /// Ends a flight. The followers get `uncached` if it is set, and otherwise the response in
-    /// `details`. With a `ttl`, the window has counted `details`, which replace any stale result.
+    /// `details`. If `ttl` is set, `details` is cached and replaces any stale result; the caller
+    /// must already have reserved its capacity.
     fn end_with(
         &self,
         local: LocalGuard<'_, K, R>,
@@ -310,8 +313,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
         drop((shard, local));
         deadlock::lead_settled(thread);
-        // The sweep is scheduled before any user destructor runs, because that may panic.
-        if self.window.is_sooner(expires) {
+        // The sweep is scheduled before any user destructor runs, because a destructor may panic.
+        if self.window.needs_earlier_sweep(expires) {
             self.schedule_sweep(expires);
         }
         self.finish(deferred);
@@ -327,19 +330,19 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let mut deferred = Deferred::default();
         {
             let local = self.threads.local();
-            let (mut shard, slot) = self.find_live(&local, lead)?;
+            let (mut shard, slot) = self.require_lead(&local, lead)?;
             let requested = shard.entries.at(slot).options(&self.defaults).lease;
             let until = clock::after(lease.unwrap_or(requested));
             let renew = FlightEvent::Renew { until };
             self.apply(&local, &mut shard.entries, slot, renew, None, &mut deferred);
-            self.expect_loss(until);
+            self.note_possible_loss(until);
         }
         self.finish(deferred);
         Ok(())
     }
 
-    /// Calls `change` under the shard lock with the flight's extras and attempt number. Its result
-    /// is dropped after unlocking.
+    /// Calls `change` under the shard lock with the flight's extras and attempt number. The result
+    /// of `change` is returned, so that it is dropped after the shard is unlocked.
     fn with_extras<T>(
         &self,
         lead: LeadId,
@@ -347,7 +350,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     ) -> Result<T, Error> {
         self.check_fork()?;
         let local = self.threads.local();
-        let (mut shard, slot) = self.find_live(&local, lead)?;
+        let (mut shard, slot) = self.require_lead(&local, lead)?;
         let entry = shard.entries.at(slot);
         let attempt = entry.flight.attempt();
         Ok(change(entry.extras_or_new(&self.defaults), attempt))
@@ -359,7 +362,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.with_extras(lead, |extras, _| extras.checkpoint.replace(bytes)).map(drop)
     }
 
-    /// Saves opaque numbers for a successor.
+    /// Saves two numbers for the flight's next leader. Store-backed tables use them, and this table
+    /// does not interpret them.
     pub fn set_note(&self, lead: LeadId, note: [u64; 2]) -> Result<(), Error> {
         self.with_extras(lead, |extras, _| extras.note = Some(note))
     }
@@ -371,8 +375,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Ok(Arc::clone(waiters.work()))
     }
 
-    /// Records that the leader is waiting for another process, and when to log that wait. `None`
-    /// records the end of the wait.
+    /// Records that the leader is waiting for another process, and that the wait must be logged as
+    /// long at `log_at`. `None` records the end of the wait.
     pub fn set_remote_wait(&self, lead: LeadId, log_at: Option<Timestamp>) {
         let _ = self.with_extras(lead, |extras, _| {
             if log_at.is_none() {
@@ -389,7 +393,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.with_extras(lead, |extras, attempt| extras.failure.replace((attempt, text))).map(drop)
     }
 
-    /// Records a failure message for this attempt, unless the leader has set one.
+    /// Records a failure message for this attempt, unless the leader has already recorded a
+    /// message.
     #[cfg_attr(not(feature = "capi-core"), allow(dead_code))]
     pub fn explain_failure(&self, lead: LeadId, text: &str) -> Result<(), Error> {
         self.with_extras(lead, |extras, attempt| {
@@ -402,7 +407,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     pub fn details(&self, lead: LeadId) -> Result<FlightDetails, Error> {
         self.check_fork()?;
         let local = self.threads.local();
-        let (mut shard, slot) = self.find_live(&local, lead)?;
+        let (mut shard, slot) = self.require_lead(&local, lead)?;
         let entry = shard.entries.at(slot);
         let attempt = entry.flight.attempt();
         let extras = entry.extras();
@@ -415,9 +420,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         })
     }
 
-    /// Returns a token that is higher than that of every earlier leader of the key, or the lowest
-    /// token if the lead may be superseded. Tokens are allocated on first use, so they reveal
-    /// nothing about the table.
+    /// Returns a fencing token that is higher than the token of every earlier leader of the key. A
+    /// lead that may have been superseded gets the lowest token instead. Tokens come from a
+    /// process-wide counter on first use, so they reveal nothing about the key's hash.
     pub fn fence(&self, lead: LeadId) -> u64 {
         const LOWEST: u64 = 1;
         static LAST: AtomicU64 = AtomicU64::new(LOWEST);
@@ -435,7 +440,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     pub fn key(&self, lead: LeadId) -> Result<K, Error> {
         self.check_fork()?;
         let local = self.threads.local();
-        let (mut shard, slot) = self.find_live(&local, lead)?;
+        let (mut shard, slot) = self.require_lead(&local, lead)?;
         Ok(shard.entries.at(slot).key.share())
     }
 
@@ -444,7 +449,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.find_lead(lead).map_or(0, |(mut shard, slot)| shard.entries.at(slot).waiting())
     }
 
-    /// Removes the key's cached response, and hides its flight from new callers.
+    /// Removes the key's cached response. A running flight continues for its current followers, but
+    /// new callers no longer find it.
     pub fn forget<Q: Query<K>>(&self, query: Q) -> Result<bool, Error> {
         self.check_fork()?;
         let hash = folded(query.hash());
@@ -472,18 +478,20 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.shards.lock(hash).find_flight(hash, query).is_some()
     }
 
-    /// Removes the key's cached response if `is` returns `true` for it. A running flight is not
-    /// affected. `is` runs under the shard lock, so it must not call user code.
+    /// Removes the key's cached response if `predicate` returns `true` for that response. A running
+    /// flight is not affected. `predicate` runs under the shard lock, so it must not call user
+    /// code.
     pub fn forget_if<Q: Query<K>>(
         &self,
         query: Q,
-        is: impl FnOnce(&R) -> bool,
+        predicate: impl FnOnce(&R) -> bool,
     ) -> Result<bool, Error> {
         self.check_fork()?;
         let hash = folded(query.hash());
         let mut shard = self.shards.lock(hash);
-        let found =
-            shard.find_cached(hash, query).filter(|(_, cached)| cached.response().is_some_and(is));
+        let found = shard
+            .find_cached(hash, query)
+            .filter(|(_, cached)| cached.response().is_some_and(predicate));
         let Some((position, _)) = found else { return Ok(false) };
         let removed = (self.window.remove(&mut shard.cached, position), shard.cached.trim());
         drop(shard);

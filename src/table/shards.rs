@@ -1,7 +1,7 @@
 //! The table's 256 shards. A key's hash selects a shard, which has a lock, flights and cached
 //! responses.
 //!
-//! Flights are few and short-lived, while cached responses are many and long-lived. Storing them
+//! Flights are few and short-lived, while cached responses are many and long-lived. Storing the two
 //! separately makes the cost of a new key almost independent of the table's size. Of the memory
 //! that grows with the table, a call touches only the following:
 //!
@@ -40,8 +40,10 @@ pub(super) fn shard_of(hash: u32) -> usize {
     hash as usize % SHARDS
 }
 
-/// With this field order, a flight writes only to the cache line that holds the lock, so other
-/// cores keep their copies of the second line.
+/// The flights and the cached responses of one shard.
+///
+/// A shard spans two cache lines. With this field order, a flight writes only to the first line,
+/// which also holds the lock, so other cores keep their copies of the second line.
 #[repr(C)]
 pub(super) struct Shard<K, R> {
     pub entries: Entries<K, R>,

@@ -11,8 +11,9 @@ use super::entry::StoredResponse;
 /// A shared reference to a value. Cloning it runs no user code, so it may be done under a lock.
 ///
 /// Most values are placed in an `Arc`, because their `Clone` is user code. A few common types are
-/// stored inline instead: their `Clone` comes from the standard library, and most are already an
-/// `Arc`. A second `Arc` would cost 32 bytes per response and another memory access per cache hit.
+/// stored inline instead: their `Clone` comes from the standard library, and most of these types
+/// are already an `Arc`. A second `Arc` would cost 32 bytes per response and another memory access
+/// per cache hit.
 pub(crate) struct SharedValue<V: 'static> {
     /// Holds a `V` if `clone_in_place` returns `Some`, and otherwise an `OwnArc<V>`.
     storage: MaybeUninit<Storage>,
@@ -21,7 +22,7 @@ pub(crate) struct SharedValue<V: 'static> {
 
 type Storage = [usize; 2];
 
-/// Saves the eight bytes that the standard `Arc` uses for its weak count.
+/// An `Arc` without a weak count, which is eight bytes smaller than the standard `Arc`.
 type OwnArc<V> = triomphe::Arc<V>;
 
 /// Returns the clone function of `V` if it is stored inline. This is resolved at compile time.
@@ -102,7 +103,7 @@ impl<V: 'static> SharedValue<V> {
     }
 
     /// Returns the value, or `None` if its `Arc` has other references.
-    pub fn into_only(self) -> Option<V> {
+    pub fn try_unwrap(self) -> Option<V> {
         self.into_inner().or_else(OwnArc::try_unwrap).ok()
     }
 }
@@ -150,7 +151,7 @@ mod tests {
         assert_eq!((&*shared, &*other), (&value, &value));
         drop(shared);
         assert_eq!(other.clone().into_value(), value);
-        assert_eq!(other.into_only(), Some(value));
+        assert_eq!(other.try_unwrap(), Some(value));
     }
 
     #[test]
@@ -172,10 +173,10 @@ mod tests {
     }
 
     #[test]
-    fn into_only_requires_unique_reference() {
+    fn try_unwrap_requires_unique_reference() {
         let shared = SharedValue::new(String::from("a string"));
         let other = shared.clone();
-        assert_eq!(shared.into_only(), None);
-        assert_eq!(other.into_only().as_deref(), Some("a string"));
+        assert_eq!(shared.try_unwrap(), None);
+        assert_eq!(other.try_unwrap().as_deref(), Some("a string"));
     }
 }

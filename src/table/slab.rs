@@ -12,8 +12,8 @@ use super::expiry_tree::{BLOCK_LEN, ExpiryTree};
 use super::index::SlabIndex;
 use crate::platform::clock::{NEVER, Timestamp};
 
-/// The minimum number of entries by which the array grows, and the spare capacity left when it
-/// shrinks.
+/// The minimum number of entries by which the array grows, and the spare capacity that the array
+/// keeps when it shrinks.
 const MIN_GROWTH: usize = 4;
 
 pub(super) struct Slab<K, R> {
@@ -42,7 +42,8 @@ impl<K, R> Slab<K, R> {
         &self.all
     }
 
-    /// Returns a response for a change that leaves its key, hash, weight and expiry as they are.
+    /// Returns an entry for modification. The caller must not change the entry's key, hash, weight
+    /// or expiry.
     pub fn at_mut(&mut self, position: usize) -> &mut CachedEntry<K, R> {
         &mut self.all[position]
     }
@@ -68,8 +69,9 @@ impl<K, R> Slab<K, R> {
     /// Examines at most one block, and returns the position of an entry that has expired by `now`.
     /// Other blocks may still contain such entries as long as `earliest_expiry() <= now`.
     ///
-    /// The search runs from the end of the array, where a removal moves no other entry. It resumes
-    /// at `previous`, the result of the previous call, so that each match does not rescan the block.
+    /// The search runs from the end of the array, where a removal moves no other entry. The search
+    /// resumes at `previous`, the result of the previous call, so that the block is not rescanned
+    /// for each match.
     pub fn find_expired(&mut self, now: Timestamp, previous: Option<usize>) -> Option<usize> {
         let block = self.expiries.last_due(now)?;
         let entries = self.all.chunks(BLOCK_LEN).nth(block).unwrap_or_default();
@@ -86,7 +88,7 @@ impl<K, R> Slab<K, R> {
     pub fn insert(&mut self, cached: CachedEntry<K, R>) {
         if self.all.len() == self.all.capacity() {
             self.all.reserve_exact(MIN_GROWTH.max(self.all.len() / 8));
-            self.anchor = ArenaAnchor::here();
+            self.anchor = ArenaAnchor::in_current_arena();
         }
         let (hash, position) = (cached.hash(), self.all.len());
         if position == self.expiries.capacity() {
@@ -104,14 +106,14 @@ impl<K, R> Slab<K, R> {
     /// Rebuilds the index, and returns the old one.
     #[cold]
     fn rebuild_index(&mut self) -> SlabIndex {
-        replace(&mut self.index, SlabIndex::of(self.all.iter().map(CachedEntry::hash)))
+        replace(&mut self.index, SlabIndex::from_hashes(self.all.iter().map(CachedEntry::hash)))
     }
 
     pub fn remove(&mut self, position: usize) -> CachedEntry<K, R> {
         self.index.remove(position, |position| self.all[position].hash());
         let cached = self.all.swap_remove(position);
         if let Some(moved) = self.all.get(position) {
-            self.index.change(moved.hash(), self.all.len(), position);
+            self.index.relocate(moved.hash(), self.all.len(), position);
             self.expiries.insert(position, moved.expires);
         }
         cached
@@ -121,17 +123,17 @@ impl<K, R> Slab<K, R> {
     /// old allocation, which the caller must drop after unlocking because freeing it can be slow.
     #[inline]
     pub fn trim(&mut self) -> Option<Self> {
-        (self.all.capacity() > 4 * self.all.len().max(MIN_GROWTH)).then(|| self.moved())
+        (self.all.capacity() > 4 * self.all.len().max(MIN_GROWTH)).then(|| self.shrink())
     }
 
-    /// Like `trim`, but an empty slab releases all its memory. Otherwise a table that caches one
-    /// response would eventually hold capacity in every shard.
+    /// Like `trim`, but an empty slab releases all its memory. Otherwise even a table that caches
+    /// only one response at a time would eventually hold capacity in every shard.
     pub fn trim_fully(&mut self) -> Option<Self> {
         if self.all.is_empty() && self.all.capacity() > 0 { Some(take(self)) } else { self.trim() }
     }
 
     #[cold]
-    fn moved(&mut self) -> Self {
+    fn shrink(&mut self) -> Self {
         let capacity = self.all.len() + MIN_GROWTH;
         let mut all = replace(&mut self.all, Vec::with_capacity(capacity));
         self.all.append(&mut all);

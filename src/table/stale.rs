@@ -17,7 +17,7 @@ use crate::platform::clock;
 
 /// The cached result that a caller finds for its key, in a table that has stale results.
 pub(super) struct CacheLookup<R> {
-    /// The result, if its fingerprint is the caller's.
+    /// The result and its age, if the result has the same fingerprint as the caller's request.
     old: Option<(Age, R)>,
     /// Whether the caller takes a stale result even if no other caller is refreshing it.
     skips_refresh: bool,
@@ -49,7 +49,7 @@ impl<R: Clone> CacheLookup<R> {
     /// Returns the result if the caller receives it instead of leading or following.
     pub fn replay(&self, others_lead: bool) -> Option<R> {
         let (age, response) = self.old.as_ref()?;
-        age.answers(others_lead || self.skips_refresh).then(|| response.clone())
+        age.is_served(others_lead || self.skips_refresh).then(|| response.clone())
     }
 }
 
@@ -65,7 +65,8 @@ impl<K, R> CachedEntry<K, R> {
 }
 
 impl<K, R> Entry<K, R> {
-    /// Returns the position of the result that this flight refreshes, if that is still cached.
+    /// Returns the position of the result that this flight refreshes, if that result is still
+    /// cached.
     #[inline]
     pub fn old_result(&self, cached: &Slab<K, R>) -> Option<usize> {
         let lead = self.extras()?.replaces?;
@@ -93,10 +94,10 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.has_stale.load(Ordering::Relaxed)
     }
 
-    /// Notes that a request accepts stale results. The lock of its shard then publishes the flag to
-    /// the other callers of its key.
+    /// Records that a request accepts stale results. A relaxed store suffices, because the request
+    /// locks its shard afterwards, which makes the flag visible to later callers of the same key.
     #[inline(never)]
-    pub(super) fn expect_stale(&self, staleness: Staleness) -> Result<(), Error> {
+    pub(super) fn enable_stale(&self, staleness: Staleness) -> Result<(), Error> {
         staleness.check(self.is_at_most_once())?;
         if !self.has_stale() {
             self.has_stale.store(true, Ordering::Relaxed);

@@ -27,9 +27,9 @@ pub struct Stats {
     pub timeouts: u64,
     /// Leads that were cancelled.
     pub cancels: u64,
-    /// Followers that led because a leader cancelled.
+    /// Followers that became leaders because a leader cancelled.
     pub promotions: u64,
-    /// Callers that led because a leader was lost.
+    /// Callers that became leaders because a leader was lost.
     pub takeovers: u64,
     /// Operations that were rejected because another leader had taken over.
     pub stale: u64,
@@ -42,7 +42,8 @@ pub struct Stats {
     pub waiting: u64,
     /// Values that are currently cached.
     pub completed: u64,
-    /// The weight of the cached values: the weigher's result, or in C the size of keys and data,
-    /// plus the size of their fingerprints.
+    /// The total weight of the cached values, including the size of their fingerprints. In Rust,
+    /// the weigher determines the weight of a value. In C, the weight is the size of the key and
+    /// the data.
     pub completed_bytes: u64,
 }

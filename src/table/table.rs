@@ -52,11 +52,13 @@ pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
     pub refresher: Refresher,
     /// The timer for the next sweep of expired responses.
     pub(super) sweep: Mutex<Option<TimerKey>>,
-    /// No flight loses its leader before this time, so an earlier search would find nothing.
-    pub(super) lost_from: AtomicU64,
-    /// Serializes searches for lost flights, and records where the next one starts.
+    /// A lower bound on the time at which a flight can lose its leader. Before this time, a search
+    /// for lost flights would find nothing and is skipped.
+    pub(super) earliest_loss: AtomicU64,
+    /// Serializes searches for lost flights, and records where the next search starts.
     pub(super) reclaiming: Mutex<ScanCursor>,
-    /// Set before the shards are emptied, and read under their locks.
+    /// Whether the table is closed. The flag is set before the shards are emptied, and is read
+    /// under a shard's lock.
     pub(super) closed: AtomicBool,
     /// Whether stale results were ever enabled (see `stale.rs`). The flag is never reset.
     pub(super) has_stale: std::sync::atomic::AtomicBool,
@@ -86,7 +88,7 @@ pub(super) struct Deferred<K, R> {
     pub removed: Option<Box<Entry<K, R>>>,
     /// An outcome that had no followers to receive it.
     undelivered: Option<FollowerOutcome<K, R>>,
-    /// The ticket of a flight that has become dormant.
+    /// The ticket of a flight that has become dormant (see `lost.rs`).
     dormant: Option<Ticket>,
 }
 
@@ -105,8 +107,8 @@ impl<K, R> Default for Deferred<K, R> {
 
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     pub fn new(config: TableConfig) -> Arc<Self> {
-        /// Gives each table a different range of lead IDs, so that one table rejects another's
-        /// leads.
+        /// Gives each table a different range of lead IDs, so that one table rejects the leads of
+        /// another table.
         static TABLES: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
         let first_id = (TABLES.fetch_add(1, Ordering::Relaxed) % 1024) << 32;
         if config.on_lease_expired == OnLeaseExpired::Hold && config.ttl.is_zero() {
@@ -116,7 +118,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 and a later call repeats the work; set completed_ttl, or give each request a TTL"
             );
         }
-        // The fork handler is installed first, so that the timers belong to this generation.
+        // The fork handler is installed first, so that the timers belong to the same fork
+        // generation as the table.
         let generation = fork::register();
         Arc::new_cyclic(|weak_self| Self {
             policy: Policy {
@@ -139,7 +142,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             dormant: DormantFlights::default(),
             refresher: Refresher::default(),
             sweep: Mutex::default(),
-            lost_from: AtomicU64::new(NEVER),
+            earliest_loss: AtomicU64::new(NEVER),
             reclaiming: Mutex::default(),
             closed: AtomicBool::new(false),
             has_stale: config.staleness.is_set().into(),
@@ -181,8 +184,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         stats
     }
 
-    /// Applies an event to a flight and performs the effects that need the shard lock. `response`
-    /// is the outcome for events that deliver one.
+    /// Applies an event to a flight and performs the effects that need the shard lock. If the event
+    /// delivers a response or an error to the followers, `response` contains it.
     pub(super) fn apply(
         &self,
         local: &ThreadState<K, R>,
@@ -193,7 +196,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         deferred: &mut Deferred<K, R>,
     ) -> ToCaller {
         let entry = entries.at(slot);
-        self.dormant.wake(entry);
+        self.dormant.unmark(entry);
         let (hash, mut waiting) = (entry.hash, entry.waiting());
         let Entry { flight, extras, .. } = entry;
         let queue = extras.as_ref().map_or(&NO_FOLLOWERS, |extras| &extras.followers);
@@ -205,7 +208,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         if let Some(follower) = effects.returned {
             let last = effects.requeue.then(|| entries.next_id(hash));
             let extras = entries.at(slot).extras_or_new(&self.defaults);
-            match extras.followers.take_back(follower, last, now) {
+            match extras.followers.withdraw_offer(follower, last, now) {
                 None => {
                     waiting += 1;
                     local.counters.joined.increment();
@@ -231,7 +234,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             }
             None => response,
         };
-        // A new leader is not recorded yet; `install_successor` does that and updates the timer.
+        // If the caller has become the leader, its options are not in the entry yet.
+        // `install_successor` stores them and then updates the timer.
         if !matches!(effects.reply, ToCaller::Lead(_)) {
             self.update_timer(entry, effects.over);
         }
@@ -239,8 +243,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             deferred.removed = Some(entries.remove(slot));
             self.threads.release_permit(local);
         } else if next.stage() == FlightStage::Lost || effects.delivery.is_some() {
-            // The flight has no followers left and may be reclaimable.
-            self.expect_loss(0);
+            // The flight has no remaining followers, so the next search for capacity may be able to
+            // reclaim it.
+            self.note_possible_loss(0);
             if next.stage() == FlightStage::Lost {
                 deferred.dormant = self.mark_dormant(entries, slot);
             }
@@ -250,22 +255,24 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 
     /// Records that a flight may have no leader from `at` onwards.
     #[inline]
-    pub(super) fn expect_loss(&self, at: Timestamp) {
+    pub(super) fn note_possible_loss(&self, at: Timestamp) {
         // Loading first avoids contention on a cache line that every begin would otherwise write.
-        if at < self.lost_from.load(Ordering::Relaxed) {
-            self.lost_from.fetch_min(at, Ordering::Relaxed);
+        if at < self.earliest_loss.load(Ordering::Relaxed) {
+            self.earliest_loss.fetch_min(at, Ordering::Relaxed);
         }
     }
 
     /// Schedules a timer for the end of the lease or offer if the flight has followers, and cancels
-    /// it otherwise. Also publishes the leader's thread for deadlock detection.
+    /// the timer otherwise. This method also publishes the leader's thread for deadlock detection.
     pub(super) fn update_timer(&self, entry: &mut Entry<K, R>, over: bool) {
         let (hash, thread) = (entry.hash, entry.thread);
         let Entry { flight, extras: Some(extras), .. } = entry else { return };
         let (lead, thread) = match flight.stage() {
             FlightStage::Led(leader) => (Some(leader), thread),
-            FlightStage::Offered { to, late: Some(_) } => (Some(to), thread),
-            FlightStage::Offered { to, late: None } => (Some(to), extras.followers.thread(to)),
+            FlightStage::Offered { to, expired_leader: Some(_) } => (Some(to), thread),
+            FlightStage::Offered { to, expired_leader: None } => {
+                (Some(to), extras.followers.thread(to))
+            }
             FlightStage::Lost => (None, 0),
         };
         if let Some(waiters) = &extras.waiters {
@@ -303,7 +310,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         else {
             return self.finish_all(deferred);
         };
-        // Most events concern no follower. Forgetting the empty fields saves checking them again.
+        // Most events concern no follower. The other fields are known to be empty, so `mem::forget`
+        // avoids the checks that dropping them would repeat.
         let removed = deferred.removed.take();
         std::mem::forget(deferred);
         if let Some(entry) = removed {

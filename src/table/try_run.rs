@@ -20,14 +20,15 @@ where
     /// Like [`run`](Self::run), for work that can fail.
     ///
     /// If `work` returns an error, every caller of `try_run` or
-    /// [`try_run_async`](Self::try_run_async) that was waiting for it receives that error in an
-    /// [`Arc`], so `E` need not be `Clone`. The error is never cached, and a
+    /// [`try_run_async`](Self::try_run_async) that was waiting for that work receives that error in
+    /// an [`Arc`], so `E` need not be `Clone`. The error is never cached, and a
     /// [stale](crate::Builder::stale_for) value stays in place.
     ///
-    /// The next caller runs the work again. So does one of the followers that cannot receive the
-    /// error, because they called another method or expect another error type. With
-    /// [`at_most_once`](crate::Builder::at_most_once), these callers get
-    /// [`Unknown`](crate::ErrorKind::Unknown) instead, since failed work may have had an effect.
+    /// The next caller runs the work again. A follower cannot receive the error if it called
+    /// another method or expects another error type; such followers are treated as new callers, so
+    /// one of them runs the work again. With [`at_most_once`](crate::Builder::at_most_once), these
+    /// callers get [`Unknown`](crate::ErrorKind::Unknown) instead, since failed work may have had
+    /// an effect.
     ///
     /// ```
     /// use onceflight::{DedupTable, RunError};
@@ -85,26 +86,26 @@ where
         Ok(Outcome { value, role })
     }
 
-    /// Like `begin`, but a follower also accepts its leader's error if that is an `E`.
+    /// Like `begin`, but a follower also accepts its leader's error if the error is an `E`.
     fn begin_fallible<E: Send + Sync + 'static>(self) -> Result<Begin<'t, K, V>, RunError<E>> {
         let (table, request) = (self.table, self.blocking_request());
         let query = table.query(self.key);
         let fast = self
             .has_default_options()
             .then(|| table.table.begin_fast(query, request.options.thread));
-        let arrived = match fast.flatten() {
-            Some(arrived) => arrived,
+        let outcome = match fast.flatten() {
+            Some(outcome) => outcome,
             None => match table.table.begin(query, &request, None)? {
                 MemoryBegun::Lead(granted) => BeginOutcome::Lead(granted),
                 MemoryBegun::Replayed(value) => BeginOutcome::Replayed(value),
                 MemoryBegun::Follow(joined) => {
                     let mut waiter = Waiter::new(joined, query.hash, &request, None);
                     waiter.accept_errors::<E>();
-                    let arrived = waiter.wait(clock::from_now(self.timeout), true);
-                    arrived.map_err(|error| waiter.run_error(Error::for_rust(error)))?
+                    let outcome = waiter.wait(clock::from_now(self.timeout), true);
+                    outcome.map_err(|error| waiter.run_error(Error::for_rust(error)))?
                 }
             },
         };
-        Ok(table.begun(request.options.thread, arrived.with_value()))
+        Ok(table.wrap_outcome(request.options.thread, outcome.with_value()))
     }
 }

@@ -48,8 +48,8 @@ impl<T: Eq + Send + Sync + 'static> Key for T {}
 pub trait Value: Send + Sync + 'static {}
 impl<T: Send + Sync + 'static> Value for T {}
 
-/// A stored key. It moves into an `Arc` only if it is needed outside the shard lock, by a weigher
-/// or by followers that begin again.
+/// A stored key. The key is moved into an `Arc` only when it is needed outside the shard lock,
+/// either by a weigher or by followers that must restart their request.
 #[derive(Default)]
 pub(crate) enum TypedKey<K> {
     #[default]
@@ -58,8 +58,9 @@ pub(crate) enum TypedKey<K> {
     Shared(Arc<K>),
 }
 
-/// Aligns a key to a word. A byte array would otherwise follow the enum's tag directly, and reading
-/// it with different word boundaries than it was written with stalls store forwarding.
+/// Aligns a key to a word. Without this, a byte array would directly follow the enum's tag. The
+/// array would then be written and read at different word boundaries, which stalls the CPU's store
+/// forwarding.
 #[repr(align(8))]
 pub(crate) struct Aligned<K>(K);
 
@@ -200,7 +201,7 @@ impl<V: Clone + 'static> BeginOutcome<SharedValue<V>> {
 }
 
 impl<K: Key, V: Value> ValueTable<K, V> {
-    /// Completes a lead with a value, which is returned on an error.
+    /// Completes a lead with a value. On an error, the value is handed back to the caller.
     pub fn complete_value(
         &self,
         hooks: &Hooks<K, V>,
@@ -221,7 +222,7 @@ impl<K: Key, V: Value> ValueTable<K, V> {
         let response = Some(SharedValue::new(value));
         let completed = self.complete(lead, Completion { response, weight, keep, ttl });
         completed.map(drop).map_err(|(error, response)| {
-            let value = response.and_then(SharedValue::into_only);
+            let value = response.and_then(SharedValue::try_unwrap);
             (error, value.expect("a rejected value is not shared"))
         })
     }

@@ -4,9 +4,10 @@
 //! completion wakes them all with one system call. An offer of the lead *notifies* a single
 //! follower, which then reads the reason from the flight under the shard lock.
 //!
-//! A condvar cannot wake a particular thread. `notify_one` wakes the longest sleeper, which is
-//! almost always the first follower and thus the one being notified. If the wrong thread wakes, it
-//! wakes all the others, once per notification, so no notification is lost.
+//! A condvar cannot wake a particular thread. `notify_one` wakes the thread that has slept longest,
+//! which is almost always the first follower and thus the one being notified. If the wrong thread
+//! wakes, that thread wakes all other sleepers, so the notification is not lost. This broadcast
+//! happens at most once per notification.
 //!
 //! A non-blocking follower has a [`Waker`] in its [`FollowerState`] instead.
 //!
@@ -30,10 +31,11 @@ pub(crate) enum FollowerOutcome<K, R> {
     /// The follower must do the work itself.
     Bypass,
     Failed(ErrorKind),
-    /// The follower must begin again with this key and fingerprint.
+    /// The follower must restart its request with this key and fingerprint.
     Again(K, Option<Box<[u8]>>),
-    /// The work returned an error. A follower that expects another error type begins again with
-    /// the key and the fingerprint, which are filled in when the flight answers its followers.
+    /// The work returned an error. A follower that expects another error type restarts its request
+    /// with the key and the fingerprint in the second field. `deliver_to_followers` fills in that
+    /// field.
     WorkError(WorkError, Option<Box<Retry<K>>>),
 }
 
@@ -47,9 +49,9 @@ type Retry<K> = (K, Option<Box<[u8]>>);
 pub(crate) struct Waiters<K, R> {
     /// Set once, under the shard lock, when the followers are dismissed.
     pub(super) outcome: OnceCell<FollowerOutcome<K, R>>,
-    /// The mark of the leader's thread, or 0 (see `deadlock.rs`). It is written under the shard
-    /// lock and read without it. It is a `std` atomic even in models, because it is read under the
-    /// wait-for graph's lock, where a model cannot switch threads.
+    /// The leader's thread as a `platform::thread::mark`, or 0 (see `deadlock.rs`). The value is
+    /// written under the shard lock and read without that lock. It is a `std` atomic even under the
+    /// model checker, which must not switch threads while the wait-for graph's lock is held.
     pub(super) leader: Arc<AtomicU32>,
     sleepers: Mutex<Sleepers>,
     wakeup: Condvar,

@@ -1,16 +1,20 @@
-//! The window of completed responses: capacity accounting, eviction and expiry.
+//! Capacity accounting, eviction and expiry for the deduplication *window*, which is the set of
+//! responses that a table has cached.
 //!
-//! A response is counted from before its insertion until after its removal, so the limits hold at
-//! every instant. A sweep visits all shards, but examines only the blocks in which a shard's
-//! `ExpiryTree` expects an expired response.
+//! A response's capacity is reserved before the response is inserted and released after it is
+//! removed, so the limits hold at every instant. A *sweep* is a background pass that drops expired
+//! responses. It visits all shards, but examines only the blocks in which a shard's `ExpiryTree`
+//! expects an expired response.
 //!
-//! No response is missed: a sweep resets `soonest` before it locks each shard, and an inserting
-//! thread reads `soonest` after its insertion. Either the sweep sees the response, or the thread
-//! sees that it must schedule a sweep.
+//! No expired response is missed: a sweep resets `earliest_expiry` before it locks each shard, and
+//! an inserting thread reads `earliest_expiry` after its insertion. Either the sweep sees the
+//! response, or the thread sees that it must schedule a sweep.
 //!
-//! Threads evict concurrently, and each keeps the capacity of its own victims reserved. A large
-//! response may need thousands of evictions, but it neither delays small ones nor loses its
-//! capacity to them.
+//! Threads evict concurrently. Each thread keeps the capacity of the responses that it has evicted,
+//! its *victims*, as a *partial reservation*. A large response may need thousands of evictions, and
+//! the partial reservation prevents small responses from taking the freed capacity without making
+//! them wait. The exception is when nothing remains to be evicted: the competing threads then
+//! release their partial reservations and proceed one at a time.
 
 use std::mem::take;
 use std::sync::atomic::Ordering;
@@ -25,12 +29,13 @@ use crate::platform::sync::{AtomicU64, AtomicUsize, Mutex, yield_now};
 
 const MILLISECOND: u64 = 1_000_000;
 
-/// The number of dropped responses after which freed blocks are consolidated. It is small because
-/// the allocator holds a lock meanwhile.
+/// The number of dropped responses after which freed blocks are consolidated. The batch is small
+/// because the allocator holds a lock during consolidation.
 pub(super) const CONSOLIDATION_BATCH: usize = 32;
 
-/// The number of entries whose overhead is treated as part of the table's fixed size. It lets a
-/// small byte limit hold as many small responses as their sizes suggest.
+/// The number of entries whose overhead is treated as part of the table's fixed size. Without this
+/// allowance, the overhead would dominate a small byte limit, and the table would hold far fewer
+/// responses than their sizes suggest.
 const ENTRIES_WITHOUT_OVERHEAD: usize = 1024;
 
 pub(super) struct Window {
@@ -38,15 +43,16 @@ pub(super) struct Window {
     max_bytes: usize,
     entry_overhead: usize,
     usage: Mutex<Usage>,
-    /// Held by the one thread that may keep a partial reservation while there is nothing to evict.
+    /// Serializes threads that need capacity when there is nothing to evict. Only the holder of
+    /// this lock may keep a partial reservation while it waits.
     eviction_lock: Mutex<()>,
     /// Selects the shard at which the next sample for an eviction starts.
     cursor: AtomicUsize,
     /// One bit for each shard that may have a response, so that eviction can skip empty shards. A
     /// bit changes only under its shard's lock.
-    marks: [AtomicU64; SHARDS.div_ceil(64)],
+    nonempty_shards: [AtomicU64; SHARDS.div_ceil(64)],
     /// A lower bound on the earliest expiry that no sweep has handled.
-    soonest: AtomicU64,
+    earliest_expiry: AtomicU64,
     /// The earliest time of the next sweep.
     earliest_sweep: AtomicU64,
 }
@@ -66,8 +72,8 @@ impl Window {
             usage: Mutex::default(),
             eviction_lock: Mutex::default(),
             cursor: AtomicUsize::new(0),
-            marks: std::array::from_fn(|_| AtomicU64::new(0)),
-            soonest: AtomicU64::new(NEVER),
+            nonempty_shards: std::array::from_fn(|_| AtomicU64::new(0)),
+            earliest_expiry: AtomicU64::new(NEVER),
             earliest_sweep: AtomicU64::new(0),
         }
     }
@@ -77,12 +83,13 @@ impl Window {
         self.max_entries > 0 && weight <= self.max_bytes
     }
 
-    /// Reserves capacity for a response. Returns `false` if that needs an eviction.
+    /// Reserves capacity for a response. Returns `false` if the response does not fit without an
+    /// eviction.
     pub fn reserve(&self, weight: usize) -> bool {
-        self.add(&mut self.usage.lock(), weight)
+        self.try_add(&mut self.usage.lock(), weight)
     }
 
-    fn add(&self, usage: &mut Usage, weight: usize) -> bool {
+    fn try_add(&self, usage: &mut Usage, weight: usize) -> bool {
         let overhead = usage.entries.saturating_sub(ENTRIES_WITHOUT_OVERHEAD) * self.entry_overhead;
         let limit = self.max_bytes.saturating_sub(overhead);
         let fits = usage.entries < self.max_entries
@@ -108,11 +115,13 @@ impl Window {
         usage.bytes -= bytes;
     }
 
-    /// Counts a response of weight `new` in place of one of weight `old`, if it fits.
+    /// Replaces reserved capacity of weight `old` with capacity of weight `new`. Returns `false`
+    /// and changes nothing if `new` does not fit. `old` is the weight of a cached response or of a
+    /// partial reservation.
     pub fn exchange(&self, old: usize, new: usize) -> bool {
         let mut usage = self.usage.lock();
         let mut next = Usage { entries: usage.entries - 1, bytes: usage.bytes - old };
-        let fits = self.add(&mut next, new);
+        let fits = self.try_add(&mut next, new);
         if fits {
             *usage = next;
         }
@@ -122,7 +131,7 @@ impl Window {
     /// Inserts a response whose capacity has been reserved.
     #[inline]
     pub fn insert<K, R>(&self, slab: &mut Slab<K, R>, cached: CachedEntry<K, R>) {
-        let (marks, bit) = self.mark(shard_of(cached.hash()));
+        let (marks, bit) = self.shard_bit(shard_of(cached.hash()));
         if marks.load(Ordering::Relaxed) & bit == 0 {
             marks.fetch_or(bit, Ordering::Relaxed);
         }
@@ -140,8 +149,8 @@ impl Window {
         cached
     }
 
-    fn mark(&self, shard: usize) -> (&AtomicU64, u64) {
-        (&self.marks[shard / 64], 1 << (shard % 64))
+    fn shard_bit(&self, shard: usize) -> (&AtomicU64, u64) {
+        (&self.nonempty_shards[shard / 64], 1 << (shard % 64))
     }
 
     /// Returns the number of responses and their total weight.
@@ -151,7 +160,8 @@ impl Window {
     }
 
     /// Evicts responses until one of this weight fits, and reserves its capacity. `on_evict`
-    /// receives each victim, and must keep it until the reservation is used or released.
+    /// receives each victim, and must not drop the victim until the reservation is used or
+    /// released.
     pub fn free_capacity<K: StoredKey, R: StoredResponse>(
         &self,
         shards: &Shards<K, R>,
@@ -164,13 +174,15 @@ impl Window {
         while !partial.map_or_else(|| self.reserve(weight), |old| self.exchange(old, weight)) {
             if let Some(victim) = self.evict(shards) {
                 if partial.is_some() {
+                    // The victim and the partial reservation each count as one entry. Merging them
+                    // releases one entry but no weight.
                     self.release(0);
                 }
                 *partial.get_or_insert(0) += victim.weight();
                 on_evict(victim);
             } else if guard.is_none() {
-                // Other threads have reserved the remaining capacity. If several kept their partial
-                // reservations now, they could wait for each other forever.
+                // Other threads have reserved the remaining capacity. If several threads kept their
+                // partial reservations now, they could wait for each other forever.
                 if let Some(partial) = partial.take() {
                     self.release(partial);
                 }
@@ -200,8 +212,9 @@ impl Window {
     /// Samples up to 16 responses, and returns the expiry, shard and position of the one that
     /// expires first.
     fn sample<K, R>(&self, shards: &Shards<K, R>) -> Option<(Timestamp, usize, usize)> {
-        /// An odd number near `SHARDS` divided by the golden ratio. Successive samples therefore
-        /// start far apart, so that concurrent evictions seldom choose the same victim.
+        /// The distance between the starting shards of successive samples. It is an odd number near
+        /// `SHARDS` divided by the golden ratio, so samples start far apart and concurrent
+        /// evictions seldom choose the same victim.
         const STRIDE: usize = 159;
         const SAMPLE: usize = 16;
         // The sample spans several shards, because all responses in a small shard may be recent.
@@ -211,7 +224,7 @@ impl Window {
         let mut first: Option<(Timestamp, usize, usize)> = None;
         while seen < SAMPLE && cursor.wrapping_sub(start) < SHARDS {
             let number = cursor % SHARDS;
-            let (marks, bit) = self.mark(number);
+            let (marks, bit) = self.shard_bit(number);
             let ahead = marks.load(Ordering::Relaxed) >> (number % 64);
             if ahead & 1 == 0 {
                 let in_word = (64 - number % 64).min(SHARDS - number);
@@ -238,26 +251,28 @@ impl Window {
 
     /// Returns whether a response with this expiry needs an earlier sweep than the scheduled one.
     #[inline]
-    pub fn is_sooner(&self, expires: Timestamp) -> bool {
-        expires < self.soonest.load(Ordering::Relaxed)
+    pub fn needs_earlier_sweep(&self, expires: Timestamp) -> bool {
+        expires < self.earliest_expiry.load(Ordering::Relaxed)
     }
 
-    /// Records an expiry and returns when to sweep for it. A short delay batches nearby expiries.
-    pub fn plan(&self, expires: Timestamp) -> Timestamp {
+    /// Records an expiry, and returns the time at which to sweep. A short delay lets one sweep
+    /// handle several responses that expire at about the same time.
+    pub fn plan_sweep(&self, expires: Timestamp) -> Timestamp {
         const DELAY: u64 = 10 * MILLISECOND;
-        self.soonest.fetch_min(expires, Ordering::Relaxed);
+        self.earliest_expiry.fetch_min(expires, Ordering::Relaxed);
         expires.saturating_add(DELAY).max(self.earliest_sweep.load(Ordering::Relaxed))
     }
 
     /// Drops the responses that have expired, and returns a lower bound on the next expiry.
     ///
     /// The sweep takes one short step per shard in rotation, so a caller waits for at most one
-    /// step. Each step removes at most one response, so while a destructor is slow, the others
-    /// remain in their shards for another sweep to find.
+    /// step. Each step removes at most one response. If that response's destructor is slow, the
+    /// other expired responses are therefore still in their shards, where another sweep can find
+    /// them.
     pub fn sweep<K: StoredKey, R: StoredResponse>(&self, shards: &Shards<K, R>) -> Timestamp {
-        self.soonest.store(NEVER, Ordering::Relaxed);
+        self.earliest_expiry.store(NEVER, Ordering::Relaxed);
         let (began, mut dropping) = (clock::now(), 0);
-        let (mut next, mut unmerged) = (NEVER, 0);
+        let (mut next, mut unconsolidated) = (NEVER, 0);
         let mut pending: Vec<_> = (0..SHARDS).map(|number| (number, None)).collect();
         while !pending.is_empty() {
             pending.retain_mut(|(number, found)| {
@@ -273,13 +288,13 @@ impl Window {
                 drop((shard, unused));
                 if let Some(cached) = due {
                     let left = clock::now();
-                    unmerged += 1;
+                    unconsolidated += 1;
                     // A panicking destructor must not prevent the other responses from being
                     // dropped.
                     _ = catch_panic(|| drop(cached));
-                    if unmerged >= CONSOLIDATION_BATCH {
+                    if unconsolidated >= CONSOLIDATION_BATCH {
                         consolidate_arena(shards, *number);
-                        unmerged = 0;
+                        unconsolidated = 0;
                     }
                     dropping += clock::now() - left;
                 }
@@ -298,7 +313,7 @@ impl Window {
 /// Makes the allocator consolidate free blocks in the arena that this shard's responses come from.
 pub(super) fn consolidate_arena<K, R>(shards: &Shards<K, R>, number: usize) {
     let mut anchor = take(&mut shards.lock_number(number).cached.anchor);
-    anchor.merge();
+    anchor.consolidate();
     let mut shard = shards.lock_number(number);
     if shard.cached.anchor.is_none() {
         shard.cached.anchor = anchor;

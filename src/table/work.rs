@@ -1,11 +1,11 @@
 //! Asynchronous work that is shared by all callers of a key.
 //!
 //! The leader of `run_async` stores its future here, together with the lead. Every caller of
-//! `run_async` for that key holds a [`Share`]. Waking the future wakes all of them, and the first
-//! to run polls it. The work therefore depends on no particular caller and needs no background
-//! thread. Dropping the last share drops the future.
+//! `run_async` for that key holds a [`Share`]. Waking the future wakes all these callers, and
+//! whichever caller runs first polls the future. The work therefore depends on no particular caller
+//! and needs no background thread. Dropping the last share drops the future.
 //!
-//! The flight's state machine is unaware of this, and sees a single leader.
+//! The flight's state machine is unaware of the sharing, and sees a single leader.
 //!
 //! Lock order: every lock here is a leaf. Futures, wakers and errors run user code, so they are
 //! used and dropped with no lock held.
@@ -27,7 +27,7 @@ use crate::platform::clock::FOREVER;
 use crate::platform::signals::catch_panic;
 use crate::platform::sync::{AtomicBool, Mutex, StaticMutex, static_mutex};
 
-/// The work for one key and its callers. It holds no future while it has no callers.
+/// The work for one key and its callers. The future is dropped when the last caller leaves.
 #[derive(Default)]
 pub(crate) struct SharedWork(Mutex<State>);
 
@@ -46,9 +46,10 @@ struct Caller {
 }
 
 impl SharedWork {
-    /// Gives the work's error to the current callers of a store-backed table. Call this before
-    /// settling the lead, or one of them repeats the work. In memory, the flight delivers the
-    /// error.
+    /// Gives the work's error to the current callers of a store-backed table. Call this method
+    /// before settling the lead, because otherwise one of those callers would become the leader and
+    /// repeat the work. An in-memory table does not need this method, because its flight delivers
+    /// the error.
     pub fn fail<E: Send + Sync + 'static>(&self, error: &Arc<E>) {
         let give = |caller: &mut Caller| caller.failure.replace(Arc::clone(error) as _);
         let earlier: Vec<_> = self.0.lock().callers.values_mut().filter_map(give).collect();
@@ -69,17 +70,17 @@ impl SharedWork {
     }
 }
 
-/// One caller's interest in the work.
+/// One caller's handle to the shared work. The work keeps running while any handle exists.
 pub(crate) struct Share {
     work: Arc<SharedWork>,
     number: u64,
-    /// The address of the enclosing work, if this caller is part of one and waits without a
-    /// timeout.
+    /// If this caller runs inside the work of another key and waits without a timeout, this is the
+    /// address of that enclosing work.
     within: Option<usize>,
 }
 
-/// The result of a caller's wait. If the work failed, the error comes with any result that the wait
-/// produced concurrently, which may be a lead.
+/// The result of a caller's wait. If the work failed, the result is the error. The wait may have
+/// finished at the same time, in which case its output, which may be a lead, accompanies the error.
 type Followed<T, E> = Result<T, (Arc<E>, Option<T>)>;
 
 impl Share {
@@ -87,8 +88,8 @@ impl Share {
     ///
     /// # Errors
     ///
-    /// Returns `WouldDeadlock` if the caller is part of this work, or of work that this work
-    /// awaits.
+    /// Returns `WouldDeadlock` if the caller runs inside `work` itself, or inside other work that
+    /// `work` is waiting for.
     pub fn new(work: Arc<SharedWork>, timeout: Duration) -> Result<Self, Error> {
         let polled = POLLED.with(Cell::get);
         let number = {
@@ -154,7 +155,7 @@ impl Share {
         }
     }
 
-    /// Polls the shared work, and registers this caller to be woken with it.
+    /// Polls the shared work, and registers this caller to be woken whenever the work is woken.
     pub fn poll_work(&self, cx: &Context<'_>) {
         if let Some(task) = self.watch(cx) {
             task.poll(&self.work, true);
@@ -249,8 +250,8 @@ impl Task {
         };
         let has_ended = matches!(stage, Stage::Ended(_));
         *self.stage.lock() = stage;
-        // Callers woken during the poll may have found the future taken, and this caller may never
-        // poll again.
+        // A caller that was woken during this poll could not poll the future, and went back to
+        // sleep. All callers are woken again, because the current caller may never poll again.
         if has_ended || self.task_waker.is_woken.load(Ordering::Acquire) {
             work.wake_all();
         }
@@ -268,7 +269,8 @@ impl Task {
     }
 }
 
-/// The waker of a task. It holds the work weakly, because the future holds the waker.
+/// The waker of a task. Its reference to the work is weak, because the work's future holds the
+/// waker and a strong reference would form a cycle.
 struct TaskWaker {
     is_woken: AtomicBool,
     work: Weak<SharedWork>,

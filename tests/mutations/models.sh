@@ -70,7 +70,7 @@ broken limit-looked-at-then-taken bounds::in_flight_limit_is_never_exceeded src/
 broken place-never-given-back bounds::in_flight_limit_is_never_exceeded src/table/per_thread.rs \
     's/self\.taken\.fetch_sub\(local\.batch, Ordering::Relaxed\);//'
 broken bound-checked-then-taken window::concurrent_completions_respect_capacity src/table/window.rs \
-    's/self\.add\(&mut self\.usage\.lock\(\), weight\)/{\n let mut copy = *self.usage.lock();\n let fits = self.add(\&mut copy, weight);\n *self.usage.lock() = copy;\n fits\n }/'
+    's/self\.try_add\(&mut self\.usage\.lock\(\), weight\)/{\n let mut copy = *self.usage.lock();\n let fits = self.try_add(\&mut copy, weight);\n *self.usage.lock() = copy;\n fits\n }/'
 
 broken partial-reservations-deadlock window::large_responses_compete_for_capacity src/table/window.rs \
     's/if let Some\(partial\) = partial\.take\(\)/if let Some(partial) = partial.filter(|_| false)/'
@@ -81,11 +81,11 @@ broken room-held-while-destructors-run window::destructor_of_evicted_value_needs
 
 # Cached results.
 broken replayed-at-its-end window::expired_response_is_never_replayed src/platform/clock.rs \
-    's/(fn before\b.*?)now\(\) < deadline/$1now() <= deadline/s'
+    's/(fn is_in_future\b.*?)now\(\) < deadline/$1now() <= deadline/s'
 broken next-sweep-not-scheduled window::slow_sweep_schedules_the_next src/table/window.rs \
     's/next = next\.min\(slab\.earliest_expiry\(\)\);/next = next.min(NEVER);/'
 broken sweep-resets-soonest-too-late shard::response_cached_during_sweep_expires src/table/window.rs \
-    's/(self\.soonest\.store\(NEVER, Ordering::Relaxed\);)(.*?)(self\.earliest_sweep\.store)/$2$1\n$3/s'
+    's/(self\.earliest_expiry\.store\(NEVER, Ordering::Relaxed\);)(.*?)(self\.earliest_sweep\.store)/$2$1\n$3/s'
 broken sweep-ends-after-a-step shard::response_moved_during_sweep_expires src/table/window.rs \
     's/!is_done\n/false\n/'
 broken moved-expiry-not-recorded shard::response_moved_to_later_block_expires src/table/slab.rs \

@@ -6,7 +6,7 @@ broken() { mutation "$1" onceflight "${@:2}"; }
 
 # The state machine.
 broken overtaken-lead-still-settles table::flight::tests::transitions_during_offer_with_expired_leader src/table/flight.rs \
-    's/(may_have_run: [^,]*,)(\s*\.\.Self::begun)/$1\n leader: self.leader.or(Some(id)),$2/'
+    's/(may_have_run: [^,]*,)(\s*\.\.Self::new)/$1\n leader: self.leader.or(Some(id)),$2/'
 broken renewal-leaves-the-offer table::flight::tests::transitions_during_offer_with_expired_leader src/table/flight.rs \
     's/Self \{ offered: None, until, lapsed: false, \.\.self \}/Self { until, lapsed: false, ..self }/'
 broken lapsed-offer-not-passed-on table::flight::tests::expired_offer_moves_to_next_follower src/table/flight.rs \
@@ -16,7 +16,7 @@ broken renewal-not-seen-by-the-alarm table::flight::tests::transitions_during_le
 broken anyone-recovers table::flight::tests::under_hold_the_first_follower_that_recovers_leads src/table/policy.rs \
     's/(fn may_lead\b.*?\|\| )self\.takes_over\(recovers\)/$1(recovers || !recovers)/s'
 broken unknown-line-not-dismissed table::flight::tests::on_lease_expired_hold src/table/flight.rs \
-    's/self\.withdrawn\(cx\.now\)\.deliver\(delivery\)/self.withdrawn(cx.now).stays(ToCaller::Done)/'
+    's/self\.withdraw_offer\(cx\.now\)\.deliver\(delivery\)/self.withdraw_offer(cx.now).with_reply(ToCaller::Done)/'
 broken orphan-kept-after-close table::flight::tests::a_closed_table_keeps_no_flight_without_a_leader src/table/flight.rs \
     's/ \|\| cx\.closed//'
 broken cancel-promotes-under-fail-all table::flight::tests::on_cancel_fail_all src/table/flight.rs \

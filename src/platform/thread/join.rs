@@ -2,9 +2,10 @@
 //! tables.
 //!
 //! Freeing the last table tells the threads to stop, but cannot wait for them: the caller may hold
-//! a lock that a destructor on one of them needs. If `main` returned before they had stopped,
-//! Valgrind would report their thread-local storage as leaked. Other programs do not wait, because
-//! a store's listener may take a quarter of a second to stop.
+//! a lock that a destructor on one of those threads needs. If `main` returned before the threads
+//! had stopped, Valgrind would report their thread-local storage as leaked. Programs that do not
+//! run under Valgrind skip the wait, because a store's listener may take a quarter of a second to
+//! stop.
 
 #[cfg(all(feature = "capi-core", target_os = "linux", not(miri)))]
 #[allow(unsafe_code)] // The standard library cannot join with a timeout.
@@ -30,24 +31,26 @@ mod system {
         ) -> c_int;
     }
 
-    /// Limits the delay of an exit by a thread that is blocked, for example in a DNS lookup.
+    /// Limits how long a blocked thread, such as one in a DNS lookup, can delay the exit.
     const TIMEOUT_SECONDS: u8 = 10;
 
     /// The threads that have not been joined, each with the fork generation that started it.
     static THREADS: StaticMutex<Vec<(u64, usize)>> = static_mutex!(Vec::new());
     static TABLES: AtomicUsize = AtomicUsize::new(0);
-    /// Set by the first C table under Valgrind. Otherwise threads are simply detached.
+    /// Whether threads are joined instead of detached. Creating a C table under Valgrind sets this
+    /// flag.
     static ENABLED: AtomicBool = AtomicBool::new(false);
     static EXITING: AtomicBool = AtomicBool::new(false);
 
-    /// Counts one C table, which may need the library's threads until this is dropped.
+    /// A guard that counts one C table. The table may need the library's threads until the guard is
+    /// dropped.
     pub(crate) struct InUse(());
 
     impl InUse {
         pub(crate) fn new() -> Self {
             TABLES.fetch_add(1, Ordering::SeqCst);
             if is_under_valgrind() && !ENABLED.swap(true, Ordering::Relaxed) {
-                exit::first(at_exit);
+                exit::register(at_exit);
             }
             Self(())
         }
@@ -82,7 +85,7 @@ mod system {
     }
 
     /// Releases the stacks of the threads that have exited. Each thread calls this before it exits
-    /// itself, so that they do not accumulate.
+    /// itself, so that unjoined threads do not accumulate.
     pub(crate) fn join_finished() {
         if ENABLED.load(Ordering::Relaxed) {
             THREADS.lock().retain(|&(generation, thread)| {

@@ -2,8 +2,8 @@
 //!
 //! A thread normally inherits the policy, CPU affinity and niceness of its creator, so `taskset`
 //! and `nice` apply to the whole process. Real-time creators are the exception: a thread with the
-//! same priority and CPU as a busy real-time thread never runs, and leases would expire. Such a
-//! thread cannot change its own settings either, so the creator resets them.
+//! same priority and CPU as a busy real-time thread never runs, and leases would expire. Because
+//! the new thread never runs, it cannot change its own settings either, so its creator resets them.
 
 use std::io;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Res
     if system::is_real_time() {
         spawn_with_default_scheduling(builder, work)
     } else {
-        signals::blocked(|| builder.spawn(work)).map(join::register)
+        signals::with_all_blocked(|| builder.spawn(work)).map(join::register)
     }
 }
 
@@ -35,7 +35,7 @@ fn spawn_with_default_scheduling(
     // calls would apply to the creator instead.
     let reset = Arc::new(AtomicBool::new(false));
     let is_reset = Arc::clone(&reset);
-    let thread = signals::blocked(|| {
+    let thread = signals::with_all_blocked(|| {
         builder.spawn(move || {
             while !is_reset.load(Ordering::Acquire) {
                 park();

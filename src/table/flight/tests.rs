@@ -283,9 +283,9 @@ impl FollowerQueue for Queue {
         self.0.len()
     }
 
-    fn first(&self, except: Option<LeadId>, may: impl Fn(bool) -> bool) -> Option<LeadId> {
+    fn first(&self, except: Option<LeadId>, may_lead: impl Fn(bool) -> bool) -> Option<LeadId> {
         let mut others = self.0.iter().filter(|it| Some(it.id) != except);
-        others.find(|it| may(it.recovers)).map(|it| it.id)
+        others.find(|it| may_lead(it.recovers)).map(|it| it.id)
     }
 
     fn has_paused(&self) -> bool {
@@ -306,7 +306,7 @@ fn led(followers: &[LeadId]) -> Case {
     let follower =
         |id: &LeadId| Follower { id: *id, recovers: false, blocks: false, deadline: NEVER };
     Case {
-        flight: Flight::begun(A, SECOND),
+        flight: Flight::new(A, SECOND),
         queue: Queue(followers.iter().map(follower).collect()),
         now: 0,
         policy: Policy {
@@ -391,8 +391,8 @@ fn description(flight: Flight, effects: Effects, followed: bool) -> String {
     let mut description = vec![match flight.stage() {
         _ if effects.over => "over".to_owned(),
         FlightStage::Led(id) => format!("{} leads", name(id)),
-        FlightStage::Offered { to, late: None } => format!("offered to {}", name(to)),
-        FlightStage::Offered { to, late: Some(id) } => {
+        FlightStage::Offered { to, expired_leader: None } => format!("offered to {}", name(to)),
+        FlightStage::Offered { to, expired_leader: Some(id) } => {
             format!("offered to {}, {} is late", name(to), name(id))
         }
         FlightStage::Lost => "lost".to_owned(),

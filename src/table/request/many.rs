@@ -26,11 +26,12 @@ where
     /// of `keys`.
     ///
     /// `work` is called with the keys that are neither cached nor in flight, without duplicates.
-    /// The call then waits for the remaining keys, and calls `work` again for any whose leader
-    /// gives up.
+    /// The call then waits for the remaining keys, and calls `work` again for any key whose leader
+    /// cancels or is lost.
     ///
-    /// `work` must return one value per key, in order. Otherwise those keys are abandoned, as after
-    /// a panic, and their result is [`Invalid`](crate::ErrorKind::Invalid).
+    /// `work` must return one value per key, in order. If it returns a different number of values,
+    /// the keys that were passed to it are abandoned, as after a panic, and their result is
+    /// [`Invalid`](crate::ErrorKind::Invalid).
     ///
     /// ```
     /// use onceflight::DedupTable;
@@ -60,12 +61,13 @@ where
     }
 
     /// Like [`run_many`](Self::run_many), for [requests](Self::request) with their own options and
-    /// for work that can fail. `work` receives the zero-based indices of the missing requests.
+    /// for work that can fail. `work` receives the zero-based indices of the requests for which it
+    /// must produce values.
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. Its keys are abandoned, and the call does not wait for the
-    /// others.
+    /// Returns the error if `work` fails. The keys that were passed to that call of `work` are
+    /// abandoned, and this method returns without waiting for the remaining keys.
     pub fn try_run_many<'t, 'r, Q, E>(
         &'t self,
         requests: impl IntoIterator<Item = Request<'t, 'r, K, V, S, Q>>,
@@ -91,7 +93,7 @@ where
             let follow = if request.timeout.is_zero() { Follow::No } else { Follow::Later };
             let request =
                 MemoryRequest { deadline, ..request.for_run().same_thread().build_request(follow) };
-            let arrived = match self.table.begin(query, &request, None) {
+            let outcome = match self.table.begin(query, &request, None) {
                 Ok(MemoryBegun::Lead(granted)) => Ok(BeginOutcome::Lead(granted)),
                 Ok(MemoryBegun::Replayed(value)) => Ok(BeginOutcome::Replayed(value.into_value())),
                 Ok(MemoryBegun::Follow(joined)) => {
@@ -102,7 +104,7 @@ where
                 Err(error) => Err(error),
             };
             let own = |granted| Lead::new(self, granted, request.options.thread);
-            begun.push((index, arrived.map(|it| it.map_lead(own))));
+            begun.push((index, outcome.map(|it| it.map_lead(own))));
         }
         let (followers, leads) = (Followers::new(following), HashMap::new());
         many::run(MemoryBatch { table: self, begun, followers, leads }, &firsts, work)
@@ -124,11 +126,12 @@ impl<K: Key, V: Clone + Value, S> Batch for MemoryBatch<'_, K, V, S> {
         if self.begun.is_empty() {
             self.followers.awaited()?;
             let mut round = self.followers.next(NEVER);
-            // Leads are wrapped first, so that a panic while cloning a value abandons them.
-            round.sort_by_key(|(_, arrived)| !matches!(arrived, Ok(BeginOutcome::Lead(_))));
-            for (index, arrived) in round {
+            // The granted leads are converted to `Lead` guards first. If cloning a value then
+            // panics, the guards abandon their flights.
+            round.sort_by_key(|(_, outcome)| !matches!(outcome, Ok(BeginOutcome::Lead(_))));
+            for (index, outcome) in round {
                 let own = |granted| Lead::new(self.table, granted, thread::serial());
-                self.begun.push((index, arrived.map(|it| it.with_value().map_lead(own))));
+                self.begun.push((index, outcome.map(|it| it.with_value().map_lead(own))));
             }
         }
         let round = self.begun.drain(..).map(|(index, begun)| {
