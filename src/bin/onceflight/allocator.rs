@@ -1,5 +1,5 @@
-//! Makes glibc's allocator return memory to the system after a burst. By default it keeps most of
-//! it.
+//! Makes glibc's allocator return memory to the system after a burst. By default, the allocator
+//! keeps most of the freed memory.
 
 use std::thread;
 use std::time::Duration;
@@ -8,7 +8,8 @@ use std::time::Duration;
 /// as much as 32 MiB.
 const MMAP_THRESHOLD: libc::c_int = 1 << 20;
 
-/// The free memory that stays at the top of a heap, which avoids system calls for each request.
+/// The amount of free memory that the allocator keeps at the top of a heap. This reserve avoids
+/// system calls for each request.
 const TRIM_THRESHOLD: libc::c_int = 4 << 20;
 
 /// The interval at which free pages between smaller blocks are released.

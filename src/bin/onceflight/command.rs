@@ -21,7 +21,7 @@ pub enum Failed {
 }
 
 impl Failed {
-    /// Prefixes a usage error with its location, such as a line of a settings file.
+    /// Prefixes a usage error with the location of the mistake, such as a line of a settings file.
     pub fn at(self, location: &str) -> Self {
         match self {
             Self::Usage(why) => Self::Usage(format!("{location}: {why}")),
@@ -35,8 +35,8 @@ pub fn require(holds: bool, otherwise: &str) -> Result<(), Failed> {
     if holds { Ok(()) } else { Err(Failed::Usage(otherwise.into())) }
 }
 
-/// Defines a subcommand with the flags of `A`. If `common` is not empty, `-h` shows only those
-/// flags, so that it fits on one screen.
+/// Defines a subcommand with the flags of `A`. If `common` is not empty, `-h` shows only the flags
+/// in `common`, which keeps the short help on one screen.
 ///
 /// As with getopt, a repeated flag overrides its earlier value, and a value may start with `-`.
 pub fn subcommand<A: Args>(name: &'static str, common: &[&str]) -> Command {
@@ -84,7 +84,8 @@ impl From<std::io::Error> for Failed {
 }
 
 /// Reads a setting that must not appear on the command line, where other users could see it. For
-/// `store`, the sources are `ONCEFLIGHT_STORE` and the systemd credential `onceflight.store`.
+/// example, the setting `store` is read from the variable `ONCEFLIGHT_STORE`, or else from the
+/// systemd credential `onceflight.store`.
 fn confidential(name: &str) -> Result<Option<String>, Failed> {
     let variable = format!("ONCEFLIGHT_{}", name.to_ascii_uppercase());
     if let Some(text) = env::var_os(&variable) {
@@ -96,7 +97,7 @@ fn confidential(name: &str) -> Result<Option<String>, Failed> {
     if file.exists() { line_of(&file).map(Some) } else { Ok(None) }
 }
 
-/// Reads a file with one line, without surrounding whitespace.
+/// Reads a one-line file, and trims the surrounding whitespace.
 fn line_of(file: &Path) -> Result<String, Failed> {
     let text =
         text_file::read(file).and_then(|text| String::from_utf8(text).map_err(io::Error::other));
@@ -133,7 +134,8 @@ impl StoreArgs {
     }
 }
 
-/// Returns the key for hashing callers and payloads. All users of a store need the same one.
+/// Returns the key for hashing callers and payloads. All programs that share a store must use the
+/// same key.
 pub fn secret() -> Result<[u8; 16], Failed> {
     let Some(text) = confidential("secret")? else { return Ok(Fingerprint::PUBLIC_KEY) };
     let digits =
@@ -144,7 +146,8 @@ pub fn secret() -> Result<[u8; 16], Failed> {
     }
 }
 
-/// Returns a non-waiting claim on an internal record, which is deleted when its lease expires.
+/// Returns a claim for a record that the program uses internally, such as a lock. The claim does
+/// not wait for another leader, and the record is deleted when its lease expires.
 pub fn claim_for(token: Token, lease: Duration) -> Claim<'static> {
     let (lease, keep) = (Some(lease), Some(Duration::ZERO));
     Claim { token, fingerprint: None, lease, keep, take_over: true, watch: false, following: None }

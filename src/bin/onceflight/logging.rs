@@ -12,8 +12,8 @@ use log::{Level, LevelFilter, Record};
 use parking_lot::Mutex;
 use serde_json::Map;
 
-/// Installs the logger. `RUST_LOG` overrides `verbose`. `explains` also logs why requests were not
-/// coalesced.
+/// Installs the logger. `RUST_LOG` overrides `verbose`. With `explains`, the log also shows why
+/// requests were not coalesced.
 pub fn start(verbose: bool, explains: bool, json: bool) {
     let default_level = if verbose { "debug" } else { "info" };
     let env = env_logger::Env::default().default_filter_or(default_level);
@@ -28,13 +28,14 @@ pub fn start(verbose: bool, explains: bool, json: bool) {
 }
 
 /// Prints the library's warnings on stderr, for the commands that have no log. Each warning appears
-/// once, however often a connection is retried. `RUST_LOG` is ignored, since it may be meant for a
-/// job.
+/// once, however often a connection is retried. `RUST_LOG` is ignored, because the user may have
+/// set the variable for the job that `run` starts.
 pub fn start_warnings(command: &str) {
     let (prefix, seen) = (format!("onceflight {command}: warning:"), Mutex::new(HashSet::new()));
     let write = move |line: &mut Formatter, record: &Record<'_>| {
         let message = record.args().to_string();
-        // The library uses its bare name as the target of warnings that a user can act on.
+        // The library logs warnings that a user can act on with the target `onceflight`, without a
+        // module path.
         if record.target() == "onceflight" && seen.lock().insert(message.clone()) {
             writeln!(line, "{prefix} {message}")?;
         }

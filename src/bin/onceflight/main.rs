@@ -99,8 +99,8 @@ fn main() -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Runs a subcommand. `arguments` are those after its name, which the proxy parses again when it
-/// reloads its settings.
+/// Runs a subcommand. `arguments` are the arguments after the subcommand's name. The proxy parses
+/// them again when it reloads its settings.
 fn dispatch(matches: &ArgMatches, arguments: &[OsString]) -> Result<ExitCode, Failed> {
     let (name, matches) = matches.subcommand().expect("clap requires a subcommand");
     if name != "proxy" {

@@ -32,7 +32,8 @@ pub fn man_page(root: Command) -> io::Result<()> {
     let mut root = root.disable_help_subcommand(true).mut_subcommands(show_all);
     root.build();
     let mut page = Vec::new();
-    // The date is blank to keep the page reproducible. An empty one would shift the other fields.
+    // The date is blank to keep the page reproducible. The date is a space because an empty string
+    // would shift the other fields of the title line.
     let man = Man::new(root.clone()).title("ONCEFLIGHT").date(" ").manual("User Commands");
     man.render_title(&mut page)?;
     // Hyphenation would break URLs and file names.

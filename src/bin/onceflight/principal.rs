@@ -6,9 +6,10 @@
 pub const HTTP: &[u8] = b":80";
 pub const HTTPS: &[u8] = b":443";
 
-/// Returns the proxy's principal for a caller. The prefix has line feeds, which no header contains,
-/// so it cannot collide with a principal of the backend. A backend that shares the store would
-/// otherwise deadlock with the proxy on the same record.
+/// Returns the proxy's principal for a caller. The result starts with a prefix that contains line
+/// feeds. No header can contain a line feed, so the result never equals a principal that the
+/// backend derives. Without the prefix, a backend that shares the store would wait for the record
+/// that the proxy holds, and the two would deadlock.
 pub fn encode(caller: &[u8]) -> Vec<u8> {
     [b"\nproxy\n", caller].concat()
 }

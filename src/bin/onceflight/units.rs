@@ -67,7 +67,8 @@ pub fn size(text: &str) -> Result<usize, String> {
         return Ok(bytes);
     }
     reject_thousands_separator(text)?;
-    // Only the last number may lack a unit, or `16 000` would add up to 16 bytes.
+    // Only the last number is allowed to omit its unit. Otherwise `16 000` would be parsed as 16
+    // bytes plus 0 bytes.
     let lacks_unit = text.trim_end().ends_with(|c: char| !c.is_ascii_alphabetic());
     let whole = if lacks_unit { format!("{text}b") } else { text.to_owned() };
     let bytes = sum(&whole, SIZES).ok_or("expected a size such as 512k, 16M or 1G")?;

@@ -1,5 +1,5 @@
 //! The `check` command, which sends retried and concurrent requests to a server, and reports
-//! whether it executes each operation once.
+//! whether the server executes each operation exactly once.
 //!
 //! The number of requests is fixed in advance, except for a bounded number of retries after a 409.
 //! Every request has a timeout.
@@ -115,8 +115,8 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Disconnects before the response, and retries. The retry is sent twice, because one response
-    /// does not show whether it was stored.
+    /// Disconnects before the response, and retries. The retry is sent twice, because only a
+    /// comparison of two responses shows whether the server has stored its response.
     fn lost(&mut self) -> Result<(), Failed> {
         let (key, body) = (key()?, &self.client.0.body);
         self.client.send_and_disconnect(&key, body).map_err(|fault| self.failed(&fault))?;

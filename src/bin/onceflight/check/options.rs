@@ -150,7 +150,8 @@ fn file(path: &str) -> Result<Vec<u8>, Failed> {
 /// `to=adb`.
 fn changed(body: &[u8]) -> Vec<u8> {
     let before = |mark: &[u8]| body.windows(mark.len()).position(|window| window == mark);
-    // The last value is followed by closing tags in XML, and by a boundary in multipart.
+    // In XML, the value to change ends before the first closing tag. In a multipart body, the value
+    // ends before the boundary that follows the first part.
     let end = match body {
         [b'<', ..] => before(b"</"),
         [b'-', b'-', ..] => before(b"\r\n--"),

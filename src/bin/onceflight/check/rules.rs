@@ -64,7 +64,8 @@ impl Evaluation {
         }
     }
 
-    /// Evaluates the response to another body with the key of `first`.
+    /// Evaluates the response to a request that reused the key of the first request with a
+    /// different body.
     pub fn reused(&mut self, first: &CheckResponse, reused: &CheckResponse) {
         let status = code(reused);
         let executed = reused.status.is_success() && reused.body != first.body;

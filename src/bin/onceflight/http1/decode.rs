@@ -16,14 +16,14 @@ const MAX_LINE: usize = 16 << 10;
 /// The decoder's state, named after the input that it expects.
 #[derive(Debug, Default)]
 pub enum Decoder {
-    /// The remaining bytes of the body, which are never zero.
+    /// The number of body bytes that remain to be read. The number is never zero.
     Length(u64),
     UntilClose,
     Size,
-    /// The remaining bytes of a chunk, which are never zero.
+    /// The number of bytes that remain to be read in the current chunk. The number is never zero.
     Chunk(u64),
     ChunkEnd,
-    /// The trailers so far, and the remaining size budget.
+    /// The trailers that have been read, and the number of bytes that further trailers may take.
     Trailers(Box<HeaderMap>, usize),
     #[default]
     Ended,
@@ -67,8 +67,9 @@ impl Decoder {
                     }
                     return Ok(Some(Frame::data(read.split_to(len))));
                 }
-                // Failing on the first byte keeps the head from being forwarded to the backend
-                // while the rest of the line is awaited.
+                // The first byte is checked without waiting for the rest of the line. Otherwise the
+                // proxy could forward the head of this invalid request to the backend during the
+                // wait.
                 Self::Size if !read[0].is_ascii_hexdigit() => return Err("a chunk has no size"),
                 Self::Size => {
                     let Some(line) = line(read, MAX_LINE)? else { return Ok(None) };
@@ -130,8 +131,8 @@ fn trailer(line: &[u8]) -> Option<(HeaderName, HeaderValue)> {
 mod tests {
     use super::*;
 
-    /// Returns the data with the trailers, and the bytes after the body, or `None` if the body is
-    /// invalid or incomplete.
+    /// Returns the body's data followed by its trailers, and the bytes after the body. Returns
+    /// `None` if the body is invalid or incomplete.
     fn decoded(bytes: &str, read_size: usize) -> Option<(String, String)> {
         let (mut decoder, mut read, mut text) = (Decoder::Size, Bytes::new(), String::new());
         for part in bytes.as_bytes().chunks(read_size) {

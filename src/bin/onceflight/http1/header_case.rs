@@ -1,4 +1,5 @@
-//! Preserves the case of header names, since some programs recognise `SOAPAction` only as such.
+//! Preserves the case of header names, because some programs recognise a name such as `SOAPAction`
+//! only in that exact spelling.
 
 use http::HeaderName;
 use httparse::Header;

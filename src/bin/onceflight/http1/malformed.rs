@@ -2,8 +2,8 @@
 //!
 //! A malformed header, such as one with a control character, is normally dropped. Dropping a
 //! framing header would turn the rest of the body into the next response, and dropping a caching
-//! header could share a private response. A response that loses a cookie is still sent, but only to
-//! its own client.
+//! header could share a private response. If a `Set-Cookie` header is dropped, the response still
+//! goes to the client that requested it, but is not shared with other clients.
 
 use http::HeaderName;
 

@@ -1,12 +1,12 @@
 //! The HTTP/1 codec for client and backend connections. `httparse` parses heads, and hyper handles
 //! HTTP/2.
 //!
-//! With this codec, one task serves both connections of a request. hyper needs two tasks, which
-//! costs more CPU time.
+//! With this codec, one task serves both the client connection and the backend connection of a
+//! request. hyper needs two tasks, which costs more CPU time.
 //!
-//! Framing never passes from one connection to another. The reader removes it, and the writer
-//! generates its own from the bytes that it sends. A client and a backend therefore cannot disagree
-//! about where a message ends.
+//! Framing never passes from one connection to another. The reader removes a message's framing, and
+//! the writer generates new framing from the bytes that it sends. A client and a backend therefore
+//! cannot disagree about where a message ends.
 
 mod decode;
 mod header_case;

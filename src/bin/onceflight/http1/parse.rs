@@ -1,7 +1,7 @@
 //! Parses heads, and determines the framing of their bodies (RFC 9112, 6.3).
 //!
-//! An ambiguous request is rejected. Responses are parsed leniently where they are unambiguous, as
-//! in nginx, because their request has already been executed.
+//! An ambiguous request is rejected. A malformed response is accepted if its meaning is
+//! unambiguous, as in nginx, because the backend has already executed the request.
 
 use std::fmt;
 use std::mem::MaybeUninit;
@@ -24,8 +24,8 @@ const MAX_REQUEST_HEADERS: usize = 100;
 /// The maximum number of response headers, which exceeds what nginx accepts.
 const MAX_RESPONSE_HEADERS: usize = 512;
 
-/// Spare capacity for headers that the proxy adds to any message, and to a request that may have a
-/// key.
+/// The spare capacity for headers that the proxy adds to a message. A request with an unsafe method
+/// may have an idempotency key, and therefore gets more headers.
 const ADDED: usize = 3;
 const ADDED_TO_UNSAFE: usize = 7;
 
@@ -118,7 +118,8 @@ pub fn response(read: &mut Bytes, is_to_head: bool) -> Result<Option<ResponseHea
     parts.headers = HeaderMap::with_capacity(head.headers.len() + ADDED);
     let declared = Declared::read(read, head.headers, &mut parts.headers)?;
     if drops_headers && loses_cookie(&read[..len]).map_err(ParseError::Invalid)? {
-        // Without its cookie, nothing else would mark the response as personal.
+        // The dropped `Set-Cookie` header may have been the only sign that the response belongs to
+        // one user, so the response is marked as private.
         parts.headers.append(CACHE_CONTROL, HeaderValue::from_static("private"));
     }
     if let Some(header_case) = HeaderCase::of(head.headers) {
@@ -134,8 +135,8 @@ pub fn response(read: &mut Bytes, is_to_head: bool) -> Result<Option<ResponseHea
     } else {
         declared.framing(parts.version)?.unwrap_or(Framing::UntilClose)
     };
-    // A server that announces a body in a 204 may send it, and the body would then be parsed as the
-    // next response.
+    // A server that announces a body in a 204 might really send one. The connection is then not
+    // reused, because that body would be parsed as the next response.
     let may_have_body = parts.status == StatusCode::NO_CONTENT
         && !matches!(declared.framing(parts.version), Ok(None | Some(Framing::Length(0))));
     let is_reusable =
@@ -154,8 +155,8 @@ fn version(minor: Option<u8>) -> Version {
     if minor == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 }
 }
 
-/// Parses a request target. Some clients send `"` unescaped, which `Uri` rejects, so it is replaced
-/// by the equivalent `%22`.
+/// Parses a request target. Some clients send `"` unescaped. `Uri` rejects that character, so this
+/// function replaces it with the equivalent `%22`.
 fn target(mut written: Bytes) -> Result<Uri, ParseError> {
     if written.contains(&b'"') {
         written = written.split(|byte| *byte == b'"').collect::<Vec<_>>().join(&b"%22"[..]).into();
@@ -170,9 +171,11 @@ const BAD_LENGTH: &str = "the Content-Length is not a single number";
 #[derive(Default)]
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct Declared {
-    /// The first `Content-Length`, the number of values, and whether any is invalid or different.
+    /// The first `Content-Length` value.
     length: Option<u64>,
+    /// The number of `Content-Length` values.
     lengths: usize,
+    /// A `Content-Length` value is not a number, or differs from the first value.
     is_length_invalid: bool,
     /// One `Content-Length` line has several values.
     is_list: bool,
@@ -202,7 +205,7 @@ impl Declared {
         Ok(declared)
     }
 
-    /// Records a header. Returns whether it must also be kept in the map.
+    /// Records a header. Returns whether the header must also be kept in the header map.
     fn note(&mut self, name: &HeaderName, value: &[u8]) -> bool {
         match *name {
             CONTENT_LENGTH => {
@@ -252,7 +255,8 @@ impl Declared {
         !self.close && !is_ambiguous && (version == Version::HTTP_11 || self.keep_alive)
     }
 
-    /// Leaves one `Content-Length` if it determines the framing, and none otherwise.
+    /// Keeps a single `Content-Length` header if the length determines the framing, and removes the
+    /// header otherwise.
     fn normalize_length(&self, headers: &mut HeaderMap) {
         if self.lengths > 0 && (self.codings > 0 || self.is_length_invalid) {
             headers.remove(CONTENT_LENGTH);

@@ -44,7 +44,8 @@ pub enum HeadError {
     ParseError(ParseError),
 }
 
-/// An upgraded connection. A 101 response carries the backend's in its extensions.
+/// An upgraded connection. A 101 response carries the upgraded backend connection in its
+/// extensions.
 #[derive(Clone)]
 pub struct RawConnection {
     pub stream: Stream,
@@ -104,7 +105,8 @@ impl<S: AsyncRead + Unpin> Reader<S> {
                     return Poll::Ready(Err(HeadError::ParseError(why)));
                 }
             }
-            // A head that arrives byte by byte is parsed only once per line.
+            // The head is parsed again only when another line is complete. Otherwise a head that
+            // arrives byte by byte would be parsed for every byte.
             let (len, new) = (self.read.len(), &self.read[self.searched..]);
             if !new.is_empty() && (self.searched == 0 || new.contains(&b'\n')) {
                 match parse(&mut self.read).map_err(HeadError::ParseError)? {
@@ -174,7 +176,8 @@ impl<S: AsyncRead + Unpin> Reader<S> {
         &self.read
     }
 
-    /// Returns whether the peer has neither closed nor sent anything since its last message.
+    /// Returns whether the connection is still open, and the peer has sent nothing since its last
+    /// message.
     pub fn is_idle(&mut self) -> bool {
         // Without `unconstrained`, a task that has exhausted its tokio budget would see no data.
         let mut more = pin!(unconstrained(std::future::poll_fn(|cx| {

@@ -1,4 +1,5 @@
-//! Framing, and the syntax of header values, which reading and writing share.
+//! The framing of bodies and the syntax of header values. The reader and the writer both use this
+//! module.
 
 /// How the end of a body is determined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -91,7 +91,8 @@ impl Writer {
         self.small.extend_from_slice(bytes);
     }
 
-    /// Queues the `H` that starts every response, before the response is known.
+    /// Queues the `H` of `HTTP/` before the response is known. Writing this byte reveals whether an
+    /// HTTP/1.0 client has disconnected.
     pub fn send_first_byte(&mut self) {
         self.put(b"H");
         self.has_sent_first_byte = true;
@@ -139,7 +140,8 @@ impl Writer {
         self.framing = declared.filter(|_| !info.is_head).unwrap_or(Framing::Length(0));
         let seen = self.headers(&head.headers, &head.extensions, declared, info.takes_trailers);
         let ends_by_close = self.framing == Framing::UntilClose;
-        // The option is set in advance, because the process may exit at any time.
+        // The socket option that causes a reset is set before the body is sent, because the process
+        // might exit in the middle of the body.
         self.resets = ends_by_close && self.stream.set_reset(true);
         let is_reusable = info.is_reusable && !seen.close && !ends_by_close;
         match (is_reusable, is_http10) {
@@ -289,9 +291,9 @@ impl Writer {
         self.framing = Framing::Length(0);
     }
 
-    /// Aborts the body. A client still gets the buffered bytes, since without any response it may
-    /// assume that nothing was executed. A server does not, since it might execute a partial
-    /// request.
+    /// Aborts the body. The buffered part of a response is still sent, because a client that gets
+    /// no response might assume that nothing was executed. The buffered part of a request is
+    /// discarded, because the server might execute a partial request.
     fn abort(&mut self, error: BoxError) {
         if self.is_request {
             self.small.truncate(self.sent);
@@ -331,7 +333,7 @@ impl Writer {
         let _ = self.stream.shutdown().await;
     }
 
-    /// Closes the connection so that the peer can detect that the message is truncated.
+    /// Closes the connection in a way that shows the peer that the message is truncated.
     pub fn abort_connection(&self) {
         if !self.resets {
             self.stream.abort();

@@ -12,12 +12,13 @@ use tokio::time::{Instant, timeout};
 /// The delay before the next address is tried concurrently (RFC 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// How long an address that timed out is tried last.
+/// How long an address stays at the end of the list of candidates after it has failed to connect
+/// first.
 const PENALTY: Duration = Duration::from_secs(30);
 
 /// A host and a port.
 pub struct Addresses {
-    /// Without the brackets of an IPv6 address.
+    /// The host name or IP address. An IPv6 address has no brackets here.
     host: String,
     port: u16,
     unresponsive: Mutex<Vec<(SocketAddr, Instant)>>,

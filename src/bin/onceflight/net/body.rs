@@ -27,7 +27,7 @@ pub trait Source: Send {
     /// Returns whether the most recent frame was the last one.
     fn has_ended(&self) -> bool;
     fn size_hint(&self) -> SizeHint;
-    /// Called once the body has been received completely.
+    /// Called after the body has been received completely.
     fn finish(self: Box<Self>) {}
 }
 
@@ -75,7 +75,8 @@ impl http_body::Body for Body {
 }
 
 /// Polls an HTTP/2 body. hyper reports a stream that was reset with `NO_ERROR` as complete. This
-/// function reports an error, so that no partial request is executed or partial response shared.
+/// function reports an error instead, which prevents a partial request from being executed and a
+/// partial response from being shared.
 pub fn poll_http2(body: &mut Incoming, cx: &mut Context<'_>) -> Polled {
     Poll::Ready(match ready!(Pin::new(&mut *body).poll_frame(cx)) {
         None if !body.is_end_stream() => Some(Err("the stream was reset before its end".into())),

@@ -57,7 +57,8 @@ impl Endpoint {
         if client_certificate.is_some() && !url.to_ascii_lowercase().starts_with("https://") {
             return Err("a client certificate requires an https:// URL".into());
         }
-        // nginx writes `http://unix:/run/site.sock`. `http://unix:80` is a host of that name.
+        // nginx writes `http://unix:/run/site.sock`. In contrast, `http://unix:80` refers to port
+        // 80 of a host named `unix`.
         let rest = url.split_once("://unix:").filter(|(_, rest)| rest.starts_with(['/', '.']));
         match rest.or_else(|| Some(("http", url.strip_prefix("unix:")?))) {
             Some(("http", socket)) => Self::at_socket(socket),

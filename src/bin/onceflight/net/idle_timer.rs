@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// Measures how long the peer has been idle. It is polled on every wait, so it costs only one clock
-/// read: the timer is moved to a later deadline only after it has fired too early.
+/// Measures how long the peer has been idle. A connection polls this timer whenever it waits, so a
+/// poll must be cheap, and usually only reads the clock. The underlying tokio timer is moved to a
+/// later deadline only after it has fired too early.
 #[derive(Default)]
 pub struct IdleTimer {
     since: Option<Instant>,
@@ -32,7 +33,7 @@ impl IdleTimer {
         }
     }
 
-    /// Becomes ready once the peer has been idle for `limit`.
+    /// Becomes ready when the peer has been idle for `limit`.
     pub fn poll(&mut self, cx: &mut Context<'_>, limit: Duration) -> Poll<()> {
         let Some(end) = self.since.get_or_insert_with(Instant::now).checked_add(limit) else {
             return Poll::Pending;

@@ -21,8 +21,8 @@ pub struct Stream(Arc<Mutex<Connection>>);
 
 struct Connection {
     kind: Kind,
-    /// The connection was aborted locally, or a write saw a reset. The kernel reports a reset only
-    /// once, and later reads would look like a clean EOF.
+    /// The connection was aborted locally, or a write saw a reset. This flag is needed because the
+    /// kernel reports a reset only once, and later reads would look like a clean EOF.
     is_broken: bool,
     /// A write fails if it makes no progress for this long.
     write_limit: Duration,
@@ -117,8 +117,9 @@ macro_rules! dispatch {
 type Written<T> = Poll<io::Result<T>>;
 
 impl Connection {
-    /// Records the result of a write. `BrokenPipe` is a reset after the peer's FIN, in which case
-    /// the input is still complete.
+    /// Records the result of a write. Any error except `BrokenPipe` marks the connection as broken.
+    /// `BrokenPipe` means that the reset arrived after the peer's FIN, so the data from the peer is
+    /// complete.
     fn wrote(&mut self, cx: &mut Context<'_>, written: Written<usize>) -> Written<usize> {
         self.is_broken |=
             matches!(&written, Poll::Ready(Err(it)) if it.kind() != io::ErrorKind::BrokenPipe);

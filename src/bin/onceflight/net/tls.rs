@@ -23,7 +23,8 @@ fn provider() -> Arc<CryptoProvider> {
 /// A server or client certificate and its key, loaded from two PEM files that can be reloaded.
 #[derive(Debug)]
 pub struct Certificate {
-    /// The common prefix of the two flags, for error messages.
+    /// The common prefix of the certificate's flag and the key's flag, such as `--tls`. Error
+    /// messages use the prefix to name the flags.
     flags: &'static str,
     files: [String; 2],
     current: RwLock<Arc<CertifiedKey>>,
@@ -132,8 +133,9 @@ pub fn connectors(
     Ok([http1, http2].map(|config| TlsConnector::from(Arc::new(config))))
 }
 
-/// Adds a remedy to a handshake error. `openssl req -x509` creates a CA certificate by default, and
-/// the error from rustls does not say how to avoid that.
+/// Adds a remedy to a handshake error. `openssl req -x509` creates a CA certificate by default.
+/// rustls rejects a CA certificate as a server certificate, but its error does not say how to
+/// create a valid one.
 pub fn with_advice(error: io::Error) -> io::Error {
     if !error.to_string().contains("CaUsedAsEndEntity") {
         return error;

@@ -30,9 +30,9 @@ Exit status:
 /// List jobs, or show the record of a key
 ///
 /// Without --url, --path or --scope, this shows the jobs of `onceflight run`, by default from the
-/// local store. With one of them and without --key, it lists the matching keys. Memcached cannot
-/// list records, so it requires --key. Keys that a proxy wrote with an ONCEFLIGHT_SECRET are found
-/// only with the same secret.
+/// local store. With one of those flags and without --key, it lists the matching keys. Memcached
+/// cannot list records, so it requires --key. Keys that a proxy wrote with an ONCEFLIGHT_SECRET are
+/// found only with the same secret.
 #[derive(Args)]
 #[command(after_long_help = INSPECT_HELP)]
 pub struct InspectArgs {
@@ -41,8 +41,9 @@ pub struct InspectArgs {
     pub json: bool,
     /// List the keys whose outcome is unknown
     ///
-    /// Their work may have been done, so it is not repeated until an operator decides. The list
-    /// covers all scopes. Its first column has the flags for `evict`.
+    /// The work for such a key may have been done, so the work is not repeated until an operator
+    /// decides. The list covers all scopes. The first column has the flags that select the key in
+    /// `evict`.
     #[arg(long)]
     pub unknown: bool,
     #[command(flatten)]
@@ -51,8 +52,8 @@ pub struct InspectArgs {
 
 /// Delete the record of a key, so that its work can run again
 ///
-/// The record is deleted in any state. Without --url, --path or --scope, the key is that of a job
-/// of `onceflight run`. This does not stop a running job, which claims its key again.
+/// The record is deleted in any state. Without --url, --path or --scope, --key names a job of
+/// `onceflight run`. A running job is not stopped, and claims its key again.
 #[derive(Args)]
 #[command(after_long_help = EVICT_HELP)]
 pub struct EvictArgs {
@@ -112,8 +113,9 @@ pub struct RecordArgs {
     pub unique_keys: bool,
 }
 
-/// The three commands accept the same record flags, so that a script can pass one set to all of
-/// them. Each command's help hides the flags that have no effect on it.
+/// Defines the three commands. They accept the same flags for selecting records, so a script can
+/// pass the same flags to each command. Each command's help hides the flags that have no effect on
+/// it.
 pub fn commands() -> [Command; 3] {
     let common = ["store", "key", "scope", "url", "path", "response", "json", "unknown", "all"];
     let evict = subcommand::<EvictArgs>("evict", &common).mut_args(|arg| {

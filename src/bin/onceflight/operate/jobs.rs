@@ -41,7 +41,8 @@ pub fn list(
     keys.sort_by(|a, b| a.key().cmp(b.key()));
     let mut jobs = Vec::new();
     for key in &keys {
-        // A store's list omits responses and checkpoints, which describe the run.
+        // Each record is read separately, because a listing omits the response and the checkpoint,
+        // which describe the run.
         if let Some(record) = selection.read(key)? {
             jobs.push(describe(&selection.selector()?.display_key(key), &record));
         }

@@ -95,7 +95,8 @@ fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Failed>
     let (scopes, limit) = (selector.scopes(), max.saturating_add(1));
     let scopes: Vec<_> = scopes.iter().map(Vec::as_slice).collect();
     let mut records = search(|| selection.store.some(&scopes, limit, deadline()))?;
-    // The scopes contain keys of other hosts too, so they are filtered page by page.
+    // If the scopes also contain keys of other hosts, they are listed again page by page, and those
+    // keys are filtered out.
     if records.iter().any(|record| !selector.has(&record.key)) {
         records.clear();
         for scope in scopes {
@@ -109,7 +110,8 @@ fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Failed>
     }
     truncate_to_max(&mut records, max);
     for record in &records {
-        // Listings omit responses, and a stored response may report an unknown outcome.
+        // A completed record is read in full, because a listing omits the response, and the
+        // response may report an unknown outcome.
         let whole = match record.state {
             RecordState::Completed => selection.read(&record.key)?,
             _ => None,
@@ -161,16 +163,18 @@ fn search(find: impl Fn() -> Result<Vec<Record>, Error>) -> Result<Vec<Record>, 
     }
 }
 
-/// Deletes the records of a key, including both the proxy's and the backend's if they share the
-/// store.
+/// Deletes the records of a key. If a proxy and its backend share the store, each has a record for
+/// the key, and both records are deleted.
 pub fn evict(args: EvictArgs) -> Result<ExitCode, Failed> {
     let selection =
         Selection::new(args.records, if args.all { Use::EvictScope } else { Use::Evict })?;
     if args.all {
         let (table, mut count) = (selection.table(b"")?, 0);
         for (number, scope) in selection.selector()?.scopes().iter().enumerate() {
-            // Only binary scopes are printed with escapes. An unescaped scope that is plain text
-            // would belong to another tenant.
+            // Any scope after the first is the result of decoding the escapes in `--scope`. This
+            // program prints only binary scopes with escapes, so a decoded scope that is plain text
+            // was not copied from its output. Such a scope could belong to another tenant, and is
+            // skipped.
             if number > 0 && str::from_utf8(scope).is_ok_and(|it| !it.contains(char::is_control)) {
                 continue;
             }
@@ -179,7 +183,8 @@ pub fn evict(args: EvictArgs) -> Result<ExitCode, Failed> {
         writeln!(io::stdout(), "{count} evicted")?;
         return Ok(ExitCode::SUCCESS);
     }
-    // A corrupt record cannot be read, but must be evictable. An unavailable store fails below.
+    // A corrupt record cannot be read, but must be evictable. A read error therefore counts as an
+    // existing record. If the store is unavailable, the eviction below reports the error.
     let exists = |key: &RecordKey| Ok(!matches!(selection.read(key), Ok(None)));
     let Some(keys) = selection.records(exists)? else {
         return Err(Failed::Usage("--key is required, or --all to evict a whole scope".into()));
@@ -195,8 +200,8 @@ pub fn evict(args: EvictArgs) -> Result<ExitCode, Failed> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Deletes expired records in batches, so that other clients are not blocked for long. SQLite
-/// batches by itself.
+/// Deletes expired records in batches, so that other clients are not blocked for long. The SQLite
+/// store divides a purge into batches internally, so it gets no batch limit.
 pub fn purge(args: PurgeArgs) -> Result<ExitCode, Failed> {
     let selection = Selection::new(args.records, Use::Purge)?;
     let max = selection.max.unwrap_or(usize::MAX);

@@ -26,7 +26,8 @@ pub enum Selector {
 /// A request as the client sent it.
 pub struct RequestSelector {
     request: Request<()>,
-    /// The naming rules of a proxy and of a server.
+    /// The rules that derive record keys from a request: first as a proxy does, and then as a
+    /// server that uses the library does.
     rules: [Idempotency; 2],
 }
 
@@ -56,7 +57,8 @@ impl RequestSelector {
     }
 }
 
-/// Returns the legacy principal. A target without a host matches a proxy that ignored hosts.
+/// Returns the principal in the legacy format. If the URL has no host, the result is the caller
+/// alone, as written by a proxy that did not scope keys by host.
 fn legacy_principal(target: &Uri, caller: &[u8]) -> Vec<u8> {
     let usual =
         if target.scheme_str() == Some("https") { principal::HTTPS } else { principal::HTTP };
@@ -81,7 +83,8 @@ impl Selector {
                 let mut names = Vec::new();
                 for rules in &query.rules {
                     names.extend(rules.records_of(text, &query.request));
-                    // The key may include its host, as it is printed when no host was given.
+                    // The key may end with its host, because `inspect` prints it that way when the
+                    // flags name no host.
                     names.push(RecordKey::new(rules.scope_of(&query.request), key)?);
                 }
                 Ok(names)
@@ -99,7 +102,8 @@ impl Selector {
                 let text = String::from_utf8_lossy(key);
                 let mut all = Vec::new();
                 for rules in &query.rules {
-                    // A unique key has a different scope.
+                    // A globally unique key, such as a UUID, is stored in another scope than the
+                    // caller's other keys, so both scopes are searched.
                     let first = rules.records_of(&text, &query.request).swap_remove(0);
                     let own = (*rules.scope_of(&query.request).as_bytes(), key.to_vec());
                     let first = first.scope().try_into().map(|scope| (scope, first.key().to_vec()));
@@ -114,7 +118,8 @@ impl Selector {
     }
 
     /// If a host was given, returns the scope and key prefix for callers that the proxy identifies
-    /// by cookies. Their owner ID follows the host.
+    /// by cookies. In the record keys of such callers, the prefix is followed by an ID that is
+    /// derived from the cookies.
     pub fn cookie_callers(&self, key: &[u8]) -> Option<([u8; 16], Vec<u8>)> {
         let Self::Request(query) = self else { return None };
         query.request.uri().authority()?;
@@ -150,7 +155,8 @@ impl Selector {
             || !name.key().contains(&b'@')
     }
 
-    /// Formats a record's key as `--key` accepts it together with the same flags.
+    /// Formats a record's key for display. Passing the result to `--key`, together with the current
+    /// flags, selects the same record.
     pub fn display_key(&self, name: &RecordKey) -> String {
         let key = match self {
             Self::Scope(scope) if interpretations(scope).iter().any(|it| it == name.scope()) => {
@@ -178,7 +184,8 @@ fn printed(bytes: &[u8]) -> String {
     }
 }
 
-/// Returns a scope as given, and unescaped in case it was copied from this program's output.
+/// Returns the possible meanings of `--scope`: the literal bytes, and the bytes with their escapes
+/// decoded. The second form applies if the scope was copied from this program's output.
 fn interpretations(scope: &[u8]) -> Vec<Vec<u8>> {
     let copied = str::from_utf8(scope).ok().and_then(unescaped);
     [Some(scope.to_vec()), copied].into_iter().flatten().collect()
@@ -196,7 +203,8 @@ pub fn options(name: &RecordKey) -> String {
     format!("--scope {} --key {}", quoted(&scope), quoted(&key))
 }
 
-/// Splits a name into the scope in its first 32 hex digits and the rest.
+/// Splits a name from `name_of` into a scope and a key. The first 32 hex digits are the scope, and
+/// the rest is the key.
 fn split(name: &[u8]) -> Option<([u8; 16], &[u8])> {
     let (digits, key) = name.split_at_checked(32)?;
     let digits = str::from_utf8(digits).ok()?;
@@ -206,7 +214,8 @@ fn split(name: &[u8]) -> Option<([u8; 16], &[u8])> {
     Some((u128::from_str_radix(digits, 16).ok()?.to_be_bytes(), key))
 }
 
-/// Reverses the escaping of `printed`. Returns `None` if there are no escapes or one is invalid.
+/// Decodes the escapes that `escape_binary` writes. Returns `None` if there are no escapes or one
+/// is invalid.
 pub fn unescaped(display_key: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut rest = display_key.bytes();

@@ -1,7 +1,7 @@
 //! The demonstration: a slow built-in backend, many clients, and a count of backend requests.
 //!
-//! The traffic is real HTTP over loopback. During a round, the backend also waits until all clients
-//! have reached the proxy, so that the counts are the same on a slow machine.
+//! The traffic is real HTTP over loopback. During a round, the backend delays its responses until
+//! all clients have reached the proxy. This makes the counts independent of the machine's speed.
 
 use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
@@ -115,7 +115,8 @@ impl Demo {
             }
             self.progress.show().await
         })?;
-        // After a round, the backend must not wait for other clients, so that curl works normally.
+        // After a round, the backend stops waiting for a number of clients. Otherwise it could
+        // delay the user's own requests.
         self.progress.0.send_modify(|counts| counts.expected = 0);
         Ok(counts)
     }

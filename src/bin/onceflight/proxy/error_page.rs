@@ -9,7 +9,7 @@ use crate::command::Failed;
 use crate::server::Reply;
 use crate::text_file;
 
-/// A response extension that marks the plain-text error.
+/// A response extension that marks the proxy's plain-text response to a backend failure.
 #[derive(Clone, Copy)]
 pub struct NoBackend;
 

@@ -21,12 +21,12 @@
 //! | was used with another payload | 422 | `refused` |
 //! | has another client's response | 409 | `refused` |
 //! | has a response | that response | `replayed` |
-//! | is in progress | its response, or 409 after `--wait-ms` | `shared` or `replayed`, or `refused` |
-//! | is *blocked*, because it may have been executed | 409 until an operator evicts it; without `--at-most-once`, only until `--ttl` ends, unless its proxy died | `refused` |
+//! | is in progress | the response of that execution, or 409 after `--wait-ms` | `shared` or `replayed`, or `refused` |
+//! | is *blocked*, because it may have been executed | 409 (see below for how long) | `refused` |
 //! | is free | see below | `led`, even if the backend is unreachable |
 //!
-//! The execution continues if its client disconnects. The layer buffers a response with a known
-//! length before sending any of it.
+//! The execution continues if its client disconnects. If the length of a response is known, the
+//! layer buffers the whole response before sending it.
 //!
 //! | The backend | The client gets | The key then |
 //! |-|-|-|
@@ -40,9 +40,11 @@
 //! | truncates the body of a success | 502, or an aborted connection if the response has started | rejects retries with 409; is blocked if the body could still have reported a failure, as in gRPC, GraphQL or events |
 //! | sends a success longer than `--max-body` | that response | rejects retries with 409 |
 //!
-//! With `--take-over`, a retry is executed wherever the key would be blocked. `src/http/outcome/`
-//! has the exceptions to the first four rows, such as a redirect to a login page, and decides which
-//! responses are stored.
+//! A blocked key stays blocked until an operator evicts it. The key also expires after `--ttl`,
+//! except with `--at-most-once` or if the proxy that executed the request has died. With
+//! `--take-over`, a retry is executed in every case in which the key would be blocked.
+//! `src/http/outcome/` has the exceptions to the first four rows, such as a redirect to a login
+//! page, and decides which responses are stored.
 
 use std::future::ready;
 use std::pin::{Pin, pin};
@@ -78,8 +80,8 @@ type Layers = IdempotencyService<CoalesceService<BackendService>>;
 
 type Handled = (Role, Response<Reply>);
 
-/// A pending response. The enum is kept small because it is moved, and the common variant needs no
-/// allocation.
+/// A pending response. The enum is kept small because it is moved for every request. The common
+/// variant needs no allocation.
 enum Waiting {
     WithoutKey(<Layers as Service<Request<Body>>>::Future, Option<SeenRequest>),
     Boxed(Pin<Box<dyn Future<Output = Handled> + Send>>),
@@ -101,8 +103,8 @@ impl Handler for Core {
     ) -> ResponseFuture {
         let (began, client) = (Instant::now(), Arc::clone(client));
         let method = request.method().clone();
-        // The layer ignores the key of an uncommon method such as MKCOL, so `backend/` relies on
-        // the `Execution` extension instead of this flag.
+        // The idempotency layer ignores the key if the method is uncommon, such as MKCOL. `has_key`
+        // is still set in that case, so `backend/` relies on the `Execution` extension instead.
         let has_key = !method.is_safe() && key_of(request.headers()).is_some();
         let accept = request.headers().get(ACCEPT).cloned();
         let checked = if request_target::is_too_long(&request) {
@@ -172,7 +174,8 @@ impl Core {
     }
 
     fn without_key(&self, mut request: Request<Body>, seen: Option<SeenRequest>) -> Waiting {
-        // The layer traces only the methods that it coalesces.
+        // The coalescing layer traces only requests whose method it coalesces, so other requests
+        // are traced here.
         if let Some(tracer) = &self.proxy.tracer
             && !self.proxy.coalesce.identity_now().coalesces(request.method())
         {
@@ -191,7 +194,7 @@ impl Core {
             requester.send_504 = Some(Arc::clone(&send_504));
         }
         let preflight = preflight(&request).map(Box::new);
-        // A downstream onceflight proxy sends its attempt number.
+        // Another onceflight proxy in front of this one can be recognised by its attempt header.
         let is_from_proxy = request.headers().contains_key(ATTEMPT);
         let future = self.layers.clone().call(request);
         Waiting::Boxed(Box::pin(async move {
@@ -230,7 +233,7 @@ impl Core {
         let mut response = ProxyProblem::InProgress.response(StatusCode::GATEWAY_TIMEOUT, why);
         let headers = response.headers_mut();
         self.backend.allow_origin(preflight, headers).await;
-        // Without these headers, a downstream gateway would treat the outcome as unknown.
+        // Without these headers, a proxy in front of this one would treat the outcome as unknown.
         headers.insert(RETRY_AFTER, Defaults::PROXY.retry_after.as_secs().into());
         if is_from_proxy {
             headers.insert(KEEP, HeaderValue::from_static("no"));

@@ -11,7 +11,8 @@ pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for")
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
-/// Returns the idempotency key. Many clients use the `X-` name.
+/// Returns the idempotency key. `X-Idempotency-Key` is accepted too, because many clients use that
+/// name.
 pub fn key_of(headers: &HeaderMap) -> Option<&HeaderValue> {
     static NAMES: [HeaderName; 2] =
         [HeaderName::from_static("idempotency-key"), HeaderName::from_static("x-idempotency-key")];
@@ -53,8 +54,8 @@ fn is_hop_by_hop(name: &HeaderName) -> bool {
 }
 
 /// Returns the protocol that a client wants to upgrade to, such as WebSocket. An `h2c` offer is
-/// ignored, since such clients accept a normal response. So is the offer of a request that needs
-/// deduplication, which must pass through the layers.
+/// ignored, since such clients accept a normal response. An offer is also ignored if the request
+/// needs deduplication, because such a request must pass through the layers.
 pub fn upgrade_of<B>(request: &Request<B>) -> Option<HeaderValue> {
     let headers = request.headers();
     let protocol = headers.get(UPGRADE)?;
@@ -92,13 +93,15 @@ pub fn authenticates_connection(headers: &HeaderMap, name: &HeaderName) -> bool 
     })
 }
 
-/// Returns whether a message is gRPC, which requires HTTP/2. `application/grpc-web` does not.
+/// Returns whether a message is gRPC, which requires HTTP/2. gRPC-Web is excluded, because it also
+/// works over HTTP/1.
 pub fn is_grpc(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
     matches!(kind.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
 }
 
-/// Returns whether the client uses HTTPS, to this proxy or to a downstream one.
+/// Returns whether the client connected with HTTPS, either to this proxy or to another proxy in
+/// front of it.
 pub fn is_https(headers: &HeaderMap, client: &Client) -> bool {
     let first = |name| headers.get(name)?.to_str().ok()?.split(',').next();
     let is_pair = |pair: &str| pair.trim().eq_ignore_ascii_case("proto=https");
@@ -116,8 +119,8 @@ pub struct HopHeaders {
 }
 
 impl HopHeaders {
-    /// Appends the client's address as a new header line. A scheme and host that downstream proxies
-    /// have set are preserved.
+    /// Appends the client's address as a new header line. If a proxy in front of this one has
+    /// already reported a scheme or a host, that value is preserved.
     pub fn add(self, headers: &mut HeaderMap, client: &Client) {
         let scheme = if client.is_secure { "https" } else { "http" };
         if self.forwarded {

@@ -88,8 +88,9 @@ pub struct CoreCounts {
     pub slow: Counter,
     pub broken: Counter,
     pub store_errors: Counter,
-    /// Pending requests without a key, and the subset of them that is at the backend.
+    /// The number of pending requests without a key.
     pub pending: Counter,
+    /// The number of those pending requests that are at the backend.
     pub at_backend: Counter,
 }
 
@@ -130,7 +131,8 @@ impl Metrics {
         Role::ALL.map(|role| (role.name(), self.sum(|counts| &counts.roles[role as usize])))
     }
 
-    /// Returns how many requests without a key are at the backend, and how many wait for another.
+    /// Returns how many requests without a key are at the backend, and how many wait for another
+    /// request's response.
     pub fn now(&self) -> [u64; 2] {
         let at_backend = self.sum(|counts| &counts.at_backend);
         [at_backend, self.sum(|counts| &counts.pending).saturating_sub(at_backend)]

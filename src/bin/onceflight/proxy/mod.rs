@@ -28,8 +28,8 @@
 //! - Each core has its own runtime and listening socket, because moving a request between threads
 //!   costs more than all other work of the proxy. The cores share keys, in-flight requests and the
 //!   memory budget.
-//! - The proxy implements HTTP/1 itself, so that one task serves both connections of a request.
-//!   hyper would need two, and is used only for HTTP/2.
+//! - The proxy implements HTTP/1 itself, so that one task serves both the client connection and the
+//!   backend connection of a request. hyper would need two tasks, and is used only for HTTP/2.
 //! - The proxy regenerates all framing, so a client and the backend cannot disagree about where a
 //!   message ends.
 //! - An execution without a response is not repeated by default, because the backend cannot
@@ -40,8 +40,8 @@
 //!   disconnected.
 //! - A backend connection carries one request at a time, even with HTTP/2, so no request waits for
 //!   a free stream.
-//! - The program makes glibc release free memory. The libraries do not, because the allocator is
-//!   their host's choice.
+//! - The program makes glibc release free memory. The libraries leave the allocator alone, because
+//!   its configuration belongs to the application that uses them.
 
 mod admin;
 mod backend;
@@ -84,7 +84,7 @@ pub use options::command;
 
 /// The state that all cores share.
 struct Proxy {
-    /// The layer for requests with a key. `coalesce` handles those without one.
+    /// The layer for requests with a key. `coalesce` handles requests without a key.
     keys: IdempotencyLayer,
     coalesce: CoalesceLayer,
     /// The memory budget for the bodies in both layers.
@@ -100,7 +100,7 @@ struct Proxy {
     error_page: error_page::ErrorPage,
     /// Whether the listening socket comes from systemd and outlives this process.
     is_inherited: bool,
-    /// Set once a shutdown signal has been received.
+    /// Set when a shutdown signal has been received.
     is_stopping: AtomicBool,
 }
 

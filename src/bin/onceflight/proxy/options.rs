@@ -228,9 +228,11 @@ pub struct ProxyOptions {
     pub replay_all: bool,
     /// The paths, or parts of paths, of your login pages, separated by commas
     ///
-    /// A redirect to one of them that names the request's path releases the key. For that purpose
-    /// they replace login,log-in,log_in,signin,sign-in,sign_in,sign-on,sso. After a login there,
-    /// or at a usual login path, a key that is not a UUID is executed again.
+    /// If the backend redirects a request to one of these pages, and the redirect names the
+    /// request's path, the request's key is released. For that rule, the list replaces the default
+    /// login,log-in,log_in,signin,sign-in,sign_in,sign-on,sso. When a client logs in at one of
+    /// these pages or at a common login path, its earlier keys that are not UUIDs are no longer
+    /// recognised, so their retries are executed again.
     #[arg(long, value_name = "PAGES", num_args = 1.., action = ArgAction::Set, help_heading = KEYS)]
     pub login_pages: Option<Vec<String>>,
     /// Also use the legacy record names during a rolling upgrade
@@ -261,8 +263,8 @@ pub struct ProxyOptions {
 
     /// How long a request waits for another request's response
     ///
-    /// One waiting GET is then sent to the backend (default: 60000). A request with a key gets 409
-    /// (default: 30000, or 0 with --created-then-ok).
+    /// After this time, one of the waiting GETs is sent to the backend (default: 60000). A waiting
+    /// request with a key gets 409 (default: 30000, or 0 with --created-then-ok).
     #[arg(long = "wait-ms", value_name = "MS", value_parser = milliseconds, help_heading = LIMITS)]
     pub wait: Option<Duration>,
     /// How long the backend may be idle before the client gets 504
@@ -393,7 +395,7 @@ struct IdentityArgs {
     ignore_writes: Vec<String>,
 }
 
-/// The methods in one word of `--coalesce`. The alias hides the inner `Vec` from clap's derive.
+/// The methods in one argument of `--coalesce`. The alias hides the inner `Vec` from clap's derive.
 type MethodList = Vec<Method>;
 
 pub fn command() -> Command {
@@ -548,7 +550,8 @@ impl IdentityArgs {
 
 fn count_header(identity: &mut Identity, name: &HeaderName) {
     identity.count(name);
-    // The proxy adds the client's address to these headers only after requests are compared.
+    // The proxy adds the client's address to these headers only after requests have been compared,
+    // so the address is added to the comparison separately.
     if [FORWARDED, FORWARDED_FOR].contains(name) {
         identity.add(|head| match head.extensions.get::<Requester>() {
             Some(requester) => requester.client.name.as_bytes().to_vec(),

@@ -16,8 +16,8 @@ use crate::server::Reply;
 pub const REMEDY: &str = "`onceflight evict` releases a key in a --store. With --take-over, the proxy executes such \
      requests again";
 
-/// Describes the limit that rejected a request. A rejection by a table always has an error, so one
-/// without an error comes from the memory budget.
+/// Describes the limit that rejected a request. A table always attaches an error to its rejections,
+/// so a rejection without an error comes from the memory budget.
 pub fn limit(error: Option<&Error>) -> String {
     match error {
         Some(error) => error.to_string().replace("max_in_flight", "--max-in-flight"),
@@ -27,7 +27,8 @@ pub fn limit(error: Option<&Error>) -> String {
 
 const DOCUMENT: &str = "application/problem+json";
 
-/// Builds a problem document. `name` is the last part of its type, and must stay stable.
+/// Builds a problem document. `name` is the last part of the document's `type`, and must not change
+/// between releases.
 fn document(status: StatusCode, name: &str, title: &str, detail: &str) -> Bytes {
     let document = serde_json::json!({
         "type": format!("urn:onceflight:problem:{name}"),
@@ -94,7 +95,8 @@ impl ProxyProblem {
     }
 }
 
-/// Replaces one of the proxy's documents with a page if `Accept` prefers HTML.
+/// Replaces a problem document that the proxy generated with an HTML page, if `Accept` prefers
+/// HTML.
 pub fn for_browser(
     keys: &Idempotency,
     accept: Option<HeaderValue>,
@@ -114,7 +116,8 @@ pub fn replace_body(response: &mut Response<Reply>, kind: HeaderValue, body: Byt
     *response.body_mut() = body.into();
 }
 
-/// Rewrites a document of the layers if the proxy's operator can fix the problem.
+/// Adds advice for the proxy's operator to a problem document from the layers, if the operator can
+/// fix the problem.
 pub fn for_operator(response: &mut Response<Reply>, store: &dyn Any) {
     let Some(problem) = response.extensions().get::<Problem>() else { return };
     if response.headers().get(CONTENT_TYPE).is_none_or(|kind| kind != DOCUMENT) {

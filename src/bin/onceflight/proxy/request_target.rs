@@ -10,8 +10,9 @@ use super::headers::FORWARDED_PROTO;
 use crate::net::Body;
 use crate::server::{Client, MAX_HEAD};
 
-/// Returns whether an HTTP/2 head exceeds the limit. The HTTP/1 reader enforces it earlier, but an
-/// HTTP/2 connection must stay open for its other requests.
+/// Returns whether an HTTP/2 head exceeds the limit. For HTTP/1, the reader enforces the limit by
+/// closing the connection. For HTTP/2, the limit is checked here instead, because the connection
+/// must stay open for its other requests.
 pub fn is_too_long<B>(request: &Request<B>) -> bool {
     let len = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len() + 4;
     request.version() == Version::HTTP_2
@@ -19,7 +20,7 @@ pub fn is_too_long<B>(request: &Request<B>) -> bool {
 }
 
 /// Validates the `Host` header (RFC 9112, 3.2), and converts an absolute target to a path and a
-/// `Host`. An HTTP/1.0 request without a host gets the `default_host` one.
+/// `Host`. An HTTP/1.0 request without a host gets `default_host`.
 pub fn normalize(
     request: &mut Request<Body>,
     client: &Client,

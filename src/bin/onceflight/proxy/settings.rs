@@ -47,7 +47,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Adds the settings of a command line. After an error, those before the error remain.
+    /// Adds the settings of a command line. If an error occurs, the settings that were read before
+    /// the error are kept.
     pub fn read(&mut self, parser: &mut Command, arguments: &[OsString]) -> Result<(), Failed> {
         self.read_arguments(parser, arguments, 0)
     }
@@ -195,7 +196,8 @@ fn redact(url: &str) -> String {
     }
     let (scheme, rest) = url.split_once(':').unwrap_or_default();
     let (address, query) = rest.split_once('?').map_or((rest, None), |(a, q)| (a, Some(q)));
-    // An `@` after the `?` means that a password contains one of the two, so no part is safe.
+    // An `@` after the `?` means that a password contains `@` or `?`. The password's position is
+    // then unknown, so everything after the scheme is masked.
     let address = address.strip_prefix("//").filter(|_| !query.is_some_and(|it| it.contains('@')));
     let Some(address) = address else { return format!("{scheme}:***") };
     let (credentials, host) = address.rsplit_once('@').map_or(("", address), |it| ("***@", it.1));

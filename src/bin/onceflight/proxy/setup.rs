@@ -31,8 +31,9 @@ use crate::net::tls::{self, Certificate};
 use crate::server::{ConnectionLimit, Server, ServerSettings, check_address, inherited, listen};
 use crate::{logging, principal};
 
-/// The default `--wait-ms` for requests without a key. It must exceed a typical long poll, or the
-/// backend would receive each one twice.
+/// The default `--wait-ms` for requests without a key. The value must exceed the duration of a
+/// typical long poll. Otherwise a waiting request would time out, and the backend would receive
+/// each poll twice.
 const PAGE_WAIT: Duration = Duration::from_secs(60);
 
 /// The maximum number of idle backend connections per core.
@@ -48,7 +49,8 @@ pub fn check(options: &ProxyOptions) -> Result<(), Failed> {
     ErrorPage::read(options.error_page.as_ref())?;
     options.listen.iter().chain(&options.admin).try_for_each(|address| check_address(address))?;
     secret()?;
-    // A new SQLite file is not created, because the proxy may run as another user.
+    // The check does not create a missing SQLite file, because the proxy may run as another user,
+    // who could not write to that file.
     let file = options.store.as_ref().and_then(|url| url.strip_prefix("sqlite:")).map(Path::new);
     let is_new = |file: &Path| {
         let is_plain = !["?", ":", "//", "\r"].iter().any(|it| file.to_string_lossy().contains(it));
@@ -158,8 +160,9 @@ fn backend(
     })
 }
 
-/// Raises the file descriptor limit, and divides it between clients and the rest. The backend and
-/// the store get a quarter, with a minimum for low limits.
+/// Raises the file descriptor limit. Returns the limit on client connections, and the number of
+/// descriptors that are reserved for the backend and the store. The reserve is a quarter of all
+/// descriptors, or up to half of them if the limit is low.
 fn split_file_descriptors(max_clients: Option<usize>) -> (ConnectionLimit, usize) {
     let all = rlimit::increase_nofile_limit(u64::MAX).unwrap_or_else(|error| {
         log::warn!("cannot raise the file descriptor limit: {error}");

@@ -1,10 +1,10 @@
 //! Reload and graceful shutdown.
 //!
 //! A reload replaces the certificates, the error page, and the `Identity` for requests without a
-//! key. It never changes how keys are scoped, so for keys, `--count-cookie` keeps its initial
-//! value.
+//! key. A reload never changes how idempotency keys are scoped. For requests with a key,
+//! `--count-cookie` therefore keeps the value that it had at startup.
 //!
-//! Readiness is 503 throughout the shutdown, which has three phases:
+//! `/healthz` returns 503 throughout the shutdown, which has three phases:
 //!
 //! | Phase | Timeout |
 //! |-|-|
@@ -69,7 +69,8 @@ pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
     if proxy.is_inherited {
         // The next proxy starts only after this one exits, so new clients must still be served.
         log::info!("stopping once the current clients have disconnected");
-        // The other half of the time is reserved for those new clients.
+        // Current clients get half of the drain time, and the other half is reserved for the new
+        // clients.
         clients.dismiss_current(options.drain / 2);
     }
     clients.stop();
@@ -78,7 +79,8 @@ pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
     if busy > 0 {
         return log::warn!("stopped with {busy} requests still in flight");
     }
-    // The table retries a failed write by itself, and counts the lead as in flight until then.
+    // The table retries a failed store write in the background, and counts the request as in flight
+    // until the write succeeds.
     let unsaved = || proxy.table().stats().in_flight;
     // Executions continue after their clients disconnect.
     while proxy.keys.finished().now_or_never().is_none() {

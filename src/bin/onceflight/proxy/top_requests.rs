@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 
-/// The number of tracked names. The top counts are accurate unless more names are nearly as
-/// frequent.
+/// The number of tracked names. The counts of the most frequent names are accurate, unless more
+/// than this many names occur with a similar frequency.
 const CAPACITY: usize = 256;
 
 /// Names are truncated to this many characters.

@@ -50,12 +50,14 @@ pub fn parameter(text: &str) -> Parsed<String> {
     name.ok_or("expected one parameter name, such as page, or a prefix followed by *")
 }
 
-/// Also accepts an empty name, as from an unset shell variable. Ignoring nothing is always safe.
+/// Parses a cookie name like [`cookie`], but also accepts an empty name, such as the value of an
+/// unset shell variable. Ignoring nothing is always safe.
 pub fn ignorable_cookie(text: &str) -> Parsed<String> {
     if text.is_empty() { Ok(String::new()) } else { cookie(text) }
 }
 
-/// Also accepts an empty name, like [`ignorable_cookie`].
+/// Parses a parameter name like [`parameter`], but also accepts an empty name, as
+/// [`ignorable_cookie`] does.
 pub fn ignorable_parameter(text: &str) -> Parsed<String> {
     if text.is_empty() { Ok(String::new()) } else { parameter(text) }
 }
@@ -66,8 +68,9 @@ fn pattern(text: &str, separators: &[char]) -> Option<String> {
     (is_one_name(text, separators) && !prefix.contains('*')).then(|| text.into())
 }
 
-/// Returns `false` for a list, a quoted name, invisible characters, and the next flag on the
-/// command line, which is taken as the value when a shell variable is empty.
+/// Returns whether the text is a single name. A list, a quoted name and a name with invisible
+/// characters are rejected. Text that starts with `--` is rejected too, because the next flag
+/// becomes the value when a shell variable is empty.
 fn is_one_name(text: &str, separators: &[char]) -> bool {
     let is_allowed = |c: char| {
         (c.is_ascii_graphic() || c.is_alphanumeric())
@@ -77,7 +80,8 @@ fn is_one_name(text: &str, separators: &[char]) -> bool {
     !text.is_empty() && !text.starts_with("--") && text.chars().all(is_allowed)
 }
 
-/// Quotes are stripped, because an `EnvironmentFile` or a Compose file may pass them through.
+/// Parses a path pattern. Surrounding quotes are stripped, because an `EnvironmentFile` or a
+/// Compose file may pass them on literally.
 pub fn paths(pattern: &str) -> Parsed<String> {
     let bare = pattern.trim_matches(['\'', '"']);
     let is_path = bare.starts_with(['/', '*']) && bare.bytes().all(|byte| byte.is_ascii_graphic());

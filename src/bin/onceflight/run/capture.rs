@@ -1,7 +1,7 @@
 //! Captures the job's output, forwards it, and records it.
 //!
-//! If the stream of this process is a terminal, the job gets a pseudo-terminal, so that its output
-//! stays line-buffered and coloured. Otherwise it gets a pipe.
+//! If stdout or stderr of this process is a terminal, the job gets a pseudo-terminal for that
+//! stream, which keeps the job's output line-buffered and coloured. Otherwise the job gets a pipe.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, PipeReader, Read};
@@ -32,13 +32,14 @@ impl Recording {
     }
 }
 
+/// The read end of the pipe or pseudo-terminal to which the job writes one of its streams.
 pub struct Tap {
     stream: Stream,
     from: File,
 }
 
 impl Tap {
-    /// Returns the tap and the descriptor that the job writes to.
+    /// Returns the read end, and the descriptor that the job writes to.
     pub fn open(stream: Stream) -> io::Result<(Self, OwnedFd)> {
         let to = stream.open()?;
         let (from, jobs) = if to.is_terminal()
@@ -68,8 +69,9 @@ impl Tap {
     }
 }
 
-/// Copies until the taps close. Background processes of the job may keep them open, so copying also
-/// stops shortly after `job_running` closes.
+/// Copies the job's output until all pipes are closed. A background process of the job may keep a
+/// pipe open, so copying also stops shortly after the job ends. The end of the job closes
+/// `job_running`.
 pub fn copy(mut taps: Vec<Tap>, job_running: &PipeReader, recording: &mut Recording) {
     const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
     let mut buffer = vec![0; MAX_CHUNK];

@@ -1,5 +1,5 @@
 //! Exit codes and messages of `run` itself. 124 to 127 have the same meaning as for `timeout` and
-//! `env`. Few programs use 120 to 123.
+//! `env`. The codes 120 to 123 were chosen because few programs use them.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
@@ -31,7 +31,8 @@ impl Exit {
         Self { code, why: Some(why.to_string()) }
     }
 
-    /// An exit without a message, such as with the code of another process's run.
+    /// Creates an exit without a message, for example to pass on the exit code of a run in another
+    /// process.
     pub fn silent(code: u8) -> Self {
         Self { code, why: None }
     }

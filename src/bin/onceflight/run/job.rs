@@ -27,14 +27,14 @@ pub enum End {
     /// The job was killed by a signal that this process did not receive.
     Killed(u8),
     TimeLimit,
-    /// This process was signalled. Other callers still want the job to run.
+    /// This process was signalled. Other commands that wait for the job still need its result.
     Interrupted(ExitStatus),
     Superseded,
 }
 
 impl End {
-    /// Returns the exit code. If an interrupting signal killed the job, this function kills the
-    /// process with the same signal instead.
+    /// Returns the exit code. If the job was killed by a termination signal that this process also
+    /// received, this function does not return. It terminates this process with the same signal.
     pub fn code(self) -> u8 {
         match self {
             Self::Finished(code) | Self::Killed(code) => code,
@@ -90,8 +90,8 @@ impl<'o> Job<'o> {
         Ok(end)
     }
 
-    /// Runs the job, and returns once all output is recorded, even if the reader has not consumed
-    /// it. An error means that the job did not start.
+    /// Runs the job, and returns when all output is recorded, even if the program that reads this
+    /// process's output has not consumed it yet. An error means that the job did not start.
     pub fn record(mut self, recording: &mut Recording) -> Result<End, Exit> {
         let options = self.options;
         let ((out, stdout), (err, stderr)) = (Tap::open(Stream::Out)?, Tap::open(Stream::Err)?);
@@ -120,7 +120,8 @@ impl<'o> Job<'o> {
         let limit = options.time_limit.map(after);
         while tree.status().is_none() && !events.is_superseded && events.next(&tree, limit) {}
         let status = tree.status();
-        // A signal to the process group may end the job before this process receives it.
+        // A signal to the whole process group may end the job before this process has received its
+        // own copy of the signal. This process therefore waits briefly for that signal.
         if let Some(status) = status
             && TERMINATING.map(exit::by_signal).contains(&code_of(status))
         {
@@ -159,7 +160,8 @@ impl Events {
                 for (ours, jobs) in &self.terminals {
                     system::copy_size(ours.as_fd(), jobs.as_fd());
                 }
-                // The job may have queried the size before it was copied.
+                // The job is signalled again, because it may have queried the window size before
+                // the new size was copied.
                 tree.send(SIGWINCH);
             }
             Event::Superseded => self.is_superseded = true,
@@ -169,7 +171,8 @@ impl Events {
     }
 
     /// Returns whether a signal to this process caused the job's exit status. Jobs often survive
-    /// SIGHUP (reload) and SIGQUIT (thread dump), so those count only if the status names them.
+    /// SIGHUP (reload) and SIGQUIT (thread dump), so these two signals count only if the exit
+    /// status shows that the signal killed the job.
     fn has_interrupted(&self, status: ExitStatus) -> bool {
         let is_cause = |signal| match signal {
             SIGINT | SIGTERM => !status.success(),

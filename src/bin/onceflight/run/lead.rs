@@ -3,12 +3,12 @@
 //! | The job | Followers | Later commands |
 //! |-|-|-|
 //! | finished | get its result | get its result while it is cached |
-//! | was killed, or reached its time limit | get its result | run it, unless it had `--at-most-once` |
+//! | was killed, or reached its time limit | get its result | run the job again, unless the run had `--at-most-once` |
 //! | was interrupted, or this process was lost | one takes over, unless the run or the follower has `--at-most-once` | as for followers |
 //! | could not be started | one tries to start it | run it |
 //!
-//! The job continues while the store is unavailable, even beyond the lease. It is stopped only when
-//! another command has claimed the key.
+//! The job continues while the store is unavailable, even beyond the lease. The job is stopped only
+//! when another command has claimed the key.
 
 use std::any::Any;
 use std::env;
@@ -97,7 +97,8 @@ pub fn lead(
     let may_wait = matches!(end, End::Finished(_) | End::Killed(_));
     let is_written = relay.finish(if may_wait { Duration::MAX } else { STORE_TIMEOUT });
     Ok(match end.code() {
-        // Without onceflight in between, the job's own write would have failed.
+        // The job succeeded, but its output could not be written. The command fails, because
+        // without onceflight the job's own write would have failed.
         0 if !is_written => exit::OWN_ERROR,
         code => code,
     })
@@ -112,7 +113,8 @@ struct Lead<'l> {
 impl Lead<'_> {
     fn start_heartbeat(&self, run: &Run, job: Sender<Event>) -> Result<(), Exit> {
         let (Slot { store, key }, held) = (self.slot, self.lease.held());
-        // Later commands must learn of `--at-most-once` even if this run is lost immediately.
+        // With `--at-most-once`, the checkpoint is written before the job starts, because later
+        // commands must see the flag even if this run is lost immediately.
         let records_first = self.options.at_most_once;
         if records_first {
             let not_run =
@@ -170,21 +172,22 @@ impl Lead<'_> {
         !matches!(completed, Ok(Settled::Stale))
     }
 
-    /// Purges expired records. No process lives long enough to do this on a timer, so one run in 16
-    /// does it, as does every run with a large output.
+    /// Purges expired records. No process lives long enough to purge on a timer. Instead, one run
+    /// in 16 purges, and so does every run with a large output.
     fn purge_expired(&self, stored: u64) {
         let store = &self.slot.store;
         if self.lease.held().token.0[0] < 16 || stored > 64 << 10 {
             let _ = store.purge(256, after(STORE_TIMEOUT));
         } else if (&**store as &dyn Any).is::<SqliteStore>() {
-            // Closing the database would checkpoint its WAL, which costs four more syncs. It is
-            // faster for the next command to read a short WAL.
+            // The store is leaked to keep the database from being closed. Closing it would
+            // checkpoint the WAL, which costs four more syncs. Leaving a short WAL for the next
+            // command to read is faster.
             std::mem::forget(Arc::clone(store));
         }
     }
 
-    /// Releases the claim without a result. With `is_lost`, the record is left as after a crash. If
-    /// the store is unavailable, the lease expires instead.
+    /// Releases the claim without a result. With `is_lost`, the record is marked as abandoned, as
+    /// if this process had crashed. If the store is unavailable, the lease expires instead.
     fn release(&self, is_lost: bool) {
         let cancel = Release::Cancel { successor: false, keep: self.options.lease };
         let release = if is_lost { Release::Abandon } else { cancel };

@@ -1,8 +1,8 @@
 //! The leader's lease on a job's record.
 //!
-//! A store can lose the record of a running job, by a restart without persistence, a failover or an
-//! eviction. The leader then claims the key again, and stops its job only if another command has
-//! claimed the key first.
+//! A store can lose the record of a running job through a restart without persistence, a failover
+//! or an eviction. The leader then claims the key again, and stops its job only if another command
+//! has claimed the key first.
 
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Weak};
@@ -18,7 +18,8 @@ use super::record::Run;
 use super::signals::Event;
 use super::{STORE_TIMEOUT, Slot, after};
 
-/// A job that finishes within this time saves the write of its checkpoint.
+/// The checkpoint is written after this delay, so a job that finishes sooner needs no checkpoint
+/// write.
 const CHECKPOINT_DELAY: Duration = Duration::from_millis(20);
 
 pub struct Lease {
@@ -51,8 +52,9 @@ impl Lease {
         self.state.lock().held
     }
 
-    /// Stops the heartbeat from claiming the key again, which must happen before the lead is
-    /// settled. Renewals continue, because storing a large result can take longer than the lease.
+    /// Stops the heartbeat from claiming the key again. This function must be called before the
+    /// lead is settled. Renewals continue, because storing a large result can take longer than the
+    /// lease.
     pub fn close(&self) -> Held {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -71,7 +73,9 @@ impl Lease {
         store: &dyn Store,
         deadline: Instant,
     ) -> Result<bool, Error> {
-        // Following our own epoch reveals a successor's result even if its TTL was zero.
+        // Another command may have taken over and finished already. With `following` set to this
+        // leader's epoch, the store returns that command's result even if the result had a TTL of
+        // zero.
         let claim = Claim { following: Some(state.held.epoch), ..self.claim };
         let Claimed::Lead(grant) = store.claim(&self.key, &claim, deadline)? else {
             return Ok(false);

@@ -1,12 +1,13 @@
 //! The `run` command, which runs a job once across all machines that share a store. See
 //! `docs/run-once.md` for the user guide.
 //!
-//! Each process claims the job's record (`wait.rs`). The process that gets it is the *leader*, and
-//! runs the job (`lead.rs`). The others are *followers*, and replay its output and exit code.
+//! Each process claims the job's record (`wait.rs`). The process whose claim succeeds is the
+//! *leader*, and runs the job (`lead.rs`). The other processes are *followers*, and replay the
+//! job's output and exit code.
 //!
-//! This module uses the [`Store`] directly. A table would add nothing for a process with one
-//! caller, and it neither shows a follower which run it waits for nor notifies a leader that it
-//! must stop.
+//! This module uses the [`Store`] directly. An `IdempotencyTable` would add nothing, because each
+//! process has only one caller. A table also cannot tell a follower which run it is waiting for, or
+//! notify a leader that its job must stop.
 
 mod capture;
 mod exit;

@@ -15,8 +15,9 @@ use crate::units;
 
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// How long after a job's start its result is cached with `--key` alone. The next daily start
-/// finds it expired, even if the scheduler is early or daylight saving time shortens the day.
+/// The TTL of a result if `--key` is set without `--once-a` or `--ttl`, counted from the job's
+/// start. The TTL is shorter than a day so that a daily job always finds the previous result
+/// expired, even if the scheduler is early or daylight saving time shortens the day.
 const KEY_TTL: Duration = Duration::from_secs(22 * 3600);
 
 /// The flags that `-h` shows.
@@ -134,8 +135,8 @@ pub struct Options {
     pub store: Option<String>,
     #[arg(skip)]
     pub secret: [u8; 16],
-    /// When this process started, in seconds since 1970. A run belongs to the period of that
-    /// instant, however long it waited.
+    /// When this process started, in seconds since 1970. A run belongs to the period that contains
+    /// this time, even if the command waits until a later period before it starts the job.
     #[arg(skip)]
     pub invoked_at: i64,
     #[arg(skip)]
@@ -193,7 +194,7 @@ impl Options {
         expiry.duration_since(SystemTime::now()).unwrap_or_default()
     }
 
-    /// Returns how long an outage of the store is tolerated once a run has started.
+    /// Returns how long an outage of the store is tolerated after a run has started.
     pub fn outage_timeout(&self) -> Duration {
         (self.lease * 2).max(super::STORE_TIMEOUT)
     }
@@ -212,13 +213,14 @@ impl Options {
     }
 }
 
-/// With `--key $UNSET -- COMMAND`, the key would be `--`.
+/// Parses `--key`. Values that start with `--` are rejected, because an unset variable in
+/// `--key $NAME -- COMMAND` would make `--` the key.
 fn key(text: &str) -> Result<String, &'static str> {
     let is_missing = text.is_empty() || text.starts_with("--");
     if is_missing { Err("--key has no value; is a variable unset?") } else { Ok(text.into()) }
 }
 
-/// Times are capped at a century, so that they can be added to any clock.
+/// Parses a duration. The result is capped at a century, so adding it to any clock cannot overflow.
 fn time(text: &str) -> Result<Duration, String> {
     Ok(units::time(text)?.min(DAY * 36_500))
 }

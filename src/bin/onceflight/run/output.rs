@@ -1,8 +1,8 @@
 //! A job's output: chunks of stdout and stderr, in the order in which they were read.
 //!
-//! Each chunk has its offset in the combined output. A reader can therefore detect gaps, and
-//! continue in the store's copy where a spool ends. An encoded chunk is a [`Head`] followed by its
-//! content.
+//! Each chunk has its offset in the combined output. A reader can therefore detect gaps. If the
+//! leader's local output file (`spool.rs`) ends early, the reader can also continue from the same
+//! offset in the stored result. An encoded chunk is a [`Head`] followed by its content.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -166,12 +166,12 @@ impl Output {
     }
 }
 
-/// Prints the output of one run, each byte once.
+/// Prints the output of one run. Bytes that have already been printed are skipped.
 pub struct Printer {
     out: File,
     err: File,
     shown: u64,
-    /// The number of bytes written to stdout, out of `shown`.
+    /// The number of printed bytes that went to stdout.
     stdout_len: u64,
     has_gap: bool,
 }

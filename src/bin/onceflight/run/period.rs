@@ -94,12 +94,13 @@ impl Period {
         let offset_at = |time| zone.find_local_time_type(time).map(|it| i64::from(it.ut_offset()));
         let offset = offset_at(now)?;
         let wall_clock_span = self.wall_clock_span(now + offset)?;
-        // An hour that daylight saving time repeats is a new hour, but not a new day.
+        // When daylight saving time ends, the wall clock repeats an hour. Periods of up to an hour
+        // start again during the repeated hour, but longer periods do not.
         if wall_clock_span.end - wall_clock_span.start <= HOUR {
             return Ok(wall_clock_span.start - offset..wall_clock_span.end - offset);
         }
-        // The offset may change within the period. Each bound is the first instant at which the
-        // wall clock shows that time or has skipped it.
+        // The offset may change within the period. The period therefore starts and ends at the
+        // first instant at which the wall clock reaches or passes the respective boundary.
         let first_at = |wall: i64| {
             let (before, later) = (offset_at(wall - DAY)?, offset_at(wall + DAY)?);
             let is_later = offset_at(wall - before)? != before && offset_at(wall - later)? == later;

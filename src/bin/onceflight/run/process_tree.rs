@@ -1,8 +1,9 @@
 //! The job's process and its descendants.
 //!
-//! The job stays in this process group, so it has the terminal, and keyboard signals and `kill --
-//! -GROUP` reach it as they would without onceflight. To stop the job, its processes are looked up
-//! in `/proc`. None can escape, because this process is a subreaper.
+//! The job stays in the process group of onceflight. The job can therefore use the terminal, and
+//! receives keyboard signals and `kill -- -GROUP` as it would without onceflight. To stop the job,
+//! this module looks up the job's processes in `/proc`. Orphaned processes are found too, because
+//! this process is a subreaper and adopts them.
 
 use std::collections::HashMap;
 use std::process::{Command, ExitStatus};
@@ -48,8 +49,8 @@ impl ProcessTree {
         }
     }
 
-    /// Terminates all processes. Only those of another user and those blocked in the kernel can
-    /// survive this.
+    /// Terminates all processes. A process can survive only if it belongs to another user or is
+    /// blocked in the kernel.
     pub fn stop(&mut self) {
         const PAUSE: Duration = Duration::from_millis(20);
         let began = Instant::now();
@@ -72,7 +73,8 @@ impl ProcessTree {
         }
     }
 
-    /// Lists the live processes, parents first, so that no script continues with its next line.
+    /// Lists the running processes, with parents before their children. If a child were killed
+    /// first, its parent script could continue with the next line.
     fn live(&mut self) -> Vec<pid_t> {
         let mut live = Vec::from_iter(self.status().is_none().then_some(self.root));
         let mut children = children();

@@ -1,5 +1,5 @@
-//! The stored format of a run. Other versions of the program read it, so JSON members may only be
-//! added.
+//! The stored format of a run. Other versions of the program read this format, so JSON members can
+//! be added, but must not be changed or removed.
 //!
 //! | Field of the record | Content |
 //! |-|-|
@@ -62,7 +62,7 @@ impl Run {
     }
 
     /// Returns the latest run of a record. Returns `None` until that run has written its
-    /// checkpoint, because the checkpoint then belongs to an earlier run.
+    /// checkpoint, because any checkpoint before then belongs to an earlier run.
     pub fn of(record: &Record) -> Option<Self> {
         let bytes = record.response.as_ref().map(Response::data).or(record.checkpoint.as_deref());
         Self::named_in(bytes).filter(|run| run.epoch == record.epoch)
@@ -97,7 +97,7 @@ impl Run {
         let line = serde_json::from_slice(line).ok().filter(|it: &Value| it["run"] == FORMAT)?;
         // The ID is validated because it is used as a file name.
         let id = line["id"].as_str().filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit()))?;
-        // Later times cannot be formatted.
+        // Times too far in the future are rejected, because they cannot be formatted.
         let time = |name: &str| line[name].as_i64().filter(|time| *time < 1 << 37);
         let run = Self {
             id: id.into(),

@@ -1,8 +1,8 @@
 //! Forwards the job's output to this process's streams on a dedicated thread.
 //!
 //! A slow reader, such as a pager, applies backpressure to a running job, as it would without
-//! onceflight. It cannot delay or truncate the result of a finished job. A reader that closes does
-//! not affect the job, because other commands need its result.
+//! onceflight. A slow reader cannot delay or truncate the stored result of a finished job. If the
+//! reader closes its pipe, the job continues, because other commands need the job's result.
 
 use std::fs::File;
 use std::io;
@@ -19,7 +19,8 @@ const MAX_QUEUED: usize = 4;
 
 enum Item {
     Chunk(Vec<u8>),
-    /// A tap that a background process keeps open.
+    /// One of the job's output pipes, which a background process keeps open after the job has
+    /// ended.
     Rest(File),
 }
 
@@ -30,7 +31,7 @@ enum Credit {
 
 pub struct Relay {
     items: Sender<(Stream, Item)>,
-    /// Flow-control credits, or `None` once backpressure is disabled.
+    /// The flow-control credits, or `None` after backpressure has been disabled.
     credits: Option<Receiver<Credit>>,
     add_credit: Sender<Credit>,
     has_failed: Receiver<bool>,
@@ -62,8 +63,8 @@ impl Relay {
         move || _ = add_credit.send(Credit::Unlimited)
     }
 
-    /// Hands a tap to `cat`. Without a reader, a daemon that the job has started would get SIGPIPE
-    /// on its next write.
+    /// Starts `cat` to keep forwarding one of the job's output pipes. Without a reader, a daemon
+    /// that the job has started would get SIGPIPE on its next write.
     pub fn forward_with_cat(&self, stream: Stream, tap: File) {
         let _ = self.items.send((stream, Item::Rest(tap)));
     }

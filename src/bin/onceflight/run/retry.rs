@@ -1,4 +1,5 @@
-//! Retries the first contact with the store, so that a restart of the store loses no job.
+//! Retries the first request to the store, so that a job is not skipped just because the store is
+//! restarting.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// One budget for opening the store and for the first claim.
+/// The retry state. Opening the store and the first claim share one deadline.
 pub struct ConnectRetry {
     deadline: Instant,
     backoff: Duration,
@@ -22,7 +23,8 @@ pub struct ConnectRetry {
 
 impl ConnectRetry {
     pub fn new(options: &Options) -> Self {
-        // A local file does not restart, so its errors are reported immediately.
+        // Errors from SQLite are reported immediately, because there is no server that could be
+        // restarting.
         let is_server = options.store.as_ref().is_some_and(|url| !url.starts_with("sqlite:"));
         let timeout = if is_server && !options.anyway { TIMEOUT } else { Duration::ZERO };
         let deadline = after(timeout.min(options.wait.unwrap_or(TIMEOUT)));

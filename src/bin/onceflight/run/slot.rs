@@ -27,8 +27,8 @@ pub(super) fn key_of(options: &Options) -> Result<RecordKey, Exit> {
     RecordKey::new(SCOPE, key).map_err(Exit::own)
 }
 
-/// Returns the program's file name. Only the first word is used, in case the whole command line was
-/// quoted.
+/// Returns the program's file name. Only the first word is used, because a user may have quoted the
+/// whole command line, and its arguments must not appear in the key.
 fn name_of(options: &Options) -> String {
     let program = options.program().to_string_lossy();
     let word = program.split([' ', '\t', '\n', '=']).next().unwrap_or_default();

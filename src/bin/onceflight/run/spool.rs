@@ -1,9 +1,10 @@
-//! A file with the complete output of a run, for followers on the same machine. Each follower reads
-//! at its own pace, so none can slow the job down.
+//! The *spool*: a file with the complete output of a run, for followers on the same machine. Each
+//! follower reads at its own pace, so none can slow the job down.
 //!
-//! The leader holds a lock on the file while it is alive. The output is followed by a chunk with
-//! the exit code, and by a chunk that confirms that the result is stored. Without a spool, or
-//! beyond its end, followers use the store's copy, so spool failures are not errors.
+//! The leader holds a lock on the file for as long as the leader's process runs. The output is
+//! followed by a chunk with the exit code, and by a chunk that confirms that the result is stored.
+//! If the spool is missing or incomplete, followers read the output from the store, so a failure to
+//! write the spool is not an error.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
@@ -35,7 +36,7 @@ fn is_locked(file: &File) -> bool {
 #[derive(Default)]
 pub struct SpoolWriter {
     file: Option<(File, PathBuf)>,
-    /// The remaining capacity, or `None` once a chunk has been dropped.
+    /// The remaining capacity, or `None` after a chunk has been dropped.
     capacity: Option<u64>,
 }
 
@@ -80,7 +81,8 @@ impl Drop for SpoolWriter {
     }
 }
 
-/// Removes the spools of killed leaders. Recent files are skipped, as they may not be locked yet.
+/// Removes the spools of killed leaders. Recent files are skipped, because their leaders might not
+/// have locked them yet.
 fn sweep(directory: &Path) -> io::Result<()> {
     const NEW: Duration = Duration::from_secs(10);
     for entry in fs::read_dir(directory)?.flatten() {

@@ -34,8 +34,9 @@ pub fn send(signal: c_int, process: pid_t) {
     unsafe { libc::kill(process, signal) };
 }
 
-/// Terminates this process with a signal, because a shell aborts its loop only in that case. PID 1
-/// of a container ignores the signal, and exits with the equivalent code instead.
+/// Terminates this process with a signal. An exit code would not be enough, because a shell aborts
+/// a loop only if the command was killed by the signal. If this process is PID 1 of a container,
+/// the kernel ignores the signal, so the process exits with the equivalent code instead.
 pub fn terminate_with(signal: c_int) -> ! {
     // SAFETY: none of these calls accesses memory.
     unsafe {

@@ -1,9 +1,10 @@
 //! Claims the job's record until this process becomes the leader or has replayed another run.
 //!
-//! A follower claims again on a notification from the store, when the leader's lease should have
-//! expired, and once a second. Each claim names the first epoch that the follower has seen, so it
-//! receives that result even if the result is not cached. Between claims it streams the leader's
-//! spool, if there is one.
+//! A follower repeats its claim every second, whenever the store sends a notification, and when the
+//! leader's lease is due to expire. Each claim names the epoch of the first leader that the
+//! follower has seen, which makes the store return that leader's result even if the result is not
+//! cached. Between claims, the follower prints new output from the leader's local output file, the
+//! *spool*, if there is one.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -28,7 +29,7 @@ use crate::command;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The scope of the lock records that elect one command to invalidate a result.
+/// The scope of the lock records which ensure that only one command invalidates a result.
 const INVALIDATION_SCOPE: &str = "onceflight-run: dropping";
 
 /// The next action after a claim.
@@ -100,7 +101,8 @@ pub fn for_lead(
                 waiter.on_outage(&error)?
             }
             Err(NoLead::StoreUnavailable(error)) => {
-                // The retry reuses the token, so it recovers a grant whose response was lost.
+                // The failed claim may have succeeded in the store, with only its response lost.
+                // The retry uses the same token, so the store then grants the same lead again.
                 waiter.unavailable_since.get_or_insert_with(Instant::now);
                 retry.back_off(error).inspect_err(|_| waiter.withdraw())?;
                 continue;
@@ -122,7 +124,8 @@ struct Waiter<'c> {
     slot: &'c Slot,
     options: &'c Options,
     token: Token,
-    /// `--anew` has yet to invalidate the result of the runs that started before this command.
+    /// Set while `--anew` still has to invalidate the results of runs that started before this
+    /// command.
     must_forget: bool,
     /// The last claim found a lost run that may be repeated.
     may_take_over: bool,
@@ -137,20 +140,21 @@ struct Waiter<'c> {
     pause: Duration,
     unavailable_since: Option<Instant>,
     recovered_at: Option<Instant>,
-    /// The last claim found no run to follow, but a lost run or an outdated result that this
-    /// command may not replace yet.
+    /// The last claim found a lost run or an outdated result that this command is not yet allowed
+    /// to replace. There is no run to follow, but the time counts towards `--wait`.
     is_blocked: bool,
-    /// Set while the record of the followed run is missing. Until then, only the run's leader may
-    /// claim the key.
+    /// Set while the store has lost the record of the followed run. Until this deadline, only that
+    /// run's leader is allowed to claim the key.
     reclaim_deadline: Option<Instant>,
     timer: WaitTimer,
 }
 
 impl Waiter<'_> {
-    /// Invalidates the cached result, or that of the run in progress, for `--anew`.
+    /// Implements `--anew` by invalidating the cached result, or the future result of the run in
+    /// progress.
     ///
-    /// A command that may give up on a run in progress leaves that run's result alone, and calls
-    /// this again before its next claim.
+    /// With `--skip` or `--wait`, this command might exit without running the job. In that case a
+    /// run in progress is not invalidated, and this function is called again before the next claim.
     fn forget(&mut self) -> Result<(), Error> {
         let Self { slot: Slot { store, key }, options, .. } = *self;
         let is_live = |record: Record| record.lease_left.is_some_and(|left| !left.is_zero());
@@ -194,13 +198,16 @@ impl Waiter<'_> {
         if self.must_forget {
             self.forget()?;
         }
-        // A record without a run is another follower's grant, which is about to be released.
+        // This command makes no claim while the leader has time to restore its record. A record
+        // that names no run is not the restored record. It comes from the claim of another
+        // follower, which is about to release it.
         if self.reclaim_deadline.is_some_and(|deadline| Instant::now() < deadline)
             && self.last_run()?.is_none()
         {
             return Ok(Step::Again(CLAIM_INTERVAL.min(options.lease / 4)));
         }
-        // A leader cannot renew its lease during an outage, so it gets a full lease afterwards.
+        // A leader cannot renew its lease during an outage of the store. No follower takes over
+        // until one full lease has passed after the outage.
         let is_lenient = self.unavailable_since.is_some()
             || self.recovered_at.is_some_and(|recovered| recovered.elapsed() < options.lease);
         let claim = Claim {
@@ -209,13 +216,15 @@ impl Waiter<'_> {
             following: self.following,
             ..options.claim(self.token)
         };
-        // The timeout is shorter than the lease, so that an outage that outlasts it is detected.
+        // A follower's timeout is shorter than the lease, so the follower detects any outage that
+        // is long enough for the leader's lease to expire.
         let time = if self.following.is_some() {
             STORE_TIMEOUT.min(options.lease / 2)
         } else {
             STORE_TIMEOUT
         };
-        // The timeout grows during an outage, whose cause may be a large result on a slow link.
+        // The timeout grows during an outage, because the apparent outage may really be a large
+        // result that takes long to transfer.
         let time = self
             .unavailable_since
             .map_or(time, |outage| outage.elapsed().clamp(time, STORE_TIMEOUT * 12));
@@ -250,8 +259,9 @@ impl Waiter<'_> {
             return self.end_with(code);
         }
         let has_waited = self.following.is_some() && !options.anew;
-        // A first attempt means that the store has lost the record. Running the job now would stop
-        // a healthy leader, so that leader gets one lease to claim the key again.
+        // If a follower is granted the first attempt, the store has lost the record of the followed
+        // run. Running the job now would stop a healthy leader, so that leader gets the duration of
+        // one lease to claim the key again.
         if has_waited && grant.attempt == 1 && self.leader_may_reclaim() {
             let _ = release_grant()?;
             self.reclaim_deadline.get_or_insert_with(|| after(options.lease));
@@ -285,8 +295,9 @@ impl Waiter<'_> {
         Ok(Step::Lead(Granted { held, is_takeover: grant.taken_over }))
     }
 
-    /// Returns whether the followed run may still be alive, and has not yet had its time to restore
-    /// a lost record. The record of a run that `--anew` has invalidated disappears by design.
+    /// Returns whether the leader of the followed run might still be alive, and still has time to
+    /// restore its lost record. Returns `false` for a run that `--anew` has invalidated, because
+    /// its record was removed on purpose.
     fn leader_may_reclaim(&self) -> bool {
         self.reclaim_deadline.is_none_or(|deadline| Instant::now() < deadline)
             && self.run.as_ref().is_some_and(|run| Some(run.epoch) >= self.following)
@@ -348,8 +359,10 @@ impl Waiter<'_> {
     /// next period may still find it. `--retry-failed` may also find a failure that a command
     /// without the flag has cached.
     ///
-    /// A delayed `forget` would invalidate the next run. Therefore only one command may forget a
-    /// result, and only if the result is not about to expire.
+    /// If two commands invalidated the same result, the slower `forget` could hit the next run
+    /// instead. A lock record therefore selects one command. That command also leaves a result
+    /// alone if it is about to expire, because the next run could start before the `forget`
+    /// arrives.
     fn drop_result(&self, old: &Run) -> Result<bool, Error> {
         let Slot { store, key } = self.slot;
         let enough = STORE_TIMEOUT * 3;
@@ -402,7 +415,8 @@ impl Waiter<'_> {
         if self.listener.is_none()
             && let Ok(listener) = store.listen(self.deadline(STORE_TIMEOUT))
         {
-            // The run may have ended before the subscription began.
+            // The next claim follows quickly, because the run may have ended before the
+            // subscription began.
             (self.listener, pause) = (Some(listener), POLL_INTERVAL);
         }
         Ok(Step::Again(pause))
@@ -415,7 +429,8 @@ impl Waiter<'_> {
             return fail(exit::OWN_ERROR, why);
         }
         self.printer.reset_output();
-        // After `--anew`, the store names a later epoch than that of the run in progress.
+        // If `--anew` has invalidated the run in progress, the store reports a later epoch than
+        // that run's. The output of such a run is not shown.
         self.spool =
             SpoolReader::open(&run).filter(|_| run.epoch >= following && self.accepts(&run));
         if self.options.verbose {
@@ -433,7 +448,8 @@ impl Waiter<'_> {
             record.state == RecordState::InProgress && record.lease_left == Some(Duration::ZERO)
         };
         let Some(record) = record.filter(is_lost) else { return Ok(Step::Again(POLL_INTERVAL)) };
-        // Until a successor writes its own checkpoint, the previous run's restriction applies.
+        // The checkpoint may be from an earlier run, if the lost run wrote none. The
+        // `--at-most-once` of that earlier run then still applies.
         let lost = Run::named_in(record.checkpoint.as_deref());
         if self.is_blocked_by(lost.as_ref()) {
             return unknown(lost.as_ref());
@@ -511,8 +527,8 @@ impl Waiter<'_> {
         }
     }
 
-    /// Exits if the spool has a result. It takes precedence over the store, because its output has
-    /// already been printed.
+    /// Exits if the spool has a result. The spool's result takes precedence over the stored result,
+    /// because the spool's output has already been printed.
     fn end_with_spool(&mut self) -> Result<(), NoLead> {
         self.show_spool()?.map_or(Ok(()), |code| self.end_with(code))
     }

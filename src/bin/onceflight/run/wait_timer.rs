@@ -1,4 +1,5 @@
-//! The timers of a command that waits for another run: `--wait`, and the notice on a terminal.
+//! The two timers of a command that waits for another run. One enforces `--wait`, and the other
+//! delays the notice that tells the user where the job is running.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +8,7 @@ use super::exit::{is_interactive, notify};
 use super::options::Options;
 use super::record::Run;
 
-/// How long a command waits before it tells a terminal where the job is running.
+/// How long a command waits before it prints where the job is running.
 const NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// A request to the store gets at least this long, even if `--wait` ends sooner.

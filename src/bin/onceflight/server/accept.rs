@@ -75,7 +75,8 @@ async fn next(listener: &Listener) -> (TcpStream, SocketAddr) {
                     log::warn!("cannot accept connections: {error}");
                     has_warned = true;
                 }
-                // The process is probably out of file descriptors, and must poll for a free one.
+                // The process is probably out of file descriptors. There is no notification when
+                // one becomes free, so the loop retries after a delay.
                 sleep(Duration::from_millis(20)).await;
             }
         }

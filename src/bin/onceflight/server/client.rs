@@ -16,7 +16,7 @@ use futures_util::task::AtomicWaker;
 use http::{HeaderMap, HeaderValue, StatusCode, Version};
 use parking_lot::Mutex;
 
-/// Interim responses are dropped once this many bytes are unsent.
+/// Further interim responses are dropped while more than this many bytes are unsent.
 const MAX_UNSENT_INTERIM: usize = 64 << 10;
 
 /// How often `tick` is called.
@@ -34,12 +34,14 @@ pub struct Client {
     /// The address as a value for `X-Forwarded-For`.
     pub name: HeaderValue,
     pub is_secure: bool,
-    /// The numbers of started requests and of finished responses.
+    /// The number of requests that have started.
     begun: AtomicU32,
+    /// The number of responses that have finished.
     ended: AtomicU32,
     is_dismissed: AtomicBool,
     /// The connection has been upgraded to another protocol, such as WebSocket.
     is_tunnel: AtomicBool,
+    /// The value of `activity` at the last tick.
     activity_at_tick: AtomicU32,
     /// The number of ticks since `activity` last changed.
     idle_ticks: AtomicU32,
@@ -133,14 +135,15 @@ impl Client {
         self.is_dismissed.load(Relaxed)
     }
 
-    /// Returns whether a dismissed connection can close now. It cannot between two consecutive
-    /// requests, because the next one may be in flight and would be lost.
+    /// Returns whether a dismissed connection can close now. An idle connection must first have
+    /// been idle for a while, because the client may already have sent its next request, which
+    /// would be lost.
     pub fn can_close(&self) -> bool {
         let pause = if self.has_requested() { PAUSE } else { FIRST_REQUEST_TIMEOUT };
         self.is_dismissed() && (self.is_busy() || self.is_idle_for(pause))
     }
 
-    /// Completes once the connection can close.
+    /// Completes when the connection can close.
     pub async fn closable(&self) {
         std::future::poll_fn(|cx| {
             self.task.register(cx.waker());
@@ -207,7 +210,8 @@ impl Client {
 
     /// Takes the queued interim responses, which must be written before anything else.
     pub fn take_interim(&self) -> Option<Vec<u8>> {
-        // `Relaxed` suffices, since the flag is set in the connection's task or before waking it.
+        // `Relaxed` suffices, because the flag is set either by the connection's own task, or by
+        // another task before it wakes the connection's task.
         let any = self.has_interim.load(Relaxed) && self.has_interim.swap(false, Relaxed);
         any.then(|| std::mem::take(&mut self.interim.lock().unsent))
     }

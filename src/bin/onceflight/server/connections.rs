@@ -14,7 +14,8 @@ use tokio::sync::watch;
 
 use super::client::{Client, FIRST_REQUEST_TIMEOUT, TICK};
 
-/// The keep-alive timeout while other clients wait for a slot. Most load balancers use less.
+/// The keep-alive timeout while other clients wait for a slot. Most load balancers close idle
+/// connections sooner.
 const KEEP_ALIVE_WHEN_FULL: Duration = Duration::from_secs(75);
 
 /// The maximum number of connections.
@@ -59,7 +60,8 @@ impl Connections {
         }
     }
 
-    /// Waits for a slot. When the server stops, accepted clients are admitted regardless.
+    /// Waits for a slot. If the server is stopping, a client that has already been accepted gets a
+    /// slot even above the limit.
     pub async fn enter(self: &Arc<Self>, address: IpAddr, is_secure: bool) -> ConnectionSlot {
         if let Some(slot) = self.try_enter(address, is_secure) {
             return slot;
@@ -102,7 +104,7 @@ impl Connections {
         self.state.lock().open.len()
     }
 
-    /// Ticks all clients forever.
+    /// Calls `Client::tick` on all clients at a fixed interval. This never returns.
     pub async fn run_ticker(self: Arc<Self>) {
         loop {
             tokio::time::sleep(TICK).await;
@@ -119,7 +121,7 @@ impl Connections {
         }
     }
 
-    /// Completes once the server is stopping.
+    /// Completes when the server starts to shut down.
     pub async fn stopped(&self) {
         // `self` owns the sender, so this cannot fail.
         let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
@@ -152,7 +154,8 @@ impl Connections {
     /// Waits up to `max` for all connections to close, and returns the number that remain.
     pub fn drain(&self, max: Duration) -> usize {
         let mut state = self.state.lock();
-        // Tunnels have no end to wait for.
+        // Upgraded connections such as WebSockets are not waited for, because they can stay open
+        // indefinitely.
         let left = |state: &State| state.open.values().filter(|it| !it.is_tunnel()).count();
         self.changed.wait_while_for(&mut state, |state| left(state) > 0, max);
         left(&state)
@@ -160,8 +163,9 @@ impl Connections {
 }
 
 impl State {
-    /// Dismisses some clients: first those that have sent no request, then idle ones from the
-    /// oldest, and then busy ones, which close after their response. Tunnels cannot be dismissed.
+    /// Asks some connections to close. Connections that have sent no request are chosen first, then
+    /// idle connections from the oldest, and finally busy connections, which close after their
+    /// response. Upgraded connections are never chosen, because they ignore the request to close.
     fn evict(&mut self, max: usize) {
         if !self.has_warned {
             self.has_warned = true;
@@ -217,7 +221,8 @@ impl<P: Borrow<ConnectionSlot>> Drop for Serving<P> {
     fn drop(&mut self) {
         let ConnectionSlot { client, connections, .. } = self.0.borrow();
         client.end_response();
-        // Either this check sees the waiting listener, or that listener sees the idle client.
+        // Both sides use `SeqCst`, so no wakeup is lost: either this check sees the waiting
+        // listener, or the listener sees that this client is idle.
         if connections.waiting.load(SeqCst) > 0 && !client.is_busy() {
             connections.freed.send_replace(());
         }

@@ -17,7 +17,8 @@ use super::{Handler, KEEP_ALIVE_TIMEOUT, LINGER, MAX_HEAD, Reply, text};
 use crate::http1::{Framing, HeadError, ParseError, RawConnection, Reader, RequestInfo, Writer};
 use crate::net::{Body, IdleTimer, Stream};
 
-/// The lingering time after an invalid request, and the idle timeout during any lingering close.
+/// The duration of a lingering close after an invalid request. Any lingering close also ends when
+/// the client has been silent for this long.
 const SHORT_LINGER: Duration = Duration::from_secs(2);
 
 /// The time within which a disconnected client usually resets the connection after a write.
@@ -26,7 +27,8 @@ const ROUND_TRIP: Duration = Duration::from_millis(50);
 pub struct Http1Connection<'p> {
     slot: &'p ConnectionSlot,
     stream: Stream,
-    /// This is `None` while an upload has the reader, which then returns through `lent`.
+    /// This is `None` while an `Upload` has borrowed the reader. The upload sends the reader back
+    /// through `lent_reader`.
     reader: Option<Reader>,
     lent: Option<oneshot::Receiver<Reader>>,
     writer: Writer,
@@ -105,8 +107,9 @@ impl<'p> Http1Connection<'p> {
             if !self.reader.as_mut().is_some_and(Reader::skip_body) {
                 break End::Linger(LINGER);
             }
-            // A client that was dismissed after the head was sent has not seen `Connection: close`,
-            // so its next request may already be in flight.
+            // The connection closes here only if the response announced it. If the server decided
+            // to close after the head was sent, the client has not seen `Connection: close`, and
+            // may already have sent its next request.
             if let Some(end) = end {
                 break end;
             }
@@ -147,8 +150,8 @@ impl<'p> Http1Connection<'p> {
         Poll::Ready(Ok((Request::from_parts(head, body), info)))
     }
 
-    /// Becomes ready when the connection stops waiting for a request. The timeout applies to a head
-    /// as a whole.
+    /// Becomes ready when the connection stops waiting for a request. The timeout covers the whole
+    /// request head, and does not restart when a part of the head arrives.
     fn poll_idle(&mut self, cx: &mut Context<'_>, in_head: bool) -> Poll<End> {
         let client = &self.slot.client;
         if in_head && !self.in_head {
@@ -176,8 +179,9 @@ impl<'p> Http1Connection<'p> {
         match self.probe_if_due(cx) {
             Err(end) => return Poll::Ready(end),
             // A half-closed client cannot be distinguished from a disconnected one until something
-            // is written. The former ignores a 100 (Continue), and the latter resets the
-            // connection. HTTP/1.0 has no interim responses.
+            // is written. A half-closed client ignores a 100 (Continue), whereas a disconnected
+            // client resets the connection. HTTP/1.0 has no interim responses, so the first byte of
+            // the final response is sent instead.
             Ok(true) if !self.was_probed => {
                 self.was_probed = true;
                 if version == Version::HTTP_10 {
@@ -215,8 +219,8 @@ impl<'p> Http1Connection<'p> {
         Ok(false)
     }
 
-    /// Queues the response head. Returns the body, and how the connection ends after it, if it
-    /// does.
+    /// Queues the response head. Returns the body, and an `End` if the connection must end after
+    /// this response.
     fn begin_response(
         &mut self,
         response: Response<Reply>,
@@ -231,7 +235,8 @@ impl<'p> Http1Connection<'p> {
             info.is_reusable &= reader.skip_body();
             (self.reader, self.lent) = (Some(reader), None);
         }
-        // It is not yet known whether an upload in progress will be read completely.
+        // The connection is not reused if an upload is still in progress, because the rest of the
+        // request body might never be read.
         info.is_reusable &= self.lent.is_none() && !client.is_dismissed();
         let (mut head, body) = response.into_parts();
         let is_reusable = self.writer.response(&head, &body, info);

@@ -25,23 +25,24 @@ use super::{Handler, KEEP_ALIVE_TIMEOUT, Reply};
 use crate::http1::RawConnection;
 use crate::net::{BoxError, IdleTimer, Polled};
 
-/// Heads up to this size are read, so that only their stream is rejected. A larger head fails the
-/// whole connection.
+/// The maximum size of a head that hyper reads. This exceeds the proxy's limit for a request, which
+/// allows the proxy to reject an oversized request without affecting other streams. A larger head
+/// fails the whole connection.
 const MAX_HEAD_READ: u32 = 256 << 10;
 
 /// The send buffer of one response. A connection can have hundreds of them.
 const MAX_UNSENT: usize = 64 << 10;
 
-/// The flow-control windows of a stream and of the connection. The latter is larger, so that an
-/// upload to a slow backend does not block other streams.
+/// The flow-control windows of a stream and of the connection. The connection's window is larger,
+/// so that an upload to a slow backend does not block other streams.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
 /// How long an idle client has to acknowledge a graceful shutdown.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The shutdown timeout after a recent response, whose last bytes may still be on a slow link and
-/// would be lost if the connection closed first.
+/// How long a closing connection stays open after its last response. The end of the response may
+/// still be in transit on a slow link, and would be lost if the connection closed first.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves the connection until it closes. `limit` is the client's idle timeout.
@@ -84,7 +85,8 @@ pub async fn serve(
     let serving = poll_fn(|cx| {
         client.task.register(cx.waker());
         if !is_closing && client.can_close() {
-            // GOAWAY reports which requests were processed, since another may be in flight.
+            // Another request may already be in flight. GOAWAY tells the client which requests were
+            // processed, so the client can resend the others.
             is_closing = true;
             connection.as_mut().graceful_shutdown();
         }

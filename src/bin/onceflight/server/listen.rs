@@ -26,7 +26,8 @@ pub fn inherited(count: usize) -> Result<Option<Vec<TcpListener>>, Failed> {
     Ok(Some(others.into_iter().chain([Ok(first)]).collect::<io::Result<_>>()?))
 }
 
-/// Binds `count` sockets. `:8080` means all interfaces, over IPv4 only if IPv6 is unavailable.
+/// Binds `count` sockets. An address such as `:8080` means all interfaces. It uses IPv6 where
+/// available, and falls back to IPv4.
 pub fn listen(address: &str, count: usize) -> Result<Vec<TcpListener>, Failed> {
     let bound = if address.starts_with(':') {
         bind(&format!("[::]{address}"), count)

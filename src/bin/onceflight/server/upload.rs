@@ -104,7 +104,8 @@ impl Drop for Upload {
         match self.reading.take() {
             Some(Reading::Http1 { reader, back, .. }) => drop(back.send(reader)),
             Some(Reading::Http2 { mut body, .. }) if !body.is_end_stream() => {
-                // Dropping the body resets the stream, and some clients then discard the response.
+                // The rest of the body is drained in the background. Dropping the body would reset
+                // the stream, and some clients would then discard the response.
                 let reading = async move { while let Some(Ok(_)) = body.frame().await {} };
                 tokio::spawn(timeout(LINGER, reading));
             }

@@ -1,7 +1,8 @@
-//! The admin server: a status page, `/metrics`, `/livez`, and `/healthz`, which returns 503 once
-//! shutdown has started.
+//! The admin server, which provides a status page, `/metrics`, `/livez` and `/healthz`. `/healthz`
+//! returns 503 after shutdown has started.
 //!
-//! `page.html` fetches `/status.json` and `/unknown.json`.
+//! `page.html` fetches `/status.json` and `/unknown.json`. An *undecided* key is one whose last
+//! execution has an unknown outcome.
 
 mod prometheus;
 
@@ -38,8 +39,8 @@ const MAX_COUNTED_UNKNOWN: usize = 1000;
 /// How long the metrics wait for the store.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The cached number of undecided keys. Counting needs a scan, which is limited to a twentieth of
-/// the store's time.
+/// The cached number of undecided keys. Counting scans the store, so the result is reused until
+/// twenty times the scan's duration has passed.
 #[derive(Default)]
 struct Count {
     keys: Option<usize>,
@@ -102,7 +103,8 @@ impl Admin {
         }
     }
 
-    /// Counts the undecided keys. A slow count continues in the background for the next caller.
+    /// Counts the undecided keys. If the caller times out, the count continues in the background,
+    /// and the next caller gets the result.
     async fn undecided(&self) -> Option<usize> {
         let (proxy, mut count) =
             (Arc::clone(&self.proxy), Arc::clone(&self.count).lock_owned().await);
@@ -132,7 +134,8 @@ impl Admin {
         }
     }
 
-    /// Returns the data for the page, which escapes all text itself.
+    /// Returns the data for the status page. The text is not escaped here, because the page never
+    /// parses it as HTML.
     fn status(&self) -> Value {
         let (metrics, keyed) = (&self.proxy.metrics, self.proxy.table().stats());
         let ([in_flight, waiting], [latency @ .., total]) = (metrics.now(), metrics.latency());

@@ -1,8 +1,8 @@
 //! Tracks the backend's last activity during a request, for the idle timeout.
 //!
 //! The timeout starts with the request, and restarts with each body frame that is sent and with
-//! each interim response. It is paused while the proxy waits for the client, which has its own
-//! timeout.
+//! each interim response. The timeout is paused while the proxy waits for the client's body,
+//! because the client has a separate timeout.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -19,8 +19,8 @@ use crate::net::{Endpoint, IdleTimer};
 use crate::proxy::headers::{authenticates_connection, remove_hop_by_hop};
 
 /// For a request with a key, the client gets 504 at the idle timeout, but the proxy keeps waiting
-/// so that it can store a late response. It waits this many times the timeout, and at most an hour
-/// longer than the timeout.
+/// so that it can store a late response. The proxy waits for `LATE_RESPONSE_FACTOR` times the idle
+/// timeout, but for no more than the idle timeout plus one hour.
 const LIMIT_FACTOR: u32 = 120;
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -71,7 +71,8 @@ impl Failure {
         log::warn!("{self}");
     }
 
-    /// Builds the error response. Its `Executed` extension decides whether a key is released.
+    /// Builds the error response. The response's `Executed` extension tells the idempotency layer
+    /// whether the request's key can be released.
     pub fn response(&self, is_execution: bool) -> Response<Body> {
         let (status, executed) = match self {
             Self::NoFileDescriptors(_) => (StatusCode::SERVICE_UNAVAILABLE, Executed::No),
@@ -102,7 +103,8 @@ impl Failure {
             Self::NoFileDescriptors(_) => {
                 headers.insert(RETRY_AFTER, HeaderValue::from_static("1"))
             }
-            // The start of the next request is unknown.
+            // The connection must close, because after an incomplete body it is unknown where the
+            // next request starts.
             Self::Truncated { .. } => headers.insert(CONNECTION, HeaderValue::from_static("close")),
             _ => None,
         };

@@ -1,5 +1,5 @@
-//! The backend client, which is the inner service of the layers. It is infallible: a failure
-//! becomes an error response.
+//! The backend client, which is the inner service of the layers. The service never returns an
+//! error, because it turns each failure into an error response.
 //!
 //! A request that may have reached the backend is retried only if it is *safe*: a GET, HEAD or
 //! OPTIONS without a body. A retry always uses a new connection. [`should_retry`] decides:
@@ -11,7 +11,8 @@
 //! | `Broken` | retry if safe | fail |
 //! | any other | fail | fail |
 //!
-//! A client's safe request *waits for a restart* of the backend, unless `--restart-wait-ms` is 0.
+//! A safe request from a client *waits for a restart*: if the backend refuses connections, the
+//! proxy keeps trying for the duration of `--restart-wait-ms`. A value of 0 disables the wait.
 
 mod activity;
 mod connection;
@@ -51,13 +52,14 @@ use pool::{KeepAlive, Pool};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The timeout for the CORS preflight that the proxy sends while one of its own responses waits.
+/// The timeout for a CORS preflight request. Before the proxy sends a response that it has
+/// generated itself, it uses a preflight to ask the backend which CORS headers to add.
 const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The backend's configuration and state, shared by all cores.
 pub struct Backend {
     pub endpoint: Endpoint,
-    /// The path prefix for each target, without a trailing slash.
+    /// The prefix that is added to the path of each request, without a trailing slash.
     pub prefix: String,
     /// The backend's idle timeout.
     pub limit: Duration,
@@ -73,15 +75,16 @@ pub struct Backend {
     pub outage: Outage,
 }
 
-/// A request extension that identifies the client. The proxy's own preflights have none.
+/// A request extension that identifies the client. Preflight requests that the proxy generates do
+/// not have this extension.
 #[derive(Clone)]
 pub struct Requester {
     pub client: Arc<Client>,
     /// The request's sequence number on the client's connection.
     pub number: u32,
     pub takes_trailers: bool,
-    /// For a request with a key, this makes `handler.rs` respond with 504 when the backend times
-    /// out. The execution continues.
+    /// For a request with a key, this is notified when the backend times out. `handler.rs` then
+    /// responds with 504, while the execution continues.
     pub send_504: Option<Arc<Notify>>,
 }
 
@@ -132,7 +135,8 @@ impl BackendClient {
     }
 
     /// Forwards a request. Synchronous work happens before the future is created, which keeps the
-    /// future small. It is moved, and every waiting request has one.
+    /// future small. The future's size matters because the future is moved, and because every
+    /// waiting request holds one.
     pub fn respond<B: HttpBody>(
         self: &Arc<Self>,
         request: Request<B>,
@@ -162,7 +166,8 @@ impl BackendClient {
         }
     }
 
-    /// Adds CORS headers to a response of the proxy's own, if the backend's preflight allows it.
+    /// Adds CORS headers to a response that the proxy has generated, if the backend's response to
+    /// the preflight allows the origin.
     pub async fn allow_origin(&self, preflight: Option<Box<Request<()>>>, headers: &mut HeaderMap) {
         let Some(preflight) = preflight else { return };
         let (mut head, ()) = preflight.into_parts();
@@ -174,7 +179,8 @@ impl BackendClient {
         }
     }
 
-    /// Sends a request on an idle or new connection, and retries if that cannot execute it twice.
+    /// Sends a request on an idle or new connection. A failed request is retried if it is safe or
+    /// has not reached the backend.
     async fn send(
         &self,
         head: &Parts,
@@ -189,8 +195,9 @@ impl BackendClient {
         let pool = &self.pools[usize::from(exchange.is_http2)];
         // HTTP/2 announces its shutdown with GOAWAY, so any request may reuse a connection.
         let mut idle = pool.take(may_resend || exchange.is_http2);
-        // A restart may have interrupted the request, so it gets one retry. It gets no more,
-        // because the request itself may be crashing the backend.
+        // A restart of the backend may have interrupted the request, so the request is retried
+        // once. There are no further retries, because the request itself may be what crashes the
+        // backend.
         let mut may_retry_once = waits;
         loop {
             let is_reused = idle.is_some();

@@ -1,5 +1,6 @@
-//! Lets GETs wait for a backend that refuses connections, since it may be restarting. The limit
-//! counts from the start of the outage, so that clients do not pile up during a long one.
+//! Lets GETs wait for a backend that refuses connections, since it may be restarting. The time
+//! limit counts from the start of the outage, not from the start of each request. During a long
+//! outage, requests therefore fail immediately instead of accumulating.
 
 use std::io;
 use std::time::Duration;
@@ -43,7 +44,9 @@ impl Outage {
         }
         let now = Instant::now();
         let mut refusals = self.refusals.lock();
-        // After a long time without attempts, the backend may have recovered in between.
+        // If the last refused connection is older than the time limit, the backend may have
+        // recovered and failed again since then. This refusal then counts as the start of a new
+        // outage.
         let known = refusals.filter(|[_, latest]| now - *latest < self.limit.saturating_add(PAUSE));
         let since = known.map_or(now, |[since, _]| since);
         *refusals = Some([since, now]);

@@ -1,10 +1,11 @@
 //! The pool of idle backend connections.
 //!
-//! A connection that the backend is closing appears alive until it is written to, and a request
-//! that is lost this way may or may not have been executed. A safe request is retried on a new
-//! connection. Any other request cannot be retried, so it reuses only a recently used connection,
-//! and only if the backend is known to support keep-alive. Some servers close each connection
-//! shortly after the response without announcing it.
+//! A connection that the backend is closing appears to be open until the proxy writes to it. A
+//! request that is lost this way may or may not have been executed. A safe request is retried on a
+//! new connection. Any other request cannot be retried, so it reuses only a recently used
+//! connection, and only if the backend is known to support keep-alive. The second condition is
+//! needed because some servers close each connection shortly after the response, without sending
+//! `Connection: close`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -15,13 +16,16 @@ use tokio::time::{Instant, sleep};
 
 use super::Connection;
 
-/// The maximum idle time for an unsafe request. The shortest common keep-alive timeout is 2 s.
+/// An unsafe request reuses a connection only if the connection has been idle for less than this.
+/// The shortest common keep-alive timeout is 2 s.
 const MAX_UNSAFE_IDLE: Duration = Duration::from_secs(1);
 
 /// The pool's capacity until keep-alive is confirmed.
 const UNCONFIRMED_CAPACITY: usize = 8;
 
-/// How long a lost request counts against keep-alive. The backend may merely have restarted.
+/// After a request is lost on a reused connection, an idle connection that stays open does not
+/// confirm keep-alive for this long. The period is limited because the loss may have been caused by
+/// a restart of the backend.
 const LOSS_PENALTY: Duration = Duration::from_secs(60);
 
 /// Idle connections, with the most recently used one last.
@@ -53,8 +57,8 @@ impl KeepAlive {
         self.is_confirmed.store(false, Relaxed);
     }
 
-    /// Records that an idle connection has stayed open. This is weak evidence, since the backend
-    /// may just be busy after its response.
+    /// Records that an idle connection has stayed open. This is only weak evidence of keep-alive,
+    /// because the backend may have been too busy to close the connection after its response.
     fn confirm_weakly(&self) {
         if self.lost.lock().is_none_or(|lost| lost.elapsed() > LOSS_PENALTY) {
             self.confirm();

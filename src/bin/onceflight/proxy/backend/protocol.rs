@@ -1,7 +1,8 @@
 //! Sends a request and receives its response over HTTP/1 or HTTP/2.
 //!
-//! With HTTP/1, the task that waits for the response also drives the connection. An upload gets its
-//! own task only if it outlasts the response head, since a backend may respond while it reads.
+//! With HTTP/1, the task that waits for the response also drives the connection. A backend may
+//! respond before it has read the whole request body. Only in that case does a separate task send
+//! the rest of the body.
 
 use std::future::poll_fn;
 use std::io;
@@ -28,7 +29,8 @@ use crate::net::{Endpoint, Polled, Stream};
 /// The maximum size of an HTTP/1 response head in bytes.
 const MAX_HEAD: usize = 512 << 10;
 
-/// The maximum number of interim responses. Each restarts the timeout, so they must be bounded.
+/// The maximum number of interim responses. Each interim response restarts the idle timeout, so
+/// without a limit the backend could delay the timeout forever.
 const MAX_INTERIM: u32 = 64;
 
 #[allow(
@@ -44,10 +46,10 @@ pub enum Protocol {
 pub struct Http1 {
     stream: Stream,
     reader: Reader,
-    /// This is `None` once the connection cannot be reused.
+    /// This is `None` if the connection cannot be reused.
     writer: Option<Writer>,
-    /// The write timeout for an upload after the response has started. Until then, `Activity`
-    /// applies.
+    /// The write timeout for an upload after the response has started. Before the response starts,
+    /// `Activity` tracks the timeout instead.
     limit: Duration,
     /// An upload that the backend has rejected. It is aborted when the response ends.
     rejected_upload: Option<AbortHandle>,
@@ -141,8 +143,8 @@ impl Protocol {
         }
     }
 
-    /// Returns whether an idle connection is usable. Unexpected data disqualifies it, because it
-    /// would be parsed as the next response.
+    /// Returns whether an idle connection is usable. A connection that has received unexpected data
+    /// is not usable, because the data would be parsed as the next response.
     pub fn is_open(&mut self) -> bool {
         match self {
             Self::Http1(http1) => http1.reader.is_idle(),
@@ -175,7 +177,8 @@ impl Http1 {
                     Poll::Ready(sent) => {
                         (is_sent, body) = (Some(sent.is_ok()), None);
                         if sent.is_err() {
-                            // The proxy no longer waits for the client.
+                            // The proxy has stopped reading the client's body, so the backend's
+                            // idle timeout resumes.
                             activity.restart();
                         }
                     }
@@ -225,7 +228,8 @@ impl Http1 {
 }
 
 impl Drop for Http1 {
-    /// An upload may keep the connection open, unless the response was abandoned.
+    /// Aborts a rejected upload, and closes the connection if the response was not read to its end.
+    /// Otherwise an upload task that is still running keeps the connection open.
     fn drop(&mut self) {
         if let Some(upload) = &self.rejected_upload {
             upload.abort();

@@ -15,12 +15,14 @@ use onceflight::layers::internal;
 use super::{Backend, Exchange, Failure, PREFLIGHT_TIMEOUT, Requester};
 use crate::proxy::headers::{is_grpc, remove_hop_by_hop, set_upgrade};
 
-/// The fence lets a resource reject earlier executions of a key, and the attempt number shows
-/// whether an earlier execution was lost.
+/// The headers that describe an execution to the backend. With the fencing token, the backend can
+/// reject writes from earlier executions of the same key. The attempt number shows whether an
+/// earlier execution was lost.
 const FENCE: HeaderName = HeaderName::from_static("onceflight-fence");
 pub const ATTEMPT: HeaderName = HeaderName::from_static(internal::ATTEMPT);
 
-/// Carries a status and a custom reason phrase through the store, which keeps only headers.
+/// The header that preserves a custom reason phrase in a stored response, because the store does
+/// not keep the phrase. The value is the status code followed by the phrase.
 const REASON: HeaderName = HeaderName::from_static("onceflight-reason");
 
 /// Rewrites a request head for the backend. `is_empty` is set if there is no body.
@@ -113,8 +115,9 @@ pub fn restore_reason<B>(response: &mut Response<B>) {
     }
 }
 
-/// Rewrites a redirect from the backend to itself so that it points to the proxy. This removes the
-/// path prefix, and also the host if `--backend-host` hides it from clients.
+/// Rewrites a redirect whose target is the backend, so that the target is the proxy instead. The
+/// path prefix is removed from the target. With `--backend-host`, the host is removed too, because
+/// clients do not use that host name.
 fn rewrite_location(headers: &mut HeaderMap, host: &HeaderValue, backend: &Backend) {
     let here = headers.get(LOCATION).and_then(|target| {
         let target = target.to_str().ok()?;

@@ -1,8 +1,12 @@
-//! The client-ID cookie, and the owner of a key that is not unique.
+//! The client-ID cookie, and the *owner* of an idempotency key. Two clients can send the same key,
+//! such as `7`, so a key that is not globally unique is scoped to an owner, which identifies one
+//! client. A *session* is a hash of the site's login cookies. `mod.rs` has the complete scoping
+//! rules.
 //!
-//! The session alone cannot be the owner, because sites replace cookies at any time, and a retry
-//! would then be executed again. The proxy therefore sets a client ID next to the site's cookie
-//! (`issue.rs`), and hides it from the site. For example:
+//! The session is not a reliable owner, because a site can replace its cookies at any time. A retry
+//! would then have a new owner, and would be executed again. The proxy therefore sets its own
+//! cookie with a client ID (`issue.rs`), and removes that cookie from requests before they reach
+//! the site. For example:
 //!
 //! 1. Ada's first page sets the cookie `sid=1`. The proxy adds the client ID `B`.
 //! 2. She orders with the key `7`, whose owner is `B`.
@@ -10,19 +14,21 @@
 //! 4. She retries with `sid=2` and `B`, and gets the stored response.
 //! 5. Bob logs in on her computer. The proxy replaces `B`, so his key `7` is separate.
 //!
-//! A retry is looked up under its owner and its earlier owners:
+//! A retry is looked up under the client's current owner, and under the owners that the client had
+//! earlier:
 //!
 //! | The request has | Owner | Earlier owners |
 //! |-|-|-|
 //! | no session | anonymous | none |
-//! | a session and a client ID | the client ID | for a first client ID and a limited time: the previous session, or else anonymous and the spares |
-//! | only a session | the session | for ten minutes: the sessions that responses of this process replaced with this one |
+//! | a session and a client ID | the client ID | for a limited time after the client got its first ID: its previous session, or if it had none, the anonymous owner and its backup IDs |
+//! | only a session | the session | the client's previous sessions, which this process remembers for ten minutes after it sees a response replace them |
 //!
 //! On a first visit, concurrent responses may each set a client ID, and the last one overwrites the
-//! others. Each is therefore also set as a *spare*, in a cookie with a distinct name.
+//! others. To keep the overwritten IDs available, each of these responses also sets its ID as a
+//! *backup*, in a cookie with a distinct name.
 //!
-//! A client ID is unguessable, so Bob never gets Ada's response. It lives in the browser, so Ada's
-//! retry is found after a restart, and by any proxy with the same store.
+//! A client ID is unguessable, so Bob never gets Ada's response. The browser stores the ID, so
+//! Ada's retry is recognised after the proxy restarts, and by any other proxy with the same store.
 
 use std::time::{Duration, SystemTime};
 
@@ -32,21 +38,22 @@ use onceflight::Fingerprint;
 
 use super::{CallerCookies, NO_SESSION, Session, pair, pairs, parts};
 
-/// The name of the client-ID cookie. The name of `--caller-cookie` is appended, since proxies on
-/// the same host may use different ones.
+/// The name of the client-ID cookie. The value of `--caller-cookie` is appended to this name,
+/// because several proxies on one host may be configured with different login cookies.
 pub const COOKIE_NAME: &str = "onceflight";
 
-/// The name prefix of spares.
+/// The name prefix of the cookies that hold backup IDs.
 pub const SPARE: &str = "onceflight-first-";
 
 /// How long a client without a client ID can find the keys of its earlier sessions.
 pub const EARLIER_OWNER_TTL: Duration = Duration::from_secs(600);
 
-/// The longest lifetime that browsers allow. The site's cookie may last as long, and a client ID
-/// without a session is ignored.
+/// The lifetime of a client ID in seconds, which is the maximum that browsers allow. The ID must
+/// not expire before the site's cookie, which may also have this lifetime. An ID that outlives the
+/// site's cookie is harmless, because an ID without a session is ignored.
 pub const MAX_AGE: u32 = 400 * 24 * 60 * 60;
 
-/// The maximum number of earlier owners. Each costs a store request.
+/// The maximum number of earlier owners. Each earlier owner costs one more store request.
 pub const MAX_EARLIER: usize = 8;
 
 /// An owner as it appears in record keys. All zeros means anonymous.
@@ -60,14 +67,16 @@ pub struct Owner {
     pub earlier: Vec<OwnerId>,
 }
 
-/// A client ID. The cookie has the fields in hex: 32 and 8 digits, and then 32 and 8 more if there
-/// is an earlier session.
+/// A client ID. The cookie contains the fields in hexadecimal: 32 digits for `secret` and 8 for
+/// `session_prefix`. If there is an earlier session, 32 digits for that session and 8 for its
+/// expiry follow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientId {
     /// A secret that only the client knows.
     pub(super) number: u128,
     /// The prefix of the session that this ID was issued with. With `--caller-cookie`, the ID is
-    /// valid only with that session, since another user may have logged in without the proxy.
+    /// valid only with that session, because a different session could belong to another user whose
+    /// login did not pass through the proxy.
     pub(super) session_prefix: u32,
     /// The session under which the client may have sent keys, and its expiry in seconds since 1970.
     pub(super) earlier: Option<(Session, u32)>,
@@ -125,7 +134,7 @@ pub fn is_id_cookie(name: &[u8]) -> bool {
     name.strip_prefix(COOKIE_NAME.as_bytes()).is_some_and(|rest| rest.is_empty() || rest[0] == b'-')
 }
 
-/// Returns the names and values of a client's spares.
+/// Returns the names and values of a client's backup cookies.
 pub fn spares(id_cookies: Option<&HeaderValue>) -> impl Iterator<Item = (&[u8], &[u8])> {
     pairs(id_cookies).into_iter().filter(|(name, _)| name.starts_with(SPARE.as_bytes()))
 }
@@ -137,9 +146,9 @@ pub fn now() -> u32 {
 }
 
 impl CallerCookies {
-    /// Returns the owner, given the cookies from [`ClientId::take`]. A session without a client ID
-    /// is recorded as in use, so that it inherits nothing from another client that later gets the
-    /// same session.
+    /// Returns the owner, given the cookies from [`ClientId::take`]. If the client has no ID, its
+    /// session is added to `earlier_owners`. If another client later receives the same session,
+    /// that entry prevents this client from inheriting the other client's earlier owners.
     pub(super) fn owner(&self, session: Session, id_cookies: Option<&HeaderValue>) -> Owner {
         if session == NO_SESSION {
             return Owner::default();
@@ -174,7 +183,8 @@ impl CallerCookies {
         id_cookies.into_iter().find_map(|(name, text)| {
             let client_id = ClientId::read(str::from_utf8(text).ok()?)?;
             let is_own = match &self.caller_cookie {
-                // The name is ignored, because older releases used one name for all client IDs.
+                // The cookie's name is not compared, because older releases used the same name for
+                // all client IDs.
                 Some(_) => client_id.session_prefix == prefix(session.0),
                 None => name == COOKIE_NAME.as_bytes(),
             };

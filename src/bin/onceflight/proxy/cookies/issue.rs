@@ -2,20 +2,21 @@
 //!
 //! A [`SessionChange`] is the effect of the response's `Set-Cookie` on the session. A *login* is a
 //! session change on a login or logout page (`logins.rs`). With `--caller-cookie`, a client ID is
-//! *tied*: it is valid only with one session. [`SessionChange::decide`] applies the first matching
-//! row:
+//! *tied*, which means that the ID is valid only with one session. [`SessionChange::decide`]
+//! applies the first matching row:
 //!
-//! | The response | Action | The client then finds |
+//! | The response | Action | Keys that the client can retry afterwards |
 //! |-|-|-|
 //! | is publicly cacheable, and the client has no tied ID | none | the keys of its ID, if it has one |
-//! | sets a session cookie at a login | `Replace` | none of its keys, since the user may have changed |
-//! | sets one, and the client has a tied ID | `Renew` | all its keys |
-//! | changes the session, and the client has no ID | `IssueFirst` | also the previous session's keys, for a limited time |
-//! | only clears session cookies, and leaves no session or is a login | `Clear` | none of the ID's keys |
+//! | sets a session cookie at a login | `Replace` | none, because the user may have changed |
+//! | sets a session cookie, and the client has a tied ID | `Renew` | all its keys |
+//! | changes the session, and the client has no ID | `IssueFirst` | the keys of the new ID, and for a limited time the keys of the previous session |
+//! | clears session cookies without setting any, either at a login or until none remain | `Clear` | none of the ID's keys |
 //! | does anything else | none | the keys of its ID, if it has one |
 //!
-//! A client may not receive an ID (`marker.rs`), or may not store it. The proxy therefore also
-//! remembers the predecessors of each session.
+//! A client might not receive an ID, because IDs are issued only when they are needed
+//! (`marker.rs`). A client might also discard the cookie. The proxy therefore also remembers which
+//! sessions each session has replaced.
 
 use std::time::SystemTime;
 
@@ -56,11 +57,13 @@ impl SessionChange<'_> {
         let needs_first = self.client_id.is_none() && self.after != self.before;
         let has_logged_out = self.after == NO_SESSION || self.is_login;
         match (self.set, self.cleared) {
-            // A cache that stores a tied ID leaks the session cookie anyway.
+            // A shared cache would pass the ID on to other clients. A tied ID is issued regardless,
+            // because it is valid only with the session cookie, which the cache would leak in any
+            // case.
             _ if is_cacheable && !is_tied => None,
             (Some(_), _) if self.is_login => Some(CookieAction::Replace),
-            // An untied ID persists by itself, and a late response must not restore it after a
-            // login.
+            // Only a tied ID is renewed. An untied ID stays valid when the session changes, and a
+            // delayed response that set it again could overwrite the new ID from a later login.
             (Some(_), _) if is_tied => Some(CookieAction::Renew),
             (Some(_), _) if needs_first => Some(CookieAction::IssueFirst),
             (None, Some(_)) if has_logged_out => Some(CookieAction::Clear),
@@ -107,7 +110,8 @@ impl CallerCookies {
         SessionChange { seen, before, after, set, cleared, is_login, client_id }
     }
 
-    /// Returns the client-ID cookie, the cookies that clear old spares, and a new spare.
+    /// Returns the client-ID cookie, the cookies that clear old backup IDs, and a cookie with a new
+    /// backup ID. `client_id.rs` describes backup IDs.
     fn write(&self, action: CookieAction, change: &SessionChange) -> Option<Vec<HeaderValue>> {
         let SessionChange { seen, before, .. } = *change;
         let (client_id, is_other_client) = match action {
@@ -116,7 +120,7 @@ impl CallerCookies {
             CookieAction::IssueFirst => (self.first_client_id(before, seen), false),
             CookieAction::Clear => (None, true),
         };
-        // The spares of a client without a session belong to an earlier visit.
+        // If a client has no session, its backup IDs belong to an earlier visit.
         let is_new_visit = before == NO_SESSION;
         let old = spares(seen.id_cookies.as_ref().filter(|_| is_other_client || is_new_visit));
         let old = old.filter_map(|(name, _)| spare_cookie(name, "", seen));
@@ -130,8 +134,9 @@ impl CallerCookies {
         Some([self.id_cookie(client_id, change)?].into_iter().chain(old).chain(spare).collect())
     }
 
-    /// Builds the client-ID cookie, or clears it for `None`. With `--caller-cookie`, it has the
-    /// scope and lifetime of the site's cookie.
+    /// Builds the client-ID cookie. If `client_id` is `None`, the result clears that cookie. With
+    /// `--caller-cookie`, the client-ID cookie has the same path, domain and lifetime as the site's
+    /// cookie.
     fn id_cookie(
         &self,
         client_id: Option<ClientId>,
@@ -154,7 +159,8 @@ impl CallerCookies {
         for part in parts(site).skip(1) {
             let (name, value) = pair(part);
             if name.eq_ignore_ascii_case(b"samesite") && value.eq_ignore_ascii_case(b"strict") {
-                // The cookie must also be sent when a user returns from a payment provider.
+                // `Strict` is relaxed to `Lax`, because the browser must also send the cookie when
+                // a user returns from another site, such as a payment provider.
                 cookie.extend_from_slice(b"; SameSite=Lax");
             } else if !own.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes())) {
                 cookie.push(b';');
@@ -171,9 +177,10 @@ impl CallerCookies {
         HeaderValue::from_bytes(&cookie).ok()
     }
 
-    /// Creates a client's first ID. A client whose session predates the proxy may have several
-    /// responses in flight, so its ID is derived from the session. That is unsafe for a short
-    /// cookie such as `guest`, which many clients may share.
+    /// Creates a client's first ID. A client that already has a session may have several responses
+    /// in flight, and all of them should set the same ID. The ID is therefore derived from the
+    /// session if the `--caller-cookie` is long enough to be unique. Otherwise the ID is random,
+    /// because many clients may share a short value such as `guest`.
     fn first_client_id(&self, session: Session, seen: &SeenRequest) -> Option<ClientId> {
         let is_personal = |(name, value): &(&[u8], &[u8])| {
             self.caller_cookie.as_ref().is_some_and(|it| is_named(name, it)) && value.len() >= 16
@@ -190,7 +197,8 @@ impl CallerCookies {
     }
 
     /// Records the previous owner of a client that has no ID and now has the session `after`. If
-    /// several clients share that session, only their common owners are kept.
+    /// several clients share that session, only the earlier owners that all of them have in common
+    /// are kept.
     fn remember_earlier_owners(&self, after: Session, owner: Option<Owner>) {
         let mut earlier = owner.map_or(Vec::new(), |owner| [&[owner.id], &*owner.earlier].concat());
         earlier.truncate(MAX_EARLIER);
@@ -204,7 +212,8 @@ impl CallerCookies {
     }
 }
 
-/// Builds a spare that lasts until the browser closes. An empty `text` clears it.
+/// Builds a cookie that holds a backup ID until the browser closes. With an empty `text`, the
+/// result clears that cookie.
 fn spare_cookie(name: &[u8], text: &str, seen: &SeenRequest) -> Option<HeaderValue> {
     let ends = if text.is_empty() { "; Max-Age=0" } else { "" };
     let secure = if seen.is_https { "; Secure" } else { "" };

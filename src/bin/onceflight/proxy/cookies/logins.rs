@@ -2,10 +2,10 @@
 //!
 //! `--login-pages` affects two lists:
 //!
-//! | List | Decides | The flag |
+//! | List | Decides | Effect of the flag |
 //! |-|-|-|
-//! | [`FORMS`] | where a client ID is replaced | extends it |
-//! | `LOGIN` in `src/http/rules.rs`, also quoted in the flag's help | which redirects release a key | replaces it (`setup.rs`) |
+//! | [`FORMS`] | where a client ID is replaced | adds to the list |
+//! | `LOGIN` in `src/http/rules.rs`, also quoted in the flag's help | which redirects release a key | replaces the list (`setup.rs`) |
 
 use super::SeenRequest;
 
@@ -13,8 +13,9 @@ use super::SeenRequest;
 const FORMS: &str = "login signin signon";
 
 /// Path segments or whole paths at which a GET logs a user in or out, in the form that
-/// [`normalize`] returns. The client ID is replaced there, so a retry of the last order would be
-/// executed again. For that reason the list must not match `/payment/callback`.
+/// [`normalize`] returns. The client ID is replaced on these pages, so a later retry of the
+/// client's last order would be executed again. For that reason the list must not match
+/// `/payment/callback`.
 const BY_GET: &str = "logout oauth oauth2 signout sso /auth";
 
 /// The normalized paths of the login forms.
@@ -46,8 +47,9 @@ impl LoginPages {
         };
         let page: Vec<_> = parts.iter().map(String::as_str).skip_while(is_prefix).collect();
         let is_usual = match page[..] {
-            // `/sessions` may list conference talks, and booking one has a key.
-            // `/apple-pay/session` belongs to a payment.
+            // A write to `/session` or `/sessions` is a login unless it has an idempotency key.
+            // With a key, the request probably does something else, such as booking a conference
+            // session. Longer paths such as `/apple-pay/session` are not logins.
             ["session" | "sessions"] => seen.writes && !seen.has_key,
             // This matches OAuth callbacks such as `/auth/google/callback`.
             ["auth", ref rest @ ..] => rest.contains(&"callback"),

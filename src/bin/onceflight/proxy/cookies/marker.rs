@@ -1,8 +1,9 @@
-//! Tracks whether the proxy must set client-ID cookies. They are needed only once some client has
-//! sent a key that is not unique.
+//! Tracks whether the proxy must set client-ID cookies. The cookies are needed only after some
+//! client has sent an idempotency key that is not globally unique.
 //!
-//! That key may have reached another proxy, or arrived before a restart. A marker record in the
-//! store therefore holds the flag, and a proxy reads it before omitting a client ID.
+//! That key may have reached another proxy, or arrived before a restart. The arrival of such a key
+//! is therefore recorded in the store, as a *marker* record. A proxy reads the marker before it
+//! decides to omit a client ID.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -18,7 +19,7 @@ use crate::command::claim_for;
 /// How long a response waits for the store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// After a store failure, responses skip the read for this long.
+/// After a store failure, the marker is not read again for this long.
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// The marker is rewritten at this interval while non-unique keys arrive, in case the store has
@@ -32,9 +33,9 @@ pub struct ClientIdNeed {
     is_known: AtomicBool,
     /// This is `None` if the store is not shared, or if all keys are unique.
     record: Option<Arc<Marker>>,
-    /// The time of the last write. The lock is held during a write.
+    /// The time when the marker was last written. The lock is held during a write.
     written: Arc<Mutex<Option<Instant>>>,
-    /// The lock is held during a read.
+    /// The state of the last read of the marker. The lock is held during a read.
     last_read: Mutex<LastRead>,
 }
 
@@ -52,8 +53,8 @@ struct LastRead {
 }
 
 impl ClientIdNeed {
-    /// `is_known` enables client IDs from the start, as the flag `--badges` does. Sites that share
-    /// a store but not a secret have separate markers.
+    /// If `is_needed` is set, as with the flag `--badges`, client IDs are issued from the start.
+    /// Sites that share a store but not a secret have separate markers.
     pub fn new(is_known: bool, store: Option<Arc<dyn Store>>, secret: &[u8; 16]) -> Self {
         let name = Fingerprint::keyed(secret, [b"badges"]).to_string();
         let record = store.zip(RecordKey::new("onceflight-proxy", name).ok());
@@ -85,7 +86,8 @@ impl ClientIdNeed {
     }
 
     /// Returns whether client IDs are needed. Concurrent callers share one read. If the store has
-    /// never responded, this returns `true`, because an unnecessary cookie is the smaller harm.
+    /// never responded, this returns `true`, because an unnecessary cookie does less harm than a
+    /// retry that is executed twice.
     pub async fn exists(&self) -> bool {
         let Some(record) = self.record.as_ref().filter(|_| !self.is_known.load(Relaxed)) else {
             return self.is_known.load(Relaxed);
@@ -111,7 +113,8 @@ impl ClientIdNeed {
 impl Marker {
     fn write(&self) -> Result<(), Error> {
         let (token, deadline) = (Token::draw()?, Instant::now() + STORE_TIMEOUT);
-        // If this process dies before completing, the marker is still valid and needs no operator.
+        // If this process dies between the claim and the completion, the record in progress still
+        // serves as the marker, and no operator has to release it.
         let claim = claim_for(token, MARKER_TTL);
         if let Claimed::Lead(grant) = self.store.claim(&self.key, &claim, deadline)? {
             let (held, empty) = (Held { token, epoch: grant.epoch }, Response::new(0, b""));

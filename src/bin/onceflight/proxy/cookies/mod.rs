@@ -5,12 +5,12 @@
 //!
 //! | Term | Definition | Absent if |
 //! |-|-|-|
-//! | *principal* | the `Authorization` header, or that of `--scope-header` | the header is missing |
-//! | *session* | a hash of the cookie of `--caller-cookie`, or by default of all cookies except analytics | those cookies are missing, or there is a principal and the flag is not set |
+//! | *principal* | the `Authorization` header, or the header that `--scope-header` names | the header is missing |
+//! | *session* | a hash of the cookie that `--caller-cookie` names; by default, a hash of all cookies except analytics cookies | those cookies are missing, or there is a principal and `--caller-cookie` is not set |
 //! | *client ID* | the proxy's own cookie, which survives when the site replaces the session | there is no session, or no client ID was issued for it |
 //!
-//! A key is *unique* if it is a version 4 or 7 UUID, or with `--unique-keys`. The first matching
-//! row applies:
+//! A key is *unique* if it is a version 4 or 7 UUID. With `--unique-keys`, every key is unique. The
+//! first matching row applies:
 //!
 //! | Key | The request has | The key is scoped to | The response is replayed to | Another client with that key |
 //! |-|-|-|-|-|
@@ -66,12 +66,14 @@ pub struct CallerCookies {
     /// The header that contains the principal.
     scope_header: HeaderName,
     secret: [u8; 16],
-    /// Whether all keys or none are unique. With `None`, UUIDs are.
+    /// `Some(true)` if all keys are unique, and `Some(false)` if no key is unique. With `None`,
+    /// only UUIDs are unique.
     unique_keys: Option<bool>,
     /// Whether older proxies may share the records.
     has_shared_store: bool,
-    /// Classifies analytics cookies, subject to `--count-cookie`. A reload does not replace it,
-    /// because sessions would change and retries would be executed again.
+    /// Classifies analytics cookies, subject to `--count-cookie`. A reload does not replace these
+    /// rules, because new rules would change the sessions of existing clients, and their retries
+    /// would be executed again.
     rules_at_start: Identity,
     logins: LoginPages,
     /// The TTL of keys.
@@ -135,7 +137,9 @@ impl CallerCookies {
                 self.advise(cookies.as_ref(), session);
             }
             if session != NO_SESSION {
-                // Older releases scoped unique keys by owner too.
+                // A unique key needs no owner. With a shared store, the owner is still computed,
+                // because older releases scoped unique keys by owner and their records must be
+                // found.
                 let owner = if is_unique && !self.has_shared_store {
                     Owner::default()
                 } else {
@@ -169,8 +173,8 @@ impl CallerCookies {
         })
     }
 
-    /// Returns whether the request can have a session. Without `--caller-cookie`, a principal takes
-    /// precedence.
+    /// Returns whether the request can have a session. Without `--caller-cookie`, the cookies of a
+    /// request that has a principal are ignored.
     fn cookies_matter(&self, headers: &HeaderMap) -> bool {
         self.scope_header != COOKIE
             && (self.caller_cookie.is_some() || !headers.contains_key(&self.scope_header))

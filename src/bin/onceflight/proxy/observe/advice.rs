@@ -1,10 +1,10 @@
-//! Finds the cookies, headers and parameters that prevent coalescing, and whether they affect
-//! pages.
+//! Finds the cookies, headers and parameters that prevent coalescing, and determines whether they
+//! affect the content of pages. This module calls each such cookie, header or parameter a *name*.
 //!
-//! Two concurrent requests for one path that differ in some names are *split* by those names. Their
-//! two responses form a *pair*. A pair is equal if it differs only in nonces, which are the
-//! positions where two responses to the same visitor differ too. Only names and hashes are
-//! retained, never values.
+//! If two concurrent requests for one path differ in the values of some names, the requests are
+//! *split* by those names. The two responses form a *pair*. A pair counts as equal if its responses
+//! differ only in nonces. A *nonce* is a random word at a position where even two responses to the
+//! same visitor differ. Only names and hashes are retained, never values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -29,13 +29,16 @@ use super::words::{MAX_PAGE_LEN, WordPosition, Words};
 use crate::net::{Body, Polled, Source};
 use crate::proxy::cookies::is_named;
 
-/// Limits on the tracked paths, names and nonce positions. Anything beyond them gets no advice.
+/// Limits on the tracked paths, names and nonce positions. Paths, names and positions beyond these
+/// limits get no advice.
 const MAX_PAGES: usize = 256;
 const MAX_NAMES: usize = 1024;
 const MAX_NONCES: usize = 4096;
 
-/// Per-path limits on in-flight requests and name sets, and on the pages kept for comparison.
+/// The limit for each collection of a `Page`, such as its in-flight requests.
 const MAX_PER_PAGE: usize = 64;
+
+/// The maximum number of responses per path that are kept for comparison.
 const MAX_SAMPLES: usize = 4;
 
 /// The maximum number of bodies that are buffered concurrently.
@@ -97,8 +100,9 @@ pub struct Page {
     pub names: Names,
     /// The number of requests that would have been coalesced if each set of names were ignored.
     pub split: BTreeMap<Names, u64>,
-    /// Response pairs, keyed by the names in which their requests differed and the positions at
-    /// which they differed. `None` means too many positions.
+    /// The number of response pairs of each kind. A kind consists of the names in which the
+    /// requests differed, and the positions at which the responses differed. The positions are
+    /// `None` if the responses differed too much to be compared word by word.
     pub pairs: BTreeMap<(Names, Option<BTreeSet<WordPosition>>), u64>,
     /// The page exceeded the limit on names or on kinds of pairs.
     pub has_overflowed: bool,
@@ -117,7 +121,7 @@ pub struct Visit {
     advice: Arc<Advice>,
     path: String,
     visitor: Arc<Visitor>,
-    /// The names that separate this request from the most similar one in flight.
+    /// The names in which this request differs from the most similar request in flight.
     split: Option<Names>,
 }
 
@@ -128,7 +132,8 @@ impl Advice {
 
     pub fn observe(self: &Arc<Self>, rules: &Identity, request: &Parts) -> Visit {
         let named = |kind, name: &[u8]| (kind, name.escape_ascii().to_string());
-        // Ignored names distinguish visitors too, and `--public` would share pages across them.
+        // Names that the configuration ignores are included. They also distinguish visitors, and
+        // `--public` would share pages between visitors who differ in them.
         let mut strict = rules.strict();
         let counted = strict.counted(request).into_iter();
         let parts =
@@ -214,7 +219,8 @@ impl Findings {
             if let Some(found) = new.words.differences(&sample.words)
                 && self.nonces.len() < MAX_NONCES
             {
-                // Other differing words may be real content, such as a user name or a cart size.
+                // Only words that look random count as nonces. Other differing words may be real
+                // content, such as a user name or a cart size.
                 self.nonces.extend(found.random);
             }
         }
@@ -244,7 +250,8 @@ impl Visit {
         let is_private = list(headers, &CACHE_CONTROL)
             .iter()
             .any(|it| it.to_ascii_lowercase().starts_with("private"));
-        // A login is a form submission, or a redirect back from another site.
+        // A login cookie is set in response to a form submission, or in a redirect when the user
+        // returns from another site.
         let may_log_in = !request.method.is_safe() || headers.contains_key(LOCATION);
         let joins = self.split.as_ref().and_then(|names| joins(rules, names, request, response));
 
@@ -290,8 +297,9 @@ impl Drop for Visit {
     }
 }
 
-/// Returns whether sharing the response would also need `--public` if these names were ignored.
-/// Returns `None` if ignoring them would not help or is unnecessary.
+/// Simulates ignoring `names`. Returns `Some(false)` if ignoring them is enough to share the
+/// response, and `Some(true)` if `--public` is needed too. Returns `None` if the response still
+/// could not be shared, or if it can already be shared.
 fn joins(
     rules: &Identity,
     names: &Names,

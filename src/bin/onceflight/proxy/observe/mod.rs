@@ -24,8 +24,10 @@ use advice::Advice;
 /// The maximum number of distinct routes. Further routes share one entry.
 const MAX_ROUTES: usize = 200;
 
-/// The possible outcomes of a request. `part` counts the GETs that a write to this route kept from
-/// joining an earlier GET.
+/// The events that are counted for each route. `join` counts requests that would have waited for an
+/// identical request, and `replay` counts requests that would have received a cached response.
+/// `part` counts GETs that could not have joined an earlier GET, because a write to this route
+/// happened in between.
 pub const WOULD: [&str; 3] = ["join", "replay", "part"];
 const JOIN: usize = 0;
 const REPLAY: usize = 1;
@@ -40,7 +42,7 @@ pub struct Observation {
     layer: CoalesceLayer,
     window: Duration,
     gets: DedupTable<Fingerprint, ()>,
-    /// Like `gets`, but ignoring writes.
+    /// Like `gets`, except that a write does not prevent a GET from joining an earlier GET.
     without_writes: DedupTable<Fingerprint, ()>,
     keys: DedupTable<Fingerprint, ()>,
     /// The number of successful writes, and the route of the most recent one.
@@ -57,7 +59,8 @@ struct OngoingWrite<'o> {
     route: Option<String>,
 }
 
-/// A forwarded request. Only its response shows whether it could have been shared.
+/// A forwarded request. Whether the request could have been deduplicated is known only when its
+/// response arrives.
 struct PassedRequest<'o> {
     observation: &'o Observation,
     request: Parts,
@@ -176,7 +179,8 @@ impl Drop for OngoingWrite<'_> {
 }
 
 impl PassedRequest<'_> {
-    /// Records the response. From now on, a replayable response counts for later requests.
+    /// Records the response. If the response could be replayed, later identical requests are
+    /// counted as replays.
     fn settle(self, response: &response::Parts) {
         let Self { observation, request, keyed, position, without_writes } = self;
         let is_keyed = keyed.is_some();

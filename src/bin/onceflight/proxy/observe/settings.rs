@@ -1,8 +1,9 @@
 //! Turns the observations into a file for `--config`, with the figures behind each setting.
 //!
-//! An ignored name still matters on pages that are not public. A page that differed is therefore
-//! never marked as public, and a name is excluded only if it may be a login or usually changed the
-//! page.
+//! A *name* is a cookie, header or parameter; `advice.rs` defines the other terms. Ignoring a name
+//! affects only public pages, so two rules suffice. A page whose responses differed is never
+//! suggested as public. A name is suggested as ignored unless it may be a login cookie or usually
+//! changed the page.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -12,7 +13,8 @@ use super::advice::{Advice, Findings, Name, Names, Page};
 /// The number of equal response pairs that any advice requires.
 const MIN_EQUAL_PAIRS: u64 = 3;
 
-/// The requests that a flag would save, and the compared response pairs.
+/// The number of backend requests that a flag would save, and the numbers of equal and different
+/// response pairs.
 #[derive(Clone, Copy, Default)]
 struct Stats {
     saved: u64,
@@ -31,7 +33,8 @@ impl fmt::Display for Stats {
 }
 
 impl Advice {
-    /// `blocking_writes` lists the routes of writes, with the number of GETs that each kept from joining.
+    /// Returns the suggested settings. `blocking_writes` lists the route of each write, with the
+    /// number of GETs that the write prevented from being coalesced.
     pub fn settings(&self, blocking_writes: &[(String, u64)]) -> String {
         let mut text = String::new();
         // Writing to a string cannot fail.
@@ -87,8 +90,9 @@ impl Findings {
         Ok(())
     }
 
-    /// Returns whether a difference in `names` is evidence about `name`. It is not if a login
-    /// cookie differs too.
+    /// Returns whether requests that differ in `names` show the effect of `name` on a page. They do
+    /// not if a login cookie also differs, because that cookie could explain any difference in the
+    /// page.
     fn is_evidence_for(&self, names: &Names, name: &Name) -> bool {
         let is_open = |other| self.names.get(other).is_some_and(|it| it.counts.is_none());
         names.contains(name) && (!is_open(name) || names.iter().all(is_open))
@@ -99,7 +103,9 @@ impl Findings {
         // Clients control these names, and each must be a single word in the file.
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         let is_word = !name.1.is_empty() && name.1.bytes().all(is_plain);
-        // A cookie may affect the cart but not the blog, whereas a parameter identifies the page.
+        // Some differences are tolerated for a cookie, because a cookie can affect one page, such
+        // as a cart, and no others. No differences are tolerated for a header or a parameter, which
+        // may select the content.
         let tolerated = if name.0 == "cookie" { stats.equal } else { 0 };
         self.names[name]
             .counts
@@ -108,7 +114,8 @@ impl Findings {
             .or((!is_word).then_some("its name contains unusual characters"))
     }
 
-    /// Sums the figures of these pages, for the requests whose differences satisfy `matter`.
+    /// Sums the figures of these pages. Requests count only if `matter` accepts the names in which
+    /// they differ.
     fn stats<'p>(
         &self,
         pages: impl IntoIterator<Item = &'p Page>,
@@ -129,7 +136,8 @@ impl Findings {
         stats
     }
 
-    /// Returns whether a page's pairs cover everything that `--public` would share at its path.
+    /// Returns whether the compared responses cover every kind of request that `--public` would
+    /// coalesce at this page's path.
     fn is_known(&self, page: &Page, ignored: &Names) -> bool {
         page.names.iter().all(|name| {
             if ignored.contains(name) {
@@ -141,8 +149,8 @@ impl Findings {
         })
     }
 
-    /// Returns the paths to mark as public if those names are ignored. A whole directory qualifies
-    /// if several of its pages were seen and all were equal.
+    /// Returns the paths to mark as public, assuming that the names in `ignored` are ignored. A
+    /// whole directory qualifies if several of its pages were seen and all were equal.
     fn public(&self, ignored: &Names) -> Vec<(String, Stats)> {
         let of = |pages: &[&Page]| self.stats(pages.iter().copied(), |it| it.is_subset(ignored));
         let is_advised = |pages: &[&Page]| {
@@ -152,7 +160,7 @@ impl Findings {
             saved > 0 && is_equal && is_known && pages.iter().any(|it| it.needs_public)
         };
         let mut folders: BTreeMap<&str, Vec<(&String, &Page)>> = BTreeMap::new();
-        // A `*` in a path would be a pattern.
+        // A path that contains `*` is skipped, because `--public` would treat it as a pattern.
         for (path, page) in self.pages.iter().filter(|(it, _)| it.is_ascii() && !it.contains('*')) {
             let folder = path[1..].find('/').map_or("", |end| &path[..end + 2]);
             folders.entry(folder).or_default().push((path, page));

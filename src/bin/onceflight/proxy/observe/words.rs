@@ -24,13 +24,13 @@ pub struct Words(Vec<u32>);
 /// The positions at which two pages differ.
 pub struct Differences {
     pub all: BTreeSet<WordPosition>,
-    /// The positions where both pages have a possible nonce: a long word with a digit that is not a
-    /// token.
+    /// The positions where both pages have a possible nonce. A possible nonce is a long word that
+    /// contains a digit, unless the preceding words announce a token such as a CSRF token.
     pub random: BTreeSet<WordPosition>,
 }
 
 /// Returns whether this word precedes a token that the browser sends back. Such a token may change
-/// on every response and still belong to one session.
+/// on every response, but it is not a harmless nonce, because it is valid only for one session.
 fn announces_token(word: &[u8]) -> bool {
     let has = |part: &[u8]| word.windows(part.len()).any(|it| it.eq_ignore_ascii_case(part));
     word.eq_ignore_ascii_case(b"value") || has(b"srf") || has(b"token")
@@ -60,7 +60,8 @@ impl Words {
         Some(Self(words.filter(|word| !word.is_empty()).map(hash).collect()))
     }
 
-    /// Returns `None` if the word counts differ, or if there are too many differences for nonces.
+    /// Compares two pages. Returns `None` if the word counts differ, or if there are more
+    /// differences than nonces could explain.
     pub fn differences(&self, other: &Self) -> Option<Differences> {
         const MAX_DIFFERENCES: usize = 64;
         let (mut all, mut random) = (BTreeSet::new(), BTreeSet::new());
@@ -76,7 +77,9 @@ impl Words {
                 return None;
             }
             position.rotate_left(1);
-            // The position after a nonce must differ from the nonce's own position.
+            // A differing word enters the context as zero, because its hash varies between
+            // responses. The context must still advance, or the next word would have the same
+            // position.
             position[CONTEXT - 1] = if ours == theirs { *ours } else { 0 };
         }
         (self.0.len() == other.0.len()).then_some(Differences { all, random })
