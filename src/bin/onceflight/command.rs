@@ -13,16 +13,16 @@ use crate::text_file;
 
 /// The error of a command.
 #[derive(Debug)]
-pub enum Failed {
+pub enum CommandError {
     /// The command line is invalid. The exit code is 2, or 125 for `run`.
     Usage(String),
     /// Any other failure. The exit code is 1.
     Run(Box<dyn Error>),
 }
 
-impl Failed {
+impl CommandError {
     /// Prefixes a usage error with the location of the mistake, such as a line of a settings file.
-    pub fn at(self, location: &str) -> Self {
+    pub fn with_location(self, location: &str) -> Self {
         match self {
             Self::Usage(why) => Self::Usage(format!("{location}: {why}")),
             Self::Run(_) => self,
@@ -31,8 +31,8 @@ impl Failed {
 }
 
 /// Returns a usage error unless the condition holds.
-pub fn require(holds: bool, otherwise: &str) -> Result<(), Failed> {
-    if holds { Ok(()) } else { Err(Failed::Usage(otherwise.into())) }
+pub fn require(holds: bool, otherwise: &str) -> Result<(), CommandError> {
+    if holds { Ok(()) } else { Err(CommandError::Usage(otherwise.into())) }
 }
 
 /// Defines a subcommand with the flags of `A`. If `common` is not empty, `-h` shows only the flags
@@ -61,13 +61,13 @@ pub fn describe(error: &clap::Error) -> String {
     lines.collect::<Vec<_>>().join("; ").trim_start_matches("error: ").into()
 }
 
-impl From<clap::Error> for Failed {
+impl From<clap::Error> for CommandError {
     fn from(error: clap::Error) -> Self {
         Self::Usage(describe(&error))
     }
 }
 
-impl From<onceflight::Error> for Failed {
+impl From<onceflight::Error> for CommandError {
     fn from(error: onceflight::Error) -> Self {
         use onceflight::ErrorKind::{Invalid, Unsupported};
         match error.kind() {
@@ -77,7 +77,7 @@ impl From<onceflight::Error> for Failed {
     }
 }
 
-impl From<std::io::Error> for Failed {
+impl From<std::io::Error> for CommandError {
     fn from(error: std::io::Error) -> Self {
         Self::Run(error.into())
     }
@@ -86,22 +86,22 @@ impl From<std::io::Error> for Failed {
 /// Reads a setting that must not appear on the command line, where other users could see it. For
 /// example, the setting `store` is read from the variable `ONCEFLIGHT_STORE`, or else from the
 /// systemd credential `onceflight.store`.
-fn confidential(name: &str) -> Result<Option<String>, Failed> {
+fn read_confidential(name: &str) -> Result<Option<String>, CommandError> {
     let variable = format!("ONCEFLIGHT_{}", name.to_ascii_uppercase());
     if let Some(text) = env::var_os(&variable) {
-        let to_error = |_| Failed::Usage(format!("{variable} is not valid UTF-8"));
+        let to_error = |_| CommandError::Usage(format!("{variable} is not valid UTF-8"));
         return text.into_string().map(Some).map_err(to_error);
     }
     let Some(folder) = env::var_os("CREDENTIALS_DIRECTORY") else { return Ok(None) };
     let file = Path::new(&folder).join(format!("onceflight.{name}"));
-    if file.exists() { line_of(&file).map(Some) } else { Ok(None) }
+    if file.exists() { read_line(&file).map(Some) } else { Ok(None) }
 }
 
 /// Reads a one-line file, and trims the surrounding whitespace.
-fn line_of(file: &Path) -> Result<String, Failed> {
+fn read_line(file: &Path) -> Result<String, CommandError> {
     let text =
         text_file::read(file).and_then(|text| String::from_utf8(text).map_err(io::Error::other));
-    let text = text.map_err(|error| Failed::Usage(format!("{}: {error}", file.display())))?;
+    let text = text.map_err(|error| CommandError::Usage(format!("{}: {error}", file.display())))?;
     Ok(text.trim().to_owned())
 }
 
@@ -122,33 +122,33 @@ pub struct StoreArgs {
 
 impl StoreArgs {
     /// Returns the store's URL from the flags, the environment or a systemd credential.
-    pub fn resolve(&self) -> Result<Option<String>, Failed> {
+    pub fn resolve(&self) -> Result<Option<String>, CommandError> {
         match (&self.url, &self.url_file) {
             (Some(_), Some(_)) => {
-                Err(Failed::Usage("--store cannot be used with --store-file".into()))
+                Err(CommandError::Usage("--store cannot be used with --store-file".into()))
             }
             (Some(url), None) => Ok(Some(url.clone())),
-            (None, Some(file)) => line_of(file.as_ref()).map(Some),
-            (None, None) => Ok(confidential("store")?.filter(|url| !url.is_empty())),
+            (None, Some(file)) => read_line(file.as_ref()).map(Some),
+            (None, None) => Ok(read_confidential("store")?.filter(|url| !url.is_empty())),
         }
     }
 }
 
 /// Returns the key for hashing callers and payloads. All programs that share a store must use the
 /// same key.
-pub fn secret() -> Result<[u8; 16], Failed> {
-    let Some(text) = confidential("secret")? else { return Ok(Fingerprint::PUBLIC_KEY) };
+pub fn secret() -> Result<[u8; 16], CommandError> {
+    let Some(text) = read_confidential("secret")? else { return Ok(Fingerprint::PUBLIC_KEY) };
     let digits =
         Some(&text).filter(|it| it.len() == 32 && it.bytes().all(|d| d.is_ascii_hexdigit()));
     match digits.and_then(|digits| u128::from_str_radix(digits, 16).ok()) {
         Some(secret) => Ok(secret.to_be_bytes()),
-        None => Err(Failed::Usage("ONCEFLIGHT_SECRET must be 32 hexadecimal digits".into())),
+        None => Err(CommandError::Usage("ONCEFLIGHT_SECRET must be 32 hexadecimal digits".into())),
     }
 }
 
 /// Returns a claim for a record that the program uses internally, such as a lock. The claim does
 /// not wait for another leader, and the record is deleted when its lease expires.
-pub fn claim_for(token: Token, lease: Duration) -> Claim<'static> {
+pub fn internal_claim(token: Token, lease: Duration) -> Claim<'static> {
     let (lease, keep) = (Some(lease), Some(Duration::ZERO));
     Claim { token, fingerprint: None, lease, keep, take_over: true, watch: false, following: None }
 }

@@ -31,7 +31,7 @@ use std::process::ExitCode;
 
 use clap::{ArgMatches, Command, FromArgMatches};
 
-use command::{Failed, subcommand};
+use command::{CommandError, subcommand};
 
 const ABOUT: &str = "Run jobs and identical HTTP requests once";
 
@@ -85,9 +85,9 @@ fn main() -> ExitCode {
     };
     let (message, code) = match failure {
         // A reader that stops early, as `head` does, is not an error.
-        Failed::Run(error) if is_broken_pipe(&*error) => return ExitCode::SUCCESS,
-        Failed::Run(error) => (error.to_string(), 1),
-        Failed::Usage(message) => (message, usage_code),
+        CommandError::Run(error) if is_broken_pipe(&*error) => return ExitCode::SUCCESS,
+        CommandError::Run(error) => (error.to_string(), 1),
+        CommandError::Usage(message) => (message, usage_code),
     };
     if logs_json() {
         logging::fail(message);
@@ -101,7 +101,7 @@ fn main() -> ExitCode {
 
 /// Runs a subcommand. `arguments` are the arguments after the subcommand's name. The proxy parses
 /// them again when it reloads its settings.
-fn dispatch(matches: &ArgMatches, arguments: &[OsString]) -> Result<ExitCode, Failed> {
+fn dispatch(matches: &ArgMatches, arguments: &[OsString]) -> Result<ExitCode, CommandError> {
     let (name, matches) = matches.subcommand().expect("clap requires a subcommand");
     if name != "proxy" {
         logging::start_warnings(name);

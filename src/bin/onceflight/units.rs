@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The units of a time, in milliseconds.
-const TIMES: &[(&[&str], f64)] = &[
+const TIME_UNITS: &[(&[&str], f64)] = &[
     (&["ms", "msec", "millis", "milliseconds"], 1.0),
     (&["s", "sec", "secs", "second", "seconds"], 1e3),
     (&["m", "min", "mins", "minute", "minutes"], 60e3),
@@ -14,7 +14,7 @@ const TIMES: &[(&[&str], f64)] = &[
 
 const CALENDAR_UNITS: [&str; 8] = ["mo", "mon", "month", "months", "y", "yr", "year", "years"];
 
-const SIZES: &[(&[&str], f64)] = &[
+const SIZE_UNITS: &[(&[&str], f64)] = &[
     (&["b", "byte", "bytes"], 1.0),
     (&["k", "kb", "kib"], 1024.0),
     (&["m", "mb", "mib"], 1024.0 * 1024.0),
@@ -43,7 +43,7 @@ fn time_in(unit: &str, text: &str) -> Result<Duration, String> {
     }
     let is_bare_number = text.trim().bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     let whole = if is_bare_number { format!("{text}{unit}") } else { text.to_owned() };
-    let ms = sum(&whole, TIMES).ok_or("expected a time such as 30s, 5min, 1h30m or 7d")?;
+    let ms = sum(&whole, TIME_UNITS).ok_or("expected a time such as 30s, 5min, 1h30m or 7d")?;
     Duration::try_from_secs_f64(ms / 1e3).map_err(|_| "the time is too long".into())
 }
 
@@ -71,7 +71,7 @@ pub fn size(text: &str) -> Result<usize, String> {
     // bytes plus 0 bytes.
     let lacks_unit = text.trim_end().ends_with(|c: char| !c.is_ascii_alphabetic());
     let whole = if lacks_unit { format!("{text}b") } else { text.to_owned() };
-    let bytes = sum(&whole, SIZES).ok_or("expected a size such as 512k, 16M or 1G")?;
+    let bytes = sum(&whole, SIZE_UNITS).ok_or("expected a size such as 512k, 16M or 1G")?;
     #[allow(clippy::cast_precision_loss, reason = "rounding is harmless at this size")]
     let fits = bytes < usize::MAX as f64;
     #[allow(

@@ -29,10 +29,10 @@ pub struct CheckResponse {
 }
 
 /// A description of why there is no response.
-pub type Fault = String;
+pub type RequestError = String;
 
 impl CheckClient<'_> {
-    pub fn send(&self, key: Option<&str>, body: &[u8]) -> Result<CheckResponse, Fault> {
+    pub fn send(&self, key: Option<&str>, body: &[u8]) -> Result<CheckResponse, RequestError> {
         self.with_timeout(async {
             let (head, mut incoming) =
                 self.0.server.send(self.request(key, body)).await?.into_parts();
@@ -50,7 +50,7 @@ impl CheckClient<'_> {
     }
 
     /// Closes the connection as soon as the request is sent, to simulate a network failure.
-    pub fn send_and_disconnect(&self, key: &str, body: &[u8]) -> Result<(), Fault> {
+    pub fn send_and_disconnect(&self, key: &str, body: &[u8]) -> Result<(), RequestError> {
         self.with_timeout(async {
             let (head, body) = self.request(Some(key), body).into_parts();
             let (mut writer, mut body) =
@@ -64,7 +64,10 @@ impl CheckClient<'_> {
     }
 
     /// Runs a request on its own runtime, with the configured timeout.
-    fn with_timeout<T>(&self, work: impl Future<Output = Result<T, BoxError>>) -> Result<T, Fault> {
+    fn with_timeout<T>(
+        &self,
+        work: impl Future<Output = Result<T, BoxError>>,
+    ) -> Result<T, RequestError> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
         match runtime.block_on(async { timeout(self.0.timeout, work).await }) {

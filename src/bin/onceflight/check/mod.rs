@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 
-use crate::command::Failed;
-use client::{CheckClient, CheckResponse, Fault};
+use crate::command::CommandError;
+use client::{CheckClient, CheckResponse, RequestError};
 pub use options::command;
 use options::{CheckArgs, CheckOptions};
 use rules::Evaluation;
@@ -27,14 +27,14 @@ use rules::Evaluation;
 const MAX_RETRIES: usize = 10;
 const MAX_PAUSE: Duration = Duration::from_secs(3);
 
-pub fn run(args: CheckArgs) -> Result<ExitCode, Failed> {
+pub fn run(args: CheckArgs) -> Result<ExitCode, CommandError> {
     let options = CheckOptions::new(args)?;
     let mut check = Check {
         client: CheckClient(&options),
         evaluation: Evaluation::new(&options.method),
         operations: 0,
     };
-    check.all()?;
+    check.run_scenarios()?;
     let has_passed = check.conclude()?;
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -47,7 +47,7 @@ struct Check<'o> {
 }
 
 impl Check<'_> {
-    fn all(&mut self) -> Result<(), Failed> {
+    fn run_scenarios(&mut self) -> Result<(), CommandError> {
         let CheckOptions { url, method, parallel, .. } = self.client.0;
         let max = parallel + 6 + MAX_RETRIES;
         writeln!(
@@ -56,7 +56,7 @@ impl Check<'_> {
         )?;
         self.sequential()?;
         self.concurrent()?;
-        self.lost()?;
+        self.lost_response()?;
         if matches!(*method, Method::POST | Method::PATCH) {
             let response = self.send(None, &self.client.0.body)?;
             print_row("without a key", &response)?;
@@ -67,19 +67,19 @@ impl Check<'_> {
     }
 
     /// Sends a request, repeats it, and then reuses its key with another body.
-    fn sequential(&mut self) -> Result<(), Failed> {
+    fn sequential(&mut self) -> Result<(), CommandError> {
         let CheckOptions { body, other_body, .. } = self.client.0;
         let key = key()?;
         let first = self.send(Some(&key), body)?;
         print_row("first request", &first)?;
         if !first.status.is_success() {
             let why = "the first request must succeed before a repeated request can be checked";
-            return Err(Failed::Run(why.into()));
+            return Err(CommandError::Run(why.into()));
         }
         self.operations += 1;
         self.evaluation.first(&first);
         let again = self.send(Some(&key), body)?;
-        compare("repeated request", &first, &again)?;
+        print_comparison("repeated request", &first, &again)?;
         self.evaluation.repeated(&first, &again);
         let reused = self.send(Some(&key), other_body)?;
         print_row("same key, different body", &reused)?;
@@ -87,7 +87,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    fn concurrent(&mut self) -> Result<(), Failed> {
+    fn concurrent(&mut self) -> Result<(), CommandError> {
         let CheckOptions { body, parallel, .. } = self.client.0;
         let (key, together) = (key()?, Barrier::new(*parallel));
         let client = &self.client;
@@ -102,8 +102,8 @@ impl Check<'_> {
         self.operations += 1;
         let mut tally: Vec<(String, usize)> = Vec::new();
         for response in &responses {
-            let text = response.as_ref().map_or_else(Fault::clone, CheckResponse::to_string);
-            match tally.iter_mut().find(|(known, _)| *known == text) {
+            let text = response.as_ref().map_or_else(RequestError::clone, CheckResponse::to_string);
+            match tally.iter_mut().find(|(listed, _)| *listed == text) {
                 Some((_, count)) => *count += 1,
                 None => tally.push((text, 1)),
             }
@@ -117,9 +117,11 @@ impl Check<'_> {
 
     /// Disconnects before the response, and retries. The retry is sent twice, because only a
     /// comparison of two responses shows whether the server has stored its response.
-    fn lost(&mut self) -> Result<(), Failed> {
+    fn lost_response(&mut self) -> Result<(), CommandError> {
         let (key, body) = (key()?, &self.client.0.body);
-        self.client.send_and_disconnect(&key, body).map_err(|fault| self.failed(&fault))?;
+        self.client
+            .send_and_disconnect(&key, body)
+            .map_err(|error| self.no_response_error(&error))?;
         print_row("dropped connection", &"no response, as intended")?;
         self.operations += 1;
         let mut retry = self.send(Some(&key), body)?;
@@ -134,12 +136,12 @@ impl Check<'_> {
         }
         print_row("retry", &retry)?;
         let again = self.send(Some(&key), body)?;
-        compare("repeated retry", &retry, &again)?;
+        print_comparison("repeated retry", &retry, &again)?;
         self.evaluation.repeated(&retry, &again);
         Ok(())
     }
 
-    fn conclude(self) -> Result<bool, Failed> {
+    fn conclude(self) -> Result<bool, CommandError> {
         let count = self.operations;
         writeln!(
             io::stdout(),
@@ -158,12 +160,12 @@ impl Check<'_> {
         Ok(self.evaluation.has_passed())
     }
 
-    fn send(&self, key: Option<&str>, body: &[u8]) -> Result<CheckResponse, Failed> {
-        self.client.send(key, body).map_err(|fault| self.failed(&fault))
+    fn send(&self, key: Option<&str>, body: &[u8]) -> Result<CheckResponse, CommandError> {
+        self.client.send(key, body).map_err(|error| self.no_response_error(&error))
     }
 
-    fn failed(&self, fault: &Fault) -> Failed {
-        Failed::Run(format!("{} did not respond: {fault}", self.client.0.url).into())
+    fn no_response_error(&self, error: &RequestError) -> CommandError {
+        CommandError::Run(format!("{} did not respond: {error}", self.client.0.url).into())
     }
 }
 
@@ -172,16 +174,16 @@ fn print_row(label: &str, response: &dyn Display) -> io::Result<()> {
 }
 
 /// Prints a response, and how it differs from the first one.
-fn compare(label: &str, first: &CheckResponse, again: &CheckResponse) -> io::Result<()> {
+fn print_comparison(label: &str, first: &CheckResponse, again: &CheckResponse) -> io::Result<()> {
     let same = if first.status == again.status { "same" } else { "different" };
     let body = if first.body == again.body { "same" } else { "different" };
     print_row(label, &format!("{again} ({same} status, {body} body)"))
 }
 
 /// Generates a random UUID.
-fn key() -> Result<String, Failed> {
+fn key() -> Result<String, CommandError> {
     let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(|error| Failed::Run(error.to_string().into()))?;
+    getrandom::fill(&mut bytes).map_err(|error| CommandError::Run(error.to_string().into()))?;
     let bits = u128::from_be_bytes(bytes) & !(0xf << 76) & !(0x3 << 62) | 4 << 76 | 2 << 62;
     let digits = format!("{bits:032x}");
     Ok([&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-"))

@@ -7,7 +7,7 @@ use clap::{Args, Command};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
-use crate::command::{self, Failed, require};
+use crate::command::{self, CommandError, require};
 use crate::net::Endpoint;
 use crate::text_file;
 use crate::units::time;
@@ -93,7 +93,7 @@ pub struct CheckOptions {
 }
 
 impl CheckOptions {
-    pub fn new(args: CheckArgs) -> Result<Self, Failed> {
+    pub fn new(args: CheckArgs) -> Result<Self, CommandError> {
         let CheckArgs { url, method, headers, body, body_file, other_body, parallel, timeout } =
             args;
         let (url, server) = target(&url)?;
@@ -107,7 +107,7 @@ impl CheckOptions {
         require(takes_key, "--method must be POST, PATCH, PUT or DELETE")?;
         require((2..=MAX_PARALLEL).contains(&parallel), "--parallel must be between 2 and 100")?;
         require(!timeout.is_zero(), "--timeout must be longer than 0")?;
-        let other_body = other_body.map_or_else(|| changed(&body), String::into_bytes);
+        let other_body = other_body.map_or_else(|| alter_last_value(&body), String::into_bytes);
         require(other_body != body, "--other-body must differ from the body")?;
         if matches!(body.first(), Some(b'{' | b'[')) {
             let json = HeaderValue::from_static("application/json");
@@ -118,10 +118,10 @@ impl CheckOptions {
 }
 
 /// Parses a URL whose scheme is optional, as in `localhost:8080/orders`.
-fn target(text: &str) -> Result<(String, Endpoint), Failed> {
+fn target(text: &str) -> Result<(String, Endpoint), CommandError> {
     let whole = if text.contains("://") { text.into() } else { format!("http://{text}") };
     let server =
-        Endpoint::new(&whole, None).map_err(|why| Failed::Usage(format!("{text}: {why}")))?;
+        Endpoint::new(&whole, None).map_err(|why| CommandError::Usage(format!("{text}: {why}")))?;
     Ok((whole, server))
 }
 
@@ -137,24 +137,24 @@ fn header(text: &str) -> Result<(HeaderName, HeaderValue), &'static str> {
     Ok((name, HeaderValue::from_str(value.trim()).map_err(|_| "the header's value is invalid")?))
 }
 
-fn file(path: &str) -> Result<Vec<u8>, Failed> {
+fn file(path: &str) -> Result<Vec<u8>, CommandError> {
     let mut body = Vec::new();
     let read = match path {
         "-" => io::stdin().read_to_end(&mut body).and_then(|_| text_file::strip_bom(body)),
         path => text_file::read(path),
     };
-    read.map_err(|error| Failed::Usage(format!("--body-file: {path}: {error}")))
+    read.map_err(|error| CommandError::Usage(format!("--body-file: {path}: {error}")))
 }
 
 /// Changes the last value of a body: `{"cents":100}` becomes `{"cents":101}`, and `to=ada` becomes
 /// `to=adb`.
-fn changed(body: &[u8]) -> Vec<u8> {
-    let before = |mark: &[u8]| body.windows(mark.len()).position(|window| window == mark);
+fn alter_last_value(body: &[u8]) -> Vec<u8> {
+    let position_of = |mark: &[u8]| body.windows(mark.len()).position(|window| window == mark);
     // In XML, the value to change ends before the first closing tag. In a multipart body, the value
     // ends before the boundary that follows the first part.
     let end = match body {
-        [b'<', ..] => before(b"</"),
-        [b'-', b'-', ..] => before(b"\r\n--"),
+        [b'<', ..] => position_of(b"</"),
+        [b'-', b'-', ..] => position_of(b"\r\n--"),
         _ => None,
     };
     let (head, tail) = body.split_at(end.unwrap_or(body.len()));
@@ -190,7 +190,7 @@ mod tests {
             ("--x\r\n\r\none\r\n--x--\r\n", "--x\r\n\r\nonf\r\n--x--\r\n"),
             ("", "{}"),
         ] {
-            assert_eq!(String::from_utf8(changed(body.as_bytes())).unwrap(), other);
+            assert_eq!(String::from_utf8(alter_last_value(body.as_bytes())).unwrap(), other);
         }
     }
 

@@ -12,7 +12,7 @@
 
 use http::{Method, StatusCode};
 
-use super::client::{CheckResponse, Fault};
+use super::client::{CheckResponse, RequestError};
 
 /// The violations of each convention.
 pub struct Evaluation {
@@ -32,7 +32,7 @@ impl Evaluation {
         self.created_then_ok.0.is_empty() || self.draft.0.is_empty()
     }
 
-    fn violates_both(&mut self, why: String) {
+    fn add_to_both(&mut self, why: String) {
         self.created_then_ok.add(why.clone());
         self.draft.add(why);
     }
@@ -46,11 +46,11 @@ impl Evaluation {
 
     pub fn repeated(&mut self, first: &CheckResponse, again: &CheckResponse) {
         if !again.status.is_success() {
-            return self.violates_both(format!("a repeated request returned {}", code(again)));
+            return self.add_to_both(format!("a repeated request returned {}", code(again)));
         }
         if again.body != first.body {
             let why = "a repeated request returned a different body, so it was executed again";
-            return self.violates_both(why.into());
+            return self.add_to_both(why.into());
         }
         if self.creates && again.status != StatusCode::OK {
             self.created_then_ok
@@ -70,7 +70,7 @@ impl Evaluation {
         let status = code(reused);
         let executed = reused.status.is_success() && reused.body != first.body;
         if executed || reused.status.is_server_error() {
-            self.violates_both(format!(
+            self.add_to_both(format!(
                 "a different body with the same key returned {status}, not 422"
             ));
         } else if reused.status != StatusCode::UNPROCESSABLE_ENTITY {
@@ -79,30 +79,30 @@ impl Evaluation {
         }
     }
 
-    pub fn concurrent(&mut self, responses: &[Result<CheckResponse, Fault>]) {
+    pub fn concurrent(&mut self, responses: &[Result<CheckResponse, RequestError>]) {
         let mut successes = Vec::new();
         for response in responses {
             match response {
                 Ok(response) if response.status.is_success() => successes.push(response),
                 Ok(response) if response.status == StatusCode::CONFLICT => {}
                 Ok(response) => {
-                    self.violates_both(format!(
+                    self.add_to_both(format!(
                         "a concurrent request returned {}, not 409",
                         code(response)
                     ));
                 }
-                Err(fault) => {
-                    self.violates_both(format!("a concurrent request got no response: {fault}"));
+                Err(error) => {
+                    self.add_to_both(format!("a concurrent request got no response: {error}"));
                 }
             }
         }
         let Some(first) = successes.first() else {
-            return self.violates_both("no concurrent request succeeded".into());
+            return self.add_to_both("no concurrent request succeeded".into());
         };
         if successes.iter().any(|response| response.body != first.body) {
             let why =
                 "concurrent requests returned different bodies, so more than one was executed";
-            return self.violates_both(why.into());
+            return self.add_to_both(why.into());
         }
         let created = successes.iter().filter(|it| it.status == StatusCode::CREATED).count();
         if self.creates && created > 1 {
@@ -119,7 +119,7 @@ impl Evaluation {
         if response.status.is_success() {
             self.created_then_ok.add(why);
         } else {
-            self.violates_both(why);
+            self.add_to_both(why);
         }
     }
 }

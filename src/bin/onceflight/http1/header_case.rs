@@ -11,7 +11,7 @@ pub struct HeaderCase(Vec<u8>);
 
 impl HeaderCase {
     /// Returns `None` if all names are lowercase.
-    pub fn of(headers: &[Header<'_>]) -> Option<Self> {
+    pub fn from_headers(headers: &[Header<'_>]) -> Option<Self> {
         let names = || headers.iter().map(|header| header.name.as_bytes());
         names().flatten().find(|byte| byte.is_ascii_uppercase())?;
         let mut all = Vec::with_capacity(2 * names().map(|name| 1 + name.len()).sum::<usize>());

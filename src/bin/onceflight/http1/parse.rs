@@ -26,8 +26,8 @@ const MAX_RESPONSE_HEADERS: usize = 512;
 
 /// The spare capacity for headers that the proxy adds to a message. A request with an unsafe method
 /// may have an idempotency key, and therefore gets more headers.
-const ADDED: usize = 3;
-const ADDED_TO_UNSAFE: usize = 7;
+const EXTRA_HEADERS: usize = 3;
+const EXTRA_HEADERS_IF_UNSAFE: usize = 7;
 
 /// The reason why a head is invalid.
 #[derive(Debug, PartialEq, Eq)]
@@ -70,10 +70,10 @@ pub fn request(read: &mut Bytes) -> Result<Option<(request::Parts, RequestInfo)>
     parts.method = Method::try_from(head.method.unwrap_or_default()).map_err(invalid)?;
     parts.uri = target(read.slice_ref(head.path.unwrap_or_default().as_bytes()))?;
     parts.version = version(head.version);
-    let added = if parts.method.is_safe() { ADDED } else { ADDED_TO_UNSAFE };
+    let added = if parts.method.is_safe() { EXTRA_HEADERS } else { EXTRA_HEADERS_IF_UNSAFE };
     parts.headers = HeaderMap::with_capacity(head.headers.len() + added);
-    let declared = Declared::read(read, head.headers, &mut parts.headers)?;
-    if let Some(header_case) = HeaderCase::of(head.headers) {
+    let declared = ControlHeaders::read(read, head.headers, &mut parts.headers)?;
+    if let Some(header_case) = HeaderCase::from_headers(head.headers) {
         parts.extensions.insert(header_case);
     }
     if declared.is_list {
@@ -115,14 +115,14 @@ pub fn response(read: &mut Bytes, is_to_head: bool) -> Result<Option<ResponseHea
     let (mut parts, ()) = Response::new(()).into_parts();
     parts.status = StatusCode::from_u16(head.code.unwrap_or_default()).map_err(invalid)?;
     parts.version = version(head.version);
-    parts.headers = HeaderMap::with_capacity(head.headers.len() + ADDED);
-    let declared = Declared::read(read, head.headers, &mut parts.headers)?;
+    parts.headers = HeaderMap::with_capacity(head.headers.len() + EXTRA_HEADERS);
+    let declared = ControlHeaders::read(read, head.headers, &mut parts.headers)?;
     if drops_headers && loses_cookie(&read[..len]).map_err(ParseError::Invalid)? {
         // The dropped `Set-Cookie` header may have been the only sign that the response belongs to
         // one user, so the response is marked as private.
         parts.headers.append(CACHE_CONTROL, HeaderValue::from_static("private"));
     }
-    if let Some(header_case) = HeaderCase::of(head.headers) {
+    if let Some(header_case) = HeaderCase::from_headers(head.headers) {
         parts.extensions.insert(header_case);
     }
     if head.reason != parts.status.canonical_reason()
@@ -170,7 +170,7 @@ const BAD_LENGTH: &str = "the Content-Length is not a single number";
 /// The framing and connection headers of a head.
 #[derive(Default)]
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
-struct Declared {
+struct ControlHeaders {
     /// The first `Content-Length` value.
     length: Option<u64>,
     /// The number of `Content-Length` values.
@@ -188,7 +188,7 @@ struct Declared {
     takes_trailers: bool,
 }
 
-impl Declared {
+impl ControlHeaders {
     /// Copies the headers into a map, except those that this struct represents completely.
     fn read(read: &Bytes, lines: &[Header<'_>], into: &mut HeaderMap) -> Result<Self, ParseError> {
         let mut declared = Self::default();
@@ -198,7 +198,7 @@ impl Declared {
                 Ok(value) => value,
                 Err(_) => unfold(line.value)?,
             };
-            if declared.note(&name, value.as_bytes()) {
+            if declared.record(&name, value.as_bytes()) {
                 into.try_append(name, value).map_err(|_| ParseError::TooLong)?;
             }
         }
@@ -206,7 +206,7 @@ impl Declared {
     }
 
     /// Records a header. Returns whether the header must also be kept in the header map.
-    fn note(&mut self, name: &HeaderName, value: &[u8]) -> bool {
+    fn record(&mut self, name: &HeaderName, value: &[u8]) -> bool {
         match *name {
             CONTENT_LENGTH => {
                 for (at, length) in members(value).map(|it| number(it, 10)).enumerate() {

@@ -25,14 +25,14 @@ pub struct Reader<S = Stream> {
     /// Received bytes that have not been consumed. Heads and bodies are slices of this buffer.
     read: Bytes,
     /// The buffer for the next read, whose size is `read_size`.
-    spare: BytesMut,
+    next_buffer: BytesMut,
     read_size: usize,
     /// The maximum size of a head, and of one read.
     max_size: usize,
     /// The length of the prefix of `read` that is known not to contain a complete head.
     searched: usize,
     /// The number of empty lines before the next head.
-    empty: u8,
+    empty_lines: u8,
     body: Decoder,
 }
 
@@ -55,15 +55,15 @@ pub struct RawConnection {
 
 impl<S: AsyncRead + Unpin> Reader<S> {
     pub fn new(stream: S, max_size: usize) -> Self {
-        let (read, spare, body) = Default::default();
+        let (read, next_buffer, body) = Default::default();
         Self {
             stream,
             read,
-            spare,
+            next_buffer,
             read_size: INITIAL_READ_SIZE,
             max_size,
             searched: 0,
-            empty: 0,
+            empty_lines: 0,
             body,
         }
     }
@@ -99,8 +99,8 @@ impl<S: AsyncRead + Unpin> Reader<S> {
             // Some programs send an empty line after a body.
             while let [b'\n', rest @ ..] | [b'\r', b'\n', rest @ ..] = &self.read[..] {
                 self.read.advance(self.read.len() - rest.len());
-                (self.searched, self.empty) = (0, self.empty + 1);
-                if self.empty > MAX_EMPTY_LINES {
+                (self.searched, self.empty_lines) = (0, self.empty_lines + 1);
+                if self.empty_lines > MAX_EMPTY_LINES {
                     let why = ParseError::Invalid("too many empty lines before the message".into());
                     return Poll::Ready(Err(HeadError::ParseError(why)));
                 }
@@ -111,7 +111,7 @@ impl<S: AsyncRead + Unpin> Reader<S> {
             if !new.is_empty() && (self.searched == 0 || new.contains(&b'\n')) {
                 match parse(&mut self.read).map_err(HeadError::ParseError)? {
                     Some(head) if len - self.read.len() <= self.max_size => {
-                        (self.searched, self.empty) = (0, 0);
+                        (self.searched, self.empty_lines) = (0, 0);
                         return Poll::Ready(Ok(head));
                     }
                     _ => {}
@@ -122,7 +122,7 @@ impl<S: AsyncRead + Unpin> Reader<S> {
             }
             self.searched = len;
             if !ready!(self.poll_more(cx)).map_err(HeadError::Closed)? {
-                return Poll::Ready(Err(HeadError::Closed(early_end())));
+                return Poll::Ready(Err(HeadError::Closed(unexpected_eof())));
             }
         }
     }
@@ -137,7 +137,7 @@ impl<S: AsyncRead + Unpin> Reader<S> {
             match (ready!(self.poll_more(cx))?, &self.body) {
                 (true, _) => {}
                 (false, Decoder::UntilClose) => self.body = Decoder::Ended,
-                (false, _) => return Poll::Ready(Some(Err(early_end()))),
+                (false, _) => return Poll::Ready(Some(Err(unexpected_eof()))),
             }
         }
     }
@@ -189,7 +189,7 @@ impl<S: AsyncRead + Unpin> Reader<S> {
     /// Releases a large buffer between messages, so that idle connections stay small.
     pub fn shrink_buffer(&mut self) {
         if self.read_size > INITIAL_READ_SIZE {
-            (self.spare, self.read_size) = (BytesMut::new(), INITIAL_READ_SIZE);
+            (self.next_buffer, self.read_size) = (BytesMut::new(), INITIAL_READ_SIZE);
         }
     }
 
@@ -199,16 +199,16 @@ impl<S: AsyncRead + Unpin> Reader<S> {
             // Dropping the last reference lets the buffer be reused.
             self.read = Bytes::new();
         }
-        self.spare.clear();
-        if self.spare.capacity() < self.read.len() + self.read_size / 4 {
-            self.spare.reserve(self.read.len() + self.read_size);
+        self.next_buffer.clear();
+        if self.next_buffer.capacity() < self.read.len() + self.read_size / 4 {
+            self.next_buffer.reserve(self.read.len() + self.read_size);
         }
-        self.spare.extend_from_slice(&self.read);
-        let len = ready!(pin!(self.stream.read_buf(&mut self.spare)).poll(cx))?;
-        if self.spare.len() == self.spare.capacity() {
+        self.next_buffer.extend_from_slice(&self.read);
+        let len = ready!(pin!(self.stream.read_buf(&mut self.next_buffer)).poll(cx))?;
+        if self.next_buffer.len() == self.next_buffer.capacity() {
             self.read_size = self.max_size.min(2 * self.read_size);
         }
-        self.read = self.spare.split().freeze();
+        self.read = self.next_buffer.split().freeze();
         Poll::Ready(Ok(len > 0))
     }
 }
@@ -219,7 +219,7 @@ impl Reader {
     }
 }
 
-fn early_end() -> io::Error {
+fn unexpected_eof() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed")
 }
 

@@ -24,7 +24,7 @@ use super::syntax::{Framing, has, members, number};
 use crate::net::{BoxError, Stream};
 
 /// Data up to this size is copied into the write buffer.
-const SMALL: usize = 4 << 10;
+const MAX_COPIED_LEN: usize = 4 << 10;
 
 /// These fields are forbidden as trailers, because they would change the meaning of the head.
 const FORBIDDEN_TRAILERS: [HeaderName; 12] = [
@@ -54,12 +54,12 @@ pub struct Writer {
     /// The framing of the remaining body.
     framing: Framing,
     /// The connection must close with a reset, because a FIN would look like the end of the body.
-    resets: bool,
+    closes_with_reset: bool,
     /// The trailers that the head has announced.
     trailers: Vec<HeaderName>,
     is_request: bool,
     /// The error that the body failed with.
-    broken: Option<BoxError>,
+    body_error: Option<BoxError>,
 }
 
 /// The reason why a message was not sent completely.
@@ -79,10 +79,10 @@ impl Writer {
             tail: b"",
             has_sent_first_byte: false,
             framing: Framing::Length(0),
-            resets: false,
+            closes_with_reset: false,
             trailers: Vec::new(),
             is_request: false,
-            broken: None,
+            body_error: None,
         }
     }
 
@@ -138,19 +138,19 @@ impl Writer {
             Some(length(body, &head.headers).map_or(unknown, Framing::Length))
         };
         self.framing = declared.filter(|_| !info.is_head).unwrap_or(Framing::Length(0));
-        let seen = self.headers(&head.headers, &head.extensions, declared, info.takes_trailers);
+        let present = self.headers(&head.headers, &head.extensions, declared, info.takes_trailers);
         let ends_by_close = self.framing == Framing::UntilClose;
         // The socket option that causes a reset is set before the body is sent, because the process
         // might exit in the middle of the body.
-        self.resets = ends_by_close && self.stream.set_reset(true);
-        let is_reusable = info.is_reusable && !seen.close && !ends_by_close;
+        self.closes_with_reset = ends_by_close && self.stream.set_reset(true);
+        let is_reusable = info.is_reusable && !present.close && !ends_by_close;
         match (is_reusable, is_http10) {
-            _ if seen.close || head.status == StatusCode::SWITCHING_PROTOCOLS => {}
+            _ if present.close || head.status == StatusCode::SWITCHING_PROTOCOLS => {}
             (true, true) => self.put(b"connection: keep-alive\r\n"),
             (false, false) => self.put(b"connection: close\r\n"),
             _ => {}
         }
-        if !seen.date {
+        if !present.date {
             self.line(b"date", httpdate::fmt_http_date(SystemTime::now()).as_bytes());
         }
         self.put(b"\r\n");
@@ -164,9 +164,9 @@ impl Writer {
         extensions: &Extensions,
         mut framing: Option<Framing>,
         has_trailers: bool,
-    ) -> Seen {
+    ) -> PresentHeaders {
         let header_case = extensions.get::<HeaderCase>();
-        let mut seen = Seen::default();
+        let mut present = PresentHeaders::default();
         self.trailers.clear();
         for (name, value) in headers {
             match *name {
@@ -174,8 +174,8 @@ impl Writer {
                     self.framing_line(framing.take(), header_case);
                     continue;
                 }
-                CONNECTION => seen.close |= has(value.as_bytes(), "close"),
-                DATE => seen.date = true,
+                CONNECTION => present.close |= has(value.as_bytes(), "close"),
+                DATE => present.date = true,
                 TRAILER if has_trailers => {
                     let names = members(value.as_bytes()).flat_map(HeaderName::from_bytes);
                     self.trailers.extend(names.filter(|name| !FORBIDDEN_TRAILERS.contains(name)));
@@ -185,7 +185,7 @@ impl Writer {
             self.line(Self::original_name(header_case, name), value.as_bytes());
         }
         self.framing_line(framing, header_case);
-        seen
+        present
     }
 
     fn original_name<'s>(header_case: Option<&'s HeaderCase>, name: &'s HeaderName) -> &'s [u8] {
@@ -225,15 +225,15 @@ impl Writer {
         loop {
             body.take_if(|_| self.framing == Framing::Length(0));
             let has_capacity =
-                self.large.is_empty() && self.tail.is_empty() && self.small.len() < SMALL;
+                self.large.is_empty() && self.tail.is_empty() && self.small.len() < MAX_COPIED_LEN;
             let Some(source) = body.as_mut().filter(|_| has_capacity) else {
                 ready!(self.poll_flush(cx))?;
                 if body.is_none() {
-                    if self.broken.is_none() && mem::take(&mut self.resets) {
+                    if self.body_error.is_none() && mem::take(&mut self.closes_with_reset) {
                         self.stream.set_reset(false);
                     }
                     return Poll::Ready(
-                        self.broken.take().map(SendError::Body).map_or(Ok(()), Err),
+                        self.body_error.take().map(SendError::Body).map_or(Ok(()), Err),
                     );
                 }
                 continue;
@@ -266,7 +266,7 @@ impl Writer {
             }
             Framing::UntilClose => {}
         }
-        if data.len() <= SMALL {
+        if data.len() <= MAX_COPIED_LEN {
             self.put(&data);
             self.put(tail);
         } else {
@@ -298,7 +298,7 @@ impl Writer {
         if self.is_request {
             self.small.truncate(self.sent);
         }
-        (self.framing, self.broken) = (Framing::Length(0), Some(error));
+        (self.framing, self.body_error) = (Framing::Length(0), Some(error));
     }
 
     /// Sends all queued bytes.
@@ -323,7 +323,7 @@ impl Writer {
             self.sent = self.small.len() - small.len();
         }
         self.small.clear();
-        self.small.shrink_to(4 * SMALL);
+        self.small.shrink_to(4 * MAX_COPIED_LEN);
         (self.sent, self.large) = (0, Bytes::new());
         Pin::new(&mut self.stream).poll_flush(cx)
     }
@@ -335,7 +335,7 @@ impl Writer {
 
     /// Closes the connection in a way that shows the peer that the message is truncated.
     pub fn abort_connection(&self) {
-        if !self.resets {
+        if !self.closes_with_reset {
             self.stream.abort();
         }
     }
@@ -343,7 +343,7 @@ impl Writer {
 
 /// The headers that a head already has.
 #[derive(Default)]
-struct Seen {
+struct PresentHeaders {
     close: bool,
     date: bool,
 }

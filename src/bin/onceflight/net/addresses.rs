@@ -12,8 +12,7 @@ use tokio::time::{Instant, timeout};
 /// The delay before the next address is tried concurrently (RFC 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// How long an address stays at the end of the list of candidates after it has failed to connect
-/// first.
+/// How long an address that failed or was too slow stays at the end of the list of candidates.
 const PENALTY: Duration = Duration::from_secs(30);
 
 /// A host and a port.

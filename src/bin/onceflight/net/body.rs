@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use super::BoxError;
 
 /// The result of polling a body for its next frame.
-pub type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
+pub type FramePoll = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
 pub enum Body {
     /// The remainder of the body is in memory.
@@ -23,7 +23,7 @@ pub enum Body {
 
 /// The source of a streaming body. It is dropped after its last frame or its first error.
 pub trait Source: Send {
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled;
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> FramePoll;
     /// Returns whether the most recent frame was the last one.
     fn has_ended(&self) -> bool;
     fn size_hint(&self) -> SizeHint;
@@ -41,7 +41,7 @@ impl http_body::Body for Body {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let source = match &mut *self {
             Self::Whole(bytes) if bytes.is_empty() => return Poll::Ready(None),
             Self::Whole(bytes) => return Poll::Ready(Some(Ok(Frame::data(mem::take(bytes))))),
@@ -77,7 +77,7 @@ impl http_body::Body for Body {
 /// Polls an HTTP/2 body. hyper reports a stream that was reset with `NO_ERROR` as complete. This
 /// function reports an error instead, which prevents a partial request from being executed and a
 /// partial response from being shared.
-pub fn poll_http2(body: &mut Incoming, cx: &mut Context<'_>) -> Polled {
+pub fn poll_http2(body: &mut Incoming, cx: &mut Context<'_>) -> FramePoll {
     Poll::Ready(match ready!(Pin::new(&mut *body).poll_frame(cx)) {
         None if !body.is_end_stream() => Some(Err("the stream was reset before its end".into())),
         frame => frame.map(|frame| frame.map_err(Into::into)),

@@ -61,13 +61,13 @@ impl Endpoint {
         // 80 of a host named `unix`.
         let rest = url.split_once("://unix:").filter(|(_, rest)| rest.starts_with(['/', '.']));
         match rest.or_else(|| Some(("http", url.strip_prefix("unix:")?))) {
-            Some(("http", socket)) => Self::at_socket(socket),
+            Some(("http", socket)) => Self::from_unix_socket(socket),
             Some(_) => Err("TLS is not supported on a Unix socket; write unix:/PATH".into()),
-            None => Self::in_network(url, client_certificate),
+            None => Self::from_network_url(url, client_certificate),
         }
     }
 
-    fn at_socket(socket: &str) -> Result<Self, String> {
+    fn from_unix_socket(socket: &str) -> Result<Self, String> {
         let (path, target) = socket.split_once(':').unwrap_or((socket, ""));
         let target = if target.is_empty() { "/" } else { target };
         let target = target.parse().ok().filter(|_| target.starts_with('/') && !path.is_empty());
@@ -77,7 +77,10 @@ impl Endpoint {
         Ok(Self { address: Address::Socket(path.into()), authority, target, tls: None })
     }
 
-    fn in_network(url: &str, client_certificate: Option<Arc<Certificate>>) -> Result<Self, String> {
+    fn from_network_url(
+        url: &str,
+        client_certificate: Option<Arc<Certificate>>,
+    ) -> Result<Self, String> {
         let url: Uri = url.parse().map_err(|error| format!("{error}"))?;
         let authority = url.authority().filter(|authority| !authority.host().is_empty());
         let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), authority)

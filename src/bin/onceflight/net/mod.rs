@@ -8,7 +8,7 @@ mod idle_timer;
 mod stream;
 pub mod tls;
 
-pub use body::{Body, Polled, Source};
+pub use body::{Body, FramePoll, Source};
 pub use endpoint::Endpoint;
 pub use idle_timer::IdleTimer;
 pub use onceflight::layers::BoxError;

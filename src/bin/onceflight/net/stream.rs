@@ -25,41 +25,41 @@ struct Connection {
     /// kernel reports a reset only once, and later reads would look like a clean EOF.
     is_broken: bool,
     /// A write fails if it makes no progress for this long.
-    write_limit: Duration,
+    write_timeout: Duration,
     idle_timer: IdleTimer,
 }
 
 enum Kind {
-    Plain(TcpStream),
+    Tcp(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
     Unix(UnixStream),
 }
 
 impl From<TcpStream> for Stream {
     fn from(stream: TcpStream) -> Self {
-        Self::of(Kind::Plain(stream))
+        Self::new(Kind::Tcp(stream))
     }
 }
 
 impl From<UnixStream> for Stream {
     fn from(stream: UnixStream) -> Self {
-        Self::of(Kind::Unix(stream))
+        Self::new(Kind::Unix(stream))
     }
 }
 
 impl Stream {
     pub fn tls(stream: impl Into<TlsStream<TcpStream>>) -> Self {
-        Self::of(Kind::Tls(Box::new(stream.into())))
+        Self::new(Kind::Tls(Box::new(stream.into())))
     }
 
-    fn of(kind: Kind) -> Self {
-        let (write_limit, idle_timer) = (Duration::MAX, IdleTimer::default());
-        Self(Arc::new(Mutex::new(Connection { kind, is_broken: false, write_limit, idle_timer })))
+    fn new(kind: Kind) -> Self {
+        let (write_timeout, idle_timer) = (Duration::MAX, IdleTimer::default());
+        Self(Arc::new(Mutex::new(Connection { kind, is_broken: false, write_timeout, idle_timer })))
     }
 
     /// Sets the time after which a write that makes no progress fails.
-    pub fn limit_writes(&self, limit: Duration) {
-        self.0.lock().write_limit = limit;
+    pub fn set_write_timeout(&self, limit: Duration) {
+        self.0.lock().write_timeout = limit;
     }
 
     /// Shuts down both directions for all clones. No TLS `close_notify` is sent, so the peer can
@@ -68,7 +68,7 @@ impl Stream {
         let mut connection = self.0.lock();
         connection.is_broken = true;
         let _ = match &connection.kind {
-            Kind::Plain(stream) => SockRef::from(stream).shutdown(Shutdown::Both),
+            Kind::Tcp(stream) => SockRef::from(stream).shutdown(Shutdown::Both),
             Kind::Tls(stream) => SockRef::from(stream.get_ref().0).shutdown(Shutdown::Both),
             Kind::Unix(stream) => SockRef::from(stream).shutdown(Shutdown::Both),
         };
@@ -80,7 +80,7 @@ impl Stream {
     pub fn set_reset(&self, resets: bool) -> bool {
         let linger = resets.then_some(Duration::ZERO);
         match &self.0.lock().kind {
-            Kind::Plain(stream) => SockRef::from(stream).set_linger(linger).is_ok(),
+            Kind::Tcp(stream) => SockRef::from(stream).set_linger(linger).is_ok(),
             _ => false,
         }
     }
@@ -90,7 +90,7 @@ impl Stream {
     pub fn poll_end(&self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         let connection = self.0.lock();
         let stream = match &connection.kind {
-            Kind::Plain(stream) => stream,
+            Kind::Tcp(stream) => stream,
             Kind::Tls(stream) => stream.get_ref().0,
             // Clients never connect over Unix sockets.
             Kind::Unix(_) => return Poll::Ready(Ok(false)),
@@ -107,31 +107,39 @@ impl Stream {
 macro_rules! dispatch {
     ($connection:expr, $name:ident($($argument:expr),*)) => {
         match &mut $connection.kind {
-            Kind::Plain(stream) => Pin::new(stream).$name($($argument),*),
+            Kind::Tcp(stream) => Pin::new(stream).$name($($argument),*),
             Kind::Tls(stream) => Pin::new(&mut **stream).$name($($argument),*),
             Kind::Unix(stream) => Pin::new(stream).$name($($argument),*),
         }
     };
 }
 
-type Written<T> = Poll<io::Result<T>>;
+type WritePoll<T> = Poll<io::Result<T>>;
 
 impl Connection {
     /// Records the result of a write. Any error except `BrokenPipe` marks the connection as broken.
     /// `BrokenPipe` means that the reset arrived after the peer's FIN, so the data from the peer is
     /// complete.
-    fn wrote(&mut self, cx: &mut Context<'_>, written: Written<usize>) -> Written<usize> {
+    fn record_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        written: WritePoll<usize>,
+    ) -> WritePoll<usize> {
         self.is_broken |=
             matches!(&written, Poll::Ready(Err(it)) if it.kind() != io::ErrorKind::BrokenPipe);
-        self.timed(cx, written)
+        self.apply_write_timeout(cx, written)
     }
 
-    fn timed<T>(&mut self, cx: &mut Context<'_>, written: Written<T>) -> Written<T> {
+    fn apply_write_timeout<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        written: WritePoll<T>,
+    ) -> WritePoll<T> {
         if written.is_ready() {
             self.idle_timer.restart();
             return written;
         }
-        self.idle_timer.poll(cx, self.write_limit).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        self.idle_timer.poll(cx, self.write_timeout).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
@@ -153,35 +161,35 @@ impl AsyncRead for Stream {
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Written<usize> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> WritePoll<usize> {
         let mut connection = self.0.lock();
         let written = dispatch!(connection, poll_write(cx, bytes));
-        connection.wrote(cx, written)
+        connection.record_write(cx, written)
     }
 
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
-    ) -> Written<usize> {
+    ) -> WritePoll<usize> {
         let mut connection = self.0.lock();
         let written = dispatch!(connection, poll_write_vectored(cx, slices));
-        connection.wrote(cx, written)
+        connection.record_write(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Written<()> {
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> WritePoll<()> {
         let mut connection = self.0.lock();
         let flushed = dispatch!(connection, poll_flush(cx));
-        connection.timed(cx, flushed)
+        connection.apply_write_timeout(cx, flushed)
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Written<()> {
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> WritePoll<()> {
         let mut connection = self.0.lock();
         let closed = dispatch!(connection, poll_shutdown(cx));
-        connection.timed(cx, closed)
+        connection.apply_write_timeout(cx, closed)
     }
 }

@@ -34,7 +34,7 @@ impl Certificate {
     /// # Errors
     /// The message names the invalid file and the cause.
     pub fn read(flags: &'static str, certificate: &str, key: &str) -> Result<Arc<Self>, String> {
-        let current = RwLock::new(Arc::new(certified(flags, certificate, key)?));
+        let current = RwLock::new(Arc::new(load_certified_key(flags, certificate, key)?));
         Ok(Arc::new(Self { flags, files: [certificate.into(), key.into()], current }))
     }
 
@@ -44,7 +44,7 @@ impl Certificate {
     /// The message names the invalid file and the cause.
     pub fn load(&self) -> Result<CertifiedKey, String> {
         let [certificate, key] = &self.files;
-        certified(self.flags, certificate, key)
+        load_certified_key(self.flags, certificate, key)
     }
 
     /// Replaces the certificate for new connections.
@@ -69,7 +69,7 @@ impl ResolvesClientCert for Certificate {
     }
 }
 
-fn certified(flags: &str, certificate: &str, key: &str) -> Result<CertifiedKey, String> {
+fn load_certified_key(flags: &str, certificate: &str, key: &str) -> Result<CertifiedKey, String> {
     let chain_error = |error: pem::Error| format!("{flags}-cert: {certificate}: {error}");
     let key_error = |error: pem::Error| format!("{flags}-key: {key}: {error}");
     let read = |path| text_file::read(path).map_err(pem::Error::Io);

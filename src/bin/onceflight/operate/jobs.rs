@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::selection::{Selection, deadline};
 use super::{DEFAULT_MAX, report_not_found, search, truncate_to_max};
-use crate::command::Failed;
+use crate::command::CommandError;
 use crate::run::{Run, slot, timestamp};
 
 /// The heading and the JSON member of each column.
@@ -26,7 +26,7 @@ pub fn list(
     selection: &Selection,
     as_json: bool,
     out: &mut impl Write,
-) -> Result<ExitCode, Failed> {
+) -> Result<ExitCode, CommandError> {
     let mut keys =
         if let Some(keys) = selection.records(|key| Ok(selection.read(key)?.is_some()))? {
             keys
@@ -62,7 +62,7 @@ fn describe(key: &str, record: &Record) -> Value {
         (RecordState::Completed, _) => "completed",
         (RecordState::Released, _) => "cancelled",
     };
-    let run = Run::of(record);
+    let run = Run::from_record(record);
     let run = run.as_ref();
     json!({
         "key": key,

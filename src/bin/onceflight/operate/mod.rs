@@ -14,11 +14,11 @@ use onceflight::http::Problem;
 use onceflight::store::{Record, RecordKey, RecordState, SqliteStore, Undecided};
 use onceflight::{Error, ErrorKind, Response};
 
-use crate::command::{Failed, require};
+use crate::command::{CommandError, require};
 use crate::run::{self, Run, slot};
 pub use args::commands;
 use args::{EvictArgs, InspectArgs, PurgeArgs};
-use selection::{Selection, Use, deadline};
+use selection::{Operation, Selection, deadline};
 
 /// The number of records that one request lists or purges.
 const BATCH: usize = 1000;
@@ -30,8 +30,8 @@ const DEFAULT_MAX: usize = 100;
 const PERMANENT: Duration = Duration::from_secs(400 * 365 * 24 * 3600);
 
 /// Prints the records of a key, or lists those of a scope.
-pub fn inspect(args: InspectArgs) -> Result<ExitCode, Failed> {
-    let purpose = if args.unknown { Use::ListUnknown } else { Use::Inspect };
+pub fn inspect(args: InspectArgs) -> Result<ExitCode, CommandError> {
+    let purpose = if args.unknown { Operation::ListUnknown } else { Operation::Inspect };
     let selection = Selection::new(args.records, purpose)?;
     let mut out = io::stdout().lock();
     if args.unknown {
@@ -73,11 +73,13 @@ fn print_response(
     selection: &Selection,
     stored: &Response,
     out: &mut impl Write,
-) -> Result<(), Failed> {
+) -> Result<(), CommandError> {
     let response = selection.http()?.replay(stored);
     if response.extensions().get() == Some(&Problem::RecordCorrupt) {
         if !stored.is_kept() {
-            return Err(Failed::Run("the key is completed, but its result was not stored".into()));
+            return Err(CommandError::Run(
+                "the key is completed, but its result was not stored".into(),
+            ));
         }
         out.write_all(stored.data())?;
         return Ok(out.flush()?);
@@ -89,7 +91,7 @@ fn print_response(
     Ok(out.write_all(&[b"\r\n", &response.body()[..]].concat())?)
 }
 
-fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Failed> {
+fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, CommandError> {
     let max = selection.max.unwrap_or(DEFAULT_MAX);
     let selector = selection.selector()?;
     let (scopes, limit) = (selector.scopes(), max.saturating_add(1));
@@ -123,7 +125,7 @@ fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Failed>
 }
 
 /// Lists the keys whose outcome is unknown, as flags for `evict`.
-fn list_unknown(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Failed> {
+fn list_unknown(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, CommandError> {
     let max = selection.max.unwrap_or(DEFAULT_MAX);
     let mut found = selection.table(b"")?.undecided(max.saturating_add(1))?;
     if found.is_empty() {
@@ -165,9 +167,11 @@ fn search(find: impl Fn() -> Result<Vec<Record>, Error>) -> Result<Vec<Record>, 
 
 /// Deletes the records of a key. If a proxy and its backend share the store, each has a record for
 /// the key, and both records are deleted.
-pub fn evict(args: EvictArgs) -> Result<ExitCode, Failed> {
-    let selection =
-        Selection::new(args.records, if args.all { Use::EvictScope } else { Use::Evict })?;
+pub fn evict(args: EvictArgs) -> Result<ExitCode, CommandError> {
+    let selection = Selection::new(
+        args.records,
+        if args.all { Operation::EvictScope } else { Operation::Evict },
+    )?;
     if args.all {
         let (table, mut count) = (selection.table(b"")?, 0);
         for (number, scope) in selection.selector()?.scopes().iter().enumerate() {
@@ -187,7 +191,9 @@ pub fn evict(args: EvictArgs) -> Result<ExitCode, Failed> {
     // existing record. If the store is unavailable, the eviction below reports the error.
     let exists = |key: &RecordKey| Ok(!matches!(selection.read(key), Ok(None)));
     let Some(keys) = selection.records(exists)? else {
-        return Err(Failed::Usage("--key is required, or --all to evict a whole scope".into()));
+        return Err(CommandError::Usage(
+            "--key is required, or --all to evict a whole scope".into(),
+        ));
     };
     let mut is_dropped = false;
     for key in &keys {
@@ -202,8 +208,8 @@ pub fn evict(args: EvictArgs) -> Result<ExitCode, Failed> {
 
 /// Deletes expired records in batches, so that other clients are not blocked for long. The SQLite
 /// store divides a purge into batches internally, so it gets no batch limit.
-pub fn purge(args: PurgeArgs) -> Result<ExitCode, Failed> {
-    let selection = Selection::new(args.records, Use::Purge)?;
+pub fn purge(args: PurgeArgs) -> Result<ExitCode, CommandError> {
+    let selection = Selection::new(args.records, Operation::Purge)?;
     let max = selection.max.unwrap_or(usize::MAX);
     let store: &dyn Any = &*selection.store;
     let limit = if store.is::<SqliteStore>() { usize::MAX } else { BATCH };
@@ -235,7 +241,7 @@ fn describe(
     key: &RecordKey,
     record: &Record,
     out: &mut impl Write,
-) -> Result<(), Failed> {
+) -> Result<(), CommandError> {
     let state = state(selection, record)?;
     writeln!(out, "key          {}", selection.selector()?.display_key(key))?;
     writeln!(out, "state        {state}")?;
@@ -246,7 +252,7 @@ fn describe(
         Some(left) => writeln!(out, "expires in   {}", seconds(left))?,
         None => {}
     }
-    if let Some(run) = Run::of(record) {
+    if let Some(run) = Run::from_record(record) {
         writeln!(out, "run on       {run}")?;
         if let Some(response) = &record.response {
             writeln!(out, "exit code    {}", response.status())?;

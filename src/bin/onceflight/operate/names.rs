@@ -52,7 +52,7 @@ impl RequestSelector {
     }
 
     /// Returns the suffix that the host adds to a key.
-    fn at_host(&self) -> Vec<u8> {
+    fn host_suffix(&self) -> Vec<u8> {
         self.rules[0].records_of("", &self.request)[0].key().into()
     }
 }
@@ -60,10 +60,10 @@ impl RequestSelector {
 /// Returns the principal in the legacy format. If the URL has no host, the result is the caller
 /// alone, as written by a proxy that did not scope keys by host.
 fn legacy_principal(target: &Uri, caller: &[u8]) -> Vec<u8> {
-    let usual =
+    let default_port =
         if target.scheme_str() == Some("https") { principal::HTTPS } else { principal::HTTP };
     match target.authority() {
-        Some(host) => principal::encode_legacy(host.as_str().as_bytes(), usual, caller),
+        Some(host) => principal::encode_legacy(host.as_str().as_bytes(), default_port, caller),
         None => caller.into(),
     }
 }
@@ -75,7 +75,7 @@ impl Selector {
             Self::Scope(scope) => {
                 let given =
                     interpretations(scope).into_iter().map(|scope| RecordKey::new(scope, key));
-                let in_key = split(key).filter(|_| scope.is_empty());
+                let in_key = split_name(key).filter(|_| scope.is_empty());
                 given.chain(in_key.map(|(scope, key)| RecordKey::new(scope, key))).collect()
             }
             Self::Request(query) => {
@@ -93,10 +93,10 @@ impl Selector {
     }
 
     /// If no host was given, returns the scopes and keys for a search across all hosts.
-    pub fn hostless(&self, key: &[u8]) -> Vec<([u8; 16], Vec<u8>)> {
+    pub fn keys_at_any_host(&self, key: &[u8]) -> Vec<([u8; 16], Vec<u8>)> {
         match self {
             Self::Scope(scope) if scope.is_empty() => {
-                split(key).map(|(scope, key)| (scope, key.to_vec())).into_iter().collect()
+                split_name(key).map(|(scope, key)| (scope, key.to_vec())).into_iter().collect()
             }
             Self::Request(query) if query.request.uri().authority().is_none() => {
                 let text = String::from_utf8_lossy(key);
@@ -123,7 +123,7 @@ impl Selector {
     pub fn cookie_callers(&self, key: &[u8]) -> Option<([u8; 16], Vec<u8>)> {
         let Self::Request(query) = self else { return None };
         query.request.uri().authority()?;
-        let host = query.at_host();
+        let host = query.host_suffix();
         let at: &[u8] = if host.is_empty() { b"@" } else { &host };
         Some((*query.rules[0].scope_of(&query.request).as_bytes(), [key, at].concat()))
     }
@@ -147,7 +147,7 @@ impl Selector {
     /// Returns whether a listed record matches the host, since one scope has the keys of all hosts.
     pub fn has(&self, name: &RecordKey) -> bool {
         let Self::Request(query) = self else { return true };
-        let host = query.at_host();
+        let host = query.host_suffix();
         let caller_prefix = [&host, &b"@"[..]].concat();
         host.is_empty()
             || name.key().ends_with(&host)
@@ -164,11 +164,11 @@ impl Selector {
             }
             Self::Scope(_) => [hex(name.scope()).as_bytes(), name.key()].concat(),
             Self::Request(query) => {
-                let host = query.at_host();
+                let host = query.host_suffix();
                 name.key().strip_suffix(&*host).unwrap_or(name.key()).to_vec()
             }
         };
-        printed(&key)
+        escape_binary(&key)
     }
 }
 
@@ -177,7 +177,7 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 /// Returns text unchanged, and other bytes with escapes.
-fn printed(bytes: &[u8]) -> String {
+fn escape_binary(bytes: &[u8]) -> String {
     match str::from_utf8(bytes) {
         Ok(text) if !text.chars().any(char::is_control) => text.into(),
         _ => bytes.escape_ascii().to_string(),
@@ -193,7 +193,7 @@ fn interpretations(scope: &[u8]) -> Vec<Vec<u8>> {
 
 /// Returns the shell-quoted flags that select a record in any scope.
 pub fn options(name: &RecordKey) -> String {
-    let scope = match printed(name.scope()) {
+    let scope = match escape_binary(name.scope()) {
         // A server's scope is printed as hex digits at the start of the key.
         escaped if escaped.as_bytes() != name.scope() && name.scope().len() == 16 => String::new(),
         scope => scope,
@@ -205,7 +205,7 @@ pub fn options(name: &RecordKey) -> String {
 
 /// Splits a name from `name_of` into a scope and a key. The first 32 hex digits are the scope, and
 /// the rest is the key.
-fn split(name: &[u8]) -> Option<([u8; 16], &[u8])> {
+fn split_name(name: &[u8]) -> Option<([u8; 16], &[u8])> {
     let (digits, key) = name.split_at_checked(32)?;
     let digits = str::from_utf8(digits).ok()?;
     if !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
@@ -273,7 +273,7 @@ mod tests {
     fn binary_scope_round_trips_through_flags() {
         for scope in [&b"shop"[..], &7_u64.to_be_bytes(), &[0xf4; 32], b"a\\b", b"it's\n", b""] {
             let name = RecordKey::new(scope, "order 7").unwrap();
-            let printed = printed(scope);
+            let printed = escape_binary(scope);
             let expected = format!("--scope '{}' --key 'order 7'", printed.replace('\'', r"'\''"));
             assert_eq!(options(&name), expected);
             let selector = Selector::Scope(printed.into());
@@ -292,7 +292,7 @@ mod tests {
         assert_eq!(selector.display_key(&names[1]).as_bytes(), name);
         assert_eq!(selector.names(b"order 7").unwrap().len(), 1);
         assert_eq!(
-            selector.hostless(&name[..33]),
+            selector.keys_at_any_host(&name[..33]),
             [(*names[1].scope().first_chunk().unwrap(), b"7".to_vec())]
         );
     }

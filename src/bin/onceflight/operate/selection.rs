@@ -11,7 +11,7 @@ use onceflight::{Error, ErrorKind, IdempotencyTable};
 
 use super::args::RecordArgs;
 use super::names::{self, RequestSelector, Selector};
-use crate::command::{Failed, require, secret};
+use crate::command::{CommandError, require, secret};
 use crate::run::slot;
 
 pub struct Selection {
@@ -26,7 +26,7 @@ pub struct Selection {
 
 /// The operation on the selected records.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Use {
+pub enum Operation {
     Inspect,
     /// `inspect --unknown`
     ListUnknown,
@@ -37,17 +37,17 @@ pub enum Use {
 }
 
 impl Selection {
-    pub fn new(args: RecordArgs, purpose: Use) -> Result<Self, Failed> {
+    pub fn new(args: RecordArgs, purpose: Operation) -> Result<Self, CommandError> {
         let RecordArgs { key, response, max, method, principal, aliases, unique_keys, .. } = args;
         let (target, mut scope) = (args.target.or(args.path), args.scope.map(String::into_bytes));
-        let (unknown, all) = (purpose == Use::ListUnknown, purpose == Use::EvictScope);
+        let (unknown, all) = (purpose == Operation::ListUnknown, purpose == Operation::EvictScope);
         let is_named = target.is_some() || scope.is_some();
         let is_scope_alone = scope.is_some() && target.is_none() && key.is_none();
         require(!all || is_scope_alone, "--all evicts a whole scope; use it with --scope only")?;
         let store = args.store.resolve()?;
         // Without a scope or a request, the key is a job's, and the store may be the default one.
         let is_job_scope = !is_named
-            && (key.is_some() || store.is_none() || purpose == Use::Inspect)
+            && (key.is_some() || store.is_none() || purpose == Operation::Inspect)
             || target.is_none() && scope.as_deref() == Some(slot::SCOPE.as_bytes());
         let store = match store {
             Some(store) => store,
@@ -62,18 +62,18 @@ impl Selection {
         let why =
             "--unknown lists the keys of all callers; leave out --url, --path, --scope and --key";
         require(!unknown || !is_named && key.is_none(), why)?;
-        if purpose != Use::Purge && !unknown && !is_named && !is_job_scope {
+        if purpose != Operation::Purge && !unknown && !is_named && !is_job_scope {
             return Err(no_selector());
         }
         // Opening the store would create the file, and hide a mistyped path.
         if let Some(path) = store.strip_prefix("sqlite:")
             && !Path::new(path).exists()
         {
-            return Err(Failed::Run(format!("there is no file {path}").into()));
+            return Err(CommandError::Run(format!("there is no file {path}").into()));
         }
         // An operator who only inspects may lack write permission.
         let store: Arc<dyn Store> = match purpose {
-            Use::Inspect | Use::ListUnknown if store.starts_with("sqlite:") => {
+            Operation::Inspect | Operation::ListUnknown if store.starts_with("sqlite:") => {
                 Arc::new(SqliteStore::open_to_read(&store)?)
             }
             _ => store::open(&store)?,
@@ -98,7 +98,7 @@ impl Selection {
         Ok(Self { store, selector, key, response, is_job_scope, max })
     }
 
-    pub fn selector(&self) -> Result<&Selector, Failed> {
+    pub fn selector(&self) -> Result<&Selector, CommandError> {
         self.selector.as_ref().ok_or_else(no_selector)
     }
 
@@ -106,7 +106,7 @@ impl Selection {
     pub fn records(
         &self,
         exists: impl Fn(&RecordKey) -> Result<bool, Error>,
-    ) -> Result<Option<Vec<RecordKey>>, Failed> {
+    ) -> Result<Option<Vec<RecordKey>>, CommandError> {
         let selector = self.selector()?;
         let Some(key) = &self.key else { return Ok(None) };
         // The literal key is tried first, because a key may itself contain quotes.
@@ -118,7 +118,7 @@ impl Selection {
                     found.push(name);
                 }
             }
-            for (scope, key) in selector.hostless(&key) {
+            for (scope, key) in selector.keys_at_any_host(&key) {
                 if !found.iter().any(|name| name.scope() == scope) {
                     let table = self.table(&scope)?;
                     let name = table.find(&key)?;
@@ -164,12 +164,12 @@ impl Selection {
     }
 }
 
-fn no_store() -> Failed {
-    Failed::Usage("--store URL is required".into())
+fn no_store() -> CommandError {
+    CommandError::Usage("--store URL is required".into())
 }
 
-fn no_selector() -> Failed {
-    Failed::Usage(
+fn no_selector() -> CommandError {
+    CommandError::Usage(
         "no records are selected; add --url, --path or --scope, or the --key of a job".into(),
     )
 }

@@ -17,12 +17,12 @@ use tokio::runtime::{self, Runtime};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::command::Failed;
+use crate::command::CommandError;
 use crate::net::{Body, Endpoint};
 use crate::server::{Client, Handler, ResponseFuture, Server, text};
 
 /// The simulated processing time of the backend.
-const WORK: Duration = Duration::from_millis(700);
+const BACKEND_DELAY: Duration = Duration::from_millis(700);
 
 const KEY: &str = "idempotency-key";
 
@@ -56,7 +56,7 @@ pub struct Progress(watch::Sender<Counts>);
 
 impl Demo {
     /// Starts the backend on a free port.
-    pub fn start() -> Result<Self, Failed> {
+    pub fn start() -> Result<Self, CommandError> {
         let progress = Arc::new(Progress::default());
         let backend =
             Server::small("127.0.0.1:0", 1024, TIMEOUT, Arc::clone(&progress) as _)?.address;
@@ -141,7 +141,7 @@ impl Handler for Progress {
     fn respond(self: Arc<Self>, _: &Arc<Client>, request: Request<Body>) -> ResponseFuture {
         Box::pin(async move {
             self.0.send_modify(|counts| counts.backend += 1);
-            sleep(WORK).await;
+            sleep(BACKEND_DELAY).await;
             let mut counts = self.0.subscribe();
             let _ = timeout(TIMEOUT, counts.wait_for(|now| now.arrived >= now.expected)).await;
             let line = format!("the backend's response to {} {}", request.method(), request.uri());

@@ -5,7 +5,7 @@ use http::{HeaderValue, Response};
 use parking_lot::Mutex;
 
 use super::problem::replace_body;
-use crate::command::Failed;
+use crate::command::CommandError;
 use crate::server::Reply;
 use crate::text_file;
 
@@ -16,8 +16,8 @@ pub struct NoBackend;
 pub struct ErrorPage(Mutex<Option<Bytes>>);
 
 impl ErrorPage {
-    pub fn read(path: Option<&String>) -> Result<Self, Failed> {
-        let to_error = |path, error| Failed::Usage(format!("--error-page: {path}: {error}"));
+    pub fn read(path: Option<&String>) -> Result<Self, CommandError> {
+        let to_error = |path, error| CommandError::Usage(format!("--error-page: {path}: {error}"));
         let read = |path| text_file::read(path).map_err(|error| to_error(path, error));
         Ok(Self(Mutex::new(path.map(read).transpose()?.map(Bytes::from))))
     }

@@ -78,13 +78,13 @@ const KEEP: HeaderName = HeaderName::from_static(internal::KEEP);
 
 type Layers = IdempotencyService<CoalesceService<BackendService>>;
 
-type Handled = (Role, Response<Reply>);
+type RoleAndResponse = (Role, Response<Reply>);
 
 /// A pending response. The enum is kept small because it is moved for every request. The common
 /// variant needs no allocation.
-enum Waiting {
+enum PendingResponse {
     WithoutKey(<Layers as Service<Request<Body>>>::Future, Option<SeenRequest>),
-    Boxed(Pin<Box<dyn Future<Output = Handled> + Send>>),
+    Boxed(Pin<Box<dyn Future<Output = RoleAndResponse> + Send>>),
 }
 
 /// The per-core state of the proxy.
@@ -123,17 +123,17 @@ impl Handler for Core {
                 } else {
                     text(status, why)
                 };
-                Waiting::Boxed(Box::pin(ready((Role::Refused, rejection))))
+                PendingResponse::Boxed(Box::pin(ready((Role::Refused, rejection))))
             }
         };
         Box::pin(async move {
             let _pending = (!has_key && uri.is_some()).then(|| self.counts.pending.track());
             let (role, mut response) = match &mut waiting {
-                Waiting::WithoutKey(future, seen) => {
+                PendingResponse::WithoutKey(future, seen) => {
                     let Ok(mut response) = future.await;
                     (self.after_layers(&mut response, seen.as_ref()).await, response)
                 }
-                Waiting::Boxed(future) => future.await,
+                PendingResponse::Boxed(future) => future.await,
             };
             if let Some(uri) = &uri {
                 report::request(&self.proxy, &client, (&method, uri), (role, &response), began);
@@ -159,11 +159,13 @@ impl Core {
         client: &Arc<Client>,
         mut request: Request<Body>,
         has_key: bool,
-    ) -> Waiting {
+    ) -> PendingResponse {
         let protocol = upgrade_of(&request);
         let id_cookies = prepare(&mut request, client);
         if protocol.is_some() || self.proxy.observation.is_some() {
-            return Waiting::Boxed(Box::pin(Arc::clone(self).bypass_layers(request, protocol)));
+            return PendingResponse::Boxed(Box::pin(
+                Arc::clone(self).bypass_layers(request, protocol),
+            ));
         }
         let seen = self.proxy.cookies.on_request(&mut request, client, id_cookies, has_key);
         if has_key {
@@ -173,7 +175,11 @@ impl Core {
         }
     }
 
-    fn without_key(&self, mut request: Request<Body>, seen: Option<SeenRequest>) -> Waiting {
+    fn without_key(
+        &self,
+        mut request: Request<Body>,
+        seen: Option<SeenRequest>,
+    ) -> PendingResponse {
         // The coalescing layer traces only requests whose method it coalesces, so other requests
         // are traced here.
         if let Some(tracer) = &self.proxy.tracer
@@ -183,12 +189,16 @@ impl Core {
             tracer(Step::Alone, &head);
             request = Request::from_parts(head, body);
         }
-        Waiting::WithoutKey(self.layers.clone().call(request), seen)
+        PendingResponse::WithoutKey(self.layers.clone().call(request), seen)
     }
 
     /// Returns the layers' response or a 504, whichever comes first. The 504 is generated outside
     /// the layers, so the execution continues as if the client had disconnected.
-    fn with_key(self: Arc<Self>, mut request: Request<Body>, seen: Option<SeenRequest>) -> Waiting {
+    fn with_key(
+        self: Arc<Self>,
+        mut request: Request<Body>,
+        seen: Option<SeenRequest>,
+    ) -> PendingResponse {
         let send_504 = Arc::<Notify>::default();
         if let Some(requester) = request.extensions_mut().get_mut::<Requester>() {
             requester.send_504 = Some(Arc::clone(&send_504));
@@ -197,7 +207,7 @@ impl Core {
         // Another onceflight proxy in front of this one can be recognised by its attempt header.
         let is_from_proxy = request.headers().contains_key(ATTEMPT);
         let future = self.layers.clone().call(request);
-        Waiting::Boxed(Box::pin(async move {
+        PendingResponse::Boxed(Box::pin(async move {
             let is_due = send_504.notified();
             if let Either::Left((Ok(mut response), _)) = select(future, pin!(is_due)).await {
                 return (self.after_layers(&mut response, seen.as_ref()).await, response);
@@ -210,7 +220,7 @@ impl Core {
         self: Arc<Self>,
         mut request: Request<Body>,
         protocol: Option<HeaderValue>,
-    ) -> Handled {
+    ) -> RoleAndResponse {
         let observation = self.proxy.observation.as_ref().filter(|_| protocol.is_none());
         if let Some(protocol) = protocol {
             set_upgrade(request.headers_mut(), protocol);
@@ -228,7 +238,7 @@ impl Core {
         &self,
         preflight: Option<Box<Request<()>>>,
         is_from_proxy: bool,
-    ) -> Handled {
+    ) -> RoleAndResponse {
         let why = "The backend is still executing this request";
         let mut response = ProxyProblem::InProgress.response(StatusCode::GATEWAY_TIMEOUT, why);
         let headers = response.headers_mut();

@@ -133,7 +133,7 @@ impl Metrics {
 
     /// Returns how many requests without a key are at the backend, and how many wait for another
     /// request's response.
-    pub fn now(&self) -> [u64; 2] {
+    pub fn in_flight_and_waiting(&self) -> [u64; 2] {
         let at_backend = self.sum(|counts| &counts.at_backend);
         [at_backend, self.sum(|counts| &counts.pending).saturating_sub(at_backend)]
     }

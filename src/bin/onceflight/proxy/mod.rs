@@ -76,7 +76,7 @@ use onceflight::layers::{CoalesceLayer, IdempotencyLayer, Memory, Step};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::command::Failed;
+use crate::command::CommandError;
 use crate::logging;
 use crate::net::tls::Certificate;
 use options::ProxyOptions;
@@ -119,7 +119,7 @@ impl Proxy {
 }
 
 /// Runs the proxy with the arguments after `proxy`.
-pub fn run(arguments: &[OsString]) -> Result<ExitCode, Failed> {
+pub fn run(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
     let options = ProxyOptions::parse(arguments)?;
     logging::start(options.verbose, options.explain, options.logs_json());
     options.log();
@@ -135,7 +135,7 @@ pub fn wants_json(arguments: &[OsString]) -> bool {
 }
 
 /// Serves until a shutdown signal arrives.
-fn serve(arguments: &[OsString], options: &ProxyOptions) -> Result<ExitCode, Failed> {
+fn serve(arguments: &[OsString], options: &ProxyOptions) -> Result<ExitCode, CommandError> {
     let in_terminal = io::stdin().is_terminal();
     // The handlers are installed before serving starts, so that no signal is missed.
     let mut incoming = Signals::new([SIGINT, SIGTERM, SIGHUP])?;

@@ -16,7 +16,7 @@ use super::backend::Requester;
 use super::headers::FORWARDED_FOR;
 use super::settings::{self, Settings};
 use super::values;
-use crate::command::{self, Failed, StoreArgs, require};
+use crate::command::{self, CommandError, StoreArgs, require};
 use crate::units::{milliseconds, size, time};
 
 const NETWORK: &str = "Network";
@@ -409,7 +409,7 @@ pub fn command() -> Command {
 
 impl ProxyOptions {
     /// Parses the arguments after `proxy`, and reads the files that they name.
-    pub fn parse(arguments: &[OsString]) -> Result<Self, Failed> {
+    pub fn parse(arguments: &[OsString]) -> Result<Self, CommandError> {
         let (mut parser, mut settings) = (command(), Settings::default());
         settings.read(&mut parser, arguments)?;
         let merged = settings.list.iter().map(settings::Setting::to_argument);
@@ -430,7 +430,7 @@ impl ProxyOptions {
     }
 
     /// Checks the rules that involve several flags, which may come from different files.
-    fn validate(&self) -> Result<(), Failed> {
+    fn validate(&self) -> Result<(), CommandError> {
         require(self.max_connections != Some(0), "--max-connections must be at least 1")?;
         require(self.max_in_flight > 0, "--max-in-flight must be at least 1")?;
         require(
@@ -534,7 +534,7 @@ impl IdentityArgs {
         group.get_arguments().any(|arg| arg.get_long() == Some(flag))
     }
 
-    fn apply(&self, identity: &mut Identity) -> Result<(), Failed> {
+    fn apply(&self, identity: &mut Identity) -> Result<(), CommandError> {
         self.public.iter().for_each(|paths| identity.public(paths));
         self.coalesce.iter().for_each(|lists| identity.coalesce(lists.concat()));
         self.ignore_header.iter().try_for_each(|name| identity.ignore(name.clone()))?;

@@ -12,7 +12,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::settings_file;
-use crate::command::{Failed, describe};
+use crate::command::{CommandError, describe};
 use crate::text_file;
 
 /// Each recipe has its name in brackets, a comment about its application, and its settings.
@@ -49,7 +49,11 @@ pub struct Settings {
 impl Settings {
     /// Adds the settings of a command line. If an error occurs, the settings that were read before
     /// the error are kept.
-    pub fn read(&mut self, parser: &mut Command, arguments: &[OsString]) -> Result<(), Failed> {
+    pub fn read(
+        &mut self,
+        parser: &mut Command,
+        arguments: &[OsString],
+    ) -> Result<(), CommandError> {
         self.read_arguments(parser, arguments, 0)
     }
 
@@ -64,13 +68,13 @@ impl Settings {
         parser: &mut Command,
         arguments: &[OsString],
         depth: usize,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), CommandError> {
         let matches = parse(parser, arguments)?;
         for setting in occurrences(parser, &matches) {
             match (setting.flag.as_str(), &setting.value) {
                 ("config", Some(path)) => self.read_file(parser, path, depth + 1)?,
                 ("recipe", Some(name)) => {
-                    let recipe = recipe(name).map_err(Failed::Usage)?;
+                    let recipe = recipe(name).map_err(CommandError::Usage)?;
                     self.recipes.push(recipe);
                     self.read_lines(parser, name, recipe, depth)?;
                 }
@@ -80,12 +84,17 @@ impl Settings {
         Ok(())
     }
 
-    fn read_file(&mut self, parser: &mut Command, path: &str, depth: usize) -> Result<(), Failed> {
+    fn read_file(
+        &mut self,
+        parser: &mut Command,
+        path: &str,
+        depth: usize,
+    ) -> Result<(), CommandError> {
         if depth > MAX_DEPTH {
-            return Err(Failed::Usage("settings files include each other in a cycle".into()));
+            return Err(CommandError::Usage("settings files include each other in a cycle".into()));
         }
         let text = text_file::read(path)
-            .map_err(|error| Failed::Usage(format!("--config: {path}: {error}")))?;
+            .map_err(|error| CommandError::Usage(format!("--config: {path}: {error}")))?;
         // The conversion is lossy because a comment may be in any encoding.
         self.read_lines(parser, path, &String::from_utf8_lossy(&text), depth)
     }
@@ -96,7 +105,7 @@ impl Settings {
         source: &str,
         text: &str,
         depth: usize,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), CommandError> {
         for (number, line) in settings_file::lines(text) {
             let read = match settings_file::parse_line(line, |flag| is_free_text(parser, flag)) {
                 Ok(None) => Ok(()),
@@ -104,9 +113,9 @@ impl Settings {
                     let setting = Setting { flag: flag.into(), value: value.map(Into::into) };
                     self.read_arguments(parser, &[setting.to_argument().into()], depth)
                 }
-                Err(cause) => Err(Failed::Usage(cause.into())),
+                Err(cause) => Err(CommandError::Usage(cause.into())),
             };
-            read.map_err(|error| error.at(&format!("{source}, line {number}")))?;
+            read.map_err(|error| error.with_location(&format!("{source}, line {number}")))?;
         }
         Ok(())
     }
@@ -139,9 +148,11 @@ impl Settings {
 pub fn parse(
     parser: &mut Command,
     arguments: impl IntoIterator<Item: Into<OsString>>,
-) -> Result<ArgMatches, Failed> {
+) -> Result<ArgMatches, CommandError> {
     let arguments = ["proxy".into()].into_iter().chain(arguments.into_iter().map(Into::into));
-    parser.try_get_matches_from_mut(arguments).map_err(|error| Failed::Usage(describe(&error)))
+    parser
+        .try_get_matches_from_mut(arguments)
+        .map_err(|error| CommandError::Usage(describe(&error)))
 }
 
 /// Returns the settings of a recipe.

@@ -25,7 +25,7 @@ use super::metrics::Metrics;
 use super::observe::Observation;
 use super::options::ProxyOptions;
 use super::{Proxy, problem};
-use crate::command::{Failed, secret};
+use crate::command::{CommandError, secret};
 use crate::net::Endpoint;
 use crate::net::tls::{self, Certificate};
 use crate::server::{ConnectionLimit, Server, ServerSettings, check_address, inherited, listen};
@@ -40,9 +40,9 @@ const PAGE_WAIT: Duration = Duration::from_secs(60);
 const MAX_IDLE: usize = 512;
 
 /// Implements `--check`, which performs every step of a start except listening.
-pub fn check(options: &ProxyOptions) -> Result<(), Failed> {
+pub fn check(options: &ProxyOptions) -> Result<(), CommandError> {
     let Some(url) = &options.backend else {
-        return Err(Failed::Usage("--check requires --backend".into()));
+        return Err(CommandError::Usage("--check requires --backend".into()));
     };
     let [_, for_backend] = certificates(options)?;
     backend(options, url, for_backend, 1)?;
@@ -65,7 +65,10 @@ pub fn check(options: &ProxyOptions) -> Result<(), Failed> {
 }
 
 /// Builds the proxy, and starts serving.
-pub fn start(options: &ProxyOptions, demo: Option<&Demo>) -> Result<(Server, Arc<Proxy>), Failed> {
+pub fn start(
+    options: &ProxyOptions,
+    demo: Option<&Demo>,
+) -> Result<(Server, Arc<Proxy>), CommandError> {
     let (url, default_address) = match demo {
         Some(demo) => (format!("http://{}", demo.backend), "127.0.0.1:0"),
         None => (options.backend.clone().unwrap_or_default(), "127.0.0.1:8080"),
@@ -75,7 +78,7 @@ pub fn start(options: &ProxyOptions, demo: Option<&Demo>) -> Result<(Server, Arc
     let certificates = certificates(options)?;
     let [for_clients, for_backend] = certificates.clone();
     let backend = Arc::new(backend(options, &url, for_backend, other_files / cores / 2)?);
-    let tls = for_clients.map(tls::acceptor).transpose().map_err(Failed::Usage)?;
+    let tls = for_clients.map(tls::acceptor).transpose().map_err(CommandError::Usage)?;
     let error_page = ErrorPage::read(options.error_page.as_ref())?;
     let idempotency = Arc::new(idempotency(options)?);
     let inherited = inherited(cores)?;
@@ -119,16 +122,16 @@ pub fn start(options: &ProxyOptions, demo: Option<&Demo>) -> Result<(Server, Arc
         is_inherited,
         is_stopping: AtomicBool::new(false),
     });
-    let settings = ServerSettings { capacity, limit: options.client_timeout, tls };
+    let settings = ServerSettings { capacity, idle_timeout: options.client_timeout, tls };
     Ok((Server::start(listeners, &settings, || Arc::new(Core::new(&proxy)))?, proxy))
 }
 
 /// Loads the server certificate, and the client certificate for the backend.
-fn certificates(options: &ProxyOptions) -> Result<[Option<Arc<Certificate>>; 2], Failed> {
+fn certificates(options: &ProxyOptions) -> Result<[Option<Arc<Certificate>>; 2], CommandError> {
     let read = |flags, certificate: &Option<String>, key: &Option<String>| {
         let files = certificate.as_ref().zip(key.as_ref());
         let read = files.map(|(certificate, key)| Certificate::read(flags, certificate, key));
-        read.transpose().map_err(Failed::Usage)
+        read.transpose().map_err(CommandError::Usage)
     };
     Ok([
         read("--tls", &options.tls_cert, &options.tls_key)?,
@@ -141,8 +144,8 @@ fn backend(
     url: &str,
     certificate: Option<Arc<Certificate>>,
     max_idle: usize,
-) -> Result<Backend, Failed> {
-    let to_error = |why: String| Failed::Usage(format!("--backend: {why}"));
+) -> Result<Backend, CommandError> {
+    let to_error = |why: String| CommandError::Usage(format!("--backend: {why}"));
     let endpoint = Endpoint::new(url, certificate).map_err(to_error)?;
     if endpoint.target.query().is_some() {
         return Err(to_error("the URL must not contain a query".into()));
@@ -150,7 +153,7 @@ fn backend(
     Ok(Backend {
         prefix: endpoint.target.path().trim_end_matches('/').into(),
         endpoint,
-        limit: options.backend_timeout,
+        idle_timeout: options.backend_timeout,
         max_idle: max_idle.clamp(1, MAX_IDLE),
         hop_headers: HopHeaders { forwarded: options.forwarded, via: options.via },
         host: options.backend_host.clone(),
@@ -176,7 +179,7 @@ fn split_file_descriptors(max_clients: Option<usize>) -> (ConnectionLimit, usize
 }
 
 /// Opens the table for idempotency keys.
-fn table(options: &ProxyOptions) -> Result<IdempotencyTable, Failed> {
+fn table(options: &ProxyOptions) -> Result<IdempotencyTable, CommandError> {
     let expired = if options.take_over { OnLeaseExpired::TakeOver } else { OnLeaseExpired::Hold };
     let table = IdempotencyTable::builder()
         .lease(options.lease)
@@ -209,14 +212,14 @@ fn table(options: &ProxyOptions) -> Result<IdempotencyTable, Failed> {
 }
 
 /// Builds the rules for requests with a key. `cookies/mod.rs` describes how keys are scoped.
-fn idempotency(options: &ProxyOptions) -> Result<Idempotency, Failed> {
+fn idempotency(options: &ProxyOptions) -> Result<Idempotency, CommandError> {
     let table = table(options)?;
     let requires_key = options.require_key || options.created_then_ok;
     let header = options.scope_header();
     let caller = move |headers: &HeaderMap| joined_values(headers, &header);
     let legacy_caller = caller.clone();
     let one_host = options.aliases.iter().any(|host| host == "*");
-    let usual = if options.tls_cert.is_some() { principal::HTTPS } else { principal::HTTP };
+    let default_port = if options.tls_cert.is_some() { principal::HTTPS } else { principal::HTTP };
     let mut rules = Idempotency::builder();
     let mut wait = Defaults::PROXY.wait;
     if options.created_then_ok {
@@ -237,7 +240,7 @@ fn idempotency(options: &ProxyOptions) -> Result<Idempotency, Failed> {
         .unique_keys(options.unique_keys)
         .former_principal(move |headers| {
             let (caller, host) = (legacy_caller(headers), joined_values(headers, &HOST));
-            if one_host { caller } else { principal::encode_legacy(&host, usual, &caller) }
+            if one_host { caller } else { principal::encode_legacy(&host, default_port, &caller) }
         })
         .aliases(&options.aliases)
         .ignore_fields(&options.ignored_fields)

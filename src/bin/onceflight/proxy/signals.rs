@@ -22,11 +22,11 @@ use futures_util::FutureExt;
 use super::Proxy;
 use super::error_page::ErrorPage;
 use super::options::ProxyOptions;
-use crate::command::Failed;
+use crate::command::CommandError;
 use crate::server::Connections;
 
 /// The store's progress is polled at this interval.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reloads all files, and logs the changes that need a restart.
 pub fn reload(arguments: &[OsString], running: &ProxyOptions, proxy: &Proxy) {
@@ -38,16 +38,16 @@ pub fn reload(arguments: &[OsString], running: &ProxyOptions, proxy: &Proxy) {
                 log::warn!("these changed flags need a restart: {}", flags.join(", "));
             }
         }
-        Err(Failed::Usage(why)) => log::error!("reload failed: {why}"),
-        Err(Failed::Run(why)) => log::error!("reload failed: {why}"),
+        Err(CommandError::Usage(why)) => log::error!("reload failed: {why}"),
+        Err(CommandError::Run(why)) => log::error!("reload failed: {why}"),
     }
 }
 
-fn try_reload(arguments: &[OsString], proxy: &Proxy) -> Result<ProxyOptions, Failed> {
+fn try_reload(arguments: &[OsString], proxy: &Proxy) -> Result<ProxyOptions, CommandError> {
     let options = ProxyOptions::parse(arguments)?;
     let page = ErrorPage::read(options.error_page.as_ref())?;
     let renewed = proxy.certificates.iter().map(|certificate| certificate.load());
-    let renewed: Vec<_> = renewed.collect::<Result<_, _>>().map_err(Failed::Usage)?;
+    let renewed: Vec<_> = renewed.collect::<Result<_, _>>().map_err(CommandError::Usage)?;
     for (certificate, new) in proxy.certificates.iter().zip(renewed) {
         certificate.replace(new);
     }
@@ -65,7 +65,7 @@ pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
         thread::sleep(options.shutdown_delay);
     }
     let began = Instant::now();
-    let left = || options.drain.saturating_sub(began.elapsed());
+    let remaining = || options.drain.saturating_sub(began.elapsed());
     if proxy.is_inherited {
         // The next proxy starts only after this one exits, so new clients must still be served.
         log::info!("stopping once the current clients have disconnected");
@@ -75,7 +75,7 @@ pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
     }
     clients.stop();
     log::info!("stopping: finishing the requests in flight");
-    let busy = clients.drain(left());
+    let busy = clients.drain(remaining());
     if busy > 0 {
         return log::warn!("stopped with {busy} requests still in flight");
     }
@@ -84,16 +84,16 @@ pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
     let unsaved = || proxy.table().stats().in_flight;
     // Executions continue after their clients disconnect.
     while proxy.keys.finished().now_or_never().is_none() {
-        if left().is_zero() {
+        if remaining().is_zero() {
             return log::warn!("stopped with {} requests still in flight", unsaved());
         }
-        thread::sleep(PAUSE);
+        thread::sleep(POLL_INTERVAL);
     }
     if unsaved() > 0 {
         log::info!("waiting for the store to accept the remaining responses");
     }
-    while unsaved() > 0 && !left().is_zero() {
-        thread::sleep(PAUSE);
+    while unsaved() > 0 && !remaining().is_zero() {
+        thread::sleep(POLL_INTERVAL);
     }
     match unsaved() {
         0 => log::info!("stopped"),

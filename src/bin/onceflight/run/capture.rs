@@ -33,25 +33,25 @@ impl Recording {
 }
 
 /// The read end of the pipe or pseudo-terminal to which the job writes one of its streams.
-pub struct Tap {
+pub struct OutputPipe {
     stream: Stream,
     from: File,
 }
 
-impl Tap {
+impl OutputPipe {
     /// Returns the read end, and the descriptor that the job writes to.
     pub fn open(stream: Stream) -> io::Result<(Self, OwnedFd)> {
         let to = stream.open()?;
-        let (from, jobs) = if to.is_terminal()
-            && let Ok((from, jobs)) = system::open_terminal()
+        let (from, job_end) = if to.is_terminal()
+            && let Ok((from, job_end)) = system::open_terminal()
         {
             system::copy_size(to.as_fd(), from.as_fd());
-            (from, jobs)
+            (from, job_end)
         } else {
-            let (from, jobs) = io::pipe()?;
-            (OwnedFd::from(from).into(), jobs.into())
+            let (from, job_end) = io::pipe()?;
+            (OwnedFd::from(from).into(), job_end.into())
         };
-        Ok((Self { stream, from }, jobs))
+        Ok((Self { stream, from }, job_end))
     }
 
     /// Returns this process's terminal and the job's pseudo-terminal, if it has one.
@@ -72,32 +72,35 @@ impl Tap {
 /// Copies the job's output until all pipes are closed. A background process of the job may keep a
 /// pipe open, so copying also stops shortly after the job ends. The end of the job closes
 /// `job_running`.
-pub fn copy(mut taps: Vec<Tap>, job_running: &PipeReader, recording: &mut Recording) {
+pub fn copy(mut pipes: Vec<OutputPipe>, job_running: &PipeReader, recording: &mut Recording) {
     const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
     let mut buffer = vec![0; MAX_CHUNK];
-    let (mut until, mut late) = (None::<Instant>, 0);
-    while !taps.is_empty() {
-        let mut files: Vec<_> = taps.iter().map(|tap| tap.from.as_fd()).collect();
+    let (mut until, mut bytes_after_exit) = (None::<Instant>, 0);
+    while !pipes.is_empty() {
+        let mut files: Vec<_> = pipes.iter().map(|pipe| pipe.from.as_fd()).collect();
         files.extend(until.is_none().then(|| job_running.as_fd()));
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let Ok(ready) = system::readable(&files, left) else { break };
-        if !ready.contains(&true) || late > MAX_STORED {
+        if !ready.contains(&true) || bytes_after_exit > MAX_STORED {
             break;
         }
-        if ready.get(taps.len()) == Some(&true) {
+        if ready.get(pipes.len()) == Some(&true) {
             until = Some(after(DRAIN_TIMEOUT));
         }
         let mut ready = ready.into_iter();
-        taps.retain_mut(|tap| {
-            let copied =
-                if ready.next() == Some(true) { tap.copy(&mut buffer, recording) } else { Some(0) };
+        pipes.retain_mut(|pipe| {
+            let copied = if ready.next() == Some(true) {
+                pipe.copy(&mut buffer, recording)
+            } else {
+                Some(0)
+            };
             if until.is_some() {
-                late += copied.unwrap_or(0);
+                bytes_after_exit += copied.unwrap_or(0);
             }
             copied.is_some()
         });
     }
-    for tap in taps {
-        recording.relay.forward_with_cat(tap.stream, tap.from);
+    for pipe in pipes {
+        recording.relay.forward_with_cat(pipe.stream, pipe.from);
     }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use libc::{SIGHUP, SIGINT, SIGTERM, SIGWINCH};
 
-use super::capture::{self, Recording, Tap};
+use super::capture::{self, OutputPipe, Recording};
 use super::exit::{self, Exit, notify};
 use super::options::Options;
 use super::output::Stream;
@@ -85,7 +85,7 @@ impl<'o> Job<'o> {
         let options = self.options;
         let end = self.wait()?;
         if let End::TimeLimit = end {
-            notify(at_limit(options));
+            notify(time_limit_message(options));
         }
         Ok(end)
     }
@@ -94,9 +94,11 @@ impl<'o> Job<'o> {
     /// process's output has not consumed it yet. An error means that the job did not start.
     pub fn record(mut self, recording: &mut Recording) -> Result<End, Exit> {
         let options = self.options;
-        let ((out, stdout), (err, stderr)) = (Tap::open(Stream::Out)?, Tap::open(Stream::Err)?);
+        let ((out, stdout), (err, stderr)) =
+            (OutputPipe::open(Stream::Out)?, OutputPipe::open(Stream::Err)?);
         self.command.stdout(stdout).stderr(stderr);
-        self.events.terminals = [&out, &err].into_iter().filter_map(Tap::terminals).collect();
+        self.events.terminals =
+            [&out, &err].into_iter().filter_map(OutputPipe::terminals).collect();
         let (job_running, job_running_writer) = io::pipe()?;
         let stop_waiting_for_reader = recording.relay.on_end();
         let end = thread::scope(|scope| {
@@ -108,7 +110,7 @@ impl<'o> Job<'o> {
             end
         })?;
         if let End::TimeLimit = end {
-            recording.push(Stream::Err, exit::message(at_limit(options)).as_bytes());
+            recording.push(Stream::Err, exit::message(time_limit_message(options)).as_bytes());
         }
         Ok(end)
     }
@@ -116,7 +118,7 @@ impl<'o> Job<'o> {
     /// Starts the job, and waits until it ends.
     fn wait(self) -> Result<End, Exit> {
         let Self { options, command, mut events, .. } = self;
-        let mut tree = ProcessTree::start(command).map_err(|error| not_started(options, &error))?;
+        let mut tree = ProcessTree::start(command).map_err(|error| start_error(options, &error))?;
         let limit = options.time_limit.map(after);
         while tree.status().is_none() && !events.is_superseded && events.next(&tree, limit) {}
         let status = tree.status();
@@ -125,8 +127,8 @@ impl<'o> Job<'o> {
         if let Some(status) = status
             && TERMINATING.map(exit::by_signal).contains(&code_of(status))
         {
-            let soon = after(Duration::from_millis(100));
-            while !events.has_interrupted(status) && events.next(&tree, Some(soon)) {}
+            let grace_deadline = after(Duration::from_millis(100));
+            while !events.has_interrupted(status) && events.next(&tree, Some(grace_deadline)) {}
         }
         let end = match status {
             None if events.is_superseded => End::Superseded,
@@ -182,12 +184,12 @@ impl Events {
     }
 }
 
-fn at_limit(options: &Options) -> String {
+fn time_limit_message(options: &Options) -> String {
     let limit = humantime::format_duration(options.time_limit.unwrap_or_default());
     format!("the command was stopped at its time limit of {limit}")
 }
 
-fn not_started(options: &Options, error: &io::Error) -> Exit {
+fn start_error(options: &Options, error: &io::Error) -> Exit {
     let name = options.program().to_string_lossy();
     if error.kind() != io::ErrorKind::NotFound {
         return Exit::new(exit::CANNOT_START, format!("{name} can't be started: {error}"));

@@ -34,11 +34,11 @@ use super::spool::SpoolWriter;
 use super::{STORE_TIMEOUT, Slot, after};
 
 /// The environment variable that lists the IDs of the runs that enclose a job.
-const WITHIN: &str = "ONCEFLIGHT_RUNS";
+const ENCLOSING_RUNS_VAR: &str = "ONCEFLIGHT_RUNS";
 
 /// A successful claim.
 #[derive(Clone, Copy)]
-pub struct Granted {
+pub struct LeadGrant {
     pub held: Held,
     /// Whether the previous run was lost.
     pub is_takeover: bool,
@@ -46,20 +46,20 @@ pub struct Granted {
 
 /// Returns whether this process was started by the job of `run`.
 pub fn is_within(run: &Run) -> bool {
-    env::var(WITHIN).is_ok_and(|runs| runs.split(' ').any(|id| id == run.id))
+    env::var(ENCLOSING_RUNS_VAR).is_ok_and(|runs| runs.split(' ').any(|id| id == run.id))
 }
 
 pub fn lead(
     slot: &Slot,
-    granted: Granted,
+    granted: LeadGrant,
     options: &Options,
     signals: &Signals,
 ) -> Result<u8, Exit> {
     let mut job = Job::new(options, signals);
-    let mut run = Run::here(granted.held, options);
-    let within =
-        env::var(WITHIN).map_or_else(|_| run.id.clone(), |runs| format!("{runs} {}", run.id));
-    job.command.env(WITHIN, within);
+    let mut run = Run::new(granted.held, options);
+    let within = env::var(ENCLOSING_RUNS_VAR)
+        .map_or_else(|_| run.id.clone(), |runs| format!("{runs} {}", run.id));
+    job.command.env(ENCLOSING_RUNS_VAR, within);
     if options.verbose {
         notify(format_args!("running the job on {run}"));
     }
@@ -206,13 +206,13 @@ impl Lead<'_> {
         time: Duration,
         request: impl Fn(Instant) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        const PAUSE: Duration = Duration::from_millis(100);
+        const RETRY_INTERVAL: Duration = Duration::from_millis(100);
         let until = after(self.options.outage_timeout());
         loop {
             match request(after(time)) {
                 Err(error) if error.kind() != ErrorKind::TooLarge && Instant::now() < until => {
                     // A recovered server sends no notification, so it is polled.
-                    thread::sleep(PAUSE);
+                    thread::sleep(RETRY_INTERVAL);
                 }
                 result => return result,
             }

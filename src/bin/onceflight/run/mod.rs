@@ -40,7 +40,7 @@ use std::time::{Duration, Instant};
 use onceflight::store::{RecordKey, Store};
 use onceflight::{Error, ErrorKind, Response};
 
-use crate::command::Failed;
+use crate::command::CommandError;
 pub use exit::OWN_ERROR;
 use exit::{Exit, notify};
 use job::Job;
@@ -62,18 +62,18 @@ struct Slot {
     key: RecordKey,
 }
 
-pub fn run(options: Options) -> Result<ExitCode, Failed> {
+pub fn run(options: Options) -> Result<ExitCode, CommandError> {
     Ok(once(&options.resolve()?).unwrap_or_else(Exit::report).into())
 }
 
 /// Prints the stored output of a job, for `inspect`. Fails if stdout is incomplete.
-pub fn show_output(result: &Response) -> Result<ExitCode, Failed> {
+pub fn show_output(result: &Response) -> Result<ExitCode, CommandError> {
     let unreadable = || io::Error::other("this record isn't the result of a job");
     let Outcome { run, output, .. } = Outcome::decode(result).ok_or_else(unreadable)?;
     let mut printer = Printer::new()?;
     printer.show_all(&output)?;
     match printer.missing_stdout(&run) {
-        Some(cause) => Err(Failed::Run(cause.into())),
+        Some(cause) => Err(CommandError::Run(cause.into())),
         None => Ok(ExitCode::SUCCESS),
     }
 }

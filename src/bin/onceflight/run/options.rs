@@ -10,7 +10,7 @@ use onceflight::store::{Claim, Token};
 use tz::TimeZone;
 
 use super::period::{self, Period, Span};
-use crate::command::{self, Failed, StoreArgs, require};
+use crate::command::{self, CommandError, StoreArgs, require};
 use crate::units;
 
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -155,7 +155,7 @@ pub fn command() -> Command {
 
 impl Options {
     /// Validates the flags, and fills in the fields that come from the environment and the clock.
-    pub fn resolve(mut self) -> Result<Self, Failed> {
+    pub fn resolve(mut self) -> Result<Self, CommandError> {
         let why = "--lease must be at least 1s, or it would expire on a busy machine";
         require(self.lease >= Duration::from_secs(1), why)?;
         let why = "--time-limit 0 would stop the command at once; leave the flag out";
@@ -165,7 +165,7 @@ impl Options {
         self.invoked_at = now();
         let zone = self.zone.take().unwrap_or_else(TimeZone::utc);
         let period = self.once_a.map(|period| period.around(self.invoked_at, &zone)).transpose();
-        self.period = period.map_err(|error| Failed::Usage(format!("--zone: {error}")))?;
+        self.period = period.map_err(|error| CommandError::Usage(format!("--zone: {error}")))?;
         self.store = self.store_args.resolve()?;
         // If a template left the variable empty, each machine would use its own default store and
         // run the job.

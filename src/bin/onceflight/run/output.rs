@@ -25,7 +25,7 @@ pub enum Stream {
 }
 
 impl Stream {
-    pub fn of(kind: u8) -> Option<Self> {
+    pub fn from_kind(kind: u8) -> Option<Self> {
         [Self::Out, Self::Err].into_iter().find(|stream| *stream as u8 == kind)
     }
 
@@ -97,7 +97,7 @@ impl Chunk {
     }
 
     /// Returns how many of this chunk's bytes precede an offset in the output.
-    fn before(&self, offset: u64) -> usize {
+    fn len_before(&self, offset: u64) -> usize {
         usize::try_from(offset.saturating_sub(self.at)).unwrap_or(usize::MAX).min(self.bytes.len())
     }
 }
@@ -136,7 +136,7 @@ impl Output {
             return;
         }
         for chunk in std::mem::take(&mut self.chunks) {
-            let (from, to) = (chunk.before(middle.start), chunk.before(middle.end));
+            let (from, to) = (chunk.len_before(middle.start), chunk.len_before(middle.end));
             if from == to {
                 self.chunks.push(chunk);
                 continue;
@@ -159,7 +159,7 @@ impl Output {
         while !bytes.is_empty() {
             let Head { kind, at, len } = Head::decode(bytes)?;
             let (content, rest) = bytes[Head::LEN..].split_at_checked(len)?;
-            chunks.push(Chunk { stream: Stream::of(kind)?, at, bytes: content.into() });
+            chunks.push(Chunk { stream: Stream::from_kind(kind)?, at, bytes: content.into() });
             bytes = rest;
         }
         Some(Self { chunks })
@@ -192,7 +192,7 @@ impl Printer {
             ));
         }
         let to = if chunk.stream == Stream::Out { &self.out } else { &self.err };
-        let new = &chunk.bytes[chunk.before(self.shown)..];
+        let new = &chunk.bytes[chunk.len_before(self.shown)..];
         write_all(to, new)?;
         if chunk.stream == Stream::Out {
             self.stdout_len += new.len() as u64;

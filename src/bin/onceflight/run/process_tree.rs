@@ -15,7 +15,7 @@ use libc::{SIGCONT, SIGKILL, SIGTERM, pid_t};
 use super::system;
 
 /// The grace period between SIGTERM and SIGKILL.
-const GRACE: Duration = Duration::from_secs(10);
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 pub struct ProcessTree {
     root: pid_t,
@@ -52,41 +52,41 @@ impl ProcessTree {
     /// Terminates all processes. A process can survive only if it belongs to another user or is
     /// blocked in the kernel.
     pub fn stop(&mut self) {
-        const PAUSE: Duration = Duration::from_millis(20);
+        const POLL_INTERVAL: Duration = Duration::from_millis(20);
         let began = Instant::now();
-        for process in self.live() {
+        for process in self.running() {
             system::send(SIGTERM, process);
             system::send(SIGCONT, process);
         }
-        while began.elapsed() < GRACE * 2 {
-            let live = self.live();
-            if live.is_empty() {
+        while began.elapsed() < GRACE_PERIOD * 2 {
+            let running = self.running();
+            if running.is_empty() {
                 return;
             }
-            if began.elapsed() > GRACE {
-                for process in live {
+            if began.elapsed() > GRACE_PERIOD {
+                for process in running {
                     system::send(SIGKILL, process);
                 }
             }
             // There is no notification when a grandchild exits.
-            thread::sleep(PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Lists the running processes, with parents before their children. If a child were killed
     /// first, its parent script could continue with the next line.
-    fn live(&mut self) -> Vec<pid_t> {
-        let mut live = Vec::from_iter(self.status().is_none().then_some(self.root));
+    fn running(&mut self) -> Vec<pid_t> {
+        let mut running = Vec::from_iter(self.status().is_none().then_some(self.root));
         let mut children = children();
         let ours = children.remove(&std::process::id().cast_signed()).unwrap_or_default();
         let is_orphan = |child: &pid_t| *child != self.root && !self.inherited.contains(child);
-        live.extend(ours.into_iter().filter(is_orphan));
+        running.extend(ours.into_iter().filter(is_orphan));
         let mut next = 0;
-        while let Some(parent) = live.get(next) {
-            live.extend(children.remove(parent).unwrap_or_default());
+        while let Some(parent) = running.get(next) {
+            running.extend(children.remove(parent).unwrap_or_default());
             next += 1;
         }
-        live
+        running
     }
 }
 

@@ -43,7 +43,7 @@ pub struct Run {
 }
 
 impl Run {
-    pub(super) fn here(held: Held, options: &Options) -> Self {
+    pub(super) fn new(held: Held, options: &Options) -> Self {
         let id = format!("{:032x}", u128::from_be_bytes(held.token.0));
         let is_compared = options.anew && options.key.is_some();
         Self {
@@ -63,13 +63,13 @@ impl Run {
 
     /// Returns the latest run of a record. Returns `None` until that run has written its
     /// checkpoint, because any checkpoint before then belongs to an earlier run.
-    pub fn of(record: &Record) -> Option<Self> {
+    pub fn from_record(record: &Record) -> Option<Self> {
         let bytes = record.response.as_ref().map(Response::data).or(record.checkpoint.as_deref());
-        Self::named_in(bytes).filter(|run| run.epoch == record.epoch)
+        Self::decode_from(bytes).filter(|run| run.epoch == record.epoch)
     }
 
     /// Decodes the run in a checkpoint or a response.
-    pub(super) fn named_in(bytes: Option<&[u8]>) -> Option<Self> {
+    pub(super) fn decode_from(bytes: Option<&[u8]>) -> Option<Self> {
         Some(Self::decode(bytes?)?.0)
     }
 

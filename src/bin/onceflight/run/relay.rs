@@ -65,8 +65,8 @@ impl Relay {
 
     /// Starts `cat` to keep forwarding one of the job's output pipes. Without a reader, a daemon
     /// that the job has started would get SIGPIPE on its next write.
-    pub fn forward_with_cat(&self, stream: Stream, tap: File) {
-        let _ = self.items.send((stream, Item::Rest(tap)));
+    pub fn forward_with_cat(&self, stream: Stream, pipe: File) {
+        let _ = self.items.send((stream, Item::Rest(pipe)));
     }
 
     /// Waits up to `limit` for the reader. Returns `false` if a reader that is still open has not
@@ -94,10 +94,10 @@ fn write(streams: [File; 2], items: Receiver<(Stream, Item)>, written: &Sender<C
                 }
                 let _ = written.send(Credit::OneChunk);
             }
-            Item::Rest(tap) => {
+            Item::Rest(pipe) => {
                 let to = to.as_ref().and_then(|to| to.try_clone().ok());
                 let to = to.map_or_else(Stdio::null, Stdio::from);
-                let _ = Command::new("cat").stdin(tap).stdout(to).stderr(Stdio::null()).spawn();
+                let _ = Command::new("cat").stdin(pipe).stdout(to).stderr(Stdio::null()).spawn();
             }
         }
     }

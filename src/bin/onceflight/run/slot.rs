@@ -63,8 +63,9 @@ fn finish_with_command(mut hash: Fingerprinter, options: &Options) -> RecordId {
 /// Returns the user's state directory for `run`.
 pub(super) fn state_directory() -> io::Result<PathBuf> {
     let named = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
-    let usual = || env::home_dir().filter(|it| it.is_absolute()).map(|it| it.join(".local/state"));
-    let state = named.or_else(usual).ok_or_else(|| {
+    let default =
+        || env::home_dir().filter(|it| it.is_absolute()).map(|it| it.join(".local/state"));
+    let state = named.or_else(default).ok_or_else(|| {
         io::Error::other("this user has no home directory; set XDG_STATE_HOME, or add --store")
     })?;
     Ok(state.join("onceflight"))

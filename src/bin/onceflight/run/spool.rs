@@ -44,7 +44,7 @@ impl SpoolWriter {
     pub fn create(run: &Run) -> io::Result<Self> {
         let directory = directory()?;
         slot::make_private(&directory)?;
-        sweep(&directory)?;
+        remove_orphans(&directory)?;
         let path = directory.join(&run.id);
         let file = File::create_new(&path)?;
         file.lock()?;
@@ -83,11 +83,11 @@ impl Drop for SpoolWriter {
 
 /// Removes the spools of killed leaders. Recent files are skipped, because their leaders might not
 /// have locked them yet.
-fn sweep(directory: &Path) -> io::Result<()> {
-    const NEW: Duration = Duration::from_secs(10);
+fn remove_orphans(directory: &Path) -> io::Result<()> {
+    const MIN_AGE: Duration = Duration::from_secs(10);
     for entry in fs::read_dir(directory)?.flatten() {
         let changed = entry.metadata().and_then(|info| info.modified());
-        if changed.is_ok_and(|changed| changed.elapsed().is_ok_and(|age| age > NEW))
+        if changed.is_ok_and(|changed| changed.elapsed().is_ok_and(|age| age > MIN_AGE))
             && File::open(entry.path()).is_ok_and(|file| !is_locked(&file))
         {
             let _ = fs::remove_file(entry.path());
@@ -119,7 +119,7 @@ impl SpoolReader {
     pub fn show(&mut self, mut printer: Option<&mut Printer>) -> io::Result<Option<u8>> {
         let has_leader = self.has_leader();
         while let Some((head, bytes)) = self.next() {
-            match Stream::of(head.kind) {
+            match Stream::from_kind(head.kind) {
                 Some(stream) => {
                     if let Some(printer) = &mut printer {
                         printer.show(&Chunk { stream, at: head.at, bytes })?;

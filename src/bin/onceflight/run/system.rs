@@ -10,7 +10,7 @@ use std::{io, ptr};
 
 use libc::{c_int, pid_t};
 
-fn check(result: c_int) -> io::Result<c_int> {
+fn to_result(result: c_int) -> io::Result<c_int> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
@@ -93,7 +93,7 @@ fn poll(files: &[BorrowedFd<'_>], events: i16, limit: Option<Duration>) -> io::R
         let left = limit.map(|limit| limit.saturating_sub(began.elapsed()).as_millis());
         let left = left.map_or(-1, |left| left.try_into().unwrap_or(c_int::MAX));
         // SAFETY: the pointer and the length describe the same vector.
-        match check(unsafe { libc::poll(fds.as_mut_ptr(), fds.len() as libc::nfds_t, left) }) {
+        match to_result(unsafe { libc::poll(fds.as_mut_ptr(), fds.len() as libc::nfds_t, left) }) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             done => return done.map(|_| fds.iter().map(|file| file.revents != 0).collect()),
         }
@@ -104,7 +104,7 @@ fn poll(files: &[BorrowedFd<'_>], events: i16, limit: Option<Duration>) -> io::R
 pub fn unread(file: BorrowedFd<'_>) -> io::Result<usize> {
     let mut count: c_int = 0;
     // SAFETY: `FIONREAD` writes one `int`, to which the pointer refers.
-    check(unsafe { libc::ioctl(file.as_raw_fd(), libc::FIONREAD, &raw mut count) })?;
+    to_result(unsafe { libc::ioctl(file.as_raw_fd(), libc::FIONREAD, &raw mut count) })?;
     Ok(count.try_into().unwrap_or(0))
 }
 
@@ -113,7 +113,7 @@ pub fn free_space(file: BorrowedFd<'_>) -> io::Result<u64> {
     let mut info = MaybeUninit::<libc::statvfs>::uninit();
     // SAFETY: if the call succeeds, it has filled `info`.
     let info = unsafe {
-        check(libc::fstatvfs(file.as_raw_fd(), info.as_mut_ptr()))?;
+        to_result(libc::fstatvfs(file.as_raw_fd(), info.as_mut_ptr()))?;
         info.assume_init()
     };
     #[allow(clippy::useless_conversion, reason = "their widths depend on the system")]
@@ -129,13 +129,13 @@ pub fn open_terminal() -> io::Result<(File, OwnedFd)> {
     // `tcgetattr` succeeds, it has filled `modes`.
     unsafe {
         let (name, no_modes, size) = (ptr::null_mut(), ptr::null_mut(), ptr::null_mut());
-        check(libc::openpty(&raw mut reader, &raw mut writer, name, no_modes, size))?;
+        to_result(libc::openpty(&raw mut reader, &raw mut writer, name, no_modes, size))?;
         let ends = (File::from_raw_fd(reader), OwnedFd::from_raw_fd(writer));
-        check(libc::fcntl(reader, libc::F_SETFD, libc::FD_CLOEXEC))?;
-        check(libc::fcntl(writer, libc::F_SETFD, libc::FD_CLOEXEC))?;
-        check(libc::tcgetattr(writer, modes.as_mut_ptr()))?;
+        to_result(libc::fcntl(reader, libc::F_SETFD, libc::FD_CLOEXEC))?;
+        to_result(libc::fcntl(writer, libc::F_SETFD, libc::FD_CLOEXEC))?;
+        to_result(libc::tcgetattr(writer, modes.as_mut_ptr()))?;
         modes.assume_init_mut().c_oflag &= !libc::OPOST;
-        check(libc::tcsetattr(writer, libc::TCSANOW, modes.as_ptr()))?;
+        to_result(libc::tcsetattr(writer, libc::TCSANOW, modes.as_ptr()))?;
         Ok(ends)
     }
 }

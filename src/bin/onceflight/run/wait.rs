@@ -15,7 +15,7 @@ use onceflight::store::{
 use onceflight::{Error, ErrorKind, Response};
 
 use super::exit::{self, Exit, is_interactive, notify};
-use super::lead::{self, Granted};
+use super::lead::{self, LeadGrant};
 use super::options::Options;
 use super::output::Printer;
 use super::record::{Outcome, Run};
@@ -34,7 +34,7 @@ const INVALIDATION_SCOPE: &str = "onceflight-run: dropping";
 
 /// The next action after a claim.
 enum Step {
-    Lead(Granted),
+    Lead(LeadGrant),
     Again(Duration),
 }
 
@@ -74,7 +74,7 @@ pub fn for_lead(
     slot: &Slot,
     options: &Options,
     mut retry: ConnectRetry,
-) -> Result<Granted, NoLead> {
+) -> Result<LeadGrant, NoLead> {
     let mut waiter = Waiter {
         slot,
         options,
@@ -208,10 +208,11 @@ impl Waiter<'_> {
         }
         // A leader cannot renew its lease during an outage of the store. No follower takes over
         // until one full lease has passed after the outage.
-        let is_lenient = self.unavailable_since.is_some()
+        let defers_takeover = self.unavailable_since.is_some()
             || self.recovered_at.is_some_and(|recovered| recovered.elapsed() < options.lease);
         let claim = Claim {
-            take_over: (std::mem::take(&mut self.may_take_over) || options.anew) && !is_lenient,
+            take_over: (std::mem::take(&mut self.may_take_over) || options.anew)
+                && !defers_takeover,
             watch: !options.skip,
             following: self.following,
             ..options.claim(self.token)
@@ -240,12 +241,12 @@ impl Waiter<'_> {
             Claimed::Lead(grant) => self.lead(&grant, was_unavailable),
             Claimed::Completed(response) => self.show_result(&response),
             Claimed::InProgress { epoch, lease_left } => self.follow(epoch, lease_left),
-            Claimed::Unknown if is_lenient => {
+            Claimed::Unknown if defers_takeover => {
                 self.is_blocked = true;
                 Ok(Step::Again(CLAIM_INTERVAL.min(options.lease / 4)))
             }
-            Claimed::Unknown => self.after_loss(),
-            Claimed::Mismatch => foreign_record(),
+            Claimed::Unknown => self.handle_lost_run(),
+            Claimed::Mismatch => fail_on_foreign_record(),
         }
     }
 
@@ -277,11 +278,11 @@ impl Waiter<'_> {
             let why = "the store has lost the record of the run that this command was waiting for; check whether it took effect";
             return fail(exit::UNKNOWN, why);
         }
-        let last = Run::named_in(grant.checkpoint.as_deref());
-        // Another run may have started and been lost since `after_loss` read the record.
+        let last = Run::decode_from(grant.checkpoint.as_deref());
+        // Another run may have started and been lost since `handle_lost_run` read the record.
         if grant.taken_over && self.is_blocked_by(last.as_ref()) {
             let _ = release_grant();
-            return unknown(last.as_ref());
+            return fail_as_unknown(last.as_ref());
         }
         if was_unavailable {
             // The grant may belong to an old claim whose response was lost, so its lease is
@@ -292,7 +293,7 @@ impl Waiter<'_> {
             let last = last.or(self.run.take());
             notify(format_args!("taking over: {} has no result", describe_run(last.as_ref())));
         }
-        Ok(Step::Lead(Granted { held, is_takeover: grant.taken_over }))
+        Ok(Step::Lead(LeadGrant { held, is_takeover: grant.taken_over }))
     }
 
     /// Returns whether the leader of the followed run might still be alive, and still has time to
@@ -307,7 +308,7 @@ impl Waiter<'_> {
     fn show_result(&mut self, response: &Response) -> Result<Step, NoLead> {
         self.end_with_spool()?;
         let Some(Outcome { run, code, output }) = Outcome::decode(response) else {
-            return foreign_record();
+            return fail_on_foreign_record();
         };
         if !self.accepts(&run) {
             self.must_forget = true;
@@ -365,15 +366,15 @@ impl Waiter<'_> {
     /// arrives.
     fn drop_result(&self, old: &Run) -> Result<bool, Error> {
         let Slot { store, key } = self.slot;
-        let enough = STORE_TIMEOUT * 3;
-        let claim = command::claim_for(self.token, enough);
+        let lock_lease = STORE_TIMEOUT * 3;
+        let claim = command::internal_claim(self.token, lock_lease);
         if let Claimed::Lead(_) = store.claim(
             &RecordKey::new(INVALIDATION_SCOPE, &old.id)?,
             &claim,
             after(STORE_TIMEOUT),
         )? && let Some(record) = store.read(key, after(STORE_TIMEOUT))?
             && record.epoch == old.epoch
-            && record.expires_in.is_none_or(|left| left > enough)
+            && record.expires_in.is_none_or(|left| left > lock_lease)
         {
             store.forget(key, after(STORE_TIMEOUT))?;
             return Ok(true);
@@ -395,7 +396,7 @@ impl Waiter<'_> {
             lease_left.map_or(CLAIM_INTERVAL, |left| CLAIM_INTERVAL.min(left + POLL_INTERVAL));
         if self.run.as_ref().is_none_or(|run| run.epoch != epoch) {
             match self.last_run()? {
-                Some(run) if self.run.as_ref().is_some_and(|known| known.id == run.id) => {
+                Some(run) if self.run.as_ref().is_some_and(|previous| previous.id == run.id) => {
                     // The leader has restored its record under a new epoch.
                     if self.reclaim_deadline.take().is_some() {
                         self.run = Some(run);
@@ -441,7 +442,7 @@ impl Waiter<'_> {
     }
 
     /// Handles a lost run, whose checkpoint decides whether it may be repeated.
-    fn after_loss(&mut self) -> Result<Step, NoLead> {
+    fn handle_lost_run(&mut self) -> Result<Step, NoLead> {
         self.end_with_spool()?;
         let record = self.slot.store.read(&self.slot.key, self.deadline(STORE_TIMEOUT))?;
         let is_lost = |record: &Record| {
@@ -450,9 +451,9 @@ impl Waiter<'_> {
         let Some(record) = record.filter(is_lost) else { return Ok(Step::Again(POLL_INTERVAL)) };
         // The checkpoint may be from an earlier run, if the lost run wrote none. The
         // `--at-most-once` of that earlier run then still applies.
-        let lost = Run::named_in(record.checkpoint.as_deref());
+        let lost = Run::decode_from(record.checkpoint.as_deref());
         if self.is_blocked_by(lost.as_ref()) {
-            return unknown(lost.as_ref());
+            return fail_as_unknown(lost.as_ref());
         }
         self.may_take_over = true;
         Ok(Step::Again(Duration::ZERO))
@@ -472,7 +473,7 @@ impl Waiter<'_> {
             .store
             .read(&self.slot.key, self.deadline(STORE_TIMEOUT))?
             .as_ref()
-            .and_then(Run::of))
+            .and_then(Run::from_record))
     }
 
     /// Handles a store failure while following. Returns the pause before the next claim.
@@ -544,14 +545,14 @@ fn describe_run(run: Option<&Run>) -> String {
     run.map_or_else(|| "an earlier run".into(), |run| format!("the run on {run}"))
 }
 
-fn unknown<T>(lost: Option<&Run>) -> Result<T, NoLead> {
+fn fail_as_unknown<T>(lost: Option<&Run>) -> Result<T, NoLead> {
     let lost = describe_run(lost);
     let why =
         format!("{lost} has no result, and may have taken effect; check that, then use --anew");
     fail(exit::UNKNOWN, why)
 }
 
-fn foreign_record<T>() -> Result<T, NoLead> {
+fn fail_on_foreign_record<T>() -> Result<T, NoLead> {
     let why = "another program or a later version has written this job's record; evict it, or use another --key";
     fail(exit::OWN_ERROR, why)
 }

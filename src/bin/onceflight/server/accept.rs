@@ -35,13 +35,13 @@ pub async fn accept(
     {
         // An accepted client is served even if the server stops in the meantime.
         let slot = Arc::new(connections.enter(address.ip(), settings.tls.is_some()).await);
-        let (tls, limit) = (settings.tls.clone(), settings.limit);
+        let (tls, idle_timeout) = (settings.tls.clone(), settings.idle_timeout);
         let handler = Arc::clone(&handler);
         tokio::spawn(async move {
             // Nagle's algorithm would delay the small writes of a streamed response.
             let _ = stream.set_nodelay(true);
             let (stream, is_http2) = if let Some(tls) = tls {
-                let handshaking = Box::pin(handshake(stream, &tls, &slot, limit));
+                let handshaking = Box::pin(handshake(stream, &tls, &slot, idle_timeout));
                 let Either::Left((Some(established), _)) =
                     select(handshaking, pin!(slot.client.closable())).await
                 else {
@@ -54,11 +54,11 @@ pub async fn accept(
             let http2 = if is_http2 {
                 Some(RawConnection { stream, read: Bytes::new() })
             } else {
-                Http1Connection::new(stream, &slot, limit).serve(&handler).await
+                Http1Connection::new(stream, &slot, idle_timeout).serve(&handler).await
             };
             // The HTTP/2 future is boxed, so that idle HTTP/1 connections do not pay for its size.
             if let Some(connection) = http2 {
-                Box::pin(http2::serve(connection, &slot, limit, handler)).await;
+                Box::pin(http2::serve(connection, &slot, idle_timeout, handler)).await;
             }
         });
     }
@@ -88,19 +88,21 @@ async fn handshake(
     stream: TcpStream,
     tls: &tokio_rustls::TlsAcceptor,
     slot: &ConnectionSlot,
-    limit: Duration,
+    idle_timeout: Duration,
 ) -> Option<(Stream, bool)> {
     let client = &slot.client;
     let mut first = [0];
-    if let Ok(Ok(1)) = timeout(limit, stream.peek(&mut first)).await
+    if let Ok(Ok(1)) = timeout(idle_timeout, stream.peek(&mut first)).await
         && first[0].is_ascii_uppercase()
     {
         log::warn!("{} sent plain HTTP to this HTTPS port", client.address);
         let why = "this port requires HTTPS; use https://".into();
-        Http1Connection::new(stream.into(), slot, limit).reject(StatusCode::BAD_REQUEST, why).await;
+        Http1Connection::new(stream.into(), slot, idle_timeout)
+            .reject(StatusCode::BAD_REQUEST, why)
+            .await;
         return None;
     }
-    match timeout(limit, tls.accept(stream)).await {
+    match timeout(idle_timeout, tls.accept(stream)).await {
         Ok(Ok(stream)) => {
             let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
             Some((Stream::tls(stream), is_http2))

@@ -27,7 +27,7 @@ pub const TICK: Duration = Duration::from_millis(500);
 pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client that sends consecutive requests pauses for less than this.
-const PAUSE: Duration = Duration::from_secs(1);
+const MAX_REQUEST_GAP: Duration = Duration::from_secs(1);
 
 pub struct Client {
     pub address: IpAddr,
@@ -35,7 +35,7 @@ pub struct Client {
     pub name: HeaderValue,
     pub is_secure: bool,
     /// The number of requests that have started.
-    begun: AtomicU32,
+    started: AtomicU32,
     /// The number of responses that have finished.
     ended: AtomicU32,
     is_dismissed: AtomicBool,
@@ -56,7 +56,7 @@ pub struct Client {
 #[derive(Default)]
 struct Interim {
     /// The number of the current request, until its final response starts.
-    open: Option<u32>,
+    current_request: Option<u32>,
     /// The request's version. HTTP/1.0 has no interim responses, and hyper sends none over HTTP/2.
     version: Version,
     unsent: Vec<u8>,
@@ -70,7 +70,7 @@ impl Client {
             address,
             name: name.unwrap_or(HeaderValue::from_static("unknown")),
             is_secure,
-            begun: AtomicU32::new(0),
+            started: AtomicU32::new(0),
             ended: AtomicU32::new(0),
             is_dismissed: AtomicBool::new(false),
             is_tunnel: AtomicBool::new(false),
@@ -84,20 +84,20 @@ impl Client {
     }
 
     pub fn begin_request(&self, version: Version) {
-        let number = self.begun.fetch_add(1, Relaxed).wrapping_add(1);
+        let number = self.started.fetch_add(1, Relaxed).wrapping_add(1);
         self.idle_ticks.store(0, Relaxed);
         let mut interim = self.interim.lock();
-        (interim.open, interim.version) = (Some(number), version);
+        (interim.current_request, interim.version) = (Some(number), version);
     }
 
     /// Returns the number of the most recent request.
     pub fn latest(&self) -> u32 {
-        self.begun.load(Relaxed)
+        self.started.load(Relaxed)
     }
 
     /// Blocks further interim responses for the current request.
     pub fn begin_response(&self) {
-        self.interim.lock().open = None;
+        self.interim.lock().current_request = None;
     }
 
     pub fn end_response(&self) {
@@ -106,15 +106,15 @@ impl Client {
 
     /// Returns a counter that changes whenever a request starts or ends.
     pub fn activity(&self) -> u32 {
-        self.begun.load(Relaxed).wrapping_add(self.ended.load(Relaxed))
+        self.started.load(Relaxed).wrapping_add(self.ended.load(Relaxed))
     }
 
     pub fn is_busy(&self) -> bool {
-        self.begun.load(Relaxed) != self.ended.load(SeqCst)
+        self.started.load(Relaxed) != self.ended.load(SeqCst)
     }
 
     pub fn has_requested(&self) -> bool {
-        self.begun.load(Relaxed) > 0
+        self.started.load(Relaxed) > 0
     }
 
     pub fn become_tunnel(&self) {
@@ -139,7 +139,7 @@ impl Client {
     /// been idle for a while, because the client may already have sent its next request, which
     /// would be lost.
     pub fn can_close(&self) -> bool {
-        let pause = if self.has_requested() { PAUSE } else { FIRST_REQUEST_TIMEOUT };
+        let pause = if self.has_requested() { MAX_REQUEST_GAP } else { FIRST_REQUEST_TIMEOUT };
         self.is_dismissed() && (self.is_busy() || self.is_idle_for(pause))
     }
 
@@ -186,7 +186,7 @@ impl Client {
     /// the response if the client is not reading.
     pub fn send_interim(&self, number: u32, status: StatusCode, headers: &HeaderMap) {
         let mut interim = self.interim.lock();
-        let is_open = interim.open == Some(number);
+        let is_open = interim.current_request == Some(number);
         if !is_open
             || interim.version != Version::HTTP_11
             || interim.unsent.len() > MAX_UNSENT_INTERIM

@@ -156,9 +156,9 @@ impl Connections {
         let mut state = self.state.lock();
         // Upgraded connections such as WebSockets are not waited for, because they can stay open
         // indefinitely.
-        let left = |state: &State| state.open.values().filter(|it| !it.is_tunnel()).count();
-        self.changed.wait_while_for(&mut state, |state| left(state) > 0, max);
-        left(&state)
+        let remaining = |state: &State| state.open.values().filter(|it| !it.is_tunnel()).count();
+        self.changed.wait_while_for(&mut state, |state| remaining(state) > 0, max);
+        remaining(&state)
     }
 }
 
@@ -215,9 +215,9 @@ impl Drop for ConnectionSlot {
 }
 
 /// A guard for a request in progress, until its response ends or its client disconnects.
-pub struct Serving<P: Borrow<ConnectionSlot>>(pub P);
+pub struct RequestGuard<P: Borrow<ConnectionSlot>>(pub P);
 
-impl<P: Borrow<ConnectionSlot>> Drop for Serving<P> {
+impl<P: Borrow<ConnectionSlot>> Drop for RequestGuard<P> {
     fn drop(&mut self) {
         let ConnectionSlot { client, connections, .. } = self.0.borrow();
         client.end_response();

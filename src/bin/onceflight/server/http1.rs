@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::client::Client;
-use super::connections::{ConnectionSlot, Serving};
-use super::upload::{Reading, Upload};
+use super::connections::{ConnectionSlot, RequestGuard};
+use super::upload::{Upload, UploadSource};
 use super::{Handler, KEEP_ALIVE_TIMEOUT, LINGER, MAX_HEAD, Reply, text};
 use crate::http1::{Framing, HeadError, ParseError, RawConnection, Reader, RequestInfo, Writer};
 use crate::net::{Body, IdleTimer, Stream};
@@ -30,10 +30,10 @@ pub struct Http1Connection<'p> {
     /// This is `None` while an `Upload` has borrowed the reader. The upload sends the reader back
     /// through `lent_reader`.
     reader: Option<Reader>,
-    lent: Option<oneshot::Receiver<Reader>>,
+    lent_reader: Option<oneshot::Receiver<Reader>>,
     writer: Writer,
     /// The client's idle timeout within a request, which also limits the time to send a head.
-    limit: Duration,
+    idle_timeout: Duration,
     idle_timer: IdleTimer,
     /// Part of a head has been received.
     in_head: bool,
@@ -56,15 +56,15 @@ enum End {
 }
 
 impl<'p> Http1Connection<'p> {
-    pub fn new(stream: Stream, slot: &'p ConnectionSlot, limit: Duration) -> Self {
-        stream.limit_writes(limit);
+    pub fn new(stream: Stream, slot: &'p ConnectionSlot, idle_timeout: Duration) -> Self {
+        stream.set_write_timeout(idle_timeout);
         Self {
             slot,
             reader: Some(Reader::new(stream.clone(), MAX_HEAD)),
-            lent: None,
+            lent_reader: None,
             writer: Writer::new(stream.clone()),
             stream,
-            limit,
+            idle_timeout,
             idle_timer: IdleTimer::default(),
             in_head: false,
             was_probed: false,
@@ -81,13 +81,13 @@ impl<'p> Http1Connection<'p> {
                 Ok((request, info)) => (Arc::clone(handler).respond(client, request), info),
                 Err(end) => break end,
             };
-            let serving = Serving(self.slot);
-            let begun = poll_fn(|cx| match future.as_mut().poll(cx) {
+            let serving = RequestGuard(self.slot);
+            let started = poll_fn(|cx| match future.as_mut().poll(cx) {
                 Poll::Ready(response) => Poll::Ready(Ok(self.begin_response(response, info))),
                 Poll::Pending => self.poll_waiting(cx, info.version).map(Err),
             });
-            let (mut body, end) = match begun.await {
-                Ok(begun) => begun,
+            let (mut body, end) = match started.await {
+                Ok(started) => started,
                 Err(end) => break end,
             };
             drop(future);
@@ -99,10 +99,10 @@ impl<'p> Http1Connection<'p> {
                 break End::Abort;
             }
             drop(serving);
-            if let Some(lent) = self.lent.take() {
+            if let Some(lent_reader) = self.lent_reader.take() {
                 // The client may wait for the end of the response before it ends its upload.
                 self.writer.close().await;
-                self.reader = lent.await.ok();
+                self.reader = lent_reader.await.ok();
             }
             if !self.reader.as_mut().is_some_and(Reader::skip_body) {
                 break End::Linger(LINGER);
@@ -141,10 +141,13 @@ impl<'p> Http1Connection<'p> {
             (Some(bytes), _) => Body::Whole(bytes),
             (None, reader) => {
                 let Some(reader) = reader.take() else { return Poll::Ready(Err(End::Abort)) };
-                let (back, lent) = oneshot::channel();
-                self.lent = Some(lent);
+                let (back, lent_reader) = oneshot::channel();
+                self.lent_reader = Some(lent_reader);
                 let expects_continue = expects_continue.then(|| Arc::clone(client));
-                Upload::body(Reading::Http1 { reader, back, expects_continue }, self.limit)
+                Upload::body(
+                    UploadSource::Http1 { reader, back, expects_continue },
+                    self.idle_timeout,
+                )
             }
         };
         Poll::Ready(Ok((Request::from_parts(head, body), info)))
@@ -163,10 +166,10 @@ impl<'p> Http1Connection<'p> {
             return Poll::Ready(End::Close);
         }
         let is_idle = !self.in_head && client.has_requested();
-        ready!(
-            self.idle_timer
-                .poll(cx, if is_idle { self.limit.max(KEEP_ALIVE_TIMEOUT) } else { self.limit })
-        );
+        ready!(self.idle_timer.poll(
+            cx,
+            if is_idle { self.idle_timeout.max(KEEP_ALIVE_TIMEOUT) } else { self.idle_timeout }
+        ));
         let timed_out =
             || End::Reject(StatusCode::REQUEST_TIMEOUT, "timed out reading the request".into());
         Poll::Ready(if in_head { timed_out() } else { End::Close })
@@ -231,20 +234,20 @@ impl<'p> Http1Connection<'p> {
         if let Some(interim) = client.take_interim() {
             self.writer.put(&interim);
         }
-        if let Some(Ok(mut reader)) = self.lent.as_mut().map(oneshot::Receiver::try_recv) {
+        if let Some(Ok(mut reader)) = self.lent_reader.as_mut().map(oneshot::Receiver::try_recv) {
             info.is_reusable &= reader.skip_body();
-            (self.reader, self.lent) = (Some(reader), None);
+            (self.reader, self.lent_reader) = (Some(reader), None);
         }
         // The connection is not reused if an upload is still in progress, because the rest of the
         // request body might never be read.
-        info.is_reusable &= self.lent.is_none() && !client.is_dismissed();
+        info.is_reusable &= self.lent_reader.is_none() && !client.is_dismissed();
         let (mut head, body) = response.into_parts();
         let is_reusable = self.writer.response(&head, &body, info);
         if head.status != StatusCode::SWITCHING_PROTOCOLS {
             return (Some(body), (!is_reusable).then_some(End::Close));
         }
         self.slot.become_tunnel();
-        let tunnel = head.extensions.remove().filter(|_| self.lent.is_none());
+        let tunnel = head.extensions.remove().filter(|_| self.lent_reader.is_none());
         (None, Some(tunnel.map_or(End::Close, End::Tunnel)))
     }
 

@@ -19,11 +19,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::time::sleep;
 
-use super::connections::{ConnectionSlot, Serving};
-use super::upload::{Reading, Upload};
+use super::connections::{ConnectionSlot, RequestGuard};
+use super::upload::{Upload, UploadSource};
 use super::{Handler, KEEP_ALIVE_TIMEOUT, Reply};
 use crate::http1::RawConnection;
-use crate::net::{BoxError, IdleTimer, Polled};
+use crate::net::{BoxError, FramePoll, IdleTimer};
 
 /// The maximum size of a head that hyper reads. This exceeds the proxy's limit for a request, which
 /// allows the proxy to reject an oversized request without affecting other streams. A larger head
@@ -45,37 +45,37 @@ const GOAWAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// still be in transit on a slow link, and would be lost if the connection closed first.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Serves the connection until it closes. `limit` is the client's idle timeout.
+/// Serves the connection until it closes. `idle_timeout` is the client's idle timeout.
 pub async fn serve(
     connection: RawConnection,
     slot: &Arc<ConnectionSlot>,
-    limit: Duration,
+    idle_timeout: Duration,
     handler: Arc<dyn Handler>,
 ) {
     let client = &slot.client;
-    connection.stream.limit_writes(limit);
+    connection.stream.set_write_timeout(idle_timeout);
     let service = service_fn(move |request: Request<Incoming>| {
         client.begin_request(request.version());
-        let serving = Serving(Arc::clone(slot));
+        let serving = RequestGuard(Arc::clone(slot));
         let response_progress = Arc::<AtomicBool>::default();
         let request = request.map(|body| {
             if body.is_end_stream() {
                 return Bytes::new().into();
             }
             Upload::body(
-                Reading::Http2 { body, response_progress: Arc::clone(&response_progress) },
-                limit,
+                UploadSource::Http2 { body, response_progress: Arc::clone(&response_progress) },
+                idle_timeout,
             )
         });
         let future = Arc::clone(&handler).respond(client, request);
         let reply =
-            |body| Http2Reply { body, has_begun: false, error: None, response_progress, serving };
+            |body| Http2Reply { body, has_started: false, error: None, response_progress, serving };
         async move { Ok::<_, Infallible>(future.await.map(reply)) }
     });
     let mut http2 = Builder::new(TokioExecutor::new());
     http2
         .timer(TokioTimer::new())
-        .keep_alive_interval(limit)
+        .keep_alive_interval(idle_timeout)
         .max_header_list_size(MAX_HEAD_READ)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -95,7 +95,11 @@ pub async fn serve(
         if mem::replace(&mut activity, client.activity()) != activity {
             idleness.restart();
         }
-        let max = if client.has_requested() { KEEP_ALIVE_TIMEOUT.max(limit) } else { limit };
+        let max = if client.has_requested() {
+            KEEP_ALIVE_TIMEOUT.max(idle_timeout)
+        } else {
+            idle_timeout
+        };
         if !client.is_busy() && !client.is_dismissed() && idleness.poll(cx, max).is_ready() {
             client.dismiss();
         }
@@ -115,30 +119,30 @@ pub async fn serve(
 /// body fails, and a client without any response may assume that nothing was executed.
 struct Http2Reply {
     body: Reply,
-    has_begun: bool,
+    has_started: bool,
     /// The delayed error.
     error: Option<BoxError>,
     response_progress: Arc<AtomicBool>,
     #[allow(dead_code, reason = "the guard must live as long as the body")]
-    serving: Serving<Arc<ConnectionSlot>>,
+    serving: RequestGuard<Arc<ConnectionSlot>>,
 }
 
 impl Body for Http2Reply {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         if let Some(error) = self.error.take() {
             return Poll::Ready(Some(Err(error)));
         }
         match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
-            Some(Err(error)) if !self.has_begun => {
+            Some(Err(error)) if !self.has_started => {
                 self.error = Some(error);
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
             frame => {
-                self.has_begun = true;
+                self.has_started = true;
                 self.response_progress.store(true, Relaxed);
                 Poll::Ready(frame)
             }

@@ -6,19 +6,19 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use listenfd::ListenFd;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::command::Failed;
+use crate::command::CommandError;
 
 /// The kernel caps this at its own maximum.
 const BACKLOG: i32 = i32::MAX;
 
 /// Returns `count` handles to the socket from systemd's socket activation, if there is one. That
 /// socket stays open across a restart, so no client is refused.
-pub fn inherited(count: usize) -> Result<Option<Vec<TcpListener>>, Failed> {
+pub fn inherited(count: usize) -> Result<Option<Vec<TcpListener>>, CommandError> {
     let mut sockets = ListenFd::from_env();
     if sockets.len() > 1 {
         let why =
             "systemd passed several sockets; use only one `ListenStream=` in onceflight.socket";
-        return Err(Failed::Usage(why.into()));
+        return Err(CommandError::Usage(why.into()));
     }
     let Some(first) = sockets.take_tcp_listener(0)? else { return Ok(None) };
     first.set_nonblocking(true)?;
@@ -26,9 +26,9 @@ pub fn inherited(count: usize) -> Result<Option<Vec<TcpListener>>, Failed> {
     Ok(Some(others.into_iter().chain([Ok(first)]).collect::<io::Result<_>>()?))
 }
 
-/// Binds `count` sockets. An address such as `:8080` means all interfaces. It uses IPv6 where
-/// available, and falls back to IPv4.
-pub fn listen(address: &str, count: usize) -> Result<Vec<TcpListener>, Failed> {
+/// Binds `count` sockets. An address such as `:8080` means all interfaces. That address is bound as
+/// `[::]`, or as `0.0.0.0` if IPv6 is unavailable.
+pub fn listen(address: &str, count: usize) -> Result<Vec<TcpListener>, CommandError> {
     let bound = if address.starts_with(':') {
         bind(&format!("[::]{address}"), count)
             .or_else(|_| bind(&format!("0.0.0.0{address}"), count))
@@ -39,17 +39,17 @@ pub fn listen(address: &str, count: usize) -> Result<Vec<TcpListener>, Failed> {
 }
 
 /// Validates an address without binding it, since a running proxy may be using it.
-pub fn check_address(address: &str) -> Result<(), Failed> {
+pub fn check_address(address: &str) -> Result<(), CommandError> {
     let host = if address.starts_with(':') { "0.0.0.0" } else { "" };
     format!("{host}{address}").to_socket_addrs().map(drop).map_err(|it| unusable(address, &it))
 }
 
-fn unusable(address: &str, error: &io::Error) -> Failed {
+fn unusable(address: &str, error: &io::Error) -> CommandError {
     match error.kind() {
-        io::ErrorKind::InvalidInput => {
-            Failed::Usage(format!("{address:?} isn't an address such as 127.0.0.1:8080 or :8080"))
-        }
-        _ => Failed::Run(format!("{address}: {error}").into()),
+        io::ErrorKind::InvalidInput => CommandError::Usage(format!(
+            "{address:?} isn't an address such as 127.0.0.1:8080 or :8080"
+        )),
+        _ => CommandError::Run(format!("{address}: {error}").into()),
     }
 }
 

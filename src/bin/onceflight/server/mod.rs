@@ -30,7 +30,7 @@ pub use client::Client;
 pub use connections::{ConnectionLimit, Connections};
 pub use listen::{check_address, inherited, listen};
 
-use crate::command::Failed;
+use crate::command::CommandError;
 use crate::net::Body;
 
 /// The maximum size of a request head in bytes.
@@ -59,7 +59,7 @@ pub trait Handler: Send + Sync {
 pub struct ServerSettings {
     pub capacity: ConnectionLimit,
     /// The client's idle timeout, which also limits the time to send a request head.
-    pub limit: Duration,
+    pub idle_timeout: Duration,
     pub tls: Option<TlsAcceptor>,
 }
 
@@ -100,11 +100,11 @@ impl Server {
     pub fn small(
         address: &str,
         clients: usize,
-        limit: Duration,
+        idle_timeout: Duration,
         handler: Arc<dyn Handler>,
-    ) -> Result<Self, Failed> {
+    ) -> Result<Self, CommandError> {
         let settings =
-            ServerSettings { capacity: ConnectionLimit::Fixed(clients), limit, tls: None };
+            ServerSettings { capacity: ConnectionLimit::Fixed(clients), idle_timeout, tls: None };
         Ok(Self::start(listen(address, 1)?, &settings, move || Arc::clone(&handler))?)
     }
 }

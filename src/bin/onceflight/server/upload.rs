@@ -27,17 +27,17 @@ use super::LINGER;
 use super::client::Client;
 use crate::http1::Reader;
 use crate::net::body::poll_http2;
-use crate::net::{Body, IdleTimer, Polled, Source};
+use crate::net::{Body, FramePoll, IdleTimer, Source};
 
 pub struct Upload {
     /// This is `None` only during `drop`.
-    reading: Option<Reading>,
+    source: Option<UploadSource>,
     /// The idle timeout while the body is read.
-    limit: Duration,
+    idle_timeout: Duration,
     idle_timer: IdleTimer,
 }
 
-pub enum Reading {
+pub enum UploadSource {
     /// The connection lends its reader, and gets it back when the upload is dropped.
     Http1 {
         reader: Reader,
@@ -53,22 +53,22 @@ pub enum Reading {
 }
 
 impl Upload {
-    pub fn body(reading: Reading, limit: Duration) -> Body {
+    pub fn body(source: UploadSource, idle_timeout: Duration) -> Body {
         let idle_timer = IdleTimer::default();
-        Body::Streaming(Box::new(Self { reading: Some(reading), limit, idle_timer }))
+        Body::Streaming(Box::new(Self { source: Some(source), idle_timeout, idle_timer }))
     }
 }
 
 impl Source for Upload {
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
-        let frame = match &mut self.reading {
-            Some(Reading::Http1 { reader, expects_continue, .. }) => {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> FramePoll {
+        let frame = match &mut self.source {
+            Some(UploadSource::Http1 { reader, expects_continue, .. }) => {
                 if let Some(client) = expects_continue.take() {
                     client.send_interim(client.latest(), StatusCode::CONTINUE, &HeaderMap::new());
                 }
                 reader.poll_frame(cx).map_err(Into::into)
             }
-            Some(Reading::Http2 { body, response_progress }) => {
+            Some(UploadSource::Http2 { body, response_progress }) => {
                 if response_progress.swap(false, Relaxed) {
                     self.idle_timer.restart();
                 }
@@ -80,34 +80,34 @@ impl Source for Upload {
             self.idle_timer.restart();
             return frame;
         }
-        ready!(self.idle_timer.poll(cx, self.limit));
+        ready!(self.idle_timer.poll(cx, self.idle_timeout));
         Poll::Ready(Some(Err(io::Error::from(io::ErrorKind::TimedOut).into())))
     }
 
     fn has_ended(&self) -> bool {
-        self.reading.as_ref().is_none_or(|reading| match reading {
-            Reading::Http1 { reader, .. } => reader.has_ended(),
-            Reading::Http2 { body, .. } => body.is_end_stream(),
+        self.source.as_ref().is_none_or(|source| match source {
+            UploadSource::Http1 { reader, .. } => reader.has_ended(),
+            UploadSource::Http2 { body, .. } => body.is_end_stream(),
         })
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.reading.as_ref().map_or_else(SizeHint::new, |reading| match reading {
-            Reading::Http1 { reader, .. } => reader.size_hint(),
-            Reading::Http2 { body, .. } => body.size_hint(),
+        self.source.as_ref().map_or_else(SizeHint::new, |source| match source {
+            UploadSource::Http1 { reader, .. } => reader.size_hint(),
+            UploadSource::Http2 { body, .. } => body.size_hint(),
         })
     }
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        match self.reading.take() {
-            Some(Reading::Http1 { reader, back, .. }) => drop(back.send(reader)),
-            Some(Reading::Http2 { mut body, .. }) if !body.is_end_stream() => {
+        match self.source.take() {
+            Some(UploadSource::Http1 { reader, back, .. }) => drop(back.send(reader)),
+            Some(UploadSource::Http2 { mut body, .. }) if !body.is_end_stream() => {
                 // The rest of the body is drained in the background. Dropping the body would reset
                 // the stream, and some clients would then discard the response.
-                let reading = async move { while let Some(Ok(_)) = body.frame().await {} };
-                tokio::spawn(timeout(LINGER, reading));
+                let drain = async move { while let Some(Ok(_)) = body.frame().await {} };
+                tokio::spawn(timeout(LINGER, drain));
             }
             _ => {}
         }

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::Proxy;
 use super::metrics::LATENCY_BOUNDS;
-use crate::command::Failed;
+use crate::command::CommandError;
 use crate::net::Body;
 use crate::operate::names;
 use crate::server::{Client, Connections, Handler, Reply, ResponseFuture, Server, text};
@@ -42,20 +42,20 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The cached number of undecided keys. Counting scans the store, so the result is reused until
 /// twenty times the scan's duration has passed.
 #[derive(Default)]
-struct Count {
+struct CachedCount {
     keys: Option<usize>,
-    next: Option<Instant>,
+    refresh_at: Option<Instant>,
 }
 
 struct Admin {
     proxy: Arc<Proxy>,
     /// The connections of the proxy's main server.
     clients: Arc<Connections>,
-    count: Arc<Mutex<Count>>,
+    count: Arc<Mutex<CachedCount>>,
 }
 
 /// Starts the admin server, which runs until the process exits.
-pub fn serve(address: &str, proxy: &Arc<Proxy>, server: &Server) -> Result<Server, Failed> {
+pub fn serve(address: &str, proxy: &Arc<Proxy>, server: &Server) -> Result<Server, CommandError> {
     let (proxy, clients) = (Arc::clone(proxy), Arc::clone(&server.connections));
     let admin = Arc::new(Admin { proxy, clients, count: Arc::default() });
     Server::small(address, 64, Duration::from_secs(10), admin)
@@ -110,9 +110,9 @@ impl Admin {
             (Arc::clone(&self.proxy), Arc::clone(&self.count).lock_owned().await);
         let counting = spawn_blocking(move || {
             let began = Instant::now();
-            if count.next.is_none_or(|next| next <= began) {
+            if count.refresh_at.is_none_or(|refresh_at| refresh_at <= began) {
                 let keys = proxy.table().undecided(MAX_COUNTED_UNKNOWN).ok().map(|keys| keys.len());
-                *count = Count { keys, next: Some(began + began.elapsed() * 20) };
+                *count = CachedCount { keys, refresh_at: Some(began + began.elapsed() * 20) };
             }
             count.keys
         });
@@ -138,7 +138,8 @@ impl Admin {
     /// parses it as HTML.
     fn status(&self) -> Value {
         let (metrics, keyed) = (&self.proxy.metrics, self.proxy.table().stats());
-        let ([in_flight, waiting], [latency @ .., total]) = (metrics.now(), metrics.latency());
+        let ([in_flight, waiting], [latency @ .., total]) =
+            (metrics.in_flight_and_waiting(), metrics.latency());
         let within = |percent: u64| {
             let bucket =
                 latency.iter().position(|count| total > 0 && count * 100 >= total * percent);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::proxy::Proxy;
 use crate::proxy::metrics::LATENCY_BOUNDS;
-use crate::proxy::observe::WOULD;
+use crate::proxy::observe::EVENT_LABELS;
 
 pub struct Page(pub String);
 
@@ -39,7 +39,7 @@ impl Page {
         self.family("backend_failures_total", help, "reason", failures)?;
         let errors = metrics.sum(|it| &it.store_errors);
         self.single("store_errors_total", "Requests that failed because of the store.", errors)?;
-        let [in_flight, waiting] = metrics.now();
+        let [in_flight, waiting] = metrics.in_flight_and_waiting();
         let kinds = |coalesced, keyed| [("coalesced", coalesced), ("keyed", keyed)];
         self.family(
             "in_flight",
@@ -68,7 +68,7 @@ impl Page {
         }
         for (route, counts) in observed {
             let route = route.replace('\\', r"\\").replace('"', "\\\"");
-            for (would, count) in WOULD.iter().zip(counts) {
+            for (would, count) in EVENT_LABELS.iter().zip(counts) {
                 let labels = format!("would=\"{would}\",route=\"{route}\"");
                 writeln!(self.0, "onceflight_observed_total{{{labels}}} {count}")?;
             }

@@ -13,7 +13,7 @@ use http_body::{Body, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::net::{BoxError, Polled};
+use crate::net::{BoxError, FramePoll};
 
 /// A type-erased request body.
 pub type RequestBody = Pin<Box<dyn Body<Data = Bytes, Error = BoxError> + Send>>;
@@ -33,16 +33,16 @@ impl Activity {
 }
 
 /// A request body that updates the `Activity` as it is sent.
-pub struct Sending {
+pub struct TrackedBody {
     pub body: Option<RequestBody>,
     pub activity: Arc<Activity>,
 }
 
-impl Body for Sending {
+impl Body for TrackedBody {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let frame = body.as_mut().poll_frame(cx);
         *self.activity.0.lock() = frame.is_ready().then(Instant::now);

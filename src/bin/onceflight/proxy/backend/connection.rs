@@ -21,7 +21,7 @@ use crate::proxy::headers::{authenticates_connection, remove_hop_by_hop};
 /// For a request with a key, the client gets 504 at the idle timeout, but the proxy keeps waiting
 /// so that it can store a late response. The proxy waits for `LATE_RESPONSE_FACTOR` times the idle
 /// timeout, but for no more than the idle timeout plus one hour.
-const LIMIT_FACTOR: u32 = 120;
+const LATE_RESPONSE_FACTOR: u32 = 120;
 const HOUR: Duration = Duration::from_secs(3600);
 
 pub struct Connection {
@@ -33,8 +33,12 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub async fn new(to: &Endpoint, is_http2: bool, limit: Duration) -> io::Result<Box<Self>> {
-        let protocol = Protocol::new(to, is_http2, limit).await?;
+    pub async fn new(
+        to: &Endpoint,
+        is_http2: bool,
+        idle_timeout: Duration,
+    ) -> io::Result<Box<Self>> {
+        let protocol = Protocol::new(to, is_http2, idle_timeout).await?;
         let (activity, idle_timer) = Default::default();
         Ok(Box::new(Self { protocol, activity, idle_timer, is_authenticated: false }))
     }
@@ -57,7 +61,7 @@ impl Connection {
             interim.headers.remove(CONTENT_LENGTH);
             client.send_interim(*number, interim.status, &interim.headers);
         };
-        let Exchange { requester, is_execution, limit, .. } = exchange;
+        let Exchange { requester, is_execution, idle_timeout, .. } = exchange;
         let mut send_504 = requester.as_ref().and_then(|it| it.send_504.as_ref());
         let mut future = pin!(protocol.send(head, body, activity, pass_interim));
         poll_fn(|cx| {
@@ -71,8 +75,12 @@ impl Connection {
             idle_timer.restart_at(activity.since());
             loop {
                 let is_after_504 = *is_execution && send_504.is_none();
-                let longer = || limit.saturating_mul(LIMIT_FACTOR).min(limit.saturating_add(HOUR));
-                ready!(idle_timer.poll(cx, if is_after_504 { longer() } else { *limit }));
+                let longer = || {
+                    idle_timeout
+                        .saturating_mul(LATE_RESPONSE_FACTOR)
+                        .min(idle_timeout.saturating_add(HOUR))
+                };
+                ready!(idle_timer.poll(cx, if is_after_504 { longer() } else { *idle_timeout }));
                 match send_504.take() {
                     Some(send_504) if *is_execution => send_504.notify_one(),
                     _ => return Poll::Ready(Err(Failure::Timeout)),

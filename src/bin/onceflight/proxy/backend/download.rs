@@ -11,32 +11,37 @@ use http_body::SizeHint;
 use onceflight::layers::internal::is_endless;
 
 use super::{Connection, Pool};
-use crate::net::{Body, Polled, Source};
+use crate::net::{Body, FramePoll, Source};
 use crate::proxy::headers::is_grpc;
 
 struct Download {
     connection: Box<Connection>,
     pool: Arc<Pool>,
     /// The idle timeout while the body is read.
-    limit: Duration,
+    idle_timeout: Duration,
 }
 
 /// Returns the body of the response whose head was just read from this connection.
-pub fn body(mut on: Box<Connection>, pool: &Arc<Pool>, head: &HeaderMap, limit: Duration) -> Body {
-    if let Some(all) = on.protocol.take_body() {
-        pool.put(on);
+pub fn body(
+    mut connection: Box<Connection>,
+    pool: &Arc<Pool>,
+    head: &HeaderMap,
+    idle_timeout: Duration,
+) -> Body {
+    if let Some(all) = connection.protocol.take_body() {
+        pool.put(connection);
         return all.into();
     }
     // Event streams and gRPC calls may be idle indefinitely.
-    let limit = if is_endless(head) || is_grpc(head) { Duration::MAX } else { limit };
-    on.idle_timer.restart();
-    Body::Streaming(Box::new(Download { connection: on, pool: Arc::clone(pool), limit }))
+    let idle_timeout = if is_endless(head) || is_grpc(head) { Duration::MAX } else { idle_timeout };
+    connection.idle_timer.restart();
+    Body::Streaming(Box::new(Download { connection, pool: Arc::clone(pool), idle_timeout }))
 }
 
 impl Source for Download {
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> FramePoll {
         let Poll::Ready(frame) = self.connection.protocol.poll_frame(cx) else {
-            ready!(self.connection.idle_timer.poll(cx, self.limit));
+            ready!(self.connection.idle_timer.poll(cx, self.idle_timeout));
             let why = "the backend timed out during its response body";
             log::warn!("{why}");
             return Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::TimedOut, why).into())));

@@ -42,7 +42,7 @@ impl Failure {
         }
     }
 
-    pub fn of_http2(error: &hyper::Error) -> Self {
+    pub fn from_http2_error(error: &hyper::Error) -> Self {
         if error.is_user() {
             return Self::from_body_error(error);
         }

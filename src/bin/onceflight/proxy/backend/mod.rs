@@ -62,7 +62,7 @@ pub struct Backend {
     /// The prefix that is added to the path of each request, without a trailing slash.
     pub prefix: String,
     /// The backend's idle timeout.
-    pub limit: Duration,
+    pub idle_timeout: Duration,
     pub hop_headers: HopHeaders,
     /// The `Host` to send instead of the client's.
     pub host: Option<HeaderValue>,
@@ -97,7 +97,7 @@ struct Exchange {
     /// Whether the request asks for a protocol upgrade.
     upgrades: bool,
     /// The backend's idle timeout for this request.
-    limit: Duration,
+    idle_timeout: Duration,
     /// The `Host` that was sent, if redirects must be rewritten.
     host: Option<HeaderValue>,
 }
@@ -216,8 +216,9 @@ impl BackendClient {
                         pool.keep_alive.confirm();
                     }
                     rewrite::response(&self.backend, &mut response.parts, exchange)?;
-                    let limit = self.backend.limit;
-                    let body = download::body(connection, pool, &response.parts.headers, limit);
+                    let idle_timeout = self.backend.idle_timeout;
+                    let body =
+                        download::body(connection, pool, &response.parts.headers, idle_timeout);
                     return Ok(Response::from_parts(response.parts, body));
                 }
                 Err(failure) => failure,
@@ -238,10 +239,10 @@ impl BackendClient {
 
     /// Opens a connection. With `waits`, this retries while the backend restarts.
     async fn connect(&self, exchange: &Exchange, waits: bool) -> Result<Box<Connection>, Failure> {
-        let Backend { endpoint, outage, limit, .. } = &*self.backend;
+        let Backend { endpoint, outage, idle_timeout, .. } = &*self.backend;
         loop {
-            let connecting = Connection::new(endpoint, exchange.is_http2, *limit);
-            let connected = timeout(exchange.limit.min(CONNECT_TIMEOUT), connecting).await;
+            let connecting = Connection::new(endpoint, exchange.is_http2, *idle_timeout);
+            let connected = timeout(exchange.idle_timeout.min(CONNECT_TIMEOUT), connecting).await;
             let error = match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(connection) => {
                     outage.end();
@@ -249,7 +250,7 @@ impl BackendClient {
                 }
                 Err(error) => error,
             };
-            match outage.pause(&error).filter(|_| waits) {
+            match outage.record_failure(&error).filter(|_| waits) {
                 Some(pause) => sleep(pause).await,
                 None => return Err(Failure::unreachable(error)),
             }

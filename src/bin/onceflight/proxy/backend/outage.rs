@@ -9,22 +9,22 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The interval between connection attempts.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Outage {
-    limit: Duration,
+    max_wait: Duration,
     /// The times of the first and the most recent refused connection.
     refusals: Mutex<Option<[Instant; 2]>>,
 }
 
 impl Outage {
-    pub fn new(limit: Duration) -> Self {
-        Self { limit, refusals: Mutex::default() }
+    pub fn new(max_wait: Duration) -> Self {
+        Self { max_wait, refusals: Mutex::default() }
     }
 
     /// Returns whether requests wait for the backend at all.
     pub fn is_enabled(&self) -> bool {
-        !self.limit.is_zero()
+        !self.max_wait.is_zero()
     }
 
     /// Records a successful connection.
@@ -34,12 +34,12 @@ impl Outage {
 
     /// Records a failed connection. Returns the delay before the next attempt, or `None` to give
     /// up.
-    pub fn pause(&self, error: &io::Error) -> Option<Duration> {
+    pub fn record_failure(&self, error: &io::Error) -> Option<Duration> {
         use io::ErrorKind::{ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
         // `NotFound` is a missing Unix socket. Other errors, such as a bad certificate, are
         // permanent.
-        let restarts = [ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof];
-        if !restarts.contains(&error.kind()) || !self.is_enabled() {
+        let restart_errors = [ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof];
+        if !restart_errors.contains(&error.kind()) || !self.is_enabled() {
             return None;
         }
         let now = Instant::now();
@@ -47,13 +47,14 @@ impl Outage {
         // If the last refused connection is older than the time limit, the backend may have
         // recovered and failed again since then. This refusal then counts as the start of a new
         // outage.
-        let known = refusals.filter(|[_, latest]| now - *latest < self.limit.saturating_add(PAUSE));
-        let since = known.map_or(now, |[since, _]| since);
+        let current_outage = refusals
+            .filter(|[_, latest]| now - *latest < self.max_wait.saturating_add(RETRY_INTERVAL));
+        let since = current_outage.map_or(now, |[since, _]| since);
         *refusals = Some([since, now]);
         drop(refusals);
-        if known.is_none() {
+        if current_outage.is_none() {
             log::warn!("the backend is unavailable; GETs are waiting for it to restart: {error}");
         }
-        self.limit.checked_sub(now - since).map(|left| left.min(PAUSE))
+        self.max_wait.checked_sub(now - since).map(|left| left.min(RETRY_INTERVAL))
     }
 }

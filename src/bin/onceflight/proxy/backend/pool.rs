@@ -40,7 +40,7 @@ pub struct Pool {
 pub struct KeepAlive {
     is_confirmed: AtomicBool,
     /// When a request was last lost on a reused connection.
-    lost: Mutex<Option<Instant>>,
+    last_loss: Mutex<Option<Instant>>,
 }
 
 impl KeepAlive {
@@ -53,14 +53,14 @@ impl KeepAlive {
 
     /// Records that a request was lost on a reused connection.
     pub fn record_loss(&self) {
-        *self.lost.lock() = Some(Instant::now());
+        *self.last_loss.lock() = Some(Instant::now());
         self.is_confirmed.store(false, Relaxed);
     }
 
     /// Records that an idle connection has stayed open. This is only weak evidence of keep-alive,
     /// because the backend may have been too busy to close the connection after its response.
     fn confirm_weakly(&self) {
-        if self.lost.lock().is_none_or(|lost| lost.elapsed() > LOSS_PENALTY) {
+        if self.last_loss.lock().is_none_or(|last_loss| last_loss.elapsed() > LOSS_PENALTY) {
             self.confirm();
         }
     }

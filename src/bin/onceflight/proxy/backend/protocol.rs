@@ -20,11 +20,11 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
 use tokio::task::AbortHandle;
 
-use super::activity::{Activity, RequestBody, Sending};
+use super::activity::{Activity, RequestBody, TrackedBody};
 use super::failure::Failure;
 use crate::http1::{Framing, Reader, ResponseHead, SendError, Writer};
 use crate::net::body::poll_http2;
-use crate::net::{Endpoint, Polled, Stream};
+use crate::net::{Endpoint, FramePoll, Stream};
 
 /// The maximum size of an HTTP/1 response head in bytes.
 const MAX_HEAD: usize = 512 << 10;
@@ -40,7 +40,7 @@ const MAX_INTERIM: u32 = 64;
 pub enum Protocol {
     Http1(Http1),
     /// The last field is the body of the current response.
-    Http2(SendRequest<Sending>, Scheme, Option<Incoming>),
+    Http2(SendRequest<TrackedBody>, Scheme, Option<Incoming>),
 }
 
 pub struct Http1 {
@@ -50,20 +50,24 @@ pub struct Http1 {
     writer: Option<Writer>,
     /// The write timeout for an upload after the response has started. Before the response starts,
     /// `Activity` tracks the timeout instead.
-    limit: Duration,
+    idle_timeout: Duration,
     /// An upload that the backend has rejected. It is aborted when the response ends.
     rejected_upload: Option<AbortHandle>,
 }
 
 impl Protocol {
-    pub async fn new(endpoint: &Endpoint, is_http2: bool, limit: Duration) -> io::Result<Self> {
+    pub async fn new(
+        endpoint: &Endpoint,
+        is_http2: bool,
+        idle_timeout: Duration,
+    ) -> io::Result<Self> {
         if is_http2 {
             return Ok(Self::Http2(endpoint.connect_http2().await?, endpoint.scheme(), None));
         }
         let stream = endpoint.dial(false).await?;
         let reader = Reader::new(stream.clone(), MAX_HEAD);
         let writer = Some(Writer::new(stream.clone()));
-        Ok(Self::Http1(Http1 { stream, reader, writer, limit, rejected_upload: None }))
+        Ok(Self::Http1(Http1 { stream, reader, writer, idle_timeout, rejected_upload: None }))
     }
 
     /// Sends a request, and returns the response head. After `NeverSent`, `body` is still intact.
@@ -78,7 +82,7 @@ impl Protocol {
             Self::Http1(http1) => return http1.send(head, body, activity, on_interim).await,
             Self::Http2(sender, scheme, incoming) => (sender, scheme, incoming),
         };
-        let sending = Sending { body: body.take(), activity: Arc::clone(activity) };
+        let sending = TrackedBody { body: body.take(), activity: Arc::clone(activity) };
         let request = for_http2(head, scheme, sending);
         match Box::pin(sender.try_send_request(request)).await {
             Ok(response) => {
@@ -92,13 +96,13 @@ impl Protocol {
                     *body = unsent.into_body().body;
                     Err(Failure::NeverSent)
                 }
-                None => Err(Failure::of_http2(&lost.into_error())),
+                None => Err(Failure::from_http2_error(&lost.into_error())),
             },
         }
     }
 
     /// Polls the next frame of the response body.
-    pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
+    pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> FramePoll {
         match self {
             Self::Http1(http1) => http1.reader.poll_frame(cx).map_err(Into::into),
             Self::Http2(.., Some(body)) => poll_http2(body, cx),
@@ -163,7 +167,7 @@ impl Http1 {
     ) -> Result<ResponseHead, Failure> {
         let Some(writer) = &mut self.writer else { return Err(Failure::NeverSent) };
         let mut body =
-            body.take().map(|it| Sending { body: Some(it), activity: Arc::clone(activity) });
+            body.take().map(|it| TrackedBody { body: Some(it), activity: Arc::clone(activity) });
         writer.request(head, body.as_ref());
         let (mut is_sent, mut interim) = (None, 0);
         let mut response = poll_fn(|cx| {
@@ -214,9 +218,9 @@ impl Http1 {
     }
 
     /// Spawns a task that sends the rest of the request, independently of the response.
-    fn upload(&mut self, mut body: Option<Sending>) -> Option<AbortHandle> {
+    fn upload(&mut self, mut body: Option<TrackedBody>) -> Option<AbortHandle> {
         let (mut writer, stream) = (self.writer.take()?, self.stream.clone());
-        stream.limit_writes(self.limit);
+        stream.set_write_timeout(self.idle_timeout);
         let task = tokio::spawn(async move {
             if let Err(SendError::Body(_)) = poll_fn(|cx| writer.poll_message(cx, &mut body)).await
             {

@@ -31,7 +31,7 @@ pub(super) fn request(backend: &Backend, head: &mut request::Parts, is_empty: bo
     let execution = head.extensions.remove::<Execution>();
     let headers = &mut head.headers;
     let upgrades = headers.contains_key(UPGRADE);
-    let is_call = head.version == Version::HTTP_2 && is_grpc(headers);
+    let is_grpc_call = head.version == Version::HTTP_2 && is_grpc(headers);
     head.version = Version::HTTP_11;
     if !backend.prefix.is_empty()
         && let Ok(uri) = Uri::try_from(format!("{}{}", backend.prefix, head.uri))
@@ -61,12 +61,12 @@ pub(super) fn request(backend: &Backend, head: &mut request::Parts, is_empty: bo
     let rewrites = backend.host.is_some() || !backend.prefix.is_empty();
     Exchange {
         is_execution: execution.is_some(),
-        is_http2: is_call || backend.is_http2 && !upgrades,
+        is_http2: is_grpc_call || backend.is_http2 && !upgrades,
         upgrades,
-        limit: if requester.is_some() {
-            backend.limit
+        idle_timeout: if requester.is_some() {
+            backend.idle_timeout
         } else {
-            backend.limit.min(PREFLIGHT_TIMEOUT)
+            backend.idle_timeout.min(PREFLIGHT_TIMEOUT)
         },
         host: if rewrites { headers.get(HOST).cloned() } else { None },
         requester,
@@ -119,7 +119,7 @@ pub fn restore_reason<B>(response: &mut Response<B>) {
 /// path prefix is removed from the target. With `--backend-host`, the host is removed too, because
 /// clients do not use that host name.
 fn rewrite_location(headers: &mut HeaderMap, host: &HeaderValue, backend: &Backend) {
-    let here = headers.get(LOCATION).and_then(|target| {
+    let rewritten = headers.get(LOCATION).and_then(|target| {
         let target = target.to_str().ok()?;
         let rest = target.strip_prefix("http://").or_else(|| target.strip_prefix("https://"));
         let path = match rest {
@@ -138,7 +138,7 @@ fn rewrite_location(headers: &mut HeaderMap, host: &HeaderValue, backend: &Backe
         let slash = if below.starts_with('/') { "" } else { "/" };
         HeaderValue::try_from(format!("{server}{slash}{below}")).ok()
     });
-    if let Some(here) = here {
-        headers.insert(LOCATION, here);
+    if let Some(rewritten) = rewritten {
+        headers.insert(LOCATION, rewritten);
     }
 }

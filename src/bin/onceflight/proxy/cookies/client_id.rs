@@ -43,7 +43,7 @@ use super::{CallerCookies, NO_SESSION, Session, pair, pairs, parts};
 pub const COOKIE_NAME: &str = "onceflight";
 
 /// The name prefix of the cookies that hold backup IDs.
-pub const SPARE: &str = "onceflight-first-";
+pub const BACKUP_PREFIX: &str = "onceflight-first-";
 
 /// How long a client without a client ID can find the keys of its earlier sessions.
 pub const EARLIER_OWNER_TTL: Duration = Duration::from_secs(600);
@@ -73,7 +73,7 @@ pub struct Owner {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientId {
     /// A secret that only the client knows.
-    pub(super) number: u128,
+    pub(super) secret: u128,
     /// The prefix of the session that this ID was issued with. With `--caller-cookie`, the ID is
     /// valid only with that session, because a different session could belong to another user whose
     /// login did not pass through the proxy.
@@ -106,14 +106,14 @@ impl ClientId {
             80 => Some((Session(digits(40)?.to_be_bytes()), word(72)?)),
             _ => return None,
         };
-        Some(Self { number: digits(0)?, session_prefix: word(32)?, earlier })
+        Some(Self { secret: digits(0)?, session_prefix: word(32)?, earlier })
     }
 
     pub fn write(&self) -> String {
         let earlier = self
             .earlier
             .map(|(it, until)| format!("{:032x}{until:08x}", u128::from_be_bytes(it.0)));
-        format!("{:032x}{:08x}{}", self.number, self.session_prefix, earlier.unwrap_or_default())
+        format!("{:032x}{:08x}{}", self.secret, self.session_prefix, earlier.unwrap_or_default())
     }
 
     /// Returns the earlier session unless it has expired.
@@ -123,9 +123,9 @@ impl ClientId {
 
     /// Generates a random client ID.
     pub(super) fn generate(earlier: Option<(Session, u32)>) -> Option<Self> {
-        let mut number = [0; 16];
-        getrandom::fill(&mut number).ok()?;
-        Some(Self { number: u128::from_be_bytes(number), session_prefix: 0, earlier })
+        let mut secret = [0; 16];
+        getrandom::fill(&mut secret).ok()?;
+        Some(Self { secret: u128::from_be_bytes(secret), session_prefix: 0, earlier })
     }
 }
 
@@ -135,8 +135,8 @@ pub fn is_id_cookie(name: &[u8]) -> bool {
 }
 
 /// Returns the names and values of a client's backup cookies.
-pub fn spares(id_cookies: Option<&HeaderValue>) -> impl Iterator<Item = (&[u8], &[u8])> {
-    pairs(id_cookies).into_iter().filter(|(name, _)| name.starts_with(SPARE.as_bytes()))
+pub fn backups(id_cookies: Option<&HeaderValue>) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pairs(id_cookies).into_iter().filter(|(name, _)| name.starts_with(BACKUP_PREFIX.as_bytes()))
 }
 
 /// Returns the current time in seconds since 1970.
@@ -154,16 +154,16 @@ impl CallerCookies {
             return Owner::default();
         }
         let Some(client_id) = self.client_id(id_cookies, session) else {
-            let earlier = self.earlier_owners.run(&session, Vec::new).map(|known| known.value);
+            let earlier = self.earlier_owners.run(&session, Vec::new).map(|entry| entry.value);
             return Owner { id: self.owner_id(session.0), earlier: earlier.unwrap_or_default() };
         };
         let before = client_id.earlier_session();
-        let spares = spares(id_cookies.filter(|_| before == Some(NO_SESSION)))
+        let backups = backups(id_cookies.filter(|_| before == Some(NO_SESSION)))
             .filter_map(|(_, text)| ClientId::read(str::from_utf8(text).ok()?))
-            .filter(|it| it.number != client_id.number && it.earlier_session().is_some());
-        let spares = spares.map(|it| it.number.to_be_bytes()).take(MAX_EARLIER);
-        let earlier = spares.chain(before.map(|it| it.0)).map(|it| self.owner_id(it)).collect();
-        Owner { id: self.owner_id(client_id.number.to_be_bytes()), earlier }
+            .filter(|it| it.secret != client_id.secret && it.earlier_session().is_some());
+        let backups = backups.map(|it| it.secret.to_be_bytes()).take(MAX_EARLIER);
+        let earlier = backups.chain(before.map(|it| it.0)).map(|it| self.owner_id(it)).collect();
+        Owner { id: self.owner_id(client_id.secret.to_be_bytes()), earlier }
     }
 
     /// Hashes a session or a client ID. Record keys appear in logs, and must not allow a reader to

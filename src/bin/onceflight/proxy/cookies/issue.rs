@@ -26,8 +26,8 @@ use onceflight::layers::internal::list;
 use onceflight::{Fingerprint, Role};
 
 use super::client_id::{
-    COOKIE_NAME, ClientId, EARLIER_OWNER_TTL, MAX_AGE, MAX_EARLIER, Owner, SPARE, now, prefix,
-    spares,
+    BACKUP_PREFIX, COOKIE_NAME, ClientId, EARLIER_OWNER_TTL, MAX_AGE, MAX_EARLIER, Owner, backups,
+    now, prefix,
 };
 use super::{CallerCookies, NO_SESSION, SeenRequest, Session, is_named, pair, pairs, parts};
 
@@ -93,7 +93,7 @@ impl CallerCookies {
         let (before, mut set, mut cleared) = (self.session(&cookies), None, None);
         for line in response.get_all(SET_COOKIE) {
             let (name, value) = pair(parts(line).next().unwrap_or_default());
-            let at = cookies.iter().position(|(known, _)| *known == name);
+            let at = cookies.iter().position(|(existing, _)| *existing == name);
             let old = at.map(|at| cookies.remove(at));
             let of_session = self.is_session_cookie(name).then_some(line);
             if !clears(line) {
@@ -122,16 +122,18 @@ impl CallerCookies {
         };
         // If a client has no session, its backup IDs belong to an earlier visit.
         let is_new_visit = before == NO_SESSION;
-        let old = spares(seen.id_cookies.as_ref().filter(|_| is_other_client || is_new_visit));
-        let old = old.filter_map(|(name, _)| spare_cookie(name, "", seen));
-        let spare =
+        let old = backups(seen.id_cookies.as_ref().filter(|_| is_other_client || is_new_visit));
+        let old = old.filter_map(|(name, _)| backup_cookie(name, "", seen));
+        let backup =
             client_id.as_ref().filter(|_| action == CookieAction::IssueFirst && is_new_visit);
-        let spare = spare.and_then(|client_id| {
-            let name =
-                format!("{SPARE}{:08x}", prefix(self.owner_id(client_id.number.to_be_bytes())));
-            spare_cookie(name.as_bytes(), &client_id.write(), seen)
+        let backup = backup.and_then(|client_id| {
+            let name = format!(
+                "{BACKUP_PREFIX}{:08x}",
+                prefix(self.owner_id(client_id.secret.to_be_bytes()))
+            );
+            backup_cookie(name.as_bytes(), &client_id.write(), seen)
         });
-        Some([self.id_cookie(client_id, change)?].into_iter().chain(old).chain(spare).collect())
+        Some([self.id_cookie(client_id, change)?].into_iter().chain(old).chain(backup).collect())
     }
 
     /// Builds the client-ID cookie. If `client_id` is `None`, the result clears that cookie. With
@@ -193,7 +195,7 @@ impl CallerCookies {
             return ClientId::generate(earlier);
         }
         let hash = Fingerprint::keyed(&self.secret, [&b"first badge"[..], &session.0]);
-        Some(ClientId { number: u128::from_be_bytes(*hash.as_bytes()), session_prefix: 0, earlier })
+        Some(ClientId { secret: u128::from_be_bytes(*hash.as_bytes()), session_prefix: 0, earlier })
     }
 
     /// Records the previous owner of a client that has no ID and now has the session `after`. If
@@ -202,10 +204,11 @@ impl CallerCookies {
     fn remember_earlier_owners(&self, after: Session, owner: Option<Owner>) {
         let mut earlier = owner.map_or(Vec::new(), |owner| [&[owner.id], &*owner.earlier].concat());
         earlier.truncate(MAX_EARLIER);
-        let known = self.earlier_owners.run(&after, || earlier.clone());
-        let Some(known) = known.ok().filter(|it| it.role != Role::Led) else { return };
-        let both: Vec<_> = known.value.iter().filter(|id| earlier.contains(id)).copied().collect();
-        if both != known.value {
+        let existing = self.earlier_owners.run(&after, || earlier.clone());
+        let Some(existing) = existing.ok().filter(|it| it.role != Role::Led) else { return };
+        let both: Vec<_> =
+            existing.value.iter().filter(|id| earlier.contains(id)).copied().collect();
+        if both != existing.value {
             let _ = self.earlier_owners.forget(&after);
             let _ = self.earlier_owners.run(&after, || both);
         }
@@ -214,7 +217,7 @@ impl CallerCookies {
 
 /// Builds a cookie that holds a backup ID until the browser closes. With an empty `text`, the
 /// result clears that cookie.
-fn spare_cookie(name: &[u8], text: &str, seen: &SeenRequest) -> Option<HeaderValue> {
+fn backup_cookie(name: &[u8], text: &str, seen: &SeenRequest) -> Option<HeaderValue> {
     let ends = if text.is_empty() { "; Max-Age=0" } else { "" };
     let secure = if seen.is_https { "; Secure" } else { "" };
     let rest = format!("={text}; Path=/; HttpOnly{ends}; SameSite=Lax{secure}");

@@ -4,19 +4,19 @@
 //!
 //! | List | Decides | Effect of the flag |
 //! |-|-|-|
-//! | [`FORMS`] | where a client ID is replaced | adds to the list |
+//! | [`LOGIN_FORMS`] | where a client ID is replaced | adds to the list |
 //! | `LOGIN` in `src/http/rules.rs`, also quoted in the flag's help | which redirects release a key | replaces the list (`setup.rs`) |
 
 use super::SeenRequest;
 
 /// Path segments of login forms. A client that only fetches the form keeps its client ID.
-const FORMS: &str = "login signin signon";
+const LOGIN_FORMS: &str = "login signin signon";
 
 /// Path segments or whole paths at which a GET logs a user in or out, in the form that
 /// [`normalize`] returns. The client ID is replaced on these pages, so a later retry of the
 /// client's last order would be executed again. For that reason the list must not match
 /// `/payment/callback`.
-const BY_GET: &str = "logout oauth oauth2 signout sso /auth";
+const GET_LOGIN_PAGES: &str = "logout oauth oauth2 signout sso /auth";
 
 /// The normalized paths of the login forms.
 pub struct LoginPages(Vec<String>);
@@ -24,7 +24,9 @@ pub struct LoginPages(Vec<String>);
 impl LoginPages {
     /// Combines the default forms with the configured ones.
     pub fn new(named: &[String]) -> Self {
-        Self(FORMS.split(' ').chain(named.iter().map(String::as_str)).map(normalize).collect())
+        Self(
+            LOGIN_FORMS.split(' ').chain(named.iter().map(String::as_str)).map(normalize).collect(),
+        )
     }
 
     /// Returns whether this request logs a user in or out.
@@ -33,9 +35,9 @@ impl LoginPages {
         let parts: Vec<_> =
             path.split('/').map(normalize).filter(|part| !part.is_empty()).collect();
         let words: Vec<_> = path.split(['/', '-', '_', '.']).map(str::to_ascii_lowercase).collect();
-        let matches_page = |known: &str| match known.strip_prefix('/') {
-            Some(_) => path.trim_end_matches('/') == known.trim_end_matches('/'),
-            None => parts.iter().chain(&words).any(|it| it == known),
+        let matches_page = |page: &str| match page.strip_prefix('/') {
+            Some(_) => path.trim_end_matches('/') == page.trim_end_matches('/'),
+            None => parts.iter().chain(&words).any(|it| it == page),
         };
         let is_version =
             |part: &str| part.strip_prefix('v').is_some_and(|it| it.parse::<u8>().is_ok());
@@ -46,7 +48,7 @@ impl LoginPages {
                 || is_version(part)
         };
         let page: Vec<_> = parts.iter().map(String::as_str).skip_while(is_prefix).collect();
-        let is_usual = match page[..] {
+        let is_common_login = match page[..] {
             // A write to `/session` or `/sessions` is a login unless it has an idempotency key.
             // With a key, the request probably does something else, such as booking a conference
             // session. Longer paths such as `/apple-pay/session` are not logins.
@@ -56,8 +58,8 @@ impl LoginPages {
             _ => false,
         };
         let submits = seen.writes || redirects;
-        is_usual
-            || BY_GET.split(' ').any(matches_page)
+        is_common_login
+            || GET_LOGIN_PAGES.split(' ').any(matches_page)
             || submits && self.0.iter().any(|it| matches_page(it))
     }
 }

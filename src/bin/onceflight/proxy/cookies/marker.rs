@@ -14,13 +14,13 @@ use onceflight::{Error, Fingerprint, Response};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
-use crate::command::claim_for;
+use crate::command::internal_claim;
 
 /// How long a response waits for the store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// After a store failure, the marker is not read again for this long.
-const PAUSE: Duration = Duration::from_secs(10);
+const READ_BACKOFF: Duration = Duration::from_secs(10);
 
 /// The marker is rewritten at this interval while non-unique keys arrive, in case the store has
 /// lost it.
@@ -30,7 +30,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 const MARKER_TTL: Duration = Duration::from_secs(super::client_id::MAX_AGE as u64);
 
 pub struct ClientIdNeed {
-    is_known: AtomicBool,
+    is_needed: AtomicBool,
     /// This is `None` if the store is not shared, or if all keys are unique.
     record: Option<Arc<Marker>>,
     /// The time when the marker was last written. The lock is held during a write.
@@ -55,11 +55,11 @@ struct LastRead {
 impl ClientIdNeed {
     /// If `is_needed` is set, as with the flag `--badges`, client IDs are issued from the start.
     /// Sites that share a store but not a secret have separate markers.
-    pub fn new(is_known: bool, store: Option<Arc<dyn Store>>, secret: &[u8; 16]) -> Self {
+    pub fn new(is_needed: bool, store: Option<Arc<dyn Store>>, secret: &[u8; 16]) -> Self {
         let name = Fingerprint::keyed(secret, [b"badges"]).to_string();
         let record = store.zip(RecordKey::new("onceflight-proxy", name).ok());
         Self {
-            is_known: AtomicBool::new(is_known),
+            is_needed: AtomicBool::new(is_needed),
             record: record.map(|(store, key)| Arc::new(Marker { store, key })),
             written: Arc::default(),
             last_read: Mutex::default(),
@@ -68,8 +68,8 @@ impl ClientIdNeed {
 
     /// Records that a non-unique key has arrived. The marker is written concurrently with the
     /// request's execution.
-    pub fn raise(&self) {
-        self.is_known.store(true, Relaxed);
+    pub fn set_needed(&self) {
+        self.is_needed.store(true, Relaxed);
         let Some(record) = &self.record else { return };
         let Ok(mut written) = Arc::clone(&self.written).try_lock_owned() else { return };
         if written.is_none_or(|at| at.elapsed() > REFRESH_INTERVAL) {
@@ -78,8 +78,8 @@ impl ClientIdNeed {
         }
     }
 
-    /// Waits for the write that [`raise`](Self::raise) has started.
-    pub async fn saved(&self) {
+    /// Waits for the write that [`set_needed`](Self::set_needed) has started.
+    pub async fn wait_until_saved(&self) {
         if self.record.is_some() {
             drop(self.written.lock().await);
         }
@@ -88,9 +88,9 @@ impl ClientIdNeed {
     /// Returns whether client IDs are needed. Concurrent callers share one read. If the store has
     /// never responded, this returns `true`, because an unnecessary cookie does less harm than a
     /// retry that is executed twice.
-    pub async fn exists(&self) -> bool {
-        let Some(record) = self.record.as_ref().filter(|_| !self.is_known.load(Relaxed)) else {
-            return self.is_known.load(Relaxed);
+    pub async fn is_needed(&self) -> bool {
+        let Some(record) = self.record.as_ref().filter(|_| !self.is_needed.load(Relaxed)) else {
+            return self.is_needed.load(Relaxed);
         };
         let ready = Instant::now();
         let mut last = self.last_read.lock().await;
@@ -99,14 +99,14 @@ impl ClientIdNeed {
             let read = spawn_blocking(move || record.store.read(&record.key, sent + STORE_TIMEOUT));
             last.valid_until = Some(match read.await {
                 Ok(Ok(found)) => {
-                    self.is_known.fetch_or(found.is_some(), Relaxed);
+                    self.is_needed.fetch_or(found.is_some(), Relaxed);
                     last.was_absent |= found.is_none();
                     sent
                 }
-                _ => Instant::now() + PAUSE,
+                _ => Instant::now() + READ_BACKOFF,
             });
         }
-        self.is_known.load(Relaxed) || !last.was_absent
+        self.is_needed.load(Relaxed) || !last.was_absent
     }
 }
 
@@ -115,7 +115,7 @@ impl Marker {
         let (token, deadline) = (Token::draw()?, Instant::now() + STORE_TIMEOUT);
         // If this process dies between the claim and the completion, the record in progress still
         // serves as the marker, and no operator has to release it.
-        let claim = claim_for(token, MARKER_TTL);
+        let claim = internal_claim(token, MARKER_TTL);
         if let Claimed::Lead(grant) = self.store.claim(&self.key, &claim, deadline)? {
             let (held, empty) = (Held { token, epoch: grant.epoch }, Response::new(0, b""));
             let _ = self.store.complete(&self.key, held, &empty, MARKER_TTL, deadline)?;

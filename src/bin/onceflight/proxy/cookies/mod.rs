@@ -81,7 +81,7 @@ pub struct CallerCookies {
     /// The earlier owners of each session, for clients without a client ID.
     earlier_owners: DedupTable<Session, Vec<OwnerId>>,
     need: ClientIdNeed,
-    has_advised: AtomicBool,
+    has_warned: AtomicBool,
 }
 
 /// The parts of a request that are needed when its response arrives.
@@ -111,7 +111,7 @@ impl CallerCookies {
             ttl: options.ttl(),
             earlier_owners: earlier_owners.build(),
             need: ClientIdNeed::new(options.badges, may_need.then(|| Arc::clone(store)), &secret),
-            has_advised: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
         }
     }
 
@@ -125,7 +125,7 @@ impl CallerCookies {
         has_key: bool,
     ) -> Option<SeenRequest> {
         let headers = request.headers();
-        if !self.cookies_matter(headers) {
+        if !self.can_have_session(headers) {
             return None;
         }
         let (cookies, is_https) = (headers.get(COOKIE).cloned(), is_https(headers, client));
@@ -133,8 +133,8 @@ impl CallerCookies {
             let is_unique = self.is_unique(headers);
             let session = self.session(&pairs(cookies.as_ref()));
             if !is_unique {
-                self.need.raise();
-                self.advise(cookies.as_ref(), session);
+                self.need.set_needed();
+                self.warn_if_misconfigured(cookies.as_ref(), session);
             }
             if session != NO_SESSION {
                 // A unique key needs no owner. With a shared store, the owner is still computed,
@@ -155,10 +155,11 @@ impl CallerCookies {
     /// Issues a client ID if the response changes the session and client IDs are in use.
     pub async fn on_response(&self, seen: &SeenRequest, response: &mut HeaderMap) {
         if seen.has_key {
-            self.need.saved().await;
+            self.need.wait_until_saved().await;
         }
         let cookies = self.issue(seen, response);
-        if !cookies.is_empty() && (seen.id_cookies.is_some() || Box::pin(self.need.exists()).await)
+        if !cookies.is_empty()
+            && (seen.id_cookies.is_some() || Box::pin(self.need.is_needed()).await)
         {
             response.extend(cookies.into_iter().map(|cookie| (SET_COOKIE, cookie)));
         }
@@ -175,7 +176,7 @@ impl CallerCookies {
 
     /// Returns whether the request can have a session. Without `--caller-cookie`, the cookies of a
     /// request that has a principal are ignored.
-    fn cookies_matter(&self, headers: &HeaderMap) -> bool {
+    fn can_have_session(&self, headers: &HeaderMap) -> bool {
         self.scope_header != COOKIE
             && (self.caller_cookie.is_some() || !headers.contains_key(&self.scope_header))
     }
@@ -198,16 +199,16 @@ impl CallerCookies {
     }
 
     /// Warns once if `--caller-cookie` is missing, or names a cookie that the client lacks.
-    fn advise(&self, cookies: Option<&HeaderValue>, session: Session) {
+    fn warn_if_misconfigured(&self, cookies: Option<&HeaderValue>, session: Session) {
         let is_misconfigured = self.caller_cookie.is_some() == (session == NO_SESSION);
-        if !is_misconfigured || cookies.is_none() || self.has_advised.load(Relaxed) {
+        if !is_misconfigured || cookies.is_none() || self.has_warned.load(Relaxed) {
             return;
         }
         let pairs = pairs(cookies);
         let counted =
             pairs.iter().filter(|(name, _)| self.rules_at_start.may_identify_caller(name));
         let names: Vec<_> = counted.map(|(name, _)| String::from_utf8_lossy(name)).collect();
-        if names.is_empty() || self.has_advised.swap(true, Relaxed) {
+        if names.is_empty() || self.has_warned.swap(true, Relaxed) {
             return;
         }
         let names = names.join(", ");

@@ -26,7 +26,7 @@ use onceflight::layers::internal::{is_endless, list};
 use parking_lot::Mutex;
 
 use super::words::{MAX_PAGE_LEN, WordPosition, Words};
-use crate::net::{Body, Polled, Source};
+use crate::net::{Body, FramePoll, Source};
 use crate::proxy::cookies::is_named;
 
 /// Limits on the tracked paths, names and nonce positions. Paths, names and positions beyond these
@@ -76,15 +76,15 @@ pub struct Advice {
 #[derive(Default)]
 pub struct Findings {
     pub pages: BTreeMap<String, Page>,
-    pub names: BTreeMap<Name, Known>,
+    pub names: BTreeMap<Name, NameInfo>,
     /// The positions at which two responses to the same visitor differed.
     pub nonces: BTreeSet<WordPosition>,
 }
 
 #[derive(Default)]
-pub struct Known {
+pub struct NameInfo {
     /// The reason why this name must never be ignored.
-    pub counts: Option<&'static str>,
+    pub reason_to_compare: Option<&'static str>,
     /// `--public` alone makes the proxy ignore this name.
     pub is_implied: bool,
     /// The configuration already ignores this name.
@@ -155,16 +155,16 @@ impl Advice {
         let path = request.uri.path().to_owned();
         let mut findings = self.findings.lock();
         for (name, _) in &visitor.parts {
-            if let Some(known) = findings.known(name) {
-                known.is_implied |= !by_default.contains(name);
-                known.is_configured |= by_default.contains(name) && !on_public.contains(name);
+            if let Some(name_info) = findings.name_info(name) {
+                name_info.is_implied |= !by_default.contains(name);
+                name_info.is_configured |= by_default.contains(name) && !on_public.contains(name);
             }
             let is_login = |login: &String| is_named(name.1.as_bytes(), login);
             if name.0 == "cookie" && self.login.as_ref().is_some_and(is_login) {
                 findings.require_comparison(name, "it is the --caller-cookie");
             }
         }
-        let page = (request.method == Method::GET).then(|| findings.visited(&path)).flatten();
+        let page = (request.method == Method::GET).then(|| findings.record_visit(&path)).flatten();
         let split = page.and_then(|page| {
             let others = page.in_flight.iter().filter(|other| other.preferences == preferences);
             let split = others.map(|other| visitor.differences(other)).min_by_key(Names::len);
@@ -182,14 +182,14 @@ impl Advice {
 }
 
 impl Findings {
-    fn known(&mut self, name: &Name) -> Option<&mut Known> {
+    fn name_info(&mut self, name: &Name) -> Option<&mut NameInfo> {
         let has_capacity = self.names.len() < MAX_NAMES || self.names.contains_key(name);
         has_capacity.then(|| self.names.entry(name.clone()).or_default())
     }
 
     /// Counts a visit. At capacity, this evicts the least visited path without findings, since
     /// crawlers request many paths only once.
-    fn visited(&mut self, path: &str) -> Option<&mut Page> {
+    fn record_visit(&mut self, path: &str) -> Option<&mut Page> {
         if self.pages.len() >= MAX_PAGES && !self.pages.contains_key(path) {
             let idle =
                 self.pages.iter().filter(|(_, it)| it.in_flight.is_empty() && it.pairs.is_empty());
@@ -202,8 +202,8 @@ impl Findings {
     }
 
     fn require_comparison(&mut self, name: &Name, why: &'static str) {
-        if let Some(known) = self.known(name) {
-            known.counts.get_or_insert(why);
+        if let Some(name_info) = self.name_info(name) {
+            name_info.reason_to_compare.get_or_insert(why);
         }
     }
 
@@ -245,7 +245,7 @@ impl Visit {
         rules: &Identity,
         request: &Parts,
         response: &response::Parts,
-    ) -> Option<Collected> {
+    ) -> Option<PageBuffer> {
         let headers = &response.headers;
         let is_private = list(headers, &CACHE_CONTROL)
             .iter()
@@ -253,7 +253,10 @@ impl Visit {
         // A login cookie is set in response to a form submission, or in a redirect when the user
         // returns from another site.
         let may_log_in = !request.method.is_safe() || headers.contains_key(LOCATION);
-        let joins = self.split.as_ref().and_then(|names| joins(rules, names, request, response));
+        let needs_public = self
+            .split
+            .as_ref()
+            .and_then(|names| sharing_needs_public(rules, names, request, response));
 
         let mut findings = self.advice.findings.lock();
         for set in headers.get_all(SET_COOKIE).iter().filter(|_| may_log_in) {
@@ -265,7 +268,7 @@ impl Visit {
             findings.require_comparison(name, "a request that sent it got a private response");
         }
         let page = findings.pages.get_mut(&self.path).filter(|_| request.method == Method::GET)?;
-        if let (Some(names), Some(needs_public)) = (&self.split, joins)
+        if let (Some(names), Some(needs_public)) = (&self.split, needs_public)
             && (page.split.len() < MAX_PER_PAGE || page.split.contains_key(names))
         {
             *page.split.entry(names.clone()).or_default() += 1;
@@ -285,7 +288,7 @@ impl Visit {
         }
         let one_more = |count| (count < MAX_COLLECTED).then_some(count + 1);
         self.advice.collected.fetch_update(Relaxed, Relaxed, one_more).ok()?;
-        Some(Collected { visit: self, is_gzipped, bytes: Vec::new() })
+        Some(PageBuffer { visit: self, is_gzipped, bytes: Vec::new() })
     }
 }
 
@@ -300,7 +303,7 @@ impl Drop for Visit {
 /// Simulates ignoring `names`. Returns `Some(false)` if ignoring them is enough to share the
 /// response, and `Some(true)` if `--public` is needed too. Returns `None` if the response still
 /// could not be shared, or if it can already be shared.
-fn joins(
+fn sharing_needs_public(
     rules: &Identity,
     names: &Names,
     request: &Parts,
@@ -322,27 +325,27 @@ fn joins(
 }
 
 /// The buffered part of a page that will be compared.
-pub struct Collected {
+pub struct PageBuffer {
     visit: Visit,
     is_gzipped: bool,
     bytes: Vec<u8>,
 }
 
 /// A body that is copied while it is sent to the client, until the copy exceeds the limit.
-struct Copying(Body, Option<Collected>);
+struct CopyingBody(Body, Option<PageBuffer>);
 
-impl Collected {
+impl PageBuffer {
     pub fn collect(self, body: Body) -> Body {
         if body.is_end_stream() {
             body
         } else {
-            Body::Streaming(Box::new(Copying(body, Some(self))))
+            Body::Streaming(Box::new(CopyingBody(body, Some(self))))
         }
     }
 }
 
-impl Source for Copying {
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
+impl Source for CopyingBody {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> FramePoll {
         let frame = ready!(Pin::new(&mut self.0).poll_frame(cx));
         if let Some(bytes) = frame.iter().flatten().find_map(Frame::data_ref) {
             self.1.take_if(|page| {
@@ -362,15 +365,15 @@ impl Source for Copying {
     }
 
     fn finish(self: Box<Self>) {
-        let Some(Collected { visit, is_gzipped, bytes }) = &self.1 else { return };
-        if let Some(words) = Words::of(bytes, *is_gzipped, &visit.advice.hasher) {
+        let Some(PageBuffer { visit, is_gzipped, bytes }) = &self.1 else { return };
+        if let Some(words) = Words::from_body(bytes, *is_gzipped, &visit.advice.hasher) {
             let sample = Sample { visitor: Arc::clone(&visit.visitor), words, at: Instant::now() };
             visit.advice.findings.lock().compare(&visit.path, sample);
         }
     }
 }
 
-impl Drop for Collected {
+impl Drop for PageBuffer {
     fn drop(&mut self) {
         self.visit.advice.collected.fetch_sub(1, Relaxed);
     }

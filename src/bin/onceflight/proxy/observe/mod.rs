@@ -28,13 +28,13 @@ const MAX_ROUTES: usize = 200;
 /// identical request, and `replay` counts requests that would have received a cached response.
 /// `part` counts GETs that could not have joined an earlier GET, because a write to this route
 /// happened in between.
-pub const WOULD: [&str; 3] = ["join", "replay", "part"];
+pub const EVENT_LABELS: [&str; 3] = ["join", "replay", "part"];
 const JOIN: usize = 0;
 const REPLAY: usize = 1;
 const PART: usize = 2;
 
-/// The counts of each route, in the order of [`WOULD`].
-pub type Counts = BTreeMap<String, [u64; WOULD.len()]>;
+/// The counts of each route, in the order of [`EVENT_LABELS`].
+pub type Counts = BTreeMap<String, [u64; EVENT_LABELS.len()]>;
 
 /// Simulates deduplication with tables that store no responses.
 pub struct Observation {
@@ -47,7 +47,7 @@ pub struct Observation {
     keys: DedupTable<Fingerprint, ()>,
     /// The number of successful writes, and the route of the most recent one.
     writes: AtomicU64,
-    written: Mutex<String>,
+    last_write_route: Mutex<String>,
     advice: Arc<Advice>,
     pub counts: Mutex<Counts>,
 }
@@ -61,7 +61,7 @@ struct OngoingWrite<'o> {
 
 /// A forwarded request. Whether the request could have been deduplicated is known only when its
 /// response arrives.
-struct PassedRequest<'o> {
+struct ForwardedRequest<'o> {
     observation: &'o Observation,
     request: Parts,
     keyed: Option<Keyed>,
@@ -90,7 +90,7 @@ impl Observation {
             without_writes: DedupTable::default(),
             keys: DedupTable::builder().completed_ttl(options.ttl()).build(),
             writes: AtomicU64::new(0),
-            written: Mutex::default(),
+            last_write_route: Mutex::default(),
             advice: Arc::new(Advice::new(options.caller_cookie.clone())),
             counts: Mutex::default(),
         }
@@ -131,7 +131,7 @@ impl Observation {
     }
 
     /// Registers a request if the proxy would deduplicate it.
-    fn observe(&self, request: &Parts, has_body: bool) -> Option<PassedRequest<'_>> {
+    fn observe(&self, request: &Parts, has_body: bool) -> Option<ForwardedRequest<'_>> {
         let request = Request::from_parts(request.clone(), []);
         // Requests that the proxy would reject are not counted.
         let keyed = self.idempotency.identify(&request).ok()?;
@@ -140,16 +140,16 @@ impl Observation {
         let (request, _) = request.into_parts();
         let rules = self.layer.identity_now();
         let (position, without_writes) = if let Some(record) = record {
-            (Position::of(&self.keys, Fingerprint::of([record.scope(), record.key()]))?, None)
+            (Position::register(&self.keys, Fingerprint::of([record.scope(), record.key()]))?, None)
         } else if rules.coalesces(&request.method) && !has_body {
             let writes = if request.method.is_safe() { self.writes.load(Relaxed) } else { 0 };
             let key = rules.key(&request, b"");
             let name = Fingerprint::of([&key.as_bytes()[..], &writes.to_le_bytes()]);
-            (Position::of(&self.gets, name)?, Position::of(&self.without_writes, key))
+            (Position::register(&self.gets, name)?, Position::register(&self.without_writes, key))
         } else {
             return None;
         };
-        Some(PassedRequest { observation: self, request, keyed, position, without_writes })
+        Some(ForwardedRequest { observation: self, request, keyed, position, without_writes })
     }
 
     fn count(&self, route: String, would: usize) {
@@ -160,7 +160,7 @@ impl Observation {
 }
 
 impl<'o> Position<'o> {
-    fn of(table: &'o DedupTable<Fingerprint, ()>, name: Fingerprint) -> Option<Self> {
+    fn register(table: &'o DedupTable<Fingerprint, ()>, name: Fingerprint) -> Option<Self> {
         Some(match table.try_begin(&name).ok()? {
             TryBegin::Lead(lead) => Self::First(lead),
             TryBegin::Follower(_) => Self::Later(JOIN),
@@ -172,13 +172,13 @@ impl<'o> Position<'o> {
 impl Drop for OngoingWrite<'_> {
     fn drop(&mut self) {
         if let Some(route) = self.route.take() {
-            *self.observation.written.lock() = route;
+            *self.observation.last_write_route.lock() = route;
             self.observation.writes.fetch_add(1, Relaxed);
         }
     }
 }
 
-impl PassedRequest<'_> {
+impl ForwardedRequest<'_> {
     /// Records the response. If the response could be replayed, later identical requests are
     /// counted as replays.
     fn settle(self, response: &response::Parts) {
@@ -192,7 +192,7 @@ impl PassedRequest<'_> {
         match (without_writes, &position) {
             (Some(Position::First(lead)), _) => drop(lead.cancel()),
             (Some(Position::Later(_)), Position::First(_)) if fresh.is_some() => {
-                let route = observation.written.lock().clone();
+                let route = observation.last_write_route.lock().clone();
                 observation.count(route, PART);
             }
             _ => {}

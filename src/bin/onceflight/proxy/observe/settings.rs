@@ -51,9 +51,9 @@ impl Findings {
              pages."
         )?;
         let mut names: BTreeMap<&Name, Stats> = BTreeMap::new();
-        for (name, known) in &self.names {
+        for (name, info) in &self.names {
             let stats = self.stats(self.pages.values(), |names| self.is_evidence_for(names, name));
-            if stats.saved > 0 || known.is_implied || known.is_configured {
+            if stats.saved > 0 || info.is_implied || info.is_configured {
                 names.insert(name, stats);
             }
         }
@@ -94,8 +94,9 @@ impl Findings {
     /// not if a login cookie also differs, because that cookie could explain any difference in the
     /// page.
     fn is_evidence_for(&self, names: &Names, name: &Name) -> bool {
-        let is_open = |other| self.names.get(other).is_some_and(|it| it.counts.is_none());
-        names.contains(name) && (!is_open(name) || names.iter().all(is_open))
+        let may_be_ignored =
+            |other| self.names.get(other).is_some_and(|it| it.reason_to_compare.is_none());
+        names.contains(name) && (!may_be_ignored(name) || names.iter().all(may_be_ignored))
     }
 
     /// Returns the reason why a name must not be ignored.
@@ -108,25 +109,26 @@ impl Findings {
         // may select the content.
         let tolerated = if name.0 == "cookie" { stats.equal } else { 0 };
         self.names[name]
-            .counts
+            .reason_to_compare
             .or((stats.different > tolerated).then_some("the pages differed"))
             .or((stats.equal < MIN_EQUAL_PAIRS).then_some("too few pages were compared"))
             .or((!is_word).then_some("its name contains unusual characters"))
     }
 
-    /// Sums the figures of these pages. Requests count only if `matter` accepts the names in which
-    /// they differ.
+    /// Sums the figures of these pages. Requests count only if `is_relevant` accepts the names in
+    /// which they differ.
     fn stats<'p>(
         &self,
         pages: impl IntoIterator<Item = &'p Page>,
-        matter: impl Fn(&Names) -> bool,
+        is_relevant: impl Fn(&Names) -> bool,
     ) -> Stats {
         let mut stats = Stats::default();
         for page in pages {
-            let split = page.split.iter().filter(|(names, _)| matter(names));
+            let split = page.split.iter().filter(|(names, _)| is_relevant(names));
             stats.saved += split.map(|(_, count)| count).sum::<u64>();
             stats.different += u64::from(page.has_overflowed);
-            for ((_, positions), count) in page.pairs.iter().filter(|((names, _), _)| matter(names))
+            for ((_, positions), count) in
+                page.pairs.iter().filter(|((names, _), _)| is_relevant(names))
             {
                 let is_equal =
                     positions.as_ref().is_some_and(|positions| positions.is_subset(&self.nonces));
@@ -138,7 +140,7 @@ impl Findings {
 
     /// Returns whether the compared responses cover every kind of request that `--public` would
     /// coalesce at this page's path.
-    fn is_known(&self, page: &Page, ignored: &Names) -> bool {
+    fn is_fully_compared(&self, page: &Page, ignored: &Names) -> bool {
         page.names.iter().all(|name| {
             if ignored.contains(name) {
                 let has_varied = |names: &Names| names.contains(name) && names.is_subset(ignored);
@@ -152,12 +154,13 @@ impl Findings {
     /// Returns the paths to mark as public, assuming that the names in `ignored` are ignored. A
     /// whole directory qualifies if several of its pages were seen and all were equal.
     fn public(&self, ignored: &Names) -> Vec<(String, Stats)> {
-        let of = |pages: &[&Page]| self.stats(pages.iter().copied(), |it| it.is_subset(ignored));
+        let stats_of =
+            |pages: &[&Page]| self.stats(pages.iter().copied(), |it| it.is_subset(ignored));
         let is_advised = |pages: &[&Page]| {
-            let Stats { saved, equal, different } = of(pages);
+            let Stats { saved, equal, different } = stats_of(pages);
             let is_equal = equal >= MIN_EQUAL_PAIRS && different == 0;
-            let is_known = pages.iter().all(|page| self.is_known(page, ignored));
-            saved > 0 && is_equal && is_known && pages.iter().any(|it| it.needs_public)
+            let is_fully_compared = pages.iter().all(|page| self.is_fully_compared(page, ignored));
+            saved > 0 && is_equal && is_fully_compared && pages.iter().any(|it| it.needs_public)
         };
         let mut folders: BTreeMap<&str, Vec<(&String, &Page)>> = BTreeMap::new();
         // A path that contains `*` is skipped, because `--public` would treat it as a pattern.
@@ -168,13 +171,13 @@ impl Findings {
         let mut public = Vec::new();
         for (folder, paths) in folders {
             let pages: Vec<_> = paths.iter().map(|(_, page)| *page).collect();
-            let all_compared = pages.iter().all(|page| of(&[page]).equal > 0);
+            let all_compared = pages.iter().all(|page| stats_of(&[page]).equal > 0);
             if !folder.is_empty() && pages.len() > 1 && all_compared && is_advised(&pages) {
-                public.push((format!("{folder}*"), of(&pages)));
+                public.push((format!("{folder}*"), stats_of(&pages)));
                 continue;
             }
             let advised = paths.into_iter().filter(|(_, page)| is_advised(&[page]));
-            public.extend(advised.map(|(path, page)| (path.clone(), of(&[page]))));
+            public.extend(advised.map(|(path, page)| (path.clone(), stats_of(&[page]))));
         }
         public
     }

@@ -38,7 +38,7 @@ fn announces_token(word: &[u8]) -> bool {
 
 impl Words {
     /// Returns `None` if the page is too long, or its gzip encoding is invalid.
-    pub fn of(body: &[u8], is_gzipped: bool, hasher: &RandomState) -> Option<Self> {
+    pub fn from_body(body: &[u8], is_gzipped: bool, hasher: &RandomState) -> Option<Self> {
         let mut unpacked = Vec::new();
         if is_gzipped {
             MultiGzDecoder::new(body)
