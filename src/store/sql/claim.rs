@@ -3,13 +3,14 @@
 //!
 //! | Statement | Effect | Next step |
 //! |-|-|-|
-//! | `Insert` | Inserts a record if there is none. Postgres always returns it | Decide, or `Find` |
+//! | `Insert` | Inserts a missing record. Postgres always returns the record | Decide, or `Find` |
 //! | `Find` | Returns the record | Decide, or `Insert` |
-//! | `Replace` | Takes the record if it is unchanged | `Find`, unless it returns the record |
+//! | `Replace` | Gives an unchanged record to this claim | Decide, or `Find` |
 //! | `Watch` | Flags that a caller waits, if the lead is still active | Return, or `Find` |
 //!
-//! A claim leads if the record contains its token. A statement can therefore be sent twice safely,
-//! and a takeover never depends on the count of changed rows.
+//! `Find` follows a write that returns no record. A claim leads if the record contains the claim's
+//! token. A statement can therefore be sent twice safely, and a takeover never depends on the count
+//! of changed rows.
 
 use std::time::Duration;
 
@@ -22,21 +23,22 @@ use crate::store::{
     Claim, Claimed, Grant, Held, RecordId, RecordKey, RecordState, Response, Token,
 };
 
-/// Maximum number of statements for one claim. A retry means that a competing claim made progress.
+/// Maximum number of statements for one claim. A claim needs further statements only when a
+/// competing claim has changed the record.
 const MAX_STATEMENTS: usize = 1000;
 
-/// Selects the statement that a claim starts with, and how it reads the record.
+/// Selects the statement that a claim starts with, and how the claim reads the record.
 #[derive(Clone, Copy)]
 pub(in crate::store) enum ClaimOrder {
     /// A new key costs one statement.
     InsertFirst,
     /// A key that has a record costs one read, and no lock.
     FindFirst,
-    /// Like `FindFirst`, but rereads with a lock. For transactions, whose plain reads may see an
-    /// old snapshot.
+    /// Like `FindFirst`, but later reads lock the row. This order is for transactions, in which a
+    /// plain read may see an old snapshot.
     #[cfg_attr(not(feature = "capi-core"), allow(dead_code))]
     FindThenLock,
-    /// For a MySQL transaction that continues after the claim. See [`claim_queued`].
+    /// This order is for a MySQL transaction that continues after the claim. See [`claim_queued`].
     Queued,
 }
 
@@ -75,8 +77,8 @@ pub(in crate::store) async fn claim<D: Database>(
 /// Claims after queueing behind other transactions that claim the same key.
 ///
 /// The row is locked before it is read, except at READ COMMITTED. At the other isolation levels,
-/// the first plain read fixes the transaction's snapshot, which must include the commits that
-/// happen while this claim waits.
+/// the first plain read takes the transaction's snapshot. Reading before the wait would hide the
+/// commits that happen during the wait.
 async fn claim_queued<D: Database>(
     db: &mut D,
     sql_claim: SqlClaim<'_>,
@@ -185,7 +187,7 @@ pub(super) mod column {
     pub const ALIAS_INSERTED: usize = 16;
 }
 
-/// State of a MySQL tombstone: a row whose record was dropped.
+/// The state of a tombstone. MySQL keeps a deleted record as a tombstone until the next purge.
 const GONE: i64 = 4;
 
 /// An existing record, decoded from the columns of `Find`.
@@ -203,8 +205,8 @@ pub(in crate::store) enum Next {
     Return(Claimed),
     /// Flag the record as watched, then return this outcome.
     Watch(Claimed),
-    /// The caller may lead. If `succeeds` is set, it continues with the next attempt number and
-    /// inherits the checkpoint.
+    /// The caller may lead. If `succeeds` is set, the new lead is the successor of the previous
+    /// one: it takes the next attempt number and inherits the checkpoint.
     Replace {
         succeeds: bool,
     },
@@ -266,7 +268,8 @@ impl<'a, R: SqlRow> Found<'a, R> {
                 Claimed::Completed(Response::new(status, cells.bytes(column::BODY)?))
             }
             ClaimDecision::InProgress => {
-                // Callers that arrive after a `forget` follow the lead's successor.
+                // A caller that arrives after a `forget` must not get this lead's response.
+                // Reporting a higher epoch makes the caller wait for a later lead.
                 let epoch = epoch + u64::from(cells.flag(column::IS_FORGOTTEN)?);
                 let claimed = Claimed::InProgress { epoch, lease_left: self.lease_left };
                 if claim.watch && !cells.flag(column::IS_WATCHED)? {

@@ -1,9 +1,10 @@
 //! Code shared by the SQLite, Postgres and MySQL stores. Each store has its own SQL for the
 //! statements, with identical names and result columns.
 //!
-//! One function decides every claim. The steps around it perform no I/O, so callers can run them on
-//! their own connections. Postgres and MySQL keep the routine `onceflight_claim` because older
-//! releases call it.
+//! `rules::decide_claim` decides the outcome of every claim. The code that chooses the statements
+//! performs no I/O (see `steps.rs`), so a caller can run the statements on its own connection.
+//! Postgres and MySQL still have the stored routine `onceflight_claim` because older releases call
+//! it.
 
 #![cfg_attr(
     not(all(feature = "mysql", feature = "postgres")),
@@ -32,8 +33,8 @@ use crate::error::Error;
 /// A statement that the store sends to the database server.
 ///
 /// The store's `sql` function returns the text, for programs (in C or Python, for example) that run
-/// it on their own connection, inside their own transaction. A comment at the top of each text
-/// describes its parameters and columns.
+/// the statement on their own connection, inside their own transaction. A comment at the top of
+/// each text describes its parameters and columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SqlStatement {
@@ -77,7 +78,7 @@ pub enum SqlStatement {
     Replace,
     #[doc(hidden)]
     Watch,
-    // Only MySQL has these, for claims in a caller's transaction.
+    // Only MySQL needs the following statements, for claims in a caller's transaction.
     #[doc(hidden)]
     FindLocked,
     #[doc(hidden)]
@@ -164,13 +165,13 @@ pub(super) trait SqlRun {
         Ok(self.reply(statement, params)?.rows)
     }
 
-    /// Executes a statement and returns the number of rows that it changed.
+    /// Executes a statement and returns the number of changed rows.
     fn count(&mut self, statement: SqlStatement, params: &SqlParams<'_>) -> Result<u64, Error> {
         Ok(self.reply(statement, params)?.count)
     }
 }
 
-/// Named parameters. A text with numbered placeholders takes them in this order.
+/// Named parameters. If a statement has numbered placeholders, `$1` is the first element.
 pub(super) type SqlParams<'a> = [(&'static str, SqlParam<'a>)];
 
 /// Returns the parameters that every statement about a lead starts with.
@@ -217,7 +218,7 @@ impl From<i32> for SqlParam<'_> {
     }
 }
 
-/// Converts an epoch. No server generates one above `i64::MAX`.
+/// Converts an epoch. No server generates an epoch above `i64::MAX`.
 impl From<u64> for SqlParam<'_> {
     fn from(number: u64) -> Self {
         Self::Int(i64::try_from(number).unwrap_or(i64::MAX))
@@ -231,8 +232,8 @@ impl From<usize> for SqlParam<'_> {
     }
 }
 
-/// Converts to microseconds. A very long duration becomes NULL, meaning no expiry, because its end
-/// could overflow the server's timestamp type.
+/// Converts to microseconds. A very long duration becomes NULL, meaning no expiry, because adding
+/// it to the current time could overflow the server's timestamp type.
 impl From<Duration> for SqlParam<'_> {
     fn from(duration: Duration) -> Self {
         const THOUSAND_YEARS: Duration = Duration::from_secs(1000 * 366 * 24 * 60 * 60);

@@ -61,8 +61,8 @@ pub(in crate::store) use delegate_to_ops;
 /// seen, even if the server's counter has gone backwards.
 ///
 /// If the epoch is too low, `raise` is called with the lead and the highest known epoch, and
-/// returns the new epoch. If it returns `None`, because the lead has ended or an earlier reply was
-/// lost, the claim is repeated.
+/// returns the new epoch. `raise` returns `None` if the lead has ended or the reply to an earlier
+/// statement was lost. The claim is then repeated.
 pub(in crate::store) fn claim<R: SqlRun>(
     run: &mut R,
     key: &RecordKey,
@@ -90,7 +90,8 @@ pub(in crate::store) fn claim<R: SqlRun>(
 }
 
 /// Derives the outcome of a batched claim from a row with the columns of `Find`. Returns `None` if
-/// a single claim is needed: the row must change or is corrupt, or the caller waits.
+/// the key has to be claimed again individually. That is the case if the row must be changed, the
+/// row is corrupt, or the caller wants to wait for the leader.
 pub(in crate::store) fn outcome(
     row: &impl SqlRow,
     id: RecordId,
@@ -116,8 +117,8 @@ impl HighestEpoch {
         self.0.fetch_max(epoch, Ordering::Relaxed);
     }
 
-    /// Records the epochs of a batch of claims. The outcome of a lead below `known` is cleared, so
-    /// that it is retried as a single claim, which raises its epoch.
+    /// Records the epochs of a batch of claims. If a lead's epoch is below `known`, its outcome is
+    /// set to `None`. The key is then claimed again individually, and that claim raises the epoch.
     pub fn check(&self, known: u64, outcomes: &mut [Option<Claimed>]) {
         for outcome in outcomes {
             match outcome {
@@ -177,8 +178,8 @@ pub(in crate::store) fn release(
     }
 }
 
-/// Updates the record if `held` still owns it. If no row changed, reads the record to find out why:
-/// the call still succeeds if an earlier call has already reached the `goal` state.
+/// Updates the record if `held` still owns it. If no row changed, reads the record to find out why.
+/// The call still succeeds if an earlier call has already put the record in the `goal` state.
 pub(in crate::store) fn settle(
     mut run: impl SqlRun,
     key: &RecordKey,
@@ -210,7 +211,7 @@ pub(in crate::store) fn read_owner(
     rows.first().map(|row| rows::owner(row, id)).transpose()
 }
 
-/// Reads only the epoch of a record, so that it also works if other columns are corrupt.
+/// Returns the epoch of a record. The other columns are not decoded, because they may be corrupt.
 pub(in crate::store) fn epoch(run: &mut impl SqlRun, id: RecordId) -> Result<Option<i64>, Error> {
     let rows = run.rows(Look, &[("id", (&id.0).into())])?;
     rows.first().map_or(Ok(None), |row| Cells { row, id }.optional_number(1))
@@ -224,7 +225,7 @@ pub(in crate::store) fn read(
     Ok(rows.first().map(|row| rows::read(row, key)).transpose()?.filter(is_unexpired))
 }
 
-/// Returns the record of each key, given the rows of `Read` for all of them.
+/// Returns the record of each key, given the rows that `Read` found for these keys.
 pub(in crate::store) fn records(
     keys: &[&RecordKey],
     found: &[impl SqlRow],

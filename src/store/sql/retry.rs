@@ -15,17 +15,19 @@ use super::SqlStatement;
 use crate::error::Error;
 use crate::store::pool::ConnectionFailure;
 
-/// How long a non-waiting claim retries while another transaction holds the row lock. This is not
-/// zero because concurrent claims block each other briefly.
+/// How long a non-waiting claim retries while another transaction holds the row lock. The timeout
+/// is not zero because concurrent claims block each other briefly.
 pub(in crate::store) const NO_WAIT_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a waiting claim, which the table retries later, may occupy a connection. Heartbeats and
-/// completions need the pool's connections too.
+/// How long a waiting claim retries while another transaction holds the row lock. The timeout is
+/// short because the claim occupies a pooled connection that heartbeats and completions may need.
+/// The table repeats the claim later.
 const CLAIM_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The reason why a statement failed.
 pub(in crate::store) enum SqlFault {
-    /// The server aborted the statement in favour of another transaction. It can simply be retried.
+    /// The server aborted the statement in favour of another transaction. The statement can be
+    /// retried.
     Conflict(Error),
     /// Another transaction holds the row lock, and may still commit or roll back.
     Locked(Error),
@@ -44,7 +46,7 @@ impl SqlFault {
         )))
     }
 
-    /// Attaches the driver's error as the source of the error inside.
+    /// Attaches the driver's error as the source of this fault's error.
     pub fn with_source(self, source: impl std::error::Error + Send + Sync + 'static) -> Self {
         match self {
             Self::Conflict(error) => Self::Conflict(error.with_source(source)),
@@ -112,7 +114,8 @@ impl RetryPolicy {
             match attempt() {
                 Err(SqlFault::Conflict(_)) if Instant::now() < self.deadline => thread::yield_now(),
                 Err(SqlFault::Locked(error)) if Instant::now() < until => locked = Some(error),
-                // If the deadline expired during another wait for the lock, report the lock.
+                // If an earlier attempt found the row locked, the deadline probably expired while
+                // this attempt waited for the same lock. Report the lock error.
                 Err(SqlFault::Failed(ConnectionFailure::Broken(error))) => {
                     return Err(SqlFault::broken(locked.unwrap_or(error)));
                 }

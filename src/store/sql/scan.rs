@@ -1,8 +1,9 @@
-//! Resumable scan for undecided records. They have no index, since every claim would pay for
-//! maintaining it, so the table is scanned in ranges.
+//! A resumable scan for undecided records, which are records whose outcome is unknown. No index
+//! covers these records, because maintaining one would slow down every claim. The table is scanned
+//! in ranges instead.
 //!
-//! A scan may not finish before the deadline. The call then fails with a timeout, and the next call
-//! resumes where it stopped.
+//! A scan might not finish before the deadline. The call then fails with a timeout, and the next
+//! call resumes where the scan stopped.
 
 use std::time::{Duration, Instant};
 
@@ -21,8 +22,8 @@ pub(in crate::store) struct ResumableScan<P> {
 }
 
 impl<P: Copy + Default> ResumableScan<P> {
-    /// Runs or resumes the scan. `read_range` takes a cursor and a record limit. It returns the
-    /// records found and the next cursor, or `None` after the last range.
+    /// Runs or resumes the scan. `read_range` takes a cursor and a record limit. The closure
+    /// returns the records that it found and the next cursor, which is `None` after the last range.
     pub fn run(
         &self,
         max: usize,

@@ -1,5 +1,6 @@
 //! Auxiliary rows that a caller stores in the records table, such as the number of finished
-//! attempts for a lock. Like marks, they are completed records that no claim ever targets.
+//! attempts for a lock. An auxiliary row has the state of a completed record, but its key is never
+//! claimed.
 
 use super::Caller;
 use crate::error::Error;
@@ -7,8 +8,8 @@ use crate::store::RecordKey;
 use crate::store::sql::rows::Cells;
 
 impl Caller {
-    /// Returns the body of a row as the current transaction sees it. The table is qualified with
-    /// `schema` because the transaction may belong to work that has changed its `search_path`.
+    /// Returns the body of a row as the current transaction sees it. The table name is qualified
+    /// with `schema` because the caller may have changed the `search_path` in this transaction.
     pub(super) async fn body_of(
         &self,
         name: &RecordKey,

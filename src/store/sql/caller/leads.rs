@@ -7,21 +7,27 @@
 //! |-|-|-|
 //! | `claim` | short, before the work starts | Elects at most one leader |
 //! | `renew` | short, while the work runs | Shows that the leader is alive |
-//! | `mark` | each one that the work commits | Records the commit, and the response if known |
+//! | `mark` | every commit of the work | Records the commit, and the response if known |
 //! | `settle` | short, after the work | Stores the response, or releases or blocks the key |
 //! | `recover`, `decide` | short | Ends a lead whose lease expired (`recovery.rs`) |
 //!
-//! The work's transaction does not touch the record, so that it cannot block renewals. Instead it
-//! inserts the lead's *mark*, a row with a unique ID. A successor or an operator inserts the same
-//! row before acting, so one of the two inserts fails, at every isolation level and on every node
-//! of a cluster. The exception is repeatable work whose response is already known. It stops its
-//! renewals and completes the record in its own transaction, because older releases ignore marks.
+//! The work's transaction does not touch the record, because its row lock would block renewals.
+//! Instead, the transaction inserts the lead's *mark*, a separate row whose ID is derived from the
+//! lead. A successor or an operator inserts a row with the same ID before ending the lead. Only one
+//! of the two inserts can succeed, at every isolation level and on every node of a cluster. If the
+//! work's insert fails, the lead has been *fenced off* and must not commit.
 //!
-//! An *alias* is a row that maps a second key to a record. It detects a key that is resubmitted
-//! under a different name, either by another caller or to a view that has moved.
+//! There is one exception, because older releases ignore marks. If the work may be repeated and its
+//! response is already known, the leader stops renewing and completes the record in the work's
+//! transaction.
+//!
+//! An *alias* is a row that maps a second key to a record. A record's own key can include the
+//! caller and the request handler. The alias detects a repeated request even if it comes from
+//! another caller or the handler has moved.
 //!
 //! Each statement of these steps is safe to run in its own transaction, and every step can be
-//! retried with the same token. In-progress records never expire, and a claim never takes one over.
+//! retried with the same token. In-progress records never expire, and a claim never takes over an
+//! in-progress record.
 
 use std::time::Duration;
 
@@ -38,13 +44,13 @@ const MARK_SCOPE: &str = "onceflight: marks";
 /// Released versions store aliases under this scope, so its text must not change.
 const ALIAS_SCOPE: &str = "onceflight: signposts";
 
-/// Status of a mark without a response: the work has committed and is still running. `FREED` means
-/// that the work reported that it had no effect.
+/// The statuses of a mark without a response. `COMMITTED` means that the work has committed a
+/// transaction and is still running. `FREED` means that the work reported having no effect.
 pub(super) const COMMITTED: i32 = 0;
 pub(super) const FREED: i32 = -1;
 
-/// First byte of the checkpoint if the work may be repeated as long as it has not committed.
-/// Otherwise the byte is `HELD`. The remaining bytes are a note for operators.
+/// The first byte of a lead's checkpoint says whether work that has not committed may be repeated.
+/// The byte is either `REPEATABLE` or `HELD`. The remaining bytes are a note for operators.
 pub(super) const REPEATABLE: u8 = b'r';
 const HELD: u8 = b'h';
 
@@ -58,8 +64,8 @@ const OWNED_BY_LEAD: &str = "WHERE id = :id AND token = :token AND epoch = :epoc
 pub(super) struct Lead {
     pub id: RecordId,
     pub held: Held,
-    /// The Postgres schema of the table, saved because the work may change its `search_path`. If
-    /// empty, the table name is left unqualified.
+    /// The Postgres schema of the table, saved because the work may change the connection's
+    /// `search_path`. If the schema is empty, the table name is left unqualified.
     pub schema: Vec<u8>,
 }
 
@@ -101,7 +107,7 @@ pub(super) enum Outcome {
 
 /// How a lead ends.
 pub(super) enum End {
-    /// Stores the response for the given TTL, or without expiry if it is `None`.
+    /// Stores the response for the given TTL, or without expiry if the TTL is `None`.
     Completed(Response, Option<Duration>),
     /// The work had no effect.
     Cancelled,
@@ -148,8 +154,8 @@ impl ClaimRequest {
 }
 
 impl Alias {
-    /// Returns the outcome for a caller whose `alias_row` points to the record `first`, or `None`
-    /// if that record belongs to another authenticated user.
+    /// Returns the outcome of a claim that found `alias_row`, which points to the record `first`.
+    /// Returns `None` if the alias belongs to another authenticated user.
     fn outcome(&self, alias_row: &Stored, id: RecordId, first: &Stored) -> Option<Outcome> {
         let (owner, user) = (&alias_row.checkpoint, &self.user);
         match first.state {
@@ -289,8 +295,8 @@ impl Caller {
         })
     }
 
-    /// Acquires SQLite's write lock. The clocks are read for each query, so a lease starts only
-    /// after the wait.
+    /// Acquires SQLite's write lock. Each later query reads the clocks again, so the time spent
+    /// waiting for the lock does not shorten the lease.
     pub(super) async fn lock_file(&self) -> Result<(), Error> {
         if self.is(Sqlite) {
             self.statement(SqlStatement::Queue, &[]).await?;
@@ -298,8 +304,9 @@ impl Caller {
         Ok(())
     }
 
-    /// Inserts the alias, or returns the outcome of the record that it already points to. Returns
-    /// `None` if the lead may proceed. Requires READ COMMITTED to see concurrent commits.
+    /// Inserts the alias. If the alias already points to another record, returns the outcome of
+    /// that record instead. Returns `None` if the lead may proceed. The transaction must use READ
+    /// COMMITTED, so that it sees aliases that were committed concurrently.
     async fn follow(
         &self,
         name: &RecordKey,
@@ -313,14 +320,15 @@ impl Caller {
             if let Some((id, first)) = self.target_of(&alias_row, lead.id).await? {
                 return Ok(alias.outcome(&alias_row, id, &first));
             }
-            // The delete matches on the token because another lead may have replaced the alias in
-            // the meantime, even a lead of the same record.
+            // Another lead may have replaced the alias since it was read. The new alias could point
+            // to the same record, so the delete compares the token.
             self.drop_row(name, &lead.with_token(alias_row.held.token)).await?;
         }
         Ok(None)
     }
 
-    /// Returns the record that an alias points to, unless it is `own`, released or expired.
+    /// Returns the record that an alias points to. Returns `None` if that record is missing,
+    /// released or expired, or is the caller's own record `own`.
     async fn target_of(
         &self,
         alias_row: &Stored,
@@ -332,7 +340,8 @@ impl Caller {
         Ok(found.filter(|it| matches!(it.state, 1 | 2) && !it.is_expired).map(|it| (id, it)))
     }
 
-    /// Cancels the lead, if any, that was granted to a claim whose reply was lost.
+    /// Undoes a claim whose reply was lost. If that claim was granted a lead, the lead is
+    /// cancelled.
     pub(super) async fn withdraw(&self, id: RecordId, token: Token) -> Result<(), Error> {
         if let Some(found) = self.read(id, "").await?.filter(|found| found.held.token == token) {
             self.end(&Lead { id, held: found.held, schema: Vec::new() }, &End::Cancelled).await?;
@@ -429,8 +438,9 @@ impl Caller {
         if count == 1 || !self.is(Mysql) {
             return Ok(count == 1);
         }
-        // This read only runs if the row already existed, because a MySQL transaction that is older
-        // than the table cannot read from it.
+        // MySQL's row count does not show whether the existing row has this lead's token, so read
+        // the token. A new row skips this read, which fails in a transaction that is older than the
+        // table.
         let select_token = "SELECT token FROM {records} WHERE id = :id FOR UPDATE";
         let row =
             self.query(select_token, &lead.schema, &params).await?.rows.pop().unwrap_or_default();

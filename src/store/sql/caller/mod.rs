@@ -1,5 +1,5 @@
 //! Store operations that a caller in any language runs on its own database connection. The caller
-//! requests the next query, executes it, and passes the result back.
+//! requests the next query, executes the query, and passes the result back.
 //!
 //! Each store supplies its database-specific SQL as a [`Dialect`].
 
@@ -48,7 +48,8 @@ pub(in crate::store) struct Dialect {
     pub parts: &'static [(&'static str, &'static str)],
     /// Returns the script that creates the tables.
     pub script: fn() -> String,
-    /// Returns parameters that any query may use, such as the boot clock, which SQLite lacks.
+    /// Returns parameters that any query may use. For example, SQLite receives the time since boot
+    /// this way, because it has no function for that clock.
     pub constants: fn() -> NamedValues,
 }
 
@@ -86,9 +87,10 @@ impl Steps {
         Ok(Self { dialect, operation, mailbox: Rc::default(), running: None, is_finished: false })
     }
 
-    /// Advances the operation. On the first call, `values` are its arguments. On later calls they
-    /// are the columns of the `count` rows that the query returned, or empty if the query changed
-    /// `count` rows. A `count` of `None` reports that the query failed.
+    /// Advances the operation. On the first call, `values` are its arguments. Later calls report
+    /// the result of the previous query. If the query returned rows, `count` is their number and
+    /// `values` holds their columns, row by row. Otherwise `count` is the number of changed rows
+    /// and `values` is empty. A `count` of `None` reports that the query failed.
     pub fn next(&mut self, values: NamedValues, count: Option<u64>) -> Result<Step, Error> {
         if self.is_finished {
             return Err(Error::new(ErrorKind::Invalid, "these steps have ended; create new ones"));
@@ -139,7 +141,7 @@ struct Caller {
 
 impl Caller {
     /// Expands the dialect's placeholders in `template` and runs the query. `{records}` becomes the
-    /// table name, qualified with `schema` unless that is empty.
+    /// table name, qualified with `schema` unless `schema` is empty.
     async fn query(
         &self,
         template: &str,

@@ -63,7 +63,8 @@ fn claim(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
     steps(async move { db.claim(&request).await.map(results_of) })
 }
 
-/// Takes the arguments of `claim`, and has no results if that claim would lead.
+/// Looks up the outcome of a claim without making the claim. The operation takes the arguments of
+/// `claim`, and returns no values if the claim would lead.
 fn find(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
     let request = args.request()?;
     steps(async move { Ok(db.find(&request).await?.map(results_of).unwrap_or_default()) })
@@ -123,7 +124,7 @@ fn recover(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
     })
 }
 
-/// Returns five values for each undecided lead.
+/// Lists the leads whose outcome is unknown. Each lead adds five values to the result.
 fn undecided(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
     let (scope, min_age) = (args.bytes("scope")?, Duration::from_millis(args.number("quiet")?));
     steps(async move {
@@ -163,7 +164,7 @@ fn release(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
     done(async move { db.release(id).await })
 }
 
-/// Has no results if the row doesn't exist.
+/// Returns the body of an auxiliary row, or no values if the row doesn't exist.
 fn get_row(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
     let (name, schema) = (args.key()?, args.optional_bytes("place")?.unwrap_or_default());
     steps(async move {
@@ -171,7 +172,7 @@ fn get_row(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
     })
 }
 
-/// Inserts a row, or replaces its body if it was written with the same token.
+/// Inserts an auxiliary row. If the row exists and has the same token, its body is replaced.
 fn put_row(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
     let (name, lead) = (args.key()?, args.lead()?);
     let (body, ttl) = (args.bytes("body")?, args.optional_duration("ttl")?);

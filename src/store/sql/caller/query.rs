@@ -1,8 +1,8 @@
 //! Rewrites queries into a form that every database driver accepts.
 //!
 //! A parameter is written `:name`, with lowercase letters and underscores, and no name appears
-//! twice. Its value is an integer or bytes, never NULL. On Postgres it is cast to its type. Nothing
-//! else in a query looks like a parameter.
+//! twice. The value of a parameter is an integer or bytes, never NULL. On Postgres, each parameter
+//! has an explicit cast. Nothing else in a query looks like a parameter.
 
 use std::fmt::Write;
 
@@ -40,8 +40,8 @@ pub(super) fn bind(
             };
             match kind {
                 DatabaseKind::Postgres => (word, param, cast),
-                // MySQL treats a sum with an untyped NULL as floating point, which would round the
-                // timestamp that is used in its place.
+                // MySQL gives a sum with an untyped NULL a floating-point type. In `coalesce(sum,
+                // timestamp)`, the timestamp would then be rounded.
                 DatabaseKind::Mysql if cast.is_none() => (word, param, Some("signed")),
                 DatabaseKind::Mysql | DatabaseKind::Sqlite => (word, param, None),
             }
@@ -80,7 +80,8 @@ fn without_comments(text: &str) -> String {
     lines.filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the name of the records table, qualified with a Postgres schema unless that is empty.
+/// Returns the name of the records table, qualified with the Postgres schema if `schema` is not
+/// empty.
 pub(super) fn table(schema: &[u8]) -> Result<String, Error> {
     if schema.is_empty() {
         return Ok("onceflight_records".into());

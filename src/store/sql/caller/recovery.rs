@@ -1,5 +1,7 @@
-//! Recovery of leads whose lease has expired, and operator actions on stored responses. See
-//! `leads.rs` for an explanation of marks.
+//! Recovery of leads whose lease has expired, and operator actions on stored responses.
+//!
+//! A *mark* is a row that the work writes in each transaction that it commits. Recovery can *fence
+//! off* a lead by inserting that row first, which stops the work from committing. See `leads.rs`.
 
 use std::time::Duration;
 
@@ -37,7 +39,8 @@ impl Caller {
     pub(super) async fn recover(&self, id: RecordId, epoch: u64) -> Result<Recovered, Error> {
         self.lock_file().await?;
         let Some(found) = self.read(id, "{unless_locked}").await? else {
-            // The record was deleted, or a view running an older release has locked it.
+            // Either the record was deleted, or work that runs under an older release has locked
+            // it.
             let is_gone = self.read(id, "").await?.is_none();
             return Ok(if is_gone { Recovered::Changed } else { Recovered::InProgress });
         };
@@ -80,7 +83,8 @@ impl Caller {
                 (cells.number(1)?, cells.optional_bytes(3)?.unwrap_or_default());
             let lead = Lead { id, held: Held { token: Token::NOBODY, epoch }, schema: Vec::new() };
             let mark = self.mark_of(&lead).await?.filter(|mark| mark.held.token != Token::NOBODY);
-            // The next claim recovers all other leads automatically.
+            // Only these leads need an operator. The next claim recovers any other lead
+            // automatically.
             let is_open = match &mark {
                 Some(mark) => mark.status == COMMITTED,
                 None => checkpoint.first() != Some(&REPEATABLE),
@@ -113,7 +117,8 @@ impl Caller {
         if self.settle_by(self.fence_off(&lead).await?.as_ref(), &lead).await? {
             return Ok(false);
         }
-        // The work may already have written its mark. Resetting the token stops further commits.
+        // The work may already have written its mark. Clearing the mark's token makes the work's
+        // next write of the mark fail, which prevents further commits.
         let mark = lead.mark_name().id();
         let params = [
             ("id", (&mark.0).into()),
@@ -139,13 +144,13 @@ impl Caller {
         Ok(self.query(REPLACE, b"", &params).await?.count)
     }
 
-    /// Returns the note that a lead was claimed with, which is empty if the record is gone.
+    /// Returns the operator note that the claim stored. The note is empty if the record is gone.
     pub(super) async fn note(&self, id: RecordId) -> Result<Vec<u8>, Error> {
         let checkpoint = self.read(id, "").await?.map(|it| it.checkpoint).unwrap_or_default();
         Ok(checkpoint.get(1..).unwrap_or_default().into())
     }
 
-    /// Returns the keys of the completed records in `scope` that end with `suffix`.
+    /// Returns the keys that end with `suffix` and have a completed record in `scope`.
     pub(super) async fn completed(
         &self,
         scope: &[u8],
@@ -158,7 +163,8 @@ impl Caller {
         rows.iter().map(|row| Ok(Cells { row, id: id_at(row, 0)? }.bytes(1)?.into())).collect()
     }
 
-    /// Removes a completed record, so that the next claim leads. Returns whether there was one.
+    /// Removes a completed record, so that the next claim leads. Returns whether such a record
+    /// existed.
     pub(super) async fn release(&self, id: RecordId) -> Result<bool, Error> {
         const RELEASE: &str = "{cancel} WHERE id = :id AND state = 2";
         Ok(self.query(RELEASE, b"", &[("id", (&id.0).into())]).await?.count == 1)
@@ -203,8 +209,8 @@ impl Caller {
     }
 }
 
-/// Returns the TTL of the response in a mark. The mark's checkpoint holds it in seconds, and is
-/// empty if the response never expires.
+/// Returns the TTL of the response in a mark. The mark's checkpoint holds the TTL in seconds, and
+/// is empty if the response never expires.
 fn ttl_of(mark: &Stored, lead: &Lead) -> Result<Option<Duration>, Error> {
     if mark.checkpoint.is_empty() {
         return Ok(None);

@@ -8,14 +8,15 @@ use crate::store::sql::rows::Cells;
 
 const MIN_SQLITE_VERSION: [u32; 2] = [3, 37];
 
-/// Selects the SQLite version, whether the view that survives migrations exists, and whether the
-/// tables exist.
+/// Selects the SQLite version, whether the view `onceflight_keys` exists, and whether the tables
+/// exist. A view without tables shows that a migration has dropped the tables.
 const SQLITE: &str =
     "SELECT sqlite_version(), EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'onceflight_keys'),
     EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'onceflight_meta')";
 
-/// Selects which objects exist in the current schema, which is where the store looks. Later schemas
-/// in `search_path` are ignored because they may hold unrelated records with equal keys.
+/// Selects which objects exist in the current schema, which is the only schema that the store uses.
+/// Later schemas in `search_path` are ignored because they may hold unrelated records with equal
+/// keys.
 const POSTGRES: &str = "SELECT records IS NOT NULL,
         EXISTS (SELECT FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = 'id'
             WHERE indrelid = records AND indisunique AND indisvalid AND indpred IS NULL AND CAST(indkey AS text) = CAST(attnum AS text)),
@@ -24,7 +25,8 @@ const POSTGRES: &str = "SELECT records IS NOT NULL,
         LATERAL (SELECT to_regclass(here || 'records') AS records, to_regclass(here || 'epochs') AS epochs) AS found";
 
 /// Selects whether the procedure exists and whether it is the latest revision. The procedure is
-/// created last, so it is checked first.
+/// created after the tables and must be checked before them. Otherwise a concurrent creation could
+/// look like a procedure whose tables were dropped.
 const MYSQL_PROCEDURE: &str = "SELECT count(*), coalesce(max(CAST(routine_comment AS signed)), 0) >= :revision
     FROM information_schema.routines WHERE routine_schema = database() AND routine_name = 'onceflight_claim'";
 const MYSQL_RECORDS: &str = "SELECT count(*) FROM information_schema.tables WHERE table_schema = database() AND table_name = 'onceflight_records'";
@@ -34,8 +36,9 @@ pub(super) async fn create(db: &Caller) -> Result<(), Error> {
         return Ok(());
     }
     for statement in query::statements(&(db.dialect.script)()) {
-        // The old procedure is dropped only after the tables are created, so that a user without
-        // DDL privileges fails first and leaves it intact for the programs that call it.
+        // The old procedure is dropped only after the tables are created. A user without DDL
+        // privileges therefore fails before the drop, and other programs can still call the old
+        // procedure.
         if statement.starts_with("CREATE PROCEDURE")
             && flags(db, MYSQL_PROCEDURE).await? == [true, false]
         {
