@@ -1,8 +1,8 @@
 //! A connection to a SQLite file: setup, busy handling and transactions.
 //!
-//! The deadline bounds the wait for another process's write lock. SQLite has no event for its
-//! release, so the lock is retried after 1, 2 and 4 ms, and then every 8 ms. Disk I/O is not
-//! bounded by the deadline.
+//! The deadline bounds the wait for another process's write lock. SQLite does not signal when that
+//! lock is released, so the lock is retried after 1, 2 and 4 ms, and then every 8 ms. Disk I/O is
+//! not bounded by the deadline.
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
@@ -26,9 +26,9 @@ use crate::platform::sync::AtomicU64;
 use crate::store::owned::Owned;
 use crate::store::pool::{ConnectionFailure, Poolable};
 
-/// Checkpoints the WAL earlier than SQLite's default, so that other programs rarely do. With SQLite
-/// before 3.51.3, their checkpoints can corrupt the file (see
-/// [`CONNECTION`](super::statements::CONNECTION)).
+/// Checkpoints the WAL earlier than SQLite's default, so that other programs rarely reach their own
+/// checkpoint threshold. A checkpoint by a program with SQLite before 3.51.3 can corrupt the file
+/// (see [`CONNECTION`](super::statements::CONNECTION)).
 const CHECKPOINT_EARLY: &str = "PRAGMA wal_autocheckpoint = 500";
 
 /// The location and identity of an opened file.
@@ -48,7 +48,8 @@ pub(super) struct Db {
     /// The deadline of the busy handler.
     busy_deadline: Arc<AtomicU64>,
     info: Arc<FileInfo>,
-    /// Dropped after the connection. A connection inherited across a fork stays counted.
+    /// Counts this connection in the registry, and must be dropped after `connection`. The child of
+    /// a fork never decrements the count of an inherited connection.
     _counted: Owned<CountedConnection>,
 }
 
@@ -97,7 +98,8 @@ impl Db {
         }
         // A commit must be on disk before it is acknowledged.
         connection.pragma_update(None, "synchronous", "FULL")?;
-        // On macOS, a plain fsync leaves data in the drive's cache. Other systems ignore this.
+        // On macOS, a plain fsync leaves data in the drive's cache. Other systems ignore the
+        // pragma.
         connection.pragma_update(None, "fullfsync", true)?;
         use_wal(connection, &self.info.path, |tries| self.wait(tries))?;
         connection.query_row(CHECKPOINT_EARLY, [], |_| Ok(()))?;
@@ -159,7 +161,8 @@ impl Db {
         deadline: Instant,
         act: impl FnOnce(&RecordOps<'_>) -> Result<T, SqliteFault>,
     ) -> Result<Option<T>, ConnectionFailure> {
-        /// After a longer wait, the caller has to read the record again.
+        /// The maximum wait for the write lock. The clocks are read before the wait, so after a
+        /// longer wait the caller has to start over with a new reading.
         const MAX_LOCK_WAIT: Duration = Duration::from_millis(20);
         let _inside = InsideSqlite::enter();
         self.set_busy_deadline(deadline.min(Instant::now() + MAX_LOCK_WAIT));
@@ -193,7 +196,7 @@ impl Db {
 }
 
 impl Poolable for Db {
-    /// Connections stay open, because reopening has to parse the schema again.
+    /// Connections stay open, because a new connection has to parse the schema again.
     const IDLE: Option<Duration> = None;
 
     /// An immutable connection is not reused, because it would serve outdated cached pages.
@@ -240,12 +243,12 @@ impl Drop for ForkSafeConnection {
     }
 }
 
-/// Opens a file for a user who may lack write permission. Also returns whether it was opened as
-/// immutable.
+/// Opens a file for a user who may lack write permission. Also returns whether the file was opened
+/// as immutable.
 ///
 /// If the file has no WAL, a normal open would create the WAL and its index and leave them behind.
-/// They would belong to this user, and could stop the file's owner from writing. A file without a
-/// WAL is complete, so it is opened as immutable instead.
+/// These two files would belong to this user, and could stop the database's owner from writing. A
+/// file without a WAL is complete, so it is opened as immutable instead.
 fn open_to_read(path: &Path) -> rusqlite::Result<(Connection, bool)> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let digits = |byte: &u8| format!("%{byte:02x}");
@@ -261,7 +264,8 @@ fn open_to_read(path: &Path) -> rusqlite::Result<(Connection, bool)> {
     if connection.query_row("PRAGMA schema_version", [], |_| Ok(())).is_ok() {
         return Ok((connection, false));
     }
-    // A copy of a file and its WAL has no shared-memory index.
+    // The shared-memory index is missing, for example because only the database and its WAL were
+    // copied. A normal open creates the index.
     Ok((Connection::open_with_flags(path, flags)?, false))
 }
 
@@ -284,7 +288,7 @@ pub(crate) fn use_wal(
                     path.display()
                 ))));
             }
-            // SQLite doesn't call its busy handler for this.
+            // SQLite doesn't call its busy handler when the journal mode changes, so retry here.
             Err(error) if is_busy(&error) && wait(tries) => tries += 1,
             Err(error) => return Err(error.into()),
         }

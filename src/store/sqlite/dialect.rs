@@ -43,7 +43,8 @@ const PARTS: &[(&str, &str)] = &[
     ("{until}", "iif(:ttl < 1 << 52, :now + :ttl * 1000, NULL)"),
 ];
 
-/// Inserts a lead. A caller's lead never expires, so `expires - keep` can hold its start time.
+/// Inserts a lead. The record of a lead on a caller's connection never expires, so `expires - keep`
+/// is free to hold the time at which the lead started.
 const NEW_LEAD: &str = "INTO onceflight_records (id, scope, key, fingerprint, state, token, boot, lease_until, keep, expires, attempt, checkpoint)
     SELECT :id, :scope, :key, :fingerprint, 1, :token, :boot, :now + :lease * 1000, 1 << 53, :wall + (1 << 53)";
 

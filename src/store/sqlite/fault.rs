@@ -7,7 +7,8 @@ use rusqlite::{ErrorCode, OpenFlags, ffi};
 use crate::error::{Error, ErrorKind};
 use crate::store::pool::ConnectionFailure;
 
-/// A connection is used by one thread at a time, so it needs no SQLite mutex.
+/// The flags for opening a connection. A connection is used by one thread at a time, so it needs no
+/// SQLite mutex.
 pub(crate) const FLAGS: OpenFlags =
     OpenFlags::SQLITE_OPEN_READ_WRITE.union(OpenFlags::SQLITE_OPEN_NO_MUTEX);
 
@@ -40,8 +41,8 @@ impl From<Error> for SqliteFault {
 }
 
 impl SqliteFault {
-    /// Adds advice for a transaction that read before it wrote, which SQLite does not allow to wait
-    /// for another writer.
+    /// Adds advice to a busy error in a transaction that read before it wrote. SQLite does not let
+    /// such a transaction wait for another writer.
     pub fn after_read(self) -> Self {
         match self {
             Self::Sqlite(error) if is_busy(&error) && !is_stale(&error) => {
@@ -54,8 +55,8 @@ impl SqliteFault {
         }
     }
 
-    /// Decides whether the connection remains usable. It is reopened after an error that suggests
-    /// an unreadable or replaced file.
+    /// Decides whether the connection remains usable. The connection is reopened after an error
+    /// that suggests an unreadable or replaced file.
     pub(super) fn failure(self, path: &Path) -> ConnectionFailure {
         let refused = match &self {
             Self::Store(_) => true,

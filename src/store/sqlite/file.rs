@@ -1,4 +1,4 @@
-//! The shared state of an open file: its connections and the tables that use it.
+//! The shared state of an open file: its connections, and the idempotency tables that use the file.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,14 +15,14 @@ pub(super) struct File {
     pub info: Arc<FileInfo>,
     /// The epoch up to which purges have scanned for lost leads.
     pub scan_cursor: Mutex<i64>,
-    /// The number of tables that use the file.
+    /// The number of idempotency tables that use the file.
     pub tables: AtomicUsize,
     /// Must be dropped after the connections.
     pub _registration: registry::Registration,
 }
 
-/// A table's use of a file. Dropping the last one closes the connections, which are reopened if the
-/// store is used again.
+/// A guard that an idempotency table holds while it uses the file. Dropping the last guard closes
+/// the connections, which are reopened if the store is used again.
 pub(crate) struct InUse(pub(super) Arc<File>);
 
 impl Drop for InUse {

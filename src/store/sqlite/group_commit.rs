@@ -1,6 +1,6 @@
-//! A FIFO queue of writers, in which the current writer can batch the jobs of those behind it.
+//! A FIFO queue of writers, in which the current writer can batch the jobs of the queued writers.
 //!
-//! | State of a caller | Left when |
+//! | State of a caller | The state ends when |
 //! |-|-|
 //! | Queued | It becomes the writer, is batched, or reaches its deadline |
 //! | Writer (holds the [`CommitGuard`]) | It drops the guard, which wakes the next caller |
@@ -9,7 +9,7 @@
 //! Invariants: there is at most one writer. Every caller that another thread removes from the queue
 //! receives a signal. Signals are never sent under the queue's lock.
 //!
-//! Lock order: the queue's lock and the waiters' locks are all leaves.
+//! Lock order: no other lock is acquired while the queue's lock or a waiter's lock is held.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -22,7 +22,7 @@ use crate::platform::sync::{Condvar, Mutex};
 pub(super) struct CommitQueue<J>(Mutex<State<J>>);
 
 struct State<J> {
-    /// Whether a thread is the writer, or has been signalled to become it.
+    /// Whether a thread is the writer, or has been signalled to become the writer.
     has_writer: bool,
     waiting: VecDeque<Entry<J>>,
 }
@@ -62,7 +62,8 @@ pub(super) struct CommitGuard<'l, J> {
     alone: bool,
 }
 
-/// The waiters whose jobs the writer has taken. If dropped, each waiter retries on its own.
+/// The waiters whose jobs the writer has taken. If the batch is dropped without a call to `done`,
+/// each waiter retries its job alone.
 pub(super) struct Batch<J>(Vec<Arc<CommitWaiter<J>>>);
 
 impl<J> CommitQueue<J> {
@@ -70,7 +71,7 @@ impl<J> CommitQueue<J> {
         Self(Mutex::new(State { has_writer: false, waiting: VecDeque::new() }))
     }
 
-    /// Becomes the writer, unless there already is one.
+    /// Makes the caller the writer, unless there already is a writer.
     pub fn try_acquire(&self) -> Option<CommitGuard<'_, J>> {
         let is_busy = mem::replace(&mut self.0.lock().has_writer, true);
         if is_busy { None } else { Some(CommitGuard { queue: self, alone: false }) }
@@ -151,7 +152,7 @@ impl<J> CommitWaiter<J> {
 }
 
 impl<J> CommitGuard<'_, J> {
-    /// Moves queued waiters into `batch` until it holds `max` of them.
+    /// Moves queued waiters into `batch` until the batch holds `max` waiters.
     pub fn fill_batch(&self, batch: &mut Batch<J>, max: usize) {
         if self.alone {
             return;

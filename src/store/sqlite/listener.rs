@@ -20,7 +20,7 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) struct SqliteListener {
-    /// A dedicated connection, so that waiting does not occupy one from the pool.
+    /// A dedicated connection, so that waiting does not occupy a pooled connection.
     db: Db,
     /// The number of the last notification read.
     read: i64,
@@ -46,7 +46,7 @@ impl SqliteListener {
             })
         })?;
         let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(false) };
-        // A gap means that unread notifications have been deleted.
+        // A gap in the numbers means that unread notifications have been deleted.
         if first.0 > read + 1 {
             notify(Heard::Any);
         }

@@ -1,4 +1,5 @@
-//! Batch operations: many keys in one transaction and one fsync, with the results of single calls.
+//! Batch operations: many keys in one transaction and one fsync. Each key gets the same result as
+//! from an individual call.
 
 use std::time::{Duration, Instant};
 

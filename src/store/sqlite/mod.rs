@@ -4,46 +4,46 @@
 //!
 //! The columns of `onceflight_records`:
 //!
-//! - `epoch` (integer primary key): the fence. It numbers all leads of the file and never
-//!   decreases, even if rows are deleted.
+//! - `epoch` (integer primary key): the fencing token. The epoch numbers all leads of the file and
+//!   never decreases, even if rows are deleted.
 //! - `id` (16 bytes, unique): the hash of `scope` and `key`, which are also stored in full.
 //! - `fingerprint` (bytes or NULL).
 //! - `state`: 1 in progress, 2 completed, 3 released.
 //! - `token` (16 bytes): identifies the claim.
 //! - `attempt`: 1 for the first lead of a flight.
 //! - `boot` (16 bytes): the ID of the boot that `lease_until` counts from, or zeros on systems
-//!   other than Linux. Each container may have its own (see `live!`).
+//!   other than Linux. Each container may see a different boot ID (see `live!` in `statements.rs`).
 //! - `lease_until`: while in progress, the end of the lease in nanoseconds since that boot, or NULL
-//!   for never. A lease from another boot has expired. In other states it is `expires` on the boot
-//!   clock (see `expires!`).
+//!   for never. A lease from another boot has expired. In other states, the column holds the
+//!   record's expiry on the boot clock (see `expires!`).
 //! - `keep`: milliseconds for which a lost lead is retained after its lease. 2^53 or NULL means
 //!   forever.
 //! - `expires`: expiry in milliseconds since the Unix epoch. 2^53 or more, or NULL, means never.
-//!   While in progress, it is the end of the lease plus `keep`.
+//!   While the record is in progress, the expiry is the end of the lease plus `keep`.
 //! - `watched` (flags): 1 if another process waits, 2 if the key was forgotten while in progress.
 //! - `status`, `body`: the response of a completed record.
 //! - `checkpoint` (bytes or NULL): data that a leader stored for its successor.
 //!
-//! Triggers append the IDs of watched records to `onceflight_news` when they are settled.
+//! Triggers append the IDs of watched records to `onceflight_news` when those records are settled.
 //! `onceflight_meta` holds the schema version. Other tables in the file are not touched.
 //!
 //! # Operations
 //!
 //! - If no writer is active, a claim reads in a deferred transaction and takes the write lock only
-//!   to lead or to flag the record as watched. Otherwise it reads first and, if it has to write,
-//!   repeats the read in an immediate transaction.
+//!   to lead or to flag the record as watched. If a writer is active, the claim first reads without
+//!   a lock. A claim that has to write then repeats the read in an immediate transaction.
 //! - A settlement, renewal, checkpoint or release is one statement that changes the record only if
 //!   its token, epoch and state match. If they don't, a read determines whether an earlier call
 //!   already succeeded.
 //! - A listener polls `onceflight_news` every 1 to 10 ms.
 //! - Purging is described in `purge.rs`.
 //!
-//! A claim reads first so that a replay takes 4.6 µs and never waits. The read alone takes 3.5 µs,
-//! compared with 5.6 µs plus any wait under the write lock. Notifications have a table because
-//! polling it takes 1.8 µs when nothing is new. `PRAGMA data_version` takes as long, but only
-//! reports that something in the file has changed. (Two-core machine, release build, best of ten
-//! rounds of 20,000.) A listener sees a completion after a median of 5 ms, and after at most 10 ms
-//! if it gets CPU time.
+//! A claim reads first so that a replay takes 4.6 µs and never waits. The read alone takes 3.5 µs.
+//! Under the write lock it takes 5.6 µs, plus any wait for the lock. Notifications are stored in a
+//! table, and polling that table takes 1.8 µs when nothing is new. `PRAGMA data_version` takes as
+//! long, but only reports that something in the file has changed. (Two-core machine, release build,
+//! best of ten rounds of 20,000.) A listener sees a completion after a median of 5 ms, and after at
+//! most 10 ms if its thread gets CPU time.
 //!
 //! # Durability and limits
 //!
@@ -53,9 +53,10 @@
 //!
 //! # Clocks
 //!
-//! Leases use the boot clock, which cannot be adjusted. On Linux, so does retention: only records
-//! from an earlier boot use the wall clock, and a purge corrects their timestamps after the wall
-//! clock was adjusted. Processes that share a file must not run in separate time namespaces.
+//! Leases use the boot clock, which cannot be adjusted. On Linux, record expiry also uses the boot
+//! clock, and only records from an earlier boot expire by the wall clock. If the wall clock is
+//! adjusted, a purge corrects the stored wall-clock times, so that they are right after the next
+//! reboot. Processes that share a file must not run in separate time namespaces.
 //!
 //! On other systems, the boot clock may stop during sleep and boots cannot be distinguished, so
 //! in-progress records should be evicted after a reboot. Systems without a boot clock, such as
@@ -121,10 +122,10 @@ use crate::platform::sync::{AtomicUsize, Mutex};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A store backed by a SQLite file. Clones, and other stores for the same file in this process,
-/// share its connections.
+/// share one set of connections.
 ///
 /// SQLite's locks do not survive a fork. In the child, calls return [`Forked`](ErrorKind::Forked),
-/// as does opening a file that was open in the parent.
+/// and so does opening a file that was open in the parent.
 ///
 /// ```no_run
 /// use onceflight::IdempotencyTable;
@@ -169,8 +170,8 @@ impl SqliteStore {
     }
 
     /// Like [`open`](Self::open), with at most `max_connections` connections: one writer and at
-    /// least one reader. Each listener uses one more. If this process already has the file open,
-    /// the existing limit stays in effect.
+    /// least one reader. Each listener uses one additional connection. If this process already has
+    /// the file open, the existing limit stays in effect.
     ///
     /// # Errors
     /// The errors of [`open`](Self::open).
@@ -250,8 +251,8 @@ impl SqliteStore {
     /// back with it.
     ///
     /// The transaction must be on the same file, and must either be `IMMEDIATE` or not have read
-    /// anything yet. It blocks all other writers of the file, so don't hold it open across calls to
-    /// other systems.
+    /// anything yet. The transaction blocks all other writers of the file, so don't hold it open
+    /// across calls to other systems.
     ///
     /// # Errors
     /// - [`Store`](ErrorKind::Store) if SQLite fails or the wait for the write lock times out.
@@ -272,7 +273,7 @@ impl SqliteStore {
         })
     }
 
-    /// Runs [`complete`](Store::complete) inside `transaction`. It takes effect on commit.
+    /// Runs [`complete`](Store::complete) inside `transaction`. The change takes effect on commit.
     ///
     /// # Errors
     /// The errors of [`claim_in`](Self::claim_in).
@@ -287,7 +288,7 @@ impl SqliteStore {
         self.within(transaction, |ops| ops.complete(key, held, response, ttl))
     }
 
-    /// Runs [`release`](Store::release) inside `transaction`. It takes effect on commit.
+    /// Runs [`release`](Store::release) inside `transaction`. The change takes effect on commit.
     ///
     /// # Errors
     /// The errors of [`claim_in`](Self::claim_in).
@@ -333,7 +334,8 @@ impl SqliteStore {
         self.file.readers.with(deadline, |db| db.read(deadline, &act))
     }
 
-    /// Runs `act` on the writer. It must own its data because another thread may run it in a batch.
+    /// Runs `act` on the writer connection. The closure must own its data because another thread
+    /// may run it in a batch.
     fn write<T: Send + 'static>(
         &self,
         deadline: Instant,
@@ -460,8 +462,8 @@ impl Store for SqliteStore {
         self.drop_expired(max, deadline)
     }
 
-    /// Checkpoints the WAL, including writes from connections that were set up with
-    /// `SqliteStatements::connection` and never checkpoint themselves.
+    /// Checkpoints the WAL. Connections that were set up with `SqliteStatements::connection` never
+    /// checkpoint, and rely on this call.
     fn keep_up(&self, deadline: Instant) -> Option<Duration> {
         const PAUSE: Duration = Duration::from_secs(5);
         if self.file.info.read_only {

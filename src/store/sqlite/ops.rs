@@ -1,11 +1,13 @@
-//! Record operations on any connection to the file: the store's own, or a caller's in the middle of
-//! a transaction.
+//! Record operations on any connection to the file: the store's own, or a caller's connection with
+//! an open transaction.
 //!
-//! A write normally runs in a transaction that has held the write lock from its start, so the
-//! record cannot change between the read and the write, and the clock reading is not older than the
-//! lock. Alternatively it runs in a deferred transaction, which fails if another connection has
-//! written since the read. Its clock reading is slightly older than the lock, which is harmless
-//! because it waits for the lock only briefly.
+//! A write normally runs in a transaction that has held the write lock from its start. The record
+//! then cannot change between the read and the write, and the clocks are read after the lock is
+//! acquired.
+//!
+//! A write can also run in a deferred transaction, which fails if another connection has written
+//! since the read. A deferred transaction reads the clocks before it acquires the lock. The reading
+//! is still accurate, because such a transaction waits for the lock only briefly.
 
 use std::time::Duration;
 
@@ -44,8 +46,8 @@ impl Succession {
 }
 
 impl Decision {
-    /// Evaluates a row. `has_waited` is set if the claim waited for the write lock, so that the
-    /// leader's heartbeat may be delayed too.
+    /// Evaluates a row. `has_waited` is set if the claim waited long for the write lock. The
+    /// leader's heartbeat may then have been delayed by the same lock.
     fn at(
         row: &Row<'_>,
         key: &RecordKey,
@@ -53,7 +55,8 @@ impl Decision {
         has_waited: bool,
     ) -> Result<Self, Error> {
         let found = Found::of(row, key.id())?;
-        // A delayed heartbeat arrives within a quarter of the lease.
+        // A delayed heartbeat arrives within a quarter of the lease, so report that much time as
+        // remaining.
         let with_late_heartbeat = |claimed| match claimed {
             Claimed::InProgress { epoch, .. } if has_waited => {
                 Claimed::InProgress { epoch, lease_left: claim.lease.map(|lease| lease / 4) }
@@ -96,8 +99,8 @@ impl RecordOps<'_> {
         }
     }
 
-    /// Takes the write lock in a caller's transaction. Reading first would fix a snapshot, which
-    /// cannot be upgraded once another connection has written.
+    /// Takes the write lock in a caller's transaction. If the transaction read first, SQLite would
+    /// reject its write after any commit by another connection.
     pub(super) fn lock(&self) -> Result<(), SqliteFault> {
         self.change(sql::LOCK, &[]).map(drop)
     }
@@ -136,7 +139,8 @@ impl RecordOps<'_> {
             ":checkpoint": from.checkpoint,
             ":lease_until": self.times.lease_until(claim.lease),
             ":ends": self.times.wall_after(claim.lease),
-            // Never NULL, so that the end of the lease can be derived on both clocks.
+            // `keep` is never NULL, because `expires - keep` must give the end of the lease on the
+            // wall clock.
             ":keep": claim.keep.and_then(times::millis).unwrap_or(times::MAX_MILLIS),
         };
         let epoch = self.first(sql::LEAD, params, |row| Cells { row, id: key.id() }.number(0))?;
@@ -219,7 +223,8 @@ impl RecordOps<'_> {
         Ok(if changed == 1 { Settled::Done } else { Settled::Stale })
     }
 
-    /// Ends a lead. Also succeeds if an earlier call has already reached the `goal` state.
+    /// Ends a lead. Also succeeds if an earlier call has already put the record in the `goal`
+    /// state.
     fn settle(
         &self,
         text: &str,

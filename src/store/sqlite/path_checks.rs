@@ -22,7 +22,7 @@ pub(super) fn check(path: &Path, metadata: &Metadata, read_only: bool) -> Result
              delete the other name",
         );
     }
-    // Systems other than Linux have no such list, and cannot mount a single file.
+    // Systems other than Linux have no `mountinfo`, and cannot mount a single file.
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     if is_mounted(path, &mounts) {
         return refused(

@@ -16,11 +16,12 @@ const OTHER_ACCESS: u32 = 0o006;
 const WRITE: u32 = 0o222;
 /// In a sticky directory, only a file's owner may replace it.
 const STICKY: u32 = 0o1000;
-/// In a setgid directory, new files inherit its group. Outside Linux, they always do.
+/// In a setgid directory, new files inherit the directory's group. Outside Linux, new files inherit
+/// the group in every directory.
 const SET_GROUP: u32 = 0o2000;
 
-/// Creates an empty file. All changes go through its descriptor, because the path could be replaced
-/// in the meantime.
+/// Creates an empty file. The owner and permissions are set through the file descriptor, because
+/// another process could replace the file at `path` in the meantime.
 pub(super) fn create(path: &Path) -> io::Result<()> {
     let directory = fs::metadata(path.parent().unwrap_or(path))?;
     let file = OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY).open(path)?;

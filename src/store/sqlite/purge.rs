@@ -1,11 +1,13 @@
 //! Deletes expired records without starving concurrent writers.
 //!
-//! - Settled records are found through an index and deleted a few thousand per transaction, each
-//!   followed by a pause four times as long. While no other connection writes, an operator's purge
-//!   uses larger batches and short pauses. Records that another process waited for are retained a
-//!   few seconds longer.
-//! - Lost leads are found by scanning all records without the write lock, and then deleted.
-//! - If nearly all of a large table has expired, it is rebuilt in one step (see [`Sweep`]).
+//! - Settled records are found through an index and deleted a few thousand per transaction. After
+//!   each transaction, the purge pauses four times as long as the transaction took. A purge with a
+//!   high limit, as an operator would run, uses larger batches and short pauses while no other
+//!   connection writes. Records that another process waited for are retained a few seconds longer.
+//! - Lost leads are in-progress records whose lease has expired. They are found by scanning all
+//!   records without the write lock, and are then deleted.
+//! - If nearly all of a large table has expired, a *sweep* rebuilds the table in one step (see
+//!   [`Sweep`]).
 //!
 //! The scan for lost leads also corrects `expires` if the wall clock was adjusted after the record
 //! was written.
@@ -27,16 +29,17 @@ use super::{SqliteStore, statements as sql};
 use crate::error::Error;
 use crate::store::grace::{grace, short_grace};
 
-/// Records deleted per transaction, which holds the write lock for a few tens of milliseconds.
-/// Smaller batches are slower overall, since each transaction rewrites most index pages.
+/// The number of records that one transaction deletes. Such a transaction holds the write lock for
+/// a few tens of milliseconds. Smaller batches are slower overall, since each transaction rewrites
+/// most index pages.
 const BATCH_SIZE: usize = 4000;
 
 /// An operator's purge doubles its batch size while no other connection writes and each transaction
-/// takes less than this.
+/// takes less than this time.
 const MAX_LOCK_TIME: Duration = Duration::from_millis(200);
 
 /// The pause between the transactions of an operator's purge. Some SQLite builds retry a lock only
-/// every 100 ms.
+/// every 100 ms, and would miss a shorter pause.
 const SHORT_PAUSE: Duration = Duration::from_millis(110);
 
 /// Records read per step of the scan for lost leads.
@@ -96,7 +99,8 @@ impl SqliteStore {
         Ok(dropped)
     }
 
-    /// Deletes all expired settled records at once, if there are at least `fewest` and few others.
+    /// Deletes all expired settled records by rebuilding the table. Does nothing unless at least
+    /// `min_expired` records have expired and fewer than `MAX_KEPT` records would remain.
     pub(super) fn sweep(&self, fewest: usize, deadline: Instant) -> Result<usize, Error> {
         match self.read(deadline, |ops| Sweep::plan(ops, fewest))? {
             None => Ok(0),
@@ -104,7 +108,8 @@ impl SqliteStore {
         }
     }
 
-    /// Scans for at most half of the remaining time. The next call resumes the scan.
+    /// Finds and deletes expired lost leads, using at most half of the time until `deadline`. The
+    /// next call resumes the scan.
     fn drop_lost_leads(&self, max: usize, deadline: Instant) -> Result<usize, Error> {
         let until = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
         let mut dropped = 0;
@@ -147,15 +152,16 @@ impl RecordOps<'_> {
         self.change(sql::DROP_SETTLED, params)
     }
 
-    /// Returns the lost leads in the range after the epoch `after`, and the next cursor, which is 0
-    /// at the end.
+    /// Scans the next `SCAN_STEP` records after the epoch `after`. Returns the epochs of the
+    /// expired lost leads, and the next cursor. The cursor is 0 at the end of the table.
     fn lost_leads(&self, after: i64) -> Result<(Vec<i64>, i64), SqliteFault> {
         let next = named_params! {":after": after, ":max": SCAN_STEP, ":before": self.before()};
         let last = self.number(sql::RANGE_END, next)?.unwrap_or(0);
         Ok((self.all(sql::LOST_LEADS, next, |row| row.get(0))?, last))
     }
 
-    /// Returns whether a record in the range after `after` predates a wall clock adjustment.
+    /// Returns whether any of the next `SCAN_STEP` records after the epoch `after` was written
+    /// before a wall clock adjustment, and therefore has a wrong `expires`.
     fn has_misdated(&self, after: i64) -> Result<bool, SqliteFault> {
         let next = named_params! {":after": after, ":max": SCAN_STEP};
         Ok(self.number(sql::MISDATED, next)?.is_some())
@@ -182,11 +188,11 @@ struct Sweep {
 }
 
 impl Sweep {
-    /// Selects the records to keep, without the write lock. The plan stays valid because a key that
-    /// is led again gets a new epoch.
+    /// Selects the records to keep, without the write lock. The plan stays valid because every
+    /// later claim that leads gives its record an epoch above `last`.
     ///
-    /// Returns `None` if too few records have expired or too many remain, or if the application has
-    /// triggers or foreign keys on the table.
+    /// Returns `None` if too few records have expired or too many would remain. Also returns `None`
+    /// if the application has triggers or foreign keys on the table.
     fn plan(ops: &RecordOps<'_>, fewest: usize) -> Result<Option<Self>, SqliteFault> {
         let (db, before) = (ops.db, ops.before());
         let expired = named_params! {":before": before, ":max": integer(fewest)};
@@ -210,8 +216,8 @@ impl Sweep {
         }
         drop(keep);
         db.execute(sql::SAVE_NEWER, [self.last])?;
-        // With triggers enabled, SQLite would delete row by row. They only report watched records,
-        // which are kept.
+        // With triggers enabled, SQLite would delete row by row. Disabling the triggers loses no
+        // notification, because they fire only for watched records and the sweep keeps those.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
         let swept = db
             .execute(sql::EMPTY, [])

@@ -62,7 +62,8 @@ impl RecordOps<'_> {
         self.first(text, params, |row| row.get(0))
     }
 
-    /// Prepares a statement and binds its parameters. `params` override clocks of the same name.
+    /// Prepares a statement and binds its parameters. A value in `params` overrides the clock
+    /// parameter of the same name.
     fn bound(&self, text: &str, params: &Params<'_>) -> Result<CachedStatement<'_>, SqliteFault> {
         let (Times { boot, uptime, wall, .. }, booted) = (&self.times, self.times.booted());
         let clocks =

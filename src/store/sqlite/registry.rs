@@ -4,12 +4,14 @@
 //! instead of contending for SQLite's lock.
 //!
 //! SQLite keeps a per-process table of files and locks, which the child of a fork inherits. The
-//! child mistakes the parent's locks for its own, so both could write at once to a file that was
-//! open at the fork. This cannot be repaired, so the child may not open such a file. If another
-//! thread was inside SQLite at the fork, the child inherits mutexes that are never released, and
-//! every open fails instead of hanging.
+//! child mistakes the parent's locks for its own, so both processes could write concurrently to a
+//! file that was open at the fork. The inherited table cannot be repaired, so the child must not
+//! open such a file. If another thread was inside SQLite at the fork, the child inherits mutexes
+//! that are never released. Every open in that child returns an error, because it could otherwise
+//! hang.
 //!
-//! Both conditions are recorded per fork generation. State of other generations is only read.
+//! The open files and the threads inside SQLite are recorded per fork generation, a number that
+//! changes in the child of each fork. A process never modifies the state of other generations.
 
 use std::any::Any;
 use std::path::{Path, PathBuf};
@@ -32,8 +34,8 @@ static INSIDE: [AtomicUsize; 8] = [const { AtomicUsize::new(0) }; 8];
 
 struct RegistryEntry {
     known: Arc<RegisteredFile>,
-    /// Dangling if there are no connections to share: while the file's last store is closing, and
-    /// for entries created by [`list`].
+    /// The state that the file's stores share. The reference is dangling while the last store is
+    /// closing, and in entries that [`list`] created.
     file: Weak<dyn Any + Send + Sync>,
     path: PathBuf,
     generation: u64,
@@ -88,7 +90,7 @@ pub(super) fn identify(path: &Path) -> std::io::Result<FileIdentity> {
 }
 
 /// Fails if `path` no longer refers to the registered file. Writes to a deleted or replaced file
-/// would be invisible to processes that use the new one.
+/// would be invisible to processes that use the new file.
 pub(super) fn check(path: &Path, found: &RegisteredFile) -> Result<(), Error> {
     match identify(path) {
         Ok(identity) if identity == found.identity => Ok(()),
@@ -99,8 +101,8 @@ pub(super) fn check(path: &Path, found: &RegisteredFile) -> Result<(), Error> {
     }
 }
 
-/// Returns the shared state for the file at `path`, and creates the file if it is missing. Calls
-/// `list` to build new state if no registered one satisfies `fits`.
+/// Returns the shared state for the file at `path`, and creates the file if it is missing. If
+/// `fits` accepts none of the registered states, `create` builds a new state.
 pub(super) fn share<F: Any + Send + Sync>(
     path: &Path,
     read_only: bool,
@@ -123,8 +125,8 @@ pub(super) fn share<F: Any + Send + Sync>(
     Ok(file)
 }
 
-/// Registers a file for a caller with its own connection, so that the child of a fork knows that it
-/// is open.
+/// Registers a file for a caller with its own connection, so that the child of a fork knows that
+/// the file is open.
 pub(crate) fn list(path: &Path) -> Result<(PathBuf, Registration), Error> {
     let (path, identity, mut files) = enter(path, false)?;
     let known = Arc::new(RegisteredFile { identity, connections: AtomicUsize::new(1) });
@@ -153,7 +155,8 @@ fn enter(
             && listed.known.is_open()
             && listed.generation != fork::generation()
     };
-    // If a lock was held at the fork, its data cannot be inspected, so assume the worst.
+    // If the parent's registry was locked at the fork, its entries cannot be read. Assume that the
+    // file was open.
     let in_parent = others(&OPEN.0)
         .any(|files| files.try_lock().is_none_or(|files| files.iter().any(inherited)));
     if in_parent || files.iter().any(inherited) {
@@ -179,14 +182,15 @@ fn find(path: &Path, read_only: bool) -> Result<(PathBuf, FileIdentity), Error> 
     let unusable = |error: std::io::Error| {
         Error::store(format!("{} can't be used: {error}", path.display())).with_source(error)
     };
-    // SQLite never gives an absolute path a special meaning, as it does `file:` and `:memory:`.
+    // An absolute path stops SQLite from interpreting names such as `file:…` and `:memory:`.
     let absolute = std::path::absolute(path).map_err(unusable)?;
     #[cfg(unix)]
     let is_created =
         !absolute.try_exists().map_err(unusable)? && permissions::create(&absolute).is_ok();
     #[cfg(not(unix))]
     let is_created = false;
-    // Let SQLite try, which either reports the cause or finds a concurrently created file.
+    // If creating the file failed, let SQLite try. SQLite either reports the cause or opens a file
+    // that was created concurrently.
     if !is_created && !absolute.try_exists().map_err(unusable)? {
         Connection::open_with_flags(&absolute, FLAGS | OpenFlags::SQLITE_OPEN_CREATE)
             .map_err(|error| SqliteFault::Sqlite(error).at(&absolute))?;
@@ -214,12 +218,13 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        // In the child of a fork this matches nothing, so the parent's files stay registered.
+        // In the child of a fork, no entry of the child's registry matches, so the parent's files
+        // stay registered.
         OPEN.lock().retain(|listed| !Arc::ptr_eq(&listed.known, &self.0));
     }
 }
 
-/// Records that the current thread is inside SQLite until it is dropped.
+/// A guard that counts the current thread as being inside SQLite.
 pub(crate) struct InsideSqlite(&'static AtomicUsize);
 
 impl InsideSqlite {

@@ -87,7 +87,8 @@ fn restore_version(db: &Transaction<'_>) -> Result<(), SqliteFault> {
     if parts(db)? != parts(&made)? {
         return Err(SqliteFault::Store(Error::store(INCOMPLETE)));
     }
-    // Version 1 has the same objects, and its migration is safe to apply to either version.
+    // Version 1 has the same objects, and the migration from version 1 is safe to apply to either
+    // version.
     db.execute("INSERT INTO onceflight_meta VALUES ('schema', 1)", [])?;
     Ok(db.execute_batch(FROM_1)?)
 }

@@ -28,8 +28,8 @@ CREATE TABLE onceflight_records (
 -- Listings use this index.
 CREATE INDEX onceflight_records_scope ON onceflight_records (scope, id);
 
--- Purges use this index. It omits in-progress records, whose entries would be written by the claim
--- and moved by the completion, at the cost of one more page to sync each time.
+-- Purges use this index. It omits in-progress records. Otherwise the claim would write an index
+-- entry and the completion would move it, and each would have to sync one more page.
 CREATE INDEX onceflight_records_expires ON onceflight_records (expires) WHERE state <> 1 AND expires IS NOT NULL;
 
 -- The IDs of the last 1024 records that were settled while another process waited for them.

@@ -17,9 +17,10 @@ macro_rules! columns {
 /// SQL condition: the lease has not expired.
 ///
 /// A lease from an earlier boot has expired, but containers may see different IDs for the same
-/// boot. If the IDs differ, the record's two clocks decide. `expires - keep` is the end of the
-/// lease on the wall clock. A reboot resets only the boot clock, by the whole uptime, so a
-/// divergence of less than half the uptime is not a reboot.
+/// boot. If the IDs differ, the condition compares the remaining lease on both clocks:
+/// `lease_until` is its end on the boot clock, and `expires - keep` is its end on the wall clock. A
+/// reboot resets only the boot clock, which makes the two values differ by the whole previous
+/// uptime. A difference of less than half that uptime therefore means that there was no reboot.
 macro_rules! live {
     () => {
         "(state = 1 AND (lease_until IS NULL OR (lease_until > :now AND (boot = :boot
@@ -29,10 +30,11 @@ macro_rules! live {
 
 /// SQL expression: the record's expiry on the wall clock as it is currently set.
 ///
-/// A record from this boot also stores its expiry on the boot clock, which cannot be adjusted.
-/// `lease_until` holds it in nanoseconds: the expiry itself for a settled record, and otherwise the
-/// end of the lease, negated if the lead was abandoned. `:booted` is the wall-clock time of the
-/// boot, or NULL if boots cannot be distinguished. Records without a boot-clock time use `expires`.
+/// A record from this boot also stores its expiry on the boot clock, which cannot be adjusted. For
+/// a settled record, `lease_until` is that expiry in nanoseconds. For an in-progress record,
+/// `lease_until` is the end of the lease, and `keep` is added to it. An abandoned lead stores the
+/// end of its lease as a negative number. `:booted` is the wall-clock time of the boot, or NULL if
+/// boots cannot be distinguished. Records without a boot-clock time use `expires`.
 macro_rules! expires {
     () => {
         "ifnull(iif(boot = :boot AND expires < 1 << 53,
@@ -40,8 +42,8 @@ macro_rules! expires {
     };
 }
 
-/// SQL condition: the record has expired. It is false during a lease, so a wall clock jump cannot
-/// end one.
+/// SQL condition: the record has expired. The condition is false while the lease is valid, so a
+/// wall clock jump cannot end a lease.
 macro_rules! expired {
     () => {
         concat!("(ifnull(", expires!(), " <= :wall, 0) AND NOT ", live!(), ")")
@@ -94,10 +96,11 @@ macro_rules! held {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct SqliteStatements {
-    /// Disables automatic checkpoints. Run it right after opening your own connection if its SQLite
-    /// is older than 3.51.3, which can corrupt the file by checkpointing while other connections
-    /// write. The tables that use the file checkpoint it instead. `rusqlite` connections share this
-    /// library's copy of SQLite and don't need it.
+    /// Disables automatic checkpoints. SQLite before 3.51.3 can corrupt the file by checkpointing
+    /// while other connections write. If your own connection uses such a version, run this
+    /// statement right after opening the connection. The idempotency tables that use the file then
+    /// run the checkpoints. `rusqlite` connections share this library's copy of SQLite and don't
+    /// need the statement.
     pub connection: &'static str,
     /// Returns the outcome of a claim in the column `verdict`, or no row if the key is vacant.
     /// Takes `:id`, `:token`, `:fingerprint`, `:following`, `:take_over`, `:boot`, `:now` and
@@ -109,7 +112,7 @@ pub struct SqliteStatements {
     /// | `completed` | `status` and `body` are the response |
     /// | `mismatch` | The key is in use with another fingerprint |
     /// | `in progress` | Another caller leads |
-    /// | `unknown` | A lead was lost, and this claim may not take over |
+    /// | `unknown` | A lead was lost, and this claim is not allowed to take over |
     /// | `vacant` | Run `lead` with attempt 1 and no checkpoint |
     /// | `succeed` | Run `lead` with the next attempt and the same checkpoint |
     ///
@@ -123,8 +126,8 @@ pub struct SqliteStatements {
     /// `:token`, `:epoch`, `:status`, `:body` and `:expires`.
     pub complete: &'static str,
     /// Cancels a lead whose work had no effect. Changes one row, or none if the lead was
-    /// superseded. Takes `:id`, `:token` and `:epoch`. Use it only for attempt 1. A successor must
-    /// roll back or use `abandon`, since an earlier attempt may have taken effect.
+    /// superseded. Takes `:id`, `:token` and `:epoch`. Use this statement only for attempt 1. A
+    /// successor must roll back or use `abandon`, since an earlier attempt may have taken effect.
     pub cancel: &'static str,
     /// Deletes at most `:max` records that expired before `:before`, and can run at any time.
     /// `:before` is on the clock of `:wall`, and should be a few seconds in the past so that
@@ -147,7 +150,7 @@ pub(super) const SQL: SqliteStatements = SqliteStatements {
 
 pub(super) const CONNECTION: &str = "PRAGMA wal_autocheckpoint = 0";
 
-/// Checkpoints as much of the WAL as no reader still needs.
+/// Checkpoints as much of the WAL as possible without waiting for readers.
 pub(super) const WAL_CHECKPOINT: &str = "PRAGMA wal_checkpoint(PASSIVE)";
 
 /// Takes the write lock without changing anything.
@@ -221,7 +224,8 @@ const COMPLETE: &str = concat!(
     held!()
 );
 
-/// Ends the lease on both clocks. Clearing the token stops an in-flight renewal from reviving it.
+/// Ends the lease on both clocks. Clearing the token stops a delayed renewal from restarting the
+/// lease.
 macro_rules! over {
     () => {
         "token = zeroblob(16), boot = :boot, lease_until = -:now, watched = 0, expires = :wall + keep"
@@ -238,11 +242,13 @@ const ABANDON: &str = concat!(
     held!()
 );
 
-/// Abandons a claim that no caller knows about. The next lead reuses its attempt number.
+/// Abandons a lead whose caller never received the claim's result. The next lead reuses the attempt
+/// number.
 pub(super) const WITHDRAW: &str =
     concat!("UPDATE onceflight_records SET ", over!(), ", attempt = attempt - 1 WHERE ", held!());
 
-/// Cancels a lead but keeps the record, if there is a successor, a watcher or a checkpoint.
+/// Cancels a lead and keeps its record. Changes nothing unless a successor is about to claim,
+/// another process waits, or the record has a checkpoint.
 pub(super) const RELEASE: &str = concat!(
     "UPDATE onceflight_records SET state = 3, boot = :boot, lease_until = :until, expires = :expires, watched = 0 WHERE ",
     held!(),
@@ -296,15 +302,17 @@ pub(super) const UNDECIDED: &str = concat!(
 pub(super) const PURGE: &str = "DELETE FROM onceflight_records WHERE epoch IN
     (SELECT epoch FROM onceflight_records WHERE state <> 1 AND expires <= :before LIMIT :max)";
 
-/// The store's own variant of `PURGE`. Records in `onceflight_news` may still be read by another
-/// process, so their cutoff is `:before`. The cutoff for all others is `:soon`.
+/// The store's own variant of `PURGE`. Another process may still read the records that are listed
+/// in `onceflight_news`, so they are deleted only if they expired before `:before`. All other
+/// records use the more recent `:short_cutoff`.
 pub(super) const DROP_SETTLED: &str = concat!(
     "DELETE FROM onceflight_records WHERE epoch IN (SELECT epoch FROM onceflight_records WHERE state <> 1 AND expires <= :soon AND ",
     expires!(),
     " <= iif(id IN (SELECT id FROM onceflight_news), :before, :soon) LIMIT :max)"
 );
 
-/// Selects the records, among the next `:max` after `:after`, that predate a wall clock adjustment.
+/// Scans the next `:max` records after the epoch `:after`. Selects those whose `expires` is wrong
+/// because the wall clock was adjusted after they were written.
 macro_rules! misdated {
     () => {
         concat!(
@@ -317,7 +325,8 @@ macro_rules! misdated {
 
 pub(super) const MISDATED: &str = misdated!();
 
-/// Corrects `expires` for the current wall clock, which is the only clock left after a reboot.
+/// Corrects `expires` after a wall clock adjustment. After a reboot, `expires` alone determines the
+/// expiry.
 pub(super) const REDATE: &str = concat!(
     "UPDATE onceflight_records SET expires = ",
     expires!(),
@@ -326,7 +335,8 @@ pub(super) const REDATE: &str = concat!(
     ")"
 );
 
-/// Like `REDATE`, but for the newest records. Used where no table scans all of them.
+/// Like `REDATE`, but only for the newest records. Purges on a caller's connection use this
+/// statement, because they do not scan all records.
 pub(super) const REDATE_LATEST: &str = concat!(
     "UPDATE onceflight_records SET expires = ",
     expires!(),
@@ -335,7 +345,8 @@ pub(super) const REDATE_LATEST: &str = concat!(
     ") > 10000"
 );
 
-/// Selects the expired lost leads among the next `:max` records after `:after`. They have no index.
+/// Selects the expired lost leads among the next `:max` records after `:after`. No index covers
+/// lost leads.
 pub(super) const LOST_LEADS: &str = concat!(
     "SELECT epoch FROM (SELECT * FROM onceflight_records WHERE epoch > :after ORDER BY epoch LIMIT :max) WHERE ",
     expires!(),
@@ -372,7 +383,7 @@ pub(super) const KEPT: &str = concat!(
     " > :before, 1)) LIMIT :max"
 );
 
-/// Creates the temporary table for the records that a sweep keeps.
+/// Creates the temporary table for the records that a sweep keeps (see `purge.rs`).
 pub(super) const CREATE_TEMP: &str = "DROP TABLE IF EXISTS temp.onceflight_retained;
     CREATE TEMP TABLE onceflight_retained AS SELECT * FROM main.onceflight_records WHERE 0";
 pub(super) const SAVE_KEPT: &str =

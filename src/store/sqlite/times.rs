@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::platform::clock;
 
-/// Durations of at least this many milliseconds (285,000 years) are endless. Sums of shorter ones
-/// cannot overflow.
+/// Durations of at least this many milliseconds (285,000 years) count as infinite. Sums of shorter
+/// durations cannot overflow.
 pub(super) const MAX_MILLIS: i64 = 1 << 53;
 
 /// One reading of both clocks.
@@ -62,7 +62,7 @@ impl Times {
     }
 }
 
-/// Converts to milliseconds, or `None` if the duration is endless.
+/// Converts to milliseconds, or `None` if the duration counts as infinite.
 pub(super) fn millis(span: Duration) -> Option<i64> {
     i64::try_from(span.as_millis()).ok().filter(|millis| *millis < MAX_MILLIS)
 }

@@ -8,8 +8,8 @@
 //! own transaction, so that one caller's error never affects another. Changes must therefore be
 //! repeatable.
 //!
-//! A queued change times out at its deadline. Once it is part of a transaction that holds the lock,
-//! it waits only for the disk.
+//! A queued change times out at its deadline. After a change has joined a transaction that holds
+//! the write lock, the change no longer times out and waits only for the disk.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,7 +24,8 @@ use crate::platform::sync::Mutex;
 use crate::store::owned::Owned;
 use crate::store::pool::Pool;
 
-/// Maximum number of queued changes per transaction. All of them wait for the last one.
+/// Maximum number of queued changes per transaction. The limit bounds latency, because no change is
+/// committed before the last one is applied.
 const MAX_BATCH: usize = 32;
 
 pub(super) struct Writer {
@@ -132,7 +133,8 @@ impl Writer {
         self.db.with(deadline, |db| db.try_write_deferred(deadline, &act))
     }
 
-    /// Blocks all writers until the guard is dropped. Also returns a function for the queue length.
+    /// Blocks all writers until the guard is dropped. Also returns a closure that reads the queue
+    /// length.
     #[cfg(test)]
     pub fn hold(&self) -> (impl Drop + '_, impl Fn() -> usize + '_) {
         (self.queue.try_acquire().expect("there is no writer"), || self.queue.len())
