@@ -25,22 +25,23 @@ use crate::store::sql::SqlParams;
 use crate::store::sql::retry::{NO_WAIT_LOCK_TIMEOUT, RetryPolicy, SqlFault, send_until};
 use crate::store::sql::steps::SqlReply;
 
-/// Session settings that the statements rely on. Each statement must see all earlier commits. Plans
-/// are made once, and must not use a sequential scan just because the table was small at the time.
-/// JIT is off because a disabled scan inflates the estimated cost so much that the server would
-/// compile the statement, which takes 0.4 s.
+/// Session settings that the statements rely on. Each statement must see all earlier commits. Each
+/// statement is planned only once. Sequential scans are disabled, because a plan made for a small
+/// table would still be used after the table has grown. If a plan needs a sequential scan anyway,
+/// its estimated cost is so high that the server would JIT-compile it. That takes 0.4 s, so JIT is
+/// off.
 ///
 /// The short `lock_timeout` makes a statement that waits for a row lock fail quickly and be
-/// retried. That gives an explicit error, whereas a deadline that expires during a statement is
-/// indistinguishable from a server that is down.
+/// retried. A lock timeout is an explicit error, whereas a deadline that expires during a statement
+/// is indistinguishable from a server that is down.
 const SETUP: &str = "SET default_transaction_isolation TO 'read committed';
     SET plan_cache_mode TO force_generic_plan; SET enable_seqscan TO off; SET jit TO off;
     SET lock_timeout TO '100ms'; SET statement_timeout TO 0";
 
 /// Makes the server check every second that the client is still connected. Otherwise a statement
 /// that the client abandoned while it waited for a lock would occupy its connection, and might
-/// later claim a key for no caller. The setting is unavailable before Postgres 14 and on Windows,
-/// where the lease and `withdraw` cover this case.
+/// later create a lead that no caller knows about. The setting is unavailable before Postgres 14
+/// and on Windows. On those servers, such a lead ends through `withdraw` or when its lease expires.
 const OPTIONAL_SETUP: &str = "SET client_connection_check_interval TO '1s'";
 
 /// Selects how many more connections the server accepts for this role and database. Any role may
@@ -64,7 +65,8 @@ pub(super) struct Connection {
     spare_capacity: Option<i64>,
 }
 
-/// How long a reading of the server's clock is used before drift requires a new one.
+/// How long a reading of the server's clock is used. After that the clock is read again, because it
+/// may have drifted.
 const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 
 impl Poolable for Connection {
@@ -185,8 +187,9 @@ impl Connection {
 
     /// Executes one of the store's statements.
     ///
-    /// A timed statement also receives the time at which the client gives up on it. A copy that the
-    /// network, a pooler or the server delays beyond that time has no effect.
+    /// Some statements take a deadline, which is the time at which the client stops waiting. Such a
+    /// statement has no effect if the network, a pooler or the server delays it beyond the
+    /// deadline.
     pub(super) fn reply(
         &mut self,
         texts: &Texts,
@@ -211,7 +214,8 @@ impl Connection {
         if reply.count > 0 {
             return Ok(reply);
         }
-        // The statement may have been ignored because the server's clock was adjusted.
+        // If the server's clock was adjusted, the deadline may have seemed to have passed. Read the
+        // clock again and retry.
         self.read_clock(policy.deadline)?;
         in_time(self)
     }
@@ -232,9 +236,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Executes a statement with retries. If the server rejects it, the cause may be a full
-    /// notification queue, so it is sent again without its `NOTIFY`. Waiting callers then find the
-    /// result by polling.
+    /// Executes a statement with retries. A statement that the server rejects is sent again without
+    /// its `NOTIFY`, because the cause may be a full notification queue. Waiting callers then find
+    /// the result by polling.
     fn perform(
         &mut self,
         texts: &Texts,
@@ -254,8 +258,8 @@ impl Connection {
         }
     }
 
-    /// Sends a statement once. It is prepared if `prepare` is set and the connection has its own
-    /// session.
+    /// Sends a statement without retries. The statement is prepared if `prepare` is set and the
+    /// connection has its own session.
     fn attempt(
         &mut self,
         text: &str,
@@ -283,7 +287,8 @@ impl Connection {
         )
     }
 
-    /// Sends an unprepared statement. Behind a pooler, it is wrapped in its own transaction.
+    /// Sends an unprepared statement. Behind a pooler, the statement is wrapped in its own
+    /// transaction.
     fn send_unprepared(
         &mut self,
         text: &str,
@@ -306,7 +311,8 @@ impl Connection {
         params: &[(&(dyn ToSql + Sync), Type)],
         deadline: Instant,
     ) -> Result<Vec<Row>, ConnectionFailure> {
-        // One locked key blocks the whole batch, so half of the time is reserved for single calls.
+        // One locked key blocks the whole batch, so half of the time is reserved for retrying the
+        // keys individually.
         let now = Instant::now();
         send_until(
             now + NO_WAIT_LOCK_TIMEOUT.min(deadline.saturating_duration_since(now) / 2),

@@ -1,7 +1,8 @@
 //! Resolves the hosts in a URL and opens a socket.
 //!
-//! The timeout is divided among the hosts and their addresses, whereas the driver would let the
-//! first one use all of it. A host that timed out is tried last for the next minute.
+//! The timeout is divided among the hosts and their addresses. `tokio_postgres` would instead let
+//! the first address use the whole timeout. A host that timed out is tried last for the next
+//! minute.
 
 use std::borrow::Cow;
 use std::hash::{BuildHasher, RandomState};

@@ -1,9 +1,9 @@
 //! Drives the I/O of a Postgres connection on the calling thread.
 //!
-//! `tokio_postgres` expects a task to drive its connection. Here the calling thread drives it for
-//! the duration of each call, so the store needs no background threads and every call ends at its
-//! deadline even if the server hangs. A connection whose call timed out must be discarded, because
-//! the next call would receive the outstanding response.
+//! `tokio_postgres` expects a task to drive its connection. Here the calling thread drives the
+//! connection for the duration of each call. The store therefore needs no background threads and
+//! every call ends at its deadline even if the server hangs. A connection whose call timed out must
+//! be discarded, because the next call would receive the outstanding response.
 //!
 //! No async runtime is involved, so the store also works on the threads of a runtime.
 
@@ -33,13 +33,14 @@ use crate::store::stream::{PROGRESS_INTERVAL, extended};
 const REUSED_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct ConnectionDriver {
-    /// `None` once the connection has ended, after which it must not be polled.
+    /// Set to `None` when the connection ends, because an ended connection must not be polled.
     connection: Option<Box<dyn RawConnection>>,
     executor: Executor,
     /// Payloads of notifications that have not been consumed yet.
     notifications: Vec<String>,
     activity: Arc<Mutex<Activity>>,
-    /// Whether the connection was reused from the pool, so that [`REUSED_READ_TIMEOUT`] applies.
+    /// Whether the connection was reused from the pool, in which case [`REUSED_READ_TIMEOUT`]
+    /// applies.
     pub(super) is_reused: bool,
 }
 
@@ -95,7 +96,7 @@ impl ConnectionDriver {
         unreachable!("the last mode always returns")
     }
 
-    /// Returns when a request sent now times out if the server sends nothing.
+    /// Returns the time at which a request sent now would time out if the server sent nothing.
     pub(super) fn timeout_at(&self, deadline: Instant) -> Instant {
         let until = extended(deadline);
         if self.is_reused { until.min(Instant::now() + REUSED_READ_TIMEOUT) } else { until }
@@ -166,14 +167,15 @@ fn ended(server: &str, error: Option<tokio_postgres::Error>) -> SqlFault {
     error.map_or_else(|| SqlFault::lost(server, "closed"), |error| fault::explain(server, error))
 }
 
-/// Returns whether the server is at its connection limit. `PgBouncer` has no error code for this.
+/// Returns whether the server is at its connection limit. `PgBouncer` has no error code for this
+/// condition, so its message is matched.
 fn is_full(db_error: &DbError) -> bool {
     *db_error.code() == SqlState::TOO_MANY_CONNECTIONS
         || db_error.message().starts_with("no more connections allowed")
 }
 
-/// Polls the connection until it would block, and collects notifications. Returns an error, with
-/// the cause if known, once the connection has ended.
+/// Polls the connection until it would block, and collects notifications. Returns an error if the
+/// connection has ended. The error holds the cause if it is known.
 fn advance(
     connection: &mut Option<Box<dyn RawConnection>>,
     notifications: &mut Vec<String>,

@@ -1,5 +1,6 @@
 //! A minimal executor that polls a connection's futures on the calling thread and blocks until the
-//! socket is ready. An async runtime is unsuitable because it cannot be started inside another.
+//! socket is ready. An async runtime is unsuitable because the calling thread may already be inside
+//! a runtime, and runtimes cannot be nested.
 //!
 //! The futures of a connection wait only for its socket and for each other. If none of them was
 //! woken, no progress is possible until the socket becomes ready.

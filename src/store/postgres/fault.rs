@@ -6,7 +6,7 @@ use crate::error::{Error, ErrorKind};
 use crate::store::pool::ConnectionFailure;
 use crate::store::sql::retry::SqlFault;
 
-/// Classifies the driver's error for a request to `server`, and keeps it as the source.
+/// Classifies the driver's error for a request to `server`, and keeps that error as the source.
 pub(super) fn explain(server: &str, error: tokio_postgres::Error) -> SqlFault {
     classify(server, &error).with_source(error)
 }
@@ -70,7 +70,8 @@ fn advice(code: &SqlState) -> &'static str {
         | SqlState::INVALID_SCHEMA_NAME => {
             "; the tables were dropped or moved; open the store again to recreate them or get a diagnosis"
         }
-        // Claims depend on this index, so no claim has been granted without it.
+        // The unique index on `id` is missing. Claims fail without it, so no duplicate lead has
+        // been granted.
         SqlState::INVALID_COLUMN_REFERENCE => {
             "; onceflight_records lacks its primary key, as after a restore of the table alone; open the store again to create it"
         }

@@ -1,15 +1,16 @@
 //! Keeps epochs increasing even if the sequence that generates them goes backwards.
 //!
 //! Logical replication copies the records but not the sequence, so the sequence restarts on a
-//! promoted replica. It is therefore compared with the records, and with the highest epoch that
-//! this process has seen:
+//! promoted replica. The store therefore compares the sequence with the epochs of the records, and
+//! with the highest epoch that this process has seen. The comparison runs:
 //!
 //! - whenever a connection is opened;
-//! - whenever a claim gets an epoch below the highest one known when the claim started, because a
-//!   pooler keeps client connections open across a failover.
+//! - whenever a claim gets an epoch below the highest epoch seen before that claim. This case is
+//!   needed because a pooler keeps client connections open across a failover.
 //!
 //! An unused sequence starts at the current time in microseconds, as epochs do in Redis and
-//! Memcached. It is then ahead of the previous server's sequence even if no record remains.
+//! Memcached. The new sequence is then ahead of the previous server's sequence even if no record
+//! remains.
 
 use std::time::Instant;
 
@@ -19,8 +20,9 @@ use super::template::Schema;
 use crate::store::pool::ConnectionFailure;
 use crate::store::sql::ops::HighestEpoch;
 
-/// How far the sequence is advanced past all known epochs, since records with higher ones may have
-/// been deleted. Far fewer epochs than this are generated between two claims.
+/// How far the sequence is advanced past all known epochs, since records with higher epochs may
+/// have been deleted. Normal use generates far fewer epochs between two claims, so a jump of this
+/// size shows that the sequence was advanced.
 pub(super) const EPOCH_GAP: u64 = 1_000_000_000;
 
 /// Selects the last value of the sequence, the highest epoch among the records that expire last
@@ -63,7 +65,8 @@ impl Fences {
         deadline: Instant,
     ) -> Result<u64, ConnectionFailure> {
         loop {
-            // Load this before the query, because concurrent claims keep raising it.
+            // Load the highest epoch before the query. Concurrent claims keep raising it, so a
+            // later value could make the sequence seem to be behind.
             let known = self.highest.get();
             let rows = connection.query(&self.inspect, deadline)?;
             let Some(row) = rows.first() else { return Ok(known) };

@@ -1,7 +1,8 @@
 //! Batch operations: many keys in one statement, round trip and transaction. See `sql/many.sql`.
 //!
-//! The server uses one core per connection, and the cost of these statements is proportional to
-//! their rows. A large batch is therefore split in two and sent over two connections in parallel.
+//! The server uses one core per connection, and the cost of these statements is proportional to the
+//! number of rows. A large batch is therefore split in two and sent over two connections in
+//! parallel.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -16,7 +17,7 @@ use crate::error::Error;
 use crate::store::sql::{SqlParam, ops};
 use crate::store::{Claim, Claimed, Completion, Grant, Held, Record, RecordKey};
 
-/// Batches with more keys than this are split in two.
+/// Batches with more than this many keys are split in two.
 const SPLIT_THRESHOLD: usize = 500;
 
 pub(super) struct BatchTexts {
@@ -30,7 +31,8 @@ pub(super) struct BatchTexts {
 
 impl BatchTexts {
     pub fn new(schema: &Schema) -> Self {
-        // The parameters of a single claim are columns in a batch.
+        // The shared fragment `{found}` refers to the parameters of a single claim. In a batch,
+        // those values are columns.
         let columns = [
             ("$2::bytea", "my_scope"),
             ("$3::bytea", "my_key"),
@@ -153,7 +155,8 @@ pub(super) fn read(
     ops::records(keys, &query(store, &store.many.read, &arrays, None, deadline)?)
 }
 
-/// Reads each record's epoch first, so that a delayed message deletes no newer record.
+/// Deletes the records of `keys`. The delete matches epochs that were read beforehand, so it cannot
+/// remove a newer record if it reaches the server late.
 pub(super) fn evict(
     store: &PostgresStore,
     keys: &[&RecordKey],

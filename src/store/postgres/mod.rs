@@ -12,11 +12,13 @@
 //! | any | none | `forget`, `evict`, `purge` |
 //!
 //! 1. A replay, like any other claim that does not lead, is one read-only statement that takes no
-//!    row lock and writes no WAL. Only the first caller that waits for a lead writes, to flag it.
-//! 2. A claim of a free key holds an advisory lock on that key until it commits. The epoch is
-//!    generated under this lock, so the epochs of a key follow the order of its leads, even across
-//!    evictions and purges. The table does not own the sequence, so truncating the table does not
-//!    reset it. Logical replication does not copy it, which `fences.rs` corrects.
+//!    row lock and writes no WAL. The exception is the first caller that waits for a lead, which
+//!    flags the record as watched.
+//! 2. A claim of a free key holds an advisory lock on that key until the claim commits. The epoch
+//!    is generated under this lock, so the epochs of a key follow the order of its leads, even
+//!    across evictions and purges. The table does not own the sequence, so truncating the table
+//!    does not reset the sequence. Logical replication does not copy the sequence, so `fences.rs`
+//!    advances it on a promoted replica.
 //! 3. A claim replaces only the record that it evaluated. The `WHERE` clause of the write compares
 //!    the epoch, the state, and whether the lease and the record have expired.
 //! 4. All times come from the server's `clock_timestamp()`, as Postgres has no monotonic clock.
@@ -25,8 +27,8 @@
 //!    epochs does not depend on the clock.
 //!
 //! Durability depends on the server. An acknowledged write survives a crash if `synchronous_commit`
-//! is on, and a failover if the standby is synchronous. Otherwise the most recent claims and epochs
-//! may be lost and granted again.
+//! is on. It survives a failover if the standby is synchronous. Otherwise the most recent claims
+//! and epochs may be lost and granted again.
 //!
 //! Behind a pooler, which may switch sessions between transactions, the store keeps no session
 //! state (see `pooler.rs`).
@@ -95,13 +97,13 @@ const MAX_BYTES: usize = 512 << 20;
 
 /// A store backed by Postgres 12 or newer.
 ///
-/// It can be shared between threads. Each call takes a pooled connection and blocks, so
-/// asynchronous code must call it where blocking is allowed.
+/// The store can be shared between threads. Each call takes a pooled connection and blocks, so
+/// asynchronous code must call the store where blocking is allowed.
 ///
 /// Leases are measured by the server's wall clock. If that clock jumps forward, a lease can expire
-/// early: another caller takes over, and the first one gets [`Stale`](crate::ErrorKind::Stale). If
-/// it jumps back, lost leaders are replaced later. Fences increase in either case. Configure the
-/// server to slew its clock instead of stepping it.
+/// early: another caller takes over, and the previous leader gets
+/// [`Stale`](crate::ErrorKind::Stale). If the clock jumps back, lost leaders are replaced later.
+/// Fences increase in either case. Configure the server to slew its clock instead of stepping it.
 ///
 /// ```no_run
 /// use onceflight::IdempotencyTable;
@@ -123,8 +125,8 @@ pub struct PostgresStore {
     scan: ResumableScan<i64>,
     /// The query for the number of pages in the table.
     size: String,
-    /// Set if the server is read-only. It then rejects `Insert` even for an existing key, so claims
-    /// read first until one of them leads.
+    /// Set if the server is read-only. A read-only server rejects `Insert` even for an existing
+    /// key, so claims start with a read while this flag is set. A claim that leads clears the flag.
     is_read_only: AtomicBool,
 }
 
@@ -172,7 +174,8 @@ impl PostgresStore {
     }
 
     /// Sets the maximum number of connections (16 by default, at least one). Connections are opened
-    /// on demand, and calls wait while all are in use. Each listener uses one more.
+    /// on demand, and calls wait while all are in use. Each listener uses one additional
+    /// connection.
     #[must_use]
     pub fn with_max_connections(mut self, max: usize) -> Self {
         self.pool.set_max(max);
@@ -192,7 +195,8 @@ impl PostgresStore {
         self.texts.public(statement)
     }
 
-    /// Claims through `run`, and raises the new lead's epoch if it is below one seen before.
+    /// Claims through `run`, and raises the new lead's epoch if this process has already seen a
+    /// higher epoch.
     fn claim_by(
         &self,
         run: &mut impl SqlRun,

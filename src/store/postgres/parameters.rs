@@ -1,9 +1,9 @@
 //! Interprets the parameters of a connection string.
 //!
 //! The names are those that libpq documents, plus our own `max_connections`. Each parameter is
-//! either honoured or rejected by name, because ignoring one could make a connection less secure
-//! than the user expects. As in libpq, missing values come from a service file and then from the
-//! environment.
+//! either honoured or rejected with an error that names it, because ignoring a parameter could make
+//! a connection less secure than the user expects. As in libpq, missing values come from a service
+//! file and then from the environment.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -25,7 +25,7 @@ enum Handling {
     Custom,
     /// Accepts only these values, which have no effect. Other values need unsupported features.
     Only(&'static [&'static str]),
-    /// Accepts any value, because it only affects features that the store does not use.
+    /// Accepts any value, because the parameter only affects features that the store does not use.
     Ignored,
 }
 
@@ -180,8 +180,8 @@ impl PostgresSettings {
             config.keepalives_retries(probes);
         }
         if let Some(user_timeout) = user_timeout.filter(|it| *it > 0) {
-            // libpq uses milliseconds, but an older release used seconds. A timeout below one
-            // second is implausible, so small values are read as seconds.
+            // libpq uses milliseconds, but an older release of this library used seconds. A timeout
+            // below one second is implausible, so small values are read as seconds.
             let unit = if user_timeout < 1000 { 1000 } else { 1 };
             config.tcp_user_timeout(Duration::from_millis(u64::from(user_timeout) * unit));
         }

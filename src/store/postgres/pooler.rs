@@ -6,8 +6,8 @@
 //! unavailable.
 //!
 //! A pooler is detected by comparing two process IDs: the one that the server sends at startup for
-//! cancel requests, and the result of `pg_backend_pid()`. A pooler has to invent the first, because
-//! the backend process changes.
+//! cancel requests, and the result of `pg_backend_pid()`. A pooler has to invent the first ID,
+//! because the backend process changes. The two IDs therefore differ behind a pooler.
 
 use std::future::{Future, Ready, ready};
 use std::io;
@@ -28,7 +28,8 @@ const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
 
 /// Returns the backend process ID that the server sent at startup.
 pub(super) fn startup_pid(token: &CancelToken) -> Option<i32> {
-    // The driver exposes the ID only in cancel requests, so write one to an in-memory buffer.
+    // The driver exposes the ID only in cancel requests, so write a cancel request to an in-memory
+    // buffer.
     let mut request = Recorder(Vec::new());
     token.cancel_query_raw(&mut request, Plain).now_or_never()?.ok()?;
     let (process, _secret) = request.0.last_chunk::<8>()?.split_first_chunk()?;
@@ -40,8 +41,8 @@ pub(super) async fn in_own_transaction<T>(
     client: &Client,
     statement: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    // Each future sends its query when first polled, which happens in this order. After a failure,
-    // COMMIT rolls back.
+    // Each future sends its query when first polled, and `join3` polls the futures in the order of
+    // its arguments. After a failure, COMMIT rolls back.
     let all = join3(client.batch_execute(BEGIN), statement, client.batch_execute("COMMIT"));
     let (begun, done, ended) = all.await;
     begun?;

@@ -7,9 +7,9 @@
 //! | Records table dropped after use | Error, because its keys are lost |
 //! | Newer version | Error, because this program is too old |
 //!
-//! `onceflight_schema` has one row, which holds the version. Like the other tables, it is in the
-//! first schema of the connection's `search_path`. The statements name that schema explicitly, so
-//! they also work on connections with a different `search_path`.
+//! `onceflight_schema` has one row, which holds the version. Like the other tables,
+//! `onceflight_schema` is in the first schema of the connection's `search_path`. The statements
+//! name that schema explicitly, so they also work on connections with a different `search_path`.
 
 use std::time::{Duration, Instant};
 
@@ -40,8 +40,8 @@ const LOCK: i64 = 0x6f6e_6365_666c_6967;
 
 /// Selects which objects exist: the version table, the records table, a unique index on the ID, the
 /// sequence, and the type and function of version 2. The last column is whether the sequence is
-/// unused, which means that there never were records. A schema-only dump, for example, includes the
-/// sequence but not its value.
+/// unused, in which case this database never had records. A schema-only dump, for example, includes
+/// the sequence but not its value.
 const EXISTING_OBJECTS: &str = "
     SELECT EXISTS (SELECT FROM pg_class WHERE relnamespace = {oid} AND relname = 'onceflight_schema'),
         EXISTS (SELECT FROM pg_class WHERE relnamespace = {oid} AND relname = 'onceflight_records'),
@@ -84,8 +84,8 @@ impl Schema {
         };
         let schema = Self { name: row.get(0), epochs: row.get(1), oid: row.get(2) };
         if !schema.is_complete(connection, deadline)? {
-            // A migration takes longer than any request. It is one transaction, so with a short
-            // timeout it would never complete.
+            // A migration can take much longer than a request. It runs in one transaction, so a
+            // short timeout would roll it back on every attempt.
             schema.complete(connection, deadline.max(Instant::now() + MIGRATION_TIMEOUT))?;
         }
         Ok(schema)

@@ -100,7 +100,7 @@ impl Security {
         }
     }
 
-    /// Warns that a connection is retried in plain text, if its TLS handshake in `mode` failed.
+    /// Logs a warning if a failed TLS handshake makes the connection fall back to plain text.
     #[cfg_attr(not(feature = "tls"), allow(unused_variables, clippy::unused_self))]
     pub(super) fn warn_of_fallback(
         &self,
@@ -163,7 +163,8 @@ fn versions(requested: &TlsParameters) -> Result<tls::Versions, Error> {
     }
 }
 
-/// Returns whether the next mode may succeed: TLS failed, or `pg_hba.conf` rejects this mode.
+/// Returns whether another `SslMode` is worth trying, which is the case if TLS failed or
+/// `pg_hba.conf` rejected the connection.
 pub(super) fn should_try_next_mode(error: &tokio_postgres::Error) -> bool {
     #[cfg(feature = "tls")]
     if tls::explain(error).is_some() {

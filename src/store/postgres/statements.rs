@@ -14,7 +14,7 @@ use PostgresStatement::{
 };
 
 /// Returns the types of `$1`, `$2` and so on. The store's own variant of a statement may have one
-/// more trailing parameter than the public one.
+/// more trailing parameter than the public variant.
 pub(super) const fn types(statement: PostgresStatement) -> &'static [Type] {
     const BYTES: Type = Type::BYTEA;
     const BIG: Type = Type::INT8;
@@ -43,7 +43,7 @@ pub(super) const fn types(statement: PostgresStatement) -> &'static [Type] {
 }
 
 /// Returns the text of a statement for a caller's connection, which finds the tables through its
-/// `search_path`. Needs no server.
+/// `search_path`. Building the text needs no connection to the server.
 #[cfg(feature = "capi-core")]
 pub(crate) fn unqualified(statement: PostgresStatement) -> String {
     fill_unqualified(&select_variant("public", sql_text!(statement)))

@@ -40,10 +40,14 @@ impl Schema {
 /// Inserts the fragments that several statements share.
 ///
 /// `{lock}` evaluates to true once the transaction has the exclusive right to generate an epoch for
-/// the key `$1`. It takes two advisory locks. The function `onceflight_claim` locks a number that
-/// is the same in all schemas, and holding that lock in shared mode excludes programs that claim
-/// through the function. The exclusive lock is specific to the schema, so tenants with equal keys
-/// don't wait for each other.
+/// the key `$1`. The fragment takes two advisory locks.
+///
+/// The first lock is exclusive. Its number depends on the key and the schema, so tenants with equal
+/// keys don't wait for each other.
+///
+/// The second lock is shared, and its number depends only on the key. The function
+/// `onceflight_claim` takes the same lock exclusively, so the second lock excludes programs that
+/// claim through that function.
 fn with_parts(template: &str) -> String {
     const NUMBER: &str =
         "CAST(CAST('x' || encode(substr($1::bytea, 1, 8), 'hex') AS bit(64)) AS bigint)";
@@ -56,10 +60,12 @@ fn with_parts(template: &str) -> String {
 /// Expands a template for a connection that finds the tables through its own `search_path`.
 #[cfg(feature = "capi-core")]
 pub(super) fn fill_unqualified(template: &str) -> String {
-    // This avoids `::` casts, because some drivers treat a colon as the start of a parameter.
+    // These fragments avoid `::` casts, because some drivers treat a colon as the start of a
+    // parameter.
     const NOTIFY: &str = "CASE WHEN watched THEN CAST(pg_notify('onceflight_' ||
         (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('onceflight_records')), encode(id, 'hex')) AS text) END";
-    // The claim returns the schema because the work may change `search_path` before it settles.
+    // The claim returns the schema because the work may change `search_path` before the lead is
+    // settled.
     const SCHEMA_COLUMN: &str = ",
         (pg_identify_object_as_address(CAST('pg_class' AS regclass), CAST('onceflight_records' AS regclass), 0)).object_names[1] AS place";
     with_parts(template)

@@ -1,10 +1,11 @@
 //! Leads inside the caller's own transaction, so that the record and the caller's rows are
 //! committed atomically.
 //!
-//! The first of two callers claims, does its work, completes and commits. The second blocks in its
-//! claim until then, and reads the committed response. If the first rolls back or loses its
-//! connection, it leaves no trace and the second leads. No lease is involved. The wait is limited
-//! by the connection's `lock_timeout`, which causes an error of kind
+//! Suppose that two callers use the same key. The first caller claims the key, does its work,
+//! completes the lead and commits. The second caller blocks in its claim until that commit, and
+//! then reads the response. If the first caller rolls back or loses its connection, no record
+//! remains and the second caller leads. No lease is involved. The wait is limited by the
+//! connection's `lock_timeout`. Exceeding it causes an error of kind
 //! [`Timeout`](crate::ErrorKind::Timeout).
 //!
 //! Any server error aborts the transaction. The caller must roll back, and may then retry.
@@ -28,15 +29,15 @@ use crate::store::{
 };
 
 /// Same-transaction mode. The transaction may use any isolation level, on any connection to the
-/// store's database whose role can access the tables. Avoid holding it open across calls to other
-/// services, because duplicates wait for it.
+/// store's database whose role can access the tables. Avoid holding the transaction open across
+/// calls to other services, because duplicate requests wait until it ends.
 impl PostgresStore {
-    /// Claims `key` inside a transaction. Other claims of the key wait until it commits or rolls
-    /// back. `claim.watch` is ignored, because a follower that waited inside a transaction would
-    /// block the leader.
+    /// Claims `key` inside a transaction. Other claims of the key wait until the transaction
+    /// commits or rolls back. `claim.watch` is ignored, because a follower that waited inside a
+    /// transaction would block the leader.
     ///
-    /// The server holds two locks for each claimed key until the transaction ends. By default it
-    /// has capacity for a few thousand locks (see `max_locks_per_transaction`).
+    /// The server holds two locks for each claimed key until the transaction ends. By default the
+    /// server has capacity for a few thousand locks (see `max_locks_per_transaction`).
     ///
     /// # Errors
     /// - [`Timeout`](crate::ErrorKind::Timeout) if another claim did not commit within
@@ -54,7 +55,8 @@ impl PostgresStore {
         self.claim_by(&mut self.within(tx), key, &claim, ClaimOrder::of(&claim), deadline)
     }
 
-    /// Completes a lead inside a transaction. Waiting callers are notified when it commits.
+    /// Completes a lead inside a transaction. Waiting callers are notified when the transaction
+    /// commits.
     ///
     /// # Errors
     /// The errors of [`claim_in`](Self::claim_in), and [`TooLarge`](crate::ErrorKind::TooLarge),
@@ -132,8 +134,8 @@ impl crate::store::Transaction for Transaction<'_> {
 
     crate::store::transaction::impl_settle_methods!();
 
-    /// Detects an aborted transaction, in which the server rejects every statement. Its COMMIT
-    /// would roll back, and the driver would report that as success.
+    /// Detects an aborted transaction, in which the server rejects every statement. A COMMIT would
+    /// roll such a transaction back, and the driver would report success.
     fn check(&mut self) -> Result<(), Error> {
         self.batch_execute("SELECT 1").map_err(|error| fault::explain("postgres", error).into())
     }

@@ -46,8 +46,8 @@ fn read_url(rest: &str) -> Option<Vec<Named>> {
     Some(named)
 }
 
-/// Splits off the credentials before the first `@`. This tolerates an unescaped `?` or `/` in the
-/// password, and an `@` in a query parameter.
+/// Splits off the credentials before the first `@`. The split tolerates an unescaped `?` or `/` in
+/// the password, and an `@` in a query parameter.
 fn split_login(rest: &str) -> (&str, &str) {
     match rest.split_once('@') {
         Some((login, after)) if !login.split_once('/').is_some_and(|(_, it)| it.contains('?')) => {

@@ -28,7 +28,8 @@ pub(super) struct Wire {
     activity: Arc<Mutex<Activity>>,
 }
 
-/// Transfer progress, shared between the socket, which the driver owns, and the waiting caller.
+/// Transfer progress. The driver owns the socket, so the waiting caller reads the progress through
+/// this shared state.
 pub(super) struct Activity {
     pub(super) progress: Progress,
     /// When data was last received.
@@ -66,7 +67,8 @@ impl AsyncRead for Wire {
     ) -> Poll<io::Result<()>> {
         let unfilled = buffer.initialize_unfilled_to(buffer.remaining().min(MAX_READ));
         let Poll::Ready(read) = ready(|| self.socket.read(unfilled))? else {
-            // The driver tries to read on every poll, so this also tracks the progress of writes.
+            // The driver tries to read on every poll, so this is also the place to record how much
+            // written data the server has acknowledged.
             self.activity.lock().progress.count_acknowledged(&*self.socket);
             return Poll::Pending;
         };

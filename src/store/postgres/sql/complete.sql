@@ -1,6 +1,6 @@
--- Completes a lead. Changes one row on success. Otherwise `look` shows why. It notifies only if a
--- caller waits, because NOTIFY serializes commits. The notification is in SET instead of RETURNING,
--- since returning a row would be a twelfth of the cost of the statement.
+-- Completes a lead. Changes one row on success. Otherwise `look` shows why. The statement notifies
+-- only if a caller waits, because NOTIFY serializes commits. The notification is in SET instead of
+-- RETURNING, since returning a row would account for about 1/12 of the cost of the statement.
 --
 -- If the key was forgotten while in progress (negative status), only existing followers get the
 -- response.

@@ -1,9 +1,9 @@
--- Deletes a record in any state, and returns a row if it existed. It ignores scope and key, so it
--- also removes a corrupt record.
+-- Deletes a record in any state, and returns a row if the record existed. The statement ignores
+-- scope and key, so it also removes a corrupt record.
 --
 -- $1 id: bytea
 DELETE FROM {schema}.onceflight_records
 WHERE id = $1::bytea{own}
-    -- $2 expected epoch: bigint. It stops a delayed copy from deleting a newer record.
+    -- $2 expected epoch: bigint. It stops a delayed statement from deleting a newer record.
     AND epoch = $2::bigint{/own}
 RETURNING {notify} AS told

@@ -1,4 +1,4 @@
--- Generates a new epoch for a lead whose epoch is below an earlier one.
+-- Generates a new epoch for a lead whose epoch is below that of an earlier lead.
 --
 -- $1 id  $2 token: bytea  $3 epoch: bigint
 UPDATE {schema}.onceflight_records

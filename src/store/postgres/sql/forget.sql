@@ -1,6 +1,6 @@
--- Deletes a record that is not in progress. Returns a row if it existed, with `live` set if it had
--- not expired. An in-progress record returns `live` false and gets a negative status instead, so
--- that only existing followers get its response.
+-- Deletes a record that is not in progress. Returns a row if the record existed, with `live` set if
+-- the record had not expired. An in-progress record is not deleted, and `live` is false. Such a
+-- record gets a negative status, so that only existing followers get its response.
 --
 -- $1 id  $2 scope  $3 key: bytea
 WITH marked AS (
@@ -10,7 +10,7 @@ WITH marked AS (
 ), dropped AS (
     DELETE FROM {schema}.onceflight_records
     WHERE id = $1::bytea AND scope = $2::bytea AND key = $3::bytea AND state <> 1{own}
-        -- $4 expected epoch: bigint. It stops a delayed copy from deleting a newer record.
+        -- $4 expected epoch: bigint. It stops a delayed statement from deleting a newer record.
         AND epoch = $4::bigint{/own}
     RETURNING expires_at > clock_timestamp() AS live
 )

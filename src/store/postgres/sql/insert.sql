@@ -12,7 +12,8 @@ WITH found AS (
         coalesce(clock_timestamp() + $7::bigint * interval '1 us', 'infinity'), $8::bigint * interval '1 us',
         coalesce(clock_timestamp() + ($7::bigint + $8::bigint) * interval '1 us', 'infinity'), NULL, NULL, $9::bytea, false, clock_timestamp()
     WHERE CASE WHEN EXISTS (SELECT FROM found) THEN false{own}
-        -- $10 deadline: timestamptz. It stops a delayed copy from creating a lead without a caller.
+        -- $10 deadline: timestamptz. It stops a delayed statement from creating a lead without a
+        -- caller.
         WHEN statement_timestamp() >= $10::timestamptz THEN false{/own}
         ELSE {lock} END
     -- Naming the column makes the statement fail if the unique index is missing.

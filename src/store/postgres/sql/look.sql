@@ -1,4 +1,5 @@
--- Selects the owner and state of a record, which explain a settlement that changed nothing.
+-- Selects the owner and state of a record. The result shows why a statement about a lead changed
+-- nothing.
 --
 -- $1 id: bytea
 SELECT token, epoch, state, attempt FROM {schema}.onceflight_records WHERE id = $1::bytea

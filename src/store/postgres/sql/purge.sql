@@ -1,5 +1,5 @@
--- Deletes records that expired at least {grace} ago, and returns a row for each. Followers may read
--- them until then. Rows that another purge or a claim has locked are skipped.
+-- Deletes records that expired at least {grace} ago, and returns a row for each. The delay lets
+-- followers read an expired response. Rows that another purge or a claim has locked are skipped.
 --
 -- $1 limit: bigint
 DELETE FROM {schema}.onceflight_records

@@ -1,5 +1,5 @@
--- Takes a record for a claim if it is unchanged, and returns it. Returns no row if it was settled,
--- renewed or taken in the meantime.
+-- Gives a record to a new lead and returns the record. Returns no row if the record was settled,
+-- renewed or taken over since the claim read it.
 --
 -- $1 to $9 as in `insert`  $10 epoch  $11 state: bigint
 -- $12 its lease was valid  $13 it had expired  $14 the claim continues the previous attempt:

@@ -1,8 +1,8 @@
 -- Migrates to version 2, which adds a new claim function. Version 1 had a function of the same name
 -- that took intervals. That function is kept for programs that still have the store open. Both
--- follow the same rules and take the same lock.
+-- functions follow the same rules and take the same lock.
 
--- If either object is missing, both are recreated.
+-- If either the function or the type is missing, both are recreated.
 DROP FUNCTION IF EXISTS {schema}.onceflight_claim(bytea, bytea, bytea, bytea, bytea, bigint, bigint, boolean, boolean, bigint);
 DROP TYPE IF EXISTS {schema}.onceflight_claimed;
 
@@ -17,9 +17,9 @@ CREATE TYPE {schema}.onceflight_claimed AS (
 -- `insert.sql` and `replace.sql`.
 --
 -- A function can read first and write only if necessary, so a replay is one read and a lost race
--- needs no further round trip. Every column and expression is set up again in each transaction, so
--- the path for a new key has few. The result is a named type because OUT parameters would need a
--- catalog lookup.
+-- needs no further round trip. The server sets up every column and expression again in each
+-- transaction, so the path for a new key uses as few of them as possible. The result is a named
+-- type because OUT parameters would need a catalog lookup.
 CREATE FUNCTION {schema}.onceflight_claim(
     my_id bytea, my_scope bytea, my_key bytea, my_fingerprint bytea, my_token bytea,
     lease bigint, keep_for bigint, take_over boolean, watch boolean, following bigint

@@ -1,5 +1,5 @@
--- Selects the undecided records in a range of pages, which are lost leads that never expire and
--- responses that onceflight::http marked as undecided.
+-- Selects the undecided records in a range of pages. Undecided records are lost leads that never
+-- expire and responses that onceflight::http marked as undecided.
 --
 -- $1 first tid, such as '(0,0)'  $2 end tid: text  $3 limit: bigint
 SELECT id, scope, key, attempt,

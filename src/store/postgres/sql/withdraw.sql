@@ -1,6 +1,6 @@
--- Abandons a later attempt whose claim reply was lost, so that the next lead reuses its attempt
--- number. It takes the claim lock in order to wait for an uncommitted claim, which no plain read
--- would show.
+-- Abandons a second or later attempt whose claim reply was lost. The next lead reuses the attempt
+-- number. The statement takes the claim lock in order to wait for an uncommitted claim, which no
+-- plain read would show.
 --
 -- $1 id  $2 token: bytea  $3 epoch: bigint
 UPDATE {schema}.onceflight_records
