@@ -17,12 +17,13 @@ use crate::store::sql::SqlParams;
 use crate::store::sql::retry::{RetryPolicy, send_until};
 use crate::store::stream::Stream;
 
-/// How long a reading of the server's clock is used before drift requires a new one.
+/// How long a reading of the server's clock is used. After that the clock is read again, because it
+/// may have drifted.
 const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 
 /// Session settings. The short lock timeout makes a statement that waits for a row lock fail
-/// quickly and be retried. That gives an explicit error, whereas a deadline that expires during a
-/// statement is indistinguishable from a server that is down.
+/// quickly and be retried. A lock timeout is an explicit error, whereas a deadline that expires
+/// during a statement is indistinguishable from a server that is down.
 const SETUP: &str = "SET autocommit = 1, sql_mode = 'STRICT_ALL_TABLES', innodb_lock_wait_timeout = 1, sql_safe_updates = 0;
     SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
 
@@ -41,12 +42,15 @@ const TOO_MANY_CONNECTIONS: [u16; 3] = [1040, 1203, 1226];
 /// Makes a Galera node wait until it has applied the commits of the other nodes.
 const GALERA_SYNC_WAIT: &str = "SET wsrep_sync_wait = 7";
 
-/// Aborts a batch by evaluating a subquery that returns two rows. It does so in three cases:
+/// Aborts a batch by evaluating a subquery that returns two rows. The batch is aborted in three
+/// cases:
 ///
 /// - The caller's deadline has passed.
-/// - Half of the grace period has passed. Within that time, no record with a later epoch can have
-///   been created and purged.
-/// - The server is read-only, which does not by itself stop a user with `SUPER`.
+/// - The batch has run for half of the grace period, the time for which expired records are kept. A
+///   slower batch could write an old epoch after a record with a later epoch was created and
+///   purged.
+/// - The server is read-only. The server itself would still accept writes from a user with the
+///   `SUPER` privilege.
 const GUARD: &str = "SELECT (SELECT 1 UNION ALL SELECT 2 FROM DUAL
     WHERE {now} >= least({till}, @onceflight_began + {grace} / 2) OR concat(@@global.read_only) NOT IN ('0', 'OFF'));";
 
@@ -168,7 +172,8 @@ impl MysqlConnection {
         if is_on("read_only") || is_on("innodb_read_only") {
             return reject(&format!(" is read-only{READ_ONLY}"));
         }
-        // MariaDB reports its replication status to every user, MySQL only to privileged ones.
+        // MariaDB reports its replication status to every user. MySQL reports it only to privileged
+        // users.
         let count = |name| variable(name).parse::<i64>().ok();
         if count("Slaves_running") > Some(0) && !self.server.settings.allow_replica {
             return reject(
@@ -218,8 +223,8 @@ impl MysqlConnection {
 
     /// Executes one of the store's statements.
     ///
-    /// A timed statement also receives the time at which the client gives up on it. A copy that the
-    /// network or the server delays beyond that time has no effect.
+    /// Some statements take a deadline, which is the time at which the client stops waiting. Such a
+    /// statement has no effect if the network or the server delays it beyond the deadline.
     pub fn reply(
         &mut self,
         texts: &MysqlTexts,
@@ -236,11 +241,13 @@ impl MysqlConnection {
             this.perform(texts, statement, &params, policy)
         };
         let reply = in_time(self)?;
-        // A late claim fails with an error instead, and the next connection rereads the clock.
+        // A claim needs no retry here. Past its deadline it fails with an error that closes the
+        // connection, and the next connection reads the clock again.
         if reply.changed > 0 || statement.is_claim_step() {
             return Ok(reply);
         }
-        // The statement may have been ignored because the server's clock was adjusted.
+        // If the server's clock was adjusted, the deadline may have seemed to have passed. Read the
+        // clock again and retry.
         self.read_clock(policy.deadline)?;
         in_time(self)
     }
@@ -297,9 +304,9 @@ impl MysqlConnection {
         })
     }
 
-    /// Commits `changes` and then runs `select`. If `is_timed` is set, the changes are rolled
-    /// back unless the client is still waiting once all rows are locked. The COMMIT is part of the
-    /// same request, so a paused process never holds row locks.
+    /// Commits `changes` and then runs `select`. If `is_timed` is set, the deadline is checked
+    /// after all rows are locked, and the changes are rolled back if it has passed. The COMMIT is
+    /// part of the same request, so a paused process never holds row locks.
     pub fn change_many(
         &mut self,
         changes: &str,
@@ -322,8 +329,9 @@ impl MysqlConnection {
             ended.map_err(|wire_error| ConnectionFailure::Broken(explain(wire_error).into()))?;
         }
         match reply {
-            // The guard aborted the batch, for example after a slow upload. The single calls that
-            // follow have their own timeouts, and report any other cause.
+            // The guard aborted the batch, for example after a slow upload. The keys are then
+            // retried individually. Those calls have their own timeouts, and report any other cause
+            // of the abort.
             Err(WireError::Rejected(error)) if error.error_code() == TWO_ROWS => {
                 Ok(MysqlReply::default())
             }

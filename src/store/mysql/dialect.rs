@@ -24,7 +24,8 @@ const PARTS: &[(&str, &str)] = &[
     ("{as_committed}", "FOR UPDATE"),
     ("{lease_end}", "{now} + :lease"),
     ("{expire}", "expires_at = {expiry}"),
-    // Only a purge deletes rows, which keeps epochs increasing.
+    // A cancelled record becomes a tombstone (state 4). Deleting the row immediately could let the
+    // key's epoch decrease (see `mod.rs`).
     ("{cancel}", "UPDATE {records} SET state = 4, checkpoint = NULL, expires_at = {now}"),
     // An existing row is always modified, so it counts as two affected rows. Drivers disagree on
     // the count for an unchanged row.

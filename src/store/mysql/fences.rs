@@ -1,9 +1,9 @@
 //! Keeps epochs increasing even if the `AUTO_INCREMENT` counter goes backwards.
 //!
 //! `TRUNCATE` resets the counter, and a promoted replica may not have the latest epochs. The epoch
-//! of each claim is therefore compared with the highest one that this process knew when the claim
-//! started. The counter follows the highest epoch ever inserted, so it is advanced by inserting a
-//! tombstone.
+//! of each claim is therefore compared with the highest epoch that this process had seen before the
+//! claim. The counter continues from the highest epoch ever inserted. To advance the counter, the
+//! store inserts a tombstone, which is a row that holds no record.
 
 use std::time::Instant;
 
@@ -14,16 +14,18 @@ use crate::store::pool::ConnectionFailure;
 use crate::store::sql::ops::HighestEpoch;
 use crate::store::{RecordId, Token};
 
-/// How far the counter is advanced past all known epochs, since records with higher ones may have
-/// been deleted. Far fewer epochs than this are generated between two claims.
+/// How far the counter is advanced past all known epochs, since records with higher epochs may have
+/// been deleted. Normal use generates far fewer epochs between two claims, so a jump of this size
+/// shows that the counter was advanced.
 const EPOCH_GAP: u64 = 1_000_000_000;
 
-/// A timestamp in 2001, in microseconds. Counters start at the current time and grow more slowly
-/// than it, so a lower epoch means that the counter was reset. The current time then exceeds all
-/// earlier epochs, including unknown ones.
+/// A timestamp in 2001, in microseconds. A counter starts at the current time, so an epoch below
+/// this value means that the counter was reset. A counter also grows more slowly than the clock, so
+/// restarting it at the current time exceeds all earlier epochs, even those that this process has
+/// not seen.
 const MIN_EPOCH: u64 = 1_000_000_000_000_000;
 
-/// Inserts a tombstone with a random `{id}`. If `{epoch}` is NULL, the server generates it.
+/// Inserts a tombstone with a random `{id}`. If `{epoch}` is NULL, the server generates the epoch.
 const INSERT_TOMBSTONE: &str = "INSERT INTO onceflight_records
         (id, scope, `key`, state, token, epoch, attempt, taken_over, lease_until, expires_at, watched, created_at)
     VALUES (x'{id}', '', '', 4, repeat(x'00', 16), {epoch}, 1, false, {now}, {now}, false, utc_timestamp(6));
@@ -42,7 +44,7 @@ pub(super) fn highest(
 }
 
 /// Generates a new epoch for a lead whose epoch `low` is below `known`. Returns `None` if `low` is
-/// legitimate, because the claim is a retry that was granted earlier.
+/// legitimate, which happens when a retried claim finds the lead that its first try was granted.
 pub(super) fn higher(
     highest: &HighestEpoch,
     connection: &mut MysqlConnection,

@@ -1,7 +1,8 @@
 //! Polls for settled records, because MySQL has no notifications.
 //!
 //! One query covers all keys that the process waits for. The polling interval is one hundredth of
-//! the age of the newest wait, so short waits end promptly and long ones cause little load.
+//! the time since the newest wait started, so short waits end promptly and long ones cause little
+//! load.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use crate::store::{Heard, News, RecordId};
 const MIN_INTERVAL: Nanos = 1_000_000;
 const MAX_INTERVAL: Nanos = 50_000_000;
 
-/// After this long, a wait is reported as ended and dropped. A caller that still waits claims
-/// again.
+/// After this long, a wait is reported as ended and dropped. A caller that is still waiting then
+/// claims the key again, which registers a new wait.
 const WAIT_TTL: Duration = Duration::from_secs(5);
 
 /// Number of ended waits that are retained for other listeners of the same store.
@@ -43,7 +44,7 @@ struct State {
     open: HashMap<RecordId, (u64, Timestamp)>,
     /// When the newest wait started.
     begun: Timestamp,
-    /// The most recently ended waits. `count` is the total number.
+    /// The most recently ended waits. `count` is the number of all waits that have ever ended.
     ended: VecDeque<RecordId>,
     count: u64,
 }
@@ -65,7 +66,8 @@ impl MysqlWaits {
         let until = clock::after(clock::span(WAIT_TTL));
         let mut state = self.state.lock();
         if state.open.len() == state.open.capacity() {
-            // Prune here too, because a store whose server is full has no listener to do it.
+            // Remove expired waits here too. The listener normally removes them, but the store has
+            // no listener if the server is at its connection limit.
             let old = clock::now().saturating_sub(clock::span(WAIT_TTL));
             state.open.retain(|_, (_, until)| *until > old);
         }
@@ -164,7 +166,7 @@ impl News for MysqlListener {
             self.last_poll = (clock::now(), clock::now() - begun);
             state = waits.state.lock();
             for (id, epoch) in leads {
-                // Skip a wait that was replaced by one for the next lead during the poll.
+                // Skip the key if a wait for a newer lead was registered during the poll.
                 let wait = state.open.get(&id).copied().filter(|(known, _)| *known == epoch);
                 if wait
                     .is_some_and(|(_, until)| same.get(&id) != Some(&epoch) || clock::passed(until))

@@ -33,8 +33,8 @@ pub(super) struct MysqlGreeting {
 }
 
 /// # Errors
-/// Fails if the server rejects the login. If it requires an unsupported feature, the error has the
-/// kind `Unsupported` and names it.
+/// Fails if the server rejects the login. If the server requires an unsupported feature, the error
+/// has the kind `Unsupported` and names the feature.
 pub(super) fn authenticate(
     stream: Stream,
     settings: &MysqlSettings,

@@ -20,7 +20,8 @@ use crate::store::{
     Claim, Claimed, Completion, Held, MysqlStatement, Record, RecordId, RecordKey, RecordState,
 };
 
-/// Selects the columns of `Find`, then the scope and key, which `claim` compares itself.
+/// Selects the columns of `Find`, followed by the scope, key and ID. `claim` compares the scope and
+/// key on the client.
 const READ: &str = "SELECT state, epoch, attempt, taken_over, token, 1, fingerprint, nullif(lease_until, {never}) - {now}, expires_at <= {now},
     watched, coalesce(status, 0) < 0, checkpoint IS NOT NULL, checkpoint, status, body, scope, `key`, id FROM onceflight_records WHERE id IN ";
 
@@ -112,7 +113,8 @@ pub(super) fn read(
     ops::records(keys, &reply.results.pop().unwrap_or_default())
 }
 
-/// Reads each record's epoch first, so that a delayed message deletes no newer record.
+/// Evicts the records of `keys`. The update matches epochs that were read beforehand, so it cannot
+/// remove a newer record if it reaches the server late.
 pub(super) fn evict(
     store: &MysqlStore,
     keys: &[&RecordKey],
@@ -132,16 +134,16 @@ pub(super) fn evict(
         changes.push(';');
     }
     if changes.pop().is_some() {
-        // The result of `change` cannot distinguish evicted records from a request that was too
-        // large to send.
+        // `change` also succeeds if the request was too large to send, so read the records again to
+        // see which ones were evicted.
         change(store, &changes, "SELECT 1", false, deadline)?;
         found = epochs()?;
     }
     Ok(keys.iter().map(|key| !found.contains_key(&key.id())).collect())
 }
 
-/// Runs the single-call statement for each lead. Returns, for each, whether its record is now in
-/// the `goal` state and still belongs to it.
+/// Runs `statement` for each lead, in one transaction. Returns, for each lead, whether the record
+/// is now in the `goal` state and still belongs to that lead.
 fn settle<'a>(
     store: &MysqlStore,
     leads: &[(&RecordKey, Held)],
@@ -168,7 +170,8 @@ fn settle<'a>(
     Ok(leads.iter().map(is_done).collect())
 }
 
-/// Returns the rows of `select`, or none if the request does not fit in a packet.
+/// Commits `changes` and returns the rows of `select`. If the request does not fit in a packet,
+/// nothing is sent and no rows are returned.
 fn change(
     store: &MysqlStore,
     changes: &str,

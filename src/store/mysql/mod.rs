@@ -1,5 +1,5 @@
-//! A store backed by MySQL 8.0 or MariaDB 10.6, or newer. It has its own protocol client because
-//! the `mysql` crate has no deadline for a whole call.
+//! A store backed by MySQL 8.0 or MariaDB 10.6, or newer. The store has its own protocol client
+//! because the `mysql` crate has no deadline for a whole call.
 //!
 //! Each record is one row of `onceflight_records`, whose columns are described in
 //! `sql/schema-1.sql`. Each transition is one statement, one round trip and one transaction:
@@ -15,16 +15,18 @@
 //! 1. A replay, like any other claim that does not lead, is an insert that changes nothing followed
 //!    by a read. The first caller that waits for a lead flags it as watched.
 //! 2. An epoch is the row's `AUTO_INCREMENT` value, which the server generates without waiting for
-//!    other transactions, shortly before it writes the row. For that reason only `purge` deletes
-//!    rows, and only seconds after they end. Otherwise a record with a higher epoch could be
-//!    created and deleted within that window.
+//!    other transactions, shortly before it writes the row. If another record of the key were
+//!    created and deleted in between, the row would be written with a lower epoch than that record
+//!    had. A deleted record therefore stays in the table as a *tombstone*. Only `purge` deletes
+//!    rows, after a grace period of several seconds.
 //! 3. A claim replaces only the record that it evaluated. The write compares the epoch, the state,
 //!    and whether the lease and the record have expired.
 //! 4. All times are microseconds since the Unix epoch on the server's clock, independent of the
 //!    time zone.
 //!
 //! Durability depends on the server. An acknowledged write survives a crash if
-//! `innodb_flush_log_at_trx_commit` is 1, and a failover if the replica had received it.
+//! `innodb_flush_log_at_trx_commit` is 1. It survives a failover if the replica had received the
+//! write.
 //!
 //! A response must fit in `max_allowed_packet`, and on MySQL also in a tenth of
 //! `innodb_redo_log_capacity`.
@@ -81,13 +83,13 @@ const MIN_SCAN_WIDTH: u128 = u128::MAX >> 16;
 
 /// A store backed by MySQL 8.0 or MariaDB 10.6, or newer.
 ///
-/// It can be shared between threads. Each call takes a pooled connection and blocks, so
-/// asynchronous code must call it where blocking is allowed.
+/// The store can be shared between threads. Each call takes a pooled connection and blocks, so
+/// asynchronous code must call the store where blocking is allowed.
 ///
 /// Leases are measured by the server's wall clock. If that clock jumps forward, a lease can expire
-/// early: another caller takes over, and the first one gets [`Stale`](crate::ErrorKind::Stale). If
-/// it jumps back, lost leaders are replaced later. Fences increase in either case. Configure the
-/// server to slew its clock instead of stepping it.
+/// early: another caller takes over, and the previous leader gets
+/// [`Stale`](crate::ErrorKind::Stale). If the clock jumps back, lost leaders are replaced later.
+/// Fences increase in either case. Configure the server to slew its clock instead of stepping it.
 ///
 /// ```no_run
 /// use onceflight::IdempotencyTable;
@@ -141,7 +143,8 @@ impl MysqlStore {
     }
 
     /// Sets the maximum number of connections (16 by default, at least one). Connections are opened
-    /// on demand, and calls wait while all are in use. Each listener uses one more.
+    /// on demand, and calls wait while all are in use. Each listener uses one additional
+    /// connection.
     #[must_use]
     pub fn with_max_connections(mut self, max: usize) -> Self {
         self.pool.set_max(max);
@@ -160,7 +163,8 @@ impl MysqlStore {
         statements::public(statement)
     }
 
-    /// Claims through `run`, and raises the new lead's epoch if it is below one seen before.
+    /// Claims through `run`, and raises the new lead's epoch if this process has already seen a
+    /// higher epoch.
     fn claim_by(
         &self,
         run: &mut impl SqlRun,

@@ -5,7 +5,7 @@
 //! | Current version | Used as is, without DDL privileges |
 //! | None | Created; DDL is not transactional, so each step tolerates concurrent processes |
 //! | Older revision of the procedure | Replaced |
-//! | No procedure, and no privilege for it | Tables are used; only the statement `Claim` needs it |
+//! | No procedure, and no privilege to create it | Used as is; only `Claim` needs the procedure |
 //! | Newer version | Error, because this program is too old |
 //! | Procedure without the records table | Error, because a migration has dropped the records |
 
@@ -25,7 +25,9 @@ pub(super) const REVISION: i64 = 5;
 const TABLES: &str = include_str!("sql/schema-1.sql");
 const PROCEDURE: &str = include_str!("sql/procedure-1.sql");
 
-/// Selects which objects exist. The procedure is created last, so it is checked first.
+/// Selects which objects exist. The procedure is created after the tables and must be checked
+/// before them. Otherwise a concurrent creation could look like a procedure whose tables were
+/// dropped.
 const PARTS: &str = "
     SELECT count(*), max(CAST(routine_comment AS signed)) FROM information_schema.routines WHERE routine_schema = database() AND routine_name = 'onceflight_claim';
     SELECT count(*) FROM information_schema.tables WHERE table_schema = database() AND table_name = 'onceflight_records';

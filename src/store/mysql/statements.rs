@@ -12,8 +12,9 @@ pub(super) const NEVER: &str = "9223372036854775807";
 /// Expands the placeholders that all statements share.
 ///
 /// `{may_lead}` evaluates to 1, or raises an error that rolls back the statement if `:till` has
-/// passed or the server is read-only. The `read_only` setting does not stop users with SUPER, who
-/// after a switchover would otherwise lead both here and on the new primary.
+/// passed or the server is read-only. The `read_only` setting does not stop users with the SUPER
+/// privilege. Without this check, such users could lead the same key on both the old and the new
+/// primary after a switchover.
 pub(super) fn fill(template: &str) -> String {
     template
         .replace("{may_lead}", include_str!("sql/may_lead.sql").trim_end())

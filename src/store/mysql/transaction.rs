@@ -1,10 +1,11 @@
 //! Leads inside the caller's own transaction, so that the record and the caller's rows are
 //! committed atomically.
 //!
-//! The first of two callers claims, does its work, completes and commits. The second blocks in its
-//! claim until then, and reads the committed response. If the first rolls back or loses its
-//! connection, it leaves no trace and the second leads. No lease is involved. The wait is limited
-//! by the connection's `innodb_lock_wait_timeout`, which causes an error of kind
+//! Suppose that two callers use the same key. The first caller claims the key, does its work,
+//! completes the lead and commits. The second caller blocks in its claim until that commit, and
+//! then reads the response. If the first caller rolls back or loses its connection, no record
+//! remains and the second caller leads. No lease is involved. The wait is limited by the
+//! connection's `innodb_lock_wait_timeout`. Exceeding it causes an error of kind
 //! [`Timeout`](crate::ErrorKind::Timeout).
 //!
 //! The server rolls back a deadlock victim completely, including its claim, and runs later
@@ -26,18 +27,20 @@ use crate::store::{Claim, Claimed, Held, MysqlStatement, RecordKey, Release, Res
 
 /// Same-transaction mode. The transaction may use any isolation level, on any connection to the
 /// store's database whose user can access the tables. Claim before reading anything else, because
-/// at `REPEATABLE READ` the first read fixes the snapshot. Avoid holding the transaction open
-/// across calls to other services, because duplicates wait for it.
+/// at `REPEATABLE READ` the first read takes the snapshot that all later reads see. Avoid holding
+/// the transaction open across calls to other services, because duplicate requests wait until it
+/// ends.
 ///
-/// If the claim does not lead, end the transaction promptly. Except at `READ COMMITTED`, it holds a
-/// lock on the record, which stops a leader outside a transaction from renewing its lease.
+/// If the claim does not lead, end the transaction promptly. Except at `READ COMMITTED`, the
+/// transaction holds a lock on the record. That lock stops a leader that works outside a
+/// transaction from renewing its lease.
 ///
 /// After any error, roll back and start a new transaction. The server rolls back a deadlock victim
 /// completely, and would autocommit any later writes.
 impl MysqlStore {
-    /// Claims `key` inside a transaction. Other claims of the key wait until it commits or rolls
-    /// back. `claim.watch` is ignored, because a follower that waited inside a transaction would
-    /// block the leader.
+    /// Claims `key` inside a transaction. Other claims of the key wait until the transaction
+    /// commits or rolls back. `claim.watch` is ignored, because a follower that waited inside a
+    /// transaction would block the leader.
     ///
     /// # Errors
     /// - [`Timeout`](crate::ErrorKind::Timeout) if another claim did not commit within
@@ -157,7 +160,7 @@ impl crate::store::Transaction for Transaction<'_> {
     crate::store::transaction::impl_settle_methods!();
 
     /// COMMIT succeeds even if the server has already rolled the transaction back. A savepoint
-    /// detects that case, because it only persists inside a transaction.
+    /// detects that case, because releasing the savepoint fails outside a transaction.
     fn commit(mut self) -> Result<(), Error> {
         self.query_drop("SAVEPOINT onceflight").map_err(|error| explain("mysql", error))?;
         self.query_drop("RELEASE SAVEPOINT onceflight").map_err(|_| {

@@ -1,8 +1,8 @@
 //! Parses MySQL URLs: `mysql://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE?NAME=VALUE&NAME=VALUE`.
 //!
-//! Each parameter is either honoured or rejected by name, because ignoring one could make a
-//! connection less secure than the user expects. Other clients' parameters for character sets and
-//! time zones are accepted, since they affect nothing that the store sends.
+//! Each parameter is either honoured or rejected with an error that names it, because ignoring a
+//! parameter could make a connection less secure than the user expects. Other clients' parameters
+//! for character sets and time zones are accepted, since they affect nothing that the store sends.
 //!
 //! | Parameter | Meaning |
 //! |-|-|
@@ -39,7 +39,7 @@ pub(super) enum MysqlSecurity {
     Always(Tls),
 }
 
-/// Parameters of other clients, for character sets, time zones and reconnecting, that are ignored.
+/// Ignored parameters. Other clients use them for character sets, time zones and reconnecting.
 const IGNORED: &[&str] = &[
     "charset",
     "collation",
@@ -57,8 +57,8 @@ const IGNORED: &[&str] = &[
 impl MysqlSettings {
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid) if the URL is invalid, and
-    /// [`Unsupported`](ErrorKind::Unsupported) if it requires TLS in a build without it. The
-    /// message never quotes a value, which could be part of the password.
+    /// [`Unsupported`](ErrorKind::Unsupported) if it requires TLS in a build without the `tls`
+    /// feature. The message never quotes a value, which could be part of the password.
     pub fn parse(url: &str) -> Result<Self, Error> {
         let (_, rest) = url.split_once("://").ok_or_else(|| invalid("`//` is missing"))?;
         let (login, rest) = split_login(rest);
@@ -117,7 +117,7 @@ impl MysqlSettings {
                 (name, _) => return Err(invalid(&format!("the parameter {name} isn't known"))),
             }
         }
-        // Naming a root certificate implies that it should be verified.
+        // Naming a root certificate implies that the server's certificate should be verified.
         let mode = mode.unwrap_or(if has_roots { "verify-full" } else { "prefer" });
         settings.security = match mode {
             "disable" => MysqlSecurity::Never,
@@ -151,8 +151,8 @@ fn mode_of(value: &str) -> Result<&'static str, Error> {
     })
 }
 
-/// Splits off the credentials before the last `@` of the authority. This tolerates an unescaped
-/// `@`, `/` or `?` in the password, and an `@` in a query parameter.
+/// Splits off the credentials before the last `@` of the authority. The split tolerates an
+/// unescaped `@`, `/` or `?` in the password, and an `@` in a query parameter.
 fn split_login(rest: &str) -> (&str, &str) {
     let location = rest.split('?').next().unwrap_or_default();
     let at = location.rfind('@').or_else(|| rest.rfind('@').filter(|_| !location.contains('/')));

@@ -91,8 +91,8 @@ fn binary_row(columns: Arc<[Column]>, packet: &[u8]) -> io::Result<Row> {
     ParseBuf(packet).parse::<RowDeserializer<ServerSide, Binary>>(columns).map(Into::into)
 }
 
-/// How long a reused connection may receive nothing. This exceeds the server's lock timeout, and
-/// grows by one second for each megabyte that the server has to write.
+/// How long a reused connection may receive nothing. The timeout exceeds the server's lock timeout,
+/// and `execute` extends it by one second for each megabyte that the server has to write.
 const REUSED_READ_TIMEOUT: Duration = Duration::from_millis(2500);
 
 const OK: u8 = 0;
@@ -179,8 +179,8 @@ impl MysqlWire {
         self.send(payload)
     }
 
-    /// Sends `COM_QUIT`, without which the server logs a warning on close. This is skipped while a
-    /// response is outstanding, because the connection may have been dropped.
+    /// Sends `COM_QUIT`, without which the server logs a warning on close. The command is skipped
+    /// while a response is outstanding, because the connection may have been dropped.
     pub fn quit(&mut self) {
         if !self.awaits_response {
             self.stream().set_deadline(Instant::now() + Duration::from_millis(100));
@@ -273,8 +273,8 @@ fn invalid_response() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "the server sent an invalid packet")
 }
 
-/// Encodes `COM_STMT_EXECUTE` directly from borrowed parameters, which saves a copy of the
-/// response.
+/// Encodes `COM_STMT_EXECUTE` directly from borrowed parameters, which avoids copying a large
+/// response that is being stored.
 fn execution(statement: u32, params: &[SqlParam<'_>]) -> Vec<u8> {
     let sizes = params
         .iter()

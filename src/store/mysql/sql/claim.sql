@@ -12,7 +12,7 @@
 -- - :keep is in microseconds, or NULL for no expiry.
 -- - :take_over is whether the claim may take over a lost lead.
 -- - :following is the epoch that the caller waits for, or NULL.
--- - :till is the deadline, after which a delayed copy has no effect and returns no row. NULL means
---   no deadline. 0 means that the claim is part of a transaction of the caller, and waits for
---   others that hold the key.
+-- - :till is the deadline, after which a delayed claim has no effect and returns no row. NULL means
+--   no deadline. 0 means that the claim is part of a transaction of the caller, and waits for other
+--   transactions that hold the key.
 CALL onceflight_claim(:id, :scope, :key, :fingerprint, :token, :lease, :keep, :take_over, :watch, :following, :till)

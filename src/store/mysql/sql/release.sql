@@ -1,6 +1,7 @@
--- Releases a lead whose work had no effect. The record is deleted, unless it has a checkpoint or a
--- caller waits for it. Changes one row on success. Otherwise `look` shows why. After a takeover,
--- run `abandon` instead, because the lost attempt may have taken effect.
+-- Releases a lead whose work had no effect. The record is kept if it has a checkpoint, a caller
+-- waits for it, or a successor is about to claim. In all other cases the record becomes a
+-- tombstone. Changes one row on success. After a failure, `look` shows why. After a takeover, run
+-- `abandon` instead, because the lost attempt may have taken effect.
 --
 -- :successor is whether the next attempt is about to claim. :keep is the retention of a released
 -- record in microseconds, or NULL for no expiry.

@@ -1,13 +1,14 @@
--- Takes a record for a claim if :epoch, :state, :is_live and :is_expired still match. `find` shows
--- whether it did. :succeeds is whether the claim continues the previous attempt.
+-- Gives a record to a new lead if :epoch, :state, :is_live and :is_expired still match. `find`
+-- shows whether the claim now leads. :succeeds is whether the claim continues the previous attempt.
 --
--- This is an INSERT because only that generates an epoch. If a purge has deleted the record, the
--- new row is a tombstone.
+-- This is an INSERT because only an INSERT generates an epoch. If a purge has deleted the record,
+-- the new row is a tombstone.
 INSERT INTO onceflight_records
     (id, scope, `key`, fingerprint, state, token, attempt, taken_over, lease_until, expires_at, watched, created_at, checkpoint)
 VALUES (:id, :scope, :key, :fingerprint, 4, :token, 1, false, {now}, {now}, false, utc_timestamp(6), :checkpoint)
 ON DUPLICATE KEY UPDATE
-    -- Columns are assigned in order. The value 2 signals to the later ones that this claim leads.
+    -- Columns are assigned in order. Setting watched to 2 tells the later assignments that this
+    -- claim leads.
     watched = IF(epoch = :epoch AND state = :state AND (state = 1 AND lease_until > {now}) = :is_live
         AND (state = 4 OR expires_at <= {now}) = :is_expired, 1 + {may_lead}, watched),
     epoch = IF(watched = 2, VALUES(epoch), epoch),
