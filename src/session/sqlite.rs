@@ -129,10 +129,10 @@ impl DurableSessions {
     /// - [`Format`](ErrorKind::Format): the session tables are corrupt.
     /// - [`Forked`](ErrorKind::Forked): the file was open when this process was forked.
     pub fn open(path: impl AsRef<Path>, limits: Builder) -> Result<Self, Error> {
-        let (path, registration) = sqlite::list(path.as_ref())?;
+        let (path, registration) = sqlite::register(path.as_ref())?;
         let file = DatabaseFile { path, registration: Some(registration) };
         let _inside = InsideSqlite::enter();
-        let connection = connect(&file.path).map_err(|fault| fault.at(&file.path))?;
+        let connection = connect(&file.path).map_err(|fault| fault.into_error(&file.path))?;
         Self::set_up(connection, file, limits)
     }
 
@@ -152,7 +152,7 @@ impl DurableSessions {
         let connection = ForkSafeConnection::new(connection, fork::register());
         let mut sessions = Self { connection, file, table: limits.build()?, cached_change: None };
         let Self { connection, file, table, cached_change } = &mut sessions;
-        prepare(connection, table, cached_change).map_err(|fault| fault.at(&file.path))?;
+        prepare(connection, table, cached_change).map_err(|fault| fault.into_error(&file.path))?;
         Ok(sessions)
     }
 
@@ -277,7 +277,7 @@ impl DurableSessions {
         let transaction = connection.transaction().map_err(SqliteFault::from);
         transaction
             .and_then(|transaction| refresh(&transaction, table, cached_change))
-            .map_err(|fault| fault.at(&file.path))?;
+            .map_err(|fault| fault.into_error(&file.path))?;
         Ok(table)
     }
 
@@ -313,7 +313,7 @@ impl DurableSessions {
         self.check()?;
         let _inside = InsideSqlite::enter();
         let Self { connection, file, table, cached_change } = self;
-        let to_error = |fault: SqliteFault| fault.at(&file.path);
+        let to_error = |fault: SqliteFault| fault.into_error(&file.path);
         let transaction = lock(connection).map_err(to_error)?;
         refresh(&transaction, table, cached_change).map_err(to_error)?;
         // Invalidate the cache for now. If an error or a panic rolls the transaction back, the next

@@ -91,7 +91,7 @@ broken settle-writes-over-another-memcached store settles::memcached::completion
     $memcached/wire.rs \
     's/"cas \{key\} 0 \{exptime\} \{len\} \{cas\}/"set {key} 0 {exptime} {len}/; s/Some\(FoundItem \{ cas, \.\. \}\)/Some(FoundItem { cas: _, .. })/'
 broken dropped-tables-are-made-anew store sqlite_file::file_whose_tables_were_dropped_is_rejected \
-    src/store/sqlite/schema.rs 's/None if has\(&transaction, "onceflight_keys"\)\?/None if false/'
+    src/store/sqlite/schema.rs 's/None if has_object\(&transaction, "onceflight_keys"\)\?/None if false/'
 broken lease-of-another-container store sqlite_file::lease_survives_different_boot_id_of_same_boot \
     $sqlite/statements.rs 's/\s+OR abs\(.*? \/ 2000000//s'
 broken lease-by-the-wall-clock crash clocks::sqlite::wrong_clock_does_not_end_lease $sqlite/statements.rs \
@@ -133,7 +133,7 @@ broken settle-undone-by-its-news-postgres store postgres_server::failed_notifica
 broken settle-lost-on-a-forgotten-connection store deadlines::postgres::dropped_connection_is_replaced_before_the_deadline \
     src/store/pool.rs 's/(self\.connection\.insert\(connection\))\.mark_reused\(\)/let _ = $1/'
 broken fence-begins-anew-on-a-replica-postgres store postgres_epochs::epochs_increase_across_failover \
-    $postgres/fences.rs 's/if known <= generated && !is_new/if true/'
+    $postgres/fences.rs 's/if highest_seen <= generated && !is_new/if true/'
 
 leads='s/(let claimed = shared\.store\.claim\(.*?);/$1.or_else(|_: Error| {\nOk::<_, Error>(Claimed::Lead(crate::store::Grant { epoch: 1, attempt: 1, checkpoint: None, taken_over: false }))\n});/'
 broken fail-closed-leads crash files::sqlite::foreign_write_lock_blocks_only_writes src/idempotency/claim/attempt/query.rs "$leads"

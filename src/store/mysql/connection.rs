@@ -54,7 +54,7 @@ const GALERA_SYNC_WAIT: &str = "SET wsrep_sync_wait = 7";
 const GUARD: &str = "SELECT (SELECT 1 UNION ALL SELECT 2 FROM DUAL
     WHERE {now} >= least({till}, @onceflight_began + {grace} / 2) OR concat(@@global.read_only) NOT IN ('0', 'OFF'));";
 
-const TWO_ROWS: u16 = 1242;
+const ER_SUBQUERY_NO_1_ROW: u16 = 1242;
 
 /// The first versions that support `SKIP LOCKED`.
 const MIN_MYSQL_VERSION: (u16, u16, u16) = (8, 0, 1);
@@ -94,7 +94,7 @@ impl Drop for MysqlConnection {
 const PACKET_OVERHEAD: usize = 4 << 10;
 
 impl MysqlServer {
-    pub fn of(url: &str) -> Result<Self, Error> {
+    pub fn from_url(url: &str) -> Result<Self, Error> {
         let settings = MysqlSettings::parse(url)?;
         let hosts: Vec<_> = settings.addresses.iter().map(ToString::to_string).collect();
         let name = format!("mysql at {}", hosts.join(","));
@@ -156,9 +156,10 @@ impl MysqlConnection {
             );
             return reject(&why);
         }
-        let endless = if greeting.is_mariadb { "max_statement_time" } else { "max_execution_time" };
+        let time_limit =
+            if greeting.is_mariadb { "max_statement_time" } else { "max_execution_time" };
         let reply =
-            self.query(&format!("{SETUP}; SET {endless} = 0; {}", fill(SERVER_INFO)), deadline)?;
+            self.query(&format!("{SETUP}; SET {time_limit} = 0; {}", fill(SERVER_INFO)), deadline)?;
         let [variables, status, _] = &reply.results[..] else {
             return reject(" sent an invalid response");
         };
@@ -198,12 +199,13 @@ impl MysqlConnection {
         if is_on("wsrep_on") {
             self.query(GALERA_SYNC_WAIT, deadline)?;
         }
-        let in_all = count("max_connections").zip(count("Threads_connected"));
+        let server_wide = count("max_connections").zip(count("Threads_connected"));
         let own = match count("max_user_connections").filter(|max| *max > 0) {
             Some(max) => Some((max, self.own_connections(deadline)?.unwrap_or(max))),
             None => None,
         };
-        self.spare_capacity = in_all.into_iter().chain(own).map(|(max, used)| max - used).min();
+        self.spare_capacity =
+            server_wide.into_iter().chain(own).map(|(max, used)| max - used).min();
         Ok(())
     }
 
@@ -232,15 +234,15 @@ impl MysqlConnection {
         params: &SqlParams<'_>,
         policy: RetryPolicy,
     ) -> Result<MysqlReply, ConnectionFailure> {
-        if !statement.is_timed() {
+        if !statement.has_deadline() {
             return self.perform(texts, statement, params, policy);
         }
-        let in_time = |this: &mut Self| {
+        let perform_with_deadline = |this: &mut Self| {
             let params =
                 [params, &[("till", this.server_deadline(policy.deadline)?.into())]].concat();
             this.perform(texts, statement, &params, policy)
         };
-        let reply = in_time(self)?;
+        let reply = perform_with_deadline(self)?;
         // A claim needs no retry here. Past its deadline it fails with an error that closes the
         // connection, and the next connection reads the clock again.
         if reply.changed > 0 || statement.is_claim_step() {
@@ -249,7 +251,7 @@ impl MysqlConnection {
         // If the server's clock was adjusted, the deadline may have seemed to have passed. Read the
         // clock again and retry.
         self.read_clock(policy.deadline)?;
-        in_time(self)
+        perform_with_deadline(self)
     }
 
     /// Returns the time, on the server's clock, at which the client gives up on a request sent now.
@@ -304,18 +306,18 @@ impl MysqlConnection {
         })
     }
 
-    /// Commits `changes` and then runs `select`. If `is_timed` is set, the deadline is checked
+    /// Commits `changes` and then runs `select`. If `has_deadline` is set, the deadline is checked
     /// after all rows are locked, and the changes are rolled back if it has passed. The COMMIT is
     /// part of the same request, so a paused process never holds row locks.
     pub fn change_many(
         &mut self,
         changes: &str,
         select: &str,
-        is_timed: bool,
+        has_deadline: bool,
         deadline: Instant,
     ) -> Result<MysqlReply, ConnectionFailure> {
         let server_deadline = self.server_deadline(deadline)?;
-        let guard = if is_timed {
+        let guard = if has_deadline {
             fill(&GUARD.replace("{till}", &server_deadline.to_string()))
         } else {
             String::new()
@@ -332,7 +334,7 @@ impl MysqlConnection {
             // The guard aborted the batch, for example after a slow upload. The keys are then
             // retried individually. Those calls have their own timeouts, and report any other cause
             // of the abort.
-            Err(WireError::Rejected(error)) if error.error_code() == TWO_ROWS => {
+            Err(WireError::Rejected(error)) if error.error_code() == ER_SUBQUERY_NO_1_ROW => {
                 Ok(MysqlReply::default())
             }
             reply => reply.map_err(explain),

@@ -15,9 +15,9 @@ pub(in crate::store) const DIALECT: Dialect = Dialect {
 const PARTS: &[(&str, &str)] = &[
     ("{key}", "`key`"),
     ("{is_live}", "(lease_until > {now})"),
-    ("{is_quiet}", "(lease_until <= {now} - :quiet)"),
+    ("{has_expired_for_min_age}", "(lease_until <= {now} - :min_age)"),
     ("{is_expired}", "(expires_at <= {now})"),
-    ("{is_dispensable}", "(keep IS NOT NULL)"),
+    ("{is_legacy_repeatable}", "(keep IS NOT NULL)"),
     ("{since}", "timestampdiff(SECOND, '1970-01-01', created_at)"),
     ("{in_body}", "instr(body, :in_answer) > 0"),
     ("{unless_locked}", "FOR UPDATE SKIP LOCKED"),

@@ -16,9 +16,9 @@ pub(super) fn explain(server: &str, wire_error: WireError) -> SqlFault {
         WireError::Lost(error) => error,
     };
     let fault = match error.kind() {
-        TimedOut => SqlFault::late(server),
+        TimedOut => SqlFault::timed_out(server),
         Unsupported => SqlFault::broken(Error::store(format!("{server} can't be used: {error}"))),
-        _ => SqlFault::lost(server, &error),
+        _ => SqlFault::connection_lost(server, &error),
     };
     fault.with_source(error)
 }

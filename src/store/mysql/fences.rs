@@ -31,31 +31,32 @@ const INSERT_TOMBSTONE: &str = "INSERT INTO onceflight_records
     VALUES (x'{id}', '', '', 4, repeat(x'00', 16), {epoch}, 1, false, {now}, {now}, false, utc_timestamp(6));
     SELECT last_insert_id()";
 
-const LAST: &str = "SELECT coalesce(max(epoch), 0) FROM onceflight_records";
+const MAX_EPOCH_QUERY: &str = "SELECT coalesce(max(epoch), 0) FROM onceflight_records";
 
 /// Reads the highest epoch when the store is opened.
-pub(super) fn highest(
+pub(super) fn read_highest(
     connection: &mut MysqlConnection,
     deadline: Instant,
 ) -> Result<HighestEpoch, Error> {
     let highest = HighestEpoch::default();
-    highest.note(query(connection, LAST, deadline)?.max(MIN_EPOCH));
+    highest.observe(query(connection, MAX_EPOCH_QUERY, deadline)?.max(MIN_EPOCH));
     Ok(highest)
 }
 
-/// Generates a new epoch for a lead whose epoch `low` is below `known`. Returns `None` if `low` is
-/// legitimate, which happens when a retried claim finds the lead that its first try was granted.
-pub(super) fn higher(
+/// Generates a new epoch for a lead whose epoch `low` is below `highest_seen`. Returns `None` if
+/// `low` is legitimate, which happens when a retried claim finds the lead that its first try was
+/// granted.
+pub(super) fn raise_epoch(
     highest: &HighestEpoch,
     connection: &mut MysqlConnection,
     low: u64,
-    known: u64,
+    highest_seen: u64,
     deadline: Instant,
 ) -> Result<Option<u64>, ConnectionFailure> {
     let was_reset = low < MIN_EPOCH;
     let mut generated = generate_epoch(connection, "NULL", deadline)?;
-    if generated <= known {
-        let last = query(connection, LAST, deadline)?.max(highest.get());
+    if generated <= highest_seen {
+        let last = query(connection, MAX_EPOCH_QUERY, deadline)?.max(highest.get());
         let next = if was_reset {
             format!("greatest({last} + 1, {{now}})")
         } else {
@@ -64,9 +65,9 @@ pub(super) fn higher(
         generate_epoch(connection, &next, deadline)?;
         generated = generate_epoch(connection, "NULL", deadline)?;
     }
-    highest.note(generated);
+    highest.observe(generated);
     // A large gap means that this or another process has advanced the counter.
-    Ok((was_reset || generated > known + EPOCH_GAP / 2).then_some(generated))
+    Ok((was_reset || generated > highest_seen + EPOCH_GAP / 2).then_some(generated))
 }
 
 fn generate_epoch(

@@ -35,25 +35,26 @@ const MAX_IDS: usize = 1000;
 #[derive(Default)]
 pub(super) struct MysqlWaits {
     state: Mutex<State>,
-    one_more: Condvar,
+    changed: Condvar,
 }
 
 #[derive(Default)]
 struct State {
     /// The active waits, each with its lead's epoch and its expiry.
-    open: HashMap<RecordId, (u64, Timestamp)>,
+    active: HashMap<RecordId, (u64, Timestamp)>,
     /// When the newest wait started.
-    begun: Timestamp,
-    /// The most recently ended waits. `count` is the number of all waits that have ever ended.
+    newest_start: Timestamp,
+    /// The most recently ended waits. `ended_count` is the number of all waits that have ever
+    /// ended.
     ended: VecDeque<RecordId>,
-    count: u64,
+    ended_count: u64,
 }
 
 impl State {
     fn end(&mut self, id: RecordId) {
-        self.open.remove(&id);
+        self.active.remove(&id);
         self.ended.push_back(id);
-        self.count += 1;
+        self.ended_count += 1;
         if self.ended.len() > MAX_ENDED_WAITS {
             self.ended.pop_front();
         }
@@ -65,16 +66,16 @@ impl MysqlWaits {
     pub(super) fn begin(&self, id: RecordId, epoch: u64) {
         let until = clock::after(clock::span(WAIT_TTL));
         let mut state = self.state.lock();
-        if state.open.len() == state.open.capacity() {
+        if state.active.len() == state.active.capacity() {
             // Remove expired waits here too. The listener normally removes them, but the store has
             // no listener if the server is at its connection limit.
             let old = clock::now().saturating_sub(clock::span(WAIT_TTL));
-            state.open.retain(|_, (_, until)| *until > old);
+            state.active.retain(|_, (_, until)| *until > old);
         }
-        let before = state.open.insert(id, (epoch, until));
-        if before.is_none_or(|(known, _)| known != epoch) {
-            state.begun = clock::now();
-            self.one_more.notify_all();
+        let before = state.active.insert(id, (epoch, until));
+        if before.is_none_or(|(waited_epoch, _)| waited_epoch != epoch) {
+            state.newest_start = clock::now();
+            self.changed.notify_all();
         }
     }
 }
@@ -97,14 +98,14 @@ impl MysqlListener {
     ) -> Result<Self, Error> {
         let connection =
             Owned::new(Some(require_spare_capacity(MysqlConnection::open(server, deadline)?)?));
-        let reported = waits.state.lock().count;
+        let reported = waits.state.lock().ended_count;
         Ok(Self { connection, waits: Arc::clone(waits), reported, last_poll: (0, 0) })
     }
 
     /// Collects the waits that have ended since the last call, and returns whether there were any.
     fn collect_ended(&mut self, state: &State, out: &mut Vec<Heard>) -> bool {
-        let new = usize::try_from(state.count - self.reported).unwrap_or(usize::MAX);
-        self.reported = state.count;
+        let new = usize::try_from(state.ended_count - self.reported).unwrap_or(usize::MAX);
+        self.reported = state.ended_count;
         if new > state.ended.len() {
             out.push(Heard::Any);
         } else {
@@ -122,7 +123,7 @@ impl MysqlListener {
         let Some(connection) = &mut *self.connection else {
             return Err(Error::store("the notification connection has failed; listen again"));
         };
-        let mut same = HashMap::new();
+        let mut in_progress = HashMap::new();
         for leads in leads.chunks(MAX_IDS) {
             let ids: Vec<_> = leads.iter().map(|(id, _)| format!("x'{id}'")).collect();
             let text = format!(
@@ -131,9 +132,9 @@ impl MysqlListener {
             );
             let reply = connection.query(&text, until)?;
             let lead = |row| Some((RecordId(value(row, 0)?), value(row, 1)?));
-            same.extend(reply.results.iter().flatten().filter_map(lead));
+            in_progress.extend(reply.results.iter().flatten().filter_map(lead));
         }
-        Ok(same)
+        Ok(in_progress)
     }
 }
 
@@ -146,33 +147,37 @@ impl News for MysqlListener {
         let mut state = waits.state.lock();
         while !self.collect_ended(&state, &mut notifications) {
             let (last, took) = self.last_poll;
-            let age = clock::now().saturating_sub(state.begun);
+            let age = clock::now().saturating_sub(state.newest_start);
             // A slow server is polled less often.
-            let next =
-                last.max(state.begun) + (age / 100).clamp(MIN_INTERVAL, MAX_INTERVAL).max(took);
-            if state.open.is_empty() || !clock::passed(next) {
+            let next = last.max(state.newest_start)
+                + (age / 100).clamp(MIN_INTERVAL, MAX_INTERVAL).max(took);
+            if state.active.is_empty() || !clock::passed(next) {
                 if clock::passed(end) {
                     break;
                 }
-                let next = if state.open.is_empty() { end } else { next.min(end) };
-                state = waits.one_more.wait(state, next);
+                let next = if state.active.is_empty() { end } else { next.min(end) };
+                state = waits.changed.wait(state, next);
                 continue;
             }
-            let leads: Vec<_> = state.open.iter().map(|(id, (epoch, _))| (*id, *epoch)).collect();
+            let leads: Vec<_> = state.active.iter().map(|(id, (epoch, _))| (*id, *epoch)).collect();
             drop(state);
-            let begun = clock::now();
-            let same = self.poll(&leads, until.max(Instant::now() + Duration::from_secs(1)));
-            let same = same.inspect_err(|_| drop(self.connection.take()))?;
-            self.last_poll = (clock::now(), clock::now() - begun);
+            let started = clock::now();
+            let in_progress = self.poll(&leads, until.max(Instant::now() + Duration::from_secs(1)));
+            let in_progress = in_progress.inspect_err(|_| drop(self.connection.take()))?;
+            self.last_poll = (clock::now(), clock::now() - started);
             state = waits.state.lock();
             for (id, epoch) in leads {
                 // Skip the key if a wait for a newer lead was registered during the poll.
-                let wait = state.open.get(&id).copied().filter(|(known, _)| *known == epoch);
-                if wait
-                    .is_some_and(|(_, until)| same.get(&id) != Some(&epoch) || clock::passed(until))
-                {
+                let wait = state
+                    .active
+                    .get(&id)
+                    .copied()
+                    .filter(|(waited_epoch, _)| *waited_epoch == epoch);
+                if wait.is_some_and(|(_, until)| {
+                    in_progress.get(&id) != Some(&epoch) || clock::passed(until)
+                }) {
                     state.end(id);
-                    waits.one_more.notify_all();
+                    waits.changed.notify_all();
                 }
             }
         }

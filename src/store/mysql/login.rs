@@ -43,10 +43,10 @@ pub(super) fn authenticate(
     let mut wire = MysqlWire::new(stream);
     let packet = wire.next()?.to_vec();
     let hello = ParseBuf(&packet).parse::<HandshakePacket<'_>>(())?;
-    let is_mariadb = hello.maria_db_server_version_parsed();
+    let mariadb_version = hello.maria_db_server_version_parsed();
     let greeting = MysqlGreeting {
-        is_mariadb: is_mariadb.is_some(),
-        version: is_mariadb.or(hello.server_version_parsed()).unwrap_or_default(),
+        is_mariadb: mariadb_version.is_some(),
+        version: mariadb_version.or(hello.server_version_parsed()).unwrap_or_default(),
         connection: hello.connection_id(),
     };
     let mut flags = CapabilityFlags::CLIENT_PROTOCOL_41
@@ -60,14 +60,14 @@ pub(super) fn authenticate(
         | CapabilityFlags::CLIENT_CONNECT_WITH_DB
         | CapabilityFlags::CLIENT_PLUGIN_AUTH;
     let mut is_secure = false;
-    let offers = hello.capabilities().contains(CapabilityFlags::CLIENT_SSL);
+    let offers_tls = hello.capabilities().contains(CapabilityFlags::CLIENT_SSL);
     match &settings.security {
-        MysqlSecurity::Always(_) if !offers => {
+        MysqlSecurity::Always(_) if !offers_tls => {
             return Err(unsupported(
                 "it has no TLS; set ssl_cert and ssl_key there, or sslmode=disable in the URL",
             ));
         }
-        MysqlSecurity::Always(tls) | MysqlSecurity::IfOffered(tls) if offers => {
+        MysqlSecurity::Always(tls) | MysqlSecurity::IfOffered(tls) if offers_tls => {
             flags |= CapabilityFlags::CLIENT_SSL;
             let mut request = Vec::new();
             SslRequest::new(flags, GIGABYTE, UTF8).serialize(&mut request);

@@ -25,7 +25,7 @@ use crate::store::{
 const READ: &str = "SELECT state, epoch, attempt, taken_over, token, 1, fingerprint, nullif(lease_until, {never}) - {now}, expires_at <= {now},
     watched, coalesce(status, 0) < 0, checkpoint IS NOT NULL, checkpoint, status, body, scope, `key`, id FROM onceflight_records WHERE id IN ";
 
-const LOOK: &str = "SELECT token, epoch, state, attempt, id FROM onceflight_records WHERE id IN ";
+const OWNERS: &str = "SELECT token, epoch, state, attempt, id FROM onceflight_records WHERE id IN ";
 
 /// The columns of `Read`.
 const RECORDS: &str = "SELECT id, scope, `key`, state, fingerprint, epoch, attempt, nullif(lease_until, {never}) - {now},
@@ -44,7 +44,7 @@ pub(super) fn claim(
     claims: &[(&RecordKey, Claim<'_>)],
     deadline: Instant,
 ) -> Result<Vec<Option<Claimed>>, Error> {
-    let known = store.highest.get();
+    let highest_seen = store.highest.get();
     let read = fill(READ) + &ids(claims.iter().map(|(key, _)| *key));
     let before = store.pool.with(deadline, |connection| connection.query(&read, deadline))?;
     let mut rows = by_id(before);
@@ -57,7 +57,7 @@ pub(super) fn claim(
                 (key.scope().into(), key.key().into(), claim.fingerprint.into());
             let token = (&claim.token.0).into();
             let values = [(&id).into(), scope, name, fingerprint, token, lease, keep, lease, keep];
-            write_with(&mut insert, &new_row, &values);
+            append_with_literals(&mut insert, &new_row, &values);
             insert.push(',');
         }
         insert.pop();
@@ -72,7 +72,7 @@ pub(super) fn claim(
         ops::outcome(row, id, claim)
     };
     let mut results: Vec<_> = claims.iter().map(outcome).collect();
-    store.highest.check(known, &mut results);
+    store.highest.observe_batch(highest_seen, &mut results);
     Ok(results)
 }
 
@@ -130,7 +130,7 @@ pub(super) fn evict(
         let epoch = SqlParam::Int(Cells { row, id }.number(0)?);
         let params = [("id", (&id.0).into()), ("epoch", epoch)];
         let values = store.texts.in_order(MysqlStatement::Evict, &params);
-        write_with(&mut changes, store.texts.own(MysqlStatement::Evict), &values);
+        append_with_literals(&mut changes, store.texts.own(MysqlStatement::Evict), &values);
         changes.push(';');
     }
     if changes.pop().is_some() {
@@ -157,12 +157,12 @@ fn settle<'a>(
         let id = key.id();
         let params: &SqlParams<'_> = &[&sql::lead(&id, held)[..], &params(at)].concat();
         let values = store.texts.in_order(statement, params);
-        write_with(&mut changes, store.texts.own(statement), &values);
+        append_with_literals(&mut changes, store.texts.own(statement), &values);
         changes.push(';');
     }
     changes.pop();
-    let look = LOOK.to_owned() + &ids(leads.iter().map(|(key, _)| *key));
-    let rows = change(store, &changes, &look, statement.is_timed(), deadline)?;
+    let look = OWNERS.to_owned() + &ids(leads.iter().map(|(key, _)| *key));
+    let rows = change(store, &changes, &look, statement.has_deadline(), deadline)?;
     let is_done = |(key, held): &(&RecordKey, Held)| {
         let found = rows.get(&key.id()).and_then(|row| rows::owner(row, key.id()).ok());
         found.is_some_and(|found| (found.held, found.state) == (*held, goal))
@@ -176,18 +176,19 @@ fn change(
     store: &MysqlStore,
     changes: &str,
     select: &str,
-    is_timed: bool,
+    has_deadline: bool,
     deadline: Instant,
 ) -> Result<HashMap<RecordId, Row>, Error> {
     if changes.len() + select.len() > store.server.max_value_size() {
         return Ok(HashMap::new());
     }
-    let reply = store.pool.with(deadline, |it| it.change_many(changes, select, is_timed, deadline));
+    let reply =
+        store.pool.with(deadline, |it| it.change_many(changes, select, has_deadline, deadline));
     reply.map(by_id)
 }
 
 /// Appends a statement with its `?` placeholders replaced by literals.
-fn write_with(text: &mut String, statement: &str, values: &[SqlParam<'_>]) {
+fn append_with_literals(text: &mut String, statement: &str, values: &[SqlParam<'_>]) {
     let mut values = values.iter();
     for part in statement.split('?') {
         text.push_str(part);

@@ -126,11 +126,11 @@ impl MysqlStore {
 
     /// Like [`open`](Self::open), with the table's `store_timeout` in place of the default.
     pub(crate) fn open_within(url: &str, timeout: Option<Duration>) -> Result<Self, Error> {
-        let server = Arc::new(MysqlServer::of(url)?);
+        let server = Arc::new(MysqlServer::from_url(url)?);
         let deadline = clock::instant_after(timeout.unwrap_or(OPEN_TIMEOUT));
         let mut connection = MysqlConnection::open(&server, deadline)?;
         schema::prepare(&mut connection, deadline)?;
-        let highest = fences::highest(&mut connection, deadline)?;
+        let highest = fences::read_highest(&mut connection, deadline)?;
         let pool = {
             let server = Arc::clone(&server);
             Pool::new(server.settings.max_connections, move |deadline| {
@@ -165,7 +165,7 @@ impl MysqlStore {
 
     /// Claims through `run`, and raises the new lead's epoch if this process has already seen a
     /// higher epoch.
-    fn claim_by(
+    fn claim_with(
         &self,
         run: &mut impl SqlRun,
         key: &RecordKey,
@@ -173,9 +173,10 @@ impl MysqlStore {
         order: ClaimOrder,
         deadline: Instant,
     ) -> Result<Claimed, Error> {
-        ops::claim(run, key, claim, order, &self.highest, |run, held, known| {
-            let higher =
-                |it: &mut _| fences::higher(&self.highest, it, held.epoch, known, deadline);
+        ops::claim(run, key, claim, order, &self.highest, |run, held, highest_seen| {
+            let higher = |it: &mut _| {
+                fences::raise_epoch(&self.highest, it, held.epoch, highest_seen, deadline)
+            };
             let Some(higher) = self.pool.with(deadline, higher)? else {
                 return Ok(Some(held.epoch));
             };
@@ -237,7 +238,8 @@ impl Store for MysqlStore {
     ) -> Result<Claimed, Error> {
         let mut run =
             PoolRunner { store: self, policy: RetryPolicy { deadline, no_wait: !claim.watch } };
-        let claimed = self.claim_by(&mut run, key, claim, ClaimOrder::of(claim), deadline)?;
+        let claimed =
+            self.claim_with(&mut run, key, claim, ClaimOrder::for_claim(claim), deadline)?;
         if let Claimed::InProgress { epoch, .. } = claimed
             && claim.watch
         {
@@ -287,13 +289,13 @@ impl Store for MysqlStore {
         let mut width = MIN_SCAN_WIDTH;
         self.scan.run(max, deadline, |from, max| {
             // IDs are hashes, so ranges of equal width hold about equally many records.
-            let (begun, to) = (Instant::now(), from.saturating_add(width));
+            let (started, to) = (Instant::now(), from.saturating_add(width));
             let ids = [from, to].map(u128::to_be_bytes);
             let params =
                 [("from", (&ids[0]).into()), ("to", (&ids[1]).into()), ("max", max.into())];
             let rows = self.until(deadline).rows(MysqlStatement::Undecided, &params)?;
             // Keep each step well below the read timeout of a reused connection.
-            width = match begun.elapsed().as_millis() {
+            width = match started.elapsed().as_millis() {
                 0..50 => width.saturating_mul(8),
                 50..500 => width,
                 _ => (width / 8).max(MIN_SCAN_WIDTH),

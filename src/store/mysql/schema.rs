@@ -28,7 +28,7 @@ const PROCEDURE: &str = include_str!("sql/procedure-1.sql");
 /// Selects which objects exist. The procedure is created after the tables and must be checked
 /// before them. Otherwise a concurrent creation could look like a procedure whose tables were
 /// dropped.
-const PARTS: &str = "
+const EXISTING_OBJECTS: &str = "
     SELECT count(*), max(CAST(routine_comment AS signed)) FROM information_schema.routines WHERE routine_schema = database() AND routine_name = 'onceflight_claim';
     SELECT count(*) FROM information_schema.tables WHERE table_schema = database() AND table_name = 'onceflight_records';
     SELECT count(*) FROM information_schema.tables WHERE table_schema = database() AND table_name = 'onceflight_schema'";
@@ -45,7 +45,8 @@ pub(crate) fn tables() -> String {
 
 /// Checks the schema, and creates or upgrades it if necessary.
 pub(super) fn prepare(connection: &mut MysqlConnection, deadline: Instant) -> Result<(), Error> {
-    let MysqlParts { procedure, has_records, has_version } = parts(connection, deadline)?;
+    let ExistingObjects { procedure, has_records, has_version } =
+        existing_objects(connection, deadline)?;
     if procedure.is_some() && !has_records {
         // Migration tools drop tables that they don't know, but leave procedures. Silently
         // recreating the table would let completed work run again.
@@ -89,30 +90,33 @@ pub(super) fn prepare(connection: &mut MysqlConnection, deadline: Instant) -> Re
         }
         Err(ConnectionFailure::Rejected(error)) => {
             // Another process may have created the procedure first.
-            if parts(connection, deadline)?.procedure >= Some(REVISION) {
+            if existing_objects(connection, deadline)?.procedure >= Some(REVISION) {
                 return Ok(());
             }
             Err(Error::store(format!(
                 "{error}; onceflight needs a server that supports stored procedures, such as MySQL 8.0 or MariaDB 10.6"
             )))
         }
-        made => Ok(made.map(|_| ())?),
+        result => Ok(result.map(|_| ())?),
     }
 }
 
 /// The schema objects that exist.
-struct MysqlParts {
+struct ExistingObjects {
     /// The revision of the procedure, if it exists.
     procedure: Option<i64>,
     has_records: bool,
     has_version: bool,
 }
 
-fn parts(connection: &mut MysqlConnection, deadline: Instant) -> Result<MysqlParts, Error> {
-    let reply = connection.query(PARTS, deadline)?;
+fn existing_objects(
+    connection: &mut MysqlConnection,
+    deadline: Instant,
+) -> Result<ExistingObjects, Error> {
+    let reply = connection.query(EXISTING_OBJECTS, deadline)?;
     let is_there = |part| reply.value(part, 0) > Some(0_i64);
     let revision = reply.value(0, 1).unwrap_or(0);
-    Ok(MysqlParts {
+    Ok(ExistingObjects {
         procedure: is_there(0).then_some(revision),
         has_records: is_there(1),
         has_version: is_there(2),

@@ -53,7 +53,7 @@ pub(super) struct MysqlTexts([MysqlText; MysqlStatement::COUNT]);
 
 impl MysqlTexts {
     pub(super) fn new() -> Self {
-        Self(MysqlStatement::ALL.map(|statement| MysqlText::of(&text(statement))))
+        Self(MysqlStatement::ALL.map(|statement| MysqlText::parse(&text(statement))))
     }
 
     pub(super) fn own(&self, statement: MysqlStatement) -> &str {
@@ -66,14 +66,14 @@ impl MysqlTexts {
         statement: MysqlStatement,
         params: &SqlParams<'a>,
     ) -> Vec<SqlParam<'a>> {
-        let given = |name: &String| params.iter().find(|(known, _)| known == name);
+        let given = |name: &String| params.iter().find(|(key, _)| key == name);
         let names = &self.0[statement as usize].names;
         names.iter().map(|name| given(name).map_or(SqlParam::Null, |(_, param)| *param)).collect()
     }
 }
 
 impl MysqlText {
-    fn of(template: &str) -> Self {
+    fn parse(template: &str) -> Self {
         let lines = template.lines().filter(|line| !line.trim_start().starts_with("--"));
         let (mut text, mut names) = (String::new(), Vec::new());
         for (number, part) in lines.collect::<Vec<_>>().join(" ").split(':').enumerate() {

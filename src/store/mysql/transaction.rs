@@ -54,7 +54,7 @@ impl MysqlStore {
     ) -> Result<Claimed, Error> {
         let claim = Claim { watch: false, ..*claim };
         let deadline = clock::instant_after(OPEN_TIMEOUT);
-        self.claim_by(&mut self.within(tx), key, &claim, ClaimOrder::Queued, deadline)
+        self.claim_with(&mut self.within(tx), key, &claim, ClaimOrder::Queued, deadline)
     }
 
     /// Completes a lead inside a transaction.

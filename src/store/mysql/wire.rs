@@ -73,7 +73,7 @@ impl SqlRow for Row {
 pub(super) struct MysqlWire {
     stream: BufReader<Stream>,
     /// The sequence ID of the next packet.
-    number: u8,
+    sequence_id: u8,
     /// The payload of the last packet received.
     packet: Vec<u8>,
     /// Whether a response is outstanding.
@@ -96,7 +96,7 @@ fn binary_row(columns: Arc<[Column]>, packet: &[u8]) -> io::Result<Row> {
 const REUSED_READ_TIMEOUT: Duration = Duration::from_millis(2500);
 
 const OK: u8 = 0;
-const END: u8 = 0xfe;
+const EOF: u8 = 0xfe;
 const ERROR: u8 = 0xff;
 
 const QUIT: u8 = 0x01;
@@ -108,7 +108,7 @@ impl MysqlWire {
     pub fn new(stream: Stream) -> Self {
         Self {
             stream: BufReader::new(stream),
-            number: 0,
+            sequence_id: 0,
             packet: Vec::new(),
             awaits_response: false,
         }
@@ -131,9 +131,9 @@ impl MysqlWire {
             let (chunk, rest) = payload.split_at(payload.len().min(MAX_PAYLOAD_LEN));
             let size = u32::try_from(chunk.len()).map_err(io::Error::other)?;
             bytes.extend_from_slice(&size.to_le_bytes()[..3]);
-            bytes.push(self.number);
+            bytes.push(self.sequence_id);
             bytes.extend_from_slice(chunk);
-            self.number = self.number.wrapping_add(1);
+            self.sequence_id = self.sequence_id.wrapping_add(1);
             payload = rest;
             if chunk.len() < MAX_PAYLOAD_LEN {
                 return self.stream.get_mut().write_all(&bytes);
@@ -148,16 +148,17 @@ impl MysqlWire {
             let mut head = [0; 4];
             self.stream.read_exact(&mut head)?;
             let [a, b, c, number] = head;
-            if number != self.number {
+            if number != self.sequence_id {
                 return Err(invalid_response().into());
             }
-            self.number = number.wrapping_add(1);
-            let (size, begun) = (u32::from_le_bytes([a, b, c, 0]) as usize, self.packet.len());
+            self.sequence_id = number.wrapping_add(1);
+            let (size, previous_len) =
+                (u32::from_le_bytes([a, b, c, 0]) as usize, self.packet.len());
             let read = (&mut self.stream).take(size as u64).read_to_end(&mut self.packet)?;
             if read < size {
                 return Err(io::Error::from(ErrorKind::UnexpectedEof).into());
             }
-            if self.packet.len() - begun < MAX_PAYLOAD_LEN {
+            if self.packet.len() - previous_len < MAX_PAYLOAD_LEN {
                 break;
             }
         }
@@ -174,7 +175,7 @@ impl MysqlWire {
     }
 
     fn command(&mut self, payload: &[u8]) -> io::Result<()> {
-        self.number = 0;
+        self.sequence_id = 0;
         self.awaits_response = true;
         self.send(payload)
     }
@@ -209,7 +210,7 @@ impl MysqlWire {
     }
 
     pub fn execute(&mut self, statement: u32, params: &[SqlParam<'_>]) -> WireResult<MysqlReply> {
-        let packet = execution(statement, params);
+        let packet = encode_execute(statement, params);
         self.stream()
             .set_reused_timeout(REUSED_READ_TIMEOUT + Duration::from_micros(packet.len() as u64));
         self.command(&packet)?;
@@ -248,7 +249,7 @@ impl MysqlWire {
         let mut rows = Vec::new();
         loop {
             let packet = self.next()?;
-            if packet.first() == Some(&END) && packet.len() < 9 {
+            if packet.first() == Some(&EOF) && packet.len() < 9 {
                 let flags = CapabilityFlags::empty();
                 let end =
                     ParseBuf(packet).parse::<OkPacketDeserializer<'_, OldEofPacket>>(flags)?;
@@ -275,7 +276,7 @@ fn invalid_response() -> io::Error {
 
 /// Encodes `COM_STMT_EXECUTE` directly from borrowed parameters, which avoids copying a large
 /// response that is being stored.
-fn execution(statement: u32, params: &[SqlParam<'_>]) -> Vec<u8> {
+fn encode_execute(statement: u32, params: &[SqlParam<'_>]) -> Vec<u8> {
     let sizes = params
         .iter()
         .map(|param| if let SqlParam::Bytes(bytes) = param { bytes.len() + 9 } else { 8 });

@@ -15,7 +15,7 @@ use super::driver::ConnectionDriver;
 use super::parameters::TargetSessionAttrs;
 use super::pooler;
 use super::server::PostgresServer;
-use super::statements::{Texts, types};
+use super::statements::{StatementTexts, types};
 use super::values::{Params, in_order, typed};
 use crate::error::Error;
 use crate::store::PostgresStatement;
@@ -98,8 +98,8 @@ impl Connection {
         deadline: Instant,
     ) -> Result<Self, Error> {
         let addresses = host.addresses(&server.config, deadline);
-        let addresses =
-            addresses.map_err(|error| SqlFault::lost(&server.name, &error).with_source(error))?;
+        let addresses = addresses
+            .map_err(|error| SqlFault::connection_lost(&server.name, &error).with_source(error))?;
         let mut failed = None;
         for (address, until) in with_deadlines(&addresses, deadline) {
             match Self::connect_address(server, host, address, until).map_err(Error::from) {
@@ -158,9 +158,9 @@ impl Connection {
     fn probe_session(&mut self, deadline: Instant) -> Result<bool, ConnectionFailure> {
         const SESSION_INFO: &str = "SELECT pg_backend_pid(), current_setting('transaction_read_only') = 'on', clock_timestamp(),
             pg_is_in_recovery()";
-        let named = pooler::startup_pid(&self.client.cancel_token());
+        let startup_pid = pooler::startup_pid(&self.client.cancel_token());
         let rows = self.query(SESSION_INFO, deadline)?;
-        let (process, read_only) = rows.first().map(|row| (row.get(0), row.get(1))).unzip();
+        let (backend_pid, read_only) = rows.first().map(|row| (row.get(0), row.get(1))).unzip();
         if let Some(row) = rows.first() {
             self.clock = (Instant::now(), row.get(2));
         }
@@ -177,7 +177,7 @@ impl Connection {
             );
             return Err(ConnectionFailure::Broken(Error::store(text)));
         }
-        Ok(process == named)
+        Ok(backend_pid == startup_pid)
     }
 
     /// Returns the server's name for error messages.
@@ -192,16 +192,16 @@ impl Connection {
     /// deadline.
     pub(super) fn reply(
         &mut self,
-        texts: &Texts,
+        texts: &StatementTexts,
         statement: PostgresStatement,
         params: &SqlParams<'_>,
         policy: RetryPolicy,
     ) -> Result<SqlReply<Row>, ConnectionFailure> {
         let params = in_order(params);
-        if !statement.is_timed() {
+        if !statement.has_deadline() {
             return Ok(self.perform(texts, statement, &params, policy)?);
         }
-        let in_time = |this: &mut Self| {
+        let perform_with_deadline = |this: &mut Self| {
             let server_deadline = this.server_deadline(policy.deadline)?;
             Ok(this.perform(
                 texts,
@@ -210,14 +210,14 @@ impl Connection {
                 policy,
             )?)
         };
-        let reply = in_time(self)?;
+        let reply = perform_with_deadline(self)?;
         if reply.count > 0 {
             return Ok(reply);
         }
         // If the server's clock was adjusted, the deadline may have seemed to have passed. Read the
         // clock again and retry.
         self.read_clock(policy.deadline)?;
-        in_time(self)
+        perform_with_deadline(self)
     }
 
     /// Returns the time, on the server's clock, at which the client gives up on a request sent now.
@@ -241,7 +241,7 @@ impl Connection {
     /// the result by polling.
     fn perform(
         &mut self,
-        texts: &Texts,
+        texts: &StatementTexts,
         statement: PostgresStatement,
         params: &Params<'_>,
         policy: RetryPolicy,
@@ -250,7 +250,7 @@ impl Connection {
             policy
                 .send(statement, || self.attempt(text, statement, prepare, params, policy.deadline))
         };
-        match (send(texts.of(statement), true), texts.without_notify(statement)) {
+        match (send(texts.own(statement), true), texts.without_notify(statement)) {
             (Err(SqlFault::Failed(ConnectionFailure::Rejected(_))), Some(without_notify)) => {
                 send(without_notify, false)
             }

@@ -134,8 +134,9 @@ fn resolve(name: &str, port: u16, until: Instant) -> io::Result<Vec<SocketAddr>>
         let _ = found.send((&*name, port).to_socket_addrs().map(Iterator::collect));
     })?;
     let left = until.saturating_duration_since(Instant::now());
-    let late = || io::Error::new(io::ErrorKind::TimedOut, "its name could not be resolved in time");
-    receiver.recv_timeout(left).unwrap_or_else(|_| Err(late()))
+    let timed_out =
+        || io::Error::new(io::ErrorKind::TimedOut, "its name could not be resolved in time");
+    receiver.recv_timeout(left).unwrap_or_else(|_| Err(timed_out()))
 }
 
 impl PostgresAddress {

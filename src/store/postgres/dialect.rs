@@ -14,9 +14,9 @@ pub(in crate::store) const DIALECT: Dialect = Dialect {
 const PARTS: &[(&str, &str)] = &[
     ("{key}", "key"),
     ("{is_live}", "(lease_until > clock_timestamp())"),
-    ("{is_quiet}", "(lease_until <= clock_timestamp() - :quiet * interval '1 us')"),
+    ("{has_expired_for_min_age}", "(lease_until <= clock_timestamp() - :min_age * interval '1 us')"),
     ("{is_expired}", "(expires_at <= clock_timestamp())"),
-    ("{is_dispensable}", "(keep IS NOT NULL)"),
+    ("{is_legacy_repeatable}", "(keep IS NOT NULL)"),
     ("{since}", "CAST(floor(extract(epoch FROM created_at)) AS bigint)"),
     ("{in_body}", "position(:in_answer IN body) > 0"),
     ("{unless_locked}", "FOR UPDATE SKIP LOCKED"),

@@ -56,8 +56,8 @@ impl ConnectionDriver {
         let timeout = config.get_connect_timeout();
         let deadline = timeout.map_or(deadline, |timeout| deadline.min(Instant::now() + *timeout));
         let lost = |error: io::Error| match error.kind() {
-            io::ErrorKind::TimedOut => SqlFault::late(name).with_source(error),
-            _ => SqlFault::lost(name, &error).with_source(error),
+            io::ErrorKind::TimedOut => SqlFault::timed_out(name).with_source(error),
+            _ => SqlFault::connection_lost(name, &error).with_source(error),
         };
         let mut config = config.clone();
         if config.get_password().is_none()
@@ -73,7 +73,7 @@ impl ConnectionDriver {
             let wire = address.connect(&config, &executor, deadline).map_err(lost)?;
             let activity = wire.activity();
             let login = pin!(security.authenticate(*mode, &host.name, &config, wire));
-            match executor.run(login, deadline).ok_or_else(|| SqlFault::late(name))? {
+            match executor.run(login, deadline).ok_or_else(|| SqlFault::timed_out(name))? {
                 Ok((client, connection)) => {
                     let (connection, notifications) = (Some(connection), Vec::new());
                     return Ok((
@@ -121,11 +121,11 @@ impl ConnectionDriver {
             }
         }));
         activity.lock().progress.set_deadline(deadline);
-        let begun = Instant::now();
+        let started = Instant::now();
         let timeout_at = || {
             let Activity { progress, last_read } = &*activity.lock();
             if *is_reused && !progress.has_progressed() {
-                progress.until().min(begun.max(*last_read) + REUSED_READ_TIMEOUT)
+                progress.until().min(started.max(*last_read) + REUSED_READ_TIMEOUT)
             } else {
                 progress.until()
             }
@@ -138,8 +138,8 @@ impl ConnectionDriver {
             }
         };
         match done {
-            Some(done) => done.map_err(|end| ended(server, end)),
-            None => Err(SqlFault::late(server)),
+            Some(done) => done.map_err(|end| closed_fault(server, end)),
+            None => Err(SqlFault::timed_out(server)),
         }
     }
 
@@ -157,14 +157,17 @@ impl ConnectionDriver {
         }));
         match executor.run(some, until) {
             Some(Ok(())) | None => Ok(mem::take(notifications)),
-            Some(Err(end)) => Err(ended(server, end).into()),
+            Some(Err(end)) => Err(closed_fault(server, end).into()),
         }
     }
 }
 
 /// Creates the fault for a connection or call that ended, from the driver's error if any.
-fn ended(server: &str, error: Option<tokio_postgres::Error>) -> SqlFault {
-    error.map_or_else(|| SqlFault::lost(server, "closed"), |error| fault::explain(server, error))
+fn closed_fault(server: &str, error: Option<tokio_postgres::Error>) -> SqlFault {
+    error.map_or_else(
+        || SqlFault::connection_lost(server, "closed"),
+        |error| fault::explain(server, error),
+    )
 }
 
 /// Returns whether the server is at its connection limit. `PgBouncer` has no error code for this

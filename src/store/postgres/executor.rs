@@ -20,14 +20,14 @@ use super::wire::{AsyncSocket, Wire};
 pub(super) struct Executor {
     socket: mio::Poll,
     events: Events,
-    woken: Arc<Woken>,
+    woken: Arc<WakeFlag>,
 }
 
 /// Set when a future can make progress without waiting for the socket.
 #[derive(Default)]
-struct Woken(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Woken {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }

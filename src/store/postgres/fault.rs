@@ -24,7 +24,7 @@ fn classify(server: &str, error: &tokio_postgres::Error) -> SqlFault {
                 format!("{server} has no TLS; set ssl = on there, or sslmode=disable in the URL");
             return SqlFault::broken(Error::store(text));
         }
-        return SqlFault::lost(server, cause);
+        return SqlFault::connection_lost(server, cause);
     };
     let text = format!("{server}: {}{}", db_error.message(), advice(db_error.code()));
     match *db_error.code() {

@@ -29,15 +29,15 @@ pub(super) const EPOCH_GAP: u64 = 1_000_000_000;
 /// (usually the newest), and whether this role may set the sequence. Returns no row on a read-only
 /// server.
 const INSPECT: &str = "
-    SELECT {drawn}, coalesce(max(epoch), 0), has_sequence_privilege({epochs}, 'UPDATE')
+    SELECT {last_value}, coalesce(max(epoch), 0), has_sequence_privilege({epochs}, 'UPDATE')
     FROM (SELECT epoch FROM {schema}.onceflight_records ORDER BY expires_at DESC LIMIT 100) AS last
     HAVING current_setting('transaction_read_only') = 'off'";
 
 /// Advances the sequence. Runs under the advisory lock, so that only one process does so.
 const CATCH_UP: &str = "
-    SELECT setval({epochs}, greatest(last + {ahead}, (extract(epoch FROM clock_timestamp()) * 1000000)::bigint))
-    FROM (SELECT greatest(max(epoch), {known}) AS last FROM {schema}.onceflight_records) AS records
-    WHERE last > {drawn} OR {drawn} = 0; COMMIT";
+    SELECT setval({epochs}, greatest(last + {gap}, (extract(epoch FROM clock_timestamp()) * 1000000)::bigint))
+    FROM (SELECT greatest(max(epoch), {highest_seen}) AS last FROM {schema}.onceflight_records) AS records
+    WHERE last > {last_value} OR {last_value} = 0; COMMIT";
 
 /// The last value of the sequence, or 0 if it is unused. Needs only the `USAGE` privilege.
 const LAST_VALUE: &str = "coalesce(pg_sequence_last_value(CAST({epochs} AS regclass)), 0)";
@@ -51,15 +51,16 @@ pub(super) struct Fences {
 impl Fences {
     pub(super) fn new(schema: &Schema) -> Self {
         let fill = |template: &str| {
-            let text =
-                template.replace("{drawn}", LAST_VALUE).replace("{ahead}", &EPOCH_GAP.to_string());
+            let text = template
+                .replace("{last_value}", LAST_VALUE)
+                .replace("{gap}", &EPOCH_GAP.to_string());
             schema.fill(&text)
         };
         Self { inspect: fill(INSPECT), catch_up: fill(CATCH_UP), highest: HighestEpoch::default() }
     }
 
     /// Advances the sequence if it is behind, and returns its last value.
-    pub(super) fn keep(
+    pub(super) fn advance_if_behind(
         &self,
         connection: &mut Connection,
         deadline: Instant,
@@ -67,18 +68,18 @@ impl Fences {
         loop {
             // Load the highest epoch before the query. Concurrent claims keep raising it, so a
             // later value could make the sequence seem to be behind.
-            let known = self.highest.get();
+            let highest_seen = self.highest.get();
             let rows = connection.query(&self.inspect, deadline)?;
-            let Some(row) = rows.first() else { return Ok(known) };
+            let Some(row) = rows.first() else { return Ok(highest_seen) };
             let epoch = |column| u64::try_from(row.get::<_, i64>(column)).unwrap_or(0);
             let (generated, stored) = (epoch(0), epoch(1));
-            self.highest.note(generated.max(stored));
-            let known = known.max(stored);
+            self.highest.observe(generated.max(stored));
+            let highest_seen = highest_seen.max(stored);
             let is_new = generated == 0 && row.get(2);
-            if known <= generated && !is_new {
+            if highest_seen <= generated && !is_new {
                 return Ok(generated);
             }
-            let catch_up = self.catch_up.replace("{known}", &known.to_string());
+            let catch_up = self.catch_up.replace("{highest_seen}", &highest_seen.to_string());
             let done = connection.run(&begin_exclusive(), deadline);
             let done = done.and_then(|()| connection.run(&catch_up, deadline));
             // Closing the connection rolls back the transaction.

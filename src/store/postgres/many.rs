@@ -76,7 +76,7 @@ fn claim_half(
     deadline: Instant,
 ) -> Result<Vec<Option<Claimed>>, Error> {
     let ids: Vec<_> = claims.iter().map(|(key, _)| key.id().0).collect();
-    let known = store.fences.highest.get();
+    let highest_seen = store.fences.highest.get();
     let arrays = [
         array(&ids, Type::BYTEA_ARRAY, Into::into),
         array(claims, Type::BYTEA_ARRAY, |(key, _)| key.scope().into()),
@@ -100,7 +100,7 @@ fn claim_half(
             }
         }
     }
-    store.fences.highest.check(known, &mut results);
+    store.fences.highest.observe_batch(highest_seen, &mut results);
     Ok(results)
 }
 

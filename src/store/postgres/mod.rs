@@ -71,7 +71,7 @@ use self::listener::PostgresListener;
 #[cfg(feature = "capi-core")]
 pub(crate) use self::schema::tables;
 use self::server::PostgresServer;
-use self::statements::Texts;
+use self::statements::StatementTexts;
 #[cfg(feature = "capi-core")]
 pub(crate) use self::statements::unqualified;
 use self::template::Schema;
@@ -116,7 +116,7 @@ const MAX_BYTES: usize = 512 << 20;
 /// ```
 pub struct PostgresStore {
     server: Arc<PostgresServer>,
-    texts: Texts,
+    texts: StatementTexts,
     many: many::BatchTexts,
     fences: Arc<Fences>,
     channel: String,
@@ -151,23 +151,23 @@ impl PostgresStore {
 
     /// Like [`open`](Self::open), with the table's `store_timeout` in place of the default.
     pub(crate) fn open_within(url: &str, timeout: Option<Duration>) -> Result<Self, Error> {
-        let (server, max_connections) = PostgresServer::of(url)?;
+        let (server, max_connections) = PostgresServer::from_url(url)?;
         let server = Arc::new(server);
         let deadline = clock::instant_after(timeout.unwrap_or(OPEN_TIMEOUT));
         let mut connection = Connection::open(&server, deadline)?;
         let schema = Schema::prepare(&mut connection, deadline)?;
         let fences = Arc::new(Fences::new(&schema));
-        fences.keep(&mut connection, deadline)?;
+        fences.advance_if_behind(&mut connection, deadline)?;
         let pool = {
             let (server, fences) = (Arc::clone(&server), Arc::clone(&fences));
             Pool::new(max_connections, move |deadline| {
                 let mut connection = Connection::open(&server, deadline)?;
-                fences.keep(&mut connection, deadline)?;
+                fences.advance_if_behind(&mut connection, deadline)?;
                 Ok(connection)
             })
         };
         pool.keep(connection);
-        let (texts, channel) = (Texts::new(&schema), schema.channel());
+        let (texts, channel) = (StatementTexts::new(&schema), schema.channel());
         let (scan, size) = (ResumableScan::default(), schema.fill(undecided::SIZE));
         let (many, is_read_only) = (many::BatchTexts::new(&schema), AtomicBool::new(false));
         Ok(Self { server, texts, many, fences, channel, pool, scan, size, is_read_only })
@@ -197,7 +197,7 @@ impl PostgresStore {
 
     /// Claims through `run`, and raises the new lead's epoch if this process has already seen a
     /// higher epoch.
-    fn claim_by(
+    fn claim_with(
         &self,
         run: &mut impl SqlRun,
         key: &RecordKey,
@@ -205,9 +205,10 @@ impl PostgresStore {
         order: ClaimOrder,
         deadline: Instant,
     ) -> Result<Claimed, Error> {
-        ops::claim(run, key, claim, order, &self.fences.highest, |run, held, known| {
-            let generated = self.pool.with(deadline, |it| self.fences.keep(it, deadline))?;
-            if generated <= known + fences::EPOCH_GAP / 2 {
+        ops::claim(run, key, claim, order, &self.fences.highest, |run, held, highest_seen| {
+            let generated =
+                self.pool.with(deadline, |it| self.fences.advance_if_behind(it, deadline))?;
+            if generated <= highest_seen + fences::EPOCH_GAP / 2 {
                 return Ok(Some(held.epoch)); // A retried claim keeps its original epoch.
             }
             let rows = run.rows(PostgresStatement::Fence, &sql::lead(&key.id(), &held))?;
@@ -264,14 +265,14 @@ impl Store for PostgresStore {
         let mut run =
             PoolRunner { store: self, policy: RetryPolicy { deadline, no_wait: !claim.watch } };
         if !self.is_read_only.load(Ordering::Relaxed) {
-            match self.claim_by(&mut run, key, claim, ClaimOrder::of(claim), deadline) {
+            match self.claim_with(&mut run, key, claim, ClaimOrder::for_claim(claim), deadline) {
                 Err(error) if fault::is_read_only(&error) => {
                     self.is_read_only.store(true, Ordering::Relaxed);
                 }
                 claimed => return claimed,
             }
         }
-        let claimed = self.claim_by(&mut run, key, claim, ClaimOrder::FindFirst, deadline)?;
+        let claimed = self.claim_with(&mut run, key, claim, ClaimOrder::FindFirst, deadline)?;
         self.is_read_only.store(!matches!(claimed, Claimed::Lead(_)), Ordering::Relaxed);
         Ok(claimed)
     }

@@ -109,7 +109,7 @@ pub(super) struct PostgresSettings {
 /// Parameter values by name.
 type Values = BTreeMap<String, String>;
 
-const FORM: &str = "write postgres://USER:PASSWORD@HOST:PORT/DATABASE, with %-escapes; after `?` there may be parameters of libpq, and max_connections";
+const SYNTAX_HINT: &str = "write postgres://USER:PASSWORD@HOST:PORT/DATABASE, with %-escapes; after `?` there may be parameters of libpq, and max_connections";
 
 impl PostgresSettings {
     /// # Errors
@@ -121,24 +121,24 @@ impl PostgresSettings {
 
     fn parse_in(text: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, String> {
         let mut params = parse_params(text)?;
-        let or = |name: &str, params: &Values, known: &str| {
-            params.get(name).cloned().or_else(|| variable(known)).filter(|it| !it.is_empty())
+        let param_or_env = |name: &str, params: &Values, env_name: &str| {
+            params.get(name).cloned().or_else(|| variable(env_name)).filter(|it| !it.is_empty())
         };
-        if let Some(service) = or("service", &params, "PGSERVICE") {
-            let file = or("servicefile", &params, "PGSERVICEFILE");
+        if let Some(service) = param_or_env("service", &params, "PGSERVICE") {
+            let file = param_or_env("servicefile", &params, "PGSERVICEFILE");
             let system = variable("PGSYSCONFDIR");
             fill(&mut params, service::read(&service, file, system)?);
         }
-        let set = PARAMETERS.iter().filter(|(_, known, _)| !known.is_empty());
-        let set = set.filter_map(|(name, known, _)| Some(((*name).into(), variable(known)?)));
+        let set = PARAMETERS.iter().filter(|(_, env_name, _)| !env_name.is_empty());
+        let set = set.filter_map(|(name, env_name, _)| Some(((*name).into(), variable(env_name)?)));
         fill(&mut params, set);
         if !params.contains_key("hostaddr") {
             params.entry("host".into()).or_insert_with(|| default_host().into());
         }
-        Self::of(params)
+        Self::from_params(params)
     }
 
-    fn of(mut params: Values) -> Result<Self, String> {
+    fn from_params(mut params: Values) -> Result<Self, String> {
         let mut number = |name: &str| {
             let value = params.remove(name).map(|value| value.trim().parse::<u32>());
             value.transpose().map_err(|_| unreadable(name))
@@ -192,7 +192,7 @@ impl PostgresSettings {
 /// Parses a connection string, and omits parameters with an empty value.
 fn parse_params(text: &str) -> Result<Values, String> {
     let mut params = Values::new();
-    for (name, value) in read(text).ok_or(FORM)? {
+    for (name, value) in read(text).ok_or(SYNTAX_HINT)? {
         // libpq also accepts this JDBC spelling.
         let (name, value) = if name == "ssl" && value == "true" {
             ("sslmode".into(), "require".into())
@@ -208,7 +208,7 @@ fn parse_params(text: &str) -> Result<Values, String> {
             } else {
                 &name
             };
-            return Err(format!("{name} isn't known; {FORM}"));
+            return Err(format!("{name} isn't known; {SYNTAX_HINT}"));
         }
         if value.is_empty() && name == "max_connections" {
             return Err(unreadable(&name));

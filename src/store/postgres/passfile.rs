@@ -37,14 +37,11 @@ fn is_accessible_to_others(_: &fs::Metadata) -> bool {
     false
 }
 
-fn find(text: &str, required_attrs: [&str; 4]) -> Option<String> {
+fn find(text: &str, wanted: [&str; 4]) -> Option<String> {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.map(fields).find_map(|fields| {
         let (password, names) = fields.get(4).zip(fields.get(..4))?;
-        let matches = names
-            .iter()
-            .zip(required_attrs)
-            .all(|(name, required_attrs)| name == "*" || name == required_attrs);
+        let matches = names.iter().zip(wanted).all(|(name, value)| name == "*" || name == value);
         matches.then(|| password.clone())
     })
 }

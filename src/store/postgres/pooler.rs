@@ -31,7 +31,7 @@ pub(super) fn startup_pid(token: &CancelToken) -> Option<i32> {
     // The driver exposes the ID only in cancel requests, so write a cancel request to an in-memory
     // buffer.
     let mut request = Recorder(Vec::new());
-    token.cancel_query_raw(&mut request, Plain).now_or_never()?.ok()?;
+    token.cancel_query_raw(&mut request, SkipHandshake).now_or_never()?.ok()?;
     let (process, _secret) = request.0.last_chunk::<8>()?.split_first_chunk()?;
     Some(i32::from_be_bytes(*process))
 }
@@ -44,18 +44,19 @@ pub(super) async fn in_own_transaction<T>(
     // Each future sends its query when first polled, and `join3` polls the futures in the order of
     // its arguments. After a failure, COMMIT rolls back.
     let all = join3(client.batch_execute(BEGIN), statement, client.batch_execute("COMMIT"));
-    let (begun, done, ended) = all.await;
-    begun?;
+    let (begin_result, done, commit_result) = all.await;
+    begin_result?;
     let done = done?;
-    ended.map(|()| done)
+    commit_result.map(|()| done)
 }
 
-/// A fake stream that records writes and accepts the TLS request. `Plain` then skips the handshake.
+/// A fake stream that records writes and accepts the TLS request. `SkipHandshake` then skips the
+/// handshake.
 struct Recorder(Vec<u8>);
 
-struct Plain;
+struct SkipHandshake;
 
-impl<'a> TlsConnect<&'a mut Recorder> for Plain {
+impl<'a> TlsConnect<&'a mut Recorder> for SkipHandshake {
     type Stream = &'a mut Recorder;
     type Error = io::Error;
     type Future = Ready<io::Result<&'a mut Recorder>>;

@@ -86,7 +86,7 @@ impl Schema {
         if !schema.is_complete(connection, deadline)? {
             // A migration can take much longer than a request. It runs in one transaction, so a
             // short timeout would roll it back on every attempt.
-            schema.complete(connection, deadline.max(Instant::now() + MIGRATION_TIMEOUT))?;
+            schema.migrate(connection, deadline.max(Instant::now() + MIGRATION_TIMEOUT))?;
         }
         Ok(schema)
     }
@@ -135,7 +135,7 @@ impl Schema {
     }
 
     /// Creates the missing objects. On failure, closing the connection rolls everything back.
-    fn complete(
+    fn migrate(
         &self,
         connection: &mut Connection,
         deadline: Instant,

@@ -63,9 +63,9 @@ impl Security {
     #[cfg(feature = "tls")]
     pub(super) fn new(requested: &TlsParameters) -> Result<Self, Error> {
         let system = requested.roots.as_deref() == Some("system");
-        let usual = if system { "verify-full" } else { "prefer" };
+        let default = if system { "verify-full" } else { "prefer" };
         let authority = if requested.roots.is_some() { Verify::Authority } else { Verify::Nothing };
-        let (modes, verify): (&[_], _) = match requested.mode.as_deref().unwrap_or(usual) {
+        let (modes, verify): (&[_], _) = match requested.mode.as_deref().unwrap_or(default) {
             "disable" => return Ok(Self { modes: PLAIN, tls: None, has_warned: false.into() }),
             "verify-full" => (&[SslMode::Require], Verify::Name),
             _ if system => return Err(invalid("sslrootcert=system needs sslmode=verify-full")),

@@ -26,7 +26,7 @@ pub(super) struct PostgresServer {
 
 impl PostgresServer {
     /// Parses a URL into the server settings and the maximum number of connections.
-    pub(super) fn of(url: &str) -> Result<(Self, usize), Error> {
+    pub(super) fn from_url(url: &str) -> Result<(Self, usize), Error> {
         let PostgresSettings { config, max_connections, required_attrs, security, passfile } =
             PostgresSettings::parse(url).map_err(|why| invalid(&why))?;
         let mut hosts: Vec<String> = config.get_hosts().iter().map(host).collect();

@@ -10,12 +10,12 @@ pub(super) fn read(
     file: Option<String>,
     system: Option<String>,
 ) -> Result<Vec<(String, String)>, String> {
-    let usual = || {
+    let default = || {
         let own = env::home_dir().map(|home| home.join(".pg_service.conf"));
         let system = system.unwrap_or("/etc/postgresql-common".into());
         own.into_iter().chain([Path::new(&system).join("pg_service.conf")]).collect()
     };
-    let files: Vec<PathBuf> = file.map_or_else(usual, |file| vec![file.into()]);
+    let files: Vec<PathBuf> = file.map_or_else(default, |file| vec![file.into()]);
     let found = files.iter().find_map(|file| section(&fs::read_to_string(file).ok()?, service));
     found.ok_or_else(|| {
         let files: Vec<_> = files.iter().map(|file| file.display().to_string()).collect();

@@ -51,7 +51,7 @@ pub(crate) fn unqualified(statement: PostgresStatement) -> String {
 
 /// The texts of all statements for one schema.
 #[derive(Debug)]
-pub(super) struct Texts {
+pub(super) struct StatementTexts {
     own: [String; PostgresStatement::COUNT],
     /// Variants for a program's own connection and transaction, where nothing is retried.
     public: [String; PostgresStatement::COUNT],
@@ -59,7 +59,7 @@ pub(super) struct Texts {
     without_notify: [Option<String>; PostgresStatement::COUNT],
 }
 
-impl Texts {
+impl StatementTexts {
     pub(super) fn new(schema: &Schema) -> Self {
         let without_notify = |text: &str| {
             let text = select_variant("own", text);
@@ -77,7 +77,7 @@ impl Texts {
         }
     }
 
-    pub(super) fn of(&self, statement: PostgresStatement) -> &str {
+    pub(super) fn own(&self, statement: PostgresStatement) -> &str {
         &self.own[statement as usize]
     }
 

@@ -25,7 +25,7 @@ impl Schema {
             "CASE WHEN watched THEN pg_notify('{}', encode(id, 'hex'))::text END",
             self.channel()
         );
-        with_parts(template)
+        expand_fragments(template)
             // These placeholders are used only on a caller's connection.
             .replace("{schema_column}", "")
             .replace("{insert_alias}", "")
@@ -48,13 +48,13 @@ impl Schema {
 /// The second lock is shared, and its number depends only on the key. The function
 /// `onceflight_claim` takes the same lock exclusively, so the second lock excludes programs that
 /// claim through that function.
-fn with_parts(template: &str) -> String {
-    const NUMBER: &str =
+fn expand_fragments(template: &str) -> String {
+    const LOCK_KEY: &str =
         "CAST(CAST('x' || encode(substr($1::bytea, 1, 8), 'hex') AS bit(64)) AS bigint)";
     template
         .replace("{found}", include_str!("sql/found.sql").trim_end())
         .replace("{lock}", include_str!("sql/lock.sql").trim_end())
-        .replace("{number}", NUMBER)
+        .replace("{number}", LOCK_KEY)
 }
 
 /// Expands a template for a connection that finds the tables through its own `search_path`.
@@ -68,7 +68,7 @@ pub(super) fn fill_unqualified(template: &str) -> String {
     // settled.
     const SCHEMA_COLUMN: &str = ",
         (pg_identify_object_as_address(CAST('pg_class' AS regclass), CAST('onceflight_records' AS regclass), 0)).object_names[1] AS place";
-    with_parts(template)
+    expand_fragments(template)
         .replace("{schema_column}", SCHEMA_COLUMN)
         .replace("{insert_alias}", include_str!("sql/insert_alias.sql").trim_end())
         .replace("{alias_column}", ", (SELECT count(*) FROM inserted_alias) AS has_alias")

@@ -52,7 +52,7 @@ impl PostgresStore {
     ) -> Result<Claimed, Error> {
         let claim = Claim { watch: false, ..*claim };
         let deadline = clock::instant_after(OPEN_TIMEOUT);
-        self.claim_by(&mut self.within(tx), key, &claim, ClaimOrder::of(&claim), deadline)
+        self.claim_with(&mut self.within(tx), key, &claim, ClaimOrder::for_claim(&claim), deadline)
     }
 
     /// Completes a lead inside a transaction. Waiting callers are notified when the transaction

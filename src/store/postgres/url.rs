@@ -7,17 +7,17 @@ use percent_encoding::percent_decode_str;
 
 use crate::store::hosts::split_port;
 
-pub(super) type Named = (String, String);
+pub(super) type Parameter = (String, String);
 
 /// Returns the parameters in order, or `None` if the string is malformed.
-pub(super) fn read(text: &str) -> Option<Vec<Named>> {
+pub(super) fn read(text: &str) -> Option<Vec<Parameter>> {
     match text.split_once("://") {
         Some((_, rest)) => read_url(rest),
         None => read_keywords(text),
     }
 }
 
-fn read_url(rest: &str) -> Option<Vec<Named>> {
+fn read_url(rest: &str) -> Option<Vec<Parameter>> {
     let mut named = Vec::new();
     let mut add = |name: &str, value: &str| {
         let value = decoded(value)?;
@@ -61,7 +61,7 @@ fn decoded(text: &str) -> Option<String> {
     percent_decode_str(text).decode_utf8().ok().map(Into::into)
 }
 
-fn read_keywords(text: &str) -> Option<Vec<Named>> {
+fn read_keywords(text: &str) -> Option<Vec<Parameter>> {
     let mut named = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {

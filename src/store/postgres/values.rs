@@ -25,11 +25,11 @@ pub(super) fn typed<'a>(
     params.iter().copied().zip(types.iter().cloned()).collect()
 }
 
-type Converted<T> = Result<T, Box<dyn StdError + Sync + Send>>;
+type ConversionResult<T> = Result<T, Box<dyn StdError + Sync + Send>>;
 
 /// Encodes the value as the type that the statement declares for it.
 impl ToSql for SqlParam<'_> {
-    fn to_sql(&self, kind: &Type, out: &mut BytesMut) -> Converted<IsNull> {
+    fn to_sql(&self, kind: &Type, out: &mut BytesMut) -> ConversionResult<IsNull> {
         match *self {
             Self::Null => Ok(IsNull::Yes),
             Self::Bytes(bytes) => bytes.to_sql(kind, out),
@@ -47,7 +47,7 @@ impl ToSql for SqlParam<'_> {
 }
 
 impl<'a> FromSql<'a> for SqlParam<'a> {
-    fn from_sql(kind: &Type, raw: &'a [u8]) -> Converted<Self> {
+    fn from_sql(kind: &Type, raw: &'a [u8]) -> ConversionResult<Self> {
         Ok(match *kind {
             Type::BYTEA | Type::TEXT => raw.into(),
             Type::BOOL => bool::from_sql(kind, raw)?.into(),
@@ -63,7 +63,7 @@ impl<'a> FromSql<'a> for SqlParam<'a> {
         })
     }
 
-    fn from_sql_null(_: &Type) -> Converted<Self> {
+    fn from_sql_null(_: &Type) -> ConversionResult<Self> {
         Ok(Self::Null)
     }
 

@@ -44,7 +44,7 @@ pub(in crate::store) enum ClaimOrder {
 
 impl ClaimOrder {
     /// Reads first if the caller follows a lead, since the record is then known to exist.
-    pub fn of(claim: &Claim<'_>) -> Self {
+    pub fn for_claim(claim: &Claim<'_>) -> Self {
         if claim.following.is_some() { Self::FindFirst } else { Self::InsertFirst }
     }
 }
@@ -67,9 +67,9 @@ pub(in crate::store) async fn claim<D: Database>(
     order: ClaimOrder,
 ) -> Result<ClaimResult<D::Row>, Error> {
     match order {
-        ClaimOrder::InsertFirst => claim_by(db, sql_claim, [Insert, Find]).await,
-        ClaimOrder::FindFirst => claim_by(db, sql_claim, [Find, Find]).await,
-        ClaimOrder::FindThenLock => claim_by(db, sql_claim, [Find, FindLocked]).await,
+        ClaimOrder::InsertFirst => claim_with(db, sql_claim, [Insert, Find]).await,
+        ClaimOrder::FindFirst => claim_with(db, sql_claim, [Find, Find]).await,
+        ClaimOrder::FindThenLock => claim_with(db, sql_claim, [Find, FindLocked]).await,
         ClaimOrder::Queued => claim_queued(db, sql_claim).await,
     }
 }
@@ -87,18 +87,18 @@ async fn claim_queued<D: Database>(
     let params = [("id", (&id.0).into())];
     // Some clusters reject named locks. All claims then wait for the row lock instead.
     let rows = db.execute(Queue, &params).await.map(|reply| reply.rows).unwrap_or_default();
-    let [is_next, reads_committed] = [0, 1]
+    let [has_lock, reads_committed] = [0, 1]
         .map(|at| rows.first().is_some_and(|row| Cells { row, id }.flag(at).unwrap_or(false)));
     let first = if reads_committed { Find } else { Insert };
-    let claimed = claim_by(db, sql_claim, [first, FindLocked]).await;
-    if is_next {
-        let left = db.execute(Unqueue, &params).await;
-        return claimed.and_then(|claimed| left.map(|_| claimed));
+    let claimed = claim_with(db, sql_claim, [first, FindLocked]).await;
+    if has_lock {
+        let unlocked = db.execute(Unqueue, &params).await;
+        return claimed.and_then(|claimed| unlocked.map(|_| claimed));
     }
     claimed
 }
 
-async fn claim_by<D: Database>(
+async fn claim_with<D: Database>(
     db: &mut D,
     SqlClaim { key, claim, checkpoint }: SqlClaim<'_>,
     [first, find]: [SqlStatement; 2],
@@ -118,8 +118,8 @@ async fn claim_by<D: Database>(
     ];
     let mut statement = first;
     for _ in 0..MAX_STATEMENTS {
-        let finds = matches!(statement, Find | FindLocked);
-        let mut reply = db.execute(statement, if finds { &params[..5] } else { &params }).await?;
+        let is_read = matches!(statement, Find | FindLocked);
+        let mut reply = db.execute(statement, if is_read { &params[..5] } else { &params }).await?;
         params.truncate(9);
         if statement != Replace && reply.count > 1 {
             return Err(Error::store(NO_PRIMARY_KEY));
@@ -128,20 +128,20 @@ async fn claim_by<D: Database>(
             if let (Insert, 1, Some(epoch)) = (statement, reply.count, reply.generated) {
                 return Ok((Claimed::Lead(Grant::retried(epoch, 1, None)), None));
             }
-            statement = if finds { Insert } else { find };
+            statement = if is_read { Insert } else { find };
             continue;
         };
-        let found = Found::of(&row, id)?;
+        let found = ExistingRecord::decode(&row, id)?;
         statement = match found.decide(claim)? {
-            Next::Return(claimed) => return Ok((claimed, Some(row))),
-            Next::Watch(claimed) => {
+            ClaimAction::Return(claimed) => return Ok((claimed, Some(row))),
+            ClaimAction::Watch(claimed) => {
                 let lead = [("id", (&id.0).into()), ("epoch", found.summary.held.epoch.into())];
                 if db.execute(Watch, &lead).await?.count > 0 {
                     return Ok((claimed, Some(row)));
                 }
                 find
             }
-            Next::Replace { succeeds } => {
+            ClaimAction::Replace { succeeds } => {
                 params.extend([
                     ("epoch", found.summary.held.epoch.cast_signed().into()),
                     ("state", found.state.into()),
@@ -188,10 +188,10 @@ pub(super) mod column {
 }
 
 /// The state of a tombstone. MySQL keeps a deleted record as a tombstone until the next purge.
-const GONE: i64 = 4;
+const TOMBSTONE: i64 = 4;
 
 /// An existing record, decoded from the columns of `Find`.
-pub(in crate::store) struct Found<'a, R> {
+pub(in crate::store) struct ExistingRecord<'a, R> {
     cells: Cells<'a, R>,
     /// The raw value of the state column.
     state: i64,
@@ -201,7 +201,7 @@ pub(in crate::store) struct Found<'a, R> {
 }
 
 /// The action that a claim takes for an existing record.
-pub(in crate::store) enum Next {
+pub(in crate::store) enum ClaimAction {
     Return(Claimed),
     /// Flag the record as watched, then return this outcome.
     Watch(Claimed),
@@ -212,12 +212,12 @@ pub(in crate::store) enum Next {
     },
 }
 
-impl<'a, R: SqlRow> Found<'a, R> {
-    pub fn of(row: &'a R, id: RecordId) -> Result<Self, Error> {
+impl<'a, R: SqlRow> ExistingRecord<'a, R> {
+    pub fn decode(row: &'a R, id: RecordId) -> Result<Self, Error> {
         let cells = Cells { row, id };
         let state = cells.number(column::STATE)?;
-        if state == GONE {
-            return Self::gone(cells);
+        if state == TOMBSTONE {
+            return Self::decode_tombstone(cells);
         }
         if !cells.flag(column::IS_SAME_KEY)? {
             return Err(Error::store(format!(
@@ -225,7 +225,7 @@ impl<'a, R: SqlRow> Found<'a, R> {
                  then evict the record"
             )));
         }
-        let lease_left = cells.span(column::LEASE_LEFT)?;
+        let lease_left = cells.duration(column::LEASE_LEFT)?;
         let summary = RecordSummary {
             state: cells.state(column::STATE)?,
             held: Held { token: cells.token(column::TOKEN)?, epoch: cells.number(column::EPOCH)? },
@@ -240,7 +240,7 @@ impl<'a, R: SqlRow> Found<'a, R> {
 
     /// Decodes only the epoch of a tombstone. The other columns may be invalid, because evicting a
     /// corrupt record leaves a tombstone.
-    fn gone(cells: Cells<'a, R>) -> Result<Self, Error> {
+    fn decode_tombstone(cells: Cells<'a, R>) -> Result<Self, Error> {
         let epoch = cells.number::<i64>(column::EPOCH)?.cast_unsigned();
         let summary = RecordSummary {
             state: RecordState::Released,
@@ -250,13 +250,13 @@ impl<'a, R: SqlRow> Found<'a, R> {
             is_expired: true,
             is_live: false,
         };
-        Ok(Self { cells, state: GONE, summary, attempt: 0, lease_left: None })
+        Ok(Self { cells, state: TOMBSTONE, summary, attempt: 0, lease_left: None })
     }
 
-    pub fn decide(&self, claim: &Claim<'_>) -> Result<Next, Error> {
+    pub fn decide(&self, claim: &Claim<'_>) -> Result<ClaimAction, Error> {
         let (cells, epoch) = (&self.cells, self.summary.held.epoch);
-        Ok(Next::Return(match decide_claim(claim, &self.summary) {
-            ClaimDecision::Leads { succeeds } => return Ok(Next::Replace { succeeds }),
+        Ok(ClaimAction::Return(match decide_claim(claim, &self.summary) {
+            ClaimDecision::Leads { succeeds } => return Ok(ClaimAction::Replace { succeeds }),
             ClaimDecision::AlreadyLeads => Claimed::Lead(Grant {
                 epoch,
                 attempt: self.attempt,
@@ -273,7 +273,7 @@ impl<'a, R: SqlRow> Found<'a, R> {
                 let epoch = epoch + u64::from(cells.flag(column::IS_FORGOTTEN)?);
                 let claimed = Claimed::InProgress { epoch, lease_left: self.lease_left };
                 if claim.watch && !cells.flag(column::IS_WATCHED)? {
-                    return Ok(Next::Watch(claimed));
+                    return Ok(ClaimAction::Watch(claimed));
                 }
                 claimed
             }

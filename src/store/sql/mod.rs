@@ -100,7 +100,7 @@ impl SqlStatement {
     pub(super) const COUNT: usize = Self::ALL.len();
 
     /// Returns whether the statement has no effect after the deadline in its `till` parameter.
-    pub(super) const fn is_timed(self) -> bool {
+    pub(super) const fn has_deadline(self) -> bool {
         matches!(self, Insert | Replace | Renew)
     }
 

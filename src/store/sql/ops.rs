@@ -9,9 +9,9 @@ use super::SqlStatement::{
     self, Abandon, Checkpoint, Complete, Evict, List, Look, Read, Release as ReleaseStatement,
     Renew,
 };
-use super::claim::{ClaimOrder, Found, Next, SqlClaim};
+use super::claim::{ClaimAction, ClaimOrder, ExistingRecord, SqlClaim};
 use super::rows::{self, Cells, RecordOwner, SqlRow};
-use super::steps::{Blocking, finish};
+use super::steps::{Blocking, run_blocking};
 use super::{SqlParam, SqlParams, SqlRun, lead};
 use crate::error::{Error, ErrorKind};
 use crate::platform::sync::AtomicU64;
@@ -72,18 +72,19 @@ pub(in crate::store) fn claim<R: SqlRun>(
     raise: impl Fn(&mut R, Held, u64) -> Result<Option<u64>, Error>,
 ) -> Result<Claimed, Error> {
     check_size(run, "key", key.key().len())?;
-    let whole = key.key().len() + claim.fingerprint.map_or(0, <[u8]>::len);
-    check_size(run, "key with its fingerprint", whole)?;
+    let total_size = key.key().len() + claim.fingerprint.map_or(0, <[u8]>::len);
+    check_size(run, "key with its fingerprint", total_size)?;
     loop {
-        let (known, sql_claim) = (highest.get(), SqlClaim { key, claim, checkpoint: None });
-        let (mut claimed, _) = finish(super::claim::claim(&mut Blocking(run), sql_claim, order))?;
+        let (highest_seen, sql_claim) = (highest.get(), SqlClaim { key, claim, checkpoint: None });
+        let (mut claimed, _) =
+            run_blocking(super::claim::claim(&mut Blocking(run), sql_claim, order))?;
         if let Claimed::Lead(grant) = &mut claimed {
-            if grant.epoch < known {
+            if grant.epoch < highest_seen {
                 let held = Held { token: claim.token, epoch: grant.epoch };
-                let Some(epoch) = raise(run, held, known)? else { continue };
+                let Some(epoch) = raise(run, held, highest_seen)? else { continue };
                 grant.epoch = epoch;
             }
-            highest.note(grant.epoch);
+            highest.observe(grant.epoch);
         }
         return Ok(claimed);
     }
@@ -97,10 +98,10 @@ pub(in crate::store) fn outcome(
     id: RecordId,
     claim: &Claim<'_>,
 ) -> Option<Claimed> {
-    match Found::of(row, id).and_then(|found| found.decide(claim)) {
-        Ok(Next::Return(Claimed::InProgress { .. })) if claim.watch => None,
-        Ok(Next::Return(claimed)) => Some(claimed),
-        Ok(Next::Watch(_) | Next::Replace { .. }) | Err(_) => None,
+    match ExistingRecord::decode(row, id).and_then(|found| found.decide(claim)) {
+        Ok(ClaimAction::Return(Claimed::InProgress { .. })) if claim.watch => None,
+        Ok(ClaimAction::Return(claimed)) => Some(claimed),
+        Ok(ClaimAction::Watch(_) | ClaimAction::Replace { .. }) | Err(_) => None,
     }
 }
 
@@ -113,17 +114,18 @@ impl HighestEpoch {
         self.0.load(Ordering::Relaxed)
     }
 
-    pub fn note(&self, epoch: u64) {
+    pub fn observe(&self, epoch: u64) {
         self.0.fetch_max(epoch, Ordering::Relaxed);
     }
 
-    /// Records the epochs of a batch of claims. If a lead's epoch is below `known`, its outcome is
-    /// set to `None`. The key is then claimed again individually, and that claim raises the epoch.
-    pub fn check(&self, known: u64, outcomes: &mut [Option<Claimed>]) {
+    /// Records the epochs of a batch of claims. If a lead's epoch is below `highest_seen`, its
+    /// outcome is set to `None`. The key is then claimed again individually, and that claim raises
+    /// the epoch.
+    pub fn observe_batch(&self, highest_seen: u64, outcomes: &mut [Option<Claimed>]) {
         for outcome in outcomes {
             match outcome {
-                Some(Claimed::Lead(grant)) if grant.epoch < known => *outcome = None,
-                Some(Claimed::Lead(grant)) => self.note(grant.epoch),
+                Some(Claimed::Lead(grant)) if grant.epoch < highest_seen => *outcome = None,
+                Some(Claimed::Lead(grant)) => self.observe(grant.epoch),
                 _ => {}
             }
         }
@@ -247,7 +249,7 @@ pub(in crate::store) fn list(
     let after = after.as_ref().map_or(&[][..], |id| &id.0);
     let params = [("scope", scope.into()), ("after", after.into()), ("max", max.into())];
     let records =
-        run.rows(List, &params)?.iter().map(rows::listed).collect::<Result<Vec<_>, _>>()?;
+        run.rows(List, &params)?.iter().map(rows::list_entry).collect::<Result<Vec<_>, _>>()?;
     Ok(records.into_iter().filter(is_unexpired).collect())
 }
 

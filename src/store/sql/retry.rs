@@ -40,7 +40,7 @@ impl SqlFault {
     }
 
     /// Creates the fault for a connection that was lost or could not be established.
-    pub fn lost(server: &str, cause: impl Display) -> Self {
+    pub fn connection_lost(server: &str, cause: impl Display) -> Self {
         Self::broken(Error::unavailable(format!(
             "the connection to {server} failed: {cause}; check whether the server is running"
         )))
@@ -61,7 +61,7 @@ impl SqlFault {
     }
 
     /// Creates the fault for a server that did not respond before the deadline.
-    pub fn late(server: &str) -> Self {
+    pub fn timed_out(server: &str) -> Self {
         Self::broken(Error::unavailable(format!(
             "{server} did not respond in time; check whether it is running, or overloaded"
         )))

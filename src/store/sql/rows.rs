@@ -31,8 +31,8 @@ pub(in crate::store) fn owner(row: &impl SqlRow, id: RecordId) -> Result<RecordO
 
 /// Decodes a row of `List`: ID, scope, key, state, fingerprint, epoch, attempt, remaining lease,
 /// remaining TTL, status, body, checkpoint.
-pub(in crate::store) fn listed(row: &impl SqlRow) -> Result<Record, Error> {
-    let (cells, key) = keyed(row)?;
+pub(in crate::store) fn list_entry(row: &impl SqlRow) -> Result<Record, Error> {
+    let (cells, key) = cells_and_key(row)?;
     let state = cells.state(3)?;
     if key.id() != cells.id {
         return Err(corrupt(cells.id));
@@ -43,8 +43,8 @@ pub(in crate::store) fn listed(row: &impl SqlRow) -> Result<Record, Error> {
         fingerprint: cells.optional_bytes(4)?.map(Into::into),
         epoch: cells.number(5)?,
         attempt: cells.number(6)?,
-        lease_left: cells.span(7)?.filter(|_| state == RecordState::InProgress),
-        expires_in: cells.span(8)?,
+        lease_left: cells.duration(7)?.filter(|_| state == RecordState::InProgress),
+        expires_in: cells.duration(8)?,
         response: None,
         checkpoint: cells.optional_bytes(11)?.map(Into::into),
     })
@@ -52,7 +52,7 @@ pub(in crate::store) fn listed(row: &impl SqlRow) -> Result<Record, Error> {
 
 /// Decodes a row of `Read`, which has the columns of `List`.
 pub(in crate::store) fn read(row: &impl SqlRow, key: &RecordKey) -> Result<Record, Error> {
-    let (mut record, cells) = (listed(row)?, Cells { row, id: key.id() });
+    let (mut record, cells) = (list_entry(row)?, Cells { row, id: key.id() });
     key.check(record.key.scope(), record.key.key())?;
     if record.state == RecordState::Completed {
         record.response = Some(Response::new(cells.number(9)?, cells.bytes(10)?));
@@ -62,9 +62,9 @@ pub(in crate::store) fn read(row: &impl SqlRow, key: &RecordKey) -> Result<Recor
 
 /// Decodes a row of `Undecided`: ID, scope, key, attempt, time without a leader, checkpoint.
 pub(in crate::store) fn undecided(row: &impl SqlRow) -> Result<Undecided, Error> {
-    let (cells, key) = keyed(row)?;
+    let (cells, key) = cells_and_key(row)?;
     let note = note(&key, cells.optional_bytes(5)?);
-    Ok(Undecided { note, ..Undecided::new(key, cells.number(3)?, cells.span(4)?) })
+    Ok(Undecided { note, ..Undecided::new(key, cells.number(3)?, cells.duration(4)?) })
 }
 
 /// Returns the note for operators that Python's `@once` stores with a lead. The note is the lead's
@@ -76,7 +76,7 @@ fn note(key: &RecordKey, checkpoint: Option<&[u8]>) -> Option<String> {
 }
 
 /// Decodes the leading ID, scope and key columns of a row.
-fn keyed<R: SqlRow>(row: &R) -> Result<(Cells<'_, R>, RecordKey), Error> {
+fn cells_and_key<R: SqlRow>(row: &R) -> Result<(Cells<'_, R>, RecordKey), Error> {
     let cells = Cells { row, id: id_at(row, 0)? };
     let key = RecordKey::new(cells.bytes(1)?, cells.bytes(2)?)?;
     Ok((cells, key))
@@ -151,7 +151,7 @@ impl<'a, R: SqlRow> Cells<'a, R> {
     }
 
     /// Decodes a duration in microseconds. Negative values become zero.
-    pub fn span(&self, at: usize) -> Result<Option<Duration>, Error> {
+    pub fn duration(&self, at: usize) -> Result<Option<Duration>, Error> {
         let micros = self.optional_number(at)?;
         Ok(micros.map(|micros| Duration::from_micros(micros.try_into().unwrap_or(0))))
     }

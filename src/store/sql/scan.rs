@@ -37,9 +37,12 @@ impl<P: Copy + Default> ResumableScan<P> {
         let (mut found, mut cursor) =
             interrupted.map_or_else(Default::default, |(found, cursor, _)| (found, cursor));
         while found.len() < max {
-            let is_late = Instant::now() > until;
-            let result =
-                if is_late { Err(too_many()) } else { read_range(cursor, max - found.len()) };
+            let is_out_of_time = Instant::now() > until;
+            let result = if is_out_of_time {
+                Err(scan_timeout())
+            } else {
+                read_range(cursor, max - found.len())
+            };
             match result {
                 Ok((more, next)) => {
                     found.extend(more);
@@ -57,7 +60,7 @@ impl<P: Copy + Default> ResumableScan<P> {
     }
 }
 
-fn too_many() -> Error {
+fn scan_timeout() -> Error {
     let detail =
         "there are too many records to scan before the deadline; call again to resume the scan";
     Error::new(ErrorKind::Timeout, detail)

@@ -53,7 +53,7 @@ impl<R: SqlRun> Database for Blocking<'_, R> {
 }
 
 /// Runs steps over a [`Blocking`] database to completion.
-pub(in crate::store) fn finish<T>(steps: impl Future<Output = T>) -> T {
+pub(in crate::store) fn run_blocking<T>(steps: impl Future<Output = T>) -> T {
     match pin!(steps).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(done) => done,
         Poll::Pending => unreachable!("a blocking connection never suspends"),

@@ -36,7 +36,7 @@ pub(super) struct FileInfo {
     pub(super) path: PathBuf,
     /// Whether the file is opened read-only.
     pub(super) read_only: bool,
-    pub(super) known: Arc<RegisteredFile>,
+    pub(super) registered: Arc<RegisteredFile>,
     pub(super) boot: [u8; 16],
     pub(super) generation: u64,
 }
@@ -66,14 +66,14 @@ impl Db {
     pub(super) fn open(info: &Arc<FileInfo>, deadline: Instant) -> Result<Self, Error> {
         info.check()?;
         let _inside = InsideSqlite::enter();
-        let counted = Owned::new(CountedConnection::new(&info.known));
+        let counted = Owned::new(CountedConnection::new(&info.registered));
         let connection = if info.read_only {
             open_to_read(&info.path)
         } else {
             Connection::open_with_flags(&info.path, FLAGS).map(|connection| (connection, false))
         };
         let (connection, is_immutable) =
-            connection.map_err(|error| SqliteFault::Sqlite(error).at(&info.path))?;
+            connection.map_err(|error| SqliteFault::Sqlite(error).into_error(&info.path))?;
         let connection = ForkSafeConnection::new(connection, info.generation);
         let busy_deadline = Arc::new(AtomicU64::new(to_timestamp(deadline)));
         let mut db = Self {
@@ -83,7 +83,7 @@ impl Db {
             info: Arc::clone(info),
             _counted: counted,
         };
-        db.set_up().map_err(|fault| fault.at(&info.path))?;
+        db.set_up().map_err(|fault| fault.into_error(&info.path))?;
         Ok(db)
     }
 
@@ -136,7 +136,7 @@ impl Db {
                 "another process started to write to the file while it was being read; try again";
             return Err(ConnectionFailure::Broken(Error::store(detail)));
         }
-        read.map_err(|fault| fault.failure(&self.info.path))
+        read.map_err(|fault| fault.into_failure(&self.info.path))
     }
 
     /// Runs `act` in a transaction that holds the write lock from the start. A transaction that
@@ -151,7 +151,7 @@ impl Db {
         self.set_busy_deadline(deadline);
         self.info.check().map_err(ConnectionFailure::Rejected)?;
         self.transact("BEGIN IMMEDIATE", queued_at, act)
-            .map_err(|fault| fault.failure(&self.info.path))
+            .map_err(|fault| fault.into_failure(&self.info.path))
     }
 
     /// Runs `act` in a deferred transaction, which takes the write lock at its first write. Returns
@@ -169,7 +169,7 @@ impl Db {
         match self.transact("BEGIN", clock::uptime(), act) {
             Ok(done) => Ok(Some(done)),
             Err(SqliteFault::Sqlite(error)) if is_busy(&error) => Ok(None),
-            Err(fault) => Err(fault.failure(&self.info.path)),
+            Err(fault) => Err(fault.into_failure(&self.info.path)),
         }
     }
 
@@ -251,8 +251,8 @@ impl Drop for ForkSafeConnection {
 /// file without a WAL is complete, so it is opened as immutable instead.
 fn open_to_read(path: &Path) -> rusqlite::Result<(Connection, bool)> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let digits = |byte: &u8| format!("%{byte:02x}");
-    let name: String = path.as_os_str().as_encoded_bytes().iter().map(digits).collect();
+    let percent_encode = |byte: &u8| format!("%{byte:02x}");
+    let name: String = path.as_os_str().as_encoded_bytes().iter().map(percent_encode).collect();
     let open = |how| {
         let name = format!("file:{name}?{how}=1");
         Connection::open_with_flags(name, flags | OpenFlags::SQLITE_OPEN_URI)
@@ -298,7 +298,7 @@ pub(crate) fn use_wal(
 
 impl FileInfo {
     pub(super) fn check(&self) -> Result<(), Error> {
-        registry::check(&self.path, &self.known)
+        registry::check(&self.path, &self.registered)
     }
 }
 

@@ -21,10 +21,10 @@ pub(in crate::store) const DIALECT: Dialect = Dialect {
 const PARTS: &[(&str, &str)] = &[
     ("{key}", "key"),
     ("{is_live}", statements::IS_LIVE),
-    ("{is_quiet}", "NOT (boot = :boot AND lease_until > :now - :quiet * 1000)"),
-    ("{redate}", statements::REDATE_LATEST),
+    ("{has_expired_for_min_age}", "NOT (boot = :boot AND lease_until > :now - :min_age * 1000)"),
+    ("{correct_expiry}", statements::CORRECT_LATEST_EXPIRY),
     ("{is_expired}", statements::IS_EXPIRED),
-    ("{is_dispensable}", "ifnull(keep < 1 << 53, 0)"),
+    ("{is_legacy_repeatable}", "ifnull(keep < 1 << 53, 0)"),
     ("{since}", "(expires - keep) / 1000"),
     ("{in_body}", "instr(body, :in_answer) > 0"),
     ("{unless_locked}", ""),
@@ -71,10 +71,10 @@ fn clocks() -> NamedValues {
     let before = times.wall - times::millis(grace()).unwrap_or(0);
     vec![
         named("boot", &times.boot),
-        named("booted", times.booted()),
+        named("booted", times.boot_time()),
         named("now", times.uptime),
         named("wall", times.wall),
         named("before", before),
-        named("soon", before),
+        named("short_cutoff", before),
     ]
 }

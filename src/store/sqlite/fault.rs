@@ -43,7 +43,7 @@ impl From<Error> for SqliteFault {
 impl SqliteFault {
     /// Adds advice to a busy error in a transaction that read before it wrote. SQLite does not let
     /// such a transaction wait for another writer.
-    pub fn after_read(self) -> Self {
+    pub fn with_upgrade_advice(self) -> Self {
         match self {
             Self::Sqlite(error) if is_busy(&error) && !is_stale(&error) => {
                 Self::Store(Error::store(format!(
@@ -57,8 +57,8 @@ impl SqliteFault {
 
     /// Decides whether the connection remains usable. The connection is reopened after an error
     /// that suggests an unreadable or replaced file.
-    pub(super) fn failure(self, path: &Path) -> ConnectionFailure {
-        let refused = match &self {
+    pub(super) fn into_failure(self, path: &Path) -> ConnectionFailure {
+        let is_usable = match &self {
             Self::Store(_) => true,
             Self::Sqlite(error) => {
                 is_busy(error)
@@ -68,12 +68,16 @@ impl SqliteFault {
                     )
             }
         };
-        let error = self.at(path);
-        if refused { ConnectionFailure::Rejected(error) } else { ConnectionFailure::Broken(error) }
+        let error = self.into_error(path);
+        if is_usable {
+            ConnectionFailure::Rejected(error)
+        } else {
+            ConnectionFailure::Broken(error)
+        }
     }
 
     /// Converts the fault to an error that names the file and a remedy.
-    pub(crate) fn at(self, path: &Path) -> Error {
+    pub(crate) fn into_error(self, path: &Path) -> Error {
         let error = match self {
             Self::Store(error) => return error,
             Self::Sqlite(error) => error,

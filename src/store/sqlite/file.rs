@@ -23,9 +23,9 @@ pub(super) struct File {
 
 /// A guard that an idempotency table holds while it uses the file. Dropping the last guard closes
 /// the connections, which are reopened if the store is used again.
-pub(crate) struct InUse(pub(super) Arc<File>);
+pub(crate) struct UsageGuard(pub(super) Arc<File>);
 
-impl Drop for InUse {
+impl Drop for UsageGuard {
     fn drop(&mut self) {
         let file = &self.0;
         if file.tables.fetch_sub(1, Ordering::Relaxed) == 1 && file.readers.check_fork().is_ok() {

@@ -48,7 +48,7 @@ enum Signal {
 }
 
 /// The result of waiting in the queue.
-pub(super) enum Waited<'l, J> {
+pub(super) enum WaitOutcome<'l, J> {
     Writer(CommitGuard<'l, J>),
     /// Another thread ran the job.
     Done,
@@ -79,18 +79,20 @@ impl<J> CommitQueue<J> {
 
     /// Blocks until the caller becomes the writer, another thread has run `job`, or `until` passes.
     /// A job that is already batched is awaited even after `until`.
-    pub fn wait(&self, job: J, until: Timestamp) -> Waited<'_, J> {
+    pub fn wait(&self, job: J, until: Timestamp) -> WaitOutcome<'_, J> {
         let waiter =
             Arc::new(CommitWaiter { job, signal: Mutex::new(None), condvar: Condvar::default() });
         let mut alone = false;
         loop {
             if !self.enqueue(&waiter, alone) {
-                return Waited::Writer(CommitGuard { queue: self, alone });
+                return WaitOutcome::Writer(CommitGuard { queue: self, alone });
             }
             match self.wait_for_signal(&waiter, until) {
-                None => return Waited::TimedOut,
-                Some(Signal::Write) => return Waited::Writer(CommitGuard { queue: self, alone }),
-                Some(Signal::Done) => return Waited::Done,
+                None => return WaitOutcome::TimedOut,
+                Some(Signal::Write) => {
+                    return WaitOutcome::Writer(CommitGuard { queue: self, alone });
+                }
+                Some(Signal::Done) => return WaitOutcome::Done,
                 Some(Signal::Retry) => alone = true,
             }
         }
@@ -238,10 +240,10 @@ mod tests {
                 scope.spawn(move || {
                     let waited = queue.wait(number, NEVER);
                     let what = match &waited {
-                        Waited::Writer(guard) if guard.alone => "alone",
-                        Waited::Writer(_) => "turn",
-                        Waited::Done => "done",
-                        Waited::TimedOut => "late",
+                        WaitOutcome::Writer(guard) if guard.alone => "alone",
+                        WaitOutcome::Writer(_) => "turn",
+                        WaitOutcome::Done => "done",
+                        WaitOutcome::TimedOut => "late",
                     };
                     signal.send(format!("{number} {what}")).unwrap();
                 });
@@ -296,7 +298,7 @@ mod tests {
     fn timed_out_waiter_leaves_queue() {
         let queue = CommitQueue::new();
         let guard = queue.try_acquire().expect("there is no writer");
-        assert!(matches!(queue.wait("late", clock::now()), Waited::TimedOut));
+        assert!(matches!(queue.wait("late", clock::now()), WaitOutcome::TimedOut));
         assert_eq!(queue.len(), 0);
         drop(guard);
         assert!(queue.try_acquire().is_some());

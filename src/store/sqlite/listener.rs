@@ -23,9 +23,9 @@ pub(super) struct SqliteListener {
     /// A dedicated connection, so that waiting does not occupy a pooled connection.
     db: Db,
     /// The number of the last notification read.
-    read: i64,
+    last_read: i64,
     /// The current polling interval.
-    pause: Duration,
+    interval: Duration,
     /// Keeps the file registered as open while this connection exists.
     file: Arc<File>,
 }
@@ -33,24 +33,25 @@ pub(super) struct SqliteListener {
 impl SqliteListener {
     pub(super) fn new(file: &Arc<File>, deadline: Instant) -> Result<Self, Error> {
         let db = Db::open(&file.info, deadline)?;
-        let read = db.read(deadline, |ops| ops.number(sql::LAST_NOTIFICATION, &[]))?.unwrap_or(0);
-        Ok(Self { db, read, pause: MIN_POLL_INTERVAL, file: Arc::clone(file) })
+        let last_read =
+            db.read(deadline, |ops| ops.number(sql::LAST_NOTIFICATION, &[]))?.unwrap_or(0);
+        Ok(Self { db, last_read, interval: MIN_POLL_INTERVAL, file: Arc::clone(file) })
     }
 
     /// Reports new notifications, and returns whether there were any.
     fn poll(&mut self, until: Instant, notify: &mut dyn FnMut(Heard)) -> Result<bool, Error> {
-        let read = self.read;
+        let last_read = self.last_read;
         let rows: Vec<(i64, RecordId)> = self.db.read(until, |ops| {
-            ops.all(sql::NOTIFICATIONS, named_params! {":read": read}, |row| {
+            ops.all(sql::NOTIFICATIONS, named_params! {":read": last_read}, |row| {
                 row.try_into().map(|(number, id)| (number, RecordId(id)))
             })
         })?;
         let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(false) };
         // A gap in the numbers means that unread notifications have been deleted.
-        if first.0 > read + 1 {
+        if first.0 > last_read + 1 {
             notify(Heard::Any);
         }
-        self.read = last.0;
+        self.last_read = last.0;
         rows.into_iter().map(|(_, id)| Heard::Record(id)).for_each(notify);
         Ok(true)
     }
@@ -64,10 +65,10 @@ impl News for SqliteListener {
             if left.is_zero() {
                 return Ok(());
             }
-            thread::sleep(self.pause.min(left));
-            self.pause = MAX_POLL_INTERVAL.min(2 * self.pause);
+            thread::sleep(self.interval.min(left));
+            self.interval = MAX_POLL_INTERVAL.min(2 * self.interval);
         }
-        self.pause = MIN_POLL_INTERVAL;
+        self.interval = MIN_POLL_INTERVAL;
         Ok(())
     }
 }

@@ -20,12 +20,12 @@ pub(super) fn claim(
         };
         claims.iter().map(result).collect()
     })?;
-    let open = claims.iter().zip(&results).filter(|(_, result)| result.is_none());
-    let open: Vec<_> =
-        open.map(|((key, claim), _)| ((*key).clone(), OwnedClaim::of(claim))).collect();
-    if !open.is_empty() {
+    let remaining = claims.iter().zip(&results).filter(|(_, result)| result.is_none());
+    let remaining: Vec<_> =
+        remaining.map(|((key, claim), _)| ((*key).clone(), OwnedClaim::new(claim))).collect();
+    if !remaining.is_empty() {
         let claimed: Vec<_> = store.write(deadline, move |ops| {
-            open.iter().map(|(key, claim)| ops.claim(key, &claim.borrow())).collect()
+            remaining.iter().map(|(key, claim)| ops.claim(key, &claim.borrow())).collect()
         })?;
         for (result, claimed) in results.iter_mut().filter(|it| it.is_none()).zip(claimed) {
             *result = Some(claimed);

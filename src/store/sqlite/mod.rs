@@ -96,7 +96,7 @@ use rusqlite::{Transaction, TransactionState};
 
 pub(crate) use connection::{ForkSafeConnection, to_timestamp, use_wal, wait};
 pub(crate) use fault::{FLAGS, SqliteFault};
-pub(crate) use registry::{InsideSqlite, Registration, list};
+pub(crate) use registry::{InsideSqlite, Registration, register};
 #[cfg(feature = "capi-core")]
 pub(crate) use schema::TABLES;
 pub use statements::SqliteStatements;
@@ -225,11 +225,16 @@ impl SqliteStore {
                 "the boot ID can't be read from /proc, and leases need it: {error}"
             ))
         })?;
-        let fits = |file: &File| file.info.read_only == read_only;
-        let file = registry::share(path, read_only, fits, |path, listing| {
-            let known = listing.known();
-            let info =
-                Arc::new(FileInfo { path, read_only, known, boot, generation: fork::register() });
+        let is_compatible = |file: &File| file.info.read_only == read_only;
+        let file = registry::share(path, read_only, is_compatible, |path, registration| {
+            let registered = registration.registered();
+            let info = Arc::new(FileInfo {
+                path,
+                read_only,
+                registered,
+                boot,
+                generation: fork::register(),
+            });
             let (for_writer, for_readers) = (Arc::clone(&info), Arc::clone(&info));
             File {
                 writer: Writer::new(move |deadline| Db::open(&for_writer, deadline)),
@@ -239,7 +244,7 @@ impl SqliteStore {
                 info,
                 scan_cursor: Mutex::new(0),
                 tables: AtomicUsize::new(0),
-                _registration: listing,
+                _registration: registration,
             }
         })?;
         // Open one connection now, so that `open` reports problems with the file.
@@ -267,9 +272,10 @@ impl SqliteStore {
         let has_read =
             matches!(transaction.transaction_state(None::<&str>), Ok(TransactionState::Read));
         self.within(transaction, |ops| {
-            ops.lock().map_err(|fault| if has_read { fault.after_read() } else { fault })?;
+            ops.lock()
+                .map_err(|fault| if has_read { fault.with_upgrade_advice() } else { fault })?;
             // Read the clocks again, so that the lease starts after the wait for the lock.
-            ops.now().claim(key, claim)
+            ops.with_fresh_clocks().claim(key, claim)
         })
     }
 
@@ -323,7 +329,7 @@ impl SqliteStore {
         }
         let _inside = registry::InsideSqlite::enter();
         act(&RecordOps { db: transaction, times: Times::now(info.boot) })
-            .map_err(|fault| fault.at(&info.path))
+            .map_err(|fault| fault.into_error(&info.path))
     }
 
     fn read<T>(
@@ -350,7 +356,7 @@ impl Store for SqliteStore {
 
     fn attach_table(&self) -> Option<Box<dyn Send>> {
         self.file.tables.fetch_add(1, Ordering::Relaxed);
-        Some(Box::new(file::InUse(Arc::clone(&self.file))))
+        Some(Box::new(file::UsageGuard(Arc::clone(&self.file))))
     }
 
     fn claim(
@@ -360,21 +366,21 @@ impl Store for SqliteStore {
         deadline: Instant,
     ) -> Result<Claimed, Error> {
         let evaluate = |ops: &RecordOps<'_>| ops.evaluate(key, claim);
-        let at_once = |ops: &RecordOps<'_>| match evaluate(ops)? {
+        let claim_directly = |ops: &RecordOps<'_>| match evaluate(ops)? {
             Decision::Return(claimed) => Ok(claimed),
             decision => {
                 self.file.info.check()?;
-                ops.act(key, claim, decision)
+                ops.apply(key, claim, decision)
             }
         };
-        if let Some(claimed) = self.file.writer.try_write_deferred(deadline, at_once)? {
+        if let Some(claimed) = self.file.writer.try_write_deferred(deadline, claim_directly)? {
             return Ok(claimed);
         }
         // Read first, so that a replay never waits for a writer.
         match self.read(deadline, evaluate)? {
             Decision::Return(claimed) => Ok(claimed),
             Decision::Watch(_) | Decision::Vacant(_) => {
-                let (key, claim) = (key.clone(), OwnedClaim::of(claim));
+                let (key, claim) = (key.clone(), OwnedClaim::new(claim));
                 self.write(deadline, move |ops| ops.claim(&key, &claim.borrow()))
             }
         }
@@ -490,7 +496,7 @@ struct OwnedClaim {
 }
 
 impl OwnedClaim {
-    fn of(claim: &Claim<'_>) -> Self {
+    fn new(claim: &Claim<'_>) -> Self {
         let &Claim { token, fingerprint, lease, keep, take_over, watch, following } = claim;
         let bare = Claim { token, fingerprint: None, lease, keep, take_over, watch, following };
         Self { fingerprint: fingerprint.map(Into::into), bare }

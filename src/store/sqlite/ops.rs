@@ -18,7 +18,7 @@ use super::query::{Params, RecordOps, integer};
 use super::{statements as sql, times};
 use crate::error::Error;
 use crate::store::rules::decide_settle;
-use crate::store::sql::claim::{Found, Next};
+use crate::store::sql::claim::{ClaimAction, ExistingRecord};
 use crate::store::sql::rows::{self, Cells};
 use crate::store::{
     Claim, Claimed, Grant, Held, Record, RecordId, RecordKey, RecordState, Release, Response,
@@ -48,13 +48,13 @@ impl Succession {
 impl Decision {
     /// Evaluates a row. `has_waited` is set if the claim waited long for the write lock. The
     /// leader's heartbeat may then have been delayed by the same lock.
-    fn at(
+    fn from_row(
         row: &Row<'_>,
         key: &RecordKey,
         claim: &Claim<'_>,
         has_waited: bool,
     ) -> Result<Self, Error> {
-        let found = Found::of(row, key.id())?;
+        let found = ExistingRecord::decode(row, key.id())?;
         // A delayed heartbeat arrives within a quarter of the lease, so report that much time as
         // remaining.
         let with_late_heartbeat = |claimed| match claimed {
@@ -64,10 +64,10 @@ impl Decision {
             claimed => claimed,
         };
         Ok(match found.decide(claim)? {
-            Next::Return(claimed) => Self::Return(with_late_heartbeat(claimed)),
-            Next::Watch(claimed) => Self::Watch(with_late_heartbeat(claimed)),
-            Next::Replace { succeeds: false } => Self::Vacant(Succession::NONE),
-            Next::Replace { succeeds: true } => Self::Vacant(Succession {
+            ClaimAction::Return(claimed) => Self::Return(with_late_heartbeat(claimed)),
+            ClaimAction::Watch(claimed) => Self::Watch(with_late_heartbeat(claimed)),
+            ClaimAction::Replace { succeeds: false } => Self::Vacant(Succession::NONE),
+            ClaimAction::Replace { succeeds: true } => Self::Vacant(Succession {
                 attempt: found.attempt.saturating_add(1),
                 checkpoint: found.checkpoint()?,
                 lost: found.summary.state == RecordState::InProgress,
@@ -79,11 +79,11 @@ impl Decision {
 impl RecordOps<'_> {
     /// Evaluates a claim and applies the result. The transaction must hold the write lock.
     pub(super) fn claim(&self, key: &RecordKey, claim: &Claim<'_>) -> Result<Claimed, SqliteFault> {
-        self.act(key, claim, self.evaluate(key, claim)?)
+        self.apply(key, claim, self.evaluate(key, claim)?)
     }
 
     /// Applies a decision that was made in the same transaction.
-    pub(super) fn act(
+    pub(super) fn apply(
         &self,
         key: &RecordKey,
         claim: &Claim<'_>,
@@ -111,16 +111,18 @@ impl RecordOps<'_> {
         key: &RecordKey,
         claim: &Claim<'_>,
     ) -> Result<Decision, SqliteFault> {
-        let late = self.times.heartbeat_delay(claim.lease);
+        let heartbeat_delay = self.times.heartbeat_delay(claim.lease);
         let params = named_params! {
             ":id": key.id().0,
             ":scope": key.scope(),
             ":key": key.key(),
-            ":now": (self.times.uptime - late).max(0), // An abandoned lease ends at or before 0.
+            // An abandoned lease ends at or before 0, so a negative time could make it seem valid.
+            ":now": (self.times.uptime - heartbeat_delay).max(0),
         };
-        let evaluate =
-            self.first(sql::FIND, params, |row| Decision::at(row, key, claim, late > 0))?;
-        Ok(evaluate.unwrap_or(Decision::Vacant(Succession::NONE)))
+        let decision = self.first(sql::FIND, params, |row| {
+            Decision::from_row(row, key, claim, heartbeat_delay > 0)
+        })?;
+        Ok(decision.unwrap_or(Decision::Vacant(Succession::NONE)))
     }
 
     fn lead(
@@ -238,13 +240,13 @@ impl RecordOps<'_> {
         }
         let id = key.id();
         let found =
-            self.first(sql::HOLDER, named_params! {":id": id.0}, |row| rows::owner(row, id))?;
+            self.first(sql::OWNER, named_params! {":id": id.0}, |row| rows::owner(row, id))?;
         Ok(decide_settle(held, goal, found.map(|it| (it.held, it.state))).unwrap_or(Settled::Stale))
     }
 
     pub(super) fn withdraw(&self, key: &RecordKey, token: Token) -> Result<(), SqliteFault> {
         let params = named_params! {":id": key.id().0, ":token": token.0};
-        match self.first(sql::CLAIMED, params, |row| rows::owner(row, key.id()))? {
+        match self.first(sql::OWNER_BY_TOKEN, params, |row| rows::owner(row, key.id()))? {
             Some(it) if it.attempt > 1 => {
                 self.change_lead(sql::WITHDRAW, key, it.held, &[]).map(drop)
             }
@@ -279,6 +281,6 @@ impl RecordOps<'_> {
         // An empty blob sorts before every ID.
         let after = after.as_ref().map_or(&[][..], |id| &id.0);
         let params = named_params! {":scope": scope, ":after": after, ":max": integer(max)};
-        self.all(sql::LIST, params, |row| rows::listed(row))
+        self.all(sql::LIST, params, |row| rows::list_entry(row))
     }
 }

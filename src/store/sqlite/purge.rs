@@ -50,7 +50,7 @@ const MIN_SWEPT: usize = 50_000;
 const MAX_KEPT: usize = 20_000;
 
 /// Controls the batch size of a purge and the pauses between its transactions.
-struct Pace {
+struct Throttle {
     batch_size: usize,
     /// Whether an operator is waiting for the purge.
     is_urgent: bool,
@@ -58,12 +58,12 @@ struct Pace {
     version: Option<i64>,
 }
 
-impl Pace {
+impl Throttle {
     /// Adjusts the batch size, and returns the pause after a transaction that took `took` and saw
     /// the data version `version`.
-    fn pause(&mut self, took: Duration, version: i64) -> Duration {
-        let is_alone = self.version.replace(version).is_none_or(|last| last == version);
-        if !self.is_urgent || !is_alone {
+    fn next_pause(&mut self, took: Duration, version: i64) -> Duration {
+        let is_only_writer = self.version.replace(version).is_none_or(|last| last == version);
+        if !self.is_urgent || !is_only_writer {
             self.batch_size = BATCH_SIZE;
             return 4 * took;
         }
@@ -76,10 +76,11 @@ impl Pace {
 
 impl SqliteStore {
     pub(super) fn drop_expired(&self, max: usize, deadline: Instant) -> Result<usize, Error> {
-        let mut pace = Pace { batch_size: BATCH_SIZE, is_urgent: max >= MIN_SWEPT, version: None };
+        let mut throttle =
+            Throttle { batch_size: BATCH_SIZE, is_urgent: max >= MIN_SWEPT, version: None };
         let mut dropped = if max >= MIN_SWEPT { self.sweep(MIN_SWEPT, deadline)? } else { 0 };
         while dropped < max {
-            let limit = pace.batch_size.min(max - dropped);
+            let limit = throttle.batch_size.min(max - dropped);
             let (settled, took, version) = self.write(deadline, move |ops| {
                 let (began, version) = (Instant::now(), ops.version()?);
                 Ok((ops.drop_settled(limit)?, began.elapsed(), version))
@@ -88,7 +89,7 @@ impl SqliteStore {
             if settled < limit {
                 return Ok(dropped + self.drop_lost_leads(max - dropped, deadline)?);
             }
-            let pause = pace.pause(took, version);
+            let pause = throttle.next_pause(took, version);
             if Instant::now() + pause >= deadline {
                 break;
             }
@@ -101,8 +102,8 @@ impl SqliteStore {
 
     /// Deletes all expired settled records by rebuilding the table. Does nothing unless at least
     /// `min_expired` records have expired and fewer than `MAX_KEPT` records would remain.
-    pub(super) fn sweep(&self, fewest: usize, deadline: Instant) -> Result<usize, Error> {
-        match self.read(deadline, |ops| Sweep::plan(ops, fewest))? {
+    pub(super) fn sweep(&self, min_expired: usize, deadline: Instant) -> Result<usize, Error> {
+        match self.read(deadline, |ops| Sweep::plan(ops, min_expired))? {
             None => Ok(0),
             Some(sweep) => self.write(deadline, move |ops| sweep.run(ops)),
         }
@@ -116,8 +117,8 @@ impl SqliteStore {
         loop {
             let after = *self.file.scan_cursor.lock();
             let (mut lost, next) = self.read(deadline, |ops| ops.lost_leads(after))?;
-            if self.read(deadline, |ops| ops.has_misdated(after))? {
-                self.write(deadline, move |ops| ops.redate(after))?;
+            if self.read(deadline, |ops| ops.has_skewed_expiry(after))? {
+                self.write(deadline, move |ops| ops.correct_expiry(after))?;
             }
             lost.truncate(max - dropped);
             if !lost.is_empty() {
@@ -137,7 +138,7 @@ impl SqliteStore {
 
 impl RecordOps<'_> {
     /// Returns the cutoff for deletion. Followers may read an expired record for the grace period.
-    fn before(&self) -> i64 {
+    fn cutoff(&self) -> i64 {
         self.times.wall - times::millis(grace()).unwrap_or(0)
     }
 
@@ -147,32 +148,32 @@ impl RecordOps<'_> {
     }
 
     fn drop_settled(&self, max: usize) -> Result<usize, SqliteFault> {
-        let soon = self.times.wall - times::millis(short_grace()).unwrap_or(0);
-        let params = named_params! {":max": integer(max), ":before": self.before(), ":soon": soon};
+        let short_cutoff = self.times.wall - times::millis(short_grace()).unwrap_or(0);
+        let params = named_params! {":max": integer(max), ":before": self.cutoff(), ":short_cutoff": short_cutoff};
         self.change(sql::DROP_SETTLED, params)
     }
 
     /// Scans the next `SCAN_STEP` records after the epoch `after`. Returns the epochs of the
     /// expired lost leads, and the next cursor. The cursor is 0 at the end of the table.
     fn lost_leads(&self, after: i64) -> Result<(Vec<i64>, i64), SqliteFault> {
-        let next = named_params! {":after": after, ":max": SCAN_STEP, ":before": self.before()};
+        let next = named_params! {":after": after, ":max": SCAN_STEP, ":before": self.cutoff()};
         let last = self.number(sql::RANGE_END, next)?.unwrap_or(0);
         Ok((self.all(sql::LOST_LEADS, next, |row| row.get(0))?, last))
     }
 
     /// Returns whether any of the next `SCAN_STEP` records after the epoch `after` was written
     /// before a wall clock adjustment, and therefore has a wrong `expires`.
-    fn has_misdated(&self, after: i64) -> Result<bool, SqliteFault> {
+    fn has_skewed_expiry(&self, after: i64) -> Result<bool, SqliteFault> {
         let next = named_params! {":after": after, ":max": SCAN_STEP};
-        Ok(self.number(sql::MISDATED, next)?.is_some())
+        Ok(self.number(sql::SKEWED_EXPIRY, next)?.is_some())
     }
 
-    fn redate(&self, after: i64) -> Result<usize, SqliteFault> {
-        self.change(sql::REDATE, named_params! {":after": after, ":max": SCAN_STEP})
+    fn correct_expiry(&self, after: i64) -> Result<usize, SqliteFault> {
+        self.change(sql::CORRECT_EXPIRY, named_params! {":after": after, ":max": SCAN_STEP})
     }
 
     fn drop_lost_leads(&self, lost: &[i64]) -> Result<usize, SqliteFault> {
-        let before = self.before();
+        let before = self.cutoff();
         let drop = |epoch| {
             self.change(sql::PURGE_LEAD, named_params! {":epoch": epoch, ":before": before})
         };
@@ -193,11 +194,11 @@ impl Sweep {
     ///
     /// Returns `None` if too few records have expired or too many would remain. Also returns `None`
     /// if the application has triggers or foreign keys on the table.
-    fn plan(ops: &RecordOps<'_>, fewest: usize) -> Result<Option<Self>, SqliteFault> {
-        let (db, before) = (ops.db, ops.before());
-        let expired = named_params! {":before": before, ":max": integer(fewest)};
+    fn plan(ops: &RecordOps<'_>, min_expired: usize) -> Result<Option<Self>, SqliteFault> {
+        let (db, before) = (ops.db, ops.cutoff());
+        let expired = named_params! {":before": before, ":max": integer(min_expired)};
         let expired: i64 = db.query_row(sql::COUNT_EXPIRED, expired, |row| row.get(0))?;
-        if expired < integer(fewest) || db.prepare(sql::DEPENDENTS)?.exists([])? {
+        if expired < integer(min_expired) || db.prepare(sql::DEPENDENTS)?.exists([])? {
             return Ok(None);
         }
         let last = db.query_row(sql::LAST_EPOCH, [], |row| row.get(0))?;
@@ -231,21 +232,30 @@ impl Sweep {
 
 #[cfg(test)]
 mod tests {
-    use super::{BATCH_SIZE, MAX_LOCK_TIME, Pace, SHORT_PAUSE};
+    use super::{BATCH_SIZE, MAX_LOCK_TIME, SHORT_PAUSE, Throttle};
 
     #[test]
     fn urgent_purge_grows_batches_without_other_writers() {
-        let mut pace = Pace { batch_size: BATCH_SIZE, is_urgent: true, version: None };
+        let mut throttle = Throttle { batch_size: BATCH_SIZE, is_urgent: true, version: None };
         let quick = MAX_LOCK_TIME / 2;
-        assert_eq!((pace.pause(quick, 1), pace.batch_size), (SHORT_PAUSE, 2 * BATCH_SIZE));
-        assert_eq!((pace.pause(quick, 1), pace.batch_size), (SHORT_PAUSE, 4 * BATCH_SIZE));
-        assert_eq!((pace.pause(MAX_LOCK_TIME, 1), pace.batch_size), (SHORT_PAUSE, 4 * BATCH_SIZE));
         assert_eq!(
-            (pace.pause(quick, 2), pace.batch_size),
+            (throttle.next_pause(quick, 1), throttle.batch_size),
+            (SHORT_PAUSE, 2 * BATCH_SIZE)
+        );
+        assert_eq!(
+            (throttle.next_pause(quick, 1), throttle.batch_size),
+            (SHORT_PAUSE, 4 * BATCH_SIZE)
+        );
+        assert_eq!(
+            (throttle.next_pause(MAX_LOCK_TIME, 1), throttle.batch_size),
+            (SHORT_PAUSE, 4 * BATCH_SIZE)
+        );
+        assert_eq!(
+            (throttle.next_pause(quick, 2), throttle.batch_size),
             (4 * quick, BATCH_SIZE),
             "somebody wrote"
         );
-        pace.is_urgent = false;
-        assert_eq!((pace.pause(quick, 2), pace.batch_size), (4 * quick, BATCH_SIZE));
+        throttle.is_urgent = false;
+        assert_eq!((throttle.next_pause(quick, 2), throttle.batch_size), (4 * quick, BATCH_SIZE));
     }
 }

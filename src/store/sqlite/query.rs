@@ -20,14 +20,14 @@ pub(super) type Params<'a> = [(&'a str, &'a dyn ToSql)];
 
 impl RecordOps<'_> {
     /// Returns a copy with a fresh reading of the clocks.
-    pub(super) fn now(&self) -> Self {
+    pub(super) fn with_fresh_clocks(&self) -> Self {
         let waited = self.times.waited;
         Self { db: self.db, times: Times { waited, ..Times::now(self.times.boot) } }
     }
 
     /// Executes a statement and returns the number of changed rows.
     pub(super) fn change(&self, text: &str, params: &Params<'_>) -> Result<usize, SqliteFault> {
-        Ok(self.bound(text, params)?.raw_execute()?)
+        Ok(self.prepare_and_bind(text, params)?.raw_execute()?)
     }
 
     /// Reads the first row, if there is one.
@@ -37,7 +37,12 @@ impl RecordOps<'_> {
         params: &Params<'_>,
         read: impl FnOnce(&Row<'_>) -> Result<T, E>,
     ) -> Result<Option<T>, SqliteFault> {
-        self.bound(text, params)?.raw_query().next()?.map(read).transpose().map_err(Into::into)
+        self.prepare_and_bind(text, params)?
+            .raw_query()
+            .next()?
+            .map(read)
+            .transpose()
+            .map_err(Into::into)
     }
 
     /// Reads all rows.
@@ -47,7 +52,7 @@ impl RecordOps<'_> {
         params: &Params<'_>,
         read: impl Fn(&Row<'_>) -> Result<T, E>,
     ) -> Result<Vec<T>, SqliteFault> {
-        self.bound(text, params)?
+        self.prepare_and_bind(text, params)?
             .raw_query()
             .and_then(|row| read(row).map_err(Into::into))
             .collect()
@@ -64,14 +69,18 @@ impl RecordOps<'_> {
 
     /// Prepares a statement and binds its parameters. A value in `params` overrides the clock
     /// parameter of the same name.
-    fn bound(&self, text: &str, params: &Params<'_>) -> Result<CachedStatement<'_>, SqliteFault> {
-        let (Times { boot, uptime, wall, .. }, booted) = (&self.times, self.times.booted());
+    fn prepare_and_bind(
+        &self,
+        text: &str,
+        params: &Params<'_>,
+    ) -> Result<CachedStatement<'_>, SqliteFault> {
+        let (Times { boot, uptime, wall, .. }, booted) = (&self.times, self.times.boot_time());
         let clocks =
             named_params! {":boot": boot, ":booted": booted, ":now": uptime, ":wall": wall};
         let mut statement = self.db.prepare_cached(text)?;
         for at in 1..=statement.parameter_count() {
             let name = statement.parameter_name(at).unwrap_or_default();
-            let given = params.iter().chain(clocks).find(|(known, _)| *known == name);
+            let given = params.iter().chain(clocks).find(|(key, _)| *key == name);
             let missing = || rusqlite::Error::InvalidParameterName(name.into());
             let (_, value) = given.ok_or_else(missing)?;
             statement.raw_bind_parameter(at, value)?;

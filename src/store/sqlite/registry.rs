@@ -33,9 +33,9 @@ static OPEN: StaticMutex<Vec<RegistryEntry>> = static_mutex!(Vec::new());
 static INSIDE: [AtomicUsize; 8] = [const { AtomicUsize::new(0) }; 8];
 
 struct RegistryEntry {
-    known: Arc<RegisteredFile>,
+    registered: Arc<RegisteredFile>,
     /// The state that the file's stores share. The reference is dangling while the last store is
-    /// closing, and in entries that [`list`] created.
+    /// closing, and in entries that [`register`] created.
     file: Weak<dyn Any + Send + Sync>,
     path: PathBuf,
     generation: u64,
@@ -58,9 +58,9 @@ impl RegisteredFile {
 pub(super) struct CountedConnection(Arc<RegisteredFile>);
 
 impl CountedConnection {
-    pub(super) fn new(known: &Arc<RegisteredFile>) -> Self {
-        known.connections.fetch_add(1, Ordering::Relaxed);
-        Self(Arc::clone(known))
+    pub(super) fn new(registered: &Arc<RegisteredFile>) -> Self {
+        registered.connections.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(registered))
     }
 }
 
@@ -102,62 +102,63 @@ pub(super) fn check(path: &Path, found: &RegisteredFile) -> Result<(), Error> {
 }
 
 /// Returns the shared state for the file at `path`, and creates the file if it is missing. If
-/// `fits` accepts none of the registered states, `create` builds a new state.
+/// `is_compatible` accepts none of the registered states, `create` builds a new state.
 pub(super) fn share<F: Any + Send + Sync>(
     path: &Path,
     read_only: bool,
-    fits: impl Fn(&F) -> bool,
-    list: impl FnOnce(PathBuf, Registration) -> F,
+    is_compatible: impl Fn(&F) -> bool,
+    create: impl FnOnce(PathBuf, Registration) -> F,
 ) -> Result<Arc<F>, Error> {
-    let (path, identity, mut files) = enter(path, read_only)?;
-    let same = files.iter().filter(|listed| listed.known.identity == identity);
+    let (path, identity, mut files) = check_and_lock(path, read_only)?;
+    let same = files.iter().filter(|entry| entry.registered.identity == identity);
     // A closed file may have been deleted and its inode number reused.
-    let is_same_file = |listed: &&RegistryEntry| listed.known.is_open() || listed.path == path;
-    let shared =
-        |listed: &RegistryEntry| listed.file.upgrade()?.downcast().ok().filter(|file| fits(file));
+    let is_same_file = |entry: &&RegistryEntry| entry.registered.is_open() || entry.path == path;
+    let shared = |entry: &RegistryEntry| {
+        entry.file.upgrade()?.downcast().ok().filter(|file| is_compatible(file))
+    };
     if let Some(file) = same.filter(is_same_file).find_map(shared) {
         return Ok(file);
     }
-    let known = Arc::new(RegisteredFile { identity, connections: AtomicUsize::new(0) });
-    let file = Arc::new(list(path.clone(), Registration(Arc::clone(&known))));
-    let listed = Arc::downgrade(&file) as Weak<dyn Any + Send + Sync>;
-    files.push(RegistryEntry { known, file: listed, path, generation: fork::generation() });
+    let registered = Arc::new(RegisteredFile { identity, connections: AtomicUsize::new(0) });
+    let file = Arc::new(create(path.clone(), Registration(Arc::clone(&registered))));
+    let entry = Arc::downgrade(&file) as Weak<dyn Any + Send + Sync>;
+    files.push(RegistryEntry { registered, file: entry, path, generation: fork::generation() });
     Ok(file)
 }
 
 /// Registers a file for a caller with its own connection, so that the child of a fork knows that
 /// the file is open.
-pub(crate) fn list(path: &Path) -> Result<(PathBuf, Registration), Error> {
-    let (path, identity, mut files) = enter(path, false)?;
-    let known = Arc::new(RegisteredFile { identity, connections: AtomicUsize::new(1) });
-    let listing = Registration(Arc::clone(&known));
+pub(crate) fn register(path: &Path) -> Result<(PathBuf, Registration), Error> {
+    let (path, identity, mut files) = check_and_lock(path, false)?;
+    let registered = Arc::new(RegisteredFile { identity, connections: AtomicUsize::new(1) });
+    let registration = Registration(Arc::clone(&registered));
     let nothing = Weak::<()>::new() as Weak<dyn Any + Send + Sync>;
-    let (generation, listed) = (fork::generation(), path.clone());
-    files.push(RegistryEntry { known, file: nothing, path: listed, generation });
-    Ok((path, listing))
+    let (generation, entry) = (fork::generation(), path.clone());
+    files.push(RegistryEntry { registered, file: nothing, path: entry, generation });
+    Ok((path, registration))
 }
 
 /// Checks that the file may be opened. Returns its canonical path and identity, and the locked
 /// registry.
-fn enter(
+fn check_and_lock(
     path: &Path,
     read_only: bool,
 ) -> Result<(PathBuf, FileIdentity, MutexGuard<'static, Vec<RegistryEntry>>), Error> {
     fork::register();
     let _inside = InsideSqlite::enter();
-    if others(&INSIDE).any(|inside| inside.load(Ordering::Relaxed) > 0) {
+    if other_generations(&INSIDE).any(|inside| inside.load(Ordering::Relaxed) > 0) {
         return Err(forked("SQLite can't be used in this process: another thread was using it"));
     }
     let files = OPEN.lock();
-    let (path, identity) = find(path, read_only)?;
-    let inherited = |listed: &RegistryEntry| {
-        listed.known.identity == identity
-            && listed.known.is_open()
-            && listed.generation != fork::generation()
+    let (path, identity) = create_and_identify(path, read_only)?;
+    let inherited = |entry: &RegistryEntry| {
+        entry.registered.identity == identity
+            && entry.registered.is_open()
+            && entry.generation != fork::generation()
     };
     // If the parent's registry was locked at the fork, its entries cannot be read. Assume that the
     // file was open.
-    let in_parent = others(&OPEN.0)
+    let in_parent = other_generations(&OPEN.0)
         .any(|files| files.try_lock().is_none_or(|files| files.iter().any(inherited)));
     if in_parent || files.iter().any(inherited) {
         return Err(forked(&format!("{} can't be opened: it was open", path.display())));
@@ -166,7 +167,7 @@ fn enter(
 }
 
 /// Returns the slots of all other fork generations.
-fn others<T>(slots: &[T; 8]) -> impl Iterator<Item = &T> {
+fn other_generations<T>(slots: &[T; 8]) -> impl Iterator<Item = &T> {
     let ours = fork::generation() % 8;
     (0..).zip(slots).filter(move |(slot, _)| *slot != ours).map(|(_, slot)| slot)
 }
@@ -178,7 +179,7 @@ fn forked(what: &str) -> Error {
 
 /// Creates the file if it is missing, and returns its canonical path and identity.
 #[cfg_attr(not(unix), allow(unused_variables))]
-fn find(path: &Path, read_only: bool) -> Result<(PathBuf, FileIdentity), Error> {
+fn create_and_identify(path: &Path, read_only: bool) -> Result<(PathBuf, FileIdentity), Error> {
     let unusable = |error: std::io::Error| {
         Error::store(format!("{} can't be used: {error}", path.display())).with_source(error)
     };
@@ -193,7 +194,7 @@ fn find(path: &Path, read_only: bool) -> Result<(PathBuf, FileIdentity), Error> 
     // that was created concurrently.
     if !is_created && !absolute.try_exists().map_err(unusable)? {
         Connection::open_with_flags(&absolute, FLAGS | OpenFlags::SQLITE_OPEN_CREATE)
-            .map_err(|error| SqliteFault::Sqlite(error).at(&absolute))?;
+            .map_err(|error| SqliteFault::Sqlite(error).into_error(&absolute))?;
     }
     let absolute = absolute.canonicalize().map_err(unusable)?;
     #[cfg(unix)]
@@ -206,7 +207,7 @@ fn find(path: &Path, read_only: bool) -> Result<(PathBuf, FileIdentity), Error> 
 pub(crate) struct Registration(Arc<RegisteredFile>);
 
 impl Registration {
-    pub(super) fn known(&self) -> Arc<RegisteredFile> {
+    pub(super) fn registered(&self) -> Arc<RegisteredFile> {
         Arc::clone(&self.0)
     }
 
@@ -220,7 +221,7 @@ impl Drop for Registration {
     fn drop(&mut self) {
         // In the child of a fork, no entry of the child's registry matches, so the parent's files
         // stay registered.
-        OPEN.lock().retain(|listed| !Arc::ptr_eq(&listed.known, &self.0));
+        OPEN.lock().retain(|entry| !Arc::ptr_eq(&entry.registered, &self.0));
     }
 }
 

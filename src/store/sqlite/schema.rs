@@ -23,7 +23,7 @@ const FROM_1: &str = "
         WHERE state <> 1 AND expires IS NOT NULL;
     UPDATE onceflight_meta SET value = 2 WHERE name = 'schema';";
 
-const WERE_DROPPED: &str = "the tables of onceflight were dropped from this file, perhaps by a migration, and with them all keys: completed work \
+const TABLES_DROPPED: &str = "the tables of onceflight were dropped from this file, perhaps by a migration, and with them all keys: completed work \
      could be repeated. Restore them from a backup. To begin without them, run DROP VIEW onceflight_keys";
 
 const INCOMPLETE: &str = "the tables whose names begin with onceflight_ are incomplete, perhaps because they were copied; copy all of them, \
@@ -37,21 +37,21 @@ pub(super) fn prepare(db: &Connection) -> Result<(), SqliteFault> {
     // Check again under the write lock, because another process may have migrated first.
     let transaction = Transaction::new_unchecked(db, TransactionBehavior::Immediate)?;
     match version(&transaction)? {
-        None if has(&transaction, "onceflight_keys")? => {
-            return Err(SqliteFault::Store(Error::store(WERE_DROPPED)));
+        None if has_object(&transaction, "onceflight_keys")? => {
+            return Err(SqliteFault::Store(Error::store(TABLES_DROPPED)));
         }
         None => transaction.execute_batch(TABLES)?,
         Some(0) => restore_version(&transaction)?,
         Some(1) => transaction.execute_batch(FROM_1)?,
         Some(VERSION) => {}
-        Some(other) => return Err(SqliteFault::Store(unknown(other))),
+        Some(other) => return Err(SqliteFault::Store(unknown_version(other))),
     }
     Ok(transaction.commit()?)
 }
 
 /// Adds the view to a file from an older release. Failures are ignored, as the view is optional.
 pub(super) fn add_view(db: &Connection) {
-    if has(db, "onceflight_keys").is_ok_and(|has| !has) {
+    if has_object(db, "onceflight_keys").is_ok_and(|has| !has) {
         let _ = db.execute_batch(VIEW);
     }
 }
@@ -60,14 +60,14 @@ pub(super) fn add_view(db: &Connection) {
 pub(super) fn check(db: &Connection) -> Result<(), SqliteFault> {
     match version(db)? {
         Some(0..=VERSION) => Ok(()),
-        Some(other) => Err(SqliteFault::Store(unknown(other))),
+        Some(other) => Err(SqliteFault::Store(unknown_version(other))),
         None => Err(SqliteFault::Store(Error::store("this file has no onceflight tables"))),
     }
 }
 
 /// Returns the schema version, or `None` if the tables don't exist.
 fn version(db: &Connection) -> rusqlite::Result<Option<i64>> {
-    if !has(db, "onceflight_meta")? {
+    if !has_object(db, "onceflight_meta")? {
         return Ok(None);
     }
     // Version 0 means that the row is missing.
@@ -75,16 +75,16 @@ fn version(db: &Connection) -> rusqlite::Result<Option<i64>> {
     db.query_row(version, [], |row| row.get(0)).map(Some)
 }
 
-fn has(db: &Connection, name: &str) -> rusqlite::Result<bool> {
+fn has_object(db: &Connection, name: &str) -> rusqlite::Result<bool> {
     db.prepare("SELECT 1 FROM sqlite_schema WHERE name = ?1")?.exists([name])
 }
 
 /// Restores the version row after the tables were emptied or copied without their rows, provided
 /// that the schema is otherwise complete.
 fn restore_version(db: &Transaction<'_>) -> Result<(), SqliteFault> {
-    let made = Connection::open_in_memory()?;
-    made.execute_batch(TABLES)?;
-    if parts(db)? != parts(&made)? {
+    let expected = Connection::open_in_memory()?;
+    expected.execute_batch(TABLES)?;
+    if object_names(db)? != object_names(&expected)? {
         return Err(SqliteFault::Store(Error::store(INCOMPLETE)));
     }
     // Version 1 has the same objects, and the migration from version 1 is safe to apply to either
@@ -95,16 +95,16 @@ fn restore_version(db: &Transaction<'_>) -> Result<(), SqliteFault> {
 
 /// Lists the columns, indexes and triggers of our tables. Names are compared instead of SQL text,
 /// which tools may reformat.
-fn parts(db: &Connection) -> rusqlite::Result<Vec<String>> {
-    let mut parts = db.prepare(
+fn object_names(db: &Connection) -> rusqlite::Result<Vec<String>> {
+    let mut object_names = db.prepare(
         "SELECT tbl_name || '.' || name FROM sqlite_schema WHERE type IN ('index', 'trigger') AND name GLOB 'onceflight_*'
          UNION ALL SELECT s.name || '.' || c.name FROM sqlite_schema s, pragma_table_info(s.name) c
          WHERE s.type = 'table' AND s.name GLOB 'onceflight_*' ORDER BY 1",
     )?;
-    parts.query_map([], |row| row.get(0))?.collect()
+    object_names.query_map([], |row| row.get(0))?.collect()
 }
 
-fn unknown(version: i64) -> Error {
+fn unknown_version(version: i64) -> Error {
     Error::store(format!(
         "the tables have schema version {version}, and this build knows {VERSION}; use a newer build, or another file"
     ))

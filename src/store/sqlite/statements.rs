@@ -56,7 +56,7 @@ pub(super) const IS_LIVE: &str = live!();
 pub(super) const IS_EXPIRED: &str = expired!();
 
 /// SQL condition: the record is in progress and belongs to this lead.
-macro_rules! held {
+macro_rules! owned_by_lead {
     () => {
         "epoch = :epoch AND id = :id AND token = :token AND state = 1"
     };
@@ -204,64 +204,68 @@ pub(super) const FORGET_LEAD: &str =
 
 pub(super) const RENEW: &str = concat!(
     "UPDATE onceflight_records SET boot = :boot, lease_until = :lease_until, expires = :ends + keep WHERE ",
-    held!()
+    owned_by_lead!()
 );
 
 pub(super) const CHECKPOINT: &str =
-    concat!("UPDATE onceflight_records SET checkpoint = :data WHERE ", held!());
+    concat!("UPDATE onceflight_records SET checkpoint = :data WHERE ", owned_by_lead!());
 
 /// Completes a lead. `:until` is `:expires` on the boot clock.
 pub(super) const SETTLE: &str = concat!(
     "UPDATE onceflight_records SET state = 2, status = :status, body = :body, checkpoint = NULL, boot = :boot,
         lease_until = iif(watched > 1, :now, :until), expires = iif(watched > 1, :wall, :expires), watched = 0 WHERE ",
-    held!()
+    owned_by_lead!()
 );
 
 /// The public variant of `SETTLE`, whose retention uses only the wall clock.
 const COMPLETE: &str = concat!(
     "UPDATE onceflight_records SET state = 2, status = :status, body = :body, checkpoint = NULL,
         lease_until = NULL, expires = iif(watched > 1, strftime('%s', 'now') * 1000, :expires), watched = 0 WHERE ",
-    held!()
+    owned_by_lead!()
 );
 
 /// Ends the lease on both clocks. Clearing the token stops a delayed renewal from restarting the
 /// lease.
-macro_rules! over {
+macro_rules! end_lease {
     () => {
         "token = zeroblob(16), boot = :boot, lease_until = -:now, watched = 0, expires = :wall + keep"
     };
 }
 
 pub(super) const ABANDON_LEAD: &str =
-    concat!("UPDATE onceflight_records SET ", over!(), " WHERE ", held!());
+    concat!("UPDATE onceflight_records SET ", end_lease!(), " WHERE ", owned_by_lead!());
 
 /// The public variant of `ABANDON_LEAD`.
 const ABANDON: &str = concat!(
     "UPDATE onceflight_records SET token = zeroblob(16), lease_until = 0, watched = 0,
         expires = CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER) + keep WHERE ",
-    held!()
+    owned_by_lead!()
 );
 
 /// Abandons a lead whose caller never received the claim's result. The next lead reuses the attempt
 /// number.
-pub(super) const WITHDRAW: &str =
-    concat!("UPDATE onceflight_records SET ", over!(), ", attempt = attempt - 1 WHERE ", held!());
+pub(super) const WITHDRAW: &str = concat!(
+    "UPDATE onceflight_records SET ",
+    end_lease!(),
+    ", attempt = attempt - 1 WHERE ",
+    owned_by_lead!()
+);
 
 /// Cancels a lead and keeps its record. Changes nothing unless a successor is about to claim,
 /// another process waits, or the record has a checkpoint.
 pub(super) const RELEASE: &str = concat!(
     "UPDATE onceflight_records SET state = 3, boot = :boot, lease_until = :until, expires = :expires, watched = 0 WHERE ",
-    held!(),
+    owned_by_lead!(),
     " AND (:successor OR watched & 1 OR checkpoint IS NOT NULL)"
 );
 
-pub(super) const CANCEL: &str = concat!("DELETE FROM onceflight_records WHERE ", held!());
+pub(super) const CANCEL: &str = concat!("DELETE FROM onceflight_records WHERE ", owned_by_lead!());
 
 /// Selects the owner of a record, after a statement has changed nothing.
-pub(super) const HOLDER: &str =
+pub(super) const OWNER: &str =
     "SELECT token, epoch, state, attempt FROM onceflight_records WHERE id = :id";
 
-pub(super) const CLAIMED: &str =
+pub(super) const OWNER_BY_TOKEN: &str =
     "SELECT token, epoch, state, attempt FROM onceflight_records WHERE id = :id AND token = :token";
 
 pub(super) const FORGET: &str = concat!(
@@ -306,14 +310,14 @@ pub(super) const PURGE: &str = "DELETE FROM onceflight_records WHERE epoch IN
 /// in `onceflight_news`, so they are deleted only if they expired before `:before`. All other
 /// records use the more recent `:short_cutoff`.
 pub(super) const DROP_SETTLED: &str = concat!(
-    "DELETE FROM onceflight_records WHERE epoch IN (SELECT epoch FROM onceflight_records WHERE state <> 1 AND expires <= :soon AND ",
+    "DELETE FROM onceflight_records WHERE epoch IN (SELECT epoch FROM onceflight_records WHERE state <> 1 AND expires <= :short_cutoff AND ",
     expires!(),
-    " <= iif(id IN (SELECT id FROM onceflight_news), :before, :soon) LIMIT :max)"
+    " <= iif(id IN (SELECT id FROM onceflight_news), :before, :short_cutoff) LIMIT :max)"
 );
 
 /// Scans the next `:max` records after the epoch `:after`. Selects those whose `expires` is wrong
 /// because the wall clock was adjusted after they were written.
-macro_rules! misdated {
+macro_rules! skewed_expiry {
     () => {
         concat!(
             "SELECT epoch FROM (SELECT * FROM onceflight_records WHERE epoch > :after ORDER BY epoch LIMIT :max) WHERE abs(expires - ",
@@ -323,21 +327,21 @@ macro_rules! misdated {
     };
 }
 
-pub(super) const MISDATED: &str = misdated!();
+pub(super) const SKEWED_EXPIRY: &str = skewed_expiry!();
 
 /// Corrects `expires` after a wall clock adjustment. After a reboot, `expires` alone determines the
 /// expiry.
-pub(super) const REDATE: &str = concat!(
+pub(super) const CORRECT_EXPIRY: &str = concat!(
     "UPDATE onceflight_records SET expires = ",
     expires!(),
     " WHERE epoch IN (",
-    misdated!(),
+    skewed_expiry!(),
     ")"
 );
 
-/// Like `REDATE`, but only for the newest records. Purges on a caller's connection use this
+/// Like `CORRECT_EXPIRY`, but only for the newest records. Purges on a caller's connection use this
 /// statement, because they do not scan all records.
-pub(super) const REDATE_LATEST: &str = concat!(
+pub(super) const CORRECT_LATEST_EXPIRY: &str = concat!(
     "UPDATE onceflight_records SET expires = ",
     expires!(),
     " WHERE epoch > (SELECT max(epoch) - 4096 FROM onceflight_records) AND abs(expires - ",

@@ -52,7 +52,7 @@ impl Times {
     }
 
     /// Returns the boot time on the current wall clock, or `None` if boots cannot be distinguished.
-    pub(super) fn booted(&self) -> Option<i64> {
+    pub(super) fn boot_time(&self) -> Option<i64> {
         (self.boot != [0; 16]).then_some(self.wall - self.uptime / 1_000_000)
     }
 

@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use super::connection::{Db, to_timestamp};
 use super::fault::SqliteFault;
-use super::group_commit::{Batch, CommitGuard, CommitQueue, Waited};
+use super::group_commit::{Batch, CommitGuard, CommitQueue, WaitOutcome};
 use super::query::RecordOps;
 use crate::error::Error;
 use crate::platform::clock;
@@ -39,13 +39,13 @@ trait Change: Send + Sync {
     fn apply(&self, ops: &RecordOps<'_>) -> Result<(), SqliteFault>;
 }
 
-struct Pending<T, A> {
+struct PendingChange<T, A> {
     act: A,
     done: Mutex<Option<T>>,
 }
 
 impl<T: Send, A: Fn(&RecordOps<'_>) -> Result<T, SqliteFault> + Send + Sync> Change
-    for Pending<T, A>
+    for PendingChange<T, A>
 {
     fn apply(&self, ops: &RecordOps<'_>) -> Result<(), SqliteFault> {
         let done = (self.act)(ops)?;
@@ -75,14 +75,16 @@ impl Writer {
         if let Some(guard) = self.queue.try_acquire() {
             return self.commit_batch(&guard, queued_at, deadline, act);
         }
-        let pending = Arc::new(Pending { act, done: Mutex::new(None) });
+        let pending = Arc::new(PendingChange { act, done: Mutex::new(None) });
         let change = Arc::clone(&pending) as Arc<dyn Change>;
         match self.queue.wait(change, to_timestamp(deadline)) {
-            Waited::Writer(guard) => {
+            WaitOutcome::Writer(guard) => {
                 self.commit_batch(&guard, queued_at, deadline, |ops| (pending.act)(ops))
             }
-            Waited::Done => Ok(pending.done.lock().take().expect("a finished change has a result")),
-            Waited::TimedOut => Err(Error::store(
+            WaitOutcome::Done => {
+                Ok(pending.done.lock().take().expect("a finished change has a result"))
+            }
+            WaitOutcome::TimedOut => Err(Error::store(
                 "other writers of this process held the file until the deadline; allow more time",
             )),
         }
@@ -101,7 +103,7 @@ impl Writer {
             db.write(queued_at, deadline, |ops| {
                 let done = act(ops)?;
                 guard.fill_batch(&mut batch, MAX_BATCH);
-                batch.jobs().try_for_each(|change| change.apply(&ops.now()))?;
+                batch.jobs().try_for_each(|change| change.apply(&ops.with_fresh_clocks()))?;
                 Ok(done)
             })
         });

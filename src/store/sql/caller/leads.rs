@@ -34,7 +34,7 @@ use std::time::Duration;
 use super::DatabaseKind::{Mysql, Postgres, Sqlite};
 use super::{Caller, Row};
 use crate::error::Error;
-use crate::store::sql::claim::{self, ClaimOrder, Found, Next, SqlClaim, column};
+use crate::store::sql::claim::{self, ClaimAction, ClaimOrder, ExistingRecord, SqlClaim, column};
 use crate::store::sql::rows::Cells;
 use crate::store::sql::steps::{Database, SqlReply};
 use crate::store::sql::{self, SqlParam, SqlParams, SqlStatement};
@@ -45,14 +45,15 @@ const MARK_SCOPE: &str = "onceflight: marks";
 const ALIAS_SCOPE: &str = "onceflight: signposts";
 
 /// The statuses of a mark without a response. `COMMITTED` means that the work has committed a
-/// transaction and is still running. `FREED` means that the work reported having no effect.
+/// transaction and is still running. `NO_EFFECT` means that the work reported having no effect.
 pub(super) const COMMITTED: i32 = 0;
-pub(super) const FREED: i32 = -1;
+pub(super) const NO_EFFECT: i32 = -1;
 
 /// The first byte of a lead's checkpoint says whether work that has not committed may be repeated.
-/// The byte is either `REPEATABLE` or `HELD`. The remaining bytes are a note for operators.
+/// The byte is either `REPEATABLE` or `NOT_REPEATABLE`. The remaining bytes are a note for
+/// operators.
 pub(super) const REPEATABLE: u8 = b'r';
-const HELD: u8 = b'h';
+const NOT_REPEATABLE: u8 = b'h';
 
 /// Maximum number of records that one purge deletes.
 const PURGE_BATCH: usize = 200;
@@ -106,7 +107,7 @@ pub(super) enum Outcome {
 }
 
 /// How a lead ends.
-pub(super) enum End {
+pub(super) enum Settlement {
     /// Stores the response for the given TTL, or without expiry if the TTL is `None`.
     Completed(Response, Option<Duration>),
     /// The work had no effect.
@@ -116,20 +117,20 @@ pub(super) enum End {
 }
 
 /// A row of the records table: a record, a mark or an alias.
-pub(super) struct Stored {
+pub(super) struct StoredRow {
     pub state: u8,
     pub held: Held,
     pub is_live: bool,
     is_expired: bool,
     /// Whether an older release claimed the record for work that may be repeated.
-    pub is_dispensable: bool,
+    pub is_legacy_repeatable: bool,
     pub status: i32,
     pub body: Vec<u8>,
     pub checkpoint: Vec<u8>,
 }
 
 /// A mark or an alias to be written.
-pub(super) struct Put<'a> {
+pub(super) struct AuxRow<'a> {
     pub name: &'a RecordKey,
     pub status: i32,
     pub body: &'a [u8],
@@ -156,7 +157,7 @@ impl ClaimRequest {
 impl Alias {
     /// Returns the outcome of a claim that found `alias_row`, which points to the record `first`.
     /// Returns `None` if the alias belongs to another authenticated user.
-    fn outcome(&self, alias_row: &Stored, id: RecordId, first: &Stored) -> Option<Outcome> {
+    fn outcome(&self, alias_row: &StoredRow, id: RecordId, first: &StoredRow) -> Option<Outcome> {
         let (owner, user) = (&alias_row.checkpoint, &self.user);
         match first.state {
             _ if !owner.is_empty() && !user.is_empty() && owner != user => None,
@@ -185,7 +186,8 @@ impl Caller {
     pub(super) async fn claim(&self, request: &ClaimRequest) -> Result<Outcome, Error> {
         let claim = request.claim();
         let checkpoint =
-            [&[if request.is_repeatable { REPEATABLE } else { HELD }], &*request.note].concat();
+            [&[if request.is_repeatable { REPEATABLE } else { NOT_REPEATABLE }], &*request.note]
+                .concat();
         let sql_claim =
             SqlClaim { key: &request.key, claim: &claim, checkpoint: Some(&checkpoint) };
         let alias_row = match &request.alias {
@@ -217,9 +219,9 @@ impl Caller {
         // Only the row that `Insert` returns on Postgres has this column.
         let alias_inserted = cells.flag(column::ALIAS_INSERTED).unwrap_or(false);
         if let Some((name, alias)) = alias_row.filter(|_| !alias_inserted)
-            && let Some(first) = self.follow(&name, alias, &lead).await?
+            && let Some(first) = self.insert_or_follow_alias(&name, alias, &lead).await?
         {
-            self.end(&lead, &End::Cancelled).await?;
+            self.end(&lead, &Settlement::Cancelled).await?;
             return Ok(first);
         }
         Ok(Outcome::Lead(lead))
@@ -255,7 +257,7 @@ impl Caller {
         in_transaction: bool,
         alias_row: Option<&(RecordKey, &Alias)>,
     ) -> Result<claim::ClaimResult<Row>, Error> {
-        let mut db = Claiming { db: self, alias_row };
+        let mut db = ClaimConnection { db: self, alias_row };
         let order = match self.dialect.kind {
             Postgres => ClaimOrder::InsertFirst,
             Mysql if in_transaction => ClaimOrder::Queued,
@@ -289,9 +291,9 @@ impl Caller {
         let Some(row) = self.statement(SqlStatement::Find, &params).await?.rows.pop() else {
             return Ok(None);
         };
-        Ok(match Found::of(&row, id)?.decide(claim)? {
-            Next::Return(claimed) => Some((claimed, Some(row))),
-            Next::Watch(_) | Next::Replace { .. } => None,
+        Ok(match ExistingRecord::decode(&row, id)?.decide(claim)? {
+            ClaimAction::Return(claimed) => Some((claimed, Some(row))),
+            ClaimAction::Watch(_) | ClaimAction::Replace { .. } => None,
         })
     }
 
@@ -307,14 +309,14 @@ impl Caller {
     /// Inserts the alias. If the alias already points to another record, returns the outcome of
     /// that record instead. Returns `None` if the lead may proceed. The transaction must use READ
     /// COMMITTED, so that it sees aliases that were committed concurrently.
-    async fn follow(
+    async fn insert_or_follow_alias(
         &self,
         name: &RecordKey,
         alias: &Alias,
         lead: &Lead,
     ) -> Result<Option<Outcome>, Error> {
         let (user, ttl) = (&*alias.user, alias.ttl);
-        let put = Put { name, status: 0, body: &lead.id.0, checkpoint: user, ttl };
+        let put = AuxRow { name, status: 0, body: &lead.id.0, checkpoint: user, ttl };
         while !self.put(lead, &put).await? {
             let Some(alias_row) = self.read(name.id(), "").await? else { continue };
             if let Some((id, first)) = self.target_of(&alias_row, lead.id).await? {
@@ -331,9 +333,9 @@ impl Caller {
     /// released or expired, or is the caller's own record `own`.
     async fn target_of(
         &self,
-        alias_row: &Stored,
+        alias_row: &StoredRow,
         own: RecordId,
-    ) -> Result<Option<(RecordId, Stored)>, Error> {
+    ) -> Result<Option<(RecordId, StoredRow)>, Error> {
         let named = alias_row.body.as_slice().try_into().map(RecordId);
         let Some(id) = named.ok().filter(|id| *id != own) else { return Ok(None) };
         let found = self.read(id, "").await?;
@@ -344,7 +346,8 @@ impl Caller {
     /// cancelled.
     pub(super) async fn withdraw(&self, id: RecordId, token: Token) -> Result<(), Error> {
         if let Some(found) = self.read(id, "").await?.filter(|found| found.held.token == token) {
-            self.end(&Lead { id, held: found.held, schema: Vec::new() }, &End::Cancelled).await?;
+            self.end(&Lead { id, held: found.held, schema: Vec::new() }, &Settlement::Cancelled)
+                .await?;
         }
         Ok(())
     }
@@ -352,50 +355,53 @@ impl Caller {
     /// Extends the lease. Returns `false` if the lead has ended.
     pub(super) async fn renew(&self, lead: &Lead, lease: Duration) -> Result<bool, Error> {
         let renew = "UPDATE {records} SET lease_until = {lease_end}";
-        self.change(lead, renew, &[("lease", lease.into())]).await
+        self.update_if_owner(lead, renew, &[("lease", lease.into())]).await
     }
 
     /// Writes the lead's mark, as the last step of a transaction of the work. Returns `false` if
     /// the lead has been fenced off, in which case the transaction must not commit.
-    pub(super) async fn mark(&self, lead: &Lead, end: Option<&End>) -> Result<bool, Error> {
+    pub(super) async fn mark(&self, lead: &Lead, end: Option<&Settlement>) -> Result<bool, Error> {
         let (status, body, ttl) = match end {
-            Some(End::Completed(response, ttl)) => (response.status(), response.data(), *ttl),
-            Some(End::Cancelled) => (FREED, &[][..], None),
-            Some(End::Abandoned) | None => (COMMITTED, &[][..], None),
+            Some(Settlement::Completed(response, ttl)) => {
+                (response.status(), response.data(), *ttl)
+            }
+            Some(Settlement::Cancelled) => (NO_EFFECT, &[][..], None),
+            Some(Settlement::Abandoned) | None => (COMMITTED, &[][..], None),
         };
         let seconds = ttl.map(|ttl| ttl.as_secs_f64().to_string()).unwrap_or_default();
         let name = &lead.mark_name();
-        self.put(lead, &Put { name, status, body, checkpoint: seconds.as_bytes(), ttl: None }).await
+        self.put(lead, &AuxRow { name, status, body, checkpoint: seconds.as_bytes(), ttl: None })
+            .await
     }
 
     /// Ends the lead and deletes its mark. Returns `false` if the lead had already ended.
     pub(super) async fn settle(
         &self,
         lead: &Lead,
-        end: &End,
+        end: &Settlement,
         has_mark: bool,
     ) -> Result<bool, Error> {
         let is_done = self.end(lead, end).await?;
         // An abandoned lead keeps its mark, which shows operators that the work has committed.
-        if has_mark && !matches!(end, End::Abandoned) {
+        if has_mark && !matches!(end, Settlement::Abandoned) {
             self.drop_row(&lead.mark_name(), lead).await?;
         }
         Ok(is_done)
     }
 
-    pub(super) async fn end(&self, lead: &Lead, end: &End) -> Result<bool, Error> {
+    pub(super) async fn end(&self, lead: &Lead, end: &Settlement) -> Result<bool, Error> {
         match end {
-            End::Completed(response, ttl) => {
+            Settlement::Completed(response, ttl) => {
                 let complete = "UPDATE {records} SET state = 2, status = :status, body = :body, checkpoint = NULL, {expire}";
                 let (status, body) = (response.status().into(), response.data().into());
                 let params = [("status", status), ("body", body), ("ttl", (*ttl).into())];
-                self.change(lead, complete, &params).await
+                self.update_if_owner(lead, complete, &params).await
             }
-            End::Cancelled => self.change(lead, "{cancel}", &[]).await,
-            End::Abandoned => {
+            Settlement::Cancelled => self.update_if_owner(lead, "{cancel}", &[]).await,
+            Settlement::Abandoned => {
                 let abandon = "UPDATE {records} SET token = :nobody, lease_until = {lease_end}";
                 let params = [("nobody", (&Token::NOBODY.0).into()), ("lease", SqlParam::Int(0))];
-                self.change(lead, abandon, &params).await
+                self.update_if_owner(lead, abandon, &params).await
             }
         }
     }
@@ -403,13 +409,13 @@ impl Caller {
     /// Deletes a batch of expired records.
     pub(super) async fn purge(&self) -> Result<(), Error> {
         if self.is(Sqlite) {
-            self.query("{redate}", b"", &[]).await?;
+            self.query("{correct_expiry}", b"", &[]).await?;
         }
         self.statement(SqlStatement::Purge, &[("max", PURGE_BATCH.into())]).await.map(drop)
     }
 
     /// Updates the record if `lead` still owns it, and returns whether it did.
-    async fn change(
+    async fn update_if_owner(
         &self,
         lead: &Lead,
         change: &str,
@@ -421,7 +427,7 @@ impl Caller {
     }
 
     /// Writes a row on behalf of a lead. Returns `false` if the row exists with another token.
-    pub(super) async fn put(&self, lead: &Lead, put: &Put<'_>) -> Result<bool, Error> {
+    pub(super) async fn put(&self, lead: &Lead, put: &AuxRow<'_>) -> Result<bool, Error> {
         let id = put.name.id();
         let params = [
             ("id", (&id.0).into()),
@@ -456,18 +462,18 @@ impl Caller {
             .map(drop)
     }
 
-    pub(super) async fn read(&self, id: RecordId, lock: &str) -> Result<Option<Stored>, Error> {
-        const READ: &str = "SELECT state, token, epoch, {is_live}, {is_expired}, {is_dispensable}, status, body, checkpoint
+    pub(super) async fn read(&self, id: RecordId, lock: &str) -> Result<Option<StoredRow>, Error> {
+        const READ: &str = "SELECT state, token, epoch, {is_live}, {is_expired}, {is_legacy_repeatable}, status, body, checkpoint
             FROM {records} WHERE id = :id ";
         let mut reply = self.query(&[READ, lock].concat(), b"", &[("id", (&id.0).into())]).await?;
         let Some(row) = reply.rows.pop() else { return Ok(None) };
         let cells = Cells { row: &row, id };
-        Ok(Some(Stored {
+        Ok(Some(StoredRow {
             state: cells.number(0)?,
             held: Held { token: cells.token(1)?, epoch: cells.number(2)? },
             is_live: cells.optional_number(3)? == Some(1),
             is_expired: cells.flag(4)?,
-            is_dispensable: cells.flag(5)?,
+            is_legacy_repeatable: cells.flag(5)?,
             status: cells.optional_number(6)?.map_or(Ok(0), |_| cells.number(6))?,
             body: cells.optional_bytes(7)?.unwrap_or_default().into(),
             checkpoint: cells.optional_bytes(8)?.unwrap_or_default().into(),
@@ -477,12 +483,12 @@ impl Caller {
 
 /// Wraps the caller's connection during a claim to add the alias parameters. On Postgres, the
 /// statement that inserts the record also inserts the alias.
-struct Claiming<'a> {
+struct ClaimConnection<'a> {
     db: &'a Caller,
     alias_row: Option<&'a (RecordKey, &'a Alias)>,
 }
 
-impl Database for Claiming<'_> {
+impl Database for ClaimConnection<'_> {
     type Row = Row;
 
     async fn execute(

@@ -66,11 +66,11 @@ pub(crate) struct Steps {
     operation: ops::Operation,
     mailbox: Rc<Mailbox>,
     /// `None` before the first step.
-    running: Option<Running>,
+    running: Option<OperationFuture>,
     is_finished: bool,
 }
 
-type Running = Pin<Box<dyn Future<Output = Result<NamedValues, Error>>>>;
+type OperationFuture = Pin<Box<dyn Future<Output = Result<NamedValues, Error>>>>;
 
 /// Passes each query from the operation to the caller, and the reply back.
 #[derive(Default)]
@@ -102,9 +102,9 @@ impl Steps {
             }
             none => {
                 let db = Caller { dialect: self.dialect, mailbox: Rc::clone(&self.mailbox) };
-                let begun = ops::begin(self.operation, db, values);
-                self.is_finished = begun.is_err();
-                none.insert(begun?)
+                let started = ops::begin(self.operation, db, values);
+                self.is_finished = started.is_err();
+                none.insert(started?)
             }
         };
         match running.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -150,7 +150,7 @@ impl Caller {
     ) -> Result<SqlReply<Row>, Error> {
         let fill = |text: String, (name, part): &(&str, &str)| text.replace(name, part);
         let text = self.dialect.parts.iter().fold(template.to_owned(), fill);
-        self.bound(&text.replace("{records}", &query::table(schema)?), params).await
+        self.bind_and_send(&text.replace("{records}", &query::table(schema)?), params).await
     }
 
     async fn statement(
@@ -158,10 +158,14 @@ impl Caller {
         statement: SqlStatement,
         params: &SqlParams<'_>,
     ) -> Result<SqlReply<Row>, Error> {
-        self.bound(&(self.dialect.text)(statement), params).await
+        self.bind_and_send(&(self.dialect.text)(statement), params).await
     }
 
-    async fn bound(&self, text: &str, params: &SqlParams<'_>) -> Result<SqlReply<Row>, Error> {
+    async fn bind_and_send(
+        &self,
+        text: &str,
+        params: &SqlParams<'_>,
+    ) -> Result<SqlReply<Row>, Error> {
         let constants = (self.dialect.constants)();
         let (text, values) = query::bind(text, self.dialect.kind, params, &constants);
         self.send(text, values).await

@@ -3,21 +3,21 @@
 
 use std::time::Duration;
 
-use super::leads::{Alias, ClaimRequest, End, Lead, Outcome, Put};
-use super::recovery::Recovered;
-use super::{Caller, NamedValues, Running, SqlValue, named, tables};
+use super::leads::{Alias, AuxRow, ClaimRequest, Lead, Outcome, Settlement};
+use super::recovery::RecoveryOutcome;
+use super::{Caller, NamedValues, OperationFuture, SqlValue, named, tables};
 use crate::error::{Error, ErrorKind};
 use crate::store::{Held, RecordId, RecordKey, Response, Token};
 
 /// Parses the arguments of an operation and returns its future, not yet polled.
-pub(super) type Operation = fn(Caller, &mut Arguments) -> Result<Running, Error>;
+pub(super) type Operation = fn(Caller, &mut Arguments) -> Result<OperationFuture, Error>;
 
 const OPERATIONS: [(&str, Operation); 19] = [
     ("tables", |db, _| without_results(async move { tables::create(&db).await })),
     ("claim", claim),
     ("settle", settle),
     ("purge", |db, _| without_results(async move { db.purge().await })),
-    ("has_tables", |db, _| done(async move { tables::exist(&db).await })),
+    ("has_tables", |db, _| with_done_flag(async move { tables::exist(&db).await })),
     ("find", find),
     ("withdraw", withdraw),
     ("renew", renew),
@@ -47,7 +47,7 @@ pub(super) fn begin(
     operation: Operation,
     db: Caller,
     values: NamedValues,
-) -> Result<Running, Error> {
+) -> Result<OperationFuture, Error> {
     let mut arguments = Arguments(values);
     let running = operation(db, &mut arguments)?;
     match arguments.0.first() {
@@ -58,16 +58,16 @@ pub(super) fn begin(
     }
 }
 
-fn claim(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn claim(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let request = args.request()?;
-    steps(async move { db.claim(&request).await.map(results_of) })
+    boxed(async move { db.claim(&request).await.map(results_of) })
 }
 
 /// Looks up the outcome of a claim without making the claim. The operation takes the arguments of
 /// `claim`, and returns no values if the claim would lead.
-fn find(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn find(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let request = args.request()?;
-    steps(async move { Ok(db.find(&request).await?.map(results_of).unwrap_or_default()) })
+    boxed(async move { Ok(db.find(&request).await?.map(results_of).unwrap_or_default()) })
 }
 
 fn results_of(found: Outcome) -> NamedValues {
@@ -93,98 +93,98 @@ fn results_of(found: Outcome) -> NamedValues {
     }
 }
 
-fn settle(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn settle(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let (lead, end, has_mark) = (args.lead()?, args.end()?, args.flag("has_mark")?);
-    done(async move { db.settle(&lead, &end, has_mark).await })
+    with_done_flag(async move { db.settle(&lead, &end, has_mark).await })
 }
 
-fn withdraw(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn withdraw(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let (id, token) = (args.key()?.id(), Token(args.bytes16("token")?));
     without_results(async move { db.withdraw(id, token).await })
 }
 
-fn renew(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn renew(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let (lead, lease) = (args.lead()?, Duration::from_millis(args.number("lease")?));
-    done(async move { db.renew(&lead, lease).await })
+    with_done_flag(async move { db.renew(&lead, lease).await })
 }
 
-fn mark(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn mark(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let (lead, end) = (args.lead()?, args.has("outcome").then(|| args.end()).transpose()?);
-    done(async move { db.mark(&lead, end.as_ref()).await })
+    with_done_flag(async move { db.mark(&lead, end.as_ref()).await })
 }
 
-fn recover(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn recover(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let (id, epoch) = (RecordId(args.bytes16("id")?), args.number("epoch")?);
-    steps(async move {
+    boxed(async move {
         Ok(vec![outcome(match db.recover(id, epoch).await? {
-            Recovered::Changed => "changed",
-            Recovered::InProgress => "in progress",
-            Recovered::Unknown => "unknown",
+            RecoveryOutcome::Changed => "changed",
+            RecoveryOutcome::InProgress => "in progress",
+            RecoveryOutcome::Unknown => "unknown",
         })])
     })
 }
 
 /// Lists the leads whose outcome is unknown. Each lead adds five values to the result.
-fn undecided(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn undecided(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let (scope, min_age) = (args.bytes("scope")?, Duration::from_millis(args.number("quiet")?));
-    steps(async move {
+    boxed(async move {
         let mut results = Vec::new();
-        for open in db.undecided(&scope, min_age).await? {
+        for lead in db.undecided(&scope, min_age).await? {
             results.extend([
-                named("epoch", open.epoch),
-                named("key", &*open.key),
-                named("note", &*open.note),
-                named("since", open.since),
-                named("has_committed", open.has_committed),
+                named("epoch", lead.epoch),
+                named("key", &*lead.key),
+                named("note", &*lead.note),
+                named("since", lead.since),
+                named("has_committed", lead.has_committed),
             ]);
         }
         Ok(results)
     })
 }
 
-fn decide(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn decide(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let (epoch, end) = (args.number("epoch")?, args.end()?);
-    done(async move { db.decide(epoch, &end).await })
+    with_done_flag(async move { db.decide(epoch, &end).await })
 }
 
-fn note(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn note(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let id = RecordId(args.bytes16("id")?);
-    steps(async move { Ok(vec![named("note", &*db.note(id).await?)]) })
+    boxed(async move { Ok(vec![named("note", &*db.note(id).await?)]) })
 }
 
-fn completed(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn completed(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let (scope, suffix) = (args.bytes("scope")?, args.bytes("suffix")?);
-    steps(async move {
+    boxed(async move {
         Ok(db.completed(&scope, &suffix).await?.iter().map(|key| named("key", &**key)).collect())
     })
 }
 
-fn release(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn release(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let id = args.key()?.id();
-    done(async move { db.release(id).await })
+    with_done_flag(async move { db.release(id).await })
 }
 
 /// Returns the body of an auxiliary row, or no values if the row doesn't exist.
-fn get_row(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn get_row(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let (name, schema) = (args.key()?, args.optional_bytes("place")?.unwrap_or_default());
-    steps(async move {
+    boxed(async move {
         Ok(db.body_of(&name, &schema).await?.iter().map(|body| named("body", &**body)).collect())
     })
 }
 
 /// Inserts an auxiliary row. If the row exists and has the same token, its body is replaced.
-fn put_row(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn put_row(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let (name, lead) = (args.key()?, args.lead()?);
     let (body, ttl) = (args.bytes("body")?, args.optional_duration("ttl")?);
-    done(async move {
-        db.put(&lead, &Put { name: &name, status: 0, body: &body, checkpoint: b"", ttl }).await
+    with_done_flag(async move {
+        db.put(&lead, &AuxRow { name: &name, status: 0, body: &body, checkpoint: b"", ttl }).await
     })
 }
 
-fn replace_responses(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+fn replace_responses(db: Caller, args: &mut Arguments) -> Result<OperationFuture, Error> {
     let (scope, instead) = (args.bytes("scope")?, args.bytes("instead")?);
     let (in_answer, in_key) = (args.bytes("in_answer")?, args.bytes("in_key")?);
-    steps(async move {
+    boxed(async move {
         Ok(vec![named(
             "count",
             db.replace_responses(&scope, [&in_answer, &in_key, &instead]).await?,
@@ -193,20 +193,22 @@ fn replace_responses(db: Caller, args: &mut Arguments) -> Result<Running, Error>
 }
 
 #[allow(clippy::unnecessary_wraps)] // matches the return type of an operation
-fn steps(
-    steps: impl Future<Output = Result<NamedValues, Error>> + 'static,
-) -> Result<Running, Error> {
-    Ok(Box::pin(steps))
+fn boxed(
+    future: impl Future<Output = Result<NamedValues, Error>> + 'static,
+) -> Result<OperationFuture, Error> {
+    Ok(Box::pin(future))
 }
 
-fn done(is_done: impl Future<Output = Result<bool, Error>> + 'static) -> Result<Running, Error> {
-    steps(async move { Ok(vec![named("done", is_done.await?)]) })
+fn with_done_flag(
+    is_done: impl Future<Output = Result<bool, Error>> + 'static,
+) -> Result<OperationFuture, Error> {
+    boxed(async move { Ok(vec![named("done", is_done.await?)]) })
 }
 
 fn without_results(
     work: impl Future<Output = Result<(), Error>> + 'static,
-) -> Result<Running, Error> {
-    steps(async move { work.await.map(|()| Vec::new()) })
+) -> Result<OperationFuture, Error> {
+    boxed(async move { work.await.map(|()| Vec::new()) })
 }
 
 fn outcome(word: &str) -> (String, SqlValue) {
@@ -222,11 +224,11 @@ pub(super) struct Arguments(NamedValues);
 
 impl Arguments {
     fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|(args, _)| args == name)
+        self.0.iter().any(|(given, _)| given == name)
     }
 
     fn take(&mut self, name: &str) -> SqlValue {
-        let at = self.0.iter().position(|(args, _)| args == name);
+        let at = self.0.iter().position(|(given, _)| given == name);
         at.map_or(SqlValue::Null, |at| self.0.remove(at).1)
     }
 
@@ -295,17 +297,17 @@ impl Arguments {
         Ok(Lead { id: RecordId(self.bytes16("id")?), held, schema })
     }
 
-    fn end(&mut self) -> Result<End, Error> {
+    fn end(&mut self) -> Result<Settlement, Error> {
         match &*self.bytes("outcome")? {
             b"completed" => {
                 let status = self.optional_number("status")?.unwrap_or(200);
-                Ok(End::Completed(
+                Ok(Settlement::Completed(
                     Response::new(status, &self.bytes("body")?),
                     self.optional_duration("ttl")?,
                 ))
             }
-            b"cancelled" => Ok(End::Cancelled),
-            b"abandoned" => Ok(End::Abandoned),
+            b"cancelled" => Ok(Settlement::Cancelled),
+            b"abandoned" => Ok(Settlement::Abandoned),
             _ => Err(invalid(
                 "the argument \"outcome\" must be completed, cancelled or abandoned".into(),
             )),

@@ -31,8 +31,8 @@ pub(super) fn bind(
             (params[number - 1].0, params[number - 1].1, Some(cast))
         } else {
             let constants = constants.iter().map(|(name, value)| (name.as_str(), value.borrowed()));
-            let args = params.iter().copied().chain(constants).find(|(name, _)| *name == word);
-            let param = args.map_or(SqlParam::Null, |(_, param)| param);
+            let given = params.iter().copied().chain(constants).find(|(name, _)| *name == word);
+            let param = given.map_or(SqlParam::Null, |(_, param)| param);
             let cast = match param {
                 SqlParam::Int(_) => Some("bigint"),
                 SqlParam::Bytes(_) => Some("bytea"),

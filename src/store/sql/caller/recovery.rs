@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::Caller;
 use super::DatabaseKind::Mysql;
-use super::leads::{COMMITTED, End, FREED, Lead, Put, REPEATABLE, Stored};
+use super::leads::{AuxRow, COMMITTED, Lead, NO_EFFECT, REPEATABLE, Settlement, StoredRow};
 use crate::error::Error;
 use crate::store::sql::SqlParam;
 use crate::store::sql::rows::{Cells, corrupt, id_at};
@@ -17,7 +17,7 @@ use crate::store::{Held, RecordId, Response, Token};
 const FENCE_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The result of trying to recover an expired lead.
-pub(super) enum Recovered {
+pub(super) enum RecoveryOutcome {
     /// The lead has ended or has renewed its lease. The caller should claim again.
     Changed,
     InProgress,
@@ -36,29 +36,34 @@ pub(super) struct UndecidedLead {
 
 impl Caller {
     /// Ends an expired lead if its mark determines the outcome. Must run in a transaction.
-    pub(super) async fn recover(&self, id: RecordId, epoch: u64) -> Result<Recovered, Error> {
+    pub(super) async fn recover(&self, id: RecordId, epoch: u64) -> Result<RecoveryOutcome, Error> {
         self.lock_file().await?;
         let Some(found) = self.read(id, "{unless_locked}").await? else {
             // Either the record was deleted, or work that runs under an older release has locked
             // it.
             let is_gone = self.read(id, "").await?.is_none();
-            return Ok(if is_gone { Recovered::Changed } else { Recovered::InProgress });
+            return Ok(if is_gone {
+                RecoveryOutcome::Changed
+            } else {
+                RecoveryOutcome::InProgress
+            });
         };
         if found.held.epoch != epoch || found.state != 1 || found.is_live {
-            return Ok(Recovered::Changed);
+            return Ok(RecoveryOutcome::Changed);
         }
         let lead = Lead { id, held: found.held, schema: Vec::new() };
-        let is_repeatable = found.is_dispensable || found.checkpoint.first() == Some(&REPEATABLE);
+        let is_repeatable =
+            found.is_legacy_repeatable || found.checkpoint.first() == Some(&REPEATABLE);
         let mark =
             if is_repeatable { self.fence_off(&lead).await? } else { self.mark_of(&lead).await? };
-        if self.settle_by(mark.as_ref(), &lead).await? {
-            return Ok(Recovered::Changed);
+        if self.settle_from_mark(mark.as_ref(), &lead).await? {
+            return Ok(RecoveryOutcome::Changed);
         }
         if !is_repeatable || mark.is_none_or(|mark| mark.held.token != Token::NOBODY) {
-            return Ok(Recovered::Unknown);
+            return Ok(RecoveryOutcome::Unknown);
         }
-        self.end(&lead, &End::Cancelled).await?;
-        Ok(Recovered::Changed)
+        self.end(&lead, &Settlement::Cancelled).await?;
+        Ok(RecoveryOutcome::Changed)
     }
 
     /// Lists the leads in `scope` that were abandoned, or whose lease expired at least `min_age`
@@ -69,11 +74,11 @@ impl Caller {
         min_age: Duration,
     ) -> Result<Vec<UndecidedLead>, Error> {
         const EXPIRED: &str = "SELECT id, epoch, {key}, checkpoint, {since} FROM {records}
-            WHERE scope = :scope AND state = 1 AND NOT {is_dispensable} AND (token = :nobody OR {is_quiet})";
+            WHERE scope = :scope AND state = 1 AND NOT {is_legacy_repeatable} AND (token = :nobody OR {has_expired_for_min_age})";
         let params = [
             ("scope", scope.into()),
             ("nobody", (&Token::NOBODY.0).into()),
-            ("quiet", min_age.into()),
+            ("min_age", min_age.into()),
         ];
         let mut found = Vec::new();
         for row in self.query(EXPIRED, b"", &params).await?.rows {
@@ -85,11 +90,11 @@ impl Caller {
             let mark = self.mark_of(&lead).await?.filter(|mark| mark.held.token != Token::NOBODY);
             // Only these leads need an operator. The next claim recovers any other lead
             // automatically.
-            let is_open = match &mark {
+            let is_undecided = match &mark {
                 Some(mark) => mark.status == COMMITTED,
                 None => checkpoint.first() != Some(&REPEATABLE),
             };
-            if is_open {
+            if is_undecided {
                 let (key, note) = (cells.bytes(2)?.into(), checkpoint.get(1..).unwrap_or_default());
                 let (since, has_committed) = (cells.number(4)?, mark.is_some());
                 found.push(UndecidedLead { epoch, key, note: note.into(), since, has_committed });
@@ -100,21 +105,23 @@ impl Caller {
 
     /// Settles an expired lead with the outcome that an operator has determined. Returns `false` if
     /// the lead is no longer undecided. Must run in a transaction.
-    pub(super) async fn decide(&self, epoch: u64, end: &End) -> Result<bool, Error> {
-        const WHICH: &str = "SELECT id FROM {records} WHERE epoch = :epoch AND state = 1";
+    pub(super) async fn decide(&self, epoch: u64, end: &Settlement) -> Result<bool, Error> {
+        const FIND_BY_EPOCH: &str = "SELECT id FROM {records} WHERE epoch = :epoch AND state = 1";
         const FENCE_OFF: &str = "UPDATE {records} SET token = :nobody, {expire} WHERE id = :id";
         self.lock_file().await?;
-        let Some(row) = self.query(WHICH, b"", &[("epoch", epoch.into())]).await?.rows.pop() else {
+        let Some(row) =
+            self.query(FIND_BY_EPOCH, b"", &[("epoch", epoch.into())]).await?.rows.pop()
+        else {
             return Ok(false);
         };
         let id = id_at(&row, 0)?;
-        let is_open =
-            |found: &Stored| found.held.epoch == epoch && found.state == 1 && !found.is_live;
-        let Some(found) = self.read(id, "{unless_locked}").await?.filter(is_open) else {
+        let is_undecided =
+            |found: &StoredRow| found.held.epoch == epoch && found.state == 1 && !found.is_live;
+        let Some(found) = self.read(id, "{unless_locked}").await?.filter(is_undecided) else {
             return Ok(false);
         };
         let lead = Lead { id, held: found.held, schema: Vec::new() };
-        if self.settle_by(self.fence_off(&lead).await?.as_ref(), &lead).await? {
+        if self.settle_from_mark(self.fence_off(&lead).await?.as_ref(), &lead).await? {
             return Ok(false);
         }
         // The work may already have written its mark. Clearing the mark's token makes the work's
@@ -175,13 +182,13 @@ impl Caller {
         self.query("DELETE FROM {records}", b"", &[]).await.map(drop)
     }
 
-    async fn mark_of(&self, lead: &Lead) -> Result<Option<Stored>, Error> {
+    async fn mark_of(&self, lead: &Lead) -> Result<Option<StoredRow>, Error> {
         self.read(lead.mark_name().id(), "").await
     }
 
     /// Fences off a lead by inserting its mark before the work can. Returns the mark that exists
     /// afterwards, which may be the work's own.
-    async fn fence_off(&self, lead: &Lead) -> Result<Option<Stored>, Error> {
+    async fn fence_off(&self, lead: &Lead) -> Result<Option<StoredRow>, Error> {
         let name = &lead.mark_name();
         if self.is(Mysql) {
             // Fail instead of waiting, because a half-open connection may still hold the row lock.
@@ -189,19 +196,19 @@ impl Caller {
             self.query(is_free, b"", &[("id", (&name.id().0).into())]).await?;
         }
         let fence_off =
-            Put { name, status: COMMITTED, body: b"", checkpoint: b"", ttl: Some(FENCE_TTL) };
+            AuxRow { name, status: COMMITTED, body: b"", checkpoint: b"", ttl: Some(FENCE_TTL) };
         self.put(&lead.with_token(Token::NOBODY), &fence_off).await?;
         self.read(name.id(), "{as_committed}").await
     }
 
     /// Settles a lead from its mark, on behalf of a leader that died after its last commit. Returns
     /// `false` if the mark records no outcome.
-    async fn settle_by(&self, mark: Option<&Stored>, lead: &Lead) -> Result<bool, Error> {
+    async fn settle_from_mark(&self, mark: Option<&StoredRow>, lead: &Lead) -> Result<bool, Error> {
         let Some(mark) = mark.filter(|mark| mark.status != COMMITTED) else { return Ok(false) };
-        let end = if mark.status == FREED {
-            End::Cancelled
+        let end = if mark.status == NO_EFFECT {
+            Settlement::Cancelled
         } else {
-            End::Completed(Response::new(mark.status, &mark.body), ttl_of(mark, lead)?)
+            Settlement::Completed(Response::new(mark.status, &mark.body), ttl_of(mark, lead)?)
         };
         self.end(lead, &end).await?;
         self.drop_row(&lead.mark_name(), &lead.with_token(mark.held.token)).await?;
@@ -211,7 +218,7 @@ impl Caller {
 
 /// Returns the TTL of the response in a mark. The mark's checkpoint holds the TTL in seconds, and
 /// is empty if the response never expires.
-fn ttl_of(mark: &Stored, lead: &Lead) -> Result<Option<Duration>, Error> {
+fn ttl_of(mark: &StoredRow, lead: &Lead) -> Result<Option<Duration>, Error> {
     if mark.checkpoint.is_empty() {
         return Ok(None);
     }

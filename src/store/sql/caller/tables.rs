@@ -65,7 +65,7 @@ pub(super) async fn exist(db: &Caller) -> Result<bool, Error> {
             }
             let (has_view, has_tables) = (cells.flag(1)?, cells.flag(2)?);
             if has_view && !has_tables {
-                return Err(were_dropped("DROP VIEW onceflight_keys"));
+                return Err(dropped_tables_error("DROP VIEW onceflight_keys"));
             }
             Ok(has_tables)
         }
@@ -73,7 +73,7 @@ pub(super) async fn exist(db: &Caller) -> Result<bool, Error> {
             let [has_records, has_index, has_epochs, has_type, is_unused] =
                 flags(db, POSTGRES).await?;
             if has_type && !has_records && !is_unused {
-                return Err(were_dropped("DROP TYPE onceflight_claimed CASCADE"));
+                return Err(dropped_tables_error("DROP TYPE onceflight_claimed CASCADE"));
             }
             Ok(has_records && has_index && has_epochs && has_type)
         }
@@ -81,7 +81,7 @@ pub(super) async fn exist(db: &Caller) -> Result<bool, Error> {
             let [has_procedure, is_latest] = flags(db, MYSQL_PROCEDURE).await?;
             let [has_records] = flags(db, MYSQL_RECORDS).await?;
             if has_procedure && !has_records {
-                return Err(were_dropped("DROP PROCEDURE onceflight_claim"));
+                return Err(dropped_tables_error("DROP PROCEDURE onceflight_claim"));
             }
             Ok(is_latest)
         }
@@ -102,7 +102,7 @@ async fn flags<const N: usize>(db: &Caller, text: &str) -> Result<[bool; N], Err
     Ok(flags)
 }
 
-fn were_dropped(remedy: &str) -> Error {
+fn dropped_tables_error(remedy: &str) -> Error {
     Error::store(format!(
         "the tables of onceflight were dropped, perhaps by a migration, and with them all keys: completed work could be repeated. Restore them \
          from a backup. To begin without them, run {remedy}"
