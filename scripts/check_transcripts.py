@@ -41,13 +41,15 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
+PAGES = [*sorted((ROOT / "docs").rglob("*.md")), *sorted((ROOT / "examples").glob("*/README.md"))]
 TIMEOUT = 300  # A page that hangs must fail the check instead of blocking it.
 
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 FILE_NAME = re.compile(r"(?:#|//|/\*) (\w[\w/-]*\.\w+)(?: \*/)?\n")
 COMMAND = re.compile(r"^(\w*)\$ ((?:.*\\\n)*.*)\n", re.MULTILINE)
 PORT = re.compile(r"(?:(?<=127\.0\.0\.1:)|(?<=--port ))\d+")
-CARGO_RUN = re.compile(r"cargo run --example (\w+) --features \S+(?: --(?= ))?")
+CARGO_RUN = re.compile(r"cargo run --example (\w+)(?: --features \S+)?(?: --(?= ))?")
+PEER = re.compile(r"--peer \S+")
 POSTGRES = "postgres://USER:PASSWORD@HOST/DATABASE"
 
 SEPARATOR = "\x1e"
@@ -120,7 +122,8 @@ def shell_code(step: File | Command) -> str:
     if step.text.endswith("&"):
         # The redirection comes first, so that one in the command overrides it.
         lines = [f">>$WORK/servers.log 2>&1 {step.text}"]
-        lines += [f"await_port 127.0.0.1:{port}" for port in PORT.findall(step.text)]
+        # A later command may start the server's peers, so their ports are not awaited.
+        lines += [f"await_port 127.0.0.1:{port}" for port in PORT.findall(PEER.sub("", step.text))]
     elif step.machine:
         lines = [f"(export HOME=$WORK/{step.machine} MACHINE={step.machine}; mkdir -p ~; cd; {step.text}\n)"]
     else:
@@ -237,9 +240,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--lib-dir", type=Path, default=TARGET / "debug", help="where the built programs are")
     parser.add_argument("--installed", action="store_true", help="also run the pages that need an installation")
-    parser.add_argument("pages", nargs="*", type=Path, metavar="PAGE", help="all of docs/, if none is named")
+    parser.add_argument("pages", nargs="*", type=Path, metavar="PAGE", help="all of them, if none is named")
     options = parser.parse_args()
-    pages = [page for page in options.pages or sorted((ROOT / "docs").rglob("*.md")) if any(steps_of(page))]
+    pages = [page for page in options.pages or PAGES if any(steps_of(page))]
     pages = [page for page in pages if options.installed or not needs_installation(steps_of(page))]
     with ThreadPoolExecutor(os.cpu_count()) as threads:
         results = list(threads.map(lambda page: faults_of(page, options.lib_dir.resolve()), pages))
