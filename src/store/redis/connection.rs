@@ -29,10 +29,12 @@ pub(super) struct RedisConnection {
     spare_capacity: Option<i64>,
 }
 
-/// Placeholder at the end of a timed command for its deadline on the server's clock.
+/// The placeholder at the end of a command that has a deadline. Before the command is sent, the
+/// placeholder is replaced with the deadline in microseconds on the server's clock.
 pub(super) const TILL: &[u8; 16] = b"9999999999999999";
 
-/// How long a reading of the server's clock is used before drift requires a new one.
+/// How long a reading of the server's clock is used. The clock is then read again, because the two
+/// clocks drift apart.
 const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 
 impl Poolable for RedisConnection {
@@ -100,7 +102,8 @@ impl RedisConnection {
         if let Some(user) = login.username() {
             auth.arg(user);
         }
-        // Report only the error code, because a server without AUTH echoes the password.
+        // Report only the error code, because a server that does not know the AUTH command repeats
+        // the password in its error message.
         let reply = self.request(address, auth.arg(password), deadline)?;
         reply.map(|_| ()).map_err(|server_error| {
             let code = server_error.code();
@@ -110,7 +113,8 @@ impl RedisConnection {
         })
     }
 
-    /// Sends a command and waits for its reply. Connection errors include advice.
+    /// Sends a command and waits for its reply. If the connection fails, the error message suggests
+    /// a remedy.
     pub(super) fn request(
         &mut self,
         address: &Address,
@@ -122,7 +126,8 @@ impl RedisConnection {
                 return Error::store(format!("Redis at {address} can't be used: {error}")).with_source(error);
             }
             if error.is_connection_dropped() && self.stream.get_ref().may_want_tls() {
-                // A container's port may be open before the server has started.
+                // This error counts as temporary, because a container's port can be open before the
+                // server has started.
                 return Error::unavailable(format!(
                     "Redis at {address} closed the connection without responding; check whether it is running. If it has TLS on that \
                      port, begin the URL with rediss://, rediss-cluster:// or rediss+sentinel://"
@@ -151,7 +156,8 @@ impl RedisConnection {
     }
 
     /// Returns the command with its deadline placeholder set to the time at which the client gives
-    /// up. A copy that the network, a proxy or the server delays beyond that time has no effect.
+    /// up. The script checks that deadline, so the command has no effect if the network, a proxy or
+    /// the server delays it beyond that time.
     pub(super) fn stamped(&mut self, command: &[u8], deadline: Instant) -> RedisResult<Vec<u8>> {
         let clock = self.clock.filter(|(read, _)| read.elapsed() < CLOCK_MAX_AGE);
         let (read, micros) = match clock {
@@ -168,7 +174,8 @@ impl RedisConnection {
         Ok(stamped)
     }
 
-    /// Discards the reading of the server's clock, which appears to have been adjusted.
+    /// Discards the reading of the server's clock. Call this when that clock appears to have been
+    /// adjusted.
     pub(super) fn invalidate_clock(&mut self) {
         self.clock = None;
     }

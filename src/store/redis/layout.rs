@@ -37,7 +37,7 @@ pub(super) fn first(key: &RecordKey, claim: &Claim<'_>) -> Vec<u8> {
     record
 }
 
-/// Encodes the bytes before the length fields, for a record that is not watched.
+/// Encodes the bytes before the length fields, with the flag for waiting processes cleared.
 pub(super) fn begin(state: u8, status: i32) -> [u8; 7] {
     let [a, b, c, d] = status.to_le_bytes();
     [FORMAT as u8, state, b'0', a, b, c, d]
@@ -53,8 +53,8 @@ pub(super) fn scope(scope: &[u8]) -> Vec<u8> {
     [&len(scope.len())[..], scope].concat()
 }
 
-/// Returns the end of the lease, since the Unix epoch, if the header belongs to an in-progress
-/// record that never expires.
+/// Returns the end of the lease as the time since the Unix epoch. Returns `None` unless the header
+/// belongs to an in-progress record that has a lease and never expires.
 pub(super) fn held_until(head: &[u8]) -> Option<Duration> {
     let number = |at: usize| Some(i64::from_le_bytes(head.get(at..at + 8)?.try_into().ok()?));
     let (ends, keep) = (number(47)?, number(55)?);
@@ -67,8 +67,8 @@ pub(super) fn has_status(head: &[u8], status: i32) -> bool {
     head.get(1) == Some(&b'C') && head.get(3..7) == Some(&status.to_le_bytes())
 }
 
-/// Converts a lease or retention to microseconds, or -1 for none. Rounds up, so that it never ends
-/// early.
+/// Converts a lease or retention to microseconds, or -1 for none. Rounds up, so that the period
+/// never ends early.
 pub(super) fn span(time: Option<Duration>) -> i64 {
     let micros = |time: Duration| time.as_nanos().div_ceil(1000).min(MAX_MICROS);
     time.map_or(-1, |time| i64::try_from(micros(time)).expect("it is capped"))

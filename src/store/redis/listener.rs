@@ -1,8 +1,8 @@
 //! Settlement notifications, received by a subscription on a dedicated connection.
 //!
-//! A cluster forwards messages to all nodes, so the listener can use any of them. Notifications may
-//! be lost when the connection is, and an idle connection may have been dropped silently. The
-//! listener therefore sends PING when idle, and fails if no reply arrives.
+//! A cluster forwards messages to all nodes, so the listener can connect to any node. A firewall
+//! can drop an idle connection silently, and the listener would then miss notifications without
+//! noticing. It therefore sends PING when the connection is idle, and fails if no reply arrives.
 
 use std::time::{Duration, Instant};
 

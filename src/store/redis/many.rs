@@ -1,5 +1,6 @@
-//! Batch operations: the scripts of single calls, pipelined in one round trip per server. If a
-//! script fails, its key is left to a single call, which follows cluster redirections.
+//! Batch operations. They run the same scripts as single-key calls, pipelined in one round trip per
+//! server. If a script fails, its key gets no result. The table then makes a single-key call, which
+//! can follow cluster redirections.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -78,7 +79,9 @@ pub(super) fn read(
     keys.iter().zip(replies).map(record).collect()
 }
 
-/// Reads each record's lead first, so that a delayed message deletes no newer record.
+/// Evicts records in two steps. The first step reads the epoch and token of each record, and the
+/// second deletes the record only if they still match. A delayed request therefore cannot delete a
+/// newer record.
 pub(super) fn evict(
     store: &RedisStore,
     keys: &[&RecordKey],
@@ -127,7 +130,8 @@ fn run<'a>(
             known.commands.push(script.by_hash(&names, &args));
             known.positions.push(position);
         } else {
-            // The first command sends the text, which caches the script for the others.
+            // The first command sends the script's text. The server caches the script, so the other
+            // commands only need its hash.
             let commands = vec![script.by_text(&names, &args)];
             pipelines.push(Pipeline { server, commands, positions: vec![position] });
         }

@@ -5,11 +5,12 @@
 //!
 //! # Keys and records
 //!
-//! A record is a string under `onceflight:{7f}:7f2a…`, which ends with the record ID in
-//! hexadecimal. The first two digits select one of 256 partitions and form the cluster hash tag.
-//! `onceflight:{7f}:epoch` holds the last epoch of the partition and never expires. With
-//! `?scopes=index`, sorted sets hold the IDs of each scope (see `names.rs` and `lua/index.lua`). The
-//! index is off by default because it adds at least five commands to each write.
+//! A record is stored as a string. Its Redis key has the form `onceflight:{7f}:7f2a…` and ends with
+//! the record ID in hexadecimal. The first two digits of the ID select one of 256 partitions and
+//! form the cluster hash tag. `onceflight:{7f}:epoch` holds the last epoch of the partition and
+//! never expires. With `?scopes=index`, sorted sets hold the IDs of each scope (see `names.rs` and
+//! `lua/index.lua`). The index is off by default because it adds at least five commands to each
+//! write.
 //!
 //! | Bytes | Field |
 //! |-|-|
@@ -27,8 +28,9 @@
 //! | n | `=` followed by the fingerprint; empty if there is none |
 //! | n | Payload: the response body if completed, otherwise the checkpoint |
 //!
-//! Numbers are little-endian. The expiry is derived from the key's TTL on the server, which is 10 s
-//! longer.
+//! Numbers are little-endian. The record has no field for its expiry, which is derived from the TTL
+//! of the Redis key. That TTL includes a grace period of 10 s, during which followers can still
+//! read the expired record.
 //!
 //! | Operation | Script | Precondition | Result |
 //! |-|-|-|-|
@@ -39,27 +41,33 @@
 //! | forget | `forget.lua` | Not in progress | Absent |
 //! | evict | `evict.lua` | None | Absent |
 //!
-//! While a cluster migrates a partition, a claim uses `next_epoch.lua` and `claim_migrating.lua` instead.
+//! While a cluster migrates a partition to another server, a claim uses `next_epoch.lua` and
+//! `claim_migrating.lua` instead.
 //!
 //! A record is a string instead of a hash because the server's cost depends on the number of
-//! commands, arguments and strings that a script creates. A leading claim takes four commands and
-//! its completion two, and the client sends the prebuilt record as one argument.
+//! commands, arguments and strings that a script creates. With a string, a claim that leads takes
+//! four commands, and a completion takes two. The client also encodes the record itself, and sends
+//! it as one argument.
 //!
-//! A new epoch is the greater of the partition's last epoch plus 1 and the server's clock in µs, so
-//! epochs increase even if the counter is lost. When a watched record is settled, its ID is
-//! published on `onceflight:0:settled`, where 0 is the database number.
+//! A new epoch is the partition's last epoch plus 1, or the server's clock in µs if that is
+//! greater. Epochs therefore increase even if the stored last epoch is lost.
+//!
+//! When a record for which another process waits is settled, the record's ID is published on
+//! `onceflight:0:settled`, where 0 is the database number.
 //!
 //! # Weaker guarantees than a SQL database
 //!
 //! - Durability depends on the configuration. With `appendonly yes` and `appendfsync always`, a
-//!   write is on disk before it is acknowledged; by default it can take an hour. Work whose record
-//!   is lost in a crash runs again.
+//!   write is on disk before it is acknowledged. With the default settings, a write can take an
+//!   hour to reach the disk. Work whose record is lost in a crash runs again.
 //! - Replication is asynchronous. A failover can lose acknowledged claims, so a key may have two
 //!   leads unless writes wait for replicas (`?replicas=1`). The second lead has the higher epoch if
-//!   the new primary's clock is not behind, so a resource that checks fences rejects the first.
+//!   the new primary's clock is not behind, so a resource that checks fences rejects the first
+//!   lead.
 //! - With a `maxmemory-policy` other than `noeviction`, a full server silently evicts records,
-//!   including live ones. Such a server is rejected, as is one that does not report its policy,
-//!   unless the URL has `?eviction=allow`. The policy cannot be checked if INFO is forbidden.
+//!   including those in progress. The store therefore rejects such a server, and also a server that
+//!   does not report its policy. `?eviction=allow` in the URL disables this check. The policy
+//!   cannot be checked if INFO is forbidden.
 //! - Scripts only have the server's wall clock. A clock jump, or a failover to a server with a
 //!   different clock, shifts leases and expiries. If a lease ends early, another caller may take
 //!   over and the previous leader is superseded. Epochs still increase.
@@ -107,7 +115,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_MICROS: u128 = 1 << 51;
 /// Cap on TTLs in milliseconds, about 1,100 years, which keeps sums exact in Lua.
 const MAX_TTL_MILLIS: u128 = 1 << 45;
-/// An argument of more bytes than this is much larger than any script.
+/// If an argument is longer than this, the script is sent as text instead of by its hash. The text
+/// is small compared with such an argument.
 const LARGE_ARG_LEN: usize = 64 << 10;
 /// The server's default limit for a value (`proto-max-bulk-len`).
 const MAX_BYTES: usize = 512 << 20;
@@ -119,16 +128,16 @@ const MAX_BYTES: usize = 512 << 20;
 /// +@pubsub +@connection +time +select +asking
 /// +wait`, and `+cluster|slots` in a cluster. With `+info`, the store can verify that the server
 /// does not evict records. Redis 6.0 has no channel permissions, so omit `&onceflight:*` there. If
-/// the user may not use the channel, other processes see a result within a second instead of
-/// immediately.
+/// the user has no permission for the notification channel, other processes see a result within a
+/// second instead of immediately.
 ///
-/// A crash or failover of the server can lose records, whose work then runs again. `docs/stores.md`
-/// lists the settings that prevent this.
+/// A crash or failover of the server can lose records, and the work for their keys then runs again.
+/// `docs/stores.md` lists the settings that prevent this.
 ///
 /// Leases are measured by the server's wall clock. If that clock jumps forward, a lease can expire
-/// early: another caller takes over, and the first one gets [`Stale`](crate::ErrorKind::Stale). If
-/// it jumps back, lost leaders are replaced later. Fences increase in either case. Configure the
-/// server to slew its clock instead of stepping it.
+/// early: another caller takes over, and the previous leader gets
+/// [`Stale`](crate::ErrorKind::Stale). If the clock jumps back, lost leaders are replaced later.
+/// Fences increase in either case. Configure the server to slew its clock instead of stepping it.
 ///
 /// The store can be used from any thread. Every call ends at its deadline, except while it resolves
 /// a host name. In the child of a fork, an inherited store returns [`Forked`](ErrorKind::Forked).
@@ -145,7 +154,8 @@ const MAX_BYTES: usize = 512 << 20;
 pub struct RedisStore {
     servers: Owned<RedisServers>,
     scripts: Scripts,
-    /// The channel on which the IDs of settled, watched records are published.
+    /// The channel on which a record's ID is published if the record is settled while another
+    /// process waits for it.
     channel: String,
     /// The most recent scans, which later calls resume.
     scans: Scans,
@@ -179,7 +189,7 @@ impl RedisStore {
     pub(crate) fn open_within(url: &str, timeout: Option<Duration>) -> Result<Self, Error> {
         let store = Self::new(RedisSettings::parse(url)?);
         let deadline = clock::instant_after(timeout.unwrap_or(OPEN_TIMEOUT));
-        // Any reply will do, because the server may still be loading its data.
+        // Even an error reply counts as success, because the server may still be loading its data.
         let _ = store.servers.any(deadline, |server, deadline| {
             server.call(Request::plain(&redis::cmd("PING").get_packed_command()), deadline)
         })?;
@@ -215,12 +225,14 @@ impl RedisStore {
         let is_migrating =
             reply.as_ref().is_err_and(|server_error| server_error.code() == "TRYAGAIN");
         if is_migrating && let Some(unindexed) = &script.unindexed {
-            // A slot migration may outlast a lease, so a heartbeat or completion cannot wait for
-            // the index.
+            // A slot migration has put the record and its index on different servers. The migration
+            // may outlast a lease, so a heartbeat or completion cannot wait for it to end. The
+            // record and the index are updated separately instead.
             reply = self.send(unindexed, id, &names, args, deadline)?;
             let _best_effort = self.update_index(id, &names, deadline);
         } else if is_migrating {
-            // Without the index, only claims use two keys.
+            // This call must be a claim, the only other script that uses two keys. The epoch
+            // counter and the record are on different servers, so the claim takes two steps.
             let counter = Keys::only(&names.epochs);
             let taken = self.send(&self.scripts.next_epoch, id, &counter, &[], deadline)?;
             let taken = taken.map_err(|server_error| reply::server_error(id, &server_error))?;
@@ -260,7 +272,8 @@ impl RedisStore {
                 deadline,
             )
         };
-        // On a slow network, a NOSCRIPT reply would mean sending the large argument twice.
+        // If the server had not cached the script, a call by hash would fail with NOSCRIPT. The
+        // large argument would then be sent twice, which takes long on a slow network.
         if args.iter().any(|arg| arg.len() > LARGE_ARG_LEN) {
             return call(&script.by_text(keys, args));
         }
@@ -378,7 +391,8 @@ impl Store for RedisStore {
     }
 
     fn forget(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
-        // Without an argument, the script returns the lead that owns the record.
+        // The first call has no argument, and returns the epoch and token of the record. The second
+        // call passes them back, so that a delayed request cannot delete a newer record.
         let run = |args: &[&[u8]]| self.run(&self.scripts.forget, key, args, deadline);
         let lead: Option<Vec<u8>> = reply::parse(key.id(), run(&[])?)?;
         lead.map_or(Ok(false), |lead| reply::parse(key.id(), run(&[&lead])?))
@@ -471,8 +485,9 @@ fn ttl_millis(time: Duration) -> String {
     (time.as_millis().min(MAX_TTL_MILLIS) + grace().as_millis()).to_string()
 }
 
-/// Returns the key's TTL for a lead. Rounds up and adds one for the server's current millisecond,
-/// so that the record never expires before its lease.
+/// Returns the key's TTL for a lead. The result is rounded up, and one millisecond is added because
+/// the server truncates its current time to milliseconds. The record therefore never expires before
+/// its lease ends.
 fn lead_ttl_millis(time: Duration) -> String {
     ttl_millis(time.saturating_add(Duration::from_micros(1999)))
 }

@@ -1,5 +1,5 @@
-//! Redis key names. The partition is the hash tag, so a cluster keeps all keys of a script on one
-//! server.
+//! Redis key names. Records are divided into partitions by the first byte of their ID. That byte is
+//! the hash tag of each key, so a cluster keeps all keys of a script on one server.
 
 use super::url::{RedisSettings, Topology};
 use crate::store::RecordId;
@@ -28,8 +28,8 @@ impl Keys {
     }
 }
 
-/// Returns the key of the sorted set that holds the IDs of a scope. A cluster has one per
-/// partition. These keys never match the pattern of record keys.
+/// Returns the key of the sorted set that holds the IDs of a scope. In a cluster, a scope has one
+/// set in each partition. The keys of these sets never match the SCAN pattern for record keys.
 pub(super) fn index(settings: &RedisSettings, partition: u8, scope: &[u8]) -> Vec<u8> {
     let prefix = &settings.prefix;
     let begin = match settings.topology {

@@ -15,6 +15,7 @@ pub(super) const STALE: i64 = 0;
 
 /// Decodes the reply to a claim.
 pub(super) fn claimed(key: &RecordKey, reply: Value) -> Result<Claimed, Error> {
+    // For a new record, `fresh.lua` returns only the negated epoch.
     if let Value::Int(below_zero @ ..=-1) = reply {
         return Ok(Claimed::Lead(Grant::retried(below_zero.unsigned_abs(), 1, None)));
     }
@@ -121,7 +122,8 @@ impl Fields {
         parse(self.id, self.left.next().ok_or_else(|| unreadable(self.id))?)
     }
 
-    /// Decodes an integer with a range check. The crate's own conversion to `u64` is a plain cast.
+    /// Decodes an integer with a range check. The `redis` crate's own conversion to `u64` is an
+    /// unchecked cast.
     fn number<T: TryFrom<i64>>(&mut self) -> Result<T, Error> {
         T::try_from(self.next()?).map_err(|_| unreadable(self.id))
     }
@@ -156,7 +158,7 @@ impl Fields {
 
 /// Decodes a reply that is a single value.
 pub(super) fn parse<T: FromRedisValue>(id: RecordId, reply: Value) -> Result<T, Error> {
-    // The crate's error is discarded because it quotes the data.
+    // The `redis` crate's error is discarded because it quotes the stored data.
     from_redis_value(reply).map_err(|_| unreadable(id))
 }
 

@@ -1,10 +1,11 @@
-//! Lists records by scanning all keys on all servers, or the sets of `?scopes=index`. A scan finds
-//! every record that exists throughout it. Keys arrive unordered and may repeat, so all IDs of the
-//! scope are collected first.
+//! Lists records by scanning all keys on all servers. If the URL has `?scopes=index`, only the
+//! scope's sorted sets are scanned. A scan finds every record that exists from the start of the
+//! scan to its end. Keys arrive unordered and may repeat, so all IDs of the scope are collected
+//! before the first page is returned.
 //!
-//! A scan may not finish before the deadline. The call then fails with a timeout, and the next call
-//! for the same scope resumes it. All pages of one listing come from the same scan. The scan for
-//! undecided records works the same way.
+//! If a scan does not finish before the deadline, the call fails with a timeout, and the next call
+//! for the same scope resumes the scan. All pages of one listing come from the same scan. The scan
+//! for records that await an operator's decision works the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -48,12 +49,13 @@ enum Source {
 struct Scan {
     filter: Filter,
     ids: BTreeSet<RecordId>,
-    /// For undecided records: when each was found, and how long its lease had been expired then.
+    /// For each undecided record, the time at which the scan found it, and how long its lease had
+    /// been expired at that time.
     since: BTreeMap<RecordId, (Instant, Duration)>,
     /// The unfinished sources and their cursors.
     left: Vec<(Source, u64)>,
-    /// Whether a page was returned from this scan, which then serves only that listing's later
-    /// pages.
+    /// Whether a listing has returned a page from this scan. If so, the scan is used only for later
+    /// pages, and a new listing starts a new scan.
     is_listed: bool,
     /// When the scan last advanced. Old scans are discarded because records and servers change.
     advanced_at: Instant,
@@ -110,7 +112,7 @@ pub(super) fn undecided(
     }
     let mut found = Vec::new();
     for id in scan.ids.iter().take(max) {
-        // An operator may have decided the record in the meantime.
+        // An operator may have resolved or evicted the record since the scan found it.
         let Some(record) = store.read_id(*id, true, deadline)? else { continue };
         if needs_decision(&record) {
             let since = scan.since.get(id).map(|(found, ago)| *ago + found.elapsed());
@@ -133,7 +135,7 @@ pub(super) struct Scans(Mutex<Vec<Scan>>);
 /// Maximum number of retained scans.
 const MAX_SCANS: usize = 8;
 
-/// Maximum total number of IDs in retained scans, not counting the newest.
+/// Maximum total number of IDs in retained scans, not counting the newest scan.
 const MAX_IDS: usize = 1_000_000;
 
 impl Scans {
@@ -260,7 +262,8 @@ impl Scan {
                 (Ok(Value::BulkString(head)), None) => {
                     let lost = layout::held_until(&head).and_then(|ends| now.checked_sub(ends));
                     self.since.extend(lost.map(|ago| (id, (Instant::now(), ago))));
-                    // Only a few responses with this status are marked as undecided.
+                    // Most responses with this status are ordinary ones, so the whole record is
+                    // read to check for the marker of an unknown outcome.
                     lost.is_some()
                         || layout::has_status(&head, UNDECIDED_STATUS)
                             && store
@@ -268,8 +271,8 @@ impl Scan {
                                 .is_some_and(|it| needs_decision(&it))
                 }
                 (Ok(_), _) => false,
-                // A key that just migrated is read again later. A key of another type is not a
-                // record.
+                // A key of another type is not a record. Any other error can mean that the key has
+                // just migrated, so its ID is kept and the record is read again later.
                 (Err(server_error), _) => server_error.code() != "WRONGTYPE",
             };
             if fits {

@@ -16,7 +16,8 @@ use crate::store::grace::grace;
 /// work does not run again.
 const ALWAYS_ACCEPTED_LEN: usize = 4096;
 
-/// How long a claim waits for a migrating partition. Most migrations finish sooner.
+/// How long a claim waits for the migration of its partition before it falls back to two steps.
+/// Most migrations finish sooner.
 const MIGRATION_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A script, which is sent by its hash, or as text if the server has not cached it.
@@ -26,11 +27,13 @@ pub(super) struct Script {
     /// How many keys the script takes: the record, and optionally its partition's epoch counter.
     /// During a slot migration, a script has to wait until all its keys are on one server.
     keys: usize,
-    /// Whether the script updates the scope index. The scope's set is then its last key.
+    /// Whether the script updates the scope index. If so, the script takes the scope's sorted set
+    /// as an additional last key.
     has_index: bool,
     /// How long to retry while a migration has the script's keys on two servers.
     pub migration_timeout: Duration,
-    /// The variant without the index, which is used once `migration_timeout` has passed.
+    /// A variant of the script that does not update the index. It is used after `migration_timeout`
+    /// has passed.
     pub unindexed: Option<Box<Script>>,
     /// Whether the write must reach the number of replicas that the URL requires.
     pub needs_replicas: bool,
@@ -76,8 +79,8 @@ impl Scripts {
             claim: Script {
                 needs_replicas: true,
                 timed: true,
-                // With an index, a claim waits until its deadline, or listings would miss the
-                // record.
+                // With an index, a claim waits for a migration until the deadline. The two-step
+                // claim does not update the index, so listings would miss the record.
                 migration_timeout: if settings.has_index {
                     Duration::MAX
                 } else {

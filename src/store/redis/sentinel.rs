@@ -9,8 +9,11 @@ use super::url::RedisSettings;
 use crate::error::Error;
 use crate::store::hosts::{Address, any_of};
 
-/// Asks the sentinels for the primary of a service. The address `failed` is accepted only if no
-/// sentinel reports another one, because a partitioned sentinel does not learn of a failover.
+/// Asks the sentinels for the primary of a service.
+///
+/// `failed` is the address of a server that has just failed. It is returned only if no sentinel
+/// reports a different address, because a sentinel that is cut off from the others keeps reporting
+/// the old primary after a failover.
 pub(super) fn primary(
     settings: &RedisSettings,
     service: &str,

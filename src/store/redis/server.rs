@@ -31,8 +31,9 @@ impl<'a> Request<'a> {
         Self { command, replicas: 0, send_asking: false, timed: false }
     }
 
-    /// Sends the request. If the server rejects it as late before the deadline, its clock was
-    /// adjusted, so the clock is read again and the request is resent.
+    /// Sends the request. If the server replies LATE although the deadline has not passed, the
+    /// server's clock must have been adjusted. In that case this method reads the clock again and
+    /// resends the request.
     fn over(
         &self,
         connection: &mut RedisConnection,
@@ -112,7 +113,8 @@ impl RedisServer {
         RedisConnection::open(&self.address, &self.settings, deadline)
     }
 
-    /// Sends a command and reads its reply. The command may be sent twice.
+    /// Sends a command and reads its reply. The command must be idempotent, because it is resent if
+    /// the connection breaks.
     ///
     /// # Errors
     /// Also fails if too few replicas have acknowledged the write by the deadline.
@@ -140,9 +142,10 @@ impl RedisServer {
         })
     }
 
-    /// Pipelines commands, which may be sent twice. Returns one reply per command, or none at all
-    /// if fewer than `replicas` acknowledged the writes. If `is_timed` is set, each command ends
-    /// with [`TILL`](super::connection::TILL).
+    /// Pipelines commands. They must be idempotent, because they are resent if the connection
+    /// breaks. Returns one reply per command, or an empty list if fewer than `replicas` replicas
+    /// acknowledged the writes. If `is_timed` is set, each command ends with
+    /// [`TILL`](super::connection::TILL).
     pub(super) fn call_many(
         &self,
         commands: &[Vec<u8>],
@@ -160,8 +163,9 @@ impl RedisServer {
                 }
             }
             if replicas > 0 {
-                // Half of the time is reserved for a single call, which reports the cause. A
-                // timeout of zero would wait forever.
+                // WAIT gets only half of the remaining time. If it fails, the table uses the other
+                // half for single-key calls, whose errors report the cause. A timeout of zero would
+                // wait forever.
                 let half = deadline.saturating_duration_since(Instant::now()).as_millis() / 2;
                 let timeout = u64::try_from(half).unwrap_or(u64::MAX).max(1);
                 redis::cmd("WAIT").arg(replicas).arg(timeout).write_packed_command(&mut all);
@@ -180,8 +184,8 @@ impl RedisServer {
         ConnectionFailure::Broken(lost(&self.address, error))
     }
 
-    /// Parses the target of a redirection, `SLOT HOST:PORT`. An empty host means this server's.
-    /// Returns `None` if the node's name is unknown.
+    /// Parses the target of a redirection, `SLOT HOST:PORT`. An empty host means the host of this
+    /// server. Returns `None` if the node's name is unknown.
     pub(super) fn redirect_target(&self, server_error: &ServerError) -> Option<Address> {
         let (host, port) = server_error.details()?.split(' ').nth(1)?.rsplit_once(':')?;
         Some(Address { host: self.host(host)?, port: port.parse().ok()? })
@@ -206,7 +210,8 @@ impl RedisServer {
         (!ranges.is_empty()).then_some(ranges)
     }
 
-    /// Resolves a host in a reply. An empty one means this server, and `?` means an unknown name.
+    /// Resolves a host in a reply. An empty host means this server, and `?` means that the name is
+    /// unknown.
     fn host(&self, host: &str) -> Option<String> {
         match host {
             "" => Some(self.address.host.clone()),

@@ -13,8 +13,8 @@
 //! | CLUSTERDOWN, LOADING, TRYAGAIN | Retried after a pause, until the deadline |
 //! | TRYAGAIN beyond the script's timeout | Returned, so the caller can use fewer keys |
 //!
-//! With sentinels, the primary owns all partitions. The sentinels are asked for its address at
-//! first, and again when it fails.
+//! With sentinels, the primary owns all partitions. The sentinels are asked for the primary's
+//! address on first use, and again whenever a call to the primary fails.
 //!
 //! The `redis` crate's cluster connection is not used because its connect timeouts and retry delays
 //! follow its own settings instead of the caller's deadline.
@@ -36,7 +36,8 @@ use crate::store::hosts::{Address, any_of};
 
 /// Delay before retrying a server that is not ready.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Redirections that are followed without a pause. More indicate that the nodes disagree.
+/// Number of redirections that are followed without a pause. Any further redirection suggests that
+/// the nodes disagree about the owner of the slot.
 const MAX_HOPS: u32 = 4;
 /// One partition for each value of an ID's first byte.
 const PARTITIONS: usize = 256;
@@ -58,7 +59,7 @@ pub(super) struct RedisServers {
 struct Map {
     /// The seed servers and the servers that own partitions.
     servers: HashMap<Address, Arc<RedisServer>>,
-    /// The owner of each partition. Empty until it has been fetched.
+    /// The owner of each partition. The list is empty until the slot map has been fetched.
     owners: Vec<Arc<RedisServer>>,
     /// The server that failed most recently. It is asked for the slot map last, and is not used
     /// until the map has been refreshed.
@@ -83,11 +84,11 @@ impl RedisServers {
     }
 
     /// Runs a command on the owner of a partition, possibly more than once. `migration_timeout` is
-    /// how long to retry while its keys are on two servers.
+    /// how long to retry while a slot migration has the command's keys on two servers.
     ///
     /// # Errors
-    /// Fails if no reply arrives by the deadline, or on an error reply other than TRYAGAIN or a
-    /// script error.
+    /// Fails if no reply arrives by the deadline, or if the server replies with an error. TRYAGAIN
+    /// and script errors are exceptions, and are returned as replies for the caller to handle.
     pub(super) fn call(
         &self,
         partition: u8,
@@ -154,7 +155,7 @@ impl RedisServers {
         map.owners.iter().position(|other| Arc::ptr_eq(other, server)).unwrap_or_default() as u64
     }
 
-    /// Calls `request` on one server after another until it succeeds.
+    /// Calls `request` on one server after another until a call succeeds.
     pub(super) fn any<T>(
         &self,
         deadline: Instant,
@@ -278,7 +279,8 @@ impl Map {
     }
 }
 
-/// Returns whether a script raised the error, or has to be sent as text.
+/// Returns whether the error concerns a script: either the script raised it, or the server has not
+/// cached the script.
 fn is_script_error(server_error: &ServerError) -> bool {
     ["NOSCRIPT", "CORRUPT", "FORMAT"].contains(&server_error.code())
 }

@@ -1,8 +1,8 @@
 //! Parses Redis URLs.
 //!
 //! The basic form is `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE][?…]`. `redis-cluster://` takes
-//! a comma-separated list of seed nodes, and `redis+sentinel://` a list of sentinels. For TLS, the
-//! scheme starts with `rediss`. These are the query parameters:
+//! a comma-separated list of seed nodes, and `redis+sentinel://` takes a list of sentinels. For
+//! TLS, the scheme starts with `rediss`. These are the query parameters:
 //!
 //! | Parameter | Meaning |
 //! |-|-|
@@ -29,7 +29,7 @@ pub(super) struct RedisSettings {
     /// The hosts in the URL, which may be sentinels.
     pub servers: Vec<Address>,
     pub topology: Topology,
-    /// User, password, database.
+    /// The user, the password and the database number.
     pub login: RedisConnectionInfo,
     /// Credentials for the sentinels, if they differ from `login`.
     pub sentinel_login: Option<RedisConnectionInfo>,
@@ -56,7 +56,8 @@ pub(super) enum Topology {
 impl RedisSettings {
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid) if the URL is invalid, and
-    /// [`Unsupported`](ErrorKind::Unsupported) if it requires TLS in a build without it.
+    /// [`Unsupported`](ErrorKind::Unsupported) if the URL requires TLS and the `tls` feature is
+    /// disabled.
     pub(super) fn parse(url: &str) -> Result<Self, Error> {
         let (scheme, rest) = url.split_once("://").ok_or_else(|| invalid("`//` is missing"))?;
         let secure = scheme.starts_with("rediss");
@@ -69,7 +70,7 @@ impl RedisSettings {
         let default_port = if matches!(topology, Topology::Sentinels(_)) { 26379 } else { 6379 };
         let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         let (login, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
-        // The crate's parser accepts only one host, so each host is parsed as its own URL.
+        // The `redis` crate's parser accepts only one host, so each host is parsed as its own URL.
         let one = |host: &str| {
             let port = host.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
             let port =

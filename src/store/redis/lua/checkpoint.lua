@@ -1,7 +1,7 @@
 -- Stores a checkpoint for the next leader.
 --
--- `number` increases with each checkpoint of a process, so that a delayed duplicate cannot
--- overwrite a later one. It is kept in the status field, as described in record.lua.
+-- `number` increases with each checkpoint of a process, so that a delayed request cannot overwrite
+-- a later checkpoint. The number is stored in the status field, as described in record.lua.
 
 local lead, checkpoint, number = unpack(ARGV)
 

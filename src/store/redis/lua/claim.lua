@@ -7,7 +7,7 @@ if other ~= sub(first, HEAD + 1, HEAD + length) then
   return {'other', other}
 end
 local token = sub(first, 28, 43)
--- A successor inherits the attempt number and the checkpoint.
+-- These fields are read now because a new lead can inherit the attempt number and the checkpoint.
 local attempt = struct.unpack('<I4', found, 44)
 local same = sub(found, HEAD + name_len + 1, HEAD + name_len + fingerprint_len) == sub(first, HEAD + length + 1)
 local payload = payload_len >= 0 and sub(found, HEAD + name_len + fingerprint_len + 1)
@@ -21,7 +21,8 @@ end
 local left = redis.call('PTTL', KEYS[1])
 local expired = left >= 0 and left <= GRACE
 local following = tonumber(sub(options, 3, -17))
--- Claim::REPLACING, which exceeds every epoch, treats a completed record as expired.
+-- If `following` is Claim::REPLACING, which exceeds every epoch, a completed record counts as
+-- expired.
 expired = expired or (state == 'C' and following and following > 2 ^ 63)
 local follows = following and epoch >= following
 if state == 'C' and same and (follows or not expired) then
@@ -39,7 +40,8 @@ if not expired then
   local ends = struct.unpack('<i8', found, 48)
   if state == 'P' and (ends < 0 or ends > now) then
     if sub(options, 2, 2) == '1' and watched == '0' then
-      redis.pcall('SETRANGE', KEYS[1], 2, '1') -- If the server is full, the caller polls.
+      -- This write fails if the server is out of memory. The caller then relies on polling.
+      redis.pcall('SETRANGE', KEYS[1], 2, '1')
     end
     if status < 0 then -- The key was forgotten, so new callers follow the next lead.
       epoch = epoch + 1
@@ -55,7 +57,8 @@ if now >= tonumber(sub(options, -16)) then
   return redis.error_reply('LATE the deadline of the request has passed')
 end
 
--- Only an unexpired record with the same fingerprint is continued. Any other is discarded.
+-- The new lead inherits the attempt number and the checkpoint only from an unexpired record with
+-- the same fingerprint. Otherwise it starts at attempt 1.
 if same and not expired then
   attempt = math.min(attempt + 1, 4294967295)
   lost = state == 'P' and 1 or 0

@@ -1,7 +1,7 @@
 -- Runs between record.lua and fresh.lua while a cluster migrates the partition, when the epoch
 -- counter and the record may be on different servers. The client has already generated an epoch
--- with next_epoch.lua and passes it as the last argument. This wrapper emulates the counter with
--- it.
+-- with next_epoch.lua and passes it as the last argument. The wrapper below replaces `redis`, and
+-- answers commands on the missing counter key with that epoch minus 1.
 
 local server, taken = redis, tonumber(ARGV[4])
 local redis = {

@@ -13,7 +13,8 @@ if status < 0 then -- The key was forgotten, so only existing followers get the 
   ttl = GRACE
 end
 if watched == '1' then
-  -- The error for a user without channel permissions is ignored, because followers also poll.
+  -- PUBLISH fails if the user has no permission for the channel. That error is ignored, because
+  -- followers also poll.
   redis.pcall('PUBLISH', CHANNEL, sub(KEYS[1], -32))
 end
 local retained = sub(found, 20, HEAD + name_len + fingerprint_len)
@@ -23,8 +24,9 @@ if set.err then
   if not string.find(set.err, 'OOM', 1, true) or #body > ALWAYS_ACCEPTED_LEN then
     return set
   end
-  -- The server is out of memory, but the work is done and must not run again. Redis lets a script
-  -- exceed the limit once it has made any write, and PERSIST needs no memory.
+  -- The server is out of memory, but the work is done and must not run again. After a script has
+  -- made one write, Redis lets its further writes exceed the memory limit. PERSIST serves as that
+  -- first write, because it needs no memory.
   redis.call('PERSIST', KEYS[1])
   redis.call('SET', KEYS[1], record, 'PX', ttl)
 end

@@ -1,5 +1,6 @@
--- Deletes a record that is not in progress. The first call has no argument and returns the record's
--- lead. The second call passes that lead, so that a delayed duplicate cannot delete a newer record.
+-- Deletes a record that is not in progress. The client calls this script twice. The first call has
+-- no argument and returns the record's epoch and token. The second call passes them back as `lead`,
+-- so that a delayed request cannot delete a newer record.
 
 local lead = ARGV[1]
 

@@ -4,7 +4,7 @@
 -- - first: the record of a first attempt, encoded by layout.rs.
 -- - ttl: the lifetime of the key in milliseconds, or '' for no expiry.
 -- - options: the take-over flag, the watch flag, the followed epoch, and a 16-digit deadline. The
---   deadline stops a delayed duplicate from creating a lead that has no caller.
+--   deadline stops a delayed request from creating a lead after its caller has given up.
 
 local first, ttl, options = unpack(ARGV)
 
@@ -15,7 +15,8 @@ if not found then
     return redis.error_reply('LATE the deadline of the request has passed')
   end
   epoch = now
-  -- Concatenating the digits from TIME avoids formatting a number, which costs several commands.
+  -- Concatenating the digits from TIME avoids formatting a number, which takes as long as several
+  -- commands.
   local last = tonumber(redis.call('GETSET', KEYS[2], time[1] .. sub('00000' .. time[2], -6))) or 0
   if last >= epoch then
     epoch = last + 1
@@ -31,6 +32,7 @@ if not found then
   else
     redis.call('SET', KEYS[1], record, 'PX', ttl)
   end
-  -- An array reply would cost as much as two commands. No other script returns a negative number.
+  -- The reply is the negated epoch, because building an array reply would take as long as two
+  -- commands. No other script returns a negative number, so the reply is unambiguous.
   return -epoch
 end

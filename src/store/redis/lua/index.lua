@@ -1,8 +1,9 @@
--- Wraps an operation if the URL has ?scopes=index. It keeps the record's ID in a sorted set for its
--- scope, scored by the time at which the server expires the record. The set is the last of KEYS,
--- and expires with its last record.
+-- Wraps an operation if the URL has ?scopes=index. The wrapper keeps the record's ID in the sorted
+-- set of the record's scope. The score is the time at which the server expires the record. The set
+-- is the last of KEYS, and expires when its last record does.
 --
--- Errors are ignored: a full server rejects these writes only if the operation has changed nothing.
+-- Errors from writes to the set are ignored. A server that is out of memory rejects these writes
+-- only if the operation wrote nothing, in which case the index needs no update.
 
 local function operation()
 {operation}

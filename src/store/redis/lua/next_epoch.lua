@@ -1,5 +1,6 @@
 -- Generates an epoch from the counter alone, without record.lua. The epoch is a minute ahead of the
--- clock, so that the claim that follows uses it instead of the current time.
+-- clock, because the subsequent claim uses the greater of this epoch and the current time, and must
+-- end up with this epoch.
 
 local time = redis.call('TIME')
 local last = tonumber(redis.call('GET', KEYS[1])) or 0

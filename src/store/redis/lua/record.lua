@@ -6,20 +6,21 @@
 -- - watched: '1' if another process waits, otherwise '0'.
 -- - name_len, fingerprint_len, payload_len: the lengths of the last three fields. payload_len is
 --   negative if there is no payload.
--- - status: the response status. While in progress, it is the number n of the last checkpoint, or
---   -1 - n if the key was forgotten.
+-- - status: the response status. While the record is in progress, this field holds the sequence
+--   number n of the last checkpoint, or (-1 - n) if the key was forgotten.
 -- - epoch: the epoch of the last lead.
 -- - held: the epoch and token of the last lead, in their encoded form.
 --
 -- Every script validates before it writes, so a failed script changes nothing. Numbers are passed
--- to commands directly, which is exact below 2^53, whereas `..` would round them. Creating a string
--- with sub or pack costs half a command, so claims and completions create few strings and no
--- closures.
+-- to commands directly, which is exact below 2^53. Converting them to strings with `..` would round
+-- them. Creating a string with sub or pack takes half as long as running a command, so claims and
+-- completions create few strings and no closures.
 
 local sub = string.sub
 
--- Rewrites one byte unchanged. WAIT only covers the writes of its own connection, and the record
--- may have been written by another one.
+-- Rewrites one byte with the same value, so that the client's WAIT command waits for this record to
+-- reach the replicas. WAIT only covers the writes of its own connection, and another connection may
+-- have written the record.
 local function replicate()
   if REPLICATED then
     redis.call('SETRANGE', KEYS[1], 0, FORMAT)

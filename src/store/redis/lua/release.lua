@@ -1,8 +1,9 @@
 -- Ends a lead without a response. `mode` is 'cancel' or 'abandon'.
 --
--- If `lead` is only a token, the script withdraws that token's claim regardless of its epoch. A
--- first attempt is cancelled. A later one is abandoned, because the attempt that it took over may
--- have taken effect, and the next lead reuses its attempt number.
+-- If `lead` is only a token, the script withdraws that token's claim regardless of its epoch. If
+-- the claim was the first attempt, it is cancelled. Otherwise it is abandoned, because the previous
+-- attempt may have taken effect. The attempt number is then decremented, so the withdrawn claim
+-- does not count as an attempt.
 
 local lead, mode, successor, ttl = unpack(ARGV)
 local withdraws = #lead == 16

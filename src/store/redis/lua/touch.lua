@@ -1,5 +1,9 @@
--- Runs before an operation that an earlier attempt may have applied without reaching the replicas.
--- WAIT only covers the writes of its own connection, so this makes a write that changes nothing.
+-- Makes a write that changes nothing, before an operation that has to reach the replicas.
+--
+-- The operation may be a retry whose change was already applied through another connection. It then
+-- writes nothing, and WAIT only covers the writes of its own connection. The extra write makes WAIT
+-- cover the earlier change too.
+--
 -- Errors are ignored because a server that is out of memory must still delete records.
 
 if REPLICATED then

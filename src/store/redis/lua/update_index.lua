@@ -1,6 +1,7 @@
--- Replaces index.lua while a cluster has a record and its scope's set on different servers. Another
--- operation may have run since the record was read, so this never shortens an entry. Listings skip
--- IDs whose records no longer exist.
+-- Updates the scope index in place of index.lua, while a slot migration has a record and its
+-- scope's set on different servers. Another operation may have run since the client read the
+-- record's TTL, so this script never removes an entry or makes it expire earlier. An outdated entry
+-- is harmless, because listings skip IDs whose records no longer exist.
 --
 -- - KEYS: the scope's set.
 -- - left: the PTTL of the record.
