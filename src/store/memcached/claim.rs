@@ -46,7 +46,8 @@ pub(super) fn decide(
     }
 }
 
-/// Creates the write that grants a lead. `before` is the previous attempt of the same flight.
+/// Creates the write that grants a lead. If `before` is set, it is the item of the previous
+/// attempt, from which the new lead inherits the attempt number and the checkpoint.
 fn grant(
     key: &RecordKey,
     claim: &Claim<'_>,

@@ -56,7 +56,8 @@ pub(super) struct Item<'a> {
     pub lease: Nanos,
     /// How long the record is retained after its lease expires.
     pub keep: Nanos,
-    /// Wall-clock expiry. [`wall::NEVER`] while in progress, when `lease` and `keep` apply instead.
+    /// The wall-clock time at which the record expires. For an in-progress record this is
+    /// [`wall::NEVER`], and `lease` and `keep` determine the expiry instead.
     pub expires: wall::Time,
     pub status: i32,
     /// Heartbeat counter. Only the leader changes it, so a change proves that the leader is alive.
@@ -79,8 +80,8 @@ pub(super) enum DecodeError {
 }
 
 impl<'a> Item<'a> {
-    /// Creates a tombstone, which holds only an epoch. It is retained for a while, so that a
-    /// delayed duplicate of a claim finds the key occupied.
+    /// Creates a tombstone, which replaces a deleted record and preserves only its epoch. The
+    /// tombstone is retained for [`TOMBSTONE_TTL`], so that the `add` of a delayed claim fails.
     pub fn tombstone(key: &'a RecordKey, held: Held, now: wall::Time) -> Self {
         Self {
             state: None,
@@ -100,7 +101,8 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Marks an in-progress record as forgotten. Only existing followers will get its response.
+    /// Marks an in-progress record as forgotten. Only the callers that are already waiting will get
+    /// the response.
     pub fn forgotten(self) -> Self {
         Self { status: FORGOTTEN, ..self }
     }
@@ -109,13 +111,15 @@ impl<'a> Item<'a> {
         self.state == Some(RecordState::InProgress) && self.status == FORGOTTEN
     }
 
-    /// Returns the epoch that new followers wait for. For a forgotten lead, it is the successor's.
+    /// Returns the epoch that new followers wait for. If the key was forgotten, this is higher than
+    /// the current epoch, so new followers wait for the next leader.
     pub fn followed_epoch(&self) -> u64 {
         self.held.epoch + u64::from(self.is_forgotten())
     }
 
-    /// Abandons the lead. A zero lease has expired for every observer, and clearing the token stops
-    /// a renewal that is still in flight from reviving it.
+    /// Abandons the lead. The lease is set to zero, so every process considers it expired
+    /// immediately. The token is cleared, so a renewal that is still in flight cannot revive the
+    /// lead.
     pub fn abandoned(self) -> Self {
         let held = Held { token: Token::NOBODY, ..self.held };
         Self { held, lease: 0, watched: false, ..self }
@@ -124,8 +128,8 @@ impl<'a> Item<'a> {
     /// Returns the memcached expiration time for a write of this item at `now`.
     pub fn exptime(&self, now: wall::Time) -> i32 {
         match self.state {
-            // Never use an absolute time here. With a slow clock, the lead would expire
-            // immediately.
+            // An in-progress record never gets an absolute expiration time. If the client's clock
+            // were behind the server's, the item could expire immediately.
             Some(RecordState::InProgress) => {
                 match exptime(self.lease.saturating_add(self.keep), now) {
                     MAX_RELATIVE_EXPTIME.. => 0,
@@ -148,7 +152,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Returns whether the lease is still valid, so that no other caller may lead.
+    /// Returns whether the lease is still valid, in which case no other caller can take over.
     pub fn is_live(&self, unchanged: Nanos) -> bool {
         self.state == Some(RecordState::InProgress) && unchanged < self.lease
     }
@@ -211,8 +215,8 @@ impl<'a> Item<'a> {
         Self::decode_trusted(bytes)
     }
 
-    /// Decodes a value that this process encoded. Skips the checksum, which is two thirds of the
-    /// cost.
+    /// Decodes a value that this process encoded. Skips the verification of the checksum, which
+    /// accounts for two thirds of the decoding time.
     pub fn decode_trusted(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let rest = bytes.len().checked_sub(CHECKSUM).and_then(|len| bytes.get(1..len));
         let mut fields = Fields(rest.ok_or(DecodeError::Corrupt)?);
@@ -225,8 +229,9 @@ impl<'a> Item<'a> {
     }
 }
 
-/// Returns the memcached expiration time for an item that must live for `lifetime`: seconds from now,
-/// a Unix timestamp if that exceeds 30 days, or 0 for never.
+/// Returns the memcached expiration time for an item that must live for `lifetime`. The result is a
+/// number of seconds from now, or a Unix timestamp if the lifetime exceeds 30 days. A result of 0
+/// means that the item never expires.
 fn exptime(lifetime: Nanos, now: wall::Time) -> i32 {
     if lifetime == ENDLESS {
         return 0;

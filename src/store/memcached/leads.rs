@@ -1,10 +1,10 @@
-//! A cache of the items that this store wrote for its own leads, which saves a read when it settles
-//! them.
+//! A cache of the items that this store wrote for its own leads. The cache saves a read when the
+//! store settles such a lead.
 //!
-//! A CAS value is only meaningful within one server process. A restarted server counts from the
-//! beginning, and may give another record the CAS value of a lost one. A cached item is therefore
-//! used only on a connection that was already open when the item was written, which proves that the
-//! server has not restarted.
+//! A CAS value is only meaningful within one server process. A restarted server loses its items and
+//! resets its CAS counter, so a new item can get the CAS value of a lost item. A cached item is
+//! therefore used only on a connection that was already open when the item was written. Such a
+//! connection proves that the server has not restarted.
 //!
 //! The cache holds at most [`MAX_ENTRIES`] items of up to [`MAX_ITEM_SIZE`] bytes. A miss costs one
 //! read.
@@ -43,7 +43,8 @@ impl Leads {
         leads.insert(held, lead);
     }
 
-    /// Removes and returns an entry. It is valid only once, because settling changes the item.
+    /// Removes and returns an entry. An entry can be used only once, because settling changes the
+    /// item.
     pub fn take(&self, held: Held) -> Option<CachedLead> {
         self.0.lock().remove(&held)
     }

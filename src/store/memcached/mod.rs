@@ -1,23 +1,28 @@
 //! A store backed by memcached, using optimistic concurrency control.
 //!
-//! A record is one item, whose key is `onceflight:` followed by the record ID in hexadecimal and
-//! whose value is described in `item`. Only conditional writes are safe, so the store uses `add`,
-//! which fails if the item exists, and `cas`, which fails if it has changed since it was read. (If
-//! a full server rejects a heartbeat, the item's CAS value is bumped in place, under the same
-//! condition.) Every operation is a loop that reads, decides and writes conditionally.
+//! A record is one memcached item. The item's key is `onceflight:` followed by the record ID in
+//! hexadecimal, and `item.rs` describes its value.
+//!
+//! Every operation is a loop that reads the item, decides what to do, and writes conditionally. An
+//! unconditional write could overwrite the change of another process, so the store uses two
+//! commands: `add` fails if the item exists, and `cas` fails if the item has changed since it was
+//! read.
+//!
+//! A server that is out of memory can reject the `cas` of a heartbeat. The store then changes only
+//! the item's CAS value, which needs no memory. This write also fails if the item has changed.
 //!
 //! The first read is skipped if its result can be predicted, and the conditional write verifies the
 //! prediction. A claim assumes that the key is vacant and pipelines its `add` with a read. A
-//! settlement starts from the item that its claim wrote (see [`leads`]). A claim therefore takes
-//! one round trip unless it replaces an existing record, and the completion takes one more.
+//! settlement starts from the item that its claim wrote (see [`leads`]). A completion therefore
+//! takes one round trip, and so does a claim unless it replaces an existing record.
 //!
 //! | Transition | Command |
 //! |-|-|
 //! | none → in progress | `add` |
 //! | in progress → renewed, checkpointed, abandoned, taken over, completed, released | `cas` |
 //! | completed and expired, released, tombstone → in progress | `cas` |
-//! | in progress → watched | `cas`, once per lead |
-//! | in progress → renewed on a full server (only the CAS value changes) | `md` with `I` |
+//! | in progress → flagged because another process waits | `cas`, once per lead |
+//! | in progress → renewed on a server that is out of memory (only the CAS value changes) | `md` with `I` |
 //! | any → tombstone (cancelled, forgotten, evicted) | `cas`, since `delete` is unconditional |
 //! | any → none | expiry or eviction by the server |
 
@@ -54,23 +59,25 @@ use crate::platform::clock::{self, Nanos, Timestamp};
 
 /// A store backed by one or more memcached servers, for work that may occasionally run twice.
 ///
-/// It can be used from any thread, but not in the child of a fork. Claiming a new key, completing
-/// it, and a claim that does not lead each take one round trip. Other calls take two.
+/// It can be used from any thread, but not in the child of a fork. A claim of a new key, the
+/// completion of that key, and a claim that does not lead take one round trip each. Other calls
+/// take two.
 ///
 /// # Weaker than other stores
 ///
-/// - **A record can be lost** if the server restarts or evicts it. Its key is then vacant although
-///   its leader is still working. Provision enough memory and monitor the server's `evictions`.
-/// - **Epochs depend on the clock.** A new epoch is the greater of the previous one plus 1 and the
-///   microseconds since the Unix epoch. It can decrease if an item was lost and the clock was set
-///   back.
+/// - **A record can be lost** if the server restarts or evicts it. Another caller can then claim
+///   the key although the previous leader is still working. Provision enough memory and monitor the
+///   server's `evictions`.
+/// - **Epochs depend on the clock.** A new epoch is the previous epoch plus 1, or the current Unix
+///   time in microseconds if that is greater. A key's epoch can therefore decrease if an item was
+///   lost and the clock was set back.
 /// - **Retention follows the server's clock**, to within three seconds. A client uses its own clock
-///   while the two agree.
-/// - **Each observer times a lease itself.** A lease has expired once the observer has seen no
-///   heartbeat for its duration, on its own monotonic clock. A takeover can therefore come up to
-///   one lease later than with other stores. In return, clocks of different processes are never
-///   compared, and adjusting any clock, including the server's, cannot end a lease. An abandoned
-///   lead is taken over immediately.
+///   as long as that clock agrees with the server's.
+/// - **Each process times a lease itself.** A process considers a lease expired when it has seen no
+///   heartbeat for the length of the lease, as measured by the process's own monotonic clock. A
+///   takeover can therefore come up to one lease later than with other stores. In return, clocks of
+///   different processes are never compared, and adjusting any clock, including the server's,
+///   cannot end a lease. An abandoned lead is taken over immediately.
 /// - **Followers poll**, every 2 to 8 ms.
 /// - **`list` is unsupported** because memcached has no index, and `purge` does nothing.
 /// - **A record must fit in one item**, including its key and checkpoint: 1 MiB by default.
@@ -80,10 +87,12 @@ use crate::platform::clock::{self, Nanos, Timestamp};
 /// Each record is assigned to one server by rendezvous hashing of the server's name and the record
 /// ID, with a hash function that never changes. All processes must list the same servers with the
 /// same spelling, in any order. If a server is down, calls for its records fail, because failing
-/// over to another server would let those keys lead twice. Adding or removing a server moves only
-/// the records that it gains or loses; do so while nothing is in progress. Connect to the servers
-/// directly. A proxy would hide a restart, and a lead that was lost in it could then settle another
-/// lead's record.
+/// over to another server could give each of those keys a second leader. Adding or removing a
+/// server reassigns only the keys that this server gains or loses. Change the list only while no
+/// key is in progress.
+///
+/// Connect to the servers directly, because a proxy would hide a server restart from the store. A
+/// leader whose record was lost in the restart could then settle the record of another leader.
 ///
 /// ```no_run
 /// use onceflight::IdempotencyTable;
@@ -114,8 +123,8 @@ impl MemcachedStore {
     /// - [`Store`](ErrorKind::Store) if a server was started with `-C`, which would let two callers
     ///   lead one key.
     /// - [`Invalid`](ErrorKind::Invalid) if the URL, or a file that it names, is invalid.
-    /// - [`Unsupported`](ErrorKind::Unsupported) if the URL has credentials, or requires TLS in a
-    ///   build without it.
+    /// - [`Unsupported`](ErrorKind::Unsupported) if the URL has credentials, or if it requires TLS
+    ///   and the `tls` feature is disabled.
     pub fn open(url: &str) -> Result<Self, Error> {
         Self::open_within(url, None)
     }
@@ -149,7 +158,8 @@ impl MemcachedStore {
     }
 
     /// Reads a record, calls `decide`, and performs the resulting write if the record is unchanged.
-    /// Repeats on a conflict. The whole loop runs a second time if the connection is broken.
+    /// If the record has changed, these steps are repeated. If the connection breaks, the whole
+    /// loop runs a second time on a new connection.
     fn update<T>(
         &self,
         key: &RecordKey,
@@ -185,7 +195,8 @@ impl MemcachedStore {
                 if let (true, Err(ConnectionFailure::Rejected(error)), Some(found)) =
                     (is_heartbeat, &put, &found)
                 {
-                    // The server is full, but a plain heartbeat needs no memory.
+                    // The server is out of memory. A heartbeat only has to change the CAS value,
+                    // which needs no memory.
                     let renewed = connection.renew(&name, exptime, found)?;
                     return if renewed {
                         Ok(result)
@@ -195,7 +206,8 @@ impl MemcachedStore {
                 }
                 let (written, current) = put?;
                 if written {
-                    // The item differs if another client has already flagged or evicted it.
+                    // The item is cached only if it is still as written. Another client may already
+                    // have set a flag in the item or evicted it.
                     if let Some(found) = current.filter(|current| current.value == value) {
                         self.leads.keep(held, CachedLead { found, since });
                     }
@@ -224,7 +236,8 @@ impl MemcachedStore {
         let (epoch, beat) = (item.held.epoch, item.beat);
         let version = Version { epoch, beat, marks, cas: found.cas };
         let unchanged = match (requested_at, item.state) {
-            // A cached item must not overwrite a newer observation of its successor.
+            // A cached item may be outdated. It is not recorded as an observation, because it could
+            // overwrite a newer observation of the key's next lead.
             (None, _) => 0,
             (Some(requested_at), Some(RecordState::InProgress)) => {
                 self.observed.unchanged(key.id(), version, requested_at)
@@ -258,7 +271,8 @@ impl MemcachedStore {
             })
         })?;
         if settled == Settled::Done {
-            // This store owns the lead, so it need not track the lease as an observer.
+            // This store owns the lead, so it does not need to measure how long the record has been
+            // unchanged.
             self.observed.forget(key.id());
         }
         Ok(settled)
@@ -268,8 +282,8 @@ impl MemcachedStore {
 /// How long `open` waits for all servers.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Number of rounds that an update may make even after its deadline, since a transfer in progress
-/// extends the deadline.
+/// Number of iterations that the update loop may run even after the original deadline. They can
+/// still succeed, because the connection extends the deadline while data is being transferred.
 const MIN_ROUNDS: u32 = 3;
 
 /// The initial assumption of an update about the item.
@@ -346,7 +360,7 @@ impl Store for MemcachedStore {
         claim: &Claim<'_>,
         deadline: Instant,
     ) -> Result<Claimed, Error> {
-        // A follower knows that the record exists.
+        // A follower has already seen the record, so it does not assume that the key is vacant.
         let first =
             if claim.following.is_some() { Assumption::Unknown } else { Assumption::Vacant };
         let claimed = self
@@ -436,8 +450,8 @@ impl Store for MemcachedStore {
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error> {
         let lead = self.update(key, deadline, Assumption::Unknown, |current, now| {
             let Some(Observed { item, .. }) = current? else {
-                // The claim may still be in flight to a stalled server. The tombstone makes its
-                // `add` fail.
+                // The claim may still be in flight to a stalled server. Writing a tombstone, which
+                // is an item without a record, makes the `add` of that claim fail.
                 return Ok(Decision::write(
                     &Item::tombstone(key, Held { token, epoch: 0 }, now),
                     None,

@@ -1,12 +1,15 @@
 //! Tracks how long the leads of other processes have gone without a heartbeat.
 //!
 //! Memcached has no usable clock for leases, and the clocks of other processes cannot be compared
-//! with ours. A lease is therefore considered expired once its record has been unchanged for that
-//! long on this process's monotonic clock. Every renewal changes the record's `beat`. The time is
-//! measured from the arrival of one response to the sending of a later request, so the server had
-//! the same version throughout.
+//! with ours. A lease is therefore considered expired when its record has been unchanged for the
+//! length of the lease, as measured by this process's monotonic clock. Every renewal changes the
+//! record's heartbeat counter.
 //!
-//! At most [`MAX_ENTRIES`] records are tracked. Dropping one delays its takeover by one lease.
+//! The time is measured from the arrival of one response to the sending of a later request. If both
+//! reads return the same version, the server must have had that version for the whole interval.
+//!
+//! At most [`MAX_ENTRIES`] records are tracked. If an entry is dropped, its measurement restarts,
+//! which delays a takeover of that record by up to one lease.
 
 use std::collections::HashMap;
 
@@ -30,15 +33,17 @@ struct Observation {
 pub(super) struct Version {
     pub epoch: u64,
     pub beat: u32,
-    /// The flags that other clients set: watched and forgotten.
+    /// The two flags that other clients can set: that a caller is waiting, and that the key was
+    /// forgotten.
     pub marks: [bool; 2],
-    /// The CAS value, which is the only thing that a heartbeat changes on a full server.
+    /// The CAS value. If the server is out of memory, a heartbeat changes only this value.
     pub cas: u64,
 }
 
 impl Version {
-    /// Returns whether the leader has sent no heartbeat since `earlier`. Other clients set each
-    /// flag once, which also changes the CAS value but is not a heartbeat.
+    /// Returns whether the leader has sent no heartbeat since `earlier`. Setting a flag also
+    /// changes the CAS value, so a new CAS value counts as a heartbeat only if the flags are
+    /// unchanged. Each flag is set at most once per lead.
     fn has_no_heartbeat_since(&self, earlier: &Self) -> bool {
         let marked = self.marks != earlier.marks;
         (self.epoch, self.beat) == (earlier.epoch, earlier.beat)
@@ -47,8 +52,8 @@ impl Version {
 }
 
 impl Observations {
-    /// Records an observation, and returns how long the record has been unchanged. Call it after
-    /// the response to the read sent at `requested_at` has arrived.
+    /// Records an observation, and returns how long the record has been unchanged. `requested_at`
+    /// is when the read was sent. Call this method after the response has arrived.
     pub fn unchanged(&self, id: RecordId, version: Version, requested_at: Timestamp) -> Nanos {
         let mut observed = self.0.lock();
         let observation = observed.get_mut(&id);

@@ -23,7 +23,8 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Resets the backoff, because a newly watched flight may end soon.
+    /// Records that a caller has started to wait for a flight. This resets the polling interval,
+    /// because that flight may end soon.
     pub fn begin(&self) {
         *self.begun.lock() += 1;
         self.one_more.notify_all();

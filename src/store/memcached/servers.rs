@@ -43,7 +43,8 @@ impl MemcachedServers {
                         Err(ConnectionFailure::Broken(error)) if error.is_unavailable() => {
                             return Err(error);
                         }
-                        // The call itself will report the problem.
+                        // The operation that needs this connection will run into the same problem
+                        // and report it.
                         Err(ConnectionFailure::Broken(_)) => {}
                     }
                 }
@@ -73,7 +74,8 @@ impl MemcachedServers {
         Ok(all_respond)
     }
 
-    /// Checks for a fork, on behalf of calls that use no connection.
+    /// Fails in the child of a fork. Store calls that use no connection need this check, and all
+    /// others get it from the pool.
     ///
     /// # Errors
     /// [`Forked`](ErrorKind::Forked) if the store was created by a parent process.
@@ -118,7 +120,7 @@ struct Settings {
     /// Whether a host name may resolve to several addresses.
     allow_multiple_addresses: bool,
     tls: Option<Tls>,
-    /// The limit for each server.
+    /// The maximum number of connections to each server.
     max_connections: usize,
 }
 
@@ -209,7 +211,7 @@ mod tests {
         assert_eq!((decoded("%"), decoded("%zz"), decoded("%ff")), (None, None, None));
     }
 
-    /// If the assignment of records to servers changed, a key could be led twice.
+    /// If the assignment of records to servers changed, a key could get two leaders.
     #[test]
     fn records_stay_with_their_server() {
         let server_of = |url: &str, key: u32| {

@@ -1,8 +1,9 @@
 //! Wall-clock time, which determines retention. Leadership never depends on it.
 //!
-//! All clients of a server need the same clock, but any of them may have a wrong one. The server's
-//! clock is common to all, but has a resolution of one second. A client therefore uses its own
-//! clock while that agrees with the server's, and the server's otherwise.
+//! All clients of a server must agree on the time, but the clock of any client may be wrong. The
+//! server's clock is the same for all clients, but has a resolution of only one second. A client
+//! therefore uses its own clock as long as it is within [`MAX_SKEW`] of the server's clock, and
+//! uses the server's clock otherwise.
 
 use std::time::{Duration, SystemTime};
 
@@ -15,11 +16,12 @@ pub(super) const NEVER: Time = Time::MAX;
 
 const SECOND: Time = 1_000_000;
 
-/// Maximum apparent skew between two correct clocks. The server truncates to whole seconds at
-/// startup and again on each tick.
+/// Maximum apparent skew between two correct clocks. The server truncates its time to whole seconds
+/// at startup and again on each tick.
 const MAX_SKEW: Time = 3 * SECOND;
 
-/// How long a reading of the server's clock is used before drift requires a new one.
+/// How long a reading of the server's clock is used. The clock is then read again, because the two
+/// clocks drift apart.
 const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 
 /// A reading of the server's clock.

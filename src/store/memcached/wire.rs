@@ -1,13 +1,14 @@
 //! A connection to one server, with the subset of memcached's text protocol that the store needs.
 //!
-//! Every call ends at its deadline, regardless of the server. A connection is
+//! Every call ends at its deadline, even if the server stalls. A connection is
 //! [`ConnectionFailure::Broken`] if a response was truncated or not understood, because the
 //! remaining bytes could be mistaken for the next response.
 //!
 //! The client libraries that were evaluated either connect without a timeout or have no per-call
-//! timeout. They also prefer the newer `ms` command, which in every mode deletes the existing item
-//! if the new one is too large, so an in-progress record would be lost. `add` and `cas` keep it.
-//! (`ms` can return the new CAS value, but so does a `gets` pipelined with the `add`.)
+//! timeout. They also prefer the newer `ms` command. In every mode, `ms` deletes the existing item
+//! if the new item is too large, which would lose an in-progress record. `add` and `cas` keep the
+//! existing item. The advantage of `ms` is that it can return the new CAS value, but a `gets` that
+//! is pipelined with the `add` returns that value too.
 
 use std::collections::HashMap;
 use std::fmt::Arguments;
@@ -37,7 +38,8 @@ pub(super) struct MemcachedConnection {
     /// Reusable buffers for the last command sent and the last line read.
     command: Vec<u8>,
     response: Vec<u8>,
-    /// When the connection was established. The server has not restarted since.
+    /// When the connection was established. A restart would close the connection, so the server has
+    /// been running since that time.
     pub opened: Timestamp,
     clock: ServerClock,
     spare_capacity: Option<i64>,
@@ -59,8 +61,8 @@ impl MemcachedConnection {
     /// Connects to `server`, given as `HOST:PORT`.
     ///
     /// # Errors
-    /// Also fails if the name resolves to several addresses, unless `allow_multiple_addresses` declares them to be
-    /// one server. Otherwise clients could look for the same record on different servers.
+    /// Also fails if the name resolves to several addresses, because clients could then look for
+    /// the same record on different servers. `allow_multiple_addresses` disables this check.
     pub fn open(
         server: &str,
         allow_multiple_addresses: bool,
@@ -115,14 +117,16 @@ impl MemcachedConnection {
         }
         self.clock = ServerClock::new(stats.get("time").copied().map(u64::from));
         let count = |name| stats.get(name).copied().map(i64::from);
-        // The limit counts file descriptors, and the server uses more of them than it reports.
+        // The limit counts file descriptors, and the server itself uses more descriptors than it
+        // reports.
         let own = count("reserved_fds").unwrap_or(0) + 16;
         let clients = count("max_connections").zip(count("curr_connections"));
         self.spare_capacity = clients.map(|(max, used)| max - used - own);
         Ok(())
     }
 
-    /// Returns the current time for the retention of this server's records.
+    /// Returns the current wall-clock time, against which the expiry of this server's records is
+    /// measured.
     pub fn now(&mut self) -> Result<Time, ConnectionFailure> {
         if self.clock.is_old() {
             self.read_stats()?;
@@ -135,8 +139,8 @@ impl MemcachedConnection {
         self.line.get_mut().set_deadline(deadline);
     }
 
-    /// Rejects a server that is too old or has CAS disabled. Unless `allow_multiple_addresses` is set, also rejects
-    /// a name that may lead to any node of a cluster.
+    /// Rejects a server that is too old or has CAS disabled. Unless `allow_multiple_addresses` is
+    /// set, also rejects a host name that can resolve to any node of a cluster.
     pub fn check(&mut self, allow_multiple_addresses: bool) -> Result<(), ConnectionFailure> {
         self.send(format_args!("version\r\n"), &[], format_args!(""))?;
         let version = self.read_line()?.trim_start_matches("VERSION ").to_owned();
@@ -164,7 +168,8 @@ impl MemcachedConnection {
     }
 
     /// Detects the configuration endpoint of an Amazon `ElastiCache` cluster, which resolves to an
-    /// arbitrary node. Every node reports the names of all nodes.
+    /// arbitrary node. Every node reports the names of all nodes, and the endpoint is not among
+    /// those names.
     fn check_members(&mut self) -> Result<(), ConnectionFailure> {
         self.send(format_args!("config get cluster\r\n"), &[], format_args!(""))?;
         let head = self.read_line()?;
@@ -193,10 +198,12 @@ impl MemcachedConnection {
         self.read_found(key)
     }
 
-    /// Writes a value if the item is still `over`, or is still absent if `over` is `None`.
+    /// Writes a value if the item has not changed since it was read as `expected`. If `expected` is
+    /// `None`, writes the value only if the item does not exist.
     ///
-    /// Returns whether the value was written, and the current item except after a successful `cas`.
-    /// Takes one round trip, or two if a `cas` fails.
+    /// Returns whether the value was written, and the current item. After a successful `cas`, the
+    /// item is not read again and is returned as `None`. The call takes one round trip, or two if a
+    /// `cas` fails.
     ///
     /// # Errors
     /// [`TooLarge`](ErrorKind::TooLarge) if the server rejects the size. The item is unchanged.
@@ -233,8 +240,8 @@ impl MemcachedConnection {
         }
     }
 
-    /// Bumps the CAS value and expiration time of an item in place, which works even on a full
-    /// server. Returns `false` if the item is no longer `found`.
+    /// Bumps the CAS value and expiration time of an item in place, which works even if the server
+    /// is out of memory. Returns `false` if the item has changed since it was read as `found`.
     pub fn renew(
         &mut self,
         key: &str,
@@ -358,7 +365,7 @@ impl MemcachedConnection {
     }
 
     /// Converts an unexpected response line to an error. The connection remains usable only after
-    /// `SERVER_ERROR`, when the server has consumed the whole request.
+    /// `SERVER_ERROR`, because the server has then consumed the whole request.
     fn rejection(&self) -> ConnectionFailure {
         let line = String::from_utf8_lossy(&self.response);
         let error = Error::store(format!("memcached at {} answered: {line}", self.server));
@@ -408,7 +415,7 @@ fn may_be_distinct_servers(found: &[SocketAddr]) -> bool {
 }
 
 /// Returns whether `version` is older than `than`. Other implementations may use a different
-/// scheme, so an unparsable version is accepted.
+/// numbering scheme, so an unparsable version is accepted.
 fn is_older(version: &str, than: [u32; 3]) -> bool {
     let numbers: Vec<u32> = version.split('.').map_while(|part| part.parse().ok()).collect();
     numbers.len() == 3 && *numbers < than[..]
