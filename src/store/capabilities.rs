@@ -1,4 +1,4 @@
-//! Properties that a store declares, so that a table never has to check its concrete type.
+//! Properties that a store declares, so that a table never has to check the store's concrete type.
 
 /// The properties of a store that change how a table uses it. See
 /// [`Store::capabilities`](super::Store::capabilities).

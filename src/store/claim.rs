@@ -29,28 +29,30 @@ use super::{Response, Token};
 /// ```
 #[derive(Clone, Copy, Debug)]
 pub struct Claim<'a> {
-    /// 16 random bytes that identify this claim, even if it is sent several times.
+    /// 16 random bytes that identify this claim. Every retry of the claim carries the same token.
     pub token: Token,
     /// Bytes that identify the payload. `None` matches only `None`.
     pub fingerprint: Option<&'a [u8]>,
-    /// How long the leader is protected from a takeover. `None` protects it until it settles.
+    /// How long the leader is protected from a takeover. With `None`, the leader is protected until
+    /// it settles the key.
     pub lease: Option<Duration>,
-    /// How long a lost lead is retained after its lease. `None` retains it until it is settled,
-    /// forgotten or evicted.
+    /// How long the record is retained after its lease has expired, in case the leader is lost.
+    /// With `None`, the record is retained until it is settled, forgotten or evicted.
     pub keep: Option<Duration>,
     /// Whether this claim may take over from a lost lead.
     pub take_over: bool,
-    /// Whether the caller waits if the key is in progress, and so needs a notification when it is
-    /// settled.
+    /// Whether the caller will wait if the key is in progress. Such a caller needs a notification
+    /// when the key is settled.
     pub watch: bool,
-    /// The epoch of the lead that this caller already waits for. The caller gets that response, or
-    /// a later one, even if it has expired.
+    /// The epoch of the lead that this caller already waits for. The caller gets the response of
+    /// that lead or of a later lead, even if the response has expired.
     pub following: Option<u64>,
 }
 
 impl Claim<'_> {
-    /// A value of `following` that no epoch reaches. The built-in stores let such a claim lead in
-    /// place of a completed record, whatever its fingerprint.
+    /// A value of `following` that is greater than every epoch. For a claim with this value, the
+    /// built-in stores treat a completed record as expired. The claim therefore leads, even if its
+    /// fingerprint differs from the record's.
     pub(crate) const REPLACING: u64 = u64::MAX;
 }
 
@@ -107,7 +109,7 @@ pub enum Claimed {
     },
     /// The key is in use with another fingerprint.
     Mismatch,
-    /// An earlier leader was lost, and this claim may not take over.
+    /// An earlier leader was lost, and this claim is not allowed to take over.
     Unknown,
 }
 
@@ -144,9 +146,9 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// Creates the grant for a retried claim. Not every store records whether the claim took over
-    /// from a lost lead, so every successor is reported as a takeover. A false alarm is safer than
-    /// hiding an attempt that may have taken effect.
+    /// Creates the grant for a retried claim. Not every store records whether the original claim
+    /// took over from a lost leader, so every attempt after the first is reported as a takeover.
+    /// Wrongly reporting a takeover is safer than hiding an attempt that may have taken effect.
     pub(crate) fn retried(epoch: u64, attempt: u32, checkpoint: Option<Box<[u8]>>) -> Self {
         Self { epoch, attempt, checkpoint, taken_over: attempt > 1 }
     }

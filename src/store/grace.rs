@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-/// Returns the shorter grace period for SQLite records that no other process waited for. Followers
-/// in the same process read the result immediately.
+/// Returns the shorter grace period for SQLite records that no other process waited for. A shorter
+/// period is enough for these records, because followers in the leader's own process read the
+/// result immediately.
 pub(super) fn short_grace() -> Duration {
     grace() / 5
 }
@@ -17,7 +18,8 @@ pub(super) fn grace() -> Duration {
 }
 
 /// Returns the grace period, which tests can shorten by setting `ONCEFLIGHT_TEST_GRACE` in seconds.
-/// Release builds ignore the variable, because all processes that share a store must agree.
+/// Release builds ignore the variable, because all processes that share a store must use the same
+/// grace period.
 #[cfg(debug_assertions)]
 pub(super) fn grace() -> Duration {
     // `ThreadSanitizer` cannot see the synchronization inside std's `LazyLock`.

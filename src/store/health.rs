@@ -1,5 +1,6 @@
-//! Tracks whether the store is available, and logs each change. Heartbeats, purges and withdrawn
-//! claims have no caller that could receive the error.
+//! Tracks whether the store is available, and logs each change. The log is needed because
+//! heartbeats, purges and withdrawals of claims run in the background, where no caller could
+//! receive an error.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,7 +16,8 @@ pub(crate) struct StoreHealth {
 }
 
 impl StoreHealth {
-    /// Records the result of a store call. No lock may be held, because the logger is user code.
+    /// Records the result of a store call. The caller must not hold a lock, because this method
+    /// calls the logger, which is user code.
     pub fn record<T>(&self, result: &Result<T, Error>) {
         match result {
             Ok(_) => {

@@ -60,8 +60,8 @@ pub(super) fn first_of<T, C>(
     Err(failed.expect("a URL names a host"))
 }
 
-/// Like [`first_of`], for a request that any host can serve. Each host but the last gets at most
-/// one second.
+/// Like [`first_of`], for a request that any host can serve. Each host except the last gets at most
+/// one second to respond.
 pub(super) fn any_of<T, A>(
     hosts: &[T],
     deadline: Instant,
@@ -76,11 +76,13 @@ pub(super) fn any_of<T, A>(
     })
 }
 
-/// Combines the errors of several hosts. The result is "unavailable" if any host is, because that
-/// host may be the one to use, such as a primary that is still starting while its standby is up.
+/// Combines the errors of several hosts. If any host is unavailable, the combined error also counts
+/// as "unavailable", so that the caller retries. That host may be the right one: for example, a
+/// primary may still be starting while its standby is already up.
 pub(super) fn combine_errors(earlier: Option<Error>, last: Error) -> Error {
     match earlier {
-        // Prefer the error of a full server, which may soon accept a connection.
+        // Prefer the error of a server at its connection limit, because that server may soon accept
+        // a connection.
         Some(earlier) if earlier.is_full() => earlier,
         Some(_) if last.is_full() => last,
         Some(earlier) if earlier.is_unavailable() != last.is_unavailable() => {

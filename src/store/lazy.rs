@@ -25,7 +25,8 @@ impl LazyStore {
     fn get(&self, deadline: Instant) -> Result<&dyn Store, Error> {
         if self.opened.get().is_none() {
             let left = deadline.saturating_duration_since(Instant::now());
-            // Several threads may open the store concurrently. All but one result are dropped.
+            // Several threads may open the store concurrently. The first store to be opened is
+            // kept, and the others are dropped.
             let opened = url::open_within(&self.url, Some(left), Duration::ZERO, || None)?;
             let _ = self.opened.set(opened);
         }

@@ -7,8 +7,8 @@
 //! | [`is_undecided`] | B, C | They store an unknown outcome as a completed 409 response |
 //! | [`ReusedKeyWarning`] | A, B, C | Their `at_most_once` keys expired after a day, so users may reuse them |
 //!
-//! Legacy names of HTTP records are in `http/legacy`. They can't be here, because `http` depends on
-//! this folder and is optional.
+//! Legacy names of HTTP records are in `http/legacy`. That code can't move into this module,
+//! because `http` is optional and depends on `store`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -30,14 +30,15 @@ pub(super) fn is_undecided(response: &Response) -> bool {
         && response.data().windows(marker.len()).any(|window| window == marker)
 }
 
-/// Logs once per table that a request was blocked by a key that earlier releases would have
-/// expired.
+/// Logs a warning if a request is not executed because of a record that earlier releases would
+/// already have expired. Each table logs the warning at most once.
 ///
-/// No store records the age of a record, so it is derived from the remaining TTL. That costs an
-/// extra read, which is rate-limited by a token bucket.
+/// No store records the age of a record, so the age is derived from the remaining TTL. Getting the
+/// TTL costs an extra read, and a token bucket limits the rate of these reads.
 #[derive(Default)]
 pub(crate) struct ReusedKeyWarning {
-    /// The time up to which the read budget is spent, or [`NEVER`] once the warning is logged.
+    /// The state of the token bucket: the time at which the bucket will be full again. It is
+    /// [`NEVER`] after the warning has been logged, which stops all further reads.
     spent_until: AtomicU64,
 }
 
@@ -46,8 +47,8 @@ impl ReusedKeyWarning {
     const READ_INTERVAL: Duration = Duration::from_secs(1);
     const MAX_BURST: u32 = 16;
 
-    /// Checks the result of a claim whose response would be stored with the default `ttl` of
-    /// `at_most_once`.
+    /// Logs the warning if the claim found a record that is more than a day old. Call this only for
+    /// a claim whose `ttl` is the default TTL of `at_most_once`.
     pub fn check(
         &self,
         store: &dyn Store,
@@ -78,8 +79,9 @@ impl ReusedKeyWarning {
         }
     }
 
-    /// Takes one read from the budget. The read transfers the response again, so each 4 KiB of it
-    /// counts as another read.
+    /// Takes the cost of one read from the token bucket, and returns `false` if the bucket is
+    /// empty. The read transfers the response again, so each 4 KiB of the response counts as
+    /// another read.
     fn try_spend(&self, response_len: usize) -> bool {
         let cost = clock::span(Self::READ_INTERVAL).saturating_mul(1 + (response_len as u64 >> 12));
         let now = clock::now();

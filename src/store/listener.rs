@@ -28,8 +28,8 @@ use crate::error::Error;
 /// # Ok::<(), onceflight::Error>(())
 /// ```
 pub trait News: Send {
-    /// Waits until `until` at the latest, and reports records that were settled. Records that no
-    /// caller watches may be omitted.
+    /// Waits until `until` at the latest, and calls `heard` for the records that were settled. A
+    /// store may omit a record unless a claim has set [`watch`](super::Claim::watch) for it.
     ///
     /// # Errors
     /// After an error, notifications may have been lost. Recheck all watched records and listen

@@ -1,7 +1,7 @@
 //! Code shared by the stores that support batch operations.
 //!
-//! A batch call is a fast path. For each key, it either does what the single call would do or
-//! leaves the key to that call.
+//! A batch call is a fast path. For each key, it either has the same effect as the single-key call
+//! or returns no result. The table makes the single-key call for every key that has no result.
 
 use std::time::{Duration, Instant};
 
@@ -34,9 +34,9 @@ pub(crate) struct SubBatch {
     pub indexes: Vec<usize>,
 }
 
-/// Splits keys, each paired with its payload size, into calls. The keys of a call are on one
-/// server, so an unavailable server affects no others. They are sorted by ID, so that two calls
-/// cannot deadlock on each other's rows.
+/// Splits a batch into calls to the store. Each item of `keys` is a key and its payload size. The
+/// keys of a call are on one server, so an unavailable server does not affect the keys of other
+/// servers. The keys are sorted by ID, so that two calls cannot deadlock on each other's rows.
 pub(crate) fn split_batch<'a>(
     store: &dyn Store,
     keys: impl Iterator<Item = (&'a RecordKey, usize)>,
@@ -64,8 +64,8 @@ pub(crate) fn split_batch<'a>(
 
 /// Reads records with as few calls as possible. `deadline` returns the deadline of each call.
 ///
-/// After an outage, the remaining keys of that server get its error, because each call would wait
-/// for its own timeout.
+/// If a server turns out to be unavailable, its remaining keys get the same error without further
+/// calls. Otherwise each of those calls would wait for its own timeout.
 pub(crate) fn read_all(
     store: &dyn Store,
     keys: &[&RecordKey],

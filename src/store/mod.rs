@@ -1,5 +1,5 @@
-//! Stores persist records beyond the lifetime of a process, and decide which process leads. They
-//! implement the [`Store`] trait.
+//! A store keeps one record for each key beyond the lifetime of a process, and decides which
+//! process leads the key. Every store implements the [`Store`] trait.
 //!
 //! | Store | URL | Durability | Notification of other processes |
 //! |-|-|-|-|
@@ -13,8 +13,8 @@
 //! Redis also accepts `redis-cluster://…` and `redis+sentinel://…`. The `tls` feature adds
 //! `rediss://…`, `rediss-cluster://…` and `memcacheds://…`.
 //!
-//! A store elects the leader, holds its response, notifies other processes and deletes expired
-//! records. Waiting, heartbeats and policies belong to the
+//! A store elects the leader, holds the leader's response, notifies other processes and deletes
+//! expired records. Waiting, heartbeats and policies belong to the
 //! [`IdempotencyTable`](crate::IdempotencyTable).
 //!
 //! | Record state | `claim` returns | The state ends with |
@@ -25,21 +25,25 @@
 //! | Released | `Lead`, next attempt | |
 //! | Completed | `Completed` | Its TTL |
 //!
-//! If a lease has expired or was abandoned, a claim that may take over leads with the next attempt
-//! number. Any other claim gets `Unknown`.
+//! If a lease has expired or its lead was abandoned, the outcome of a claim depends on
+//! [`Claim::take_over`]. If that flag is set, the claim gets `Lead` with the next attempt number.
+//! Otherwise it gets `Unknown`.
 //!
 //! Every store provides these guarantees, which `tests/store` checks:
 //!
-//! - A claim is atomic. Of any number of concurrent claims, one leads.
-//! - A completion, renewal, checkpoint or release changes a record only with the leader's token and
-//!   epoch. Otherwise it returns [`Settled::Stale`] and changes nothing.
-//! - Every call can be retried with the same token and returns its first result, so a lost reply is
-//!   harmless.
+//! - A claim is atomic. If several callers claim a free key concurrently, exactly one of them
+//!   leads.
+//! - A completion, renewal, checkpoint or release changes a record only if the call carries the
+//!   leader's token and epoch. Otherwise the call returns [`Settled::Stale`] and changes nothing.
+//! - Every call can be retried with the same token. The retry returns the result of the original
+//!   call, so a lost reply is harmless.
 //! - A request that timed out may still arrive later, but it never overwrites newer state.
 //! - The epochs of a key always increase, even across a purge or a restart, except where a store
 //!   documents otherwise.
-//! - The fingerprint is compared first, even for a completed record.
-//! - A claim that does not lead changes nothing, except for flagging that a caller waits.
+//! - A claim whose fingerprint differs from the record's gets `Mismatch`, even if the record is
+//!   completed.
+//! - A claim that does not lead changes nothing, except that it can set the record's flag that a
+//!   caller is waiting.
 //! - All times come from the store's own clock. Clocks of different processes are never compared.
 //! - An unreadable record causes an error, never a panic or a wrong result.
 //! - Every call ends at its deadline or shortly after, with an error if no reply has arrived.
@@ -47,7 +51,8 @@
 // To add a store, implement `Store` in a new directory, register it here, in `url.rs` and in
 // `tests/store/harness.rs`, and add a feature to `Cargo.toml`.
 
-#![cfg_attr(not(feature = "stores"), allow(dead_code))] // Some shared code needs all stores.
+// Some of the shared code is unused in a build that lacks one of the stores.
+#![cfg_attr(not(feature = "stores"), allow(dead_code))]
 
 mod capabilities;
 #[cfg(feature = "servers")]

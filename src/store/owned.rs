@@ -1,7 +1,8 @@
 //! A wrapper for values that belong to the process that created them.
 //!
-//! The child of a fork must not use such a value, and leaks it instead of dropping it: a connection
-//! still belongs to the parent, and another thread may have held a lock at the time of the fork.
+//! The child of a fork must not use such a value, and leaks the value instead of dropping it. A
+//! destructor could close a connection that the parent still uses, or wait for a lock that another
+//! thread held at the time of the fork.
 
 use std::mem;
 use std::ops::{Deref, DerefMut};
@@ -9,9 +10,11 @@ use std::ops::{Deref, DerefMut};
 use crate::error::{Error, ErrorKind};
 use crate::platform::fork;
 
+/// A value that only the process that created it may use or drop.
 pub(super) struct Owned<T> {
     /// `None` only during `drop`.
     value: Option<T>,
+    /// The fork generation of the process that created the value. It differs in a forked child.
     pub generation: u64,
 }
 

@@ -1,6 +1,7 @@
 //! A bounded, fair connection pool. Connections are opened on demand and handed out in FIFO order.
 //!
-//! The pool has `max` slots, each in one of these states:
+//! The pool has `max` slots, and a caller needs a slot to use a connection. Each slot is in one of
+//! the following states. Suspension and time slices are described under "Full servers" below.
 //!
 //! | State | Entered |
 //! |-|-|
@@ -21,22 +22,28 @@
 //!
 //! # Dropped connections
 //!
-//! A firewall or NAT may silently drop an idle connection, which then looks like a slow server. A
-//! reused connection therefore times out after one second without data, which leaves the rest of
-//! the deadline for a retry on a new connection.
+//! A firewall or NAT may silently drop an idle connection. To the client, such a connection looks
+//! like a slow server. A reused connection therefore times out after one second without data. This
+//! short timeout leaves the rest of the deadline for a retry on a new connection.
 //!
 //! # Full servers
 //!
-//! A server at its connection limit is not an error, because callers share the existing
-//! connections. Other processes need connections too. A connection that took one of the server's
-//! last slots therefore gets a *time slice* and is closed when it ends, so that those slots rotate
-//! among all processes. While the queue for a full server advances, time spent in it does not count
-//! against a caller's deadline.
+//! A server is *full* if it has reached its connection limit. That is not an error, because callers
+//! can share the connections that are already open. The pool *suspends* the slots that have no
+//! connection, and the first waiter tries to connect again after a delay.
+//!
+//! Other processes need connections too. If a server is nearly full, a new connection is therefore
+//! kept only for a short *time slice* and is then closed. All processes thus take turns using the
+//! server's last connections.
+//!
+//! While the server is full, the timeout of every waiting caller restarts whenever a connection is
+//! handed to a waiter. A long queue therefore causes no timeouts as long as it advances.
 //!
 //! # Background use
 //!
-//! A table purges about as often as idle connections time out. Purges therefore do not reset the
-//! idle timeout, or an idle process would keep a connection open indefinitely.
+//! A table purges expired records periodically, at an interval that is close to the idle timeout.
+//! If a purge reset that timeout, an idle process would keep a connection open indefinitely. Purges
+//! therefore do not reset it.
 //!
 //! # Forks
 //!
@@ -61,10 +68,12 @@ use crate::platform::timer::{Timer, TimerEvent, TimerHandler, TimerKind};
 /// Default maximum number of connections of a store.
 pub(crate) const MAX_CONNECTIONS: usize = 16;
 
-/// Minimum idle time after a background use, since the next purge may follow immediately.
+/// Minimum time for which a connection stays open after a background use, since the next purge may
+/// follow immediately.
 const MIN_BACKGROUND_IDLE: Duration = Duration::from_secs(1);
 
-/// Minimum length of a time slice. A slice lasts at least four times as long as connecting took.
+/// Minimum length of a time slice. A slice also lasts at least four times as long as it took to
+/// open the connection.
 const MIN_TIME_SLICE: Duration = Duration::from_millis(250);
 
 /// Delay before a pool that has connections retries a full server. A pool without connections waits
@@ -93,13 +102,14 @@ pub(crate) trait Poolable: Send + 'static {
     }
 }
 
-/// Returns whether the connection took one of the server's last eight slots.
+/// Returns whether the server could accept fewer than eight more connections when this one was
+/// opened.
 fn is_scarce(connection: &impl Poolable) -> bool {
     connection.spare_capacity().is_some_and(|spare_capacity| spare_capacity < 8)
 }
 
-/// Accepts a connection for notifications only if the server can spare it. Without a listener,
-/// callers poll.
+/// Rejects a connection that is meant for notifications if the server is nearly full. Such a
+/// connection is not essential, because waiting callers poll when there is no listener.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(crate) fn require_spare_capacity<C: Poolable>(connection: C) -> Result<C, Error> {
     if is_scarce(&connection) {
@@ -133,9 +143,10 @@ struct State<C> {
     /// Waiting callers in FIFO order.
     waiters: VecDeque<Arc<Condvar>>,
     timer: Arc<Timer>,
-    /// This state and its lock, as the target of timer callbacks.
+    /// A reference to the mutex that contains this state. The timer uses it to call back.
     this: Weak<dyn TimerHandler>,
-    /// When the timer fires next: the expiry of the first idle connection, or of an earlier one.
+    /// When the timer fires next. This time is never later than the expiry of the first idle
+    /// connection, but can be earlier if the connection for which the timer was set has been taken.
     timer_at: Timestamp,
 }
 
@@ -207,15 +218,16 @@ impl<C: Poolable> Pool<C> {
         Ok(pooled)
     }
 
-    /// Opens a connection outside the pool. This starts no timer thread, so the process can still
-    /// fork.
+    /// Opens a connection outside the pool. This call does not start the timer thread, so the
+    /// process can still fork safely.
     pub(crate) fn open_unpooled(&self, deadline: Instant) -> Result<C, Error> {
         (self.open)(deadline)
     }
 
     /// Calls `act` with a connection. If the connection is broken and time remains, `act` is called
-    /// once more with a new one, so it must be idempotent. The retry is needed because the loss of
-    /// an idle connection, to a server restart or a firewall, only shows on use.
+    /// once more with a new connection. `act` must therefore be idempotent. The retry is needed
+    /// because a server restart or a firewall can break an idle connection, and the pool only
+    /// notices this when the connection is used.
     pub(crate) fn with<T>(
         &self,
         deadline: Instant,
@@ -313,7 +325,8 @@ impl<C: Poolable> Pool<C> {
     /// Adds an open connection to the pool. The idle timer starts only when a connection is next
     /// returned, so a process that has merely opened a store has no threads and can still fork.
     pub(crate) fn keep(&self, connection: C) {
-        // A scarce connection is dropped, because no timer would end its time slice.
+        // A connection to a nearly full server is dropped instead, because no timer is running that
+        // could end its time slice.
         if !is_scarce(&connection) {
             self.state.lock().keep(Idle {
                 connection,
@@ -326,8 +339,9 @@ impl<C: Poolable> Pool<C> {
     fn release(&self, idle: Option<Idle<C>>) {
         let mut state = self.state.lock();
         if let Some(mut idle) = idle {
-            // If the server does not report its capacity, as with a pooler, only a rejected
-            // connection shows that it is full.
+            // Some servers, such as connection poolers, do not report their spare capacity. A
+            // recently rejected connection is then the only sign that the server is full, so the
+            // time slice starts here.
             let is_full =
                 state.full_error.as_ref().is_some_and(|(_, until)| !clock::passed(*until));
             if is_full && idle.connection.spare_capacity().is_none() {
@@ -346,7 +360,8 @@ impl<C: Poolable> Pool<C> {
         }
     }
 
-    /// Checks for a fork, on behalf of calls that use no connection.
+    /// Fails in the child of a fork. Store calls that use no connection need this check, and all
+    /// others get it from [`get`](Self::get).
     ///
     /// # Errors
     /// [`Forked`](crate::ErrorKind::Forked) if the pool was created by a parent process.
@@ -374,7 +389,8 @@ impl<C> State<C> {
         let empty = self.free.saturating_sub(self.idle.len());
         self.free -= empty;
         self.suspended += empty + 1;
-        // Without jitter, the same process would always be the first to find a free slot.
+        // Without jitter, the same process would always be the first to connect when the server has
+        // room again.
         let soon = SHORT_RETRY_DELAY
             + SHORT_RETRY_DELAY * u32::from(RandomState::new().hash_one(()).to_le_bytes()[0]) / 128;
         self.retry_at = from_now(if self.suspended == self.max { soon } else { RETRY_DELAY });
@@ -456,8 +472,8 @@ impl<'a, C: Poolable> Pooled<'a, C> {
         }
     }
 
-    /// Takes the idle connection or opens a new one. While the server is full, waits until either
-    /// is possible.
+    /// Takes the idle connection or opens a new one. While the server is full, this method waits
+    /// until another caller returns a connection or the server accepts a new one.
     fn fill(&mut self, mut idle: Option<Idle<C>>, deadline: Instant) -> Result<(), Error> {
         loop {
             if let Some(Idle { connection, until, slice_ends }) = idle {

@@ -1,4 +1,4 @@
-//! Record keys and IDs, lead tokens, and the view of a record that operators get.
+//! Record keys, record IDs, claim tokens and record snapshots.
 
 use std::array;
 use std::fmt;
@@ -50,7 +50,8 @@ impl RecordKey {
         Ok(Self { id, scope: scope.into(), key: key.into() })
     }
 
-    /// Returns the hash of the scope and key: their [`Fingerprint`] with the public secret.
+    /// Returns the hash of the scope and key. It is computed by [`Fingerprint::of`], so it is the
+    /// same in every process.
     pub const fn id(&self) -> RecordId {
         self.id
     }
@@ -136,7 +137,7 @@ impl std::str::FromStr for RecordId {
     }
 }
 
-/// 16 random bytes that identify a claim, even if it is sent several times.
+/// 16 random bytes that identify a claim. Every retry of a claim carries the same token.
 ///
 /// ```
 /// use onceflight::store::Token;
@@ -171,8 +172,8 @@ impl fmt::Debug for Token {
     }
 }
 
-/// Proof of a lead, needed to settle its key: the token of the claim and the epoch that the store
-/// granted.
+/// The proof that a caller leads a key, which the caller needs to settle that key. It consists of
+/// the token of the claim and the epoch that the store granted.
 ///
 /// ```
 /// use onceflight::store::{Held, Token};
@@ -209,11 +210,11 @@ pub struct Held {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RecordState {
-    /// A caller leads, or its lead was lost.
+    /// A leader is working on the key, or was lost before it settled the key.
     InProgress,
     /// The record holds a response.
     Completed,
-    /// The leader cancelled, and the record is kept for its successor.
+    /// The leader cancelled, and the record is kept for the next leader.
     Released,
 }
 
@@ -243,10 +244,10 @@ pub struct Record {
     pub fingerprint: Option<Box<[u8]>>,
     /// The fence of the last leader.
     pub epoch: u64,
-    /// The attempt of the last leader.
+    /// The attempt number of the last leader.
     pub attempt: u32,
-    /// The remaining lease of an in-progress record: zero if it has expired, `None` if there is
-    /// none.
+    /// The time until the lease of an in-progress record ends. It is zero if the lease has expired,
+    /// and `None` if the record has no lease.
     pub lease_left: Option<Duration>,
     /// The time until the record expires, or `None` if it never does.
     pub expires_in: Option<Duration>,
@@ -268,7 +269,8 @@ pub struct Undecided {
     pub since: Option<Duration>,
     /// The failure message of that attempt, if its leader stored one. Stores leave this `None`.
     pub last_failure: Option<String>,
-    /// A description of the request and its user, if the leader was a Python view with `@once`.
+    /// A description of the request and its user, if the leader was a Python request handler that
+    /// is decorated with `@once`.
     pub note: Option<String>,
 }
 

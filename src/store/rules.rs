@@ -1,7 +1,7 @@
 //! The rules that decide claims and settlements in every store.
 //!
-//! Redis is the only store that does not call them: `redis/lua/claim.lua` decides on the server, in
-//! the same order as [`decide_claim`].
+//! Redis is the only store that does not call them: `redis/lua/claim.lua` decides on the server,
+//! and checks the cases in the same order as [`decide_claim`].
 
 use super::{Claim, Held, Record, RecordState, Settled, Token};
 
@@ -24,8 +24,8 @@ pub(super) enum ClaimDecision {
     InProgress,
     Mismatch,
     Unknown,
-    /// The claim leads. If `succeeds` is set, it continues with the next attempt number and
-    /// inherits the checkpoint.
+    /// The claim leads. If `succeeds` is set, the claim is the successor of the record's last
+    /// leader: it gets the next attempt number and inherits the checkpoint.
     Leads {
         succeeds: bool,
     },
@@ -47,7 +47,7 @@ pub(super) fn decide_claim(claim: &Claim<'_>, found: &RecordSummary<'_>) -> Clai
     if is_expired {
         return ClaimDecision::Leads { succeeds: false };
     }
-    // A released record binds the key to its fingerprint only if it has a checkpoint.
+    // A released record rejects a different fingerprint only if the record has a checkpoint.
     if !same && (state != RecordState::Released || found.has_checkpoint) {
         return ClaimDecision::Mismatch;
     }
@@ -61,8 +61,8 @@ pub(super) fn decide_claim(claim: &Claim<'_>, found: &RecordSummary<'_>) -> Clai
 }
 
 /// Decides whether `lead` may move its record to the `goal` state. Returns `None` if the record is
-/// in progress and still belongs to the lead, so that the change should be applied. Returns `Done`
-/// if an earlier call has already reached the goal, and `Stale` otherwise.
+/// in progress and still belongs to the lead, in which case the caller should apply the change.
+/// Returns `Done` if an earlier call has already reached the goal, and `Stale` otherwise.
 pub(super) fn decide_settle(
     lead: Held,
     goal: RecordState,
@@ -79,8 +79,8 @@ pub(super) fn decide_settle(
 }
 
 impl Record {
-    /// Returns whether a claim with another fingerprint is a mismatch. A released record binds the
-    /// key only if it has a checkpoint.
+    /// Returns whether a claim with another fingerprint is a mismatch. For a released record, that
+    /// is the case only if the record has a checkpoint.
     pub(crate) fn binds_key(&self) -> bool {
         self.state != RecordState::Released || self.checkpoint.is_some()
     }

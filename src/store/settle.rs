@@ -22,25 +22,29 @@ use std::time::Duration;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
-    /// The work had no effect. The record is deleted, unless it has a checkpoint or a caller waits,
-    /// either in another process or locally (`successor`). In that case its fingerprint, attempt
-    /// and checkpoint are retained for `keep`. The fingerprint is enforced only if there is a
-    /// checkpoint.
+    /// The work had no effect.
+    ///
+    /// The record is normally deleted. It is retained for the duration `keep` in three cases: it
+    /// has a checkpoint, a caller in another process is waiting, or `successor` is set. A retained
+    /// record keeps its fingerprint, attempt number and checkpoint. A later claim must match that
+    /// fingerprint only if the record has a checkpoint.
     Cancel {
-        /// Whether the next attempt of the same flight is about to be claimed.
+        /// Whether a caller in this process is waiting, and is about to claim the key for the next
+        /// attempt.
         successor: bool,
         /// How long the released record is retained.
         keep: Duration,
     },
-    /// The work may have taken effect. Other callers see an expired lease, and the lead itself is
-    /// superseded immediately: the record's token becomes
-    /// [`Token::NOBODY`](super::Token::NOBODY).
+    /// The work may have taken effect. Other callers see an expired lease. The record's token
+    /// becomes [`Token::NOBODY`](super::Token::NOBODY), so the former leader can no longer change
+    /// the record.
     Abandon,
 }
 
 impl Release {
-    /// Returns how to withdraw a claim whose reply was lost, for a store that cannot decrement the
-    /// attempt number.
+    /// Returns the release that undoes a claim with this attempt number, after the reply to the
+    /// claim was lost. A store that cannot decrement attempt numbers can use this release to
+    /// implement [`Store::withdraw`](super::Store::withdraw).
     pub const fn of_withdrawn(attempt: u32) -> Self {
         if attempt > 1 {
             Self::Abandon

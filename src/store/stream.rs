@@ -1,13 +1,13 @@
-//! A TCP connection, optionally with TLS, whose calls end at a deadline. Progress extends the
-//! deadline (see `progress.rs`).
+//! A TCP connection, optionally with TLS, whose calls end at a deadline. The deadline is extended
+//! while data is being transferred (see `progress.rs`).
 //!
 //! Socket timeouts apply to each read and write, and changing them costs a system call. The timeout
-//! is therefore set once to a short interval, and the operation is retried until the deadline. It
-//! is shortened only when less than that interval remains.
+//! is therefore set once to a short interval, and the operation is retried until the deadline. The
+//! timeout is shortened only when the deadline is closer than that interval.
 //!
-//! Firewalls drop idle connections silently. A reused connection that receives nothing for a second
-//! is abandoned while there is still time to retry on a new one, and idle connections send
-//! keepalive probes.
+//! Firewalls drop idle connections silently. To prevent that, idle connections send keepalive
+//! probes. In addition, a call on a reused connection fails if it receives nothing for a second,
+//! which leaves time to retry on a new connection.
 
 mod dial;
 mod progress;
@@ -25,7 +25,7 @@ pub(super) use self::progress::{PROGRESS_INTERVAL, Progress, extend, extended};
 pub(super) use self::secure::{Parameters, Tls};
 use super::owned::Owned;
 
-/// Default time for which a reused connection may receive nothing before it is abandoned.
+/// Default time for which a call on a reused connection waits for data before it fails.
 const REUSED_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Stream(Layer);
@@ -39,19 +39,21 @@ enum Layer {
 
 struct Socket {
     tcp: Owned<TcpStream>,
-    /// The deadline of the call for which the connection was opened. Any other call is a reuse.
+    /// The deadline of the call for which the connection was opened. A call with a different
+    /// deadline is reusing the connection.
     first: Instant,
     progress: Progress,
-    /// Whether the connection waits for notifications, so that inactivity is normal.
+    /// Whether the connection waits for notifications, in which case inactivity is normal.
     is_listening: bool,
-    /// How long the connection may receive nothing when it is reused.
+    /// How long a call on a reused connection waits for data before it fails.
     reused_timeout: Duration,
     /// Whether any data has been received.
     has_received: bool,
-    /// Whether a read failed with a TLS error, which is when a rejected client certificate shows.
+    /// Whether a read failed with a TLS error. If the server rejects the client certificate, the
+    /// client may only learn of that from its first read.
     #[cfg_attr(
         not(feature = "redis"),
-        allow(dead_code, reason = "only its parser hides the error")
+        allow(dead_code, reason = "only the Redis parser discards the error")
     )]
     is_refused: bool,
     /// The read and write timeouts currently set on the socket.
@@ -104,8 +106,8 @@ impl Stream {
         }
     }
 
-    /// Sets how long a reused connection may receive nothing, for requests that block on the
-    /// server.
+    /// Sets how long a call on a reused connection waits for data. A request that blocks on the
+    /// server needs more than the default.
     pub fn set_reused_timeout(&mut self, reused_timeout: Duration) {
         self.socket().reused_timeout = reused_timeout;
     }
@@ -119,18 +121,20 @@ impl Stream {
         }
     }
 
-    /// Sets whether the connection waits for notifications, which disables the timeout for reuse.
+    /// Sets whether the connection waits for notifications. While it does, the timeout for reused
+    /// connections does not apply.
     pub fn set_listening(&mut self, may: bool) {
         self.socket().is_listening = may;
     }
 
-    /// Returns whether this is a plain-text connection that has received nothing. If it is closed
-    /// in this state, the port may require TLS.
+    /// Returns whether this is a plain-text connection that has received nothing. If the server
+    /// closes the connection in this state, the port may require TLS.
     pub fn may_want_tls(&self) -> bool {
         matches!(&self.0, Layer::Plain(socket) if !socket.has_received)
     }
 
-    /// Returns whether the last failed read was a TLS error, for parsers that discard the error.
+    /// Returns whether the last failed read was caused by a TLS error. The Redis parser discards
+    /// the I/O error, so its caller has to ask the stream.
     #[cfg(feature = "redis")]
     pub fn is_refused(&mut self) -> bool {
         self.socket().is_refused
@@ -229,7 +233,9 @@ impl Read for Socket {
             self.until_deadline(0, TcpStream::set_read_timeout, |mut socket| socket.read(buffer))?;
         self.has_received |= read > 0;
         self.progress.arrived(read);
-        // While a long request is still being sent, short replies may keep reads from timing out.
+        // While a long request is still being sent, a series of short replies can keep reads from
+        // timing out. Acknowledged bytes are therefore counted here too, and not only after a
+        // timeout.
         self.progress.count_acknowledged(&*self.tcp);
         Ok(read)
     }

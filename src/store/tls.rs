@@ -1,7 +1,8 @@
 //! TLS client configuration: certificate verification, and advice for handshake failures.
 //!
 //! Store URLs use libpq's parameters: `sslrootcert`, `sslcert` and `sslkey`. This module has its
-//! own crypto provider, because the process may have installed a different one or none.
+//! own crypto provider, because it cannot rely on the process having installed a suitable default
+//! provider.
 
 mod keys;
 #[cfg(feature = "postgres")]
@@ -52,12 +53,12 @@ pub(crate) enum Versions {
 /// How much of the server's certificate is verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Verify {
-    /// It must be signed by a trusted CA and be valid for the server's name.
+    /// The certificate must be signed by a trusted CA and be valid for the server's name.
     #[default]
     Name,
-    /// It must be signed by a trusted CA.
+    /// The certificate must be signed by a trusted CA.
     Authority,
-    /// No verification, so an attacker on the network can impersonate the server.
+    /// The certificate is not verified, so an attacker on the network can impersonate the server.
     Nothing,
 }
 
@@ -183,7 +184,8 @@ fn explain_certificate(error: &CertificateError) -> String {
 struct Verifier {
     verify: Verify,
     roots: RootCertStore,
-    /// The certificates in `sslrootcert`, which may include the server's own self-signed one.
+    /// The certificates in `sslrootcert`, which may include the server's own self-signed
+    /// certificate.
     known: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -228,8 +230,9 @@ impl ServerCertVerifier for Verifier {
         let parsed = ParsedCertificate::try_from(certificate)?;
         let (roots, algorithms) = (&self.roots, self.algorithms.all);
         match verify_server_cert_signed_by_trust_anchor(&parsed, roots, between, now, algorithms) {
-            // A certificate that is listed in `sslrootcert` is trusted unless it is outside its
-            // validity period, which is checked before anything else.
+            // A certificate that is listed in `sslrootcert` is trusted even if its chain fails
+            // verification, but only within its validity period. rustls checks that period first,
+            // so any other error means that the certificate is within it.
             Err(error) if is_out_of_date(&error) || !self.known.contains(certificate) => {
                 return Err(error);
             }
@@ -241,9 +244,9 @@ impl ServerCertVerifier for Verifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    // A handshake signature only proves that the server has the key of its certificate. That means
-    // nothing if the certificate is not verified, and the check would reject certificates that
-    // libpq accepts.
+    // A handshake signature only proves that the server has the key of its certificate. That proof
+    // is worthless if the certificate itself is not verified. The next two methods skip the check
+    // in that case, because it would reject some certificates that libpq accepts.
     fn verify_tls12_signature(
         &self,
         message: &[u8],
@@ -288,7 +291,8 @@ fn certificates(parameter: &str, path: &Path) -> Result<Vec<CertificateDer<'stat
     all.map_err(|error| unusable(parameter, path, &error))
 }
 
-/// Reads a PEM file and strips a UTF-8 byte order mark, which would hide its first item.
+/// Reads a PEM file and strips a UTF-8 byte order mark, which would make the parser skip the file's
+/// first item.
 fn read(path: &Path) -> Result<Vec<u8>, pem::Error> {
     let mut text = fs::read(path).map_err(pem::Error::Io)?;
     if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
@@ -339,8 +343,8 @@ mod tests {
         TlsOptions { verify, roots: Some(authority.certificate()), ..TlsOptions::default() }
     }
 
-    /// Creates a server with this certificate. It requires a client certificate if `requires_client_cert` is
-    /// set.
+    /// Creates a server with this certificate. The server requires a client certificate if
+    /// `requires_client_cert` is set.
     fn server(
         (certificate, key): &Files,
         requires_client_cert: Option<&Authority>,

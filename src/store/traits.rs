@@ -15,9 +15,9 @@ use crate::error::Error;
 ///
 /// # Errors
 /// Every method returns [`Store`](crate::ErrorKind::Store) if the store failed, is unreachable or
-/// did not respond by `deadline`. The change may or may not have been applied, and the call can be
-/// retried. [`Timeout`](crate::ErrorKind::Timeout) means that another transaction holds a lock on
-/// the key. Nothing was changed, and the call should be retried.
+/// did not respond by `deadline`. It is then unknown whether the change was applied, and the call
+/// can safely be retried. [`Timeout`](crate::ErrorKind::Timeout) means that another transaction
+/// holds a lock on the key. In that case nothing was changed, and the call should be retried.
 ///
 /// ```
 /// use onceflight::Response;
@@ -68,8 +68,8 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         deadline: Instant,
     ) -> Result<Settled, Error>;
 
-    /// Stores the response. It is replayed until `ttl` has passed. Callers that already wait get it
-    /// even if `ttl` is zero.
+    /// Stores the response, which is then replayed until `ttl` has passed. Callers that are already
+    /// waiting get the response even if `ttl` is zero.
     ///
     /// # Errors
     /// [`TooLarge`](crate::ErrorKind::TooLarge) if the store cannot hold the response. The record
@@ -86,8 +86,9 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
     /// Runs [`claim`](Self::claim) for many distinct keys in one round trip or transaction, and
     /// returns the outcomes in order.
     ///
-    /// This is an optional optimization, and the default does nothing. The table calls `claim` with
-    /// the same token for each key without an outcome, and after an error if time remains.
+    /// This is an optional optimization, and the default does nothing. For each key that has no
+    /// outcome, the table falls back to `claim` with the same token. After an error, the table does
+    /// so for all keys if time remains.
     fn claim_many(
         &self,
         _claims: &[(&RecordKey, Claim<'_>)],
@@ -96,8 +97,8 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         Ok(Vec::new())
     }
 
-    /// Runs [`renew`](Self::renew) for many keys, and returns for each whether it succeeded. The
-    /// table calls `renew` for the others.
+    /// Runs [`renew`](Self::renew) for many keys, and returns whether each renewal succeeded. The
+    /// table falls back to `renew` for every key without a successful result.
     fn renew_many(
         &self,
         _leads: &[(&RecordKey, Held)],
@@ -107,8 +108,8 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         Ok(Vec::new())
     }
 
-    /// Runs [`complete`](Self::complete) for many keys, and returns for each whether it succeeded.
-    /// The table calls `complete` for the others.
+    /// Runs [`complete`](Self::complete) for many keys, and returns whether each completion
+    /// succeeded. The table falls back to `complete` for every key without a successful result.
     fn complete_many(
         &self,
         _completions: &[Completion<'_>],
@@ -117,10 +118,11 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         Ok(Vec::new())
     }
 
-    /// Calls [`read`](Self::read) for many different keys in one round trip, and returns a result
-    /// for each, in their order.
+    /// Calls [`read`](Self::read) for many different keys in one round trip, and returns the
+    /// results in the order of the keys.
     ///
-    /// By default it returns an empty list. Then, and after an error, the table calls `read`.
+    /// The default implementation returns an empty list. After an empty list or an error, the table
+    /// falls back to `read` for each key.
     fn read_many(
         &self,
         _keys: &[&RecordKey],
@@ -129,10 +131,11 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         Ok(Vec::new())
     }
 
-    /// Calls [`evict`](Self::evict) for many different keys in few round trips, and returns for
-    /// each whether it is done, which includes keys that had no record.
+    /// Calls [`evict`](Self::evict) for many different keys in few round trips, and returns whether
+    /// each eviction succeeded. A key that had no record counts as a success.
     ///
-    /// By default it does nothing. For the other keys, and after an error, the table calls `evict`.
+    /// The default implementation does nothing. The table falls back to `evict` for every key
+    /// without a successful result, and for all keys after an error.
     fn evict_many(&self, _keys: &[&RecordKey], _deadline: Instant) -> Result<Vec<bool>, Error> {
         Ok(Vec::new())
     }
@@ -146,16 +149,19 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         deadline: Instant,
     ) -> Result<Settled, Error>;
 
-    /// Undoes the claim with this token after its reply was lost. The record of a first attempt is
-    /// deleted. A later attempt is marked as abandoned, because an earlier one may have taken
-    /// effect. Waits for any claim of the key that has not committed yet.
+    /// Undoes the claim with this token, after the reply to that claim was lost.
+    ///
+    /// If the claim was the key's first attempt, the record is deleted. Otherwise the record is
+    /// marked as abandoned, because an earlier attempt may have taken effect. If a claim of the key
+    /// has not committed yet, this call waits for that claim.
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error>;
 
     /// Deletes a completed or released record, and returns whether an unexpired one existed.
     ///
-    /// An in-progress record is kept, but completes as if its TTL were zero, because its leader may
-    /// have read the data before the change that prompted this call. Later claims are given a
-    /// higher epoch to follow, so they don't receive its response.
+    /// An in-progress record is not deleted, but its response will be stored with a TTL of zero.
+    /// The response may be outdated, because the leader may have read its input before the change
+    /// that prompted this call. Callers that claim the key later are told to wait for a higher
+    /// epoch than the current leader's, so they don't receive that response.
     fn forget(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error>;
 
     /// Returns the record of a key, unless it has expired.
@@ -175,8 +181,9 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         deadline: Instant,
     ) -> Result<Vec<Record>, Error>;
 
-    /// Returns up to `max` records from the given scopes, in any order. Without a scope index, this
-    /// is faster than a complete listing, and several scopes cost no more than one.
+    /// Returns up to `max` records from the given scopes, in any order. If the store has no scope
+    /// index, this method is faster than [`list`](Self::list), because it can stop scanning after
+    /// `max` records and can search for all the scopes in one scan.
     ///
     /// # Errors
     /// [`Timeout`](crate::ErrorKind::Timeout), as for [`list`](Self::list).
@@ -188,8 +195,9 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         Ok(found)
     }
 
-    /// Returns up to `max` records, from all scopes, that await an operator's decision: an attempt
-    /// may have taken effect, so the key is blocked until its outcome is known.
+    /// Returns up to `max` records that await an operator's decision, from all scopes. The last
+    /// attempt of such a record may have taken effect, so its key is blocked until the outcome is
+    /// known.
     ///
     /// # Errors
     /// [`Timeout`](crate::ErrorKind::Timeout), as for [`list`](Self::list), and
@@ -201,12 +209,13 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         ))
     }
 
-    /// Deletes a record in any state, and returns whether it existed. Its leader then gets `Stale`.
+    /// Deletes a record in any state, and returns whether it existed. If the record had a leader,
+    /// that leader's next call gets `Stale`.
     fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error>;
 
     /// Deletes up to `max` records that expired at least a few seconds ago, and returns their
-    /// number. Fewer than `max` means that none remain or that `deadline` has passed. Stores that
-    /// expire records by themselves return 0.
+    /// number. A number below `max` means that no such records remain or that `deadline` has
+    /// passed. Stores that expire records by themselves return 0.
     fn purge(&self, max: usize, deadline: Instant) -> Result<usize, Error>;
 
     /// Performs periodic maintenance while a table uses the store. Returns the delay until the next
@@ -216,8 +225,9 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         None
     }
 
-    /// Returns an arbitrary number that identifies the server of this record. A table's heartbeats
-    /// for one server are never delayed by another server that hangs.
+    /// Returns an arbitrary number that identifies the server of this record. A table queues its
+    /// heartbeats separately for each number, so a server that hangs does not delay the heartbeats
+    /// for other servers.
     fn server_of(&self, _key: &RecordKey) -> u64 {
         0
     }
@@ -229,13 +239,13 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
     }
 
     /// Called once by each table that uses this store. A store that holds a local resource, such as
-    /// a file, returns a guard. The table stops its threads and drops the guard when it closes, so
-    /// the store can release the resource with its last table. A store that wraps another one
-    /// should forward this call.
+    /// a file, returns a guard. When the table closes, it stops its threads and drops the guard.
+    /// The store can therefore release the resource when the last guard is dropped. A store that
+    /// wraps another one should forward this call.
     fn attach_table(&self) -> Option<Box<dyn Send>> {
         None
     }
 
-    /// Subscribes to notifications of records that any process settles.
+    /// Returns a listener that is notified when a leader in any process settles a record.
     fn listen(&self, deadline: Instant) -> Result<Box<dyn News>, Error>;
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::{Claim, Claimed, Held, RecordKey, Release, Response, Settled, Store};
 use crate::error::{Error, ErrorKind};
 
-/// A transaction on the database that holds a store's records. The caller starts it on its own
-/// connection.
+/// A transaction on the database that holds a store's records. The application starts the
+/// transaction on a connection of its own.
 ///
 /// ```
 /// use onceflight::idempotency::BeginIn;
@@ -26,7 +26,7 @@ pub trait Transaction: Sized {
     /// The store that the transaction belongs to.
     type Store: Store;
 
-    /// Runs [`Store::claim`] in this transaction. It becomes visible on commit.
+    /// Runs [`Store::claim`] in this transaction. The claim becomes visible on commit.
     fn claim(
         &mut self,
         store: &Self::Store,
@@ -34,7 +34,7 @@ pub trait Transaction: Sized {
         claim: &Claim<'_>,
     ) -> Result<Claimed, Error>;
 
-    /// Runs [`Store::complete`] in this transaction. It becomes visible on commit.
+    /// Runs [`Store::complete`] in this transaction. The response becomes visible on commit.
     fn complete(
         &mut self,
         store: &Self::Store,
@@ -44,11 +44,11 @@ pub trait Transaction: Sized {
         ttl: Duration,
     ) -> Result<Settled, Error>;
 
-    /// Runs [`Store::release`] in this transaction. It becomes visible on commit.
+    /// Runs [`Store::release`] in this transaction. The release becomes visible on commit.
     ///
     /// # Errors
     /// The default implementation returns [`Invalid`](crate::ErrorKind::Invalid). A response that
-    /// would release its key is then stored instead.
+    /// would normally cause the key to be released is then stored as the key's result instead.
     fn release(
         &mut self,
         _store: &Self::Store,
@@ -59,8 +59,8 @@ pub trait Transaction: Sized {
         Err(ErrorKind::Invalid.into())
     }
 
-    /// Returns an error if the transaction can't commit any more, and the driver's commit wouldn't
-    /// report that.
+    /// Returns an error if the transaction can no longer commit. This check is only needed for a
+    /// driver whose commit does not report such a failure.
     fn check(&mut self) -> Result<(), Error> {
         Ok(())
     }

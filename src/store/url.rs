@@ -27,7 +27,7 @@ macro_rules! opener {
 }
 
 /// The URL prefixes, Cargo feature and `Open` function of each store.
-#[rustfmt::skip] // a line a store
+#[rustfmt::skip] // Keep each store on one line.
 const STORES: &[(&[&str], &str, Option<Open>)] = &[
     (&["sqlite:"], "sqlite", opener!("sqlite", super::SqliteStore::open_within)),
     (&["postgres:", "postgresql:"], "postgres", opener!("postgres", super::PostgresStore::open_within)),
@@ -58,8 +58,11 @@ pub fn open(url: &str) -> Result<Arc<dyn Store>, Error> {
     open_within(url, None, Duration::ZERO, || None)
 }
 
-/// Like [`open`], with the table's `store_timeout`. Retries an unavailable store for up to `wait`.
-/// Also retries a server at its connection limit, unless `already` returns an open store.
+/// Like [`open`], but limits each attempt to `timeout`, which is the table's `store_timeout`.
+///
+/// If the store is unavailable, this function retries for up to `wait`. If the server is at its
+/// connection limit, the function calls `find_open` to look for a store that is already open for
+/// this URL. It returns that store if there is one, and otherwise retries for up to `timeout`.
 pub(crate) fn open_within(
     url: &str,
     timeout: Option<Duration>,

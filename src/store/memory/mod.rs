@@ -54,10 +54,10 @@ impl MemoryStore {
         Self::with_state(MemoryRecords::default())
     }
 
-    /// Creates an empty store with a size limit. Each record counts as its data plus 512 bytes. At
-    /// `max_bytes`, claims of new keys fail with [`Overloaded`](ErrorKind::Overloaded) until other
-    /// records expire or are evicted. Responses are never dropped early, because their work would
-    /// run again.
+    /// Creates an empty store with a size limit. Each record counts as its data plus 512 bytes.
+    /// When the total reaches `max_bytes`, claims of new keys fail with
+    /// [`Overloaded`](ErrorKind::Overloaded) until other records expire or are evicted. Responses
+    /// are never dropped early, because the work that produced them would then run again.
     pub fn bounded(max_bytes: usize) -> Self {
         Self::with_state(MemoryRecords::bounded(max_bytes))
     }
@@ -83,8 +83,9 @@ impl MemoryStore {
         Ok(act(&mut self.shared.state.lock()))
     }
 
-    /// Updates the record if `held` still owns it, and notifies its watchers. Also succeeds if an
-    /// earlier call has already reached the `goal` state. `len` is the size that the change adds.
+    /// Updates the record if `held` still owns it, and notifies the callers that are waiting for
+    /// the record. Also succeeds if an earlier call has already reached the `goal` state. `len` is
+    /// the number of bytes that the change adds to the record.
     fn settle(
         &self,
         key: &RecordKey,

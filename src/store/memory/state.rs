@@ -1,4 +1,5 @@
-//! The records of a memory store, with size accounting and expiry. Guarded by the store's lock.
+//! The records of a memory store, with size accounting and expiry. The store's lock guards all of
+//! this state.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -25,13 +26,14 @@ pub(super) struct MemoryRecords {
     /// Capacity that must be free before new keys are admitted. See [`reserve`](Self::reserve).
     spare: usize,
     last_epoch: u64,
-    /// The IDs of recently settled, watched records. `first_notification` is the sequence number of the
-    /// first, and each listener tracks its own position.
+    /// The IDs of recently settled records for which a caller was waiting. `first_notification` is
+    /// the sequence number of the oldest entry, and each listener tracks its own position.
     pub notifications: VecDeque<RecordId>,
     pub first_notification: u64,
 }
 
-/// The map key of a row. Rows are sorted by scope first, so listing a scope reads no others.
+/// The map key of a row. Rows are sorted by scope first, so listing a scope does not read the rows
+/// of other scopes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RowId {
     /// A hash of the scope. A collision only slows down listings.
@@ -53,8 +55,8 @@ impl RowId {
 /// The fixed overhead of a record in bytes.
 const ROW_OVERHEAD: usize = 512;
 
-/// A response up to this size is accepted even by a full store, so that it can always record that
-/// the work was done.
+/// A response up to this size is accepted even by a full store, so that a leader can always record
+/// that the work was done.
 const ALWAYS_ACCEPTED_LEN: usize = 1024;
 
 /// Number of outdated entries allowed in `expiries`, in addition to one per record.
@@ -72,7 +74,7 @@ pub(super) struct MemoryRow {
     pub attempt: u32,
     /// The end of the lease, while in progress.
     pub lease_until: Timestamp,
-    /// When the record expires. While in progress, this is never before the end of its lease.
+    /// When the record expires. An in-progress record never expires before its lease ends.
     pub expires: Timestamp,
     /// How long the record is retained after its lease.
     keep: Option<Duration>,
@@ -80,7 +82,8 @@ pub(super) struct MemoryRow {
     pub checkpoint: Option<Box<[u8]>>,
     /// Whether a caller of another table waits for the record.
     pub watched: bool,
-    /// Whether the key was forgotten while in progress. Only existing followers get its response.
+    /// Whether the key was forgotten while in progress. If so, only the callers that were already
+    /// waiting get the response.
     pub forgotten: bool,
 }
 
@@ -97,7 +100,8 @@ impl MemoryRow {
             + boxes.iter().sum::<usize>()
     }
 
-    /// Returns the epoch that new followers wait for. For a forgotten lead, it is the successor's.
+    /// Returns the epoch that new followers wait for. If the key was forgotten, this is higher than
+    /// the current epoch, so new followers wait for the next leader.
     pub fn followed_epoch(&self) -> u64 {
         self.held.epoch + u64::from(self.forgotten)
     }
@@ -244,9 +248,10 @@ impl MemoryRecords {
         Err(self.capacity_error(ErrorKind::Overloaded, "there is no capacity for a new key"))
     }
 
-    /// Ensures capacity for a response of `len` bytes. On failure, new keys are rejected until that
-    /// much is free. This reserve is capped at an eighth of the limit, so that one huge response
-    /// cannot block all other keys.
+    /// Ensures capacity for a response of `len` bytes. If the response does not fit, new keys are
+    /// rejected until `len` bytes are free, because their responses might not fit either. The
+    /// required free space is capped at an eighth of the limit, so that one huge response cannot
+    /// block all other keys.
     pub fn reserve(&mut self, len: usize) -> Result<(), Error> {
         if len <= ALWAYS_ACCEPTED_LEN {
             return Ok(());
@@ -275,8 +280,9 @@ impl MemoryRecords {
         Error::new(kind, detail)
     }
 
-    /// Grants a lead. If `succeeds` is set, it continues the previous attempt and inherits its
-    /// checkpoint. Otherwise the previous record is discarded.
+    /// Grants a lead. If `succeeds` is set, the new lead is the successor of the record's last
+    /// lead: it gets the next attempt number and inherits the checkpoint. Otherwise the previous
+    /// record is discarded.
     pub fn grant(&mut self, key: &RecordKey, claim: &Claim<'_>, succeeds: bool) -> Claimed {
         let id = RowId::of(key);
         self.last_epoch += 1;

@@ -1,5 +1,5 @@
-//! Connects to the first address of a host that accepts. An unresponsive address causes a short
-//! delay instead of using up the deadline.
+//! Connects to a host by trying each of its addresses in turn. An unresponsive address causes a
+//! short delay instead of using up the deadline.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -9,10 +9,11 @@ use socket2::{SockRef, TcpKeepalive};
 
 use super::left;
 
-/// Connect timeout for each address in the first round. It doubles with every round.
+/// Connect timeout for the first attempt on each address. Addresses that time out are tried again,
+/// and the timeout doubles each time.
 const INITIAL_CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
-/// Idle time before TCP keepalive probes start. Firewalls drop idle connections after minutes, as
-/// few as four in one widely used product.
+/// Idle time before TCP keepalive probes start. Some firewalls drop a connection after only four
+/// idle minutes.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
 pub(super) fn connect(addresses: impl ToSocketAddrs, deadline: Instant) -> io::Result<TcpStream> {

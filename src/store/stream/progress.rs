@@ -4,8 +4,9 @@
 //! Smaller amounts don't count, so a server cannot keep a call alive by trickling bytes or by
 //! replying "try again" forever.
 //!
-//! After a long transfer, a call may continue on another connection. It stays on the same thread,
-//! so the extended deadline is stored in a thread-local.
+//! After a long transfer, a call may continue on another connection. That connection must know the
+//! extended deadline too. The call stays on the same thread, so the extended deadline is stored in
+//! a thread-local.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -15,8 +16,8 @@ pub(in crate::store) use self::system::SystemSocket;
 /// Number of transferred bytes that count as progress.
 const MIN_PROGRESS: usize = 4 << 10;
 
-/// How often a waiting call checks whether its writes were acknowledged, as the OS has no event for
-/// that.
+/// How often a waiting call checks whether the peer has acknowledged its writes. The call has to
+/// poll, because the OS does not signal acknowledgements.
 pub(in crate::store) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 thread_local! {
@@ -24,12 +25,14 @@ thread_local! {
     static EXTENDED: Cell<Option<(Instant, Instant)>> = const { Cell::new(None) };
 }
 
-/// Returns `deadline` with the extensions that the call's transfers have earned so far.
+/// Returns the time to which the call's transfers have extended `deadline`, or `deadline` itself if
+/// it has not been extended.
 pub(in crate::store) fn extended(deadline: Instant) -> Instant {
     EXTENDED.get().filter(|(given, _)| *given == deadline).map_or(deadline, |(_, until)| until)
 }
 
-/// Extends the deadline `end`, which may itself be an extension, to `until`.
+/// Extends the deadline `end` to `until`. `end` may be the original deadline or the result of an
+/// earlier extension.
 pub(in crate::store) fn extend(end: Instant, until: Instant) {
     let earlier = EXTENDED.get().filter(|(_, before)| *before == end);
     EXTENDED.set(Some((earlier.map_or(end, |(given, _)| given), until)));
@@ -83,8 +86,9 @@ impl Progress {
         self.unacknowledged += bytes;
     }
 
-    /// Counts the written bytes that the peer has acknowledged. A completed write is not enough,
-    /// because the send buffer holds megabytes, which can take a minute on a slow link.
+    /// Counts the written bytes that the peer has acknowledged. A completed write does not count as
+    /// progress, because it only fills the send buffer. That buffer holds megabytes, which can take
+    /// a minute to send on a slow link.
     pub fn count_acknowledged(&mut self, socket: &(impl SystemSocket + ?Sized)) {
         if self.unacknowledged > 0 && self.unacknowledged + self.arrived >= MIN_PROGRESS {
             let acknowledged = self.unacknowledged.saturating_sub(system::unacknowledged(socket));

@@ -130,8 +130,9 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// Replaces a TLS error with one that states the cause and the remedy. Its kind is `Unsupported`,
-/// because the server is reachable and retrying will not help. Other errors are unchanged.
+/// Replaces a TLS error with one that states the cause and the remedy. The kind of the new error is
+/// `Unsupported`, because the server is reachable and retrying will not help. Other errors are
+/// unchanged.
 #[cfg(feature = "tls")]
 pub(super) fn explained(error: io::Error) -> io::Error {
     match tls::explain(&error) {

@@ -59,8 +59,8 @@ impl Curve {
         Some(Pair::Curve(pair, self))
     }
 
-    /// Wraps a SEC1 key ("EC PRIVATE KEY"), which `ring` cannot read, in PKCS #8 by prepending a
-    /// version and the curve's name (RFC 5208).
+    /// Converts a SEC1 key ("EC PRIVATE KEY") to PKCS #8, because `ring` cannot read SEC1. The
+    /// conversion prepends a version and the curve's name (RFC 5208).
     fn as_pkcs8(&self, sec1: &[u8]) -> Vec<u8> {
         const INTEGER: u8 = 0x02;
         const BYTES: u8 = 0x04;
@@ -69,8 +69,8 @@ impl Curve {
     }
 }
 
-/// Encodes one DER value. Keys on the supported curves are under 256 bytes, so longer content
-/// yields an empty value, which `ring` rejects.
+/// Encodes one DER value. Only content under 256 bytes is supported, which is enough for keys on
+/// the supported curves. Longer content yields an empty value, which `ring` rejects.
 fn der(tag: u8, content: &[u8]) -> Vec<u8> {
     match u8::try_from(content.len()) {
         Ok(len @ ..0x80) => [&[tag, len], content].concat(),

@@ -1,7 +1,8 @@
 //! Connects `tokio-postgres` to `tokio-rustls`.
 //!
 //! Cargo cannot enable a dependency only when two features are both on. A ready-made adapter crate
-//! would therefore make `tls` compile the Postgres driver, or `postgres` compile rustls.
+//! would have to be a dependency of either `tls` or `postgres`. The `tls` feature would then pull
+//! in the Postgres driver, or the `postgres` feature would pull in rustls.
 
 use std::future::Future;
 use std::io;
@@ -76,8 +77,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
 }
 
 /// Computes the `tls-server-end-point` channel binding of RFC 5929: the hash of the certificate,
-/// using the hash function of its signature. Returns `None` if the signature algorithm names no
-/// hash function, as with Ed25519.
+/// computed with the hash function that the certificate's signature uses. Returns `None` if the
+/// signature algorithm names no hash function, as with Ed25519.
 fn server_end_point(certificate: &[u8]) -> Option<Vec<u8>> {
     const SEQUENCE: u8 = 0x30;
     const OBJECT_IDENTIFIER: u8 = 0x06;
@@ -102,12 +103,13 @@ fn hash_function(signature_algorithm: &[u8]) -> Option<&'static Algorithm> {
     }
 }
 
-/// Splits DER input into the content of its first value, which must have this tag, and the rest.
+/// Returns the content of the first value in DER input, and the input that follows that value.
+/// Returns `None` if the value is malformed or has a different tag.
 fn split_der(tag: u8, input: &[u8]) -> Option<(&[u8], &[u8])> {
     let (&first, input) = input.strip_prefix(&[tag])?.split_first()?;
     match first {
         0..=0x7f => input.split_at_checked(first.into()),
-        // TLS limits a certificate to a length of three bytes.
+        // TLS limits the size of a certificate, so a length always fits in three bytes.
         0x81..=0x83 => {
             let (length, input) = input.split_at_checked((first & 0x7f).into())?;
             input.split_at_checked(length.iter().fold(0, |sum, &byte| sum << 8 | usize::from(byte)))

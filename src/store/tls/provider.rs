@@ -1,9 +1,10 @@
-//! A rustls crypto provider that delegates to `ring`. These files contain only identifiers and
-//! formats, no cryptographic algorithms.
+//! A rustls crypto provider that delegates to `ring`. This file, `keys.rs` and `records.rs` contain
+//! only identifiers and formats, and implement no cryptographic algorithm.
 //!
 //! rustls has an equivalent provider behind its `ring` feature. However, Cargo enables features for
-//! the whole program, and rustls panics if a program has two providers and selects neither. With
-//! rustls 0.24, the `rustls-ring` crate can replace these files.
+//! the whole program, and rustls panics if a program has two providers and selects neither.
+//! Enabling that feature could therefore break a program that uses rustls with another provider.
+//! With rustls 0.24, the `rustls-ring` crate can replace these files.
 
 use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::{aead, agreement, digest, hmac};
