@@ -1,7 +1,8 @@
 //! Async support for the in-memory table: followers as futures, and leads that own their table.
 //!
-//! A borrowed lead cannot move into a task, so an owned lead stores its parts and reconstructs it
-//! for each call.
+//! A [`Lead`] borrows its table, so it cannot move into a spawned task. An [`OwnedLead`] therefore
+//! stores the table in an `Arc` together with the fields of the `Lead`, and rebuilds the `Lead` for
+//! each call.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -116,7 +117,7 @@ pub enum OwnedBegin<K: Key, V: Value, S = RandomState> {
 }
 
 /// A [`Lead`] that keeps its table alive, so that it can move to another task. It has the same
-/// methods, none of which blocks.
+/// methods as `Lead`, and none of them blocks.
 ///
 /// ```
 /// use onceflight::DedupTable;
@@ -160,7 +161,8 @@ pub struct OwnedRefused<K: Key, V: Value, S = RandomState> {
     pub lead: Option<OwnedLead<K, V, S>>,
 }
 
-#[allow(clippy::redundant_closure_for_method_calls)] // A method path would fix one lifetime.
+// The closures must accept a `Lead` of any lifetime, whereas a method path accepts only one.
+#[allow(clippy::redundant_closure_for_method_calls)]
 impl<K: Key, V: Value, S> OwnedLead<K, V, S> {
     pub(crate) fn new(table: Arc<DedupTable<K, V, S>>, parts: LeadParts) -> Self {
         Self { table, parts: Some(parts) }

@@ -13,12 +13,15 @@
 //! | `request(key).begin_async()` | Leads or waits. The future and its `StoreLead` keep the table open, and can move to other tasks. |
 //! | `StoreLead` | Settles, renews the lease and saves checkpoints. |
 //!
-//! Store operations block, so they run on the table's thread pool. Its threads start on demand and
-//! exit when idle.
+//! Store operations block, so they run on the table's thread pool. The pool's threads start on
+//! demand and exit when idle.
 //!
-//! Dropping a waiting future removes it from the queue without affecting other callers. Dropping a
-//! lead abandons it. At shutdown, drop the table last: this reports abandoned leads to the store,
-//! which the table's threads cannot do once the process exits.
+//! Dropping a waiting future ends that caller's wait without affecting other callers. Dropping a
+//! lead abandons it.
+//!
+//! At shutdown, drop the table after all its futures and leads. Dropping the table reports the
+//! abandoned leads to the store. Otherwise the process may exit before the table's threads have
+//! reported them.
 //!
 //! ```
 //! use onceflight::asynchronous::OwnedBegin;
@@ -51,14 +54,14 @@
 //!
 //! # Calls that block
 //!
-//! With the default `tokio` feature, a call such as `run` or `begin` that must wait on a tokio
-//! worker first moves the worker's other tasks to another thread, using `block_in_place`. This has
-//! limits:
+//! With the default `tokio` feature, blocking calls such as `run` and `begin` can be made on a
+//! tokio worker thread. Before such a call waits, it uses `block_in_place` to move the worker's
+//! other tasks to another thread. This technique has limits:
 //!
 //! - Each waiting caller occupies one of the runtime's blocking threads (512 by default), and a
 //!   current-thread runtime cannot move its tasks at all. If the leader is a task and no thread is
-//!   left to run it, callers get [`WouldDeadlock`](crate::ErrorKind::WouldDeadlock) after one
-//!   second.
+//!   available to run that task, the waiting callers get
+//!   [`WouldDeadlock`](crate::ErrorKind::WouldDeadlock) after one second.
 //! - Other futures in the same task, as in `join!`, and the tasks of a `LocalSet` make no progress
 //!   during the wait.
 //!
@@ -69,8 +72,8 @@
 //! let outcome = table.try_run_async(&name, work).await?;
 //! ```
 
-/// Defines methods that forward to the synchronous lead's methods of the same name, through
-/// `settle`.
+/// Defines methods that settle an async lead. Each method uses the type's `settle` method to obtain
+/// the synchronous `Lead`, and calls the `Lead` method of the same name.
 macro_rules! settles {
     ($result:ty: $($name:ident($($argument:ident: $type:ty)?)),+) => {$(
         #[doc = concat!("See [`Lead::", stringify!($name), "`].")]

@@ -1,5 +1,6 @@
-//! `run_async` over a store. It combines `begin_async` with work that all local callers poll (see
-//! `table/work.rs`).
+//! `run_async` for the store-backed table. The key is claimed with `begin_async`. The leader's
+//! future is then shared with all callers of the key in this process, and any of them can poll it
+//! (see `table/work.rs`).
 
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -20,13 +21,13 @@ use crate::table::{Outcome, Role};
 
 impl IdempotencyTable {
     /// Awaits `work`, or waits for the caller that is already running the key's work in any
-    /// process. It blocks no thread, and runs on any runtime. The future keeps the table open, and
-    /// can move to another task.
+    /// process. The returned future blocks no thread, and runs on any runtime. It keeps the table
+    /// open, and can move to another task.
     ///
-    /// As [in memory](crate::DedupTable::run_async), the work is shared by all local callers of
-    /// `run_async` that wait for it. When the last of their futures is dropped, the work is
-    /// cancelled and its key is abandoned. To keep work such as a payment from being cancelled,
-    /// spawn this future as a task.
+    /// As with the [in-memory table](crate::DedupTable::run_async), all callers of `run_async` that
+    /// wait for the key in this process share ownership of the work. When the last of their futures
+    /// is dropped, the work is cancelled and its key is abandoned. To keep work such as a payment
+    /// from being cancelled, spawn this future as a task.
     ///
     /// ```
     /// # pollster::block_on(async {
@@ -56,13 +57,14 @@ impl IdempotencyTable {
     }
 
     /// Like [`run_async`](Self::run_async), for work that can fail. The callers that wait in this
-    /// process share its error, which need not be `Clone`.
+    /// process share the work's error, which need not be `Clone`.
     ///
-    /// After an error, the key is abandoned, and the error's text becomes its
-    /// [`last_failure`](Self::last_failure). Any other caller then runs the work again or, with
-    /// [`at_most_once`](crate::idempotency::Builder::at_most_once), gets
-    /// [`Unknown`](crate::ErrorKind::Unknown). To store a definite rejection, return it as a
-    /// response.
+    /// After an error, the key is abandoned, and the error's text becomes the key's
+    /// [`last_failure`](Self::last_failure). A caller that arrives later, or that waits in another
+    /// process, then runs the work again. With
+    /// [`at_most_once`](crate::idempotency::Builder::at_most_once), such a caller gets
+    /// [`Unknown`](crate::ErrorKind::Unknown) instead. If a failure is final and should be
+    /// replayed, return it as a response instead of an error.
     pub fn try_run_async<Q, W, E>(
         &self,
         key: &Q,
@@ -103,7 +105,8 @@ impl Request<'_, '_> {
         let (table, request) = (TableHandle::new(self.shared()), self.claim_request());
         async move {
             let (shared, refresher) = (&table.0, &table.0.refresher);
-            // Without a runtime the refresh is in the foreground, where the limit does not apply.
+            // Without a runtime, this caller refreshes a stale response itself, so the limit on
+            // background refreshes does not apply.
             let refresh = Runtime::current().map_or(Refresh::BackOff, |_| refresher.policy());
             let request = ClaimRequest { refresh, ..request? };
             let (of_key, timeout) =
@@ -124,7 +127,8 @@ impl Request<'_, '_> {
                     if let Some(old) = lead.stale()
                         && let Some(runtime) = Runtime::current()
                     {
-                        // Other tasks may have reached the limit while this one awaited the store.
+                        // Other tasks may have reached the limit on background refreshes while this
+                        // task awaited the store.
                         if refresher.policy() == Refresh::Never {
                             lead.release_unused();
                         } else {
@@ -134,8 +138,9 @@ impl Request<'_, '_> {
                         }
                         return Ok(Outcome { value: old, role: Role::Replayed });
                     }
-                    // The timeout doesn't apply to a leader, so this wait can now be part of a
-                    // deadlock.
+                    // A leader waits for its work without a timeout, so it can become part of a
+                    // deadlock. A caller that had a timeout therefore registers again without one,
+                    // which enables deadlock detection.
                     let as_leader;
                     let share = if timeout == FOREVER {
                         &share
@@ -168,13 +173,15 @@ async fn run_work<E: Display + Send + Sync + 'static>(
         Ok(response) => Ok((response.clone(), lead.publish(response).await)),
         Err(error) => {
             let (text, error) = (format!("{error:#}"), Arc::new(error));
-            // After a takeover this fails, and the followers wait for the new leader. The error of
-            // a refresh isn't shared, because the other callers may be about to receive the stale
-            // response.
+            // The error is shared with the local followers, except in two cases. If another leader
+            // has taken over, `set_failure` fails, and the followers wait for the new leader. The
+            // error of a refresh isn't shared either, because the other callers may be about to
+            // receive the stale response.
             if lead.with_lead(|lead| lead.set_failure(&text)).is_ok() && lead.stale().is_none() {
                 callers.fail(&error);
             }
-            // If the store is unavailable, the table retries in the background.
+            // If the store is unavailable, the table keeps trying to abandon the lead in the
+            // background.
             let _ = lead.abandon().await;
             Err(RunError::Work(error))
         }

@@ -44,10 +44,12 @@ impl Drop for TableHandle {
 }
 
 impl Request<'_, '_> {
-    /// Like [`run`](Self::run), but refreshes a [stale](Self::stale_for) response on a new thread,
-    /// so this caller also gets the stale response immediately. That thread keeps the table open.
-    /// While 64 refreshes of the table are running in the background, callers receive the stale
-    /// response without starting another.
+    /// Like [`run`](Self::run), but refreshes a [stale](Self::stale_for) response on a new thread.
+    /// The caller that starts the refresh therefore gets the stale response immediately, like all
+    /// other callers. The new thread keeps the table open.
+    ///
+    /// A table runs at most 64 refreshes in the background. At that limit, a caller receives the
+    /// stale response and does not start a refresh.
     pub fn run_detached(
         self,
         work: impl FnOnce() -> Response + Send + 'static,
@@ -98,8 +100,8 @@ pub(super) async fn begin(
     })
 }
 
-/// Begins on the calling thread. Returns `None` if that would block on the store or on another
-/// caller.
+/// Claims the key on the calling thread. Returns `None` if the claim would have to wait for the
+/// store or for another caller.
 fn begin_inline(shared: &Arc<StoreTable>, request: &ClaimRequest) -> Option<Result<Begun, Error>> {
     if !shared.is_in_memory() {
         return None;
@@ -114,7 +116,7 @@ fn begin_inline(shared: &Arc<StoreTable>, request: &ClaimRequest) -> Option<Resu
     Some(begun)
 }
 
-/// Begins on one of the table's worker threads.
+/// Claims the key on one of the table's worker threads, and returns a future of the outcome.
 fn begin_on_worker(
     shared: &Arc<StoreTable>,
     request: ClaimRequest,
@@ -205,7 +207,7 @@ pub struct StoreLead {
     granted: Option<GrantedLead>,
 }
 
-/// The error of a failed completion, which returns the response to the caller.
+/// The error of a failed completion. It hands the response back to the caller.
 ///
 /// ```
 /// use onceflight::Response;
@@ -227,7 +229,8 @@ pub struct StoreRefused {
     pub lead: Option<StoreLead>,
 }
 
-#[allow(clippy::redundant_closure_for_method_calls)] // A method path would fix one lifetime.
+// The closures must accept a `Lead` of any lifetime, whereas a method path accepts only one.
+#[allow(clippy::redundant_closure_for_method_calls)]
 impl StoreLead {
     fn new(shared: &Arc<StoreTable>, granted: GrantedLead) -> Self {
         Self { table: TableHandle::new(shared), granted: Some(granted) }
@@ -289,7 +292,7 @@ impl StoreLead {
         self.update(move |shared, id| shared.driver.checkpoint(id, &data))
     }
 
-    /// Calls `inspect` with the synchronous lead. It must not use a method that blocks.
+    /// Calls `inspect` with the synchronous lead. The closure must not call a method that blocks.
     pub(crate) fn with_lead<T>(&self, inspect: impl FnOnce(&Lead<'_>) -> T) -> T {
         let lead = Lead::new(&self.table.0, self.granted().clone());
         let result = inspect(&lead);
@@ -343,8 +346,9 @@ impl StoreLead {
         drop(self.settle(move |lead| shared.driver.release_unused(lead.into_granted().id)));
     }
 
-    /// Saves the response, so that it is stored even if the table shuts down before a worker
-    /// completes the lead. That completion reports any error.
+    /// Hands the response to the table in advance, so that the response is stored even if the table
+    /// shuts down before a worker completes the lead. A response that is too large is skipped here,
+    /// and the worker's completion reports the error.
     fn queue_response(&self, response: &Response, ttl: Option<Duration>) {
         let shared = &self.table.0;
         if !shared.is_in_memory() && shared.driver.check_response_len(response).is_ok() {
@@ -375,8 +379,8 @@ impl StoreLead {
 impl Drop for StoreLead {
     fn drop(&mut self) {
         if let Some(granted) = self.granted.take() {
-            // This task doesn't keep the table open. A concurrent shutdown abandons the lead
-            // itself, and waits for that.
+            // This task doesn't need to keep the table open. If the table shuts down concurrently,
+            // the shutdown abandons the lead and waits until the store has been told.
             let shared = Arc::clone(&self.table.0);
             drop(spawn_blocking(&self.table.0, granted.id, move || {
                 drop(Lead::new(&shared, granted));
