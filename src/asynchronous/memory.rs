@@ -170,15 +170,15 @@ impl<K: Key, V: Value, S> OwnedLead<K, V, S> {
 
     /// See [`Lead::complete`].
     pub fn complete(self, value: V) -> Result<(), OwnedRefused<K, V, S>> {
-        self.finish(|lead| lead.complete(value))
+        self.complete_inner(|lead| lead.complete(value))
     }
 
     /// See [`Lead::complete_for`].
     pub fn complete_for(self, value: V, ttl: Duration) -> Result<(), OwnedRefused<K, V, S>> {
-        self.finish(|lead| lead.complete_for(value, ttl))
+        self.complete_inner(|lead| lead.complete_for(value, ttl))
     }
 
-    settles! { Result<(), Error>: cancel(), cancel_with(value: V), abandon(), abandon_with(value: V), decline() }
+    forward_settle_methods! { Result<(), Error>: cancel(), cancel_with(value: V), abandon(), abandon_with(value: V), decline() }
 
     /// See [`Lead::renew`].
     pub fn renew(&self, lease: Duration) -> Result<(), Error> {
@@ -229,7 +229,7 @@ impl<K: Key, V: Value, S> OwnedLead<K, V, S> {
         operation(Lead::of_parts(&self.table, parts))
     }
 
-    fn finish(
+    fn complete_inner(
         self,
         operation: impl FnOnce(Lead<'_, K, V>) -> Result<(), Refused<'_, K, V>>,
     ) -> Result<(), OwnedRefused<K, V, S>> {

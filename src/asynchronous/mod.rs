@@ -74,7 +74,7 @@
 
 /// Defines methods that settle an async lead. Each method uses the type's `settle` method to obtain
 /// the synchronous `Lead`, and calls the `Lead` method of the same name.
-macro_rules! settles {
+macro_rules! forward_settle_methods {
     ($result:ty: $($name:ident($($argument:ident: $type:ty)?)),+) => {$(
         #[doc = concat!("See [`Lead::", stringify!($name), "`].")]
         pub fn $name(self, $($argument: $type)?) -> $result {

@@ -109,9 +109,9 @@ impl Request<'_, '_> {
             // background refreshes does not apply.
             let refresh = Runtime::current().map_or(Refresh::BackOff, |_| refresher.policy());
             let request = ClaimRequest { refresh, ..request? };
-            let (of_key, timeout) =
+            let (key_work, timeout) =
                 (WorkOfKey::new(Arc::clone(shared), &request)?, request.timeout);
-            let share = Share::new(of_key.work(), timeout)?;
+            let share = Share::new(key_work.work(), timeout)?;
             let mut wait = pin!(begin(shared, request));
             let begun = match poll_fn(|cx| share.follow(wait.as_mut(), cx)).await {
                 Ok(begun) => begun?,
@@ -132,9 +132,9 @@ impl Request<'_, '_> {
                         if refresher.policy() == Refresh::Never {
                             lead.release_unused();
                         } else {
-                            let share = Share::new(of_key.work(), Duration::ZERO)?;
-                            let refresh = run_work(lead, of_key.work(), work);
-                            refresher.spawn_task(&runtime, share, refresh, of_key);
+                            let share = Share::new(key_work.work(), Duration::ZERO)?;
+                            let refresh = run_work(lead, key_work.work(), work);
+                            refresher.spawn_task(&runtime, share, refresh, key_work);
                         }
                         return Ok(Outcome { value: old, role: Role::Replayed });
                     }
@@ -145,7 +145,7 @@ impl Request<'_, '_> {
                     let share = if timeout == FOREVER {
                         &share
                     } else {
-                        as_leader = Share::new(of_key.work(), FOREVER)?;
+                        as_leader = Share::new(key_work.work(), FOREVER)?;
                         &as_leader
                     };
                     share.lead(run_work(lead, Arc::clone(share.work()), work)).await?

@@ -261,7 +261,7 @@ impl StoreLead {
         self,
         response: Response,
     ) -> impl Future<Output = Result<(), StoreRefused>> + Send + use<> {
-        self.finish(response, None)
+        self.complete_inner(response, None)
     }
 
     /// See [`Lead::complete_for`].
@@ -270,10 +270,10 @@ impl StoreLead {
         response: Response,
         ttl: Duration,
     ) -> impl Future<Output = Result<(), StoreRefused>> + Send + use<> {
-        self.finish(response, Some(ttl))
+        self.complete_inner(response, Some(ttl))
     }
 
-    settles! {
+    forward_settle_methods! {
         impl Future<Output = Result<(), Error>> + Send + use<>:
         complete_unkept(status: i32), cancel(), cancel_with(response: Response), abandon(),
         abandon_with(response: Response), decline()
@@ -356,7 +356,7 @@ impl StoreLead {
         }
     }
 
-    fn finish(
+    fn complete_inner(
         self,
         response: Response,
         ttl: Option<Duration>,

@@ -136,7 +136,7 @@ struct State<C> {
     /// The error of a full server, and the time until which the server is considered full.
     full_error: Option<(Error, Timestamp)>,
     /// When a waiter last got a connection while slots were suspended.
-    moved_at: Timestamp,
+    queue_advanced_at: Timestamp,
     /// Idle connections, ordered by expiry. The last one is reused first, so connections that only
     /// a burst needed expire at the front.
     idle: Vec<Idle<C>>,
@@ -186,7 +186,7 @@ impl<C: Poolable> Pool<C> {
                 suspended: 0,
                 retry_at: 0,
                 full_error: None,
-                moved_at: 0,
+                queue_advanced_at: 0,
                 idle: Vec::new(),
                 waiters: VecDeque::new(),
                 timer: Timer::shared(TimerKind::Reaping),
@@ -233,7 +233,7 @@ impl<C: Poolable> Pool<C> {
         deadline: Instant,
         act: impl FnMut(&mut C) -> Result<T, ConnectionFailure>,
     ) -> Result<T, Error> {
-        Self::with_this(self.get(deadline)?, deadline, act)
+        Self::call_with_retry(self.get(deadline)?, deadline, act)
     }
 
     /// Like [`with`](Self::with), but for background work, which does not reset the idle timeout.
@@ -244,10 +244,10 @@ impl<C: Poolable> Pool<C> {
     ) -> Result<T, Error> {
         let mut connection = self.get(deadline)?;
         connection.resets_idle = false;
-        Self::with_this(connection, deadline, act)
+        Self::call_with_retry(connection, deadline, act)
     }
 
-    fn with_this<T>(
+    fn call_with_retry<T>(
         mut connection: Pooled<'_, C>,
         deadline: Instant,
         mut act: impl FnMut(&mut C) -> Result<T, ConnectionFailure>,
@@ -256,7 +256,7 @@ impl<C: Poolable> Pool<C> {
             Ok(done) => return Ok(done),
             Err(ConnectionFailure::Rejected(error)) => return Err(error),
             Err(ConnectionFailure::Broken(error)) if Instant::now() >= extended(deadline) => {
-                connection.broken();
+                connection.discard();
                 return Err(error);
             }
             Err(ConnectionFailure::Broken(_)) => {
@@ -266,7 +266,7 @@ impl<C: Poolable> Pool<C> {
         }
         act(&mut connection).map_err(|failure| {
             if matches!(failure, ConnectionFailure::Broken(_)) {
-                connection.broken();
+                connection.discard();
             }
             failure.into()
         })
@@ -290,7 +290,7 @@ impl<C: Poolable> Pool<C> {
         state.waiters.insert(index, Arc::clone(&condvar));
         while let Some(index) = state.waiters.iter().position(|other| Arc::ptr_eq(other, &condvar))
         {
-            let until = start.max(state.moved_at).saturating_add(clock::span(timeout));
+            let until = start.max(state.queue_advanced_at).saturating_add(clock::span(timeout));
             let retry_at = if index == 0 && state.suspended > 0 { state.retry_at } else { NEVER };
             if clock::passed(until) {
                 state.waiters.remove(index);
@@ -310,7 +310,7 @@ impl<C: Poolable> Pool<C> {
         }
         state.wake_first();
         #[cfg(feature = "servers")]
-        if state.moved_at > start {
+        if state.queue_advanced_at > start {
             super::stream::extend(deadline, Instant::now() + timeout);
         }
         Ok(state.idle.pop())
@@ -328,7 +328,7 @@ impl<C: Poolable> Pool<C> {
         // A connection to a nearly full server is dropped instead, because no timer is running that
         // could end its time slice.
         if !is_scarce(&connection) {
-            self.state.lock().keep(Idle {
+            self.state.lock().insert_idle(Idle {
                 connection,
                 until: idle_until::<C>(),
                 slice_ends: NEVER,
@@ -348,10 +348,10 @@ impl<C: Poolable> Pool<C> {
                 idle.slice_ends = idle.slice_ends.min(from_now(MIN_TIME_SLICE));
             }
             idle.until = idle.until.min(idle.slice_ends);
-            state.keep(idle);
+            state.insert_idle(idle);
             state.schedule_expiry();
             if state.suspended > 0 && !state.waiters.is_empty() {
-                state.moved_at = clock::now();
+                state.queue_advanced_at = clock::now();
             }
         }
         match state.waiters.pop_front() {
@@ -379,7 +379,7 @@ impl<C> State<C> {
         }
     }
 
-    fn keep(&mut self, idle: Idle<C>) {
+    fn insert_idle(&mut self, idle: Idle<C>) {
         let index = self.idle.partition_point(|other| other.until <= idle.until);
         self.idle.insert(index, idle);
     }
@@ -391,9 +391,10 @@ impl<C> State<C> {
         self.suspended += empty + 1;
         // Without jitter, the same process would always be the first to connect when the server has
         // room again.
-        let soon = SHORT_RETRY_DELAY
+        let short_delay = SHORT_RETRY_DELAY
             + SHORT_RETRY_DELAY * u32::from(RandomState::new().hash_one(()).to_le_bytes()[0]) / 128;
-        self.retry_at = from_now(if self.suspended == self.max { soon } else { RETRY_DELAY });
+        self.retry_at =
+            from_now(if self.suspended == self.max { short_delay } else { RETRY_DELAY });
         self.wake_first();
     }
 
@@ -460,7 +461,7 @@ impl<'a, C: Poolable> Pooled<'a, C> {
     }
 
     /// Closes the connection and returns its slot.
-    pub(crate) fn broken(mut self) {
+    pub(crate) fn discard(mut self) {
         drop(self.connection.take());
     }
 

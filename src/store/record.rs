@@ -102,13 +102,13 @@ pub struct RecordId(pub [u8; 16]);
 
 impl fmt::Display for RecordId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(str::from_utf8(&self.digits()).expect("digits"))
+        f.write_str(str::from_utf8(&self.to_hex()).expect("digits"))
     }
 }
 
 impl RecordId {
     /// Returns the ID as lowercase hexadecimal digits.
-    pub(crate) fn digits(self) -> [u8; 32] {
+    pub(crate) fn to_hex(self) -> [u8; 32] {
         let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
         array::from_fn(|at| {
             digit(if at % 2 == 0 { self.0[at / 2] >> 4 } else { self.0[at / 2] & 15 })

@@ -41,7 +41,7 @@ struct Socket {
     tcp: Owned<TcpStream>,
     /// The deadline of the call for which the connection was opened. A call with a different
     /// deadline is reusing the connection.
-    first: Instant,
+    first_deadline: Instant,
     progress: Progress,
     /// Whether the connection waits for notifications, in which case inactivity is normal.
     is_listening: bool,
@@ -55,7 +55,7 @@ struct Socket {
         not(feature = "redis"),
         allow(dead_code, reason = "only the Redis parser discards the error")
     )]
-    is_refused: bool,
+    has_tls_error: bool,
     /// The read and write timeouts currently set on the socket.
     timeouts: [Option<Duration>; 2],
 }
@@ -71,12 +71,12 @@ impl Stream {
     ) -> io::Result<Self> {
         let socket = Socket {
             tcp: Owned::new(dial::connect(addresses, deadline)?),
-            first: deadline,
+            first_deadline: deadline,
             progress: Progress::new(deadline),
             is_listening: false,
             reused_timeout: REUSED_READ_TIMEOUT,
             has_received: false,
-            is_refused: false,
+            has_tls_error: false,
             timeouts: [None; 2],
         };
         match tls {
@@ -92,7 +92,7 @@ impl Stream {
 
     /// Sets the deadline that identifies the call for which the connection was opened.
     pub fn set_first_deadline(&mut self, deadline: Instant) {
-        self.socket().first = deadline;
+        self.socket().first_deadline = deadline;
     }
 
     /// Returns when the current call times out if the server sends nothing more.
@@ -123,8 +123,8 @@ impl Stream {
 
     /// Sets whether the connection waits for notifications. While it does, the timeout for reused
     /// connections does not apply.
-    pub fn set_listening(&mut self, may: bool) {
-        self.socket().is_listening = may;
+    pub fn set_listening(&mut self, is_listening: bool) {
+        self.socket().is_listening = is_listening;
     }
 
     /// Returns whether this is a plain-text connection that has received nothing. If the server
@@ -136,8 +136,8 @@ impl Stream {
     /// Returns whether the last failed read was caused by a TLS error. The Redis parser discards
     /// the I/O error, so its caller has to ask the stream.
     #[cfg(feature = "redis")]
-    pub fn is_refused(&mut self) -> bool {
-        self.socket().is_refused
+    pub fn has_tls_error(&mut self) -> bool {
+        self.socket().has_tls_error
     }
 
     fn socket(&mut self) -> &mut Socket {
@@ -155,8 +155,8 @@ impl Read for Stream {
             Layer::Plain(socket) => socket.read(buffer),
             #[cfg(feature = "tls")]
             Layer::Secure(secure) => {
-                secure.read(buffer).map_err(secure::explained).inspect_err(|error| {
-                    secure.sock.is_refused = error.kind() == ErrorKind::Unsupported;
+                secure.read(buffer).map_err(secure::explain_tls_error).inspect_err(|error| {
+                    secure.sock.has_tls_error = error.kind() == ErrorKind::Unsupported;
                 })
             }
         }
@@ -168,7 +168,7 @@ impl Write for Stream {
         match &mut self.0 {
             Layer::Plain(socket) => socket.write(buffer),
             #[cfg(feature = "tls")]
-            Layer::Secure(secure) => secure.write(buffer).map_err(secure::explained),
+            Layer::Secure(secure) => secure.write(buffer).map_err(secure::explain_tls_error),
         }
     }
 
@@ -176,7 +176,7 @@ impl Write for Stream {
         match &mut self.0 {
             Layer::Plain(socket) => socket.flush(),
             #[cfg(feature = "tls")]
-            Layer::Secure(secure) => secure.flush().map_err(secure::explained),
+            Layer::Secure(secure) => secure.flush().map_err(secure::explain_tls_error),
         }
     }
 }
@@ -184,18 +184,18 @@ impl Write for Stream {
 impl Socket {
     /// Returns whether the connection is reused and has not yet proved to be alive.
     fn may_be_dropped(&self) -> bool {
-        self.first != self.progress.deadline() && !self.progress.has_progressed()
+        self.first_deadline != self.progress.deadline() && !self.progress.has_progressed()
     }
 
-    fn until_deadline(
+    fn retry_until_deadline(
         &mut self,
         direction: usize,
         set_timeout: fn(&TcpStream, Option<Duration>) -> io::Result<()>,
         mut act: impl FnMut(&TcpStream) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        let begun = Instant::now();
+        let start = Instant::now();
         loop {
-            let timeout = Some(left(self.progress.until())?.min(PROGRESS_INTERVAL));
+            let timeout = Some(time_left(self.progress.until())?.min(PROGRESS_INTERVAL));
             if self.timeouts[direction] != timeout {
                 set_timeout(&self.tcp, timeout)?;
                 self.timeouts[direction] = timeout;
@@ -204,8 +204,8 @@ impl Socket {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if is_timeout(error.kind()) => {
                     self.progress.count_acknowledged(&*self.tcp);
-                    left(self.progress.until())?;
-                    if begun.elapsed() >= self.reused_timeout
+                    time_left(self.progress.until())?;
+                    if start.elapsed() >= self.reused_timeout
                         && self.may_be_dropped()
                         && !self.is_listening
                     {
@@ -229,8 +229,9 @@ fn is_timeout(kind: ErrorKind) -> bool {
 
 impl Read for Socket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read =
-            self.until_deadline(0, TcpStream::set_read_timeout, |mut socket| socket.read(buffer))?;
+        let read = self.retry_until_deadline(0, TcpStream::set_read_timeout, |mut socket| {
+            socket.read(buffer)
+        })?;
         self.has_received |= read > 0;
         self.progress.arrived(read);
         // While a long request is still being sent, a series of short replies can keep reads from
@@ -243,8 +244,10 @@ impl Read for Socket {
 
 impl Write for Socket {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-        let written = self
-            .until_deadline(1, TcpStream::set_write_timeout, |mut socket| socket.write(buffer))?;
+        let written =
+            self.retry_until_deadline(1, TcpStream::set_write_timeout, |mut socket| {
+                socket.write(buffer)
+            })?;
         self.progress.wrote(written);
         self.progress.count_acknowledged(&*self.tcp);
         Ok(written)
@@ -257,7 +260,7 @@ impl Write for Socket {
 
 /// Returns the time left until the deadline. Fails instead of returning zero, which is not a valid
 /// socket timeout.
-fn left(deadline: Instant) -> io::Result<Duration> {
+fn time_left(deadline: Instant) -> io::Result<Duration> {
     match deadline.saturating_duration_since(Instant::now()) {
         Duration::ZERO => Err(ErrorKind::TimedOut.into()),
         left => Ok(left),

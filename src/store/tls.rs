@@ -186,17 +186,17 @@ struct Verifier {
     roots: RootCertStore,
     /// The certificates in `sslrootcert`, which may include the server's own self-signed
     /// certificate.
-    known: Vec<CertificateDer<'static>>,
+    listed: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Verifier {
     fn new(options: &TlsOptions, provider: &CryptoProvider) -> Result<Self, Error> {
-        let (mut roots, mut known) = (RootCertStore::empty(), Vec::new());
+        let (mut roots, mut listed) = (RootCertStore::empty(), Vec::new());
         let named = options.roots.as_deref().filter(|path| *path != Path::new("system"));
         if let Some(path) = named {
-            known = certificates("sslrootcert", path)?;
-            for certificate in &known {
+            listed = certificates("sslrootcert", path)?;
+            for certificate in &listed {
                 let added = roots.add(certificate.clone());
                 added.map_err(|error| unusable("sslrootcert", path, &error))?;
             }
@@ -211,7 +211,7 @@ impl Verifier {
             }
         }
         let algorithms = provider.signature_verification_algorithms;
-        Ok(Self { verify: options.verify, roots, known, algorithms })
+        Ok(Self { verify: options.verify, roots, listed, algorithms })
     }
 }
 
@@ -219,7 +219,7 @@ impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
@@ -229,11 +229,17 @@ impl ServerCertVerifier for Verifier {
         }
         let parsed = ParsedCertificate::try_from(certificate)?;
         let (roots, algorithms) = (&self.roots, self.algorithms.all);
-        match verify_server_cert_signed_by_trust_anchor(&parsed, roots, between, now, algorithms) {
+        match verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            roots,
+            intermediates,
+            now,
+            algorithms,
+        ) {
             // A certificate that is listed in `sslrootcert` is trusted even if its chain fails
             // verification, but only within its validity period. rustls checks that period first,
             // so any other error means that the certificate is within it.
-            Err(error) if is_out_of_date(&error) || !self.known.contains(certificate) => {
+            Err(error) if is_out_of_date(&error) || !self.listed.contains(certificate) => {
                 return Err(error);
             }
             _ => {}

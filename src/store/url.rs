@@ -67,15 +67,15 @@ pub(crate) fn open_within(
     url: &str,
     timeout: Option<Duration>,
     wait: Duration,
-    already: impl Fn() -> Option<Arc<dyn Store>>,
+    find_open: impl Fn() -> Option<Arc<dyn Store>>,
 ) -> Result<Arc<dyn Store>, Error> {
     const PAUSE: Duration = Duration::from_millis(100);
     let until = clock::instant_after(wait);
     let full_until = clock::instant_after(timeout.unwrap_or(Duration::from_secs(5)));
     loop {
-        match open_now(url, timeout) {
+        match try_open(url, timeout) {
             Err(error) if error.is_full() && Instant::now() + PAUSE < full_until => {
-                if let Some(store) = already() {
+                if let Some(store) = find_open() {
                     return Ok(store);
                 }
                 thread::sleep(PAUSE / 3);
@@ -97,7 +97,7 @@ pub(crate) fn open_within(
     }
 }
 
-fn open_now(url: &str, timeout: Option<Duration>) -> Result<Arc<dyn Store>, Error> {
+fn try_open(url: &str, timeout: Option<Duration>) -> Result<Arc<dyn Store>, Error> {
     if url == "memory:" {
         return Ok(Arc::new(MemoryStore::new()));
     }

@@ -41,7 +41,7 @@ at sqlite mod.rs 's/Decision::Watch\(_\) \| Decision::Vacant\(_\) => (\{\s*let \
 at memory mod.rs \
     's/(fn claim\(&self.*?\{\n)/$1let vacant = self.with(|state| !state.rows.contains_key(&RowId::of(key)))?;\nstd::thread::sleep(Duration::from_millis(1));\nif vacant {\nreturn self.with(|state| state.grant(key, claim, false));\n}\n/s'
 at redis lua/fresh.lua 's/options = unpack\(ARGV\)/options, vacant = unpack(ARGV)/; s/if not found/if string.sub(vacant, 1, 1) == "1"/' \
-    mod.rs 's/(fn claim\(.*?\{\n)/$1let vacant = self.read_id(key.id(), false, deadline)?.is_none();\nstd::thread::sleep(Duration::from_millis(1));\n/s; s/ttl_millis\.as_bytes\(\), &options/$&, &[flag(vacant), TILL].concat()/'
+    mod.rs 's/(fn claim\(.*?\{\n)/$1let vacant = self.read_id(key.id(), false, deadline)?.is_none();\nstd::thread::sleep(Duration::from_millis(1));\n/s; s/ttl_millis\.as_bytes\(\), &options/$&, &[flag(vacant), DEADLINE_PLACEHOLDER].concat()/'
 
 rule claim-writes-over-another claims::%::one_concurrent_claim_leads
 at postgres sql/insert.sql 's/ON CONFLICT \(id\) DO NOTHING/ON CONFLICT (id) DO UPDATE SET token = excluded.token, epoch = excluded.epoch/'
@@ -100,7 +100,7 @@ broken retention-by-the-wall-clock store sqlite_clock::forward_clock_jump_expire
 broken lease-by-the-wall-clock-redis crash clocks::redis::wrong_clock_does_not_end_lease $redis/lua/fresh.lua \
     's/local now = .*/local now = tonumber(string.sub(ARGV[4], 1, 16))/' \
     $redis/lua/claim.lua 's/local now = .*/local now = tonumber(string.sub(ARGV[4], 1, 16))/' $redis/mod.rs \
-    's/(fn claim\(.*?\{\n)/$1let wall = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros().to_string();\n/s; s/ttl_millis\.as_bytes\(\), &options/$&, &[wall.as_bytes(), TILL].concat()/'
+    's/(fn claim\(.*?\{\n)/$1let wall = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros().to_string();\n/s; s/ttl_millis\.as_bytes\(\), &options/$&, &[wall.as_bytes(), DEADLINE_PLACEHOLDER].concat()/'
 broken lease-by-the-wall-clock-memcached crash clocks::memcached::lead_with_wrong_clock_blocks_others \
     $memcached/item.rs 's/const MAX_RELATIVE_EXPTIME: i32 = .*;/const MAX_RELATIVE_EXPTIME: i32 = 0;/; s/MAX_RELATIVE_EXPTIME\.\. => 0,//' \
     $memcached/wall.rs 's/> MAX_SKEW/> NEVER - MAX_SKEW/'

@@ -63,7 +63,7 @@ fn grant(
         keep: span(claim.keep),
         expires: wall::NEVER,
         status: 0,
-        beat: 0,
+        heartbeats: 0,
         watched: false,
         scope: key.scope(),
         key: key.key(),

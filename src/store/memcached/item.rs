@@ -61,7 +61,7 @@ pub(super) struct Item<'a> {
     pub expires: wall::Time,
     pub status: i32,
     /// Heartbeat counter. Only the leader changes it, so a change proves that the leader is alive.
-    pub beat: u32,
+    pub heartbeats: u32,
     /// Whether another process waits for the record.
     pub watched: bool,
     pub scope: &'a [u8],
@@ -91,7 +91,7 @@ impl<'a> Item<'a> {
             keep: 0,
             expires: wall::after(now, TOMBSTONE_TTL),
             status: 0,
-            beat: 0,
+            heartbeats: 0,
             watched: false,
             scope: key.scope(),
             key: key.key(),
@@ -158,13 +158,15 @@ impl<'a> Item<'a> {
     }
 
     pub fn lease_left(&self, unchanged: Nanos) -> Option<Duration> {
-        left(self.lease, unchanged).filter(|_| self.state == Some(RecordState::InProgress))
+        time_left(self.lease, unchanged).filter(|_| self.state == Some(RecordState::InProgress))
     }
 
     pub fn expires_in(&self, unchanged: Nanos, now: wall::Time) -> Option<Duration> {
         match self.state {
-            Some(RecordState::InProgress) => left(self.lease.saturating_add(self.keep), unchanged),
-            _ => left(wall::until(now, self.expires), 0),
+            Some(RecordState::InProgress) => {
+                time_left(self.lease.saturating_add(self.keep), unchanged)
+            }
+            _ => time_left(wall::until(now, self.expires), 0),
         }
     }
 
@@ -187,7 +189,7 @@ impl<'a> Item<'a> {
         bytes.extend(self.keep.to_le_bytes());
         bytes.extend(self.expires.to_le_bytes());
         bytes.extend(self.status.to_le_bytes());
-        bytes.extend(self.beat.to_le_bytes());
+        bytes.extend(self.heartbeats.to_le_bytes());
         bytes.push(u8::from(self.watched));
         for field in fields {
             // No server accepts a field this long, so a clamped length is never stored.
@@ -246,7 +248,7 @@ fn exptime(lifetime: Nanos, now: wall::Time) -> i32 {
     i32::try_from(at).unwrap_or(0)
 }
 
-fn left(span: Nanos, passed: Nanos) -> Option<Duration> {
+fn time_left(span: Nanos, passed: Nanos) -> Option<Duration> {
     (span != ENDLESS).then(|| Duration::from_nanos(span.saturating_sub(passed)))
 }
 
@@ -268,7 +270,7 @@ impl<'a> Fields<'a> {
             keep: u64::from_le_bytes(self.array()?),
             expires: u64::from_le_bytes(self.array()?),
             status: i32::from_le_bytes(self.array()?),
-            beat: u32::from_le_bytes(self.array()?),
+            heartbeats: u32::from_le_bytes(self.array()?),
             watched: match self.array()? {
                 [0] => false,
                 [1] => true,
@@ -314,7 +316,7 @@ mod tests {
             keep: ENDLESS,
             expires: wall::NEVER,
             status: -1,
-            beat: 5,
+            heartbeats: 5,
             watched: true,
             scope: b"scope\0\r\n",
             key: b"",

@@ -20,7 +20,7 @@ const MAX_ENTRIES: usize = 8192;
 const MAX_ITEM_SIZE: usize = 2048;
 
 #[derive(Default)]
-pub(super) struct Leads(Mutex<HashMap<Held, CachedLead>>);
+pub(super) struct LeadCache(Mutex<HashMap<Held, CachedLead>>);
 
 /// The item that a lead wrote.
 pub(super) struct CachedLead {
@@ -29,8 +29,8 @@ pub(super) struct CachedLead {
     pub since: Timestamp,
 }
 
-impl Leads {
-    pub fn keep(&self, held: Held, lead: CachedLead) {
+impl LeadCache {
+    pub fn insert(&self, held: Held, lead: CachedLead) {
         if lead.found.value.len() > MAX_ITEM_SIZE {
             return;
         }

@@ -42,9 +42,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use self::item::{DecodeError, Item, span};
-use self::leads::{CachedLead, Leads};
+use self::leads::{CachedLead, LeadCache};
 use self::observed::{Observations, Version};
-use self::poller::Watch;
+use self::poller::WaitCounter;
 use self::servers::MemcachedServers;
 use self::wall::Time;
 use self::wire::FoundItem;
@@ -105,9 +105,9 @@ use crate::platform::clock::{self, Nanos, Timestamp};
 /// ```
 pub struct MemcachedStore {
     servers: MemcachedServers,
-    leads: Leads,
+    leads: LeadCache,
     observed: Observations,
-    watch: Arc<Watch>,
+    waits: Arc<WaitCounter>,
 }
 
 impl MemcachedStore {
@@ -130,12 +130,12 @@ impl MemcachedStore {
     }
 
     pub(crate) fn open_within(url: &str, timeout: Option<Duration>) -> Result<Self, Error> {
-        let servers = MemcachedServers::of(url)?;
+        let servers = MemcachedServers::from_url(url)?;
         servers.check(clock::instant_after(
             timeout.map_or(OPEN_TIMEOUT, |time| time.min(OPEN_TIMEOUT)),
         ))?;
-        let (leads, observed) = (Leads::default(), Observations::default());
-        Ok(Self { servers, leads, observed, watch: Arc::default() })
+        let (leads, observed) = (LeadCache::default(), Observations::default());
+        Ok(Self { servers, leads, observed, waits: Arc::default() })
     }
 
     /// Waits until all servers respond or `until` passes. After that, calls fail for the keys of
@@ -168,7 +168,7 @@ impl MemcachedStore {
         decide: impl Fn(Result<Option<Observed<'_>>, Error>, Time) -> Result<Decision<T>, Error>,
     ) -> Result<T, Error> {
         let name = format!("onceflight:{}", key.id());
-        self.servers.of_record(key.id()).with(deadline, |connection| {
+        self.servers.pool_for(key.id()).with(deadline, |connection| {
             connection.set_deadline(deadline);
             let (mut requested_at, mut found) = match mem::replace(&mut first, Assumption::Unknown) {
                 Assumption::Cached(lead) if connection.opened <= lead.since => (None, Some(lead.found)),
@@ -209,7 +209,7 @@ impl MemcachedStore {
                     // The item is cached only if it is still as written. Another client may already
                     // have set a flag in the item or evicted it.
                     if let Some(found) = current.filter(|current| current.value == value) {
-                        self.leads.keep(held, CachedLead { found, since });
+                        self.leads.insert(held, CachedLead { found, since });
                     }
                     return Ok(result);
                 }
@@ -232,15 +232,15 @@ impl MemcachedStore {
         let decode = if requested_at.is_some() { Item::decode } else { Item::decode_trusted };
         let item = decode(&found.value).map_err(|error| unreadable(key.id(), error))?;
         key.check(item.scope, item.key)?;
-        let marks = [item.watched, item.is_forgotten()];
-        let (epoch, beat) = (item.held.epoch, item.beat);
-        let version = Version { epoch, beat, marks, cas: found.cas };
+        let flags = [item.watched, item.is_forgotten()];
+        let (epoch, heartbeats) = (item.held.epoch, item.heartbeats);
+        let version = Version { epoch, heartbeats, flags, cas: found.cas };
         let unchanged = match (requested_at, item.state) {
             // A cached item may be outdated. It is not recorded as an observation, because it could
             // overwrite a newer observation of the key's next lead.
             (None, _) => 0,
             (Some(requested_at), Some(RecordState::InProgress)) => {
-                self.observed.unchanged(key.id(), version, requested_at)
+                self.observed.record(key.id(), version, requested_at)
             }
             _ => {
                 self.observed.forget(key.id());
@@ -367,7 +367,7 @@ impl Store for MemcachedStore {
             .update(key, deadline, first, |current, _| Ok(claim::decide(key, claim, current?)))?;
         if matches!(claimed, Claimed::InProgress { .. }) && claim.watch && claim.following.is_none()
         {
-            self.watch.begin();
+            self.waits.increment();
         }
         Ok(claimed)
     }
@@ -381,7 +381,8 @@ impl Store for MemcachedStore {
     ) -> Result<Settled, Error> {
         self.settle(key, held, RecordState::InProgress, deadline, |item, _| {
             let is_heartbeat = item.lease == span(lease);
-            let item = Item { lease: span(lease), beat: item.beat.wrapping_add(1), ..item };
+            let item =
+                Item { lease: span(lease), heartbeats: item.heartbeats.wrapping_add(1), ..item };
             match Decision::write(&item, Settled::Done) {
                 Decision::Write(write) => Decision::Write(Write { is_heartbeat, ..write }),
                 result @ Decision::Return(_) => result,
@@ -397,7 +398,11 @@ impl Store for MemcachedStore {
         deadline: Instant,
     ) -> Result<Settled, Error> {
         self.settle(key, held, RecordState::InProgress, deadline, |item, _| {
-            let item = Item { checkpoint: Some(data), beat: item.beat.wrapping_add(1), ..item };
+            let item = Item {
+                checkpoint: Some(data),
+                heartbeats: item.heartbeats.wrapping_add(1),
+                ..item
+            };
             Decision::write(&item, Settled::Done)
         })
     }
@@ -552,12 +557,12 @@ impl Store for MemcachedStore {
     }
 
     fn server_of(&self, key: &RecordKey) -> u64 {
-        self.servers.number(key.id())
+        self.servers.index_of(key.id())
     }
 
     fn listen(&self, _: Instant) -> Result<Box<dyn News>, Error> {
         self.servers.check_fork()?;
-        Ok(Box::new(self.watch.poll()))
+        Ok(Box::new(self.waits.poller()))
     }
 }
 

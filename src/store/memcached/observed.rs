@@ -32,10 +32,10 @@ struct Observation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Version {
     pub epoch: u64,
-    pub beat: u32,
+    pub heartbeats: u32,
     /// The two flags that other clients can set: that a caller is waiting, and that the key was
     /// forgotten.
-    pub marks: [bool; 2],
+    pub flags: [bool; 2],
     /// The CAS value. If the server is out of memory, a heartbeat changes only this value.
     pub cas: u64,
 }
@@ -45,16 +45,16 @@ impl Version {
     /// changes the CAS value, so a new CAS value counts as a heartbeat only if the flags are
     /// unchanged. Each flag is set at most once per lead.
     fn has_no_heartbeat_since(&self, earlier: &Self) -> bool {
-        let marked = self.marks != earlier.marks;
-        (self.epoch, self.beat) == (earlier.epoch, earlier.beat)
-            && (self.cas == earlier.cas || marked)
+        let flagged = self.flags != earlier.flags;
+        (self.epoch, self.heartbeats) == (earlier.epoch, earlier.heartbeats)
+            && (self.cas == earlier.cas || flagged)
     }
 }
 
 impl Observations {
     /// Records an observation, and returns how long the record has been unchanged. `requested_at`
     /// is when the read was sent. Call this method after the response has arrived.
-    pub fn unchanged(&self, id: RecordId, version: Version, requested_at: Timestamp) -> Nanos {
+    pub fn record(&self, id: RecordId, version: Version, requested_at: Timestamp) -> Nanos {
         let mut observed = self.0.lock();
         let observation = observed.get_mut(&id);
         if let Some(observation) =
@@ -83,7 +83,7 @@ impl Observations {
 mod tests {
     use super::*;
 
-    const ONE: Version = Version { epoch: 1, beat: 1, marks: [false; 2], cas: 1 };
+    const ONE: Version = Version { epoch: 1, heartbeats: 1, flags: [false; 2], cas: 1 };
 
     fn id(number: u64) -> RecordId {
         RecordId(u128::from(number).to_be_bytes())
@@ -93,11 +93,11 @@ mod tests {
     fn measures_from_response_to_next_request() {
         let observed = Observations::default();
         let first = clock::now();
-        assert_eq!(observed.unchanged(id(1), ONE, first), 0);
+        assert_eq!(observed.record(id(1), ONE, first), 0);
         // A request sent before the first response arrived proves no elapsed time.
-        assert_eq!(observed.unchanged(id(1), ONE, first), 0);
+        assert_eq!(observed.record(id(1), ONE, first), 0);
         let later = clock::now() + 1000;
-        let unchanged = observed.unchanged(id(1), ONE, later);
+        let unchanged = observed.record(id(1), ONE, later);
         assert!((1000..=later - first).contains(&unchanged));
     }
 
@@ -105,30 +105,30 @@ mod tests {
     fn any_change_restarts_measurement() {
         let observed = Observations::default();
         let later = || clock::now() + 1000;
-        let next = Version { epoch: 2, beat: 2, ..ONE };
-        for version in [ONE, Version { beat: 2, ..ONE }, next, Version { cas: 2, ..next }] {
-            assert_eq!(observed.unchanged(id(1), version, later()), 0);
-            assert!(observed.unchanged(id(1), version, later()) > 0);
+        let next = Version { epoch: 2, heartbeats: 2, ..ONE };
+        for version in [ONE, Version { heartbeats: 2, ..ONE }, next, Version { cas: 2, ..next }] {
+            assert_eq!(observed.record(id(1), version, later()), 0);
+            assert!(observed.record(id(1), version, later()) > 0);
         }
         observed.forget(id(1));
-        assert_eq!(observed.unchanged(id(1), ONE, later()), 0);
+        assert_eq!(observed.record(id(1), ONE, later()), 0);
     }
 
     #[test]
     fn flags_are_not_heartbeats() {
         let observed = Observations::default();
         let later = || clock::now() + 1000;
-        observed.unchanged(id(1), ONE, later());
-        let marked = Version { marks: [true, false], cas: 2, ..ONE };
-        assert!(observed.unchanged(id(1), marked, later()) > 0);
-        assert_eq!(observed.unchanged(id(1), Version { cas: 3, ..marked }, later()), 0);
+        observed.record(id(1), ONE, later());
+        let flagged = Version { flags: [true, false], cas: 2, ..ONE };
+        assert!(observed.record(id(1), flagged, later()) > 0);
+        assert_eq!(observed.record(id(1), Version { cas: 3, ..flagged }, later()), 0);
     }
 
     #[test]
     fn is_bounded() {
         let observed = Observations::default();
         for number in 0..2 * MAX_ENTRIES as u64 {
-            observed.unchanged(id(number), ONE, 0);
+            observed.record(id(number), ONE, 0);
         }
         assert_eq!(observed.0.lock().len(), MAX_ENTRIES);
     }

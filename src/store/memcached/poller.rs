@@ -17,53 +17,53 @@ const MAX_INTERVAL: Nanos = 8_000_000;
 
 /// Counts the flights that callers have started to wait for.
 #[derive(Debug, Default)]
-pub(super) struct Watch {
-    begun: Mutex<u64>,
-    one_more: Condvar,
+pub(super) struct WaitCounter {
+    count: Mutex<u64>,
+    changed: Condvar,
 }
 
-impl Watch {
+impl WaitCounter {
     /// Records that a caller has started to wait for a flight. This resets the polling interval,
     /// because that flight may end soon.
-    pub fn begin(&self) {
-        *self.begun.lock() += 1;
-        self.one_more.notify_all();
+    pub fn increment(&self) {
+        *self.count.lock() += 1;
+        self.changed.notify_all();
     }
 
-    pub fn poll(self: &Arc<Self>) -> Poll {
-        let (known, watch) = (*self.begun.lock(), Owned::new(Arc::clone(self)));
-        Poll { watch, known, step: MIN_INTERVAL, next: clock::after(MIN_INTERVAL) }
+    pub fn poller(self: &Arc<Self>) -> Poller {
+        let (last_count, waits) = (*self.count.lock(), Owned::new(Arc::clone(self)));
+        Poller { waits, last_count, interval: MIN_INTERVAL, next: clock::after(MIN_INTERVAL) }
     }
 }
 
 /// Reports [`Heard::Any`] whenever it is time to poll.
-pub(super) struct Poll {
-    watch: Owned<Arc<Watch>>,
-    known: u64,
-    step: Nanos,
+pub(super) struct Poller {
+    waits: Owned<Arc<WaitCounter>>,
+    last_count: u64,
+    interval: Nanos,
     next: Timestamp,
 }
 
-impl News for Poll {
+impl News for Poller {
     fn wait(&mut self, until: Instant, notify: &mut dyn FnMut(Heard)) -> Result<(), Error> {
-        self.watch.check_fork()?;
+        self.waits.check_fork()?;
         let until = clock::after(clock::span(until.saturating_duration_since(Instant::now())));
-        let mut begun = self.watch.begun.lock();
+        let mut count = self.waits.count.lock();
         loop {
-            if *begun != self.known {
-                self.known = *begun;
-                self.step = MIN_INTERVAL;
+            if *count != self.last_count {
+                self.last_count = *count;
+                self.interval = MIN_INTERVAL;
                 self.next = self.next.min(clock::after(MIN_INTERVAL));
             }
             if clock::passed(self.next) || clock::passed(until) {
                 break;
             }
-            begun = self.watch.one_more.wait(begun, self.next.min(until));
+            count = self.waits.changed.wait(count, self.next.min(until));
         }
-        drop(begun);
+        drop(count);
         if clock::passed(self.next) {
-            self.step = (2 * self.step).min(MAX_INTERVAL);
-            self.next = clock::after(self.step);
+            self.interval = (2 * self.interval).min(MAX_INTERVAL);
+            self.next = clock::after(self.interval);
             notify(Heard::Any);
         }
         Ok(())
@@ -78,22 +78,22 @@ mod tests {
 
     #[test]
     fn backs_off_until_another_flight_is_waited_for() {
-        let watch = Arc::<Watch>::default();
-        let mut poll = watch.poll();
+        let waits = Arc::<WaitCounter>::default();
+        let mut poller = waits.poller();
         let mut polls = 0;
-        while poll.step < MAX_INTERVAL {
-            poll.wait(Instant::now() + Duration::from_secs(60), &mut |_| polls += 1).unwrap();
+        while poller.interval < MAX_INTERVAL {
+            poller.wait(Instant::now() + Duration::from_secs(60), &mut |_| polls += 1).unwrap();
         }
         assert_eq!(polls, 2, "after 2 and 4 ms");
-        watch.begin();
-        poll.wait(Instant::now() + Duration::from_secs(60), &mut |_| polls += 1).unwrap();
-        assert_eq!(poll.step, 2 * MIN_INTERVAL);
+        waits.increment();
+        poller.wait(Instant::now() + Duration::from_secs(60), &mut |_| polls += 1).unwrap();
+        assert_eq!(poller.interval, 2 * MIN_INTERVAL);
     }
 
     #[test]
     fn does_not_poll_before_interval() {
-        let mut poll = Arc::<Watch>::default().poll();
-        poll.next = clock::after(60 * MAX_INTERVAL);
-        poll.wait(Instant::now(), &mut |_| panic!("too early")).unwrap();
+        let mut poller = Arc::<WaitCounter>::default().poller();
+        poller.next = clock::after(60 * MAX_INTERVAL);
+        poller.wait(Instant::now(), &mut |_| panic!("too early")).unwrap();
     }
 }

@@ -21,7 +21,7 @@ struct MemcachedServer {
 
 impl MemcachedServers {
     /// Creates a connection pool for each server in the URL.
-    pub fn of(url: &str) -> Result<Self, Error> {
+    pub fn from_url(url: &str) -> Result<Self, Error> {
         let Settings { names, allow_multiple_addresses, tls, max_connections } = parse(url)?;
         let servers = names.into_iter().map(|name| {
             let (address, tls, is_checked) = (name.clone(), tls.clone(), AtomicBool::new(false));
@@ -84,12 +84,12 @@ impl MemcachedServers {
     }
 
     /// Returns the pool of the server that holds a record.
-    pub fn of_record(&self, id: RecordId) -> &Pool<MemcachedConnection> {
+    pub fn pool_for(&self, id: RecordId) -> &Pool<MemcachedConnection> {
         &self.server(id).pool
     }
 
     /// Returns the index of the server that holds a record.
-    pub fn number(&self, id: RecordId) -> u64 {
+    pub fn index_of(&self, id: RecordId) -> u64 {
         let server = self.server(id);
         self.0.iter().position(|other| std::ptr::eq(other, server)).unwrap_or_default() as u64
     }
@@ -149,7 +149,8 @@ fn parse(url: &str) -> Result<Settings, Error> {
     let (mut max_connections, mut allow_multiple_addresses) = (MAX_CONNECTIONS, false);
     for parameter in parameters.split('&').filter(|parameter| !parameter.is_empty()) {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
-        let value = decoded(value).ok_or_else(|| invalid("a value after `?` can't be read"))?;
+        let value =
+            percent_decode(value).ok_or_else(|| invalid("a value after `?` can't be read"))?;
         if name == "max_connections" {
             max_connections =
                 value.parse().map_err(|_| invalid("`max_connections` must be a number"))?;
@@ -178,7 +179,7 @@ fn parse(url: &str) -> Result<Settings, Error> {
 }
 
 /// Percent-decodes a value.
-fn decoded(value: &str) -> Option<String> {
+fn percent_decode(value: &str) -> Option<String> {
     let mut parts = value.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();
     for part in parts {
@@ -207,8 +208,11 @@ mod tests {
         }
         assert_eq!(names("memcached://me:secret@a:1"), Err(ErrorKind::Unsupported));
         assert_eq!(names("memcached://a?sslrootcert=ca.pem"), Err(ErrorKind::Invalid), "no TLS");
-        assert_eq!(decoded("/a%20b%2Fc").as_deref(), Some("/a b/c"));
-        assert_eq!((decoded("%"), decoded("%zz"), decoded("%ff")), (None, None, None));
+        assert_eq!(percent_decode("/a%20b%2Fc").as_deref(), Some("/a b/c"));
+        assert_eq!(
+            (percent_decode("%"), percent_decode("%zz"), percent_decode("%ff")),
+            (None, None, None)
+        );
     }
 
     /// If the assignment of records to servers changed, a key could get two leaders.
@@ -216,7 +220,7 @@ mod tests {
     fn records_stay_with_their_server() {
         let server_of = |url: &str, key: u32| {
             let key = RecordKey::new("scope", key.to_le_bytes()).unwrap();
-            MemcachedServers::of(url).unwrap().server(key.id()).name.clone()
+            MemcachedServers::from_url(url).unwrap().server(key.id()).name.clone()
         };
         let mut on_a = 0;
         for key in 0..300 {

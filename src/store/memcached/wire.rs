@@ -30,11 +30,11 @@ const MAX_LINE_LENGTH: u64 = 2048;
 /// The oldest server version that has been tested.
 const MIN_VERSION: [u32; 3] = [1, 4, 15];
 /// The first version that can renew a lease while memory is full and evictions are disabled.
-const RENEWS_WHEN_FULL: [u32; 3] = [1, 6, 13];
+const MIN_VERSION_WITHOUT_EVICTION: [u32; 3] = [1, 6, 13];
 
 pub(super) struct MemcachedConnection {
     server: Box<str>,
-    line: BufReader<Stream>,
+    stream: BufReader<Stream>,
     /// Reusable buffers for the last command sent and the last line read.
     command: Vec<u8>,
     response: Vec<u8>,
@@ -71,7 +71,7 @@ impl MemcachedConnection {
     ) -> Result<Self, Error> {
         let (host, port) = server.rsplit_once(':').unwrap_or((server, ""));
         let (host, port) = (host.trim_matches(['[', ']']), port.parse().unwrap_or_default());
-        let found = (host, port).to_socket_addrs().map_err(|error| failed(server, error))?;
+        let found = (host, port).to_socket_addrs().map_err(|error| io_error(server, error))?;
         let found: Vec<SocketAddr> = found.collect();
         if !allow_multiple_addresses && may_be_distinct_servers(&found) {
             let all: Vec<_> = found.iter().map(ToString::to_string).collect();
@@ -83,13 +83,13 @@ impl MemcachedConnection {
             )));
         }
         let stream = Stream::connect(host, &found[..], tls, deadline);
-        let stream = stream.map_err(|error| failed(server, error))?;
-        let (line, opened) = (BufReader::new(stream), clock::now());
+        let stream = stream.map_err(|error| io_error(server, error))?;
+        let (stream, opened) = (BufReader::new(stream), clock::now());
         let (command, response) = Default::default();
         let clock = ServerClock::new(None);
         let mut this = Self {
             server: server.into(),
-            line,
+            stream,
             command,
             response,
             opened,
@@ -136,7 +136,7 @@ impl MemcachedConnection {
 
     /// Sets the deadline for subsequent commands.
     pub fn set_deadline(&mut self, deadline: Instant) {
-        self.line.get_mut().set_deadline(deadline);
+        self.stream.get_mut().set_deadline(deadline);
     }
 
     /// Rejects a server that is too old or has CAS disabled. Unless `allow_multiple_addresses` is
@@ -152,9 +152,12 @@ impl MemcachedConnection {
         loop {
             match self.read_line()? {
                 "STAT cas_enabled no" => rejection = Some(self.cas_disabled()),
-                "STAT evictions off" if is_older(&version, RENEWS_WHEN_FULL) => {
-                    rejection =
-                        Some(self.too_old(&version, " and was started with -M", RENEWS_WHEN_FULL));
+                "STAT evictions off" if is_older(&version, MIN_VERSION_WITHOUT_EVICTION) => {
+                    rejection = Some(self.too_old(
+                        &version,
+                        " and was started with -M",
+                        MIN_VERSION_WITHOUT_EVICTION,
+                    ));
                 }
                 line if line.starts_with("STAT ") => {}
                 _ => break, // The list has ended, or the command is unsupported.
@@ -212,13 +215,13 @@ impl MemcachedConnection {
         key: &str,
         value: &[u8],
         exptime: i32,
-        over: Option<&FoundItem>,
+        expected: Option<&FoundItem>,
     ) -> Result<(bool, Option<FoundItem>), ConnectionFailure> {
         let len = value.len();
         if len > MAX_VALUE_SIZE {
             return Err(ConnectionFailure::Rejected(self.too_large(len)));
         }
-        if let Some(FoundItem { cas, .. }) = over {
+        if let Some(FoundItem { cas, .. }) = expected {
             let command = format_args!("cas {key} 0 {exptime} {len} {cas}\r\n");
             self.send(command, value, format_args!("\r\n"))?;
             return if self.read_put(len)? {
@@ -253,7 +256,7 @@ impl MemcachedConnection {
         match self.read_line()? {
             "HD" => Ok(true),
             "EX" | "NF" => Ok(false),
-            _ => Err(self.rejection()),
+            _ => Err(self.unexpected_response()),
         }
     }
 
@@ -271,7 +274,7 @@ impl MemcachedConnection {
         let end = len + b"\r\nEND\r\n".len();
         // Preallocate at most a few kilobytes, because the announced length is not trusted.
         let mut value = Vec::with_capacity(end.min(8192) + 1);
-        match self.line.by_ref().take(end as u64).read_to_end(&mut value) {
+        match self.stream.by_ref().take(end as u64).read_to_end(&mut value) {
             Ok(read) if read == end && value.ends_with(b"\r\nEND\r\n") => {}
             Ok(_) => return Err(self.broken(io::ErrorKind::UnexpectedEof.into())),
             Err(error) => return Err(self.broken(error)),
@@ -280,10 +283,10 @@ impl MemcachedConnection {
         Ok(value)
     }
 
-    fn too_old(&self, version: &str, and: &str, min: [u32; 3]) -> ConnectionFailure {
+    fn too_old(&self, version: &str, condition: &str, min: [u32; 3]) -> ConnectionFailure {
         let min = min.map(|number| number.to_string()).join(".");
         ConnectionFailure::Rejected(Error::store(format!(
-            "memcached at {} has version {version}{and}; use {min} or newer",
+            "memcached at {} has version {version}{condition}; use {min} or newer",
             self.server
         )))
     }
@@ -312,7 +315,7 @@ impl MemcachedConnection {
         };
         match found.filter(|(len, _)| *len <= MAX_VALUE_SIZE) {
             Some(found) => Ok(Some(found)),
-            None => Err(self.rejection()),
+            None => Err(self.unexpected_response()),
         }
     }
 
@@ -323,7 +326,7 @@ impl MemcachedConnection {
             error if error.starts_with("SERVER_ERROR object too large") => {
                 Err(ConnectionFailure::Rejected(self.too_large(len)))
             }
-            _ => Err(self.rejection()),
+            _ => Err(self.unexpected_response()),
         }
     }
 
@@ -333,7 +336,7 @@ impl MemcachedConnection {
         value: &[u8],
         end: Arguments<'_>,
     ) -> Result<(), ConnectionFailure> {
-        let (command, stream) = (&mut self.command, self.line.get_mut());
+        let (command, stream) = (&mut self.command, self.stream.get_mut());
         command.clear();
         // Copying a short value is cheaper than sending another packet.
         let sent = command.write_fmt(begin).and_then(|()| {
@@ -353,7 +356,7 @@ impl MemcachedConnection {
     /// Reads a response line without its terminator. Invalid UTF-8 yields an empty line.
     fn read_line(&mut self) -> Result<&str, ConnectionFailure> {
         self.response.clear();
-        let read = self.line.by_ref().take(MAX_LINE_LENGTH).read_until(b'\n', &mut self.response);
+        let read = self.stream.by_ref().take(MAX_LINE_LENGTH).read_until(b'\n', &mut self.response);
         match read {
             Ok(_) if self.response.ends_with(b"\r\n") => {
                 self.response.truncate(self.response.len() - 2);
@@ -366,7 +369,7 @@ impl MemcachedConnection {
 
     /// Converts an unexpected response line to an error. The connection remains usable only after
     /// `SERVER_ERROR`, because the server has then consumed the whole request.
-    fn rejection(&self) -> ConnectionFailure {
+    fn unexpected_response(&self) -> ConnectionFailure {
         let line = String::from_utf8_lossy(&self.response);
         let error = Error::store(format!("memcached at {} answered: {line}", self.server));
         if line.starts_with("SERVER_ERROR ") {
@@ -378,14 +381,14 @@ impl MemcachedConnection {
 
     fn broken(&self, error: io::Error) -> ConnectionFailure {
         let ended = error.kind() != io::ErrorKind::TimedOut;
-        if ended && self.line.get_ref().may_want_tls() {
+        if ended && self.stream.get_ref().may_want_tls() {
             return ConnectionFailure::Broken(Error::unavailable(format!(
                 "memcached at {} closed the connection without responding; check whether it is running. If it has TLS on that port, \
                  begin the URL with memcacheds://",
                 self.server
             )).with_source(error));
         }
-        ConnectionFailure::Broken(failed(&self.server, error))
+        ConnectionFailure::Broken(io_error(&self.server, error))
     }
 
     fn too_large(&self, len: usize) -> Error {
@@ -421,7 +424,7 @@ fn is_older(version: &str, than: [u32; 3]) -> bool {
     numbers.len() == 3 && *numbers < than[..]
 }
 
-fn failed(server: &str, error: io::Error) -> Error {
+fn io_error(server: &str, error: io::Error) -> Error {
     let detail = match error.kind() {
         io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
             format!("memcached at {server} did not respond in time; check whether it is running")

@@ -12,7 +12,7 @@ use crate::store::{Heard, News, RecordId};
 pub(super) struct MemoryListener {
     pub store: MemoryStore,
     /// The sequence number of the next notification to read.
-    pub read: u64,
+    pub position: u64,
 }
 
 impl News for MemoryListener {
@@ -25,14 +25,14 @@ impl News for MemoryListener {
         let mut state = shared.state.lock();
         let end =
             |state: &MemoryRecords| state.first_notification + state.notifications.len() as u64;
-        while self.read == end(&state) && !clock::passed(until) {
+        while self.position == end(&state) && !clock::passed(until) {
             state = shared.settled.wait(state, until);
         }
-        let from = usize::try_from(self.read.saturating_sub(state.first_notification))
+        let from = usize::try_from(self.position.saturating_sub(state.first_notification))
             .unwrap_or(usize::MAX);
         let notifications: Vec<RecordId> = state.notifications.iter().skip(from).copied().collect();
-        let missed = self.read < state.first_notification;
-        self.read = end(&state);
+        let missed = self.position < state.first_notification;
+        self.position = end(&state);
         drop(state);
         if missed {
             notify(Heard::Any);

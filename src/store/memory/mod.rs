@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::listener::MemoryListener;
-use self::state::{MemoryRecords, MemoryRow, RowId, after, left};
+use self::state::{MemoryRecords, MemoryRow, RowId, after, time_left};
 use super::rules::{ClaimDecision, decide_claim, decide_settle};
 use super::{
     Capabilities, Claim, Claimed, Grant, Held, News, Record, RecordId, RecordKey, RecordState,
@@ -142,7 +142,7 @@ impl Store for MemoryStore {
                 ),
                 ClaimDecision::InProgress => {
                     row.watched |= claim.watch;
-                    let lease_left = left(row.lease_until);
+                    let lease_left = time_left(row.lease_until);
                     Claimed::InProgress { epoch: row.followed_epoch(), lease_left }
                 }
                 ClaimDecision::Mismatch => Claimed::Mismatch,
@@ -159,7 +159,7 @@ impl Store for MemoryStore {
         lease: Option<Duration>,
         _: Instant,
     ) -> Result<Settled, Error> {
-        self.with(|state| state.change_of(key, held, |row| row.lease(lease)))
+        self.with(|state| state.change_if_owned(key, held, |row| row.start_lease(lease)))
     }
 
     fn checkpoint(
@@ -169,7 +169,9 @@ impl Store for MemoryStore {
         data: &[u8],
         _: Instant,
     ) -> Result<Settled, Error> {
-        self.with(|state| state.change_of(key, held, |row| row.checkpoint = Some(data.into())))
+        self.with(|state| {
+            state.change_if_owned(key, held, |row| row.checkpoint = Some(data.into()))
+        })
     }
 
     fn complete(
@@ -292,8 +294,8 @@ impl Store for MemoryStore {
     }
 
     fn listen(&self, _: Instant) -> Result<Box<dyn News>, Error> {
-        let read =
+        let position =
             self.with(|state| state.first_notification + state.notifications.len() as u64)?;
-        Ok(Box::new(MemoryListener { store: self.clone(), read }))
+        Ok(Box::new(MemoryListener { store: self.clone(), position }))
     }
 }

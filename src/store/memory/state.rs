@@ -24,7 +24,7 @@ pub(super) struct MemoryRecords {
     pub bytes: usize,
     max_bytes: Option<usize>,
     /// Capacity that must be free before new keys are admitted. See [`reserve`](Self::reserve).
-    spare: usize,
+    required_free: usize,
     last_epoch: u64,
     /// The IDs of recently settled records for which a caller was waiting. `first_notification` is
     /// the sequence number of the oldest entry, and each listener tracks its own position.
@@ -143,7 +143,7 @@ impl MemoryRow {
     }
 
     /// Starts a new lease now, and updates the expiry accordingly.
-    pub fn lease(&mut self, lease: Option<Duration>) {
+    pub fn start_lease(&mut self, lease: Option<Duration>) {
         self.lease_until = after(lease);
         self.expires = match (lease, self.keep) {
             (Some(lease), Some(keep)) => after(Some(lease.saturating_add(keep))),
@@ -156,7 +156,7 @@ pub(super) fn after(time: Option<Duration>) -> Timestamp {
     clock::after(clock::span(time.unwrap_or(FOREVER)))
 }
 
-pub(super) fn left(until: Timestamp) -> Option<Duration> {
+pub(super) fn time_left(until: Timestamp) -> Option<Duration> {
     (until != NEVER).then(|| Duration::from_nanos(until.saturating_sub(clock::now())))
 }
 
@@ -186,12 +186,12 @@ impl MemoryRecords {
         let expires = row.expires;
         self.bytes = self.bytes - size + row.size();
         if expires != before {
-            self.expires(id, expires);
+            self.track_expiry(id, expires);
         }
     }
 
     /// Updates the record if it is in progress and `held` still owns it.
-    pub fn change_of(
+    pub fn change_if_owned(
         &mut self,
         key: &RecordKey,
         held: Held,
@@ -207,7 +207,7 @@ impl MemoryRecords {
         }
     }
 
-    fn expires(&mut self, id: RowId, at: Timestamp) {
+    fn track_expiry(&mut self, id: RowId, at: Timestamp) {
         if at == NEVER {
             return;
         }
@@ -221,28 +221,28 @@ impl MemoryRecords {
 
     /// Removes up to `max` records whose grace period has ended, and returns their number.
     pub fn purge(&mut self, max: usize) -> usize {
-        let long_ago = clock::now().saturating_sub(clock::span(grace()));
-        let mut gone = 0;
-        while gone < max
+        let cutoff = clock::now().saturating_sub(clock::span(grace()));
+        let mut removed = 0;
+        while removed < max
             && let Some(&Reverse((at, id))) = self.expiries.peek()
-            && at <= long_ago
+            && at <= cutoff
         {
             self.expiries.pop();
-            if self.rows.get(&id).is_some_and(|row| row.expires <= long_ago) {
+            if self.rows.get(&id).is_some_and(|row| row.expires <= cutoff) {
                 self.remove(id);
-                gone += 1;
+                removed += 1;
             }
         }
-        gone
+        removed
     }
 
     /// Fails unless there is capacity for a new key and its eventual response.
     pub fn check_capacity(&mut self) -> Result<(), Error> {
-        if self.exceeds_limit(self.spare) {
+        if self.exceeds_limit(self.required_free) {
             self.purge(usize::MAX);
         }
-        if !self.exceeds_limit(self.spare) {
-            self.spare = 0;
+        if !self.exceeds_limit(self.required_free) {
+            self.required_free = 0;
             return Ok(());
         }
         Err(self.capacity_error(ErrorKind::Overloaded, "there is no capacity for a new key"))
@@ -262,7 +262,7 @@ impl MemoryRecords {
         if !self.exceeds_limit(len) {
             return Ok(());
         }
-        self.spare = len.min(self.max_bytes.unwrap_or(usize::MAX) / 8);
+        self.required_free = len.min(self.max_bytes.unwrap_or(usize::MAX) / 8);
         let what = format!("there is no capacity for a response of {len} bytes");
         Err(self.capacity_error(ErrorKind::TooLarge, &what))
     }
@@ -305,17 +305,17 @@ impl MemoryRecords {
             watched: false,
             forgotten: false,
         };
-        row.lease(claim.lease);
+        row.start_lease(claim.lease);
         let expires = row.expires;
         self.bytes += row.size();
         self.rows.insert(id, row);
-        self.expires(id, expires);
+        self.track_expiry(id, expires);
         Claimed::Lead(Grant { epoch: held.epoch, attempt, checkpoint, taken_over: lost })
     }
 }
 
 impl MemoryRow {
-    pub fn record(&self, whole: bool) -> Record {
+    pub fn record(&self, with_payload: bool) -> Record {
         let in_progress = self.state == RecordState::InProgress;
         Record {
             key: self.key.clone(),
@@ -323,10 +323,10 @@ impl MemoryRow {
             fingerprint: self.fingerprint.clone(),
             epoch: self.held.epoch,
             attempt: self.attempt,
-            lease_left: if in_progress { left(self.lease_until) } else { None },
-            expires_in: left(self.expires),
-            response: self.response.clone().filter(|_| whole),
-            checkpoint: self.checkpoint.clone().filter(|_| whole),
+            lease_left: if in_progress { time_left(self.lease_until) } else { None },
+            expires_in: time_left(self.expires),
+            response: self.response.clone().filter(|_| with_payload),
+            checkpoint: self.checkpoint.clone().filter(|_| with_payload),
         }
     }
 }

@@ -17,7 +17,7 @@ fn numbered(max: usize) -> Pool<usize> {
     Pool::new(max, move |_| Ok(opened.fetch_add(1, Ordering::Relaxed)))
 }
 
-fn soon() -> Instant {
+fn test_deadline() -> Instant {
     Instant::now() + Duration::from_secs(60)
 }
 
@@ -31,23 +31,23 @@ fn wait_for_waiters<C: Poolable>(pool: &Pool<C>, len: usize) {
 fn opens_connections_on_demand() {
     let pool = numbered(2);
     for _ in 0..3 {
-        assert_eq!(*pool.get(soon()).unwrap(), 0);
+        assert_eq!(*pool.get(test_deadline()).unwrap(), 0);
     }
-    let first = pool.get(soon()).unwrap();
-    assert_eq!(*pool.get(soon()).unwrap(), 1);
+    let first = pool.get(test_deadline()).unwrap();
+    assert_eq!(*pool.get(test_deadline()).unwrap(), 1);
     drop(first);
 }
 
 #[test]
 fn serves_waiters_in_fifo_order() {
     let pool = numbered(1);
-    let held = pool.get(soon()).unwrap();
+    let held = pool.get(test_deadline()).unwrap();
     let (served, order) = mpsc::channel();
     thread::scope(|scope| {
         for number in 0..5 {
             let (pool, served) = (&pool, served.clone());
             scope.spawn(move || {
-                let _connection = pool.get(soon()).unwrap();
+                let _connection = pool.get(test_deadline()).unwrap();
                 served.send(number).unwrap();
             });
             wait_for_waiters(pool, number + 1);
@@ -60,7 +60,7 @@ fn serves_waiters_in_fifo_order() {
 #[test]
 fn timed_out_waiter_leaks_no_slot() {
     let pool = numbered(1);
-    let held = pool.get(soon()).unwrap();
+    let held = pool.get(test_deadline()).unwrap();
     let error = pool.get(Instant::now()).err().unwrap();
     assert_eq!(error.kind(), ErrorKind::Store);
     assert!(pool.state.lock().waiters.is_empty());
@@ -73,7 +73,7 @@ fn retries_once_on_broken_connection() {
     let pool = numbered(1);
     let mut used = Vec::new();
     let mut call = |fails: usize| {
-        pool.with(soon(), |connection| {
+        pool.with(test_deadline(), |connection| {
             used.push(*connection);
             if *connection < fails {
                 Err(ConnectionFailure::Broken(Error::store("lost")))
@@ -91,7 +91,7 @@ fn retries_once_on_broken_connection() {
 #[test]
 fn closes_expired_idle_connections() {
     let pool = numbered(3);
-    let burst = [(); 3].map(|()| pool.get(soon()).unwrap());
+    let burst = [(); 3].map(|()| pool.get(test_deadline()).unwrap());
     drop(burst);
     let idle = || pool.state.lock().idle.iter().map(|idle| idle.connection).collect::<Vec<_>>();
     assert_eq!(idle(), [0, 1, 2]);
@@ -109,7 +109,7 @@ fn closes_expired_idle_connections() {
     age(1);
     pool.state.fire(TimerEvent::Expiry);
     assert!(idle().is_empty() && pool.state.lock().timer_at == NEVER);
-    assert_eq!(*pool.get(soon()).unwrap(), 3);
+    assert_eq!(*pool.get(test_deadline()).unwrap(), 3);
 }
 
 /// Periodic purges must not keep a connection of an idle process open.
@@ -117,13 +117,13 @@ fn closes_expired_idle_connections() {
 fn background_use_does_not_reset_idle_timeout() {
     let pool = numbered(1);
     let until = || pool.state.lock().idle[0].until;
-    assert_eq!(pool.with(soon(), |number| Ok(*number)), Ok(0));
+    assert_eq!(pool.with(test_deadline(), |number| Ok(*number)), Ok(0));
     let later = until() + clock::span(Duration::from_secs(3600));
     pool.state.lock().idle[0].until = later;
-    assert_eq!(pool.with_background(soon(), |number| Ok(*number)), Ok(0));
+    assert_eq!(pool.with_background(test_deadline(), |number| Ok(*number)), Ok(0));
     assert_eq!(until(), later);
     pool.close_idle();
-    assert_eq!(pool.with_background(soon(), |number| Ok(*number)), Ok(1));
+    assert_eq!(pool.with_background(test_deadline(), |number| Ok(*number)), Ok(1));
     assert!(until() <= clock::after(clock::span(MIN_BACKGROUND_IDLE)));
 }
 
@@ -131,9 +131,9 @@ fn background_use_does_not_reset_idle_timeout() {
 fn rejected_request_keeps_connection() {
     let pool = numbered(1);
     let refused: Result<(), _> =
-        pool.with(soon(), |_| Err(ConnectionFailure::Rejected(Error::store("no"))));
+        pool.with(test_deadline(), |_| Err(ConnectionFailure::Rejected(Error::store("no"))));
     assert_eq!(refused, Err(Error::store("no")));
-    assert_eq!(*pool.get(soon()).unwrap(), 0);
+    assert_eq!(*pool.get(test_deadline()).unwrap(), 0);
 }
 
 #[test]
@@ -144,10 +144,10 @@ fn connect_errors_and_panics_release_slot() {
         1 => panic!("while opening"),
         number => Ok(number),
     });
-    assert!(pool.get(soon()).is_err());
-    assert!(catch_unwind(AssertUnwindSafe(|| pool.get(soon()).map(drop))).is_err());
+    assert!(pool.get(test_deadline()).is_err());
+    assert!(catch_unwind(AssertUnwindSafe(|| pool.get(test_deadline()).map(drop))).is_err());
     let panicked = catch_unwind(AssertUnwindSafe(|| {
-        let _held = pool.get(soon()).unwrap();
+        let _held = pool.get(test_deadline()).unwrap();
         panic!("during a request");
     }));
     assert!(panicked.is_err());
@@ -159,9 +159,9 @@ fn forked_child_neither_uses_nor_closes_connections() {
     let connection = Arc::new(());
     let watched = Arc::downgrade(&connection);
     let mut pool = Pool::new(2, move |_| Ok(Arc::clone(&connection)));
-    drop(pool.get(soon()).unwrap());
+    drop(pool.get(test_deadline()).unwrap());
     pool.state.generation += 1; // Simulate a fork.
-    assert_eq!(pool.get(soon()).err().unwrap().kind(), ErrorKind::Forked);
+    assert_eq!(pool.get(test_deadline()).err().unwrap().kind(), ErrorKind::Forked);
     let mut held = Pooled::new(&pool);
     held.connection = watched.upgrade();
     drop(held);
@@ -198,10 +198,10 @@ fn limited(slots: &Arc<AtomicUsize>) -> Pool<Limited> {
 #[test]
 fn full_server_makes_callers_share_connections() {
     let pool = limited(&Arc::new(AtomicUsize::new(1)));
-    let held = pool.get(soon()).unwrap();
+    let held = pool.get(test_deadline()).unwrap();
     assert_eq!(pool.get(Instant::now()).err(), Some(Error::full("it is full")));
     thread::scope(|scope| {
-        let waiting = [(); 3].map(|()| scope.spawn(|| pool.get(soon()).map(drop)));
+        let waiting = [(); 3].map(|()| scope.spawn(|| pool.get(test_deadline()).map(drop)));
         while pool.state.lock().waiters.is_empty() {
             thread::yield_now();
         }
@@ -219,12 +219,12 @@ fn full_server_makes_callers_share_connections() {
 fn last_server_slot_rotates_between_pools() {
     let slots = Arc::new(AtomicUsize::new(1));
     let (first, second) = (limited(&slots), limited(&slots));
-    drop(first.get(soon()).unwrap());
-    drop(second.get(soon()).unwrap());
+    drop(first.get(test_deadline()).unwrap());
+    drop(second.get(test_deadline()).unwrap());
     thread::scope(|scope| {
-        let waiting = scope.spawn(|| first.get(soon()).map(drop));
+        let waiting = scope.spawn(|| first.get(test_deadline()).map(drop));
         while !waiting.is_finished() {
-            drop(second.get(soon()).unwrap());
+            drop(second.get(test_deadline()).unwrap());
         }
         waiting.join().unwrap().unwrap();
     });
@@ -236,6 +236,6 @@ fn slots_resume_when_server_has_capacity() {
     let pool = limited(&slots);
     assert!(pool.get(Instant::now()).is_err());
     slots.store(100, Ordering::Relaxed);
-    let all = [(); 16].map(|()| pool.get(soon()).unwrap());
+    let all = [(); 16].map(|()| pool.get(test_deadline()).unwrap());
     assert!(all.iter().all(|it| it.slice_ends == NEVER));
 }

@@ -31,7 +31,7 @@ pub(super) struct RedisConnection {
 
 /// The placeholder at the end of a command that has a deadline. Before the command is sent, the
 /// placeholder is replaced with the deadline in microseconds on the server's clock.
-pub(super) const TILL: &[u8; 16] = b"9999999999999999";
+pub(super) const DEADLINE_PLACEHOLDER: &[u8; 16] = b"9999999999999999";
 
 /// How long a reading of the server's clock is used. The clock is then read again, because the two
 /// clocks drift apart.
@@ -55,13 +55,14 @@ impl RedisConnection {
         let database = settings.login.db();
         if database != 0 {
             this.request(address, redis::cmd("SELECT").arg(database), deadline)?
-                .map_err(|server_error| no_database(address, settings, &server_error))?;
+                .map_err(|server_error| select_error(address, settings, &server_error))?;
         }
         match this.request(address, &redis::cmd("INFO"), deadline)? {
-            Ok(info) => this.spare_capacity = check(address, settings, &info)?,
+            Ok(info) => this.spare_capacity = check_info(address, settings, &info)?,
             // Some hosted services forbid INFO, in which case the checks are skipped.
-            Err(server_error) if server_error.code() == "NOPERM" || is_unknown(&server_error) => {}
-            Err(server_error) => return Err(rejected(address, &server_error)),
+            Err(server_error)
+                if server_error.code() == "NOPERM" || is_unknown_command(&server_error) => {}
+            Err(server_error) => return Err(reply_error(address, &server_error)),
         }
         Ok(this)
     }
@@ -122,7 +123,7 @@ impl RedisConnection {
         deadline: Instant,
     ) -> Result<RedisReply, Error> {
         let reply = self.call(&command.get_packed_command(), deadline).map_err(|error| {
-            if self.stream.get_mut().is_refused() {
+            if self.stream.get_mut().has_tls_error() {
                 return Error::store(format!("Redis at {address} can't be used: {error}")).with_source(error);
             }
             if error.is_connection_dropped() && self.stream.get_ref().may_want_tls() {
@@ -133,7 +134,7 @@ impl RedisConnection {
                      port, begin the URL with rediss://, rediss-cluster:// or rediss+sentinel://"
                 )).with_source(error);
             }
-            lost(address, &error)
+            connection_error(address, &error)
         })?;
         match reply {
             // A server at its connection limit sends this in reply to any command.
@@ -158,7 +159,11 @@ impl RedisConnection {
     /// Returns the command with its deadline placeholder set to the time at which the client gives
     /// up. The script checks that deadline, so the command has no effect if the network, a proxy or
     /// the server delays it beyond that time.
-    pub(super) fn stamped(&mut self, command: &[u8], deadline: Instant) -> RedisResult<Vec<u8>> {
+    pub(super) fn with_deadline(
+        &mut self,
+        command: &[u8],
+        deadline: Instant,
+    ) -> RedisResult<Vec<u8>> {
         let clock = self.clock.filter(|(read, _)| read.elapsed() < CLOCK_MAX_AGE);
         let (read, micros) = match clock {
             Some(clock) => clock,
@@ -167,11 +172,12 @@ impl RedisConnection {
         let stream = self.stream.get_mut();
         stream.set_deadline(deadline);
         let ahead = stream.timeout_at().saturating_duration_since(read).as_micros();
-        let till = u128::from(micros).saturating_add(ahead).min(9_999_999_999_999_999);
-        let mut stamped = command.to_vec();
-        let end = stamped.len() - 2; // Skip the final CRLF.
-        stamped[end - TILL.len()..end].copy_from_slice(format!("{till:016}").as_bytes());
-        Ok(stamped)
+        let server_deadline = u128::from(micros).saturating_add(ahead).min(9_999_999_999_999_999);
+        let mut filled = command.to_vec();
+        let end = filled.len() - 2; // Skip the final CRLF.
+        filled[end - DEADLINE_PLACEHOLDER.len()..end]
+            .copy_from_slice(format!("{server_deadline:016}").as_bytes());
+        Ok(filled)
     }
 
     /// Discards the reading of the server's clock. Call this when that clock appears to have been
@@ -193,7 +199,7 @@ impl RedisConnection {
     pub(super) fn call(&mut self, command: &[u8], deadline: Instant) -> RedisResult<RedisReply> {
         self.send(command, deadline)?;
         let reply = self.stream.fill_buf()?;
-        let (number, len) = (wire::number(reply), reply.len());
+        let (number, len) = (wire::parse_integer(reply), reply.len());
         let Some(number) = number else { return self.receive(deadline) };
         self.stream.consume(len);
         Ok(Ok(Value::Int(number)))
@@ -226,7 +232,11 @@ impl RedisConnection {
 
 /// Checks the INFO reply for settings that endanger records. Returns how many more connections the
 /// server accepts, if it reports that.
-fn check(address: &Address, settings: &RedisSettings, info: &Value) -> Result<Option<i64>, Error> {
+fn check_info(
+    address: &Address,
+    settings: &RedisSettings,
+    info: &Value,
+) -> Result<Option<i64>, Error> {
     let info: InfoDict = redis::from_redis_value_ref(info).map_err(|_| {
         Error::store(format!("the server at {address} isn't Redis; check the address in the URL"))
     })?;
@@ -284,7 +294,7 @@ fn check(address: &Address, settings: &RedisSettings, info: &Value) -> Result<Op
 }
 
 /// Creates the error for a lost connection, a timeout or an unparsable reply.
-pub(super) fn lost(address: &Address, error: &redis::RedisError) -> Error {
+pub(super) fn connection_error(address: &Address, error: &redis::RedisError) -> Error {
     if error.is_timeout() {
         Error::unavailable(format!(
             "Redis at {address} did not respond in time; check whether it is running, and try again"
@@ -304,7 +314,7 @@ pub(super) fn lost(address: &Address, error: &redis::RedisError) -> Error {
 }
 
 /// Creates the error for an error reply that does not concern a particular record.
-pub(super) fn rejected(address: &Address, server_error: &ServerError) -> Error {
+pub(super) fn reply_error(address: &Address, server_error: &ServerError) -> Error {
     let advice = match server_error.code() {
         "OOM" => "; its memory is full, so raise maxmemory",
         "NOAUTH" => "; write user and password in the URL",
@@ -319,9 +329,9 @@ pub(super) fn rejected(address: &Address, server_error: &ServerError) -> Error {
         .with_source(redis::RedisError::from(server_error.clone()))
 }
 
-fn no_database(address: &Address, settings: &RedisSettings, server_error: &ServerError) -> Error {
+fn select_error(address: &Address, settings: &RedisSettings, server_error: &ServerError) -> Error {
     if settings.topology != Topology::Cluster {
-        return rejected(address, server_error);
+        return reply_error(address, server_error);
     }
     Error::store(format!(
         "the cluster with {address} has no database {}: {}; Redis Cluster has only database 0, and Valkey 9 has as many as \
@@ -331,6 +341,6 @@ fn no_database(address: &Address, settings: &RedisSettings, server_error: &Serve
     ))
 }
 
-fn is_unknown(server_error: &ServerError) -> bool {
+fn is_unknown_command(server_error: &ServerError) -> bool {
     server_error.details().is_some_and(|details| details.starts_with("unknown command"))
 }

@@ -13,20 +13,20 @@ pub(super) const HEAD: usize = 63;
 
 /// Encodes the record for a first attempt. The script replaces the zero epoch, and converts the
 /// lease from a duration to an end time.
-pub(super) fn first(key: &RecordKey, claim: &Claim<'_>) -> Vec<u8> {
+pub(super) fn encode_first_attempt(key: &RecordKey, claim: &Claim<'_>) -> Vec<u8> {
     let name = 4 + key.scope().len() + key.key().len();
     let fingerprint_len = claim.fingerprint.map_or(0, |bytes| 1 + bytes.len());
     let mut record = Vec::with_capacity(HEAD + name + fingerprint_len);
     let mut put = |bytes: &[u8]| record.extend_from_slice(bytes);
-    put(&begin(b'P', 0));
+    put(&encode_prefix(b'P', 0));
     put(&len(name));
     put(&len(fingerprint_len));
     put(&(-1_i32).to_le_bytes());
     put(&0_u64.to_le_bytes());
     put(&claim.token.0);
     put(&1_u32.to_le_bytes());
-    put(&span(claim.lease).to_le_bytes());
-    put(&span(claim.keep).to_le_bytes());
+    put(&to_micros(claim.lease).to_le_bytes());
+    put(&to_micros(claim.keep).to_le_bytes());
     put(&len(key.scope().len()));
     put(key.scope());
     put(key.key());
@@ -38,24 +38,24 @@ pub(super) fn first(key: &RecordKey, claim: &Claim<'_>) -> Vec<u8> {
 }
 
 /// Encodes the bytes before the length fields, with the flag for waiting processes cleared.
-pub(super) fn begin(state: u8, status: i32) -> [u8; 7] {
+pub(super) fn encode_prefix(state: u8, status: i32) -> [u8; 7] {
     let [a, b, c, d] = status.to_le_bytes();
     [FORMAT as u8, state, b'0', a, b, c, d]
 }
 
 /// Encodes the epoch and token.
-pub(super) fn lead(held: Held) -> Vec<u8> {
+pub(super) fn encode_lead(held: Held) -> Vec<u8> {
     [&held.epoch.to_le_bytes()[..], &held.token.0].concat()
 }
 
 /// Encodes the prefix that the name field of every record in `scope` starts with.
-pub(super) fn scope(scope: &[u8]) -> Vec<u8> {
+pub(super) fn encode_scope(scope: &[u8]) -> Vec<u8> {
     [&len(scope.len())[..], scope].concat()
 }
 
 /// Returns the end of the lease as the time since the Unix epoch. Returns `None` unless the header
 /// belongs to an in-progress record that has a lease and never expires.
-pub(super) fn held_until(head: &[u8]) -> Option<Duration> {
+pub(super) fn blocking_lease_end(head: &[u8]) -> Option<Duration> {
     let number = |at: usize| Some(i64::from_le_bytes(head.get(at..at + 8)?.try_into().ok()?));
     let (ends, keep) = (number(47)?, number(55)?);
     let ends = Duration::from_micros(u64::try_from(ends).ok()?);
@@ -69,7 +69,7 @@ pub(super) fn has_status(head: &[u8], status: i32) -> bool {
 
 /// Converts a lease or retention to microseconds, or -1 for none. Rounds up, so that the period
 /// never ends early.
-pub(super) fn span(time: Option<Duration>) -> i64 {
+pub(super) fn to_micros(time: Option<Duration>) -> i64 {
     let micros = |time: Duration| time.as_nanos().div_ceil(1000).min(MAX_MICROS);
     time.map_or(-1, |time| i64::try_from(micros(time)).expect("it is capped"))
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use redis::Msg;
 
-use super::connection::{RedisConnection, lost, rejected};
+use super::connection::{RedisConnection, connection_error, reply_error};
 use super::servers::RedisServers;
 use crate::error::Error;
 use crate::store::hosts::Address;
@@ -34,13 +34,13 @@ impl RedisListener {
         channel: &str,
         deadline: Instant,
     ) -> Result<Self, Error> {
-        servers.any(deadline, |server, deadline| {
+        servers.try_each(deadline, |server, deadline| {
             let address = server.address.clone();
             let mut connection = server.connect(deadline).and_then(pool::require_spare_capacity)?;
             let _confirmation = connection
                 .call(&redis::cmd("SUBSCRIBE").arg(channel).get_packed_command(), deadline)
-                .map_err(|error| lost(&address, &error))?
-                .map_err(|server_error| rejected(&address, &server_error))?;
+                .map_err(|error| connection_error(&address, &error))?
+                .map_err(|server_error| reply_error(&address, &server_error))?;
             connection.listen();
             Ok(Self {
                 address,
@@ -57,12 +57,12 @@ impl RedisListener {
         let ping = redis::cmd("PING").get_packed_command();
         self.connection
             .send(&ping, now + PING_INTERVAL)
-            .map_err(|error| lost(&self.address, &error))
+            .map_err(|error| connection_error(&self.address, &error))
     }
 }
 
 impl News for RedisListener {
-    fn wait(&mut self, until: Instant, last_message: &mut dyn FnMut(Heard)) -> Result<(), Error> {
+    fn wait(&mut self, until: Instant, notify: &mut dyn FnMut(Heard)) -> Result<(), Error> {
         self.connection.check_fork()?;
         loop {
             let idle_until = self.ping_sent.unwrap_or(self.last_message) + PING_INTERVAL;
@@ -73,14 +73,18 @@ impl News for RedisListener {
                     if let Some(message) = Msg::from_owned_value(value) {
                         let id = std::str::from_utf8(message.get_payload_bytes());
                         let id = id.ok().and_then(|id| id.parse().ok());
-                        last_message(id.map_or(Heard::Any, Heard::Record));
+                        notify(id.map_or(Heard::Any, Heard::Record));
                         return Ok(());
                     }
                 }
-                Ok(Err(server_error)) => return Err(rejected(&self.address, &server_error)),
-                Err(error) if !error.is_timeout() => return Err(lost(&self.address, &error)),
+                Ok(Err(server_error)) => return Err(reply_error(&self.address, &server_error)),
+                Err(error) if !error.is_timeout() => {
+                    return Err(connection_error(&self.address, &error));
+                }
                 Err(_) if Instant::now() < idle_until => return Ok(()),
-                Err(error) if self.ping_sent.is_some() => return Err(lost(&self.address, &error)),
+                Err(error) if self.ping_sent.is_some() => {
+                    return Err(connection_error(&self.address, &error));
+                }
                 Err(_) => self.ping()?,
             }
         }

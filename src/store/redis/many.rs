@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use redis::Value;
 
-use super::connection::TILL;
+use super::connection::DEADLINE_PLACEHOLDER;
 use super::names::Keys;
 use super::script::Script;
 use super::server::RedisServer;
@@ -34,10 +34,10 @@ pub(super) fn renew(
     lease: Option<Duration>,
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
-    let lease = layout::span(lease).to_string().into_bytes();
-    let calls = leads
-        .iter()
-        .map(|(key, held)| (*key, vec![layout::lead(*held), lease.clone(), TILL.into()]));
+    let lease = layout::to_micros(lease).to_string().into_bytes();
+    let calls = leads.iter().map(|(key, held)| {
+        (*key, vec![layout::encode_lead(*held), lease.clone(), DEADLINE_PLACEHOLDER.into()])
+    });
     Ok(are_done(&run(store, &store.scripts.renew, calls, deadline)?))
 }
 
@@ -47,12 +47,12 @@ pub(super) fn complete(
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
     let calls = all.iter().map(|Completion { key, held, response, ttl }| {
-        let begin = layout::begin(b'C', response.status());
+        let prefix = layout::encode_prefix(b'C', response.status());
         (
             *key,
             vec![
-                layout::lead(*held),
-                begin.into(),
+                layout::encode_lead(*held),
+                prefix.into(),
                 response.data().into(),
                 ttl_millis(*ttl).into(),
             ],
@@ -123,7 +123,7 @@ fn run<'a>(
     let settings = store.servers.settings();
     let (mut results, mut pipelines) = (vec![None; calls.len()], Vec::<Pipeline>::new());
     for (position, (key, args)) in calls.enumerate() {
-        let names = Keys::of(settings, key.id(), key.scope());
+        let names = Keys::for_record(settings, key.id(), key.scope());
         let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
         let server = store.servers.owner(key.id().0[0], deadline)?;
         if let Some(known) = pipelines.iter_mut().find(|it| Arc::ptr_eq(&it.server, &server)) {
@@ -138,7 +138,7 @@ fn run<'a>(
     }
     let replicas = if script.needs_replicas { settings.replicas } else { 0 };
     for Pipeline { server, commands, positions } in pipelines {
-        let replies = server.call_many(&commands, script.timed, replicas, deadline)?;
+        let replies = server.call_many(&commands, script.has_deadline, replicas, deadline)?;
         for (position, reply) in positions.into_iter().zip(replies) {
             results[position] = reply.ok();
         }

@@ -91,7 +91,7 @@ use std::time::{Duration, Instant};
 
 use redis::Value;
 
-use self::connection::{RedisReply, TILL};
+use self::connection::{DEADLINE_PLACEHOLDER, RedisReply};
 use self::listener::RedisListener;
 use self::names::Keys;
 use self::scan::Scans;
@@ -190,8 +190,8 @@ impl RedisStore {
         let store = Self::new(RedisSettings::parse(url)?);
         let deadline = clock::instant_after(timeout.unwrap_or(OPEN_TIMEOUT));
         // Even an error reply counts as success, because the server may still be loading its data.
-        let _ = store.servers.any(deadline, |server, deadline| {
-            server.call(Request::plain(&redis::cmd("PING").get_packed_command()), deadline)
+        let _ = store.servers.try_each(deadline, |server, deadline| {
+            server.call(Request::new(&redis::cmd("PING").get_packed_command()), deadline)
         })?;
         Ok(store)
     }
@@ -220,7 +220,7 @@ impl RedisStore {
     ) -> Result<Value, Error> {
         self.servers.check_fork()?;
         let id = key.id();
-        let names = Keys::of(self.servers.settings(), id, key.scope());
+        let names = Keys::for_record(self.servers.settings(), id, key.scope());
         let mut reply = self.send(script, id, &names, args, deadline)?;
         let is_migrating =
             reply.as_ref().is_err_and(|server_error| server_error.code() == "TRYAGAIN");
@@ -233,11 +233,11 @@ impl RedisStore {
         } else if is_migrating {
             // This call must be a claim, the only other script that uses two keys. The epoch
             // counter and the record are on different servers, so the claim takes two steps.
-            let counter = Keys::only(&names.epochs);
-            let taken = self.send(&self.scripts.next_epoch, id, &counter, &[], deadline)?;
-            let taken = taken.map_err(|server_error| reply::server_error(id, &server_error))?;
-            let taken = reply::epoch(id, &taken)?.to_string();
-            let args = [args, &[taken.as_bytes()]].concat();
+            let counter = Keys::single(&names.epoch_counter);
+            let epoch = self.send(&self.scripts.next_epoch, id, &counter, &[], deadline)?;
+            let epoch = epoch.map_err(|server_error| reply::server_error(id, &server_error))?;
+            let epoch = reply::epoch(id, &epoch)?.to_string();
+            let args = [args, &[epoch.as_bytes()]].concat();
             let claim = &self.scripts.claim_migrating;
             reply = self.send(claim, id, &names, &args, deadline)?;
         }
@@ -247,11 +247,10 @@ impl RedisStore {
     /// Updates a record's entry in the scope index with single-key commands.
     fn update_index(&self, id: RecordId, names: &Keys, deadline: Instant) -> Result<(), Error> {
         let command = redis::cmd("PTTL").arg(&names.record).get_packed_command();
-        let left =
-            self.servers.call(id.0[0], Request::plain(&command), Duration::ZERO, deadline)?;
+        let left = self.servers.call(id.0[0], Request::new(&command), Duration::ZERO, deadline)?;
         let Ok(Value::Int(left)) = left else { return Ok(()) };
-        let (set, left) = (Keys::only(&names.index), left.to_string());
-        let args = [&id.digits()[..], left.as_bytes()];
+        let (set, left) = (Keys::single(&names.index), left.to_string());
+        let args = [&id.to_hex()[..], left.as_bytes()];
         self.send(&self.scripts.update_index, id, &set, &args, deadline).map(drop)
     }
 
@@ -267,7 +266,12 @@ impl RedisStore {
         let call = |command: &[u8]| {
             self.servers.call(
                 id.0[0],
-                Request { command, replicas, send_asking: false, timed: script.timed },
+                Request {
+                    command,
+                    replicas,
+                    send_asking: false,
+                    has_deadline: script.has_deadline,
+                },
                 script.migration_timeout,
                 deadline,
             )
@@ -293,7 +297,7 @@ impl RedisStore {
         args: &[&[u8]],
         deadline: Instant,
     ) -> Result<Settled, Error> {
-        let lead = layout::lead(held);
+        let lead = layout::encode_lead(held);
         let args = [&[&*lead], args].concat();
         reply::settled(key.id(), &self.run(script, key, &args, deadline)?)
     }
@@ -301,16 +305,16 @@ impl RedisStore {
     fn read_id(
         &self,
         id: RecordId,
-        whole: bool,
+        with_payload: bool,
         deadline: Instant,
     ) -> Result<Option<Record>, Error> {
         self.servers.check_fork()?;
-        let names = Keys::of(self.servers.settings(), id, b""); // Reading needs no index key.
-        let reply = self.send(&self.scripts.read, id, &names, &[flag(whole)], deadline)?;
+        let names = Keys::for_record(self.servers.settings(), id, b""); // Reading needs no index key.
+        let reply = self.send(&self.scripts.read, id, &names, &[flag(with_payload)], deadline)?;
         reply::record(
             id,
             reply.map_err(|server_error| reply::server_error(id, &server_error))?,
-            whole,
+            with_payload,
         )
     }
 }
@@ -336,8 +340,14 @@ impl Store for RedisStore {
         lease: Option<Duration>,
         deadline: Instant,
     ) -> Result<Settled, Error> {
-        let lease = layout::span(lease).to_string();
-        self.settle(&self.scripts.renew, key, held, &[lease.as_bytes(), TILL], deadline)
+        let lease = layout::to_micros(lease).to_string();
+        self.settle(
+            &self.scripts.renew,
+            key,
+            held,
+            &[lease.as_bytes(), DEADLINE_PLACEHOLDER],
+            deadline,
+        )
     }
 
     fn checkpoint(
@@ -361,9 +371,9 @@ impl Store for RedisStore {
         deadline: Instant,
     ) -> Result<Settled, Error> {
         check_len(response.data())?;
-        let begin = layout::begin(b'C', response.status());
+        let prefix = layout::encode_prefix(b'C', response.status());
         let ttl_millis = ttl_millis(ttl);
-        let args = [&begin, response.data(), ttl_millis.as_bytes()];
+        let args = [&prefix, response.data(), ttl_millis.as_bytes()];
         self.settle(&self.scripts.complete, key, held, &args, deadline)
     }
 
@@ -452,7 +462,7 @@ impl Store for RedisStore {
     }
 
     fn server_of(&self, key: &RecordKey) -> u64 {
-        self.servers.number(key.id().0[0])
+        self.servers.owner_id(key.id().0[0])
     }
 
     fn listen(&self, deadline: Instant) -> Result<Box<dyn News>, Error> {
@@ -471,11 +481,13 @@ impl fmt::Debug for RedisStore {
 
 /// Returns the arguments of `fresh.lua`.
 fn claim_args(key: &RecordKey, claim: &Claim<'_>) -> (Vec<u8>, String, Vec<u8>) {
-    let first = layout::first(key, claim);
+    let first = layout::encode_first_attempt(key, claim);
     let ends = claim.lease.zip(claim.keep).map(|(lease, keep)| lease.saturating_add(keep));
     let ttl_millis = ends.map_or_else(String::new, lead_ttl_millis);
     let following = claim.following.map_or_else(String::new, |epoch| epoch.to_string());
-    let options = [flag(claim.take_over), flag(claim.watch), following.as_bytes(), TILL].concat();
+    let options =
+        [flag(claim.take_over), flag(claim.watch), following.as_bytes(), DEADLINE_PLACEHOLDER]
+            .concat();
     (first, ttl_millis, options)
 }
 

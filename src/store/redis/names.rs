@@ -8,23 +8,23 @@ use crate::store::RecordId;
 pub(super) struct Keys {
     pub record: Vec<u8>,
     /// The epoch counter of the record's partition.
-    pub epochs: Vec<u8>,
+    pub epoch_counter: Vec<u8>,
     /// The scope's sorted set. Empty without `?scopes=index`.
     pub index: Vec<u8>,
 }
 
 impl Keys {
-    pub fn of(settings: &RedisSettings, id: RecordId, scope: &[u8]) -> Self {
-        let digits = id.digits();
+    pub fn for_record(settings: &RedisSettings, id: RecordId, scope: &[u8]) -> Self {
+        let digits = id.to_hex();
         let name =
             |end: &[u8]| [settings.prefix.as_bytes(), b":{", &digits[..2], b"}:", end].concat();
         let index = if settings.has_index { index(settings, id.0[0], scope) } else { Vec::new() };
-        Self { record: name(&digits), epochs: name(b"epoch"), index }
+        Self { record: name(&digits), epoch_counter: name(b"epoch"), index }
     }
 
     /// Creates the keys for a script whose only key is not a record.
-    pub fn only(name: &[u8]) -> Self {
-        Self { record: name.into(), epochs: Vec::new(), index: Vec::new() }
+    pub fn single(name: &[u8]) -> Self {
+        Self { record: name.into(), epoch_counter: Vec::new(), index: Vec::new() }
     }
 }
 
@@ -32,9 +32,9 @@ impl Keys {
 /// set in each partition. The keys of these sets never match the SCAN pattern for record keys.
 pub(super) fn index(settings: &RedisSettings, partition: u8, scope: &[u8]) -> Vec<u8> {
     let prefix = &settings.prefix;
-    let begin = match settings.topology {
+    let start = match settings.topology {
         Topology::Cluster => format!("{prefix}:scope:{{{partition:02x}}}:"),
-        Topology::One | Topology::Sentinels(_) => format!("{prefix}:scope:"),
+        Topology::Single | Topology::Sentinels(_) => format!("{prefix}:scope:"),
     };
-    [begin.as_bytes(), scope].concat()
+    [start.as_bytes(), scope].concat()
 }

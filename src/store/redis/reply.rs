@@ -16,10 +16,10 @@ pub(super) const STALE: i64 = 0;
 /// Decodes the reply to a claim.
 pub(super) fn claimed(key: &RecordKey, reply: Value) -> Result<Claimed, Error> {
     // For a new record, `fresh.lua` returns only the negated epoch.
-    if let Value::Int(below_zero @ ..=-1) = reply {
-        return Ok(Claimed::Lead(Grant::retried(below_zero.unsigned_abs(), 1, None)));
+    if let Value::Int(negated_epoch @ ..=-1) = reply {
+        return Ok(Claimed::Lead(Grant::retried(negated_epoch.unsigned_abs(), 1, None)));
     }
-    let mut fields = Fields::of(key.id(), reply)?;
+    let mut fields = Fields::new(key.id(), reply)?;
     Ok(match fields.next::<String>()?.as_str() {
         "lead" => Claimed::Lead(Grant {
             epoch: fields.number()?,
@@ -52,12 +52,16 @@ pub(super) fn settled(id: RecordId, reply: &Value) -> Result<Settled, Error> {
     }
 }
 
-/// Decodes the reply of `read.lua`. `whole` is whether the response body was requested.
-pub(super) fn record(id: RecordId, reply: Value, whole: bool) -> Result<Option<Record>, Error> {
+/// Decodes the reply of `read.lua`. `with_payload` is whether the response body was requested.
+pub(super) fn record(
+    id: RecordId,
+    reply: Value,
+    with_payload: bool,
+) -> Result<Option<Record>, Error> {
     if reply == Value::Nil {
         return Ok(None);
     }
-    let mut fields = Fields::of(id, reply)?;
+    let mut fields = Fields::new(id, reply)?;
     let (scope, key) = fields.name()?;
     let key = RecordKey::new(scope, key)?;
     let fingerprint = match fields.next::<Vec<u8>>()?.split_first() {
@@ -83,7 +87,7 @@ pub(super) fn record(id: RecordId, reply: Value, whole: bool) -> Result<Option<R
         response: None,
     };
     match state {
-        RecordState::Completed if whole => record.response = Some(fields.response()?),
+        RecordState::Completed if with_payload => record.response = Some(fields.response()?),
         _ => (_, record.checkpoint) = (fields.number::<i32>()?, fields.bytes()?),
     }
     Ok(Some(record))
@@ -109,17 +113,17 @@ pub(super) fn server_error(id: RecordId, server_error: &ServerError) -> Error {
 /// The remaining elements of an array reply.
 struct Fields {
     id: RecordId,
-    left: vec::IntoIter<Value>,
+    values: vec::IntoIter<Value>,
 }
 
 impl Fields {
-    fn of(id: RecordId, reply: Value) -> Result<Self, Error> {
-        let Value::Array(left) = reply else { return Err(unreadable(id)) };
-        Ok(Self { id, left: left.into_iter() })
+    fn new(id: RecordId, reply: Value) -> Result<Self, Error> {
+        let Value::Array(values) = reply else { return Err(unreadable(id)) };
+        Ok(Self { id, values: values.into_iter() })
     }
 
     fn next<T: FromRedisValue>(&mut self) -> Result<T, Error> {
-        parse(self.id, self.left.next().ok_or_else(|| unreadable(self.id))?)
+        parse(self.id, self.values.next().ok_or_else(|| unreadable(self.id))?)
     }
 
     /// Decodes an integer with a range check. The `redis` crate's own conversion to `u64` is an

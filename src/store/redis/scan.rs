@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use redis::{Value, from_redis_value};
 
 use super::RedisStore;
-use super::connection::rejected;
+use super::connection::reply_error;
 use super::layout::{self, HEAD};
 use super::names;
 use super::server::{RedisServer, Request};
@@ -53,7 +53,7 @@ struct Scan {
     /// been expired at that time.
     since: BTreeMap<RecordId, (Instant, Duration)>,
     /// The unfinished sources and their cursors.
-    left: Vec<(Source, u64)>,
+    remaining: Vec<(Source, u64)>,
     /// Whether a listing has returned a page from this scan. If so, the scan is used only for later
     /// pages, and a new listing starts a new scan.
     is_listed: bool,
@@ -71,8 +71,9 @@ pub(super) fn list(
     max: usize,
     deadline: Instant,
 ) -> Result<Vec<Record>, Error> {
-    let fits = |scan: &Scan| after.is_some() || !scan.is_listed;
-    let mut scan = Scan::of(store, Filter::Scopes(vec![scope.into()]), fits, deadline)?;
+    let can_resume = |scan: &Scan| after.is_some() || !scan.is_listed;
+    let mut scan =
+        Scan::resume_or_start(store, Filter::Scopes(vec![scope.into()]), can_resume, deadline)?;
     let page = scan
         .find(store, usize::MAX, deadline)
         .and_then(|()| scan.page(store, after, max, deadline));
@@ -91,7 +92,7 @@ pub(super) fn some(
     deadline: Instant,
 ) -> Result<Vec<Record>, Error> {
     let filter = Filter::Scopes(scopes.iter().map(|scope| scope.to_vec()).collect());
-    let mut scan = Scan::of(store, filter, |scan| !scan.is_listed, deadline)?;
+    let mut scan = Scan::resume_or_start(store, filter, |scan| !scan.is_listed, deadline)?;
     let found = scan.find(store, max, deadline);
     let found = found.and_then(|()| scan.page(store, None, max, deadline));
     if found.is_err() {
@@ -105,7 +106,8 @@ pub(super) fn undecided(
     max: usize,
     deadline: Instant,
 ) -> Result<Vec<Undecided>, Error> {
-    let mut scan = Scan::of(store, Filter::Undecided, |scan| !scan.is_listed, deadline)?;
+    let mut scan =
+        Scan::resume_or_start(store, Filter::Undecided, |scan| !scan.is_listed, deadline)?;
     if let Err(error) = scan.find(store, max, deadline) {
         store.scans.keep(scan);
         return Err(error);
@@ -159,14 +161,14 @@ impl Scans {
 }
 
 impl Scan {
-    /// Resumes a retained scan that satisfies `fits`, or starts a new one.
-    fn of(
+    /// Resumes a retained scan that satisfies `can_resume`, or starts a new one.
+    fn resume_or_start(
         store: &RedisStore,
         filter: Filter,
-        fits: impl Fn(&Self) -> bool,
+        can_resume: impl Fn(&Self) -> bool,
         deadline: Instant,
     ) -> Result<Self, Error> {
-        if let Some(scan) = store.scans.take(&filter).filter(fits) {
+        if let Some(scan) = store.scans.take(&filter).filter(can_resume) {
             return Ok(scan);
         }
         let settings = store.servers.settings();
@@ -183,7 +185,7 @@ impl Scan {
             filter,
             ids: BTreeSet::new(),
             since: BTreeMap::new(),
-            left: sources.into_iter().map(|source| (source, 0)).collect(),
+            remaining: sources.into_iter().map(|source| (source, 0)).collect(),
             is_listed: false,
             advanced_at: Instant::now(),
         })
@@ -194,7 +196,7 @@ impl Scan {
         let begun = Instant::now();
         let until = begun + deadline.saturating_duration_since(begun) / 4 * 3;
         while self.ids.len() < enough
-            && let Some((source, cursor)) = self.left.last().cloned()
+            && let Some((source, cursor)) = self.remaining.last().cloned()
         {
             let next = match source {
                 Source::Server(server) => self.step(store, &server, cursor, deadline)?,
@@ -204,11 +206,11 @@ impl Scan {
             };
             self.advanced_at = Instant::now();
             if next == 0 {
-                self.left.pop();
-            } else if let Some((_, cursor)) = self.left.last_mut() {
+                self.remaining.pop();
+            } else if let Some((_, cursor)) = self.remaining.last_mut() {
                 *cursor = next;
             }
-            if !self.left.is_empty() && Instant::now() > until && self.ids.len() < enough {
+            if !self.remaining.is_empty() && Instant::now() > until && self.ids.len() < enough {
                 let detail = "Redis has too many records to list them in this time; call again to resume the listing";
                 return Err(Error::new(ErrorKind::Timeout, detail));
             }
@@ -227,8 +229,8 @@ impl Scan {
         let mut scan = redis::cmd("SCAN");
         let pattern = format!("{}:{{??}}:*", store.servers.settings().prefix);
         scan.arg(cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(SCAN_COUNT);
-        let reply = server.call(Request::plain(&scan.get_packed_command()), deadline)?;
-        let reply = reply.map_err(|server_error| rejected(&server.address, &server_error))?;
+        let reply = server.call(Request::new(&scan.get_packed_command()), deadline)?;
+        let reply = reply.map_err(|server_error| reply_error(&server.address, &server_error))?;
         let unreadable = |_| {
             let address = &server.address;
             Error::store(format!("Redis at {address} sent an invalid reply to SCAN or TIME"))
@@ -240,7 +242,9 @@ impl Scan {
         let (names, ids): (Vec<_>, Vec<_>) =
             names.iter().filter_map(|name| Some((name, id(name)?))).unzip();
         let scopes: Option<Vec<_>> = match &self.filter {
-            Filter::Scopes(scopes) => Some(scopes.iter().map(|it| layout::scope(it)).collect()),
+            Filter::Scopes(scopes) => {
+                Some(scopes.iter().map(|it| layout::encode_scope(it)).collect())
+            }
             Filter::Undecided => None,
         };
         let longest = scopes.iter().flatten().map(Vec::len).max();
@@ -251,16 +255,17 @@ impl Scan {
         commands.extend(names.into_iter().map(get));
         let mut parts = server.call_many(&commands, false, 0, deadline)?;
         let time =
-            parts.remove(0).map_err(|server_error| rejected(&server.address, &server_error))?;
+            parts.remove(0).map_err(|server_error| reply_error(&server.address, &server_error))?;
         let (seconds, micros) = from_redis_value(time).map_err(unreadable)?;
         let now = Duration::from_secs(seconds) + Duration::from_micros(micros);
         for (id, part) in ids.into_iter().zip(parts) {
-            let fits = match (part, &scopes) {
+            let is_match = match (part, &scopes) {
                 (Ok(Value::BulkString(part)), Some(scopes)) => {
                     scopes.iter().any(|scope| part.starts_with(scope))
                 }
                 (Ok(Value::BulkString(head)), None) => {
-                    let lost = layout::held_until(&head).and_then(|ends| now.checked_sub(ends));
+                    let lost =
+                        layout::blocking_lease_end(&head).and_then(|ends| now.checked_sub(ends));
                     self.since.extend(lost.map(|ago| (id, (Instant::now(), ago))));
                     // Most responses with this status are ordinary ones, so the whole record is
                     // read to check for the marker of an unknown outcome.
@@ -275,7 +280,7 @@ impl Scan {
                 // just migrated, so its ID is kept and the record is read again later.
                 (Err(server_error), _) => server_error.code() != "WRONGTYPE",
             };
-            if fits {
+            if is_match {
                 self.ids.insert(id);
             }
         }
@@ -296,8 +301,7 @@ impl Scan {
             .arg("COUNT")
             .arg(SCAN_COUNT)
             .get_packed_command();
-        let reply =
-            store.servers.call(partition, Request::plain(&scan), Duration::ZERO, deadline)?;
+        let reply = store.servers.call(partition, Request::new(&scan), Duration::ZERO, deadline)?;
         let reply = reply.ok().and_then(|reply| from_redis_value(reply).ok());
         let (next, entries): (u64, Vec<String>) =
             reply.ok_or_else(|| Error::store("Redis sent an invalid reply to ZSCAN"))?;

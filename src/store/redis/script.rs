@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redis::Script as Hashed;
+use redis::Script as HashedScript;
 
 use super::layout::{FORMAT, HEAD};
 use super::names::Keys;
@@ -37,8 +37,9 @@ pub(super) struct Script {
     pub unindexed: Option<Box<Script>>,
     /// Whether the write must reach the number of replicas that the URL requires.
     pub needs_replicas: bool,
-    /// Whether the last argument ends with [`TILL`](super::connection::TILL).
-    pub timed: bool,
+    /// Whether the last argument ends with
+    /// [`DEADLINE_PLACEHOLDER`](super::connection::DEADLINE_PLACEHOLDER).
+    pub has_deadline: bool,
 }
 
 pub(super) struct Scripts {
@@ -78,7 +79,7 @@ impl Scripts {
         let mut all = Self {
             claim: Script {
                 needs_replicas: true,
-                timed: true,
+                has_deadline: true,
                 // With an index, a claim waits for a migration until the deadline. The two-step
                 // claim does not update the index, so listings would miss the record.
                 migration_timeout: if settings.has_index {
@@ -93,7 +94,7 @@ impl Scripts {
                 needs_replicas: true,
                 ..Script::new([&*constants, record, migrating, fresh, claim].concat(), 1)
             },
-            renew: Script { timed: true, ..operation(include_str!("lua/renew.lua")) },
+            renew: Script { has_deadline: true, ..operation(include_str!("lua/renew.lua")) },
             checkpoint: needs_replicas(record, include_str!("lua/checkpoint.lua")),
             complete: Script {
                 needs_replicas: true,
@@ -119,7 +120,7 @@ impl Scripts {
 
 impl Script {
     fn new(text: String, keys: usize) -> Self {
-        let hash = Hashed::new(&text).get_hash().to_owned();
+        let hash = HashedScript::new(&text).get_hash().to_owned();
         let (migration_timeout, unindexed) = (Duration::ZERO, None);
         Self {
             text,
@@ -129,7 +130,7 @@ impl Script {
             migration_timeout,
             unindexed,
             needs_replicas: false,
-            timed: false,
+            has_deadline: false,
         }
     }
 
@@ -153,7 +154,7 @@ impl Script {
     fn command(&self, name: &[u8], script: &str, keys: &Keys, args: &[&[u8]]) -> Vec<u8> {
         let index = self.has_index.then_some(&*keys.index);
         let count = [b"0", b"1", b"2", b"3"][self.keys + usize::from(self.has_index)];
-        let keys = [&*keys.record, &*keys.epochs].into_iter().take(self.keys).chain(index);
+        let keys = [&*keys.record, &*keys.epoch_counter].into_iter().take(self.keys).chain(index);
         let all = [name, script.as_bytes(), count].into_iter().chain(keys);
         wire::pack(all.chain(args.iter().copied()))
     }

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use redis::{Value, from_redis_value};
 
-use super::connection::{RedisConnection, rejected};
+use super::connection::{RedisConnection, reply_error};
 use super::url::RedisSettings;
 use crate::error::Error;
 use crate::store::hosts::{Address, any_of};
@@ -51,7 +51,7 @@ fn request(
         connection.authenticate(sentinel, &settings.login, deadline)?;
         reply = connection.request(sentinel, &command, deadline)?;
     }
-    let reply = reply.map_err(|server_error| rejected(sentinel, &server_error))?;
+    let reply = reply.map_err(|server_error| reply_error(sentinel, &server_error))?;
     if reply == Value::Nil {
         return Err(Error::store(format!(
             "the sentinel at {sentinel} knows no service {service}; use the name after `sentinel monitor` in its configuration"

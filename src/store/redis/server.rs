@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use redis::{RedisError, RedisResult, ServerError, ServerErrorKind, Value, from_redis_value_ref};
 
-use super::connection::{RedisConnection, RedisReply, lost, rejected};
+use super::connection::{RedisConnection, RedisReply, connection_error, reply_error};
 use super::url::RedisSettings;
 use crate::error::Error;
 use crate::store::hosts::Address;
@@ -22,29 +22,30 @@ pub(super) struct Request<'a> {
     pub replicas: u32,
     /// Whether to send ASKING first, because the slot is being migrated to this server.
     pub send_asking: bool,
-    /// Whether the command ends with [`TILL`](super::connection::TILL).
-    pub timed: bool,
+    /// Whether the command ends with
+    /// [`DEADLINE_PLACEHOLDER`](super::connection::DEADLINE_PLACEHOLDER).
+    pub has_deadline: bool,
 }
 
 impl<'a> Request<'a> {
-    pub(super) fn plain(command: &'a [u8]) -> Self {
-        Self { command, replicas: 0, send_asking: false, timed: false }
+    pub(super) fn new(command: &'a [u8]) -> Self {
+        Self { command, replicas: 0, send_asking: false, has_deadline: false }
     }
 
     /// Sends the request. If the server replies LATE although the deadline has not passed, the
     /// server's clock must have been adjusted. In that case this method reads the clock again and
     /// resends the request.
-    fn over(
+    fn send(
         &self,
         connection: &mut RedisConnection,
         deadline: Instant,
     ) -> RedisResult<(RedisReply, Option<i64>)> {
-        if !self.timed {
-            return self.once(connection, deadline);
+        if !self.has_deadline {
+            return self.round_trip(connection, deadline);
         }
         for _ in 0..2 {
-            let command = connection.stamped(self.command, deadline)?;
-            let reply = Request { command: &command, ..*self }.once(connection, deadline)?;
+            let command = connection.with_deadline(self.command, deadline)?;
+            let reply = Request { command: &command, ..*self }.round_trip(connection, deadline)?;
             if !matches!(&reply.0, Err(server_error) if server_error.code() == "LATE") {
                 return Ok(reply);
             }
@@ -55,7 +56,7 @@ impl<'a> Request<'a> {
 
     /// Performs one round trip. Also returns the number of acknowledging replicas, if any are
     /// required.
-    fn once(
+    fn round_trip(
         &self,
         connection: &mut RedisConnection,
         deadline: Instant,
@@ -80,16 +81,16 @@ impl<'a> Request<'a> {
             let _ok = connection.receive(deadline)?;
         }
         let reply = connection.receive(deadline)?;
-        let have = match (self.replicas, &reply) {
+        let acks = match (self.replicas, &reply) {
             (0, _) => None,
             // WAIT blocks until the replicas have acknowledged the write.
             _ => match connection.receive_blocking(deadline)? {
-                Ok(Value::Int(have)) => Some(have),
+                Ok(Value::Int(acks)) => Some(acks),
                 Ok(_) => Some(0),
                 Err(server_error) => return Ok((Err(server_error), None)),
             },
         };
-        Ok((reply, have))
+        Ok((reply, acks))
     }
 }
 
@@ -102,8 +103,8 @@ pub(super) struct RedisServer {
 
 impl RedisServer {
     pub(super) fn new(address: Address, settings: Arc<RedisSettings>) -> Arc<Self> {
-        let (at, by) = (address.clone(), Arc::clone(&settings));
-        let open = move |deadline| RedisConnection::open(&at, &by, deadline);
+        let (pool_address, pool_settings) = (address.clone(), Arc::clone(&settings));
+        let open = move |deadline| RedisConnection::open(&pool_address, &pool_settings, deadline);
         let pool = Pool::new(settings.max_connections, open);
         Arc::new(Self { address, settings, pool })
     }
@@ -124,15 +125,15 @@ impl RedisServer {
         deadline: Instant,
     ) -> Result<RedisReply, Error> {
         self.pool.with(deadline, |connection| {
-            let reply = request.over(connection, deadline).map_err(|error| self.broken(&error))?;
+            let reply = request.send(connection, deadline).map_err(|error| self.broken(&error))?;
             match reply {
                 // After a failover the address may belong to another server, so reconnect.
                 (Err(server_error), _) if server_error.kind() == Some(ServerErrorKind::ReadOnly) => {
-                    Err(ConnectionFailure::Broken(rejected(&self.address, &server_error)))
+                    Err(ConnectionFailure::Broken(reply_error(&self.address, &server_error)))
                 }
-                (Ok(_), Some(have)) if have < i64::from(request.replicas) => {
+                (Ok(_), Some(acks)) if acks < i64::from(request.replicas) => {
                     Err(ConnectionFailure::Rejected(Error::store(format!(
-                        "Redis at {} has stored the change, but only {have} replicas had it at the deadline, and \
+                        "Redis at {} has stored the change, but only {acks} replicas had it at the deadline, and \
                          {} are required (replicas={}); check the replicas",
                         self.address, request.replicas, request.replicas
                     ))))
@@ -144,20 +145,20 @@ impl RedisServer {
 
     /// Pipelines commands. They must be idempotent, because they are resent if the connection
     /// breaks. Returns one reply per command, or an empty list if fewer than `replicas` replicas
-    /// acknowledged the writes. If `is_timed` is set, each command ends with
-    /// [`TILL`](super::connection::TILL).
+    /// acknowledged the writes. If `has_deadline` is set, each command ends with
+    /// [`DEADLINE_PLACEHOLDER`](super::connection::DEADLINE_PLACEHOLDER).
     pub(super) fn call_many(
         &self,
         commands: &[Vec<u8>],
-        is_timed: bool,
+        has_deadline: bool,
         replicas: u32,
         deadline: Instant,
     ) -> Result<Vec<RedisReply>, Error> {
         let call = |connection: &mut RedisConnection| -> RedisResult<_> {
             let mut all = Vec::new();
             for command in commands {
-                if is_timed {
-                    all.extend(connection.stamped(command, deadline)?);
+                if has_deadline {
+                    all.extend(connection.with_deadline(command, deadline)?);
                 } else {
                     all.extend_from_slice(command);
                 }
@@ -174,14 +175,14 @@ impl RedisServer {
             let replies = commands.iter().map(|_| connection.receive(deadline));
             let replies = replies.collect::<RedisResult<_>>()?;
             let is_safe = replicas == 0
-                || matches!(connection.receive_blocking(deadline)?, Ok(Value::Int(have)) if have >= replicas.into());
+                || matches!(connection.receive_blocking(deadline)?, Ok(Value::Int(acks)) if acks >= replicas.into());
             Ok(if is_safe { replies } else { Vec::new() })
         };
         self.pool.with(deadline, |connection| call(connection).map_err(|error| self.broken(&error)))
     }
 
     fn broken(&self, error: &RedisError) -> ConnectionFailure {
-        ConnectionFailure::Broken(lost(&self.address, error))
+        ConnectionFailure::Broken(connection_error(&self.address, error))
     }
 
     /// Parses the target of a redirection, `SLOT HOST:PORT`. An empty host means the host of this

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use redis::{ServerError, ServerErrorKind};
 
-use super::connection::{RedisReply, rejected};
+use super::connection::{RedisReply, reply_error};
 use super::sentinel;
 use super::server::{RedisServer, Request};
 use super::url::{RedisSettings, Topology};
@@ -52,11 +52,11 @@ const NOT_READY: [ServerErrorKind; 4] = [
 /// The servers of a store: a single one, a cluster, or a primary behind sentinels.
 pub(super) struct RedisServers {
     settings: Arc<RedisSettings>,
-    map: Mutex<Map>,
+    map: Mutex<SlotMap>,
 }
 
 #[derive(Default)]
-struct Map {
+struct SlotMap {
     /// The seed servers and the servers that own partitions.
     servers: HashMap<Address, Arc<RedisServer>>,
     /// The owner of each partition. The list is empty until the slot map has been fetched.
@@ -72,7 +72,7 @@ impl RedisServers {
         let this = Self { settings: Arc::new(settings), map: Mutex::default() };
         for address in this.settings.seeds() {
             let server = this.server(address);
-            if this.settings.topology == Topology::One {
+            if this.settings.topology == Topology::Single {
                 this.map.lock().owners = vec![server; PARTITIONS];
             }
         }
@@ -103,7 +103,7 @@ impl RedisServers {
                 Ok(Err(server_error)) if !is_script_error(&server_error) => server_error,
                 Ok(reply) => return Ok(reply),
                 Err(error) => {
-                    server = self.successor(partition, &server, deadline).ok_or(error)?;
+                    server = self.new_owner(partition, &server, deadline).ok_or(error)?;
                     continue;
                 }
             };
@@ -135,11 +135,11 @@ impl RedisServers {
                     server = self.owner(partition, deadline)?;
                     false
                 }
-                _ => return Err(rejected(&server.address, &server_error)),
+                _ => return Err(reply_error(&server.address, &server_error)),
             };
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(rejected(&server.address, &server_error));
+                return Err(reply_error(&server.address, &server_error));
             }
             if !at_once {
                 thread::sleep(PAUSE.min(left));
@@ -149,14 +149,14 @@ impl RedisServers {
 
     /// Returns a number that identifies the last known owner of a partition: the lowest partition
     /// that the same server owns.
-    pub(super) fn number(&self, partition: u8) -> u64 {
+    pub(super) fn owner_id(&self, partition: u8) -> u64 {
         let map = self.map.lock();
         let Some(server) = map.owners.get(usize::from(partition)) else { return 0 };
         map.owners.iter().position(|other| Arc::ptr_eq(other, server)).unwrap_or_default() as u64
     }
 
     /// Calls `request` on one server after another until a call succeeds.
-    pub(super) fn any<T>(
+    pub(super) fn try_each<T>(
         &self,
         deadline: Instant,
         mut request: impl FnMut(&Arc<RedisServer>, Instant) -> Result<T, Error>,
@@ -164,7 +164,7 @@ impl RedisServers {
         if matches!(self.settings.topology, Topology::Sentinels(_)) {
             let primary = self.owner(0, deadline)?;
             return request(&primary, deadline).or_else(|error| {
-                request(&self.successor(0, &primary, deadline).ok_or(error)?, deadline)
+                request(&self.new_owner(0, &primary, deadline).ok_or(error)?, deadline)
             });
         }
         let servers: Vec<Arc<RedisServer>> = {
@@ -178,7 +178,7 @@ impl RedisServers {
 
     /// Returns the servers that own partitions.
     pub(super) fn all(&self, deadline: Instant) -> Result<Vec<Arc<RedisServer>>, Error> {
-        if self.settings.topology != Topology::One {
+        if self.settings.topology != Topology::Single {
             self.refresh(deadline)?;
         }
         let mut all: Vec<Arc<RedisServer>> = Vec::new();
@@ -202,7 +202,7 @@ impl RedisServers {
         partition: u8,
         deadline: Instant,
     ) -> Result<Arc<RedisServer>, Error> {
-        let known = |map: &Map| map.owners.get(usize::from(partition)).cloned();
+        let known = |map: &SlotMap| map.owners.get(usize::from(partition)).cloned();
         {
             let map = self.map.lock();
             if let Some(owner) = known(&map).filter(|owner| !map.suspects(owner)) {
@@ -214,13 +214,13 @@ impl RedisServers {
     }
 
     /// Returns the new owner of a partition after `failed` has failed, if there is one.
-    fn successor(
+    fn new_owner(
         &self,
         partition: u8,
         failed: &RedisServer,
         deadline: Instant,
     ) -> Option<Arc<RedisServer>> {
-        if self.settings.topology == Topology::One {
+        if self.settings.topology == Topology::Single {
             return None;
         }
         self.map.lock().suspect = Some(failed.address.clone());
@@ -240,9 +240,10 @@ impl RedisServers {
             return Ok(());
         }
         let command = redis::cmd("CLUSTER").arg("SLOTS").get_packed_command();
-        let (responder, ranges) = self.any(deadline, |server, deadline| {
-            let reply = server.call(Request::plain(&command), deadline)?;
-            let reply = reply.map_err(|server_error| rejected(&server.address, &server_error))?;
+        let (responder, ranges) = self.try_each(deadline, |server, deadline| {
+            let reply = server.call(Request::new(&command), deadline)?;
+            let reply =
+                reply.map_err(|server_error| reply_error(&server.address, &server_error))?;
             let ranges = server.ranges(&reply).ok_or_else(|| {
                 Error::store(format!(
                     "Redis at {} has no slots of a cluster yet; finish setting up the cluster",
@@ -273,7 +274,7 @@ impl RedisServers {
     }
 }
 
-impl Map {
+impl SlotMap {
     fn suspects(&self, server: &RedisServer) -> bool {
         self.suspect.as_ref() == Some(&server.address)
     }

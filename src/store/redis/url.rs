@@ -46,7 +46,7 @@ pub(super) struct RedisSettings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Topology {
     /// A single server holds all records.
-    One,
+    Single,
     /// The servers are seed nodes of a cluster.
     Cluster,
     /// The servers are sentinels that monitor the named service.
@@ -62,7 +62,7 @@ impl RedisSettings {
         let (scheme, rest) = url.split_once("://").ok_or_else(|| invalid("`//` is missing"))?;
         let secure = scheme.starts_with("rediss");
         let topology = match scheme {
-            "redis" | "rediss" => Topology::One,
+            "redis" | "rediss" => Topology::Single,
             "redis-cluster" | "rediss-cluster" => Topology::Cluster,
             "redis+sentinel" | "rediss+sentinel" => Topology::Sentinels(String::new()),
             _ => return Err(invalid("its scheme is not supported")),
@@ -78,7 +78,7 @@ impl RedisSettings {
             redis::parse_redis_url(&format!("redis://{login}{host}{port}{tail}"))
         };
         let urls: Option<Vec<_>> = hosts.split(',').map(one).collect();
-        let urls = urls.filter(|urls| topology != Topology::One || urls.len() == 1);
+        let urls = urls.filter(|urls| topology != Topology::Single || urls.len() == 1);
         let urls = urls.ok_or_else(|| invalid("the hosts can't be read"))?;
 
         let infos: Result<Vec<_>, _> =
@@ -105,7 +105,9 @@ impl RedisSettings {
         let (mut sentinel_user, mut sentinel_password) = (None, None);
         for (name, value) in urls[0].query_pairs() {
             match (&*name, &*value) {
-                ("prefix", value) if is_plain(value) => value.clone_into(&mut settings.prefix),
+                ("prefix", value) if is_valid_prefix(value) => {
+                    value.clone_into(&mut settings.prefix);
+                }
                 ("service", value) if !value.is_empty() => match &mut settings.topology {
                     Topology::Sentinels(service) => value.clone_into(service),
                     _ => return Err(invalid("`service` is for redis+sentinel://")),
@@ -154,7 +156,7 @@ impl RedisSettings {
 }
 
 /// Returns whether a prefix is safe to use in key names and SCAN patterns.
-fn is_plain(prefix: &str) -> bool {
+fn is_valid_prefix(prefix: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte);
     !prefix.is_empty() && prefix.bytes().all(plain)
 }

@@ -34,7 +34,7 @@ fn push_head(packed: &mut Vec<u8>, mark: u8, mut number: usize) {
 }
 
 /// Parses `reply` if it is exactly one complete integer reply.
-pub(super) fn number(reply: &[u8]) -> Option<i64> {
+pub(super) fn parse_integer(reply: &[u8]) -> Option<i64> {
     let digits = reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?;
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
@@ -44,9 +44,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn number_requires_one_complete_line() {
-        assert_eq!(number(b":0\r\n"), Some(0));
-        assert_eq!(number(b":-9223372036854775808\r\n"), Some(i64::MIN));
+    fn integer_requires_one_complete_line() {
+        assert_eq!(parse_integer(b":0\r\n"), Some(0));
+        assert_eq!(parse_integer(b":-9223372036854775808\r\n"), Some(i64::MIN));
         let others = [
             "",
             ":",
@@ -60,7 +60,7 @@ mod tests {
             ":9223372036854775808\r\n",
         ];
         for other in others {
-            assert_eq!(number(other.as_bytes()), None, "{other:?}");
+            assert_eq!(parse_integer(other.as_bytes()), None, "{other:?}");
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
 
-use super::left;
+use super::time_left;
 
 /// Connect timeout for the first attempt on each address. Addresses that time out are tried again,
 /// and the timeout doubles each time.
@@ -31,7 +31,7 @@ fn connect_any(mut addresses: Vec<SocketAddr>, deadline: Instant) -> io::Result<
         let mut timed_out = Vec::new();
         let count = addresses.len();
         for address in addresses {
-            let left = left(deadline)?;
+            let left = time_left(deadline)?;
             let wait = if count == 1 { left } else { left.min(timeout) };
             match TcpStream::connect_timeout(&address, wait) {
                 Ok(socket) => return Ok(socket),

@@ -48,7 +48,7 @@ pub(in crate::store) struct Progress {
     /// Bytes written to the socket that the peer may not have received yet.
     unacknowledged: usize,
     /// Bytes transferred since the deadline was last extended.
-    arrived: usize,
+    transferred: usize,
     has_progressed: bool,
 }
 
@@ -56,7 +56,7 @@ impl Progress {
     pub fn new(deadline: Instant) -> Self {
         let until = extended(deadline);
         let timeout = until.saturating_duration_since(Instant::now());
-        Self { deadline, until, timeout, unacknowledged: 0, arrived: 0, has_progressed: false }
+        Self { deadline, until, timeout, unacknowledged: 0, transferred: 0, has_progressed: false }
     }
 
     /// Attributes subsequent transfers to the call with this deadline.
@@ -82,6 +82,7 @@ impl Progress {
         self.has_progressed
     }
 
+    /// Records that `bytes` were written to the socket's send buffer.
     pub fn wrote(&mut self, bytes: usize) {
         self.unacknowledged += bytes;
     }
@@ -90,21 +91,23 @@ impl Progress {
     /// progress, because it only fills the send buffer. That buffer holds megabytes, which can take
     /// a minute to send on a slow link.
     pub fn count_acknowledged(&mut self, socket: &(impl SystemSocket + ?Sized)) {
-        if self.unacknowledged > 0 && self.unacknowledged + self.arrived >= MIN_PROGRESS {
+        if self.unacknowledged > 0 && self.unacknowledged + self.transferred >= MIN_PROGRESS {
             let acknowledged = self.unacknowledged.saturating_sub(system::unacknowledged(socket));
             self.unacknowledged -= acknowledged;
             self.arrived(acknowledged);
         }
     }
 
+    /// Records that `bytes` were transferred in either direction. Extends the deadline when the
+    /// total reaches [`MIN_PROGRESS`].
     pub fn arrived(&mut self, bytes: usize) {
-        self.arrived += bytes;
-        if self.arrived < MIN_PROGRESS {
+        self.transferred += bytes;
+        if self.transferred < MIN_PROGRESS {
             return;
         }
         let until = self.until.max(Instant::now() + self.timeout);
         extend(self.until, until);
-        (self.until, self.arrived, self.has_progressed) = (until, 0, true);
+        (self.until, self.transferred, self.has_progressed) = (until, 0, true);
     }
 }
 

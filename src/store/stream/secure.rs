@@ -117,7 +117,7 @@ impl Tls {
                     let why = "its response is not TLS; it may not support TLS on this port";
                     return io::Error::new(error.kind(), why);
                 }
-                explained(error)
+                explain_tls_error(error)
             })?;
         }
         Ok(Layer::Secure(Box::new(rustls::StreamOwned::new(session, socket))))
@@ -134,7 +134,7 @@ impl fmt::Debug for Tls {
 /// `Unsupported`, because the server is reachable and retrying will not help. Other errors are
 /// unchanged.
 #[cfg(feature = "tls")]
-pub(super) fn explained(error: io::Error) -> io::Error {
+pub(super) fn explain_tls_error(error: io::Error) -> io::Error {
     match tls::explain(&error) {
         Some(why) => io::Error::new(io::ErrorKind::Unsupported, why),
         None => error,

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use ring::rand::SystemRandom;
-use ring::signature::{self as by, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
+use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
 use rustls::crypto::KeyProvider;
 use rustls::pki_types::{AlgorithmIdentifier, PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id};
 use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme as Scheme};
 
 #[derive(Debug)]
-pub(super) struct Keys;
+pub(super) struct KeyLoader;
 
-impl KeyProvider for Keys {
+impl KeyProvider for KeyLoader {
     fn load_private_key(&self, key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
         let der = key.secret_der();
         let pair = match key {
@@ -36,21 +36,29 @@ enum Pair {
 }
 
 /// RSA signature schemes in order of preference.
-static PADDINGS: [(Scheme, &dyn by::RsaEncoding); 6] = [
-    (Scheme::RSA_PSS_SHA512, &by::RSA_PSS_SHA512),
-    (Scheme::RSA_PSS_SHA384, &by::RSA_PSS_SHA384),
-    (Scheme::RSA_PSS_SHA256, &by::RSA_PSS_SHA256),
-    (Scheme::RSA_PKCS1_SHA512, &by::RSA_PKCS1_SHA512),
-    (Scheme::RSA_PKCS1_SHA384, &by::RSA_PKCS1_SHA384),
-    (Scheme::RSA_PKCS1_SHA256, &by::RSA_PKCS1_SHA256),
+static PADDINGS: [(Scheme, &dyn signature::RsaEncoding); 6] = [
+    (Scheme::RSA_PSS_SHA512, &signature::RSA_PSS_SHA512),
+    (Scheme::RSA_PSS_SHA384, &signature::RSA_PSS_SHA384),
+    (Scheme::RSA_PSS_SHA256, &signature::RSA_PSS_SHA256),
+    (Scheme::RSA_PKCS1_SHA512, &signature::RSA_PKCS1_SHA512),
+    (Scheme::RSA_PKCS1_SHA384, &signature::RSA_PKCS1_SHA384),
+    (Scheme::RSA_PKCS1_SHA256, &signature::RSA_PKCS1_SHA256),
 ];
 
 #[derive(Debug)]
-struct Curve(Scheme, AlgorithmIdentifier, &'static by::EcdsaSigningAlgorithm);
+struct Curve(Scheme, AlgorithmIdentifier, &'static signature::EcdsaSigningAlgorithm);
 
 static CURVES: [Curve; 2] = [
-    Curve(Scheme::ECDSA_NISTP256_SHA256, alg_id::ECDSA_P256, &by::ECDSA_P256_SHA256_ASN1_SIGNING),
-    Curve(Scheme::ECDSA_NISTP384_SHA384, alg_id::ECDSA_P384, &by::ECDSA_P384_SHA384_ASN1_SIGNING),
+    Curve(
+        Scheme::ECDSA_NISTP256_SHA256,
+        alg_id::ECDSA_P256,
+        &signature::ECDSA_P256_SHA256_ASN1_SIGNING,
+    ),
+    Curve(
+        Scheme::ECDSA_NISTP384_SHA384,
+        alg_id::ECDSA_P384,
+        &signature::ECDSA_P384_SHA384_ASN1_SIGNING,
+    ),
 ];
 
 impl Curve {
@@ -90,7 +98,7 @@ impl SigningKey for Key {
             Pair::Curve(_, curve) => Some(curve.0).filter(is_offered),
             Pair::Ed(_) => Some(Scheme::ED25519).filter(is_offered),
         };
-        Some(Box::new(Signing(Arc::clone(&self.0), scheme?)))
+        Some(Box::new(KeySigner(Arc::clone(&self.0), scheme?)))
     }
 
     /// rustls uses the public key to detect a key that does not match its certificate.
@@ -112,9 +120,9 @@ impl SigningKey for Key {
 }
 
 #[derive(Debug)]
-struct Signing(Arc<Pair>, Scheme);
+struct KeySigner(Arc<Pair>, Scheme);
 
-impl Signer for Signing {
+impl Signer for KeySigner {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         let random = SystemRandom::new();
         let signed = match &*self.0 {

@@ -19,9 +19,9 @@ use rustls::{
     CipherSuite, Error, NamedGroup, PeerMisbehaved, SignatureScheme as Scheme,
     SupportedCipherSuite, Tls12CipherSuite, Tls13CipherSuite,
 };
-use webpki::ring as checks;
+use webpki::ring as algorithms;
 
-use super::keys::Keys;
+use super::keys::KeyLoader;
 use super::records::Cipher;
 
 pub(super) fn provider() -> CryptoProvider {
@@ -32,7 +32,7 @@ pub(super) fn provider() -> CryptoProvider {
         kx_groups: GROUPS.iter().map(|group| group as &dyn SupportedKxGroup).collect(),
         signature_verification_algorithms: SIGNATURES,
         secure_random: &Random,
-        key_provider: &Keys,
+        key_provider: &KeyLoader,
     }
 }
 
@@ -42,16 +42,16 @@ static SHA384: Sha = Sha(HashAlgorithm::SHA384, &hmac::HMAC_SHA384);
 /// The confidentiality limit for AES-GCM: rustls updates a key after this many records.
 const GCM_RECORDS: u64 = 1 << 24;
 
-static AES_128: Cipher = Cipher { algorithm: &aead::AES_128_GCM, records: GCM_RECORDS };
-static AES_256: Cipher = Cipher { algorithm: &aead::AES_256_GCM, records: GCM_RECORDS };
-static CHACHA: Cipher = Cipher { algorithm: &aead::CHACHA20_POLY1305, records: u64::MAX };
+static AES_128: Cipher = Cipher { algorithm: &aead::AES_128_GCM, max_records: GCM_RECORDS };
+static AES_256: Cipher = Cipher { algorithm: &aead::AES_256_GCM, max_records: GCM_RECORDS };
+static CHACHA: Cipher = Cipher { algorithm: &aead::CHACHA20_POLY1305, max_records: u64::MAX };
 
 macro_rules! suite {
     (@common $name:ident, $cipher:ident, $sha:ident) => {
         CipherSuiteCommon {
             suite: CipherSuite::$name,
             hash_provider: &$sha,
-            confidentiality_limit: $cipher.records,
+            confidentiality_limit: $cipher.max_records,
         }
     };
     ($name:ident, $cipher:ident, $sha:ident) => {
@@ -106,15 +106,21 @@ static SIGNATURES: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
     // Algorithms for handshake signatures. In TLS 1.2 a scheme does not determine its curve; TLS
     // 1.3 uses only the first algorithm of each scheme.
     mapping: &[
-        (Scheme::ECDSA_NISTP384_SHA384, &[checks::ECDSA_P384_SHA384, checks::ECDSA_P256_SHA384]),
-        (Scheme::ECDSA_NISTP256_SHA256, &[checks::ECDSA_P256_SHA256, checks::ECDSA_P384_SHA256]),
-        (Scheme::ED25519, &[checks::ED25519]),
-        (Scheme::RSA_PSS_SHA512, &[checks::RSA_PSS_2048_8192_SHA512_LEGACY_KEY]),
-        (Scheme::RSA_PSS_SHA384, &[checks::RSA_PSS_2048_8192_SHA384_LEGACY_KEY]),
-        (Scheme::RSA_PSS_SHA256, &[checks::RSA_PSS_2048_8192_SHA256_LEGACY_KEY]),
-        (Scheme::RSA_PKCS1_SHA512, &[checks::RSA_PKCS1_2048_8192_SHA512]),
-        (Scheme::RSA_PKCS1_SHA384, &[checks::RSA_PKCS1_2048_8192_SHA384]),
-        (Scheme::RSA_PKCS1_SHA256, &[checks::RSA_PKCS1_2048_8192_SHA256]),
+        (
+            Scheme::ECDSA_NISTP384_SHA384,
+            &[algorithms::ECDSA_P384_SHA384, algorithms::ECDSA_P256_SHA384],
+        ),
+        (
+            Scheme::ECDSA_NISTP256_SHA256,
+            &[algorithms::ECDSA_P256_SHA256, algorithms::ECDSA_P384_SHA256],
+        ),
+        (Scheme::ED25519, &[algorithms::ED25519]),
+        (Scheme::RSA_PSS_SHA512, &[algorithms::RSA_PSS_2048_8192_SHA512_LEGACY_KEY]),
+        (Scheme::RSA_PSS_SHA384, &[algorithms::RSA_PSS_2048_8192_SHA384_LEGACY_KEY]),
+        (Scheme::RSA_PSS_SHA256, &[algorithms::RSA_PSS_2048_8192_SHA256_LEGACY_KEY]),
+        (Scheme::RSA_PKCS1_SHA512, &[algorithms::RSA_PKCS1_2048_8192_SHA512]),
+        (Scheme::RSA_PKCS1_SHA384, &[algorithms::RSA_PKCS1_2048_8192_SHA384]),
+        (Scheme::RSA_PKCS1_SHA256, &[algorithms::RSA_PKCS1_2048_8192_SHA256]),
     ],
 };
 
@@ -138,7 +144,7 @@ struct Sha(HashAlgorithm, &'static hmac::Algorithm);
 
 impl hash::Hash for Sha {
     fn start(&self) -> Box<dyn hash::Context> {
-        Box::new(Hashing(digest::Context::new(self.1.digest_algorithm())))
+        Box::new(HashContext(digest::Context::new(self.1.digest_algorithm())))
     }
 
     fn hash(&self, data: &[u8]) -> hash::Output {
@@ -155,9 +161,9 @@ impl hash::Hash for Sha {
 }
 
 #[derive(Clone)]
-struct Hashing(digest::Context);
+struct HashContext(digest::Context);
 
-impl hash::Context for Hashing {
+impl hash::Context for HashContext {
     fn update(&mut self, data: &[u8]) {
         self.0.update(data);
     }

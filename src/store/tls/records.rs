@@ -23,7 +23,7 @@ const TAG_LEN: usize = aead::MAX_TAG_LEN;
 pub(super) struct Cipher {
     pub algorithm: &'static aead::Algorithm,
     /// The number of records that one key may encrypt.
-    pub records: u64,
+    pub max_records: u64,
 }
 
 impl Cipher {
@@ -33,13 +33,13 @@ impl Cipher {
     }
 
     /// Returns the length of the explicit nonce at the start of a TLS 1.2 record.
-    fn sent_len(&self) -> usize {
+    fn explicit_nonce_len(&self) -> usize {
         if self.algorithm == &aead::CHACHA20_POLY1305 { 0 } else { 8 }
     }
 
-    fn tls12(&self, key: &AeadKey, fixed: &[u8], sent: &[u8]) -> Box<Tls12> {
-        let iv = Iv::copy(&[fixed, sent].concat());
-        Box::new(Tls12 { key: self.key(key), iv, sent_len: self.sent_len() })
+    fn tls12(&self, key: &AeadKey, fixed_iv: &[u8], explicit_nonce: &[u8]) -> Box<Tls12> {
+        let iv = Iv::copy(&[fixed_iv, explicit_nonce].concat());
+        Box::new(Tls12 { key: self.key(key), iv, explicit_nonce_len: self.explicit_nonce_len() })
     }
 }
 
@@ -67,19 +67,24 @@ impl Tls13AeadAlgorithm for Cipher {
 }
 
 impl Tls12AeadAlgorithm for Cipher {
-    fn encrypter(&self, key: AeadKey, fixed: &[u8], sent: &[u8]) -> Box<dyn MessageEncrypter> {
-        self.tls12(&key, fixed, sent)
+    fn encrypter(
+        &self,
+        key: AeadKey,
+        fixed_iv: &[u8],
+        explicit_nonce: &[u8],
+    ) -> Box<dyn MessageEncrypter> {
+        self.tls12(&key, fixed_iv, explicit_nonce)
     }
 
-    fn decrypter(&self, key: AeadKey, fixed: &[u8]) -> Box<dyn MessageDecrypter> {
-        self.tls12(&key, fixed, &[0; NONCE_LEN][..self.sent_len()])
+    fn decrypter(&self, key: AeadKey, fixed_iv: &[u8]) -> Box<dyn MessageDecrypter> {
+        self.tls12(&key, fixed_iv, &[0; NONCE_LEN][..self.explicit_nonce_len()])
     }
 
     fn key_block_shape(&self) -> KeyBlockShape {
         KeyBlockShape {
             enc_key_len: self.algorithm.key_len(),
-            fixed_iv_len: NONCE_LEN - self.sent_len(),
-            explicit_nonce_len: self.sent_len(),
+            fixed_iv_len: NONCE_LEN - self.explicit_nonce_len(),
+            explicit_nonce_len: self.explicit_nonce_len(),
         }
     }
 
@@ -103,13 +108,13 @@ impl MessageEncrypter for Tls13 {
     fn encrypt(
         &mut self,
         plain: OutboundPlainMessage<'_>,
-        number: u64,
+        sequence: u64,
     ) -> Result<OutboundOpaqueMessage, Error> {
         let len = self.encrypted_payload_len(plain.payload.len());
         let mut record = PrefixedPayload::with_capacity(len);
         record.extend_from_chunks(&plain.payload);
         record.extend_from_slice(&[plain.typ.into()]);
-        seal(&self.key, &Nonce::new(&self.iv, number), &make_tls13_aad(len), &mut record, 0)?;
+        seal(&self.key, &Nonce::new(&self.iv, sequence), &make_tls13_aad(len), &mut record, 0)?;
         // Every encrypted TLS 1.3 record has the outer type and version of TLS 1.2 application
         // data.
         let (typ, version) = (ContentType::ApplicationData, ProtocolVersion::TLSv1_2);
@@ -125,10 +130,10 @@ impl MessageDecrypter for Tls13 {
     fn decrypt<'a>(
         &mut self,
         mut record: InboundOpaqueMessage<'a>,
-        number: u64,
+        sequence: u64,
     ) -> Result<InboundPlainMessage<'a>, Error> {
-        let head = make_tls13_aad(record.payload.len());
-        let len = open(&self.key, &Nonce::new(&self.iv, number), &head, &mut record.payload)?;
+        let aad = make_tls13_aad(record.payload.len());
+        let len = open(&self.key, &Nonce::new(&self.iv, sequence), &aad, &mut record.payload)?;
         record.payload.truncate(len);
         record.into_tls13_unpadded_message()
     }
@@ -137,26 +142,26 @@ impl MessageDecrypter for Tls13 {
 struct Tls12 {
     key: LessSafeKey,
     iv: Iv,
-    sent_len: usize,
+    explicit_nonce_len: usize,
 }
 
 impl MessageEncrypter for Tls12 {
     fn encrypt(
         &mut self,
         plain: OutboundPlainMessage<'_>,
-        number: u64,
+        sequence: u64,
     ) -> Result<OutboundOpaqueMessage, Error> {
-        let (nonce, len) = (Nonce::new(&self.iv, number), plain.payload.len());
+        let (nonce, len) = (Nonce::new(&self.iv, sequence), plain.payload.len());
         let mut record = PrefixedPayload::with_capacity(self.encrypted_payload_len(len));
-        record.extend_from_slice(&nonce.0[NONCE_LEN - self.sent_len..]);
+        record.extend_from_slice(&nonce.0[NONCE_LEN - self.explicit_nonce_len..]);
         record.extend_from_chunks(&plain.payload);
-        let head = make_tls12_aad(number, plain.typ, plain.version, len);
-        seal(&self.key, &nonce, &head, &mut record, self.sent_len)?;
+        let aad = make_tls12_aad(sequence, plain.typ, plain.version, len);
+        seal(&self.key, &nonce, &aad, &mut record, self.explicit_nonce_len)?;
         Ok(OutboundOpaqueMessage::new(plain.typ, plain.version, record))
     }
 
     fn encrypted_payload_len(&self, content: usize) -> usize {
-        self.sent_len + content + TAG_LEN
+        self.explicit_nonce_len + content + TAG_LEN
     }
 }
 
@@ -164,18 +169,18 @@ impl MessageDecrypter for Tls12 {
     fn decrypt<'a>(
         &mut self,
         mut record: InboundOpaqueMessage<'a>,
-        number: u64,
+        sequence: u64,
     ) -> Result<InboundPlainMessage<'a>, Error> {
-        let len = record.payload.len().checked_sub(self.sent_len + TAG_LEN);
+        let len = record.payload.len().checked_sub(self.explicit_nonce_len + TAG_LEN);
         let len = len.ok_or(Error::DecryptError)?;
-        let head = make_tls12_aad(number, record.typ, record.version, len);
-        let (sent, sealed) = record.payload.split_at_mut(self.sent_len);
-        let mut nonce = Nonce::new(&self.iv, number);
-        nonce.0[NONCE_LEN - self.sent_len..].copy_from_slice(sent);
-        if open(&self.key, &nonce, &head, sealed)? > MAX_CONTENT {
+        let aad = make_tls12_aad(sequence, record.typ, record.version, len);
+        let (explicit_nonce, sealed) = record.payload.split_at_mut(self.explicit_nonce_len);
+        let mut nonce = Nonce::new(&self.iv, sequence);
+        nonce.0[NONCE_LEN - self.explicit_nonce_len..].copy_from_slice(explicit_nonce);
+        if open(&self.key, &nonce, &aad, sealed)? > MAX_CONTENT {
             return Err(Error::PeerSentOversizedRecord);
         }
-        Ok(record.into_plain_message_range(self.sent_len..self.sent_len + len))
+        Ok(record.into_plain_message_range(self.explicit_nonce_len..self.explicit_nonce_len + len))
     }
 }
 
@@ -183,19 +188,19 @@ impl MessageDecrypter for Tls12 {
 fn seal(
     key: &LessSafeKey,
     nonce: &Nonce,
-    head: &[u8],
+    aad: &[u8],
     record: &mut PrefixedPayload,
     start: usize,
 ) -> Result<(), Error> {
     let nonce = aead::Nonce::assume_unique_for_key(nonce.0);
-    let tag = key.seal_in_place_separate_tag(nonce, Aad::from(head), &mut record.as_mut()[start..]);
+    let tag = key.seal_in_place_separate_tag(nonce, Aad::from(aad), &mut record.as_mut()[start..]);
     record.extend_from_slice(tag.map_err(|_| Error::EncryptError)?.as_ref());
     Ok(())
 }
 
 /// Checks the tag, and decrypts in place. Returns the length without the tag.
-fn open(key: &LessSafeKey, nonce: &Nonce, head: &[u8], sealed: &mut [u8]) -> Result<usize, Error> {
+fn open(key: &LessSafeKey, nonce: &Nonce, aad: &[u8], sealed: &mut [u8]) -> Result<usize, Error> {
     let nonce = aead::Nonce::assume_unique_for_key(nonce.0);
-    let opened = key.open_in_place(nonce, Aad::from(head), sealed);
+    let opened = key.open_in_place(nonce, Aad::from(aad), sealed);
     opened.map(|content| content.len()).map_err(|_| Error::DecryptError)
 }

@@ -154,12 +154,12 @@ fn every_kind_of_key_signs_in_every_format() {
         let [ours, other] = [provider(), theirs()]
             .map(|it| it.key_provider.load_private_key(identity.1.clone_key()).unwrap());
         assert_eq!((ours.public_key(), ours.algorithm()), (other.public_key(), other.algorithm()));
-        for &(scheme, checks) in theirs().signature_verification_algorithms.mapping {
+        for &(scheme, algorithms) in theirs().signature_verification_algorithms.mapping {
             let signer = ours.choose_scheme(&[scheme]);
             assert_eq!(signer.is_some(), other.choose_scheme(&[scheme]).is_some(), "{scheme:?}");
             let Some(signer) = signer else { continue };
             let signature = signer.sign(b"hello").unwrap();
-            certificate.verify_signature(checks[0], b"hello", &signature).unwrap();
+            certificate.verify_signature(algorithms[0], b"hello", &signature).unwrap();
         }
     }
 }
@@ -168,7 +168,8 @@ fn every_kind_of_key_signs_in_every_format() {
 fn signature_schemes_map_to_same_algorithms_as_rustls() {
     let names = |provider: CryptoProvider| {
         let mapping = provider.signature_verification_algorithms.mapping.iter();
-        let each = mapping.flat_map(|(scheme, checks)| checks.iter().map(move |it| (scheme, it)));
+        let each =
+            mapping.flat_map(|(scheme, algorithms)| algorithms.iter().map(move |it| (scheme, it)));
         each.map(|(scheme, it)| (*scheme, it.public_key_alg_id(), it.signature_alg_id()))
             .collect::<Vec<_>>()
     };
