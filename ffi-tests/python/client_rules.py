@@ -31,7 +31,7 @@ import onceflight.httpx
 import onceflight.requests
 from onceflight._client.policy import MAX_SCOPES, Writes
 from onceflight._client.read_ahead import ReadAhead
-from onceflight._client.responses import Plain
+from onceflight._client.responses import ResponseData
 from onceflight._client_options import ForVisitors
 from onceflight.client import Coalesce, alone, caller, known, wish
 
@@ -300,7 +300,7 @@ class Rules(Adapters):
         client = self.client()
         with (
             mock.patch("onceflight._table.waits.CHECK_INTERVAL", 0.01),
-            mock.patch("onceflight._table.waits.LONG", 0.02),
+            mock.patch("onceflight._table.waits.LOG_AFTER", 0.02),
         ):
             pay = partial(client.send, "POST", self.server.url, headers={"Authorization": "secret"})
             with self.assertLogs("onceflight") as logs:
@@ -695,7 +695,7 @@ class Races(unittest.TestCase):
             server.respond(201, b"old")
             client.post(server.url, content=body)
         arrivals, both = count(), threading.Barrier(2)
-        unpack = Plain.unpack
+        unpack = ResponseData.unpack
 
         def find_old(status, data):
             reply = unpack(status, data)
@@ -705,7 +705,7 @@ class Races(unittest.TestCase):
                     server.wait_for(3)
             return reply
 
-        with mock.patch.object(Plain, "unpack", find_old), ThreadPoolExecutor(2) as pool:
+        with mock.patch.object(ResponseData, "unpack", find_old), ThreadPoolExecutor(2) as pool:
             callers = [pool.submit(client.post, server.url, content=b"tea") for _ in range(2)]
             while not client.coalesce.table.stats().waiting and len(server.received) < 4:
                 time.sleep(0.001)
@@ -717,12 +717,12 @@ class Races(unittest.TestCase):
         writes = Writes()
         generations = writes.generation((b"shop", b"ada")), writes.generation((b"shop", b"ada"), b"pay")
         for number in range(MAX_SCOPES // 2 - 2):
-            writes.written((b"%d" % number, b"ada"), b"pay")
+            writes.record_write((b"%d" % number, b"ada"), b"pay")
         self.assertEqual(
             (writes.generation((b"shop", b"ada")), writes.generation((b"shop", b"ada"), b"pay")), generations
         )
         for number in range(MAX_SCOPES):
-            writes.written((b"%d" % number, b"ada"), b"pay")
+            writes.record_write((b"%d" % number, b"ada"), b"pay")
         self.assertNotIn(writes.generation((b"shop", b"ada"), b"pay"), generations)
 
 

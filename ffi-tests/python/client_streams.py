@@ -110,7 +110,7 @@ class Threads(Case, unittest.TestCase):
     def test_each_reader_has_its_own_timeout_and_the_last_one_closes_the_connection(self):
         extend_wait = SharedRequest.extend_wait  # The patch keeps the headers from timing out on a slow machine.
         patched = mock.patch.object(
-            SharedRequest, "extend_wait", lambda it, until: not it.is_over or extend_wait(it, until)
+            SharedRequest, "extend_wait", lambda it, until: not it.is_settled or extend_wait(it, until)
         )
         patched.start()
         self.addCleanup(patched.stop)

@@ -226,13 +226,13 @@ class Tasks(Case):
 
         async def main(client, tasks, prefix_len):
             def once_it_is_followed(shared, until):
-                while not shared.followers() and not shared.is_over:
+                while not shared.followers() and not shared.is_settled:
                     time.sleep(0.001)
                 return extend_wait(shared, until)
 
             async def follow():
                 async with onceflight.httpx.AsyncClient(coalesce=client.coalesce, timeout=PATIENCE) as other:
-                    other._number = client._number
+                    other._client_id = client._client_id
                     return (await other.post(self.url)).content
 
             def serve_and_follow():  # This runs on threads, because the event loop is blocked until a follower joins.

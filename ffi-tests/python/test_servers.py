@@ -203,7 +203,7 @@ cell = 'work = table.begin("report", timeout=1)\\npages = 42 / parts\\nwork.comp
 try:
     run("from onceflight import Table; table, parts = Table(), 0")
     run(cell)
-    run("import onceflight._table.waits; parts, onceflight._table.waits.LONG = 1, 0.01")
+    run("import onceflight._table.waits; parts, onceflight._table.waits.LOG_AFTER = 1, 0.01")
     run(cell)
     run("work.abandon()")
     run(cell + "; pages")

@@ -14,7 +14,7 @@ from onceflight._table import waits
 from support import PATIENCE, Thread, until, until_waiting
 
 FREQUENT_CHECKS = mock.patch.multiple(waits, CHECK_INTERVAL=0.05)
-EARLY_WARNING = mock.patch.multiple(waits, LONG=0.1)
+EARLY_WARNING = mock.patch.multiple(waits, LOG_AFTER=0.1)
 
 
 class Threads(unittest.TestCase):

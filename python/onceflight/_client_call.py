@@ -1,4 +1,4 @@
-"""An HTTP client's request, and the known state of a failed one."""
+"""The description of an HTTP client's request, and of what is known about a request that has failed."""
 
 from __future__ import annotations
 
@@ -59,8 +59,10 @@ class Call(NamedTuple):
     is_unsent: Callable[[BaseException], bool]  # Whether an error proves that nothing was sent.
     error_of: Callable[[str, str], Exception]  # Creates one of the library's errors from its name and text.
     options: Options
-    is_direct: bool  # Whether the library's own code sends it, without a mock, wrapper or application.
-    send: Callable[[float], Any]  # Makes one attempt with a ``time.monotonic`` deadline, and returns a ``Live``.
+    # Whether the library's own code sends the request, and not a mock, a wrapper or an in-process application.
+    is_direct: bool
+    # Makes one attempt with a ``time.monotonic`` deadline, and returns a ``LiveResponse``.
+    send: Callable[[float], Any]
     is_async: bool  # Whether the caller is a task, which awaits ``send``.
 
     def has_idempotency_key(self) -> bool:

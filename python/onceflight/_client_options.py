@@ -1,4 +1,4 @@
-"""The options of the HTTP clients: for all requests, for a profile, or for some requests."""
+"""The options of the HTTP clients. They are set as defaults, in a named profile, or for a block with ``wish``."""
 
 from __future__ import annotations
 
@@ -54,9 +54,9 @@ class Event(NamedTuple):
     """Describes a coalesced request after it has finished."""
 
     kind: str
-    """``led``, ``failed``, ``declined`` (sent, and too long to share), ``shared``, ``replayed`` or ``timed out``."""
+    """``led``, ``failed``, ``declined`` (sent, but not shareable), ``shared``, ``replayed`` or ``timed out``."""
     key: bytes
-    """A hash of the request's identity, whose content may be secret."""
+    """A hash that identifies the request. The request itself is not exposed, because it may contain secrets."""
     took: float
     """The duration of the request in seconds."""
 
@@ -64,9 +64,9 @@ class Event(NamedTuple):
 OnEvent = Callable[[Event], None]
 
 caller: ContextVar[Optional[Key]] = ContextVar("onceflight_caller", default=None)
-"""The user on whose behalf a server sends requests, so that equal POSTs for two users are two operations. Set it to a
-user ID or session ID at the start of each incoming request. A second click by that user within 500 ms then gets the
-first response.
+"""The user on whose behalf a server sends requests. Equal POSTs for two different users are two operations. Set this
+variable to a user ID or session ID at the start of each incoming request. A second click by that user within 500 ms
+then gets the first response.
 """
 
 _overrides: ContextVar[Mapping[str, Any]] = ContextVar("onceflight_wish", default=MappingProxyType({}))
@@ -87,8 +87,8 @@ def wish(
     stale_for: Optional[float] = None,
     renew_before: Optional[float] = None,
 ) -> Iterator[None]:
-    """Sets options for the requests that start inside the block: first those of ``profile``, and then the arguments.
-    Other options are inherited from an enclosing ``wish``.
+    """Sets options for the requests that start inside the block: the options of ``profile``, overridden by the other
+    arguments. The remaining options are inherited from an enclosing ``wish``.
 
     Requests with the same ``key``, method and URL are identical, regardless of their credentials and bodies.
 
@@ -121,11 +121,12 @@ def resolve_options(defaults: Options, profiles: Mapping[str, Options]) -> Optio
     """Returns the options for a new request. ``wish`` takes precedence over the profile, and the profile over the
     defaults.
     """
-    own = {name: value for name, value in _overrides.get().items() if name not in ("profile", "key")}
+    overrides = {name: value for name, value in _overrides.get().items() if name not in ("profile", "key")}
     profile = _overrides.get().get("profile")
     if profile is not None and profile not in profiles:
         raise ValueError(f"Coalesce has no profile {profile!r}: name it in profiles=")
     options = defaults if profile is None else profiles[profile]
-    if "ttl" in own:
-        own["mutation_ttl"] = min(own["ttl"], options.mutation_ttl)  # A request may shorten the window.
-    return replace(options, **own)
+    if "ttl" in overrides:
+        # A shorter `ttl` also shortens the time for which a write's response is replayed.
+        overrides["mutation_ttl"] = min(overrides["ttl"], options.mutation_ttl)
+    return replace(options, **overrides)

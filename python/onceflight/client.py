@@ -9,21 +9,22 @@ cookies or ``Authorization``. ASGI needs ``Visitors``: ``app.add_middleware(Visi
 ``caller.set(user)``.
 
 **Equal consecutive POSTs are two operations**, like two taps on "+1". Only a second click by the same visitor within
-500 ms gets the first response. If you set ``mutation_ttl``, any equal write within that time does.
+500 ms gets the first response. If you set ``mutation_ttl``, any equal write within that time gets the first response.
 
 | a request | sent | its caller gets |
 |-|-|-|
 | no identical request exists | yes | its response or its error |
 | an identical request is in flight | no | the same response or error |
 | an identical request has a response within the ttl, except a 5xx or a temporary rejection | no | the same response |
-| its host was written to since | yes | its own response; but a writing POST or PATCH in flight is joined |
+| a write has gone to its host since the identical request started | yes (1) | its own response |
 | the request in flight timed out, and may be resent | yes, by the first follower | a new, shared response |
 | the request in flight has lost its caller, and must not be resent | no | the same response, when it arrives |
 | an identical request gets a stream of events or JSON lines | no | that stream, from its beginning |
 | it reads, and the cached response is outdated | once, in the background | the old response, immediately |
 | its body is streamed, or its body or response is too long | yes | its own response |
 
-A write is affected only by the same user's writes.
+(1) A POST or PATCH that writes still joins an identical request that is in flight. For any write, only the same user's
+writes count.
 
 A request may be resent if it has an ``Idempotency-Key``, or is neither a POST nor a PATCH. Two requests are identical
 if their method, URL, body and headers are equal. Headers that only number or trace a request, such as ``X-Request-Id``
@@ -32,19 +33,19 @@ and ``traceparent``, are ignored.
 **The header ``Idempotency-Key`` names an operation**, such as ``order-7/payment``, which a supporting server executes
 once. Such a request is retried for ``retry_for`` seconds if a connection fails, an attempt times out, or the status is
 408, 425, 429, 502, 503, 504, or a 409 that reports an earlier attempt in progress. Retries use exponential backoff with
-jitter, and wait at least as long as the server's ``Retry-After``. The first attempt has the request's own timeout,
-later ones end with ``retry_for`` at the latest, and ``within`` limits the total. A request is not retried if it lacks
-the header or if its body can be read only once, like a generator. If the server does not support the header, set
-``at_most_once``, so that a write is sent only once.
+jitter, and wait at least as long as the server's ``Retry-After``. The first attempt has the request's own timeout.
+Later attempts also time out when ``retry_for`` expires. ``within`` limits the total time of all attempts. A request is
+not retried if it lacks the header or if its body can be read only once, like a generator. If the server does not
+support the header, set ``at_most_once``, so that a write is sent only once.
 
 After an error, ``known(error)`` returns whether the request was sent, whether a response arrived, and whether you may
 send it again.
 
-If the sender of a write streams the response, it reads the body as it arrives, and the followers get it once it is
-complete. A read with ``stream=True`` is not shared, and the event stream of a GET is shared only if it is marked
-``public``. All callers read ``text/event-stream`` and NDJSON as they arrive. Such a stream ends when its last reader
-leaves, unless the request has an ``Idempotency-Key``. Beyond ``max_response`` bytes it accepts no new readers, and
-drops any reader that is that far behind.
+If the caller that sends a write streams the response, that caller reads the body as it arrives, and the followers get
+the body when it is complete. A read with ``stream=True`` is not shared, and the event stream of a GET is shared only if
+it is marked ``public``. All callers read ``text/event-stream`` and NDJSON as they arrive. Such a stream ends when its
+last reader leaves, unless the request has an ``Idempotency-Key``. A stream that has exceeded ``max_response`` bytes
+accepts no new readers, and drops any reader that is more than ``max_response`` bytes behind the fastest reader.
 """
 
 from __future__ import annotations
@@ -69,8 +70,9 @@ from .table import Table
 
 __all__ = ["Coalesce", "Event", "Known", "Options", "Visitors", "alone", "caller", "known", "wish"]
 
-# Each transport or adapter has its own number, because clients may differ in certificates and cookies.
-NUMBERS = count()
+# Each transport or adapter has an ID that is part of its requests' identity. Two clients therefore never share a
+# response, because they may differ in certificates and cookies.
+CLIENT_IDS = count()
 
 logger = logging.getLogger("onceflight")
 
@@ -93,7 +95,7 @@ class Coalesce:
     |-|-|
     | ``enabled`` | whether requests are coalesced; ``with wish():`` enables it for a block |
     | ``ttl`` | how long a response is replayed to later requests |
-    | ``stale_for``, ``renew_before`` | how long after and before the end of the TTL a read gets the old response immediately, while one request fetches a new one |
+    | ``stale_for``, ``renew_before`` | a read gets the old response immediately, while one background request refreshes it. This applies for ``stale_for`` after the TTL ends, and for ``renew_before`` before it ends |
     | ``mutation_ttl`` | the TTL after a POST, PUT, PATCH or DELETE, which catches double clicks. Default: 0.5 if the visitor is known, and otherwise 0 |
     | ``within`` | the total timeout for a response, including all attempts, backoff and waits. Default: none |
     | ``retry_for`` | how long a request with an ``Idempotency-Key`` is retried |
@@ -101,7 +103,7 @@ class Coalesce:
     | ``wait`` | how long a follower waits before it sends its own request. A POST or PATCH without a key keeps waiting instead, or times out if you set a value other than 30 s |
     | ``max_request``, ``max_response`` | bodies above these sizes, in bytes, are not coalesced |
     | ``ignore_headers`` | headers in which identical requests may differ; credentials always count |
-    | ``profiles`` | ``Options`` under a name, for requests ``with wish(profile=name):`` |
+    | ``profiles`` | named ``Options``, which ``with wish(profile=name):`` selects |
     | ``on_event`` | is called with an ``Event`` when a coalesced request finishes, on the thread that read its response |
 
     Durations are seconds. ``with wish(wait=5, ttl=60):`` sets options for the requests inside the block.
@@ -144,7 +146,8 @@ class Coalesce:
         watch_django()
         self._writes = policy.Writes()
         self._shared: WeakValueDictionary[bytes, SharedRequest] = WeakValueDictionary()
-        # The options, which may change, limit both.
+        # The table has no size limits of its own, because `max_request` and `max_response` apply instead, and may
+        # change at any time.
         self.table = Table(max_key_len=UNLIMITED, max_response_len=UNLIMITED)
 
     ttl = _option("ttl")

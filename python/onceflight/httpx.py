@@ -18,11 +18,11 @@ from typing import Any, AsyncIterator, Callable, Dict, Generic, Iterator, Option
 import httpcore
 import httpx
 
-from ._client.responses import AsyncLive, Live, Plain, Received
-from ._client.sockets import is_own, trace, trace_async
+from ._client.responses import AsyncLiveResponse, LiveResponse, Received, ResponseData
+from ._client.sockets import is_unpatched, trace, trace_async
 from ._client_call import Call
 from ._common.loops import run_blocking
-from .client import NUMBERS, Coalesce, Options
+from .client import CLIENT_IDS, Coalesce, Options
 
 __all__ = ["AsyncClient", "AsyncTransport", "Client", "Transport"]
 
@@ -38,7 +38,7 @@ class _Client:
     def __init__(self, *, coalesce: Optional[Coalesce] = None, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.coalesce = coalesce or Coalesce()
-        self._number = next(NUMBERS)
+        self._client_id = next(CLIENT_IDS)
 
 
 class Client(_Client, httpx.Client):
@@ -52,9 +52,9 @@ class Client(_Client, httpx.Client):
             _streams.reset(token)
 
     def _transport_for_url(self, url: httpx.URL) -> httpx.BaseTransport:
-        """Returns httpx's own transport when it is called outside of ``send``."""
+        """Returns the coalescing transport during ``send``, and httpx's own transport at any other time."""
         default = super()._transport_for_url(url)
-        return default if _streams.get() is None else Transport(self.coalesce, default, _number=self._number)
+        return default if _streams.get() is None else Transport(self.coalesce, default, _client_id=self._client_id)
 
 
 class AsyncClient(_Client, httpx.AsyncClient):
@@ -69,11 +69,11 @@ class AsyncClient(_Client, httpx.AsyncClient):
 
     def _transport_for_url(self, url: httpx.URL) -> httpx.AsyncBaseTransport:
         default = super()._transport_for_url(url)
-        return default if _streams.get() is None else AsyncTransport(self.coalesce, default, _number=self._number)
+        return default if _streams.get() is None else AsyncTransport(self.coalesce, default, _client_id=self._client_id)
 
 
 class _Transport(Generic[Inner]):
-    """The non-blocking part of both transports."""
+    """The code that the blocking transport and the async transport have in common."""
 
     _is_async: bool
 
@@ -82,20 +82,20 @@ class _Transport(Generic[Inner]):
         coalesce: Optional[Coalesce] = None,
         transport: Optional[Inner] = None,
         *,
-        _number: Optional[int] = None,
+        _client_id: Optional[int] = None,
         **settings: Any,
     ) -> None:
         if transport is not None and settings:
             raise TypeError(f"{', '.join(settings)}: the transport that you pass has its own settings, so set it there")
         self.coalesce = coalesce or Coalesce()
-        self._number = next(NUMBERS) if _number is None else _number
-        self._is_given = transport is not None
+        self._client_id = next(CLIENT_IDS) if _client_id is None else _client_id
+        self._has_user_transport = transport is not None
         client_class = httpx.AsyncClient if self._is_async else httpx.Client
         self._inner: Any = client_class(**settings) if transport is None else transport
-        """The program's transport, or an httpx client that selects one for each request, for example for a proxy."""
+        """The program's transport, or an httpx client that selects a transport (such as a proxy's) for each request."""
 
     def _inner_for(self, request: httpx.Request) -> Any:
-        return self._inner if self._is_given else self._inner._transport_for_url(request.url)
+        return self._inner if self._has_user_transport else self._inner._transport_for_url(request.url)
 
     def _call(
         self, request: httpx.Request, body: Optional[bytes], options: Options, is_direct: bool, send: Any
@@ -107,7 +107,7 @@ class _Transport(Generic[Inner]):
             body=body,
             rewind=_rewind(request),
             streams=_streams.get(),
-            variant=str(self._number),
+            variant=str(self._client_id),
             read_timeout=request.extensions.get("timeout", {}).get("read"),
             errors=(httpx.TimeoutException, httpx.NetworkError, httpx.RemoteProtocolError, httpx.ProxyError),
             is_unsent=_is_unsent,
@@ -129,12 +129,12 @@ class Transport(_Transport[httpx.BaseTransport], httpx.BaseTransport):
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         options, inner = self.coalesce.options(), self._inner_for(request)
         body = request.read() if _is_short(request, options) else None
-        is_direct = isinstance(inner, httpx.HTTPTransport) and is_own(inner.handle_request, "httpx")
+        is_direct = isinstance(inner, httpx.HTTPTransport) and is_unpatched(inner.handle_request, "httpx")
 
-        def send(until: float) -> Live:
-            with _extended(request, until, trace if is_direct else None):
+        def send(until: float) -> LiveResponse:
+            with _with_extensions(request, until, trace if is_direct else None):
                 response = inner.handle_request(request)
-            return Live(_head(response), response, iter(response.stream), response.stream.close)
+            return LiveResponse(_head(response), response, iter(response.stream), response.stream.close)
 
         call = self._call(request, body, options, is_direct, send)
         return _response(run_blocking(self.coalesce.exchange(call)), _Stream)
@@ -143,7 +143,7 @@ class Transport(_Transport[httpx.BaseTransport], httpx.BaseTransport):
         self._inner.close()
 
     def __enter__(self) -> Transport:
-        if self._is_given:  # A client can be entered only once.
+        if self._has_user_transport:  # The internal httpx client is not entered, because httpx allows that only once.
             self._inner.__enter__()
         return self
 
@@ -159,12 +159,12 @@ class AsyncTransport(_Transport[httpx.AsyncBaseTransport], httpx.AsyncBaseTransp
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         options, inner = self.coalesce.options(), self._inner_for(request)
         body = await request.aread() if _is_short(request, options) else None
-        is_direct = isinstance(inner, httpx.AsyncHTTPTransport) and is_own(inner.handle_async_request, "httpx")
+        is_direct = isinstance(inner, httpx.AsyncHTTPTransport) and is_unpatched(inner.handle_async_request, "httpx")
 
-        async def send(until: float) -> Live:
-            with _extended(request, until, trace_async if is_direct else None):
+        async def send(until: float) -> LiveResponse:
+            with _with_extensions(request, until, trace_async if is_direct else None):
                 response = await inner.handle_async_request(request)
-            return AsyncLive(_head(response), response, response.stream.__aiter__(), response.stream.aclose)
+            return AsyncLiveResponse(_head(response), response, response.stream.__aiter__(), response.stream.aclose)
 
         call = self._call(request, body, options, is_direct, send)
         return _response(await self.coalesce.exchange(call), _AsyncStream)
@@ -173,7 +173,7 @@ class AsyncTransport(_Transport[httpx.AsyncBaseTransport], httpx.AsyncBaseTransp
         await self._inner.aclose()
 
     async def __aenter__(self) -> AsyncTransport:
-        if self._is_given:
+        if self._has_user_transport:
             await self._inner.__aenter__()
         return self
 
@@ -184,7 +184,7 @@ class AsyncTransport(_Transport[httpx.AsyncBaseTransport], httpx.AsyncBaseTransp
 class _Stream(httpx.SyncByteStream):
     """The remaining body of a response, for its caller."""
 
-    def __init__(self, live: Live) -> None:
+    def __init__(self, live: LiveResponse) -> None:
         self._live = live
 
     def __iter__(self) -> Iterator[bytes]:
@@ -196,7 +196,7 @@ class _Stream(httpx.SyncByteStream):
 
 
 class _AsyncStream(httpx.AsyncByteStream):
-    def __init__(self, live: AsyncLive) -> None:
+    def __init__(self, live: AsyncLiveResponse) -> None:
         self._live = live
 
     def __aiter__(self) -> AsyncIterator[bytes]:
@@ -207,20 +207,24 @@ class _AsyncStream(httpx.AsyncByteStream):
 
 
 class _RemainingTimeouts(Dict[str, Optional[float]]):
-    """The timeouts of a request with a deadline. httpcore reads each one when its phase starts."""
+    """The timeouts of a request with a deadline. httpcore reads each timeout when the corresponding phase (such as
+    connect or read) starts, so ``get`` limits the timeout to the time that remains then.
+    """
 
     def __init__(self, own: Dict[str, Optional[float]], until: float) -> None:
         super().__init__(own)
         self._until = until
 
     def get(self, name: str, default: Any = None) -> Any:
-        own, left = super().get(name, default), max(self._until - time.monotonic(), 0.001)
-        return left if own is None else min(own, left)
+        own, remaining = super().get(name, default), max(self._until - time.monotonic(), 0.001)
+        return remaining if own is None else min(own, remaining)
 
 
 @contextmanager
-def _extended(request: httpx.Request, until: float, tracer: Optional[Callable[..., Any]]) -> Iterator[None]:
-    """Adds extensions while the request is sent. The transport retains them for reading the body."""
+def _with_extensions(request: httpx.Request, until: float, tracer: Optional[Callable[..., Any]]) -> Iterator[None]:
+    """Adds the deadline and the tracer to the request's extensions while it is sent. The transport keeps its own
+    reference to these extensions, so they still apply while the body is read.
+    """
     own = request.extensions
     added: Dict[str, Any] = {}
     if until != math.inf:
@@ -235,7 +239,7 @@ def _extended(request: httpx.Request, until: float, tracer: Optional[Callable[..
 
 
 def _is_short(request: httpx.Request, options: Options) -> bool:
-    """Returns whether to read the body in order to compare it with those of other requests."""
+    """Returns whether the body is short and rewindable, so that it can be read and compared with other bodies."""
     if "transfer-encoding" in request.headers or _rewind(request) is None:
         return False
     return int(request.headers.get("content-length", 0)) <= options.max_request
@@ -268,20 +272,20 @@ def _error(name: str, text: str, request: httpx.Request) -> httpx.TransportError
     return kind(text, request=request)
 
 
-def _head(response: httpx.Response) -> Plain:
+def _head(response: httpx.Response) -> ResponseData:
     version = VERSIONS.get(response.extensions.get("http_version", b""), 11)
     reason = response.extensions.get("reason_phrase", b"").decode("latin-1")
-    return Plain(response.status_code, reason, version, list(response.headers.raw))
+    return ResponseData(response.status_code, reason, version, list(response.headers.raw))
 
 
 def _response(received: Received, stream: Callable[[Any], Any]) -> httpx.Response:
-    if isinstance(received, Plain):
+    if isinstance(received, ResponseData):
         head, body = received, httpx.ByteStream(received.body)
-    elif received.response is None:  # It is another caller's stream.
+    elif received.response is None:  # This caller reads a stream that another caller has requested.
         head, body = received.head, stream(received)
     else:
         response: httpx.Response = received.response
-        if not received.is_untouched:
+        if not received.can_pass_through:
             response.stream = httpx.ByteStream(received.body) if received.is_whole else stream(received)
         return response
     versions = {number: name for name, number in VERSIONS.items()}

@@ -26,11 +26,11 @@ from urllib3 import HTTPResponse
 from urllib3._collections import HTTPHeaderDict  # urllib3 1.26 has this path too.
 
 from ._client import policy
-from ._client.responses import Live, Plain
-from ._client.sockets import is_own, prepare
+from ._client.responses import LiveResponse, ResponseData
+from ._client.sockets import is_unpatched, wrap_reads
 from ._client_call import Call
 from ._common.loops import run_blocking
-from .client import NUMBERS, Coalesce
+from .client import CLIENT_IDS, Coalesce
 
 __all__ = ["Adapter", "Session"]
 
@@ -54,7 +54,7 @@ class Adapter(HTTPAdapter):
 
     def __init__(self, coalesce: Optional[Coalesce] = None, **arguments: Any) -> None:
         self.coalesce = coalesce or Coalesce()
-        self._number = next(NUMBERS)
+        self._client_id = next(CLIENT_IDS)
         super().__init__(**arguments)
 
     def __getstate__(self) -> Dict[str, Any]:
@@ -63,15 +63,15 @@ class Adapter(HTTPAdapter):
     def __setstate__(self, state: Dict[str, Any]) -> None:
         """A session that was pickled shares nothing with the original."""
         self.coalesce = Coalesce()  # Pickles of earlier releases lack this attribute.
-        self._number = next(NUMBERS)
+        self._client_id = next(CLIENT_IDS)
         super().__setstate__(state)
 
     def init_poolmanager(self, *arguments: Any, **named: Any) -> None:
         super().init_poolmanager(*arguments, **named)
-        prepare(self.poolmanager)
+        wrap_reads(self.poolmanager)
 
     def proxy_manager_for(self, proxy: str, **named: Any) -> Any:
-        return prepare(super().proxy_manager_for(proxy, **named))
+        return wrap_reads(super().proxy_manager_for(proxy, **named))
 
     def send(
         self,
@@ -83,20 +83,28 @@ class Adapter(HTTPAdapter):
         proxies: Any = None,
     ) -> requests.Response:
         options, inner = self.coalesce.options(), super().send
-        # urllib3 would retry these methods after their caller has left. max_retries may be a number.
-        repeated = urllib3.Retry.from_int(self.max_retries).allowed_methods
+        # urllib3 may retry these methods itself, even after the caller has stopped waiting, so their requests do not
+        # count as `is_direct`. `max_retries` may be a number instead of a `Retry`.
+        retried_methods = urllib3.Retry.from_int(self.max_retries).allowed_methods
         headers = [(_bytes(name), _bytes(value)) for name, value in request.headers.items()]
 
-        def send(until: float) -> Live:
+        def send(until: float) -> LiveResponse:
             response = inner(
-                request, stream=stream, timeout=_limited(timeout, until), verify=verify, cert=cert, proxies=proxies
+                request,
+                stream=stream,
+                timeout=_limit_timeout(timeout, until),
+                verify=verify,
+                cert=cert,
+                proxies=proxies,
             )
             # urllib3 1.26 would accept a truncated body as complete.
-            if policy.has_key(headers) and _is_as_sent(response):
+            if policy.has_key(headers) and _has_raw_body(response):
                 response.raw.enforce_content_length = True
-            source = requests.Response()  # It owns the connection, because the caller's response gets another ``raw``.
+            # This copy of the response keeps the connection, because the `raw` attribute of the caller's response is
+            # replaced below.
+            source = requests.Response()
             vars(source).update(vars(response))
-            return Live(_head(source), response, _chunks(source), source.close)
+            return LiveResponse(_head(source), response, _chunks(source), source.close)
 
         call = Call(
             method=request.method or "GET",
@@ -105,25 +113,28 @@ class Adapter(HTTPAdapter):
             body=_body(request),
             rewind=_rewind(request),
             streams=stream,
-            variant=repr((self._number, verify, cert, proxies)),
+            variant=repr((self._client_id, verify, cert, proxies)),
             read_timeout=_read_timeout(timeout),
             errors=(requests.ConnectionError, requests.Timeout, requests.exceptions.ChunkedEncodingError),
             is_unsent=_is_unsent,
             error_of=lambda name, text: _error(name, text, request),
             options=options,
-            is_direct=is_own(inner, "requests") and bool(repeated) and request.method not in (repeated or ()),
+            is_direct=is_unpatched(inner, "requests")
+            and bool(retried_methods)
+            and request.method not in (retried_methods or ()),
             send=send,
             is_async=False,
         )
         received = run_blocking(self.coalesce.exchange(call))
-        if isinstance(received, Plain):
+        if isinstance(received, ResponseData):
             return self.build_response(request, _raw(received, call.method, BytesIO(received.body)))
-        if received.response is None:  # It is another caller's stream.
+        if received.response is None:  # This caller reads a stream that another caller has requested.
             return self.build_response(request, _raw(received.head, call.method, _Chunks(received)))
         response: requests.Response = received.response
-        if received.is_untouched:
+        if received.can_pass_through:
             return response
-        if response._content_consumed:  # A wrapper has read it, for example to log it.
+        # A wrapper has already read the body, for example to log it. The loop only passes the body to the followers.
+        if response._content_consumed:
             for _ in () if received.is_whole else received.for_caller():
                 pass
         else:
@@ -136,8 +147,8 @@ class Adapter(HTTPAdapter):
 class _Chunks(RawIOBase):
     """A file that reads the rest of a response from its connection."""
 
-    def __init__(self, live: Live) -> None:
-        self._live, self._chunks, self._left = live, live.for_caller(), b""
+    def __init__(self, live: LiveResponse) -> None:
+        self._live, self._chunks, self._unread = live, live.for_caller(), b""
 
     def close(self) -> None:
         if not self.closed:
@@ -150,8 +161,8 @@ class _Chunks(RawIOBase):
 
     def read1(self, size: int = -1) -> bytes:
         """Returns the data that has arrived, without waiting for more."""
-        part = self._left or next(self._chunks, b"")
-        part, self._left = (part[:size], part[size:]) if size >= 0 else (part, b"")
+        part = self._unread or next(self._chunks, b"")
+        part, self._unread = (part[:size], part[size:]) if size >= 0 else (part, b"")
         return part
 
     def readinto(self, buffer: Any) -> int:
@@ -164,7 +175,7 @@ class _Response(HTTPResponse):
     """Yields chunks as they arrive, which urllib3 does only when it reads from a socket."""
 
     def stream(self, amt: Optional[int] = CHUNK, decode_content: Optional[bool] = None) -> Generator[bytes, None, None]:
-        if not hasattr(self, "read1"):  # urllib3 has it since 2.2.
+        if not hasattr(self, "read1"):  # `read1` exists since urllib3 2.2.
             yield from super().stream(amt or CHUNK, decode_content)
             return
         while data := self.read1(amt, decode_content):
@@ -174,7 +185,7 @@ class _Response(HTTPResponse):
 def _chunks(response: requests.Response) -> Iterator[bytes]:
     """Yields the body as it arrives, and raises the same errors as requests' ``iter_content``."""
     request = response.request
-    if not _is_as_sent(response):
+    if not _has_raw_body(response):
         yield from filter(None, response.iter_content(CHUNK))
         return
     try:
@@ -187,19 +198,19 @@ def _chunks(response: requests.Response) -> Iterator[bytes]:
         raise requests.exceptions.SSLError(error, request=request) from error
 
 
-def _is_as_sent(response: requests.Response) -> bool:
-    """Returns whether the raw body is available. If a wrapper has read it or a recorder replays it, only the decoded
-    content is.
+def _has_raw_body(response: requests.Response) -> bool:
+    """Returns whether the raw body is available. Only the decoded content is available if a wrapper has already read
+    the body, or if a recording library replays the response.
     """
     return isinstance(response.raw, HTTPResponse) and not response._content_consumed
 
 
-def _limited(timeout: Any, until: float) -> Any:
+def _limit_timeout(timeout: Any, until: float) -> Any:
     if until == math.inf:
         return timeout
     total, connect, read = _split_timeout(timeout)
-    left = max(until - time.monotonic(), 0.001)
-    return urllib3.Timeout(total=left if total is None else min(left, total), connect=connect, read=read)
+    remaining = max(until - time.monotonic(), 0.001)
+    return urllib3.Timeout(total=remaining if total is None else min(remaining, total), connect=connect, read=read)
 
 
 def _read_timeout(timeout: Any) -> Optional[float]:
@@ -210,9 +221,9 @@ def _read_timeout(timeout: Any) -> Optional[float]:
 def _split_timeout(timeout: Any) -> Tuple[Any, Any, Any]:
     """Returns the total, connect and read timeouts."""
     if isinstance(timeout, urllib3.Timeout):
-        begun = timeout.clone()
-        begun.start_connect()  # Otherwise it does not report the remaining total.
-        return timeout.total, begun.connect_timeout, begun.read_timeout
+        started = timeout.clone()
+        started.start_connect()  # `read_timeout` reflects the total timeout only after the connect timer has started.
+        return timeout.total, started.connect_timeout, started.read_timeout
     is_pair = isinstance(timeout, tuple) and len(timeout) == 2  # requests rejects other tuples.
     connect, read = timeout if is_pair else (timeout, timeout)
     return None, connect, read
@@ -241,7 +252,8 @@ def _rewind(request: requests.PreparedRequest) -> Optional[Callable[[], object]]
 
 def _is_unsent(error: BaseException) -> bool:
     reason = getattr(error.args[0], "reason", None) if error.args else None
-    if error.args and isinstance(error.args[0], urllib3.exceptions.ReadTimeoutError):  # This includes a TLS handshake.
+    # urllib3 also reports a timeout during the TLS handshake as a read timeout.
+    if error.args and isinstance(error.args[0], urllib3.exceptions.ReadTimeoutError):
         return "handshake operation timed out" in str(error.args[0].__context__)
     if isinstance(reason, urllib3.exceptions.ProxyError):  # The proxy may have forwarded the request.
         reason = reason.original_error
@@ -260,15 +272,17 @@ def _error(name: str, text: str, request: requests.PreparedRequest) -> requests.
     return kind(text, request=request)
 
 
-def _head(response: requests.Response) -> Plain:
-    given: Any = getattr(response.raw, "headers", None) or response.headers  # Raw headers separate cookies.
-    headers = [(_bytes(name), _bytes(value)) for name, value in getattr(given, "iteritems", given.items)()]
-    if not _is_as_sent(response) and "content-encoding" in response.headers:
+def _head(response: requests.Response) -> ResponseData:
+    # The raw headers are preferred, because they keep each `Set-Cookie` separate, whereas requests joins them into one
+    # value.
+    source: Any = getattr(response.raw, "headers", None) or response.headers
+    headers = [(_bytes(name), _bytes(value)) for name, value in getattr(source, "iteritems", source.items)()]
+    if not _has_raw_body(response) and "content-encoding" in response.headers:
         headers = [pair for pair in headers if pair[0].lower() not in (b"content-encoding", b"content-length")]
-    return Plain(response.status_code, response.reason or "", getattr(response.raw, "version", 0) or 11, headers)
+    return ResponseData(response.status_code, response.reason or "", getattr(response.raw, "version", 0) or 11, headers)
 
 
-def _raw(received: Plain, method: str, body: IOBase) -> HTTPResponse:
+def _raw(received: ResponseData, method: str, body: IOBase) -> HTTPResponse:
     """Builds the urllib3 response that requests expects, including the ``http.client`` response that holds cookies."""
     headers, message = HTTPHeaderDict(), HTTPMessage()
     for name, value in received.headers:
@@ -285,5 +299,5 @@ def _raw(received: Plain, method: str, body: IOBase) -> HTTPResponse:
         decode_content=False,  # As in requests, ``raw`` yields the bytes as they were sent.
         original_response=original,  # type: ignore[arg-type]
         request_method=method,
-        enforce_content_length=False,  # The connection's own response enforces it.
+        enforce_content_length=False,  # The response that reads from the connection already checks the length.
     )

@@ -1,16 +1,19 @@
 """The implementation of the HTTP clients. ``httpx`` and ``requests`` describe a request as a ``Call``, and ``Coalesce``
-holds the options and the table. Identical requests share a key, whose leader sends the request. Start reading at
-``attempts``.
+holds the options and the table. Identical requests have the same key. One caller, the leader, sends the request, and
+the other callers, its followers, wait for the response. Start reading at ``attempts``.
 
 When the head of the leader's response arrives, ``_send_for_all`` in ``attempts`` applies the first row that matches:
 
-| the response | its reader | followers |
+| the response | who reads its body | followers |
 |-|-|-|
-| an event stream; for a GET, only if ``public`` | ``fanout.Source``, for all callers | read the same stream |
-| to a read that its caller streams | that caller | send their own requests |
-| buffered, short, or possibly retried | the sender, before it returns | get it immediately |
-| any other | the caller; ``read_ahead`` if it is detached or has followers | get it once it is complete |
+| is an event stream (for a GET, a ``public`` one) | ``fanout.Source``, for all callers | read the same stream |
+| answers a read-only request, and its caller streams it | that caller | send their own requests |
+| is short, is not streamed, or may cause a retry | the sender, before it returns | get it immediately |
+| is any other response | the caller, or ``read_ahead`` (1) | get it when it is complete |
 
-HTTPower briefly replays a finished response to every equal request. Here only the same visitor gets it, because equal
-bytes do not prove a double click: two people's carts may be equal too, and dropping one would lose data silently.
+(1) ``read_ahead`` reads the body if the request has followers, or is sent by a separate thread or task (``detached``).
+
+HTTPower, an HTTP client for Elixir, briefly replays a finished response to every equal request. This package replays it
+only to the same visitor (see ``visitors``), because equal bytes do not prove a double click. Two people's carts may be
+equal too, and dropping one of their orders would lose data silently.
 """

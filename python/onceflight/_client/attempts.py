@@ -1,10 +1,12 @@
 """The lifecycle of a request, for both threads and tasks (see ``_common.loops``).
 
-``send_with_retries`` retries a request that has an ``Idempotency-Key``. Each attempt is either sent for its own caller
-(``Attempt``), or begins a key in the table to lead or follow identical requests (``SharedAttempt``).
+``send_with_retries`` retries a request that has an ``Idempotency-Key``. An ``Attempt`` sends the request for its own
+caller only. A ``SharedAttempt`` calls ``begin`` on the table, and so becomes either the leader or a follower of
+identical requests.
 
-A request's *identity* is a hash of its method, URL, headers, body and ``Call.variant``. With ``wish(key=…)``, it is a
-hash of that key, the method and the URL. Its *generation* changes with writes; see ``policy.Writes``.
+A request's *identity* is a hash of its method, URL, headers, body and ``Call.variant``. With ``wish(key=…)``, the
+identity is a hash of that explicit key, the method and the URL. A request's *generation* is a number that changes when
+the program writes to the same host; see ``policy.Writes``. Its *principal* is the user on whose behalf it is sent.
 
 | a request | its identity also includes | its key in the table |
 |-|-|-|
@@ -13,9 +15,10 @@ hash of that key, the method and the URL. Its *generation* changes with writes; 
 | any other POST or PATCH | its principal | identity |
 | any other write, such as PUT | its principal | identity and generation |
 
-A follower gets ``ReadTimeout`` after its read timeout or ``within``. If ``wait`` expires first, it sends its own
-request. If the request must not be resent, the follower keeps waiting, and only a non-default ``wait`` gives it
-``ReadTimeout``. The ``shared`` module lists the outcomes for followers.
+A follower gets ``ReadTimeout`` when its read timeout or the ``within`` option expires. If the ``wait`` option expires
+first, the follower sends its own request. A follower whose request must not be resent cannot do that: it gets
+``ReadTimeout`` if the user has changed ``wait`` from its default, and otherwise keeps waiting. The ``shared`` module
+lists the outcomes for followers.
 """
 
 from __future__ import annotations
@@ -49,7 +52,7 @@ from ..outcome import Begun, Lead, Response
 from . import policy
 from .detached import send_detached, send_detached_async
 from .fanout import Source, subscribe
-from .responses import Live, Plain, Received
+from .responses import LiveResponse, Received, ResponseData
 from .shared import FAILED, STREAMED, SharedRequest
 from .visitors import this_visit
 
@@ -62,28 +65,28 @@ _unshared = count()  # This gives each uncoalesced write a unique identity.
 async def send_with_retries(coalesce: Coalesce, call: Call) -> Received:
     start, options = time.monotonic(), call.options
     until = math.inf if options.within is None else start + options.within
-    last = min(until, start + options.retry_for)
+    retry_until = min(until, start + options.retry_for)
     may_share = options.enabled and call.body is not None and len(call.body) <= options.max_request
-    pause = 0.05
+    backoff = 0.05
     while True:
         error: Optional[Exception] = None
         server_delay = 0.0
         try:
             received = await (SharedAttempt if may_share else Attempt)(coalesce, call, until).run()
-            head = received.head if isinstance(received, Live) else received
-            after = head.header(b"retry-after")
-            if not policy.is_transient(head.status, after, received.body if head.status == 409 else b""):
+            head = received.head if isinstance(received, LiveResponse) else received
+            retry_after = head.header(b"retry-after")
+            if not policy.is_transient(head.status, retry_after, received.body if head.status == 409 else b""):
                 return received
-            server_delay = policy.retry_after(after.decode("latin-1"))
+            server_delay = policy.retry_after(retry_after.decode("latin-1"))
         except call.errors as caught:
             error = caught
-        wait = max(server_delay, random.uniform(pause / 2, pause))
-        if not call.caller_may_resend(error) or time.monotonic() + wait >= last:
+        wait = max(server_delay, random.uniform(backoff / 2, backoff))
+        if not call.caller_may_resend(error) or time.monotonic() + wait >= retry_until:
             if error is not None:
                 call.explain(error)
                 raise error
             return received
-        if error is None and isinstance(received, Live):
+        if error is None and isinstance(received, LiveResponse):
             await received.discard()
         if call.rewind is not None:
             call.rewind()
@@ -91,7 +94,7 @@ async def send_with_retries(coalesce: Coalesce, call: Call) -> Received:
             await loops.sleep(wait)
         else:
             time.sleep(wait)
-        pause, until = min(pause * 2, 10), last
+        backoff, until = min(backoff * 2, 10), retry_until
 
 
 class Attempt:
@@ -113,24 +116,24 @@ class Attempt:
     async def run(self) -> Received:
         return await self.send_uncoalesced()
 
-    async def send_uncoalesced(self) -> Live:
-        return await self.checked(await self.send(b"%d" % next(_unshared)))
+    async def send_uncoalesced(self) -> LiveResponse:
+        return await self.buffer_for_retry(await self.send(b"%d" % next(_unshared)))
 
-    async def checked(self, live: Live) -> Live:
-        """Reads the response to a retryable request, because its body may call for a retry."""
+    async def buffer_for_retry(self, live: LiveResponse) -> LiveResponse:
+        """Buffers the response to a retryable request, because the decision to retry may depend on the body."""
         if self.call.caller_may_resend(None) and live.should_buffer(self.call):
             await live.read_whole(self.call, self.until)
         return live
 
-    async def send(self, identity: bytes) -> Live:
+    async def send(self, identity: bytes) -> LiveResponse:
         """Sends the request. A write is recorded both when it starts and when it ends."""
         if self.writes:
-            self.coalesce._writes.written(self.scope, identity)
+            self.coalesce._writes.record_write(self.scope, identity)
         try:
-            return cast(Live, await finished(partial(self.call.send, self.until)))
+            return cast(LiveResponse, await finished(partial(self.call.send, self.until)))
         finally:
             if self.writes:
-                self.coalesce._writes.written(self.scope, identity)
+                self.coalesce._writes.record_write(self.scope, identity)
 
 
 class SharedAttempt(Attempt):
@@ -139,22 +142,24 @@ class SharedAttempt(Attempt):
     def __init__(self, coalesce: Coalesce, call: Call, until: float) -> None:
         super().__init__(coalesce, call, until)
         options, explicit_key, writes = call.options, explicit_key_option(), self.writes
-        self.names_operation = writes and (explicit_key is not None or call.has_idempotency_key())
-        self.identity = _identity(call, explicit_key, b"" if self.names_operation else self.principal)
+        self.has_operation_key = writes and (explicit_key is not None or call.has_idempotency_key())
+        self.identity = _identity(call, explicit_key, b"" if self.has_operation_key else self.principal)
         self.generation = coalesce._writes.generation(self.scope, self.identity if writes else None)
-        joins_across_writes = self.names_operation or (writes and call.method in ("POST", "PATCH"))
+        joins_across_writes = self.has_operation_key or (writes and call.method in ("POST", "PATCH"))
         self.key = self.identity if joins_across_writes else self.identity + b" %d" % self.generation
-        if call.streams and not writes:  # It shares only a stream, so it must not wait for a download.
+        # A streaming read can share only an event stream, so its own key keeps it from waiting for another caller's
+        # download.
+        if call.streams and not writes:
             self.key += b" stream"
         is_default_window = isinstance(options.mutation_ttl, ForVisitors)
         if writes and is_default_window and not self.principal:
             self.call = call._replace(options=replace(options, mutation_ttl=0))
-        was_sent_by_this_view = self.visit is not None and self.visit.written == self.key
+        was_sent_by_this_view = self.visit is not None and self.visit.last_write_key == self.key
         self.is_retry = is_default_window and not options.ttl and was_sent_by_this_view
         self.report = partial(coalesce._report, self.key, time.monotonic())
 
     async def run(self) -> Received:
-        """Joins the stream first, because the response may turn out to be one; see ``fanout``."""
+        """Joins the key's stream before it leads or follows, in case the response is a stream; see ``fanout``."""
         reader = streams.join((self.coalesce, self.key), self.call.options.max_response)
         try:
             received = await self._follow_or_lead(reader)
@@ -162,7 +167,7 @@ class SharedAttempt(Attempt):
             reader.close()
             raise
         source = reader.stream.producer
-        if isinstance(received, Plain) or source is None or received.head is not source.head:
+        if isinstance(received, ResponseData) or source is None or received.head is not source.head:
             reader.close()
         return received
 
@@ -170,7 +175,8 @@ class SharedAttempt(Attempt):
         call = self.call
         while reader.stream.producer is None:
             shared = self.coalesce._shared.get(self.key)
-            if shared is not None and shared.owner == _current_owner() and not shared.is_over:  # It would deadlock.
+            # This thread or task is the leader, so waiting for the response would deadlock.
+            if shared is not None and shared.owner == _current_owner() and not shared.is_settled:
                 return await self.send_uncoalesced()
             if shared is not None:
                 shared.read_for_followers()
@@ -192,22 +198,25 @@ class SharedAttempt(Attempt):
                 explain(failure, Known(*state))
                 raise failure
             elif begun.status != STREAMED:
-                plain = Plain.unpack(begun.status, begun.view)
-                is_current = plain.generation >= self.generation and not self.is_retry
-                if not begun.replayed or self.names_operation or is_current:
+                cached = ResponseData.unpack(begun.status, begun.view)
+                is_current = cached.generation >= self.generation and not self.is_retry
+                if not begun.replayed or self.has_operation_key or is_current:
                     self.report("replayed" if begun.replayed else "shared")
-                    return plain
-                # A write came since, or this is a deliberate retry.
+                    return cached
+                # The cached response is older than a later write, or the same view is deliberately retrying.
                 self.coalesce.table._forget_response(self.key, begun)
         self.report("shared")
         return subscribe(reader, call, None)
 
     async def _wait(self) -> Optional[Begun]:
-        """Begins the key. Returns None if the leader takes so long that this caller should send its own request."""
+        """Returns the lead or the leader's response, or None if this caller should stop waiting and send its own
+        request.
+        """
         start, call = time.monotonic(), self.call
         time_out_at = self.until if call.read_timeout is None else min(self.until, start + call.read_timeout)
         bypass_at = start + call.options.wait
-        # It must not be resent, and the default `wait` is not a limit that the user has set.
+        # A follower that must not resend the request can only time out. It does so after `wait` only if the user has
+        # changed that option from its default.
         if not call.anyone_may_resend():
             if call.options.wait != WAIT:
                 time_out_at = min(time_out_at, bypass_at)
@@ -222,7 +231,8 @@ class SharedAttempt(Attempt):
                 shared = self.coalesce._shared.get(self.key)
                 if shared is None or shared.last_received_at is None or call.read_timeout is None:
                     raise
-                time_out_at = min(self.until, shared.last_received_at + call.read_timeout)  # The response is arriving.
+                # The leader is receiving the response, so the read timeout counts from the last chunk.
+                time_out_at = min(self.until, shared.last_received_at + call.read_timeout)
                 if time_out_at <= time.monotonic():
                     raise
 
@@ -235,42 +245,55 @@ class SharedAttempt(Attempt):
         return await table.aio.begin(self.key, _request=request)
 
     def _request(self, timeout: float) -> Request:
-        """Only a read accepts an outdated response, because a refresh sends the request without a caller."""
+        """Builds the table request. A write never accepts a stale response, because the refresh would repeat the write
+        in the background.
+        """
         options, request = self.call.options, self.coalesce.table._make_request(self.key, timeout, None, None, None)
         return request if self.writes else FRESH.changed(options.stale_for, options.renew_before, False).put(request)
 
     async def _lead(self, lead: Lead, reader: streams.Reader) -> Received:
         call, stale = self.call, lead.stale()
-        old = None if stale is None else Plain.unpack(stale.status, stale.view)
-        if old is not None and old.generation >= self.generation and old.kind not in policy.EVENTS:
+        stale_response = None if stale is None else ResponseData.unpack(stale.status, stale.view)
+        if (
+            stale_response is not None
+            and stale_response.generation >= self.generation
+            and stale_response.kind not in policy.EVENTS
+        ):
             if call.is_async:
                 loops.spawn(partial(self._renew, lead))
             else:
                 refresh_on_thread(self.key, lambda: loops.run_blocking(self._renew(lead)), lead.cancel)
             self.report("replayed")
-            return old
+            return stale_response
         shared = self.coalesce._shared[self.key] = SharedRequest(
             call, lead, self.generation, _current_owner(), self.report
         )
         if self.visit is not None:
-            self.visit.written = self.key
+            self.visit.last_write_key = self.key
         send = partial(self._send_for_all, shared, reader, streams.Reader(reader.stream))
-        # A mock may depend on its caller's thread, for example for a database connection.
+        # Only a request that must not be resent is detached. A blocking request to a mock is never detached, because
+        # the mock may depend on its caller's thread, for example for a database connection.
         if call.anyone_may_resend() or not (call.is_async or call.is_direct):
             return await send()
         return await send_detached_async(send, shared) if call.is_async else send_detached(send, shared)
 
-    async def _send_for_all(self, shared: SharedRequest, reader: streams.Reader, keeps_open: streams.Reader) -> Live:
-        """``keeps_open`` is a second reader, so the stream survives if the first caller leaves before the response."""
+    async def _send_for_all(
+        self, shared: SharedRequest, reader: streams.Reader, keeps_open: streams.Reader
+    ) -> LiveResponse:
+        """Sends the leader's request, and decides who reads the response.
+
+        ``keeps_open`` is a second reader, which keeps the stream open if the leader's caller stops waiting before the
+        response arrives.
+        """
         call = self.call
         try:
             live = await self.send(self.identity)
             if live.is_fanned_out(call):
-                Source(reader.stream, live, shared, partial(self._keep, live.head)).start()
+                Source(reader.stream, live, shared, partial(self._cache_stream, live.head)).start()
                 return subscribe(reader, call, live.response)
             if call.streams and not self.writes:
                 shared.decline(is_stream=True)
-                return await self.checked(live)
+                return await self.buffer_for_retry(live)
             shared.on_head(live)
             if live.should_buffer(call):
                 await live.read_whole(call, self.until)
@@ -289,7 +312,7 @@ class SharedAttempt(Attempt):
         try:
             live = await finished(partial(self.call.send, math.inf))
             shared.on_head(live)
-            if not shared.is_over:
+            if not shared.is_settled:
                 await live.read_whole(self.call, math.inf)
             if not live.is_whole:
                 await live.discard()
@@ -301,7 +324,7 @@ class SharedAttempt(Attempt):
                 raise
             log_failure(self.key, error)
 
-    def _keep(self, head: Plain, body: List[bytes]) -> None:
+    def _cache_stream(self, head: ResponseData, body: List[bytes]) -> None:
         """Caches a completed stream like any other response."""
         ttl = head.cache_ttl(self.call)
         if ttl and isinstance(begun := self.coalesce.table.begin(self.key, _request=self._request(0)), Lead):

@@ -1,7 +1,8 @@
-"""Detached requests. A request that must not be sent twice belongs to all callers that wait for it.
+"""Detached requests, which continue after the caller that started them has stopped waiting.
 
-A separate thread or task sends it, and its first caller only waits; ``SharedRequest`` defines when that caller may
-leave. A request that may be resent is not detached: it ends with its caller, and a follower sends it again.
+A request that must not be sent twice is detached, because its followers depend on its response. A separate thread or
+task sends the request, and the first caller only waits for it. ``SharedRequest`` defines what happens when that caller
+stops waiting. A request that may be resent is not detached: it ends with its caller, and a follower sends it again.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Awaitable, Callable, Coroutine, List, Opt
 from .._common.loops import run_blocking, sleep, spawn
 
 if TYPE_CHECKING:
-    from .responses import Live
+    from .responses import LiveResponse
     from .shared import SharedRequest
 
 POLL_INTERVAL = 0.25  # Seconds between checks for remaining followers.
@@ -29,11 +30,11 @@ def set_sending(shared: SharedRequest) -> None:
     sending.set(shared if shared.call.is_direct else None)  # An application behind a mock may send its own requests.
 
 
-def send_detached(send: Callable[[], Coroutine[Any, Any, Live]], shared: SharedRequest) -> Live:
-    outcome: Future[Live] = Future()
+def send_detached(send: Callable[[], Coroutine[Any, Any, LiveResponse]], shared: SharedRequest) -> LiveResponse:
+    outcome: Future[LiveResponse] = Future()
 
     def fail(error: BaseException) -> None:
-        with suppress(InvalidStateError):  # The caller has left.
+        with suppress(InvalidStateError):  # The caller has stopped waiting.
             outcome.set_exception(error)
 
     def run() -> None:
@@ -59,7 +60,7 @@ def send_detached(send: Callable[[], Coroutine[Any, Any, Live]], shared: SharedR
         raise
 
 
-async def send_detached_async(send: Callable[[], Awaitable[Live]], shared: SharedRequest) -> Live:
+async def send_detached_async(send: Callable[[], Awaitable[LiveResponse]], shared: SharedRequest) -> LiveResponse:
     import anyio  # httpx depends on anyio.
 
     delivered, scope = anyio.Event(), anyio.CancelScope()
@@ -95,11 +96,11 @@ async def send_detached_async(send: Callable[[], Awaitable[Live]], shared: Share
     if isinstance(outcomes[0], BaseException):
         leave_async(shared, scope)
         raise outcomes[0]
-    return cast("Live", outcomes[0])
+    return cast("LiveResponse", outcomes[0])
 
 
 def leave_async(shared: SharedRequest, scope: Any) -> None:
-    """Detaches the first caller, and cancels the scope once no follower is waiting either."""
+    """Records that the first caller has stopped waiting, and cancels the scope as soon as no follower is waiting."""
 
     async def watch() -> None:
         while shared.leave():

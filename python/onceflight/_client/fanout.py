@@ -1,9 +1,9 @@
 """Fan-out of event streams and JSON lines: all callers with the same request read one response from its beginning.
 
-Each caller joins a ``Stream`` before it begins the key, so it cannot miss a stream that starts in between. If the
-response is a stream, the leader starts the ``Stream`` and settles with ``STREAMED``. A thread or task then reads the
-connection, and each reader has its own read timeout. With an ``Idempotency-Key``, the response is read to its end even
-without readers.
+Each caller joins a ``Stream`` before it calls ``begin`` on the table, so that it cannot miss a stream that starts while
+it waits. If the response is a stream, the leader starts the ``Stream`` and settles its lead with the status
+``STREAMED``. A thread or task then reads the connection, and each reader has its own read timeout. With an
+``Idempotency-Key``, the response is read to its end even without readers.
 """
 
 from __future__ import annotations
@@ -18,31 +18,35 @@ from .._common.loops import call_soon, run_blocking, spawn
 from .._common.streams import END, TIMED_OUT, Reader, Stream
 from ..errors import OnceflightError
 from .detached import set_sending
-from .responses import AsyncLive, Live
+from .responses import AsyncLiveResponse, LiveResponse
 from .shared import SharedRequest
 
-Keep = Callable[[List[bytes]], None]
+CacheBody = Callable[[List[bytes]], None]
 
 
 class Source:
-    """Reads a response into a stream, and passes the complete body to ``keep``."""
+    """Reads a response into a stream, and passes the complete body to ``cache_body``."""
 
-    def __init__(self, stream: Stream, live: Live, shared: SharedRequest, keep: Keep) -> None:
+    def __init__(self, stream: Stream, live: LiveResponse, shared: SharedRequest, cache_body: CacheBody) -> None:
         self.head = live.head
-        self._stream, self._live, self._shared, self._keep = stream, live, shared, keep
+        self._stream, self._live, self._shared, self._cache_body = stream, live, shared, cache_body
         self._body: List[bytes] = []
-        # It guards reading, and is reentrant because the garbage collector may close a response anywhere.
+        # This lock guards reading. It is reentrant because the garbage collector may close a response anywhere.
         self._lock = RLock()
-        self._is_over = False
+        self._has_ended = False
         self._spawn_token = [True]  # The caller that pops this token starts the thread.
 
     def start(self) -> None:
-        """Starts the stream. A mock may depend on its caller's thread, so that caller reads until another one joins."""
+        """Starts the stream, and normally a thread or task that reads the response into it.
+
+        A mock may depend on its caller's thread. If the response comes from a mock, the first caller therefore reads it
+        on its own thread until a second caller joins.
+        """
         call = self._shared.call
         if call.is_async:
             self._spawn_token.clear()
         self._stream.start(self, finishes=call.has_idempotency_key())
-        self._shared.streamed(self._stream)
+        self._shared.settle_as_stream(self._stream)
         if call.is_async:
             spawn(self._run_async)
         elif call.is_direct:
@@ -59,26 +63,26 @@ class Source:
 
     def read_for(self, reader: Reader) -> None:
         while self._spawn_token and reader.would_wait:
-            self._step()
+            self._read_chunk()
 
     def leave(self, reader: Reader) -> None:
         reader.close()
-        if self._spawn_token and not self._is_over:
+        if self._spawn_token and not self._has_ended:
             if self._stream.is_wanted:
                 self.spawn()
             else:
-                self._step()
+                self._read_chunk()
 
     def _run(self) -> None:
         set_sending(self._shared)
-        while not self._is_over:
+        while not self._has_ended:
             self._stream.wait_for_demand()
-            self._step()
+            self._read_chunk()
 
-    def _step(self) -> None:
+    def _read_chunk(self) -> None:
         """Reads one chunk, or ends the stream."""
         with self._lock:
-            if self._is_over:
+            if self._has_ended:
                 return
             should_continue = False
             try:
@@ -89,7 +93,7 @@ class Source:
                         return
                 finally:
                     if not should_continue:
-                        self._is_over = True
+                        self._has_ended = True
                         self._live.close()
                 self._stream.end()
             except StopIteration:
@@ -104,8 +108,8 @@ class Source:
         from anyio import CancelScope  # httpx depends on anyio.
 
         set_sending(self._shared)
-        scope, soon = CancelScope(), call_soon()
-        self._stream.on_unwanted = lambda: soon(scope.cancel)
+        scope, schedule = CancelScope(), call_soon()
+        self._stream.on_unwanted = lambda: schedule(scope.cancel)
         try:
             try:
                 with scope:
@@ -132,16 +136,18 @@ class Source:
             self._body.append(chunk)
 
     def _finish(self) -> None:
-        """Caches the response before ending the stream, so that a duplicate request finds one or the other."""
+        """Caches the response before ending the stream, so that a duplicate request finds either the open stream or the
+        cached response.
+        """
         try:
             if not self._stream.is_too_long:
                 with suppress(OnceflightError):  # Another request may have taken the key.
-                    self._keep(self._body)
+                    self._cache_body(self._body)
         finally:
             self._stream.end()
 
 
-def subscribe(reader: Reader, call: Call, response: Any) -> Live:
+def subscribe(reader: Reader, call: Call, response: Any) -> LiveResponse:
     """Returns one caller's view of the stream. Only the sender has the HTTP library's ``response``."""
     source: Source = reader.stream.producer
     head = source.head
@@ -182,8 +188,9 @@ def subscribe(reader: Reader, call: Call, response: Any) -> Live:
         source.leave(reader)
 
     if call.is_async:
-        live: Live = AsyncLive(head, response, chunks_async(), close_async)
+        live: LiveResponse = AsyncLiveResponse(head, response, chunks_async(), close_async)
     else:
-        live = Live(head, response, chunks(), lambda: source.leave(reader))
-    live.end()  # This marks it as touched, so that its caller gets these chunks.
+        live = LiveResponse(head, response, chunks(), lambda: source.leave(reader))
+    # This clears `can_pass_through`, so the adapter gives the caller these chunks instead of the connection.
+    live.end()
     return live

@@ -22,12 +22,12 @@ Scope = Tuple[bytes, ...]
 
 KEY = b"idempotency-key"
 CREDENTIALS = (b"authorization", b"cookie", b"proxy-authorization")
-SAFE = ("GET", "HEAD", "OPTIONS", "TRACE", "QUERY", "PROPFIND", "REPORT", "SEARCH")
+SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE", "QUERY", "PROPFIND", "REPORT", "SEARCH")
 
 TRANSIENT = (408, 425, 429, 502, 503, 504)
-REJECTIONS = (401, 403, 409)  # These may be temporary too.
-# These are the endings of the problem types that rule out a retry.
-FINAL = (b'outcome-unknown"', b'response-not-kept"')
+REJECTIONS = (401, 403, 409)  # These rejections may be temporary, so they are not cached either.
+# A 409 is not retried if the `type` in its problem document has one of these suffixes.
+FINAL_PROBLEM_TYPES = (b'outcome-unknown"', b'response-not-kept"')
 IN_PROGRESS = (b"in progress", b"in_progress", b"in use", b"in_use", b"outstanding")
 
 EVENTS = ("text/event-stream", "multipart/x-mixed-replace")
@@ -46,14 +46,14 @@ QUERY = re.compile(rb'\s*:\s*"(\s|\\[nrt])*(\{|query|subscription)')
 BOUNDARY = re.compile(rb'^multipart/.*;\s*boundary="?([^";]+)', re.IGNORECASE)
 
 MAX_SCOPES = 10_000  # The number of scopes whose last write is remembered.
-_lock = RLock()  # It guards ``Writes``, and is reentrant because a finalizer may send a request.
-_numbers = count()
+_lock = RLock()  # This lock guards ``Writes``. It is reentrant because a finalizer may send a request.
+_generations = count()
 
 
 def reads(method: str, url: str, body: bytes) -> bool:
-    """Returns whether a request is read-only. GraphQL sends queries by POST, but labels its mutations."""
+    """Returns whether a request is read-only. A GraphQL POST is read-only if it is a query and no mutation."""
     if method != "POST" or "graphql" not in urlsplit(url).path.lower():
-        return method in SAFE
+        return method in SAFE_METHODS
     text = body.partition(b'"query"')[2]
     return QUERY.match(text) is not None and b"mutation" not in body
 
@@ -63,7 +63,7 @@ def has_key(headers: Headers) -> bool:
 
 
 def is_repeatable(method: str, server_knows_key: bool) -> bool:
-    """Whether a request may be sent again although it may have been executed."""
+    """Returns whether it is safe to resend a request that the server might already have executed."""
     return server_knows_key or method not in ("POST", "PATCH")
 
 
@@ -74,7 +74,7 @@ def is_transient(status: int, retry_after: bytes, body: bytes) -> bool:
 
 def _is_in_progress(retry_after: bytes, body: bytes) -> bool:
     """Returns whether a 409 reports an earlier attempt that is still running, rather than a real conflict."""
-    if any(end in body for end in FINAL):
+    if any(end in body for end in FINAL_PROBLEM_TYPES):
         return False
     is_reported = b'in-progress"' in body or b"idempotency" in body and any(phrase in body for phrase in IN_PROGRESS)
     return is_reported or bool(retry_after)
@@ -115,8 +115,8 @@ def identity(
     pairs = [
         pair for pair in lower if pair[0] not in (*names, *TRACE_HEADERS) and not pair[0].startswith(TRACE_PREFIXES)
     ]
-    kind = dict(lower).get(b"content-type", b"")
-    boundary = BOUNDARY.match(kind)
+    content_type = dict(lower).get(b"content-type", b"")
+    boundary = BOUNDARY.match(content_type)
     if boundary is not None:  # Each form has its own random boundary.
         body = body.replace(boundary[1], b"")
         pairs = [(name, value.replace(boundary[1], b"")) for name, value in pairs]
@@ -126,35 +126,37 @@ def identity(
 
 
 class Writes:
-    """Tracks the latest writes, so that no request after a write gets a response from before it.
+    """Tracks the latest writes, so that a request that follows a write never gets a response that is older than the
+    write.
 
-    | a request | stops matching earlier ones |
+    | a request | stops sharing the responses of earlier identical requests |
     |-|-|
-    | that reads | once any caller has written to its host |
-    | PUT, DELETE | once its caller has written something else there |
-    | POST, PATCH | likewise, once it has its response. In flight it is joined, so that a double click pays once |
+    | that reads | after any caller has written to the same host |
+    | PUT, DELETE | after the same user has sent a different write to that host |
+    | POST, PATCH | as for PUT, but a request that is still in flight is always joined, so a double click pays once |
     """
 
     def __init__(self) -> None:
         self._last: OrderedDict[Scope, Tuple[Optional[bytes], int]] = OrderedDict()
 
-    def written(self, scope: Scope, key: bytes) -> None:
+    def record_write(self, scope: Scope, key: bytes) -> None:
         """Records the start or the end of a write with this key."""
-        self._number(scope[:1], None, is_new=True)
-        self._number(scope, key)
+        self._update(scope[:1], None, is_new=True)
+        self._update(scope, key)
 
     def generation(self, scope: Scope, key: Optional[bytes] = None) -> int:
         """Returns a number that changes with each intervening write. Reads pass no key."""
-        return self._number(scope[:1], None) if key is None else self._number(scope, key)
+        return self._update(scope[:1], None) if key is None else self._update(scope, key)
 
-    def _number(self, scope: Scope, key: Optional[bytes], is_new: bool = False) -> int:
+    def _update(self, scope: Scope, key: Optional[bytes], is_new: bool = False) -> int:
         with _lock:
             last = self._last.pop(scope, None)
             if last is None or last[0] != key or is_new:
-                last = key, next(_numbers)
+                last = key, next(_generations)
             self._last[scope] = last
             if len(self._last) > MAX_SCOPES:
-                self._last.popitem(last=False)  # Later requests in that scope match no earlier one.
+                # Eviction is safe: the evicted scope gets a new generation, so none of its earlier responses is reused.
+                self._last.popitem(last=False)
             return last[1]
 
 

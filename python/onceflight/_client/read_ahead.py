@@ -1,8 +1,7 @@
-"""Reads a response on a thread or task for its followers (``ReadBy.AHEAD``), and buffers the chunks for the first
-caller.
+"""Reads a response on a separate thread or task, so that followers do not depend on the first caller to read it.
 
-The first caller can therefore leave, or read another response first. If the response is too long to share, it reads the
-rest itself.
+The chunks are also buffered for the first caller, which can therefore close its response early, or read another
+response first. If the response is too long to share, reading ahead stops, and the first caller reads the rest itself.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ class _ReadAhead:
         if self._shared.has_left:
             return self._shared.leave()
         self._buffer.append(chunk)
-        return not self._shared.is_over
+        return not self._shared.is_settled
 
     def _end(self, error: Optional[BaseException] = None) -> None:
         self._error = error
@@ -59,7 +58,8 @@ class ReadAhead(_ReadAhead):
     def _run(self) -> None:
         try:
             for chunk in self._chunks:
-                should_continue = self._buffer_chunk(chunk)  # The lock is not held, because this may call on_event.
+                # The lock is not held, because this call may run the user's `on_event` callback.
+                should_continue = self._buffer_chunk(chunk)
                 with self._changed:
                     self._changed.notify()
                 if not should_continue:
@@ -89,8 +89,8 @@ class ReadAhead(_ReadAhead):
     def close(self) -> None:
         with self._changed:
             self._is_closed = True
-            is_over = self._is_done
-        if is_over:
+            is_done = self._is_done
+        if is_done:
             self._close()
         else:
             self._shared.leave()

@@ -1,4 +1,6 @@
-"""The two forms of a response: ``Live`` for the caller that sent the request, and ``Plain`` for all others."""
+"""The two forms of a response: ``LiveResponse`` for the caller that sent the request, and ``ResponseData`` for all
+other callers.
+"""
 
 from __future__ import annotations
 
@@ -18,18 +20,18 @@ from .read_ahead import AsyncReadAhead, ReadAhead
 if TYPE_CHECKING:
     from .shared import SharedRequest
 
-SHORT = 1 << 16  # A body up to this size is buffered, because streaming it has no benefit.
+MAX_SHORT_BODY_LEN = 1 << 16  # A body up to this size is buffered, because streaming it has no benefit.
 
 
-class Plain(NamedTuple):
-    """A response as plain data that the table can cache. The body is as it was sent, so it may be compressed."""
+class ResponseData(NamedTuple):
+    """A response as plain data that the table can cache. The body is not decoded, so it may be compressed."""
 
     status: int
     reason: str
     version: int  # HTTP/1.1 is 11.
     headers: policy.Headers
     body: bytes = b""
-    generation: int = 0  # It identifies the preceding writes; see policy.Writes.
+    generation: int = 0  # Identifies the writes that preceded the request; see `policy.Writes`.
 
     def pack(self, generation: int, body: List[bytes]) -> bytes:
         """Serializes the response with this body, copying the body only once."""
@@ -38,7 +40,7 @@ class Plain(NamedTuple):
         return b"".join((len(head).to_bytes(4, "little"), head, *body))
 
     @classmethod
-    def unpack(cls, status: int, data: memoryview) -> Plain:
+    def unpack(cls, status: int, data: memoryview) -> ResponseData:
         start = 4 + int.from_bytes(data[:4], "little")
         reason, version, headers, generation = json.loads(bytes(data[4:start]))
         pairs = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
@@ -65,27 +67,28 @@ class Plain(NamedTuple):
 
 
 class ReadBy(Enum):
-    """The party that reads a body from its connection. It starts as ``NOBODY``, and the first event decides."""
+    """Who reads a body from its connection. The state starts as ``NOBODY``, and the first event below sets it."""
 
     # | event | reader | meaning |
     # |-|-|-|
-    # | read_whole reaches the end | SENDER | the sending thread or task has buffered the body in Live.read |
-    # | for_caller begins | CALLER | the caller reads, and passes each chunk to the SharedRequest |
-    # | read_ahead: it is detached, or has a follower | AHEAD | a thread or task reads, also for the caller |
-    # | end, as when the caller closes it | ENDED | nothing is read for followers |
+    # | read_whole reaches the end | SENDER | the sending thread or task has buffered the body |
+    # | for_caller starts | CALLER | the caller reads, and passes each chunk to the SharedRequest |
+    # | read_ahead starts | AHEAD | a separate thread or task reads for the followers and the caller |
+    # | end is called, as when the caller closes the response | ENDED | nothing is read for followers |
     #
-    # The reader changes in only one case: if a blocking caller leaves followers that must not resend, AHEAD takes over
-    # (see leave). A stream that is_fanned_out is read by fanout.Source, and each caller gets its own Live.
+    # After that, the state changes in only one case. If a blocking caller stops reading, and has followers that must
+    # not resend the request, the state becomes AHEAD (see `leave`). A response that `is_fanned_out` is not covered
+    # here: `fanout.Source` reads it, and each caller gets its own `LiveResponse`.
 
     NOBODY, SENDER, CALLER, AHEAD, ENDED = range(5)
 
 
-class Live:
+class LiveResponse:
     """A response whose head has arrived, and whose body is read in chunks."""
 
-    _ahead: Any = ReadAhead
+    _read_ahead_class: Any = ReadAhead
 
-    def __init__(self, head: Plain, response: Any, chunks: Any, close: Callable[[], Any]) -> None:
+    def __init__(self, head: ResponseData, response: Any, chunks: Any, close: Callable[[], Any]) -> None:
         self.head = head
         self.response = response
         """The HTTP library's object."""
@@ -95,12 +98,12 @@ class Live:
         self.read: List[bytes] = []
         """The chunks that were read before the caller got the response."""
         self.shared: Optional[SharedRequest] = None
-        """Receives the chunks for the followers. It becomes None once ``ReadAhead`` does that."""
-        self._lock = RLock()  # It is reentrant because the garbage collector may close the response anywhere.
+        """Receives the chunks for the followers. It becomes None when ``ReadAhead`` takes over passing them on."""
+        self._lock = RLock()  # The lock is reentrant because the garbage collector may close the response anywhere.
         self._read_by = ReadBy.NOBODY
 
-    def _claim(self, reader: ReadBy) -> None:
-        """Only the first claim counts."""
+    def _set_reader(self, reader: ReadBy) -> None:
+        """Sets who reads the body, unless that is already decided."""
         with self._lock:
             if self._read_by is ReadBy.NOBODY:
                 self._read_by = reader
@@ -110,7 +113,8 @@ class Live:
         return self._read_by is ReadBy.SENDER
 
     @property
-    def is_untouched(self) -> bool:
+    def can_pass_through(self) -> bool:
+        """Whether the adapter can return the library's response unchanged: nothing has read it or needs its body."""
         return self.shared is None and not self.read and self._read_by is ReadBy.NOBODY
 
     def read_for_followers(self) -> None:
@@ -120,10 +124,10 @@ class Live:
     def read_ahead(self, takes_over: bool = False) -> None:
         with self._lock:
             shared = self.shared
-            if shared is None or shared.is_over or not (self._read_by is ReadBy.NOBODY or takes_over):
+            if shared is None or shared.is_settled or not (self._read_by is ReadBy.NOBODY or takes_over):
                 return
             self._read_by, self.shared = ReadBy.AHEAD, None
-            self.chunks = self._ahead(shared, self.chunks, self.close)
+            self.chunks = self._read_ahead_class(shared, self.chunks, self.close)
             self.close = self.chunks.close
         self.chunks.start()
 
@@ -132,13 +136,15 @@ class Live:
         return b"".join(self.read)
 
     def should_buffer(self, call: Call) -> bool:
-        """Returns whether to buffer the body before the caller gets it: the caller does not stream, the body is short,
-        or the request may have to be retried.
+        """Returns whether to buffer the body before the caller gets it.
+
+        A body is buffered if the caller does not stream, if the body is short, or if the request may have to be
+        retried.
         """
         head = self.head
         if head.kind in policy.EVENTS or (head.kind in policy.STREAMS and call.streams is not False):
             return False
-        if call.method == "HEAD" or (head.length is not None and head.length <= SHORT):
+        if call.method == "HEAD" or (head.length is not None and head.length <= MAX_SHORT_BODY_LEN):
             return True
         return call.streams is False or (call.has_idempotency_key() and (call.streams is None or head.status == 409))
 
@@ -152,12 +158,12 @@ class Live:
 
     async def read_whole(self, call: Call, until: float) -> None:
         """Buffers the body, unless it is longer than ``max_response``."""
-        left = call.options.max_response
+        remaining = call.options.max_response
         try:
             while (chunk := await self.next_chunk()) is not None:
-                self.read.append(self.take(chunk))
-                left -= len(chunk)
-                if left < 0:
+                self.read.append(self.forward(chunk))
+                remaining -= len(chunk)
+                if remaining < 0:
                     return
                 if not (self.shared.extend_wait(until) if self.shared is not None else time.monotonic() <= until):
                     raise call.error_of("ReadTimeout", "the request's deadline has passed")
@@ -166,7 +172,7 @@ class Live:
             await finished(self.close)
             raise
         await finished(self.close)
-        self._claim(ReadBy.SENDER)
+        self._set_reader(ReadBy.SENDER)
         self.end(is_whole=True)
 
     async def next_chunk(self) -> Optional[bytes]:
@@ -176,14 +182,14 @@ class Live:
         self.end()
         await finished(self.close)
 
-    def take(self, chunk: bytes) -> bytes:
+    def forward(self, chunk: bytes) -> bytes:
         if self.shared is not None:
             self.shared.add(chunk)
         return chunk
 
     def end(self, error: Optional[BaseException] = None, is_whole: bool = False) -> None:
         """Ends reading. Only the first call has an effect."""
-        self._claim(ReadBy.ENDED)
+        self._set_reader(ReadBy.ENDED)
         if (shared := self.shared) is not None:
             shared.end(error, is_whole)
 
@@ -194,11 +200,11 @@ class Live:
         self.end()
 
     def for_caller(self) -> Iterator[bytes]:
-        self._claim(ReadBy.CALLER)
+        self._set_reader(ReadBy.CALLER)
         try:
             yield from self.read
             for chunk in self.chunks:
-                yield self.take(chunk)
+                yield self.forward(chunk)
         except GeneratorExit:
             self.leave()
             raise
@@ -208,10 +214,10 @@ class Live:
         self.end(is_whole=True)
 
 
-class AsyncLive(Live):
+class AsyncLiveResponse(LiveResponse):
     """A response whose body is an async iterator. Only its own event loop reads it."""
 
-    _ahead = AsyncReadAhead
+    _read_ahead_class = AsyncReadAhead
 
     def __init__(self, *response: Any) -> None:
         super().__init__(*response)
@@ -227,16 +233,16 @@ class AsyncLive(Live):
         return None
 
     async def for_caller_async(self) -> AsyncIterator[bytes]:
-        self._claim(ReadBy.CALLER)
+        self._set_reader(ReadBy.CALLER)
         try:
             for chunk in self.read:
                 yield chunk
             async for chunk in self.chunks:
-                yield self.take(chunk)
+                yield self.forward(chunk)
         except BaseException as error:
             self.end(error)
             raise
         self.end(is_whole=True)
 
 
-Received = Union[Plain, Live]
+Received = Union[ResponseData, LiveResponse]

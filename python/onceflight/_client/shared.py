@@ -1,13 +1,16 @@
-"""A request that one caller sends for all callers with an identical one. It owns the lead, and settles it once.
+"""A request that the leader sends on behalf of all callers whose requests are identical.
+
+``SharedRequest`` owns the lead, and settles it exactly once.
 
 | the request | its followers |
 |-|-|
-| has its complete response | get that response, as a ``Plain`` |
+| has its complete response | get that response, as a ``ResponseData`` |
 | gets a stream that ``is_fanned_out`` | read the same stream: ``STREAMED`` |
-| has lost its caller or timed out, and may be resent | the first in the queue sends it |
-| has lost its caller, and must not be resent | get its response, because it continues; see ``detached`` |
-| has timed out before anything was sent, and ``is_direct`` | the first in the queue sends it, even a keyless POST |
-| only reads, and gets events or wants a stream; or has too long a response and may be resent | send their own |
+| has lost its caller or timed out, and may be resent | the first follower sends it again |
+| has lost its caller, and must not be resent | get the response, because the request continues (``detached``) |
+| has timed out before anything was sent, and ``is_direct`` | the first follower sends it, even a POST without a key |
+| is read-only, and gets an unshared event stream or is streamed by its caller | send their own requests |
+| has a response that is too long to share, and may be resent | send their own requests |
 | fails otherwise | get the error: ``FAILED`` |
 """
 
@@ -24,20 +27,21 @@ from .._common.streams import Stream
 from ..errors import OnceflightError
 from ..outcome import Lead
 from . import policy
-from .responses import Live, Plain
+from .responses import LiveResponse, ResponseData
 
 FAILED = -1  # The pseudo-status of an error. Its data is the error's name, its text and its ``Known``.
 STREAMED = -2  # The pseudo-status of a stream that the callers have already joined.
 
 
 class SharedRequest:
-    # While another thread or task reads (see detached and read_ahead), the first caller only waits, and may leave.
+    # While a separate thread or task reads the response (see `detached` and `read_ahead`), the first caller only waits.
+    # It can stop waiting in these ways:
     #
-    # | event | the first caller | the read |
-    # |-|-|-|
-    # | leave: it is cancelled, or closes its response | has_left | continues while there are followers |
-    # | extend_wait: it times out with followers | has_left; wake_caller gives it ReadTimeout | likewise |
-    # | extend_wait: it times out without followers, or while reading itself | gets the read's timeout | ends |
+    # | the first caller | method | what that caller gets | reading |
+    # |-|-|-|-|
+    # | is cancelled, or closes its response | leave | nothing | continues while there are followers |
+    # | times out, and has followers | extend_wait | ReadTimeout, from wake_caller | continues likewise |
+    # | times out without followers, or while reading itself | extend_wait | the read's timeout error | ends |
 
     def __init__(self, call: Call, lead: Lead, generation: int, owner: object, report: Callable[[str], None]) -> None:
         self.owner = owner
@@ -45,24 +49,24 @@ class SharedRequest:
         self.last_received_at: Optional[float] = None
         """The time at which data last arrived."""
         self.call = call
-        self._is_awaited = False
+        self._has_waiting_follower = False
         self.has_left = False
         """Whether the first caller has stopped waiting."""
         self.is_multiplexed = False
         """Whether other requests use its connection at the same time."""
         self.wake_caller: Optional[Callable[[BaseException], object]] = None
-        """Delivers an error to the first caller while another thread or task reads for it."""
+        """Delivers an error to the first caller while a separate thread or task reads the response."""
         self._stream: Optional[Stream] = None
-        self._live: Callable[[], Optional[Live]] = lambda: None
+        self._live: Callable[[], Optional[LiveResponse]] = lambda: None
         self._generation, self._report = generation, report
         self._lead = lead
         self._unsettled = [True]  # The thread that pops this token settles the lead.
-        self._head: Optional[Plain] = None
+        self._head: Optional[ResponseData] = None
         self._body: List[bytes] = []
         self._length = 0
 
     @property
-    def is_over(self) -> bool:
+    def is_settled(self) -> bool:
         return not self._unsettled
 
     def followers(self) -> int:
@@ -73,13 +77,13 @@ class SharedRequest:
         self.has_left, self.owner = True, None
         if not self.followers():
             self.end()
-        return not self.is_over
+        return not self.is_settled
 
     def extend_wait(self, until: float) -> bool:
-        """Returns whether the read may continue. After ``until`` it continues only for followers, and the first caller
-        times out.
+        """Returns whether reading may continue. After the deadline ``until``, the first caller times out, and reading
+        continues only if there are followers.
         """
-        if self._stream is not None:  # Its readers have their own timeouts.
+        if self._stream is not None:  # The stream's readers have their own timeouts.
             return self._stream.is_wanted and (self._stream.readers > 0 or time.monotonic() < until)
         if self.has_left:
             return self.leave()
@@ -94,35 +98,38 @@ class SharedRequest:
         wake_caller(error)
         return True
 
-    def on_head(self, live: Live) -> None:
+    def on_head(self, live: LiveResponse) -> None:
         self.last_received_at, self._head = time.monotonic(), live.head
-        is_stream = live.head.kind in policy.EVENTS and not self.call.writes()  # Equal POSTs are still merged.
+        # Identical writes stay coalesced even if the response is an event stream.
+        is_stream = live.head.kind in policy.EVENTS and not self.call.writes()
         if is_stream or (live.head.length or 0) > self.call.options.max_response:
             self.decline(is_stream)
         else:
             live.shared = self
 
-    def streamed(self, stream: Stream) -> None:
+    def settle_as_stream(self, stream: Stream) -> None:
         """Settles the lead, so that the followers read the response from this stream."""
         self._stream = stream
         self._settle("led", lambda: self._lead.complete_for(0, status=STREAMED))
 
-    def hand_to_caller(self, live: Live) -> None:
+    def hand_to_caller(self, live: LiveResponse) -> None:
         """Lets the caller read the response, unless the request is detached or already has followers."""
         self._live = ref(live)
-        if self.wake_caller is not None or self._is_awaited or self.followers():
+        if self.wake_caller is not None or self._has_waiting_follower or self.followers():
             live.read_ahead()
 
     def read_for_followers(self) -> None:
         """Starts reading for followers, because the first caller may never read the response."""
-        self._is_awaited = True  # It is set first, because `hand_to_caller` checks it after setting `_live`.
+        # The flag is set before `_live` is read, and `hand_to_caller` sets `_live` before it reads the flag. At least
+        # one of the two methods therefore starts reading.
+        self._has_waiting_follower = True
         live = self._live()
         if live is not None:
             live.read_for_followers()
 
     def add(self, chunk: bytes) -> None:
         self.last_received_at = time.monotonic()
-        if not self.is_over:
+        if not self.is_settled:
             self._body.append(chunk)
             self._length += len(chunk)
             if self._length > self.call.options.max_response:
@@ -132,7 +139,7 @@ class SharedRequest:
         lead, head, call = self._lead, self._head, self.call
         if error is not None and head is not None:
             call.explain(error, head.status)
-        if self.is_over:
+        if self.is_settled:
             return
         # A reader that knows the length may close the response without reading to its end.
         if head is not None and (is_whole or (error is None and head.length == self._length)):
@@ -141,16 +148,17 @@ class SharedRequest:
         elif self._follower_may_resend(error):
             self._settle("failed", lead.cancel)  # A follower may have a longer timeout.
         else:
-            has_error = isinstance(error, Exception)  # Otherwise its caller has left.
+            has_error = isinstance(error, Exception)  # Without an exception, the first caller has stopped waiting.
             name = type(error).__name__ if has_error else "ReadError"
             self._fail("failed", name, f"an identical request failed: {error}" if has_error else "", error)
 
     def _follower_may_resend(self, error: Optional[BaseException]) -> bool:
         """Returns whether the first follower resends the request instead of getting this error."""
         call = self.call
-        if not isinstance(error, Exception):  # Its caller has left.
+        if not isinstance(error, Exception):  # The first caller has stopped waiting.
             return call.anyone_may_resend()
-        # Only the HTTP library's own code is known not to have made an earlier attempt.
+        # A wrapper may have retried the request, so an error proves that nothing was sent only if the HTTP library's
+        # own code sent the request.
         is_unsent = call.is_direct and self._head is None and call.is_unsent(error)
         return "Timeout" in type(error).__name__ and (call.anyone_may_resend() or is_unsent)
 

@@ -1,8 +1,9 @@
-"""Lets the followers of a request outlast its first caller's read timeout.
+"""Keeps a request running for its followers after the first caller's read timeout has expired.
 
-An HTTP library fixes that timeout when it sends the request, before any follower exists, and closes the connection when
-it expires. Each connection's read is therefore wrapped to consult the ``SharedRequest`` first. The wrapper affects only
-detached requests (see ``detached``). A connection that other code has opened keeps its ordinary timeout.
+An HTTP library sets the read timeout when it sends the request, before any follower exists, and closes the connection
+when the timeout expires. This module therefore wraps each connection's read method, so that a timeout first asks the
+``SharedRequest`` whether to keep reading. The wrapper affects only detached requests (see ``detached``). A connection
+that other code has opened keeps its ordinary timeout.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-def is_own(function: Any, library: str) -> bool:
-    """Returns whether a library's function is unpatched. A mock may depend on the caller's thread."""
+def is_unpatched(function: Any, library: str) -> bool:
+    """Returns whether a function is the library's own. A mock that replaces it may depend on the caller's thread."""
     return bool(getattr(function, "__globals__", {}).get("__name__", "").partition(".")[0] == library)
 
 
@@ -34,34 +35,35 @@ def _read(
     """Reads with short timeouts, because a blocked read cannot be interrupted in any other way."""
     until = math.inf if timeout is None else monotonic() + timeout
     while True:
-        left = until - monotonic()
+        remaining = until - monotonic()
         try:
-            return read(min(left, POLL_INTERVAL) if left > 0 else POLL_INTERVAL)
+            return read(min(remaining, POLL_INTERVAL) if remaining > 0 else POLL_INTERVAL)
         except timeout_error:
-            # Under HTTP/2, a read that fails ends all requests of its connection.
+            # Under HTTP/2, a failed read ends all requests on the connection, so the read continues until its full
+            # timeout even if this request is no longer needed.
             if not shared.extend_wait(until) and not (shared.is_multiplexed and monotonic() < until):
                 raise
 
 
-def trace(timeout_error: Type[Exception], given: Any, event: str, info: Dict[str, Any]) -> None:
-    """The callback for httpx's ``trace`` extension, which reveals each new connection. ``given`` is the program's own
-    callback.
+def trace(timeout_error: Type[Exception], user_callback: Any, event: str, info: Dict[str, Any]) -> None:
+    """The callback for httpx's ``trace`` extension, which reveals each new connection. ``user_callback`` is the
+    program's own callback.
     """
     shared, stream = sending.get(), _new_stream(event, info)
     if shared is not None and event.startswith("http2."):
         shared.is_multiplexed = True
     if stream is not None:
         stream.read = partial(_read_stream, stream.read, timeout_error)
-    if given is not None:
-        given(event, info)
+    if user_callback is not None:
+        user_callback(event, info)
 
 
-async def trace_async(timeout_error: Type[Exception], given: Any, event: str, info: Dict[str, Any]) -> None:
+async def trace_async(timeout_error: Type[Exception], user_callback: Any, event: str, info: Dict[str, Any]) -> None:
     stream = _new_stream(event, info)
     if stream is not None:
         stream.read = partial(_read_stream_async, stream.read, timeout_error)
-    if given is not None:
-        await given(event, info)
+    if user_callback is not None:
+        await user_callback(event, info)
 
 
 def _new_stream(event: str, info: Dict[str, Any]) -> Any:
@@ -89,15 +91,15 @@ async def _read_stream_async(
             timeout = None  # The task is cancelled when the last follower leaves.
 
 
-def prepare(manager: Any) -> Any:
+def wrap_reads(manager: Any) -> Any:
     """Wraps the reads of all connections of a urllib3 pool manager."""
     pools = manager.pool_classes_by_scheme
-    manager.pool_classes_by_scheme = {scheme: _pool_of(pool) for scheme, pool in pools.items()}
+    manager.pool_classes_by_scheme = {scheme: _wrapped_pool_class(pool) for scheme, pool in pools.items()}
     return manager
 
 
 @lru_cache(maxsize=64)
-def _pool_of(base: Any) -> Any:
+def _wrapped_pool_class(base: Any) -> Any:
     if hasattr(base, "has_our_read"):
         return base
 
@@ -107,7 +109,8 @@ def _pool_of(base: Any) -> Any:
             connection.response_class = _Response
         return connection
 
-    return type(base.__name__, (base,), {"_new_conn": new_connection, "has_our_read": True})  # Errors show the name.
+    # The subclass keeps the base's name, because error messages show it.
+    return type(base.__name__, (base,), {"_new_conn": new_connection, "has_our_read": True})
 
 
 class _Response(http.client.HTTPResponse):
@@ -119,7 +122,9 @@ class _Response(http.client.HTTPResponse):
 
 
 class _Socket(RawIOBase):
-    """Reads the socket directly, because its file object is unusable after a timeout. The file only keeps it open."""
+    """Reads the socket directly, because the socket's file object is unusable after a timeout. The file object is
+    retained only to keep the socket open.
+    """
 
     def __init__(self, sock: socket.socket, file: Any, shared: SharedRequest) -> None:
         self._sock, self._file, self._shared = sock, file, shared

@@ -1,11 +1,11 @@
 """Identifies the visitor on whose behalf a web server sends requests, unless the program sets ``caller``.
 
 Equal requests for two visitors are separate operations. A visitor who double-clicks sends the same cookies or the same
-``Authorization``. A request with neither counts as a new visitor. Analytics cookies are ignored, because they change
-with each click.
+``Authorization``. An incoming request with neither header counts as a new visitor. Analytics cookies are ignored,
+because they change with each click.
 
-A second click arrives as another incoming request. A view that sends the same request twice, as in a retry, intends
-both to be sent.
+A second click arrives as a second incoming request. If a view sends the same request twice while it handles one
+incoming request, that is a deliberate retry, and both requests are sent.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from uuid import uuid4
 from .._client_options import caller
 from .._common.keys import Key
 
-NAME = "onceflight.visitor"
+ENVIRON_KEY = "onceflight.visitor"
 
 # The name prefixes of analytics cookies. src/http/request/cookies.rs has the same list.
 ANALYTICS = (
@@ -33,8 +33,8 @@ class Visit:
 
     def __init__(self, principal: Key) -> None:
         self.principal = principal
-        self.written = b""
-        """The key of the last write that was sent for it."""
+        self.last_write_key = b""
+        """The key of the last write that the server sent while it handled this request."""
 
 
 _visit: ContextVar[Optional[Visit]] = ContextVar("onceflight_visit", default=None)
@@ -52,7 +52,7 @@ class Visitors:
     async def __call__(self, scope: Dict[str, Any], receive: Any, send: Any) -> None:
         if scope["type"] != "lifespan":
             headers: List[Any] = list(scope["headers"])
-            _begin(_principal_of(*(_all(headers, name) for name in (b"authorization", b"cookie"))))
+            _start_visit(_principal_of(*(_joined_header(headers, name) for name in (b"authorization", b"cookie"))))
         await self._app(scope, receive, send)
 
 
@@ -62,34 +62,36 @@ def this_visit() -> Optional[Visit]:
     if flask is None or not flask.has_request_context():
         return _visit.get()
     environ = flask.request.environ
-    visit: Visit = environ.get(NAME) or environ.setdefault(NAME, Visit(_of_environ(environ)))
+    visit: Visit = environ.get(ENVIRON_KEY) or environ.setdefault(ENVIRON_KEY, Visit(_principal_of_environ(environ)))
     return visit
 
 
 def watch_django() -> None:
     signals = sys.modules.get("django.core.signals")
     if signals is not None:
-        signals.request_started.connect(_on_request_started, dispatch_uid=NAME)
+        signals.request_started.connect(_on_request_started, dispatch_uid=ENVIRON_KEY)
 
 
 def _on_request_started(environ: Any = None, **_: Any) -> None:
-    """Does nothing under ASGI, where Django calls this in a separate task, whose context is discarded."""
+    """Starts a visit under WSGI. Under ASGI that would have no effect, because Django calls this receiver in a separate
+    task and discards the task's context.
+    """
     if environ is not None:
-        _begin(_of_environ(environ))
+        _start_visit(_principal_of_environ(environ))
 
 
-def _begin(principal: Key) -> None:
+def _start_visit(principal: Key) -> None:
     caller.set(principal)
     _visit.set(Visit(principal))
 
 
-def _of_environ(environ: Any) -> Key:
+def _principal_of_environ(environ: Any) -> Key:
     return _principal_of(
         *(environ.get(name, "").encode("utf-8", "surrogatepass") for name in ("HTTP_AUTHORIZATION", "HTTP_COOKIE"))
     )
 
 
-def _all(headers: List[Any], wanted: bytes) -> bytes:
+def _joined_header(headers: List[Any], wanted: bytes) -> bytes:
     """Joins all values of a header, because HTTP/2 sends each cookie separately."""
     return b";".join(value for name, value in headers if name == wanted)
 
@@ -101,5 +103,7 @@ def _principal_of(authorization: bytes, cookies: bytes) -> Key:
 
 
 def _is_analytics(pair: bytes) -> bool:
-    """Excludes Rails session cookies, such as ``_ga_session`` for an application named ``ga``."""
+    """Returns whether a cookie is for analytics. A Rails session cookie is not, even if its prefix matches, as in
+    ``_ga_session`` for an application named ``ga``.
+    """
     return pair.startswith(ANALYTICS) and not pair.partition(b"=")[0].endswith(b"_session")

@@ -2,14 +2,14 @@
 
 Each lead records the thread or task that will settle it. Each wait registers here, and checks whether that leader is
 waiting, directly or indirectly, for a key that the waiter leads. The library has the same check, but sees only threads
-that block inside it. A wait with a deadline cannot be part of a cycle, although waiting for one's own lead is rejected
-even then.
+that block inside it. A wait with a deadline does not count as part of a cycle, because it ends by itself. However, a
+caller that waits for its own lead is rejected even if it has a deadline.
 
 A thread that has received its response stays registered until it runs again, and its key may have a new leader by then.
-A cycle therefore counts only if each of its waits is still for the leader that it found at its last check.
+A cycle therefore counts only if, for each wait in it, the key still has the leader that the wait saw at its last check.
 
-Only waits for keys are tracked. If a leader joins a thread or awaits a task that needs its key, the wait is logged but
-not rejected.
+Only waits for keys are tracked. If a leader joins a thread or awaits a task that needs the leader's key, the wait is
+logged but not rejected.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from ..errors import WouldDeadlock
 from ..outcome import Leader
 
 CHECK_INTERVAL = 1.0  # Seconds until the second check. Each later interval equals the time waited so far.
-LONG = 30.0  # Seconds after which a wait is logged.
+LOG_AFTER = 30.0  # Seconds after which a wait is logged.
 MAX_LOGGED = 1000  # The number of leads that are remembered as already logged.
 MAX_CYCLE_LEN = 64  # Without this limit, a long chain of waits would take quadratic time.
 
@@ -39,17 +39,18 @@ logger = logging.getLogger("onceflight")
 
 started_by: ContextVar[Tuple[Tuple[bytes, float], ...]] = ContextVar("onceflight_started_by", default=())
 """The key and start time of each ``aio.run`` whose work has spawned this task. Such a task may legitimately wait for
-that key, as a background refresh does, so this only adds an explanation to the log of a long wait.
+that key, as a background refresh does. Its wait is therefore not rejected, and this variable only adds an explanation
+to the log message about a long wait.
 """
 
 _waits: Dict[Hashable, Wait] = {}  # The key is the task, or else the thread.
-_lock = threading.RLock()  # It guards ``_waits``, and is reentrant because a finalizer may wait too.
+_lock = threading.RLock()  # This lock guards ``_waits``. It is reentrant because a finalizer may wait too.
 
 
 class Wait:
     """Registers a thread or task as waiting for a key, for the duration of a ``with`` block."""
 
-    __slots__ = ("core", "name", "is_probe", "is_endless", "task", "thread", "since", "leader", "before", "pause")
+    __slots__ = ("core", "name", "is_probe", "is_endless", "task", "thread", "since", "leader", "outer", "pause")
 
     def __init__(self, core: Core, name: bytes, timeout_ms: int, task: Optional[asyncio.Task[Any]] = None) -> None:
         self.core = core
@@ -60,11 +61,12 @@ class Wait:
         self.thread = threading.get_ident()
         self.since = time.monotonic()
         self.leader: Optional[Leader] = None  # This is the leader at the last check.
-        self.before: Optional[Wait] = None  # A signal handler may wait within a wait.
+        # The enclosing wait, if a signal handler has started this wait during another one.
+        self.outer: Optional[Wait] = None
 
     def __enter__(self) -> Wait:
         with _lock:
-            self.before = _waits.get(self.task or self.thread)
+            self.outer = _waits.get(self.task or self.thread)
             _waits[self.task or self.thread] = self
         try:
             self.pause = self.check()
@@ -77,15 +79,16 @@ class Wait:
         self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
         with _lock:
-            if self.before is None:
+            if self.outer is None:
                 _waits.pop(self.task or self.thread, None)
             else:
-                _waits[self.task or self.thread] = self.before
+                _waits[self.task or self.thread] = self.outer
 
     def check(self) -> float:
         """Raises ``WouldDeadlock`` if the wait cannot end. Returns the seconds until the next check."""
         leader = self.core.leading.get(self.name)
-        # The last wait in a cycle to find its leader detects the cycle.
+        # A check is needed only when the leader changes: a cycle is detected by whichever of its waits is the last to
+        # see its leader.
         if leader is not None and leader is not self.leader and not self.is_probe:
             with _lock:
                 self.leader = leader
@@ -94,10 +97,10 @@ class Wait:
                     text = _native.describe(WouldDeadlock.code)
                     raise WouldDeadlock(f"{text}: {_describe_key(self.name)} is led {_describe_leader(leader)}")
         waited = time.monotonic() - self.since
-        if waited >= LONG:
+        if waited >= LOG_AFTER:
             self._log(leader, waited)
-            return LONG
-        return min(max(CHECK_INTERVAL, waited), LONG - waited)
+            return LOG_AFTER
+        return min(max(CHECK_INTERVAL, waited), LOG_AFTER - waited)
 
     def _is_deadlocked(self, leader: Leader) -> bool:
         for _ in range(MAX_CYCLE_LEN):
@@ -117,13 +120,13 @@ class Wait:
     def _log(self, leader: Optional[Leader], waited: float) -> None:
         """Logs once per lead, or once per wait if the leader is unknown."""
         lead = self.name, self.since if leader is None else leader[2]
-        is_within = lead in started_by.get()
+        is_spawned_by_leader = lead in started_by.get()
         logged = self.core.told
-        if (lead, is_within) in logged:
+        if (lead, is_spawned_by_leader) in logged:
             return
         if len(logged) >= MAX_LOGGED:
             logged.clear()
-        logged.add((lead, is_within))
+        logged.add((lead, is_spawned_by_leader))
         if leader is not None:
             detail = f"is led {_describe_leader(leader)}"
             # This happens in a notebook when a cell begins a key, fails, and is run again.
@@ -133,7 +136,7 @@ class Wait:
             detail = (
                 "another process leads" if self.core.durable else "a caller was about to lead when it was interrupted"
             )
-        if is_within:
+        if is_spawned_by_leader:
             detail += ". That work has started this caller: if it awaits the caller, neither can end"
         logger.warning("a caller has waited %d s for %s, which %s", waited, _describe_key(self.name), detail)
 
