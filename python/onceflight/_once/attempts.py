@@ -1,14 +1,15 @@
 """Derives the idempotency key that a view sends to its payment provider, from the number of finished attempts.
 
 A provider replays its first response for each idempotency key. The key must therefore stay the same while the outcome
-of a charge is unknown, and must change once the application has seen that outcome. The count changes only in a
-transaction that a superseded leader can't commit: the view's final one, or the one that settles the record.
+of a charge is unknown, and must change once the application has seen that outcome. The key is therefore derived from a
+count of the finished attempts. The count changes only in the view's final transaction or in the transaction that
+settles the record. A superseded leader can commit neither of them.
 
 The scope ``ATTEMPTS`` has two kinds of row:
 
 | key | body |
 |-|-|
-| ``salt`` | 16 random bytes, so that two databases with the same order numbers can share an account at the provider |
+| ``salt`` | 16 random bytes, so that two databases derive different provider keys from the same order number |
 | the SHA-256 of the lock or key, in hex | the count, a space, and a random *version* that changes with each commit |
 """
 
@@ -51,7 +52,8 @@ class Attempts:
     def load(self, records: Records, lead: SqlLead) -> None:
         self.stored = self.read(records)
         while (salt := records.get_row(SALT)) is None:
-            # The lead's token is unique, so the first writer wins.
+            # A row can only be replaced with the token that wrote it, and each lead has its own token. If two requests
+            # create the salt at once, the first one therefore wins.
             records.put_row(SALT, lead, os.urandom(16))
         self._salt = salt
 
@@ -68,6 +70,6 @@ class Attempts:
         self._version = uuid4().hex
 
     def save(self, records: Records, lead: SqlLead, *, is_finished: bool) -> None:
-        """Writes an absolute count, so that repeating the call doesn't count an attempt twice."""
+        """Writes the count. The write is not an increment, so repeating the call doesn't count an attempt twice."""
         body = f"{self._count + is_finished} {self._version}".encode()
         records.put_row(self._name, lead._replace(token=SHARED_TOKEN), body, self._ttl)

@@ -24,7 +24,7 @@ class Body(NamedTuple):
     content_type: Optional[str] = None
     """The payload's media type, or None to compare the payload byte by byte."""
     fields: Mapping[str, str] = {}
-    """The form's fields. Only those that onceflight itself added are guaranteed to be present."""
+    """The form's fields. Only onceflight's own hidden fields are guaranteed to be included."""
     has_files: bool = False
 
 
@@ -57,7 +57,9 @@ def from_length(length: object) -> Body:
 
 
 class Spool(SpooledTemporaryFile[bytes]):
-    """A copy of a body. It lives as long as its request, because the body may be read after the view has returned."""
+    """A copy of a body. The file is closed only when its request is garbage collected, because the body may be read
+    after the view has returned.
+    """
 
     def __init__(self) -> None:
         super().__init__(1 << 20)

@@ -10,7 +10,9 @@ from ..fingerprint import fingerprint
 from .forms import GUEST_KEY
 
 GUEST = "_onceflight_guest"
-"""The session entry with the ID of an anonymous visitor. Some backends change the session's own ID on each request."""
+"""The session entry with the ID of an anonymous visitor. The session's own ID can't be used, because some backends
+change it on each request.
+"""
 
 CLIENT = "client"
 """The label of a caller who is neither a user nor a guest."""
@@ -21,7 +23,7 @@ class Caller(NamedTuple):
     label: str
     """A description for operators."""
     user: str = ""
-    """The logged-in user, if the form was rendered before the login and the principal is therefore the guest."""
+    """The logged-in user, if ``principal`` is a guest because the form was rendered before the login."""
     may_read: bool = True
     """Whether the caller may read a stored response. The key alone isn't enough, as it may have leaked from a log."""
     is_weak: bool = True
@@ -38,8 +40,9 @@ def caller_of(
 ) -> Caller:
     """Identifies a caller. The framework has verified ``user`` and ``session``; ``guest`` is the session's ``GUEST``.
 
-    A guest remains the caller of a form that was rendered for it, even after a login. Some logins replace the session,
-    so a session without a guest ID is accepted too. That is safe because guest IDs can't be guessed.
+    The key in a form that was rendered for a guest contains the guest's ID. That guest remains the form's caller even
+    after a login. Some logins replace the session and so lose the guest ID, which is why the key is also accepted from
+    a session without any guest ID. That is safe because guest IDs can't be guessed.
     """
     match = GUEST_KEY.fullmatch(key or "")
     if match and guest in (match[1], ""):

@@ -1,9 +1,9 @@
 """Claims the records of one request: the record of its key, the record of its lock, or both.
 
-Both are claimed with the same token, marked in the same commit and settled in the same transaction. After a crash, each
-is recovered from its own mark. The lock is claimed first, so a request that dies while it waits for the lock leaves
-nothing behind. The key's record stores the lock's epoch in its note, so that ``recovery`` can list and resolve the two
-together.
+Both records are claimed with the same token and settled in the same transaction. The view's commit includes a marker
+row (a *mark*) for each record, from which the record is recovered after a crash. The lock is claimed first, so a
+request that dies while it waits for the lock has not claimed any record. The key's record stores the lock's epoch in
+its note, so that ``recovery`` can list and resolve the two records together.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Granted(NamedTuple):
 
 
 class Blocked(NamedTuple):
-    """The key is blocked because an earlier request has an unknown outcome. ``epoch`` identifies it for operators."""
+    """The key is blocked because an earlier request has an unknown outcome. ``epoch`` identifies that request."""
 
     epoch: int
 
@@ -82,7 +82,8 @@ class Claimant:
         self.token = os.urandom(16)
 
     def claim(self) -> Outcome:
-        # A claim with several statements must be atomic, or a failure would leave a lead that is never renewed.
+        # With an attempt count, a claim has several statements. They need a transaction, because a failure between them
+        # would leave a claimed record whose lease nobody renews.
         return self._resolve(self._claim_all, needs_transaction=self._attempts is not None)
 
     def look_up(self) -> Outcome:
@@ -107,7 +108,8 @@ class Claimant:
         while True:
             try:
                 found = self._database.transact(step, needs_transaction=needs_transaction)
-            except Contention:  # The conflict is usually with a duplicate request, whose record exists by now.
+            except Contention:
+                # The conflict is usually with a duplicate request. Its record exists by now, so one retry suffices.
                 found = self._database.transact(step, needs_transaction=needs_transaction)
             if not isinstance(found, ExpiredLead):
                 assert not isinstance(found, SqlLead), "steps return their leads as Granted"
@@ -128,7 +130,8 @@ class Claimant:
         request, lock = self._request, None
         lease = SETTLE_TIMEOUT if self._database.file == "" else leases.LEASE
         if request.lock is not None and not request.is_poll:
-            # A replay must not wait for the lock, which another request may hold or have blocked.
+            # The key is looked up first, because a replay must not depend on the lock. Another request may hold the
+            # lock, or may have left it blocked.
             if (found := self.find(records)) is not None:
                 return found
             claimed = records.claim(request.lock, self.token, lease, request.note, None, self._is_repeatable)

@@ -37,10 +37,11 @@ class Database(Protocol):
 
 
 def restarting_before_write(records: Records, restart: Callable[[], object]) -> Records:
-    """Wraps the records of a SQLite transaction so that ``restart`` begins a new transaction before the first write.
+    """Wraps ``records`` so that the first write calls ``restart``, which must begin a new SQLite transaction.
 
-    A transaction that has read fails immediately if another connection is writing, whereas a new one waits for the
-    write lock. Every write repeats its own conditions, so it doesn't depend on the earlier reads.
+    If another connection is writing, a write fails immediately in a transaction that has already read, but waits for
+    the write lock in a new transaction. Restarting is safe because every write statement checks its own preconditions,
+    and so doesn't depend on the earlier reads.
     """
     has_written = False
 

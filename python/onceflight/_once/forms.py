@@ -49,8 +49,8 @@ def hidden_field(guest: str = "") -> Html:
 def private_cache_control(cache_control: str) -> str:
     """Returns the ``Cache-Control`` value for a page with a key.
 
-    If a shared cache served the page, all its visitors would get the same key. The browser may cache it, because the
-    form must keep its key after "Back".
+    If a shared cache served the page, all its visitors would get the same key. The browser is still allowed to cache
+    the page, because the form must have the same key after the user presses "Back".
     """
     directives = [part.strip() for part in cache_control.split(",")]
     shared = ("", "public", "private", "s-maxage")

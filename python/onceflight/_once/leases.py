@@ -1,7 +1,8 @@
 """Shows other processes that a view is still running.
 
 With a database server, a background task renews the lease. On SQLite, that write would make the view's transaction
-fail, so the leader locks a file beside the database instead. The lock is released when its process ends.
+fail, so the leader locks a file beside the database instead. The operating system releases that lock if the process
+dies.
 """
 
 from __future__ import annotations
@@ -73,7 +74,8 @@ class Lease:
     def stop_renewals(self) -> bool:
         """Stops the renewals, or returns False if one is in flight.
 
-        This method can't wait for that renewal, because the renewal may need the caller's event loop.
+        This method must not wait for a running renewal, because it may be called on the event loop that the renewal
+        needs.
         """
         with self._lock:
             self._is_stopped = not self._renewals
@@ -86,7 +88,8 @@ class Lease:
         self._has_ended = True
         scheduler.cancel(self._heartbeat)
         for file in self._files:
-            with suppress(OSError):  # Unlinking works even if a forked child shares the lock.
+            # The file is unlinked, because closing it doesn't release a lock that a forked child has inherited.
+            with suppress(OSError):
                 os.unlink(file.name)
             file.close()
 

@@ -3,8 +3,8 @@
 A client key is scoped to its caller, method, host and path. A route key (``key=``) is the same for all callers and
 payloads. A lock (``lock=``) is a separate record that all callers and views share.
 
-An *alias* is a second name for a record. It lets a UUID key find its record after the caller has changed, and a route
-key find its record after the view has moved to another module.
+An *alias* is a second name for a record. Through its alias, a client key that is a UUID finds its record after the
+caller's identity has changed. A route key uses an alias to find its record after the view has moved to another module.
 """
 
 from __future__ import annotations
@@ -54,14 +54,18 @@ class NamedRequest:
     owner = ""
     """The digest of the caller that may read the response. It is empty if the record's name identifies that caller."""
     is_owned_by_cookies = False
-    """Whether ``owner`` is a digest of the raw cookies. Only earlier releases check it; this one checks ``reader``."""
+    """Whether ``owner`` is a digest of the raw cookies. Only earlier releases check such an owner. This release checks
+    ``reader`` instead.
+    """
     name: Optional[Name] = None
     """The name of the key's record, or None if the request has only a lock."""
     alias: Optional[Alias] = None
     legacy_fingerprint: Optional[bytes] = None
     """The fingerprint that an earlier release would have stored for this payload."""
     case_variants: Tuple[Name, ...] = ()
-    """The record's names with the UUID in lower and upper case, in case the first request used another case."""
+    """The record's names with the UUID in lower and upper case, because the first request may have spelled the UUID
+    differently.
+    """
 
     def __init__(
         self,
@@ -82,7 +86,9 @@ class NamedRequest:
         self.note = f"{head.method} {head.path}, {caller.label}"
         """The description of the request for operators and the log."""
         self.is_poll = key is not None and POLL_FIELD in body.fields
-        """Whether the request only polls for a response from the ``in-progress`` page, and must not run the view."""
+        """Whether the ``in-progress`` page has sent this request to poll for the response. A poll must not run the
+        view.
+        """
         self.has_route_key = isinstance(key, Route)
         self.native = to_request(
             head.method,
@@ -102,11 +108,13 @@ class NamedRequest:
             self.name = self._name_by_route_key(key) if isinstance(key, Route) else self._name_by_client_key()
         self.reader = Reader(options, head.header, session)
         self.initial_digest = self.reader.initial_digest if caller.is_weak and key is not None else None
-        """The reader's digest before the view runs, or None if the caller's identity already protects the response."""
+        """The digest of the credentials and the session before the view runs (see ``readers``). It is None if the
+        caller's identity is enough to protect the response.
+        """
 
     @property
     def operation(self) -> Optional[Name]:
-        """The name from which the provider key is derived. For a UUID key, it survives a change of credentials."""
+        """The name from which the provider key is derived. For a UUID key, the name doesn't depend on credentials."""
         if self.lock is None and self.alias is not None and not self.has_route_key:
             return Name(REQUESTS, self.alias.user + b"\n" + self.alias.key)
         return self.lock or self.name
@@ -129,7 +137,8 @@ class NamedRequest:
             log.warning(NO_USER, head.method, head.path)
         keyed = options.rules.identify(self.native)
         self.key, record = keyed.key, keyed.record
-        if keyed.is_unique and not caller.principal:  # The cookies may hold an unrecognised login.
+        # The caller is anonymous, but its cookies may hold a login that onceflight doesn't recognise.
+        if keyed.is_unique and not caller.principal:
             self.owner, self.is_owned_by_cookies = keyed.reader, True
         elif caller.user:
             self.owner = caller_of(caller.user).owner
@@ -143,7 +152,8 @@ class NamedRequest:
         else:
             payload, self.legacy_fingerprint = bytes(record.fingerprint), bytes(record.earlier_fingerprint)
         name = Name(REQUESTS, keyed.name + f"\n{self.note}".encode(errors="replace"), payload)
-        # A record stores its key in the case that was sent, because earlier releases look it up that way.
+        # A record's name keeps the letter case of the key as it was sent, because earlier releases look the record up
+        # by that exact spelling.
         if RANDOM_UUID.fullmatch(sent := self.key.encode()):
             others = {sent.lower(), sent.upper()} - {sent}
             self.case_variants = tuple(name._replace(key=name.key.replace(sent, other, 1)) for other in others)

@@ -28,7 +28,8 @@ class Options:
         self.wait = checks.seconds("wait", wait, 1)
         self.keep_for = checks.seconds("keep_for", keep_for, 86400)
         self.modules: Dict[str, Optional[str]] = {}
-        """The module of each view name, or None once a duplicate of that name has been logged."""
+        """The module in which each view name was seen. It becomes None after a warning about a duplicate name.
+        """
         if secret is not None:
             checks.secret("secret", secret)
         self.secret = secret

@@ -11,13 +11,15 @@ from .._http.rules import OPTIONAL, REQUIRED
 Key = Union[str, Callable[..., Any], None]
 
 DECLARED = "_onceflight_is_declared"
-"""The attribute that marks a decorated view. The wrapper is distinguished by also having ``POLICY``."""
+"""The attribute that ``@once`` sets on the original view. Its wrapper has both this attribute and ``POLICY``."""
 POLICY = "_onceflight_policy"
 """The attribute in which the wrapper of ``@once`` stores its `Policy`."""
 
 
 class Route(NamedTuple):
-    """A route key, which is the value of a ``key=`` together with its view. Only views with the same name share it."""
+    """A route key, which is the value of a ``key=`` together with its view. Two views share a route key only if they
+    have the same name.
+    """
 
     view: str
     key: str
@@ -64,7 +66,7 @@ class Policy:
 
 
 class EmptyKey(ValueError):
-    """A key or lock would be the same for unrelated requests, typically for all anonymous visitors."""
+    """All values in a key or lock are None, so unrelated requests, such as all anonymous ones, would share it."""
 
 
 def _expand(option: str, template: Union[str, Callable[..., Any]], names: Mapping[str, Any]) -> str:

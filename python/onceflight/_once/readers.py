@@ -1,8 +1,8 @@
 """Restricts access to a stored response when the framework has identified no user.
 
 Such an application may still have a login that onceflight doesn't know about. The response is therefore stored with two
-digests of the first request's credentials and session: one from before the view ran, and one from after. A retry must
-match one of them.
+digests of the first request's credentials and session: one from before the view ran, and one from after. A retry gets
+the response only if its own digest equals one of the two.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Reader:
         return self._digest(self._cookies, self._session.initial())
 
     def final_digest(self, response: Headers) -> str:
-        """Returns the digest that a retry has once its client has stored this response's cookies."""
+        """Returns the digest that a retry will have after the client has stored this response's cookies."""
         cookies = dict(self._cookies)
         for cookie in (value for name, value in response if name.lower() == "set-cookie"):
             name, _, value = cookie.partition(";")[0].strip().partition("=")

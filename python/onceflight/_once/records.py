@@ -55,7 +55,7 @@ class SqlLead(NamedTuple):
     token: bytes
     epoch: int
     place: bytes = b""
-    """The table's schema, which is needed because the view may change its ``search_path``."""
+    """The Postgres schema of the records table. It is needed because the view may change the ``search_path``."""
 
 
 class StoredResponse(NamedTuple):
@@ -133,7 +133,7 @@ class Records:
         return ExpiredLead(**results) if outcome == b"silent" else _REASONS[outcome]
 
     def withdraw(self, name: Name, token: bytes) -> None:
-        """Releases the lead that a claim may have obtained although its reply was lost."""
+        """Undoes a claim whose reply was lost, in case the database has executed it."""
         self._call("withdraw", scope=name.scope, key=name.key, token=token)
 
     def renew(self, lead: SqlLead, lease: float) -> bool:
@@ -141,9 +141,10 @@ class Records:
         return self._call_bool("renew", **lead._asdict(), lease=_ms(lease))
 
     def mark(self, lead: SqlLead, verdict: Optional[Verdict] = None, ttl: Optional[float] = None) -> bool:
-        """Writes the mark, as the last statement of a view's transaction.
+        """Writes the lead's marker row (its *mark*), which shows after a crash that the view's transaction has
+        committed. Call this method at the end of that transaction.
 
-        Returns False if the lead has been fenced, in which case the transaction must not commit.
+        Returns False if another request or an operator has superseded the lead. The transaction must not commit then.
         """
         return self._call_bool(
             "mark", **lead._asdict(), **({} if verdict is None else _verdict_arguments(verdict, ttl))
@@ -157,10 +158,11 @@ class Records:
         return self._call_bool("settle", **lead._asdict(), **_verdict_arguments(verdict, ttl), has_mark=has_mark)
 
     def can_update_renewed_record(self) -> bool:
-        """Returns whether the view's transaction can update a record that was renewed after its first read.
+        """Returns whether the view's transaction can update a record whose lease was renewed after the transaction's
+        first read. That depends on the isolation level.
 
-        Call this method only at the end of that transaction. On Postgres it also sets an idle timeout, so that a dead
-        connection releases its locks.
+        Call this method only at the end of that transaction. On Postgres, the method also sets an idle timeout, so that
+        the server releases the locks of a dead connection.
         """
         if self.dialect == "sqlite":
             return True
@@ -190,7 +192,7 @@ class Records:
         return bytes(dict(self._call("note", id=expired.id))["note"])
 
     def completed(self, scope: bytes, suffix: bytes) -> List[bytes]:
-        """Returns the keys of the completed records that end with ``suffix``."""
+        """Returns the keys that end with ``suffix`` and have a completed record."""
         return [key for _, key in self._call("completed", scope=scope, suffix=suffix)]
 
     def release(self, name: Name) -> bool:

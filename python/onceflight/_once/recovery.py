@@ -14,7 +14,7 @@ from .records import DONE, LOCKS, RELEASED, REQUESTS, ROUTES, SCOPES, Name, Reco
 from .references import reference
 
 LISTING_DELAY = 60.0
-"""The number of seconds between a lease's expiry and the listing of its request, which may only be stalled."""
+"""A request is listed only this many seconds after its lease has expired, because its view may merely be stalled."""
 
 
 class _OutcomeFields(NamedTuple):
@@ -67,7 +67,7 @@ def _to_outcome(scope: bytes, lead: Values) -> UnknownOutcome:
         request, key = ", ".join(filter(None, (note, text))), text.partition(": ")[2]
     else:
         name, _, request = text.partition("\n")
-        # The client key is between the scope's 32 digits and the host.
+        # The name consists of 32 hexadecimal digits that identify the caller's scope, the client key, "@" and the host.
         key = name[32:].rpartition("@")[0] or name[32:]
     outcome = UnknownOutcome(request, datetime.fromtimestamp(lead["since"], timezone.utc), lead["epoch"])
     outcome.key, outcome.has_committed = key, bool(lead["has_committed"])
@@ -84,8 +84,8 @@ def decide(
 ) -> bool:
     """Resolves a blocked request. The caller must have begun a transaction.
 
-    Releasing a finished key is opt-in, because a late webhook about a declined card would otherwise reopen an order
-    that a second card has paid.
+    Releasing a finished key requires ``even_if_finished``, because a late webhook about a declined card would otherwise
+    reopen an order that a second card has paid.
     """
     if even_if_finished and (happened or not isinstance(outcome, str)):
         raise InvalidArgument("even_if_finished releases a key: pass the key as a string, with happened=False")
@@ -116,7 +116,7 @@ def _check_unique(key: str, requests: List[str], remedy: str) -> None:
 
 
 def _decide_lock(records: Records, lock: UnknownOutcome, happened: bool) -> bool:
-    """Releases the lock whatever ``happened`` is, because the view itself checks whether the order is paid."""
+    """Releases the lock regardless of ``happened``, because the view itself checks whether the order is paid."""
     if not records.decide(lock.number, RELEASED):
         return False
     for lead in records.undecided(REQUESTS, 0):
@@ -137,7 +137,7 @@ def _release(records: Records, key: str) -> bool:
 
 
 def drop_answers(records: Records, user: Union[str, int]) -> int:
-    # In FastAPI, the identity of a user object is prefixed with the name of its attribute.
+    # FastAPI identifies a user object by an attribute's name and value, such as "id 5", so these forms are erased too.
     callers = [caller_of(name) for name in (user, f"id {user}", f"pk {user}")]
     patterns = [(caller.owner.encode(), f", {caller.label}".encode()) for caller in callers]
     return sum(records.drop_answers(scope, in_body, key_suffix) for in_body, key_suffix in patterns for scope in SCOPES)

@@ -9,6 +9,6 @@ ALPHABET = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 
 
 def reference(epoch: int) -> str:
-    """Returns a code such as ``7F3K-29QD``. It is hashed because an epoch can have 19 digits."""
+    """Returns a code such as ``7F3K-29QD``. The code is a hash, because the epoch itself can have 19 digits."""
     code = "".join(ALPHABET[byte % 32] for byte in hashlib.sha256(str(epoch).encode()).digest()[:8])
     return f"{code[:4]}-{code[4:]}"

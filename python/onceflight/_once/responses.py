@@ -14,7 +14,9 @@ from .references import reference
 OWNER = "Onceflight-Owner"
 """A stored header that is never sent. It identifies the caller that may read the response."""
 READERS = "Onceflight-Readers"
-"""A stored header that is never sent. If the owner's identity is weak, it lists the digests that a retry must match."""
+"""A stored header that is never sent. If several people may share the owner's identity, the header lists digests of the
+owner's credentials and session. A retry must match one of them (see ``readers``).
+"""
 
 ROUTE_PROBLEMS = {
     UNKNOWN: {
@@ -30,7 +32,9 @@ ROUTE_PROBLEMS = {
         " it was sent with. Look up the result, and don't send it again."
     },
 }
-"""The problem texts for a ``key=`` or ``lock=``, where the client can't follow the default advice to use a new key."""
+"""The problem texts for a ``key=`` or ``lock=``, which replace the default advice to use a new key. The client can't
+choose such a key.
+"""
 
 
 def rejection(
@@ -43,7 +47,7 @@ def rejection(
 ) -> Answer:
     """Builds a rejection.
 
-    ``reason`` is the ``code`` of an error such as Unknown, Timeout or StoreFailed. If the view failed, it is
+    ``reason`` is the ``code`` of an error such as Unknown, Timeout or StoreFailed. If the view failed, ``reason`` is
     ``NOT_EXECUTED`` or ``NO_RESPONSE``. ``can_poll`` is False if the request waits for a lock, and so has no response
     to poll for. ``blocked_epoch`` identifies the blocked request for operators.
     """
@@ -65,7 +69,7 @@ def ownership(request: NamedRequest, response: Answer) -> Headers:
 
 
 def replay(request: NamedRequest, stored: StoredResponse) -> Answer:
-    """Builds the replay. A caller that may not read the response learns only that the request was executed."""
+    """Builds the replay. A caller that isn't allowed to read the response learns only that the request was executed."""
     rules, body = request.options.rules, request.body
     response = rules.replay_stored(request.native, stored.status, stored.data)
     owners, readers = _header_values(response, OWNER), _header_values(response, READERS)

@@ -21,11 +21,11 @@ class Scheduler:
     """Runs tasks when they are due. Each task gets its own thread, so that a hung connection delays no other task."""
 
     def __init__(self) -> None:
-        self._reset_if_forked()
-        fork.in_child(self._reset_if_forked)
+        self._reset()
+        fork.in_child(self._reset)
         atexit.register(self._drain)
 
-    def _reset_if_forked(self) -> None:
+    def _reset(self) -> None:
         self._changed = Condition()
         self._due: Dict[Task, float] = {}
         self._has_thread, self._running = False, 0

@@ -1,21 +1,21 @@
 """The lifecycle of a request with a key or lock, in any framework: claiming, committing and settling.
 
-An adapter provides a `Database`, which runs onceflight's short transactions, and a `Transaction`, which is the view's
-own. That transaction is unchanged, except that it calls ``mark`` before each commit.
+An adapter provides a `Database`, which runs onceflight's short transactions, and a `Transaction`, which stands for the
+view's own transaction. The only change to the view's transaction is that ``mark`` is called before each commit. It adds
+a marker row, the *mark*, which shows after a crash whether the commit took effect.
 
 | Stage | The adapter calls | The stage ends when |
 |-|-|-|
 | waiting | ``claim``, after each delay from ``backoff`` | the request has the lead or an ``early_response`` |
 | leading | ``enter``, or ``cancel`` to release the key of a cancelled request | the view starts |
 | running | the view, and ``begin`` if a stream follows | the view has returned or raised |
-| ending | ``settle``, or ``fail`` if there is no response | the transaction and then the lead have ended |
+| ending | ``settle``, or ``fail`` if there is no response | the transaction has ended and the record is settled |
 
 A view's writes are of two kinds:
 
-- *Deferred* rows commit together with the response. This applies with ``atomic=True``, in a repeatable view, and in
-  Django's transaction.
-- *Binding* rows have committed before the response, so a retry would write them again. Rows never count as binding if
-  the view has ``atomic=False``, or is a Django view without a transaction.
+- *Deferred* rows commit together with the response. Rows are deferred with ``atomic=True``, in a repeatable view, and
+in a Django view that runs in a transaction. - *Binding* rows have committed before the response, so a retry would write
+them again. Rows never count as binding if the view has ``atomic=False``, or is a Django view without a transaction.
 
 The C library classifies the view's result; ``_http/__init__`` lists the usual statuses. The first matching case
 applies:
@@ -23,20 +23,21 @@ applies:
 | The view | Deferred rows | The key |
 |-|-|-|
 | raises ``NothingHappened`` and has no binding rows | roll back | is released |
-| raises it and has binding rows | commit (1) | is blocked |
+| raises ``NothingHappened`` and has binding rows | commit (1) | is blocked |
 | returns or raises a 4xx, redirects to a login, or shows a form with errors | commit (1) | is released |
 | raises or returns a 5xx, is repeatable, and has no binding rows | roll back | is released |
 | raises or returns a 5xx | commit (1) | is blocked |
-| queues an error message, as with ``flash(…, "error")`` | commit | is released; after a write, replays for 10 s first |
+| queues an error message, as with ``flash(…, "error")`` | commit | is released (2) |
 | returns a 2xx or 3xx | commit | replays the response |
 
-(1) Django rolls them back if the view raised.
+(1) In Django, the rows are rolled back if the view raised.
+(2) If the view has written, its response is replayed for 10 s before the key is released.
 
 A lock is blocked whenever the key would be, and is released otherwise. With a lock, error messages are ignored.
 
 If the final commit fails, the error propagates to the framework, and the mark shows the next request whether the commit
-took effect. If another request has taken over the key, the client gets 503. If the view also has binding rows,
-``LeaseLost`` propagates instead.
+took effect. If another request has taken over the key, the client gets 503. If the key was taken over and the view has
+binding rows, ``LeaseLost`` propagates instead.
 """
 
 from __future__ import annotations
@@ -70,7 +71,9 @@ from .records import BLOCKED, BUSY, IN_PROGRESS, MYSQL, RELEASED, UNKNOWN, Expir
 from .scheduler import scheduler
 
 PROVIDER_KEY_TTL = 30 * 24 * 3600.0
-"""The number of seconds for which a key's attempt count outlives its response. Providers expire their keys sooner."""
+"""The number of seconds for which a key's attempt count outlives its response. Payment providers forget their
+idempotency keys sooner than that.
+"""
 RETRYABLE_STATUSES = (408, 409, 425, 429)
 """The statuses below 500 that don't finish an attempt, because the provider's charge may still be in progress."""
 MAX_RESPONSE_LEN, MAX_MYSQL_RESPONSE_LEN = 16 << 20, 8 << 20
@@ -141,11 +144,13 @@ class Work:
         self._granted: Optional[Granted] = None
         self._blocked_epoch: Optional[int] = None  # This epoch identifies an unknown outcome for operators.
         self._lease: Optional[leases.Lease] = None
-        self._lock = Lock()  # This lock orders a claim on a worker thread with a cancellation.
-        self._is_cancelled = self._has_entered = False  # Only the first call of ``cancel`` or ``enter`` counts.
-        self._has_mark = False  # ``mark`` was called, though its transaction may not have committed.
+        self._lock = Lock()  # This lock serializes a cancellation with a claim that runs on a worker thread.
+        self._is_cancelled = self._has_entered = False  # Whichever of ``cancel`` and ``enter`` is called first wins.
+        self._has_mark = False  # Whether ``mark`` was called. Its transaction might not have committed.
         self._has_binding_rows = False
-        self._committed_unmarked = False  # A repeatable view has binding rows, but a successor would see no mark.
+        # Whether a repeatable view has committed binding rows without a mark. The next request would wrongly assume
+        # that the view was rolled back.
+        self._committed_unmarked = False
         self._is_complete, self._flags = True, 0
 
     @property
@@ -228,14 +233,21 @@ class Work:
         lease = leases.Lease(self, self.request.note, self.database, granted.leads)
         with self._lock:
             self._granted, self._lease, is_cancelled = granted, lease, self._is_cancelled
-        if self.request.is_poll:  # The response that the page is polling for will never come.
-            # A repeatable view releases its key even if it failed after a charge, so it may have been executed.
+        # A poll gets the lead only if the original request has released the key, so there will be no response to wait
+        # for.
+        if self.request.is_poll:
+            # A repeatable view releases its key even if it failed after a charge, so the original request may have had
+            # an effect.
             self.early_response = self.rejection(NO_RESPONSE if self.policy.repeatable else NOT_EXECUTED)
         if is_cancelled or self.request.is_poll:
             self._settle(RELEASED)
 
     def _withdraw(self) -> None:
-        """Releases a failed claim now and again after one lease, because its query may still be in flight."""
+        """Releases any lead that a failed claim has obtained.
+
+        The release is attempted twice, immediately and after one lease period, because the claim's query may still be
+        running on the server.
+        """
         if self.database.file is None:
             for delay in (0, leases.LEASE):
                 _retry_in_background(self.database, self._claimant.withdraw, delay)
@@ -285,8 +297,9 @@ class Work:
     def _finishes_attempt(self, verdict: Verdict) -> bool:
         """Returns whether the view has seen the provider's result, so that the next request needs a new provider key.
 
-        A request that never asked for the key doesn't count. Otherwise an invalid form, sent after a crash, would
-        discard the key of a charge that the application hasn't recorded yet."""
+        A request that never called ``provider_key`` doesn't finish an attempt. Otherwise an invalid form that is sent
+        after a crash would change the provider key, although the application hasn't recorded the earlier charge yet.
+        """
         if self.attempts is None or not self.attempts.is_key_used or self.response is None or verdict.undoes:
             return False
         if self.error is not None and self.response.code < 400:
@@ -296,13 +309,14 @@ class Work:
         return verdict.keep == KEEP
 
     def _settle_in_view(self, lead: SqlLead, verdict: Verdict, records: Records) -> Optional[bool]:
-        """Completes the record in the view's transaction, or returns None if that transaction can't update it.
+        """Completes the record in the view's transaction, or returns None if the transaction can't update the record.
 
         Earlier releases don't read marks, and would repeat the view if its record were still open.
         """
         if self._lease is None or self.database.file == "" or not records.can_update_renewed_record():
             return None
-        # A renewal on another node of a cluster would abort this transaction instead of waiting for it.
+        # Lease renewals must stop first. In a database cluster, a renewal on another node would abort this transaction
+        # instead of waiting for it.
         if not self._lease.stop_renewals():
             return None
         try:
@@ -319,7 +333,7 @@ class Work:
         self._has_binding_rows = True
 
     def set_response(self, response: Answer, *, is_complete: bool = True, flags: int = 0) -> Verdict:
-        """Records the view's response for a commit that precedes ``settle``."""
+        """Records the view's response, so that a commit before ``settle`` can store it in the mark."""
         self.response, self._is_complete, self._flags = response, is_complete, flags
         return self._classify()
 
@@ -374,7 +388,8 @@ class Work:
         verdict = request.options.rules.classify(request.native, response, is_complete, rules.USUAL, flags)
         if not nothing_happened and not verdict.undoes:
             return verdict
-        # If a commit was attempted, only the mark shows whether it succeeded, so the next request must read it.
+        # If a commit was attempted, only the mark shows whether the commit succeeded. Blocking the key makes the next
+        # request read the mark.
         return (BLOCKED if self._has_mark and self.is_repeatable else verdict)._replace(undoes=True)
 
     def end_and_settle(self, verdict: Verdict) -> None:
@@ -406,14 +421,15 @@ class Work:
             self._blocked_epoch = granted.leads[0].epoch
             database.log.error("%s: the outcome is unknown", note)
         is_finished = self._finishes_attempt(verdict)
-        # A view that writes without its session leaves no mark, and must still change the version of its lock.
+        # `mark` normally changes the lock's version (see `attempts`). A view that writes without its session never
+        # calls `mark`, so the version is changed here.
         changes_version = granted.lock is not None and self._has_entered and not has_mark
         attempts = self.attempts if is_finished or changes_version else None
 
         def settle(records: Records) -> bool:
             is_still_leader = True
             for lead, lead_verdict in granted.verdicts(verdict):
-                # Without a mark, the view would count as rolled back.
+                # The missing mark is added, or the next request would assume that the view was rolled back.
                 if committed_unmarked and lead_verdict.keep == MAY_HAVE_HAPPENED:
                     records.mark(lead)
                 is_still_leader &= records.settle(lead, lead_verdict, ttl, has_mark=has_mark)
@@ -422,7 +438,7 @@ class Work:
             return is_still_leader
 
         try:
-            # The next leader must not see a released record together with the old count.
+            # The next leader must not see a released record together with the old attempt count.
             is_still_leader = transact(settle, needs_transaction=self.attempts is not None)
             if not is_still_leader and verdict.keep != NOTHING_HAPPENED and not has_mark:
                 database.log.error("%s took too long: another request took over, or an operator decided it", note)
@@ -431,11 +447,13 @@ class Work:
             return _retry_in_background(database, settle, 0, self._lease.end)
         self._lease.end()
         with suppress(Exception):  # Later requests also recover and purge, so a failure here is harmless.
-            # The next request may reach an earlier release, which doesn't read marks.
+            # The record is recovered from its mark now, because the next request may reach a process with an earlier
+            # release, which doesn't read marks.
             if verdict.keep == MAY_HAVE_HAPPENED and has_mark:
                 for lead in granted.leads:
                     self._claimant.recover(ExpiredLead(lead.id, lead.epoch))
-            # About 1% of requests purge. They are sampled by token, because a server's epochs may all be odd.
+            # About 1% of requests purge expired records. The sample uses the random token instead of the epoch, because
+            # epochs can follow a pattern: on some servers they are all odd.
             if self._claimant.token[0] < 3:
                 transact(Records.purge)
 

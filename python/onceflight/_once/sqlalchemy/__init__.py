@@ -1,5 +1,5 @@
 """The SQLAlchemy backend of ``@once``.
 
-``database`` runs onceflight's short transactions on a ``dedicated_connection``. ``session`` adds the lead's mark to the
-commits of the view's session. ``work`` connects the two.
+``database`` runs onceflight's short transactions on a ``dedicated_connection``. ``session`` adds the lead's marker row
+(see ``_once``) to the commits of the view's session. ``work`` connects the two modules.
 """

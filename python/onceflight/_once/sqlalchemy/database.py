@@ -1,6 +1,6 @@
 """Runs onceflight's short transactions through SQLAlchemy.
 
-All of this code is synchronous. With an asynchronous driver, a worker thread submits it to the event loop.
+All of this code is synchronous. With an asynchronous driver, a worker thread submits each call to the event loop.
 """
 
 from __future__ import annotations
@@ -35,13 +35,15 @@ _text: Callable[[str], TextClause] = lru_cache(maxsize=64)(text)
 class SqlalchemyDatabase:
     """Implements `Database` for an engine.
 
-    ``bind`` is a connection instead if a test wraps everything in one transaction. ``loop`` is the request's event
-    loop.
+    ``bind`` is normally an engine. It is a connection if a test wraps everything in one transaction. ``loop`` is the
+    request's event loop.
     """
 
     log = logging.getLogger("onceflight.sqlalchemy")
     locked: Optional[Connection] = None
-    """The view's connection while it holds SQLite's write lock, since no other connection could write then."""
+    """The view's connection, if it holds SQLite's write lock. Short transactions then use this connection, because no
+    other connection could write.
+    """
 
     def __init__(self, bind: Union[Engine, Connection], loop: Optional[asyncio.AbstractEventLoop] = None) -> None:
         self.bind, self.dialect, self._loop = (
@@ -96,7 +98,7 @@ class SqlalchemyDatabase:
 
     def _on_test_connection(self, operation: Callable[[Records], T]) -> T:
         assert isinstance(self.bind, Connection), "an engine has a dedicated connection"
-        if not self._has_tables:  # The previous test's rollback may have dropped them.
+        if not self._has_tables:  # The previous test's rollback may have dropped the tables.
             ensure_tables(self.bind)
             self._has_tables = True
         with _short_transaction(self.bind) as records:
@@ -186,7 +188,8 @@ def ensure_tables(connection: Connection) -> None:
     if has_tables():
         return
     try:
-        if dialect in MYSQL and connection.in_transaction():  # In MySQL, DDL would commit that transaction.
+        # In MySQL, CREATE TABLE would commit the open transaction, so another connection is used.
+        if dialect in MYSQL and connection.in_transaction():
             with dedicated_connection_of(connection.engine).connect(connection.engine) as other:
                 return ensure_tables(other)
         with _short_transaction(connection) as records:
@@ -196,7 +199,7 @@ def ensure_tables(connection: Connection) -> None:
                 records.execute("BEGIN IMMEDIATE", {})  # Python's driver begins no transaction for CREATE TABLE.
             records.create_tables()
     except DBAPIError:
-        if not has_tables():  # Another process may have created them first.
+        if not has_tables():  # Another process may have created the tables first.
             raise
 
 
@@ -210,7 +213,8 @@ def _clear_records_after_drop(metadata: MetaData, connection: Any, *, tables: An
 
 
 def _is_in_test() -> bool:
-    """Returns whether a test is running. Records must survive ``drop_all`` in production, where it may affect only one
-    schema."""
+    """Returns whether a test is running. In production, the records must survive ``drop_all``, because that call may
+    drop only one of several schemas.
+    """
     modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_stack(None))
     return "PYTEST_CURRENT_TEST" in os.environ or any(name in ("unittest.case", "unittest.suite") for name in modules)

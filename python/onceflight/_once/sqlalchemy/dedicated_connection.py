@@ -19,7 +19,7 @@ from ..._common import fork
 from ..sqlite_wal import Checkpointer
 
 STALL_TIMEOUT = 2.0
-"""The number of seconds without any finished transaction after which a replacement connection is opened."""
+"""If no transaction finishes for this many seconds, the connection counts as stalled, and another one is opened."""
 
 
 class DedicatedConnection:
@@ -63,11 +63,10 @@ class DedicatedConnection:
 
 
 by_pool: WeakKeyDictionary[Pool, DedicatedConnection] = WeakKeyDictionary()
-# An engine already has a new pool when it reports its disposal.
+# This second index is needed because an engine already has a new pool when it fires `engine_disposed`.
 _by_engine: WeakKeyDictionary[Engine, DedicatedConnection] = WeakKeyDictionary()
-_inherited: List[
-    DedicatedConnection
-] = []  # Closing a connection that was inherited from a fork would close it for the parent too.
+# Connections from before a fork are kept here, because closing one would close it for the parent too.
+_inherited: List[DedicatedConnection] = []
 _registry_lock = Lock()
 
 
@@ -97,14 +96,14 @@ def _dispose(engine: Engine) -> None:
         _by_engine.pop(engine).close()
 
 
-def _reset_if_forked() -> None:
+def _after_fork() -> None:
     global _registry_lock
     _registry_lock = Lock()
     _inherited.extend(by_pool.values())
     by_pool.clear()
 
 
-fork.in_child(_reset_if_forked)
+fork.in_child(_after_fork)
 
 
 def _disable_autocheckpoint(connection: Any, record: ConnectionPoolEntry, _: object) -> None:

@@ -15,8 +15,8 @@ from .drivers import execute_raw, has_write_lock, in_sqlite_transaction, is_auto
 GUARD = "SAVEPOINT onceflight"
 """A savepoint that is set at the first deferred commit, to detect a lost transaction.
 
-MySQL resolves a deadlock by rolling back a whole transaction. If the view continues in a new one, releasing this
-savepoint fails, so no response is stored without its rows.
+MySQL resolves a deadlock by rolling back a whole transaction. If the view continues in a new transaction, releasing
+this savepoint fails. That failure prevents storing a response whose rows were lost.
 """
 
 
@@ -37,8 +37,8 @@ class DeferredCommits:
         """Installs the replacement methods.
 
         ``end_changes`` is called with True after a commit, and with False after a rollback. ``may_lock`` means that the
-        view calls no provider, so it may hold SQLite's write lock. ``is_shared`` means that other connections write to
-        the same file.
+        view makes no slow call to a payment provider, and is therefore allowed to hold SQLite's write lock throughout.
+        ``is_shared`` means that other connections write to the same file.
         """
         self._end_changes, session = end_changes, self._session
         self._originals = {name: getattr(session, name) for name in ("commit", "rollback", "close", "begin")}
@@ -48,9 +48,10 @@ class DeferredCommits:
         connection = self._connect()
         if may_lock and connection.dialect.name == "sqlite":
             if is_shared and in_sqlite_transaction(connection) and not has_write_lock(connection):
-                execute_raw(connection, "COMMIT")  # A transaction that has read can't wait for the lock.
+                # A transaction that has already read would fail instead of waiting for the write lock, so it is ended.
+                execute_raw(connection, "COMMIT")
             if not in_sqlite_transaction(connection):
-                # Otherwise, releasing the view's own savepoint would commit.
+                # Without an enclosing transaction, releasing one of the view's own savepoints would commit.
                 connection.exec_driver_sql("BEGIN IMMEDIATE")
                 end_changes(False)
 
@@ -67,7 +68,7 @@ class DeferredCommits:
             return self._commit()
         session.flush()
         connection = self._connect()
-        # On SQLite, a savepoint would begin a transaction before its first write.
+        # On SQLite, no savepoint is set before the first write, because it would begin the transaction early.
         if connection.dialect.name != "sqlite" or in_sqlite_transaction(connection):
             self._release_savepoints()
             if not self.has_commits and connection.dialect.name in MYSQL:
@@ -138,7 +139,7 @@ class DeferredCommits:
 
     def _roll_back_savepoints(self) -> None:
         while (nested := self._session.get_nested_transaction()) is not None:
-            with suppress(DBAPIError):  # The final commit then fails.
+            with suppress(DBAPIError):  # If this rollback fails, the final commit fails too and reports the error.
                 nested.rollback()
 
     def _without_expiry(self, commit: Callable[[], None]) -> None:

@@ -77,7 +77,7 @@ def _is_writing(connection: Connection, database: str) -> bool:
     dialect = connection.dialect
     driver: Any = connection.connection.driver_connection
     module: Any = sqlite3 if dialect.is_async else dialect.loaded_dbapi
-    try:  # After a successful read, another writer can't be the cause of a rejection.
+    try:  # A read comes first. If it succeeds, a rejected backup can't be caused by another connection's write.
         execute_raw(connection, f"PRAGMA {dialect.identifier_preparer.quote_identifier(database)}.schema_version")
     except module.OperationalError:  # Another writer blocks the read.
         return False
@@ -90,4 +90,4 @@ def _is_writing(connection: Connection, database: str) -> bool:
             return step.args[0] in SQLITE_LOCK_ERRORS
         except module.OperationalError:  # SQLCipher doesn't support this backup.
             pass
-    return True  # The connection may be writing, so its transaction must be preserved.
+    return True  # The check was inconclusive. The connection may be writing, so its transaction must be preserved.

@@ -1,9 +1,12 @@
 """On SQLite, delays a view's transaction until its first write, even if the application sends BEGIN before it reads.
 
-A transaction that has read either blocks all other commits, or can't write once another transaction has committed.
-Every claim by another request is such a commit. The transaction therefore restarts after each read, until SQLite
-reports that it holds the write lock because of a write or ``BEGIN IMMEDIATE``. No statement runs outside a transaction,
-so a write can't be mistaken for a read.
+An open transaction that has read causes one of two problems. Without WAL mode, it blocks all other commits. In WAL
+mode, it can no longer write after another transaction has committed, and every claim by another request is such a
+commit.
+
+This module therefore restarts the view's transaction after each read. It stops doing so when SQLite reports that the
+transaction holds the write lock, which happens after a write or ``BEGIN IMMEDIATE``. Every statement still runs inside
+a transaction, so a write that looks like a read is never committed by accident.
 """
 
 from __future__ import annotations
@@ -37,7 +40,8 @@ class LateBegin:
             return self._track_savepoint(*savepoint.groups())
         if not in_sqlite_transaction(connection):
             return
-        # SQLAlchemy reads a column default directly from the cursor, and then writes.
+        # A query that fetches a column default for an INSERT or UPDATE doesn't count as a read, because SQLAlchemy
+        # takes its rows directly from the cursor, and a write follows.
         is_read = context is not None and not context.is_crud and cursor.description is not None
         if not is_read or not self._begin_statements or writes_to_sqlite(connection):
             return self.stop_restarting()

@@ -1,6 +1,7 @@
 """Reloads the objects that a session loaded before its request acquired a lock.
 
-The previous holder of the lock may have changed them, and the session would otherwise keep returning the old values.
+The previous holder of the lock may have changed those rows, and the session would otherwise keep returning the old
+values.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ from sqlalchemy.orm import Session
 
 
 def reload_objects(session: Session) -> None:
-    """Loads eagerly, because an ``AsyncSession`` can't load an expired attribute. Pending changes are preserved."""
+    """Reloads the objects instead of expiring them, because an ``AsyncSession`` can't load an expired attribute.
+    Pending changes are preserved.
+    """
     with session.no_autoflush:
         for instance in list(session.identity_map.values()):
             state = inspect(instance)
@@ -19,5 +22,5 @@ def reload_objects(session: Session) -> None:
                 try:
                     session.refresh(instance, names)
                 except InvalidRequestError:
-                    # The row was deleted. Once expired, the object raises when it is used, and get() returns None.
+                    # The row was deleted. An expired object raises when it is used, and get() returns None.
                     session.expire(instance)

@@ -1,6 +1,7 @@
 """Observes a view's SQLAlchemy session, which keeps its own connection, transaction and locks.
 
-Listeners track the view's writes and add the lead's mark to its commits. ``_once/work`` lists the outcomes.
+Listeners track the view's writes and add the lead's marker row (the *mark*) to the view's commits. ``_once/work``
+explains the mark, defines *binding* rows, and lists the outcomes.
 
 For a view that adds a payment, calls ``commit()`` and returns:
 
@@ -41,7 +42,7 @@ class Changes(IntEnum):
 
 
 class LastCommit(Enum):
-    """The state of a commit that starts after the response is known. SUCCEEDED never changes again."""
+    """The state of a commit that starts after the response is known. The state SUCCEEDED is final."""
 
     BEGUN, SUCCEEDED, FAILED = range(3)
 
@@ -62,9 +63,12 @@ class ViewSession:
         defers = bool(work.policy.atomic or work.policy.is_repeatable)
         self._work, self._database, self._session, self._defers = work, database, session, defers
         transaction = session.get_transaction()
-        # Inside a dependency's ``with session.begin()``, the commit already follows the response.
-        is_begun = transaction is not None and transaction.origin is not SessionTransactionOrigin.AUTOBEGIN
-        self._deferred = DeferredCommits(session, self._connect) if defers and not is_begun else None
+        # If a dependency has opened ``with session.begin()``, its commit comes after the response anyway, so nothing
+        # needs to be deferred.
+        has_explicit_transaction = (
+            transaction is not None and transaction.origin is not SessionTransactionOrigin.AUTOBEGIN
+        )
+        self._deferred = DeferredCommits(session, self._connect) if defers and not has_explicit_transaction else None
         self._connection: Optional[Connection] = None
         self._late_begin: Optional[LateBegin] = None
         self._rows_changed = 0  # This is SQLite's count of changed rows at the start of the transaction.
@@ -101,7 +105,8 @@ class ViewSession:
             return True
         if self._connection is None or self.has_deferred_commits:
             return False
-        # A view that hasn't committed may leave that to a dependency, even if only a SQL function has written.
+        # If the view hasn't committed, a dependency may still do so. That commit matters even if no write was seen,
+        # because a SELECT can write through a SQL function.
         if self._committed is None or self._connection is self._database.bind:
             return True
         is_empty = self._late_begin is not None and self._late_begin.is_empty and not self._has_changed_rows
@@ -168,7 +173,9 @@ class ViewSession:
                 self._listen(connection, "rollback", late_begin.stop_restarting)
 
     def _after_execute(self, connection: Connection, cursor: Any, sql: str, values: Any, context: Any, *_: Any) -> None:
-        """Tracks writes. Textual SQL may do anything, but if it only returns rows, it doesn't delay the response."""
+        """Tracks writes. Textual SQL that returns rows counts only as ``MAYBE``, so the response doesn't wait for a
+        commit.
+        """
         compiled = getattr(context, "compiled", None)
         if self._is_marked or _is_read(compiled, sql) or isinstance(getattr(compiled, "statement", None), SAVEPOINTS):
             return
@@ -223,16 +230,18 @@ class ViewSession:
 def _begin_on_sqlite(connection: Connection) -> None:
     """Begins a transaction on SQLite, without taking a lock.
 
-    Python's driver begins none for a savepoint, so releasing the view's own savepoint would commit rows that a failure
-    has to roll back.
+    Python's driver doesn't begin a transaction for a savepoint. Releasing one of the view's own savepoints would then
+    commit its rows, and a later failure couldn't roll them back.
     """
     if connection.dialect.name == "sqlite" and not (in_sqlite_transaction(connection) or is_autocommit(connection)):
         execute_raw(connection, "BEGIN")
 
 
 def _is_read(compiled: Any, sql: str) -> bool:
-    """Returns whether a statement only reads. ``is_select`` is also true for ``text("UPDATE … RETURNING
-    id").columns(…)``."""
+    """Returns whether a statement only reads.
+
+    ``is_select`` is not enough, because it is also true for ``text("UPDATE … RETURNING id").columns(…)``.
+    """
     statement = getattr(compiled, "statement", None)
     if not getattr(statement, "is_select", False):
         return False

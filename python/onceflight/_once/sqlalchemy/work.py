@@ -33,8 +33,8 @@ class LockVersion(NamedTuple):
 class SessionWork(Work):
     database: SqlalchemyDatabase
     transaction: Optional[ViewSession]
-    # SQLite's data version from the time when the view's dependencies held the write lock.
-    _version: Optional[int] = None
+    # SQLite's `data_version` before the claim. It is set only if the view's dependencies held the write lock.
+    _data_version: Optional[int] = None
 
     has_early_checks = False
     """Whether dependencies ran before the lock was acquired, and so may have validated data that has since changed."""
@@ -91,8 +91,9 @@ class SessionWork(Work):
     def _has_outdated_snapshot(self) -> bool:
         """Returns whether the session's snapshot is older than the lock's latest commit.
 
-        Above READ COMMITTED, such a transaction would still see a paid order as unpaid. It can't be restarted, because
-        that would discard its row locks and ``SET LOCAL`` settings. On SQLite, the claim has restarted it.
+        Above READ COMMITTED, such a transaction would still see a paid order as unpaid. The transaction can't be
+        restarted, because that would discard its row locks and ``SET LOCAL`` settings. SQLite needs no check, because
+        the claim has already restarted the transaction there.
         """
         attempts, granted = self.attempts, self._granted
         if attempts is None or granted is None or attempts.stored is None or self.database.dialect == "sqlite":
@@ -112,14 +113,16 @@ class SessionWork(Work):
         if self.request.name is not None and super().look_up():
             return True
         if self.request.lock is not None:
-            with suppress(Unavailable, Contention):  # The claim reports these.
+            with suppress(Unavailable, Contention):  # If the problem persists, the claim reports it.
                 self.database.transact(self._read_lock_version)
         return False
 
     def _look_up_with_write_lock(self) -> bool:
-        """Looks up the key on the session's connection if that holds SQLite's write lock, and returns whether it does.
+        """Returns whether the session's connection holds SQLite's write lock. If so, looks up the key on that
+        connection.
 
-        Only a finished request counts, because waiting with the write lock would block the leader.
+        A record that is in progress is ignored, because waiting for it while holding the write lock would block its
+        leader.
         """
         connection = self._connection()
         if connection is None or not has_write_lock(connection):
@@ -136,11 +139,11 @@ class SessionWork(Work):
             self.lock_version = LockVersion(self.request.lock, self.attempts.read(records))
 
     def _claim_on_sqlite(self) -> None:
-        """Commits the session's earlier writes, because SQLite has one writer and the claim must be durable before the
-        view starts.
+        """Claims the key, which commits the session's earlier writes. That is unavoidable, because SQLite allows only
+        one writer and the claim must be durable before the view starts.
 
-        If dependencies held the write lock, it is reacquired immediately. If another connection has written in between,
-        their checks may be outdated, and the request is rejected.
+        If dependencies held the write lock, the lock is reacquired immediately after the commit. If another connection
+        has written between these two steps, the dependencies' checks may be outdated, and the request is rejected.
         """
         database = self.database
         database.call(self._prepare_for_claim)
@@ -148,10 +151,11 @@ class SessionWork(Work):
             super().claim()
         finally:
             locked, database.locked = database.locked, None
-        if locked is not None and self._granted is None:  # The leader needs the write lock.
+        # Another request leads and needs the write lock, so the lock is released.
+        if locked is not None and self._granted is None:
             database.call(lambda: _restart_transaction(locked))
-        elif self._version is not None and self._granted is not None:
-            if locked is None or database.call(lambda: _version_of(locked)) != self._version:
+        elif self._data_version is not None and self._granted is not None:
+            if locked is None or database.call(lambda: _data_version_of(locked)) != self._data_version:
                 database.call(lambda: _restart_transaction(self._connection()))
                 self.fail(LeaseLost())
                 self.early_response = self.rejection(BUSY)
@@ -160,7 +164,7 @@ class SessionWork(Work):
         connection = self._connection()
         if connection is not None and has_write_lock(connection):
             self.database.locked = connection
-            self._version = _version_of(connection) if self._version is None else self._version
+            self._data_version = _data_version_of(connection) if self._data_version is None else self._data_version
         else:
             _restart_transaction(connection)
 
@@ -178,6 +182,6 @@ def _restart_transaction(connection: Optional[Connection]) -> None:
         connection.exec_driver_sql("BEGIN")
 
 
-def _version_of(connection: Connection) -> int:
+def _data_version_of(connection: Connection) -> int:
     """Returns SQLite's data version, which changes when another connection commits."""
     return int(connection.exec_driver_sql("PRAGMA data_version").scalar_one())

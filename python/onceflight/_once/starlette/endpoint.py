@@ -28,7 +28,9 @@ REQUEST = "onceflight_request"
 KEY, LOOKUP, SESSION = HIDDEN = "onceflight_key", "onceflight_lookup", "onceflight_session"
 """The parameters that ``@once`` adds for FastAPI to fill."""
 CHECKS = "onceflight.checks"
-"""A scope entry that exists if dependencies run before the lock is acquired. It holds their `LockVersion`, if known."""
+"""A scope entry that exists if dependencies run before the lock is acquired. It holds the `LockVersion` from before
+they ran, or None if that is unknown.
+"""
 
 
 def decorate(
@@ -121,7 +123,7 @@ def database_of(
     request: Request, names: Mapping[str, Any], db: Any
 ) -> Tuple[Union[Engine, Connection, None], Optional[Session]]:
     candidates = [*names.values(), *getattr(request.state, "_state", {}).values()]
-    # A repository may hold the session.
+    # The session may also be an attribute of an argument, such as a repository object.
     candidates += [part for value in candidates for part in getattr(value, "__dict__", {}).values()]
     for value in candidates:
         if isinstance(value, scoped_session):

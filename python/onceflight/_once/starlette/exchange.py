@@ -18,8 +18,9 @@ from ..forms import has_errors
 from ..sqlalchemy.work import SessionWork
 
 COMMIT_WAIT = 0.5
-"""The number of seconds that a response waits for a dependency to start its commit. FastAPI runs background tasks
-first, and those must not delay the client."""
+"""The number of seconds that a response waits for a dependency to start its commit. The wait is limited because FastAPI
+runs background tasks before that commit, and they must not delay the client.
+"""
 
 # AnyIO has this function since version 4.1.
 _check_cancelled: Callable[[], None] = getattr(from_thread, "check_cancelled", lambda: None)
@@ -164,7 +165,7 @@ class Exchange:
     async def fail(self, error: BaseException) -> bool:
         """Settles a failed request.
 
-        Returns True if the error can be ignored, because it only ends a stream that timed out after its client
+        Returns True if the error can be ignored. That is the case if a stream ran out of time after its client had
         disconnected.
         """
         active, self._active = self._active, None
@@ -209,7 +210,8 @@ class Exchange:
 async def _in_shielded_thread(call: Callable[[], T]) -> T:
     """Calls a function on a dedicated thread, shielded from cancellation.
 
-    A request must settle even if it is cancelled, or if all of the framework's threads are waiting for its connection.
+    A request must settle even if it is cancelled, or if all threads of the framework's pool are waiting for the
+    database connection that this request holds.
     """
     with CancelScope(shield=True):
         called = to_thread.run_sync(call, limiter=CapacityLimiter(1))

@@ -2,8 +2,8 @@
 
 A dependency such as "this slot is free" would reject the retry of the very request that booked the slot. ``@once``
 therefore reorders the endpoint's parameters to: the user, the session, a lookup, and then the rest. FastAPI solves the
-route's ``dependencies=`` before all of them. The lookup claims nothing, and whenever it can't run, the claim in
-``endpoint`` still finds the stored response.
+route's ``dependencies=`` before any of these parameters. The lookup doesn't claim the key. If the lookup can't run, the
+claim in ``endpoint`` still finds the stored response later.
 """
 
 from __future__ import annotations
@@ -55,7 +55,9 @@ class Replay(HTTPException):
 
 
 def user_of(view: Callable[..., Any]) -> Optional[str]:
-    """Returns the parameter with the user. Only a dependency counts, since a client could put any name in a query."""
+    """Returns the parameter with the user. Only a dependency counts, because a client could set a query parameter to
+    any user.
+    """
     names = {dependency.name for dependency in _dependencies(view)}
     return next((name for name in USERS if name in names), None)
 
@@ -64,15 +66,15 @@ def with_lookup(view: Callable[..., Any], policy: Policy, signature: Signature, 
     """Returns the signature that FastAPI should see."""
     dependencies = {dependency.name: dependency for dependency in _dependencies(view)}
     session = next((name for name, dependency in dependencies.items() if dependency.is_session), None)
-    early = [name for name in (user, session) if name is not None and name in dependencies]
-    late = dependencies.keys() - early
+    before_lookup = [name for name in (user, session) if name is not None and name in dependencies]
+    after_lookup = dependencies.keys() - before_lookup
 
     async def look_up(request: Request) -> None:
         solved = _solved_dependencies()
-        if policy.lock is not None and late:
+        if policy.lock is not None and after_lookup:
             request.scope[CHECKS] = None
         if solved is not None and (user is None or user in solved) and _is_outermost(request, view):
-            names = {name: value for name, value in request.path_params.items() if name not in late}
+            names = {name: value for name, value in request.path_params.items() if name not in after_lookup}
             await _look_up(view, policy, request, {**names, **solved}, solved.get(user or ""))
 
     added = [Parameter(LOOKUP, Parameter.KEYWORD_ONLY, default=params.Depends(look_up))]
@@ -86,7 +88,7 @@ def with_lookup(view: Callable[..., Any], policy: Policy, signature: Signature, 
         if each.name == "self" or each == Parameter(each.name, each.POSITIONAL_OR_KEYWORD)
     ]
     named = {each.name: _keyword_only(each) for each in parameters[len(positional) :]}
-    first = [named.pop(name) for name in early]
+    first = [named.pop(name) for name in before_lookup]
     return signature.replace(parameters=[*positional, *first, *added, *named.values()])
 
 
@@ -108,10 +110,11 @@ async def _look_up(
     lock = _if_known(lambda: policy.lock_name(names)) if needs_version else None
     try:
         named = await name_request(middleware.options, request, policy, route, lock, user)
-    except Refused:  # The endpoint rejects it later, after FastAPI has validated the request.
+    except Refused:  # The endpoint rejects the invalid key later, after FastAPI has validated the request.
         return
     if route is not None and named.caller.is_weak:
-        # Anyone can guess a route's key, so a later dependency may be all that protects the stored response.
+        # Anyone can guess the value of a `key=`, and this caller is no verified user. A later dependency may be the
+        # only permission check, so the response isn't replayed before that dependency has run.
         return
     work = SessionWork(named, policy, SqlalchemyDatabase(bind, running_loop()), session)
     for delay in work.backoff():
@@ -152,7 +155,7 @@ def _solved_dependencies() -> Optional[Dict[str, Any]]:
 
 
 def _is_outermost(request: Request, view: Callable[..., Any]) -> bool:
-    """Returns False if another decorator wraps ``@once``, because it may check permissions before any replay."""
+    """Returns False if another decorator wraps ``@once``, because that decorator may be a permission check."""
     return getattr(request.scope.get("endpoint"), "__wrapped__", None) is view
 
 
@@ -161,7 +164,9 @@ def _keyword_only(parameter: Parameter) -> Parameter:
 
 
 def _nested_session(call: Callable[..., Any]) -> Optional[params.Depends]:
-    """Finds a session that only a dependency takes, such as a repository. FastAPI's cache shares it with the lookup."""
+    """Finds a session that only a dependency takes, such as a repository. Through FastAPI's dependency cache, the
+    lookup gets the same session.
+    """
     for dependency in _dependencies(call):
         if dependency.is_session:
             is_shared = dependency.marker.use_cache and dependency.marker.dependency is not None

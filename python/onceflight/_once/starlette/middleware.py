@@ -28,7 +28,7 @@ class IdempotencyMiddleware:
     | Option | Default |
     |-|-|
     | ``db``: an engine or its URL, for endpoints without a session | the database of the endpoint's session |
-    | ``wait``: seconds that a request waits for another with the same key | see docs/http.md |
+    | ``wait``: seconds that a duplicate waits for the running request | see docs/http.md |
     | ``keep_for``: seconds for which a response is stored | see docs/http.md |
     | ``page``: the HTML of a rejection, as a template or a function of a ``Problem`` | a plain page |
     | ``document``: a function that turns the problem document, a dict, into the JSON for API clients | unchanged |

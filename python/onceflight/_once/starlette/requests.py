@@ -37,7 +37,7 @@ MAX_BODY_LEN = 16 << 20
 async def name_request(
     options: Options, request: Request, policy: Policy, route: Optional[Route], lock: Optional[str], user: Any
 ) -> NamedRequest:
-    """Names a request. ``user`` is the result of the user dependency. Raises Refused."""
+    """Derives the name of the request's record. ``user`` is the result of the user dependency. Raises Refused."""
     scope, header = request.scope, partial(header_of, request.scope)
     key, body = key_of(header), Body()
     if route is None and (policy.lock is None or key is not None or is_form(header("content-type") or "")):
