@@ -78,7 +78,8 @@ def once(
 
     ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. The braces
     name the view's arguments; a function of those arguments works too. Every finished request releases the lock, so
-    the view must check whether the order is already paid. A client key is optional, and still gets its replay.
+    the view must check whether the order is already paid. A client key is optional. If a request has one, a retry with
+    that key still receives the first response.
 
     ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
     runs it again. Pass ``provider_key(request)`` to your payment provider to make that safe. Without this option,
@@ -86,8 +87,8 @@ def once(
 
     ``only_database=True``: like ``repeatable``, for a view that changes nothing outside the database.
 
-    ``atomic=True``: the view's commits become final together with its response, so that a crash leaves both or
-    neither. A repeatable view is always atomic. Otherwise each ``commit()`` is final immediately.
+    ``atomic=True``: the view's writes are committed in the same transaction that stores its response, so a crash cannot
+    save one without the other. A repeatable view is always atomic. Otherwise each ``commit()`` is final immediately.
 
     ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever, even a redirect
     to another form, so prefer ``lock``. The key includes the view's name, which ``name`` overrides.

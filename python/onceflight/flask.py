@@ -12,11 +12,12 @@ def pay(order):
 
 See docs/pay-once.md for the guide. Views without ``@once`` also honour a key if their request has one.
 
-Internally, a request takes the steps of ``_once`` in this order:
+Internally, a request passes through these steps (see also ``_once``):
 
-1. ``Idempotency.run`` claims the key, stores the work in the environ, and calls the view. It settles nothing.
+1. ``Idempotency.run`` claims the key, stores the request's ``Work`` object in the WSGI environ, and calls the view. It
+   does not settle the key.
 2. Flask makes the response, and runs ``after_request`` and teardown.
-3. ``_SettlingMiddleware`` takes the work from the environ. A ``Collector`` passes the response to its ``settle``.
+3. ``_SettlingMiddleware`` takes the ``Work`` from the environ. A ``Collector`` passes the response to ``Work.settle``.
 """
 
 from __future__ import annotations
@@ -76,7 +77,9 @@ BODY = "onceflight.body"
 WILL_SETTLE = "onceflight.outside"  # The request has passed through _SettlingMiddleware.
 
 MAX_SEARCHED_FORM_LEN = 500_000
-"""The maximum size in bytes of a form that is searched for a key before a view without ``@once``, as in Flask."""
+"""For a view without ``@once``, a form is searched for a key only up to this many bytes. The value is Flask's default
+limit for form data in memory.
+"""
 MAX_FORM_PARTS = 10_000
 
 log = logging.getLogger(__name__)
@@ -89,7 +92,7 @@ class Idempotency:
     |-|-|
     | ``db``: an ``SQLAlchemy`` of Flask-SQLAlchemy, a ``scoped_session``, an ``Engine``, or its URL | the app's |
     | ``user()``: returns the ID of the logged-in user, or None | Flask-Login's user, or ``session["user_id"]`` |
-    | ``wait``: seconds that a request waits for another with the same key | see docs/http.md |
+    | ``wait``: seconds that a duplicate waits for the running request | see docs/http.md |
     | ``keep_for``: seconds for which a response is stored | see docs/http.md |
     | ``page``: the HTML of a rejection, as a template or a function of a ``Problem`` | a plain page |
     | ``document``: a function that turns the problem document, a dict, into the JSON for API clients | unchanged |
@@ -113,9 +116,9 @@ class Idempotency:
         unique_keys: bool = False,
     ) -> None:
         self._db, self._user = db, user
-        chosen = (wait, keep_for, page, document, secret, aliases, login_pages, ignore_fields, unique_keys)
+        arguments = (wait, keep_for, page, document, secret, aliases, login_pages, ignore_fields, unique_keys)
         # The options are built on first use, because an application factory may still fill the lists.
-        self._options: Callable[[], Options] = lru_cache(maxsize=None)(lambda: Options(*chosen))
+        self._options: Callable[[], Options] = lru_cache(maxsize=None)(lambda: Options(*arguments))
         self._engine: Callable[[str], Engine] = lru_cache(maxsize=None)(create_engine)
         if app is not None:
             self.init_app(app)
@@ -178,7 +181,8 @@ class Idempotency:
             return self._engine(db), None
         if isinstance(db, Engine):
             return db, None
-        if isinstance(db, sessionmaker):  # Only the views have access to its sessions.
+        # The views create their own sessions from it, so only its engine is available here.
+        if isinstance(db, sessionmaker):
             return db().get_bind(), None
         if db is None:
             raise RuntimeError(
@@ -252,7 +256,8 @@ def once(
 
     ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. The braces
     name the view's arguments; a function of those arguments works too. Every finished request releases the lock, so
-    the view must check whether the order is already paid. A client key is optional, and still gets its replay.
+    the view must check whether the order is already paid. A client key is optional. If a request has one, a retry with
+    that key still receives the first response.
 
     ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
     runs it again. Pass ``provider_key()`` to your payment provider to make that safe. Without this option,
@@ -260,8 +265,8 @@ def once(
 
     ``only_database=True``: like ``repeatable``, for a view that changes nothing outside the database.
 
-    ``atomic=True``: the view's commits become final together with its response, so that a crash leaves both or
-    neither. A repeatable view is always atomic. Otherwise each ``commit()`` is final immediately.
+    ``atomic=True``: the view's writes are committed in the same transaction that stores its response, so a crash cannot
+    save one without the other. A repeatable view is always atomic. Otherwise each ``commit()`` is final immediately.
 
     ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever, even a redirect
     to another form, so prefer ``lock``. The key includes the view's name, which ``name`` overrides.
@@ -300,8 +305,9 @@ def provider_key() -> str:
 
 
 def idempotency_key() -> Html:
-    """Returns a hidden field with a new key for templates, and keeps the page out of shared caches. A guest gets a
-    session, which then owns the key."""
+    """Returns a hidden field with a new key for templates, and keeps the page out of shared caches. A visitor who is
+    not logged in gets a guest ID in the session, and the key is scoped to that ID.
+    """
     request.environ[HAS_KEY] = True
     if current_app.extensions[EXTENSION].user() is not None:
         return hidden_field()
@@ -314,7 +320,9 @@ def idempotency_key() -> Html:
 
 
 def _add_template_global(app: Flask) -> None:
-    """Avoids creating the Jinja environment, because the app may not have configured its options yet."""
+    """Makes ``idempotency_key`` available in templates. This must not create the Jinja environment, because the app
+    might not have configured its Jinja options yet.
+    """
     if "jinja_env" in app.__dict__:
         app.add_template_global(idempotency_key)
         return
@@ -348,13 +356,13 @@ def _key(policy: Policy) -> Optional[str]:
 
 def _body() -> Body:
     if BODY not in request.environ:
-        request.environ[BODY] = _copy() if "stream" not in request.__dict__ else _read_after_csrf()
+        request.environ[BODY] = _read_copy() if "stream" not in request.__dict__ else _read_after_csrf()
     body: Body = request.environ[BODY]
     return body
 
 
-def _copy() -> Body:
-    """Copies a body that is still unread, so that the view can set its own limits."""
+def _read_copy() -> Body:
+    """Reads a copy of a body that Flask has not parsed yet, so that the view can still set its own size limits."""
     environ, limit = request.environ, request.max_content_length
     if limit is not None and (request.content_length or 0) > limit:
         if key_of(request.headers.get) or not is_form(request.mimetype):
@@ -393,13 +401,16 @@ def _from_form(form: Any, files: Any) -> Body:
 
 
 def _session() -> CallerSession:
-    """Holds the session object itself, because the response is stored after the request context has ended."""
+    """Returns access to the caller's session. It refers to the session object instead of Flask's proxy, because the
+    response is stored after the request context has ended.
+    """
     interface, current = current_app.session_interface, cast(Any, session)._get_current_object()
     if interface.is_null_session(current):
         return NO_SESSION
 
     def incoming() -> Mapping[str, Any]:
-        # A hook may have written a value that differs in each request, such as the time of the last visit.
+        # A modified session is loaded again, because a hook may have written a value that differs in each request, such
+        # as the time of the last visit.
         return (interface.open_session(current_app, request) or {}) if current.modified else current
 
     return CallerSession(incoming, lambda: current, [interface.get_cookie_name(current_app)])
@@ -444,7 +455,9 @@ def _response(answer: Answer) -> Response:
 
 
 class _SettlingMiddleware:
-    """Wraps the application, so that it settles when the response is complete and the sessions are closed."""
+    """Wraps the application, so that the key is settled after the response is complete and the database sessions are
+    closed.
+    """
 
     def __init__(self, flask: Flask, app: App) -> None:
         self._flask, self._app = flask, app
@@ -455,12 +468,12 @@ class _SettlingMiddleware:
         if requirement_of(environ["REQUEST_METHOD"]) == OFF:
             return self._app(environ, start_response)
         environ[WILL_SETTLE] = True
-        begun: List[Tuple[str, Headers]] = []
+        started: List[Tuple[str, Headers]] = []
 
         def begin(status: str, headers: Headers, *exc_info: Any) -> Write:
             if WORK not in environ and REPLAY not in environ:
                 return start_response(status, headers, *exc_info)
-            begun[:] = [(status, headers)]
+            started[:] = [(status, headers)]
             return _no_write
 
         try:
@@ -474,15 +487,16 @@ class _SettlingMiddleware:
         if work is not None:
 
             def application(_: Environ, start_collecting: StartResponse) -> Iterable[bytes]:
-                start_collecting(*begun[0])
+                start_collecting(*started[0])
                 return chunks
 
             work.flask, work.environ = self._flask, environ
             return Collector(environ, start_response, work).collect(application)
         replay: Optional[Answer] = environ.pop(REPLAY, None)
-        if replay is not None:  # The replay is sent unchanged, including the session cookie that it set.
+        # The stored response is sent instead of Flask's version of it, so it keeps its original session cookie.
+        if replay is not None:
             getattr(chunks, "close", lambda: None)()
-            return tell(cors.granted(replay, begun[0][1]), environ, start_response)
+            return tell(cors.granted(replay, started[0][1]), environ, start_response)
         return chunks
 
 
@@ -506,7 +520,8 @@ class _FlaskWork(SessionWork):
             if self.error is None or answer.body != _DEFAULT_500_PAGE:
                 return first
         except Exception:
-            if self._streams or not is_whole:  # A stream can report the failure only by breaking off.
+            # The headers of a stream have been sent, so only aborting the stream can report the failure.
+            if self._streams or not is_whole:
                 raise
             self.flask.logger.exception("the view's transaction can't be committed")
         with self.flask.request_context(self.environ):  # A custom page may need the request context.

@@ -21,7 +21,9 @@ Database = Union[Session, "scoped_session[Session]", Connection]
 
 
 def create_tables(database: Database) -> None:
-    """Creates the tables in a migration, if the application itself may not: ``create_tables(op.get_bind())``."""
+    """Creates the tables. If the application lacks the permission to create them, call this function in a migration:
+    ``create_tables(op.get_bind())``.
+    """
     _connection(database)
 
 
@@ -36,8 +38,8 @@ def decide(
     database: Database, outcome: Union[UnknownOutcome, str], *, happened: bool, even_if_finished: bool = False
 ) -> bool:
     """Resolves a blocked request. ``outcome`` is an item of `unknown_outcomes`, a key or lock such as ``order 7``, or a
-    reference. If it happened, the client's key can't run the view again; otherwise it can. A lock is released in both
-    cases, so record the payment first.
+    reference. With ``happened=True``, a retry with the same client key doesn't run the view again. With
+    ``happened=False``, it does. A lock is released in both cases, so record the payment first.
 
     With ``happened=False, even_if_finished=True``, this also releases a ``key=`` whose response is stored.
 

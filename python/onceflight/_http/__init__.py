@@ -1,9 +1,10 @@
-"""HTTP code that the ``wsgi`` and ``asgi`` middlewares, which use a table, share with ``@once`` (see ``_once``).
+"""The HTTP code that is common to the ``wsgi`` and ``asgi`` middlewares and to ``@once`` (see ``_once``).
 
-In a middleware, ``_check`` looks for a key, ``_keyed`` names the record, and ``table.begin`` leads or waits. ``_begun``
-returns a replay or the lead. A ``Collector`` passes the application's response to ``LeadKeeper.settle``, which stores
-it before the client has received all of it. The application doesn't run if a required key is missing (400), the payload
-differs (422), the key is blocked or still in progress after ``wait`` (409), or the store is unavailable (503).
+In a middleware, ``_check`` looks for a key, ``_keyed`` derives the name of its record, and ``table.begin`` makes the
+request the leader or waits for the leader. ``_begun`` returns a replay or the lead. A ``Collector`` passes the
+application's response to ``LeadKeeper.settle``, which stores the response before its last byte is sent to the client.
+The application doesn't run if a required key is missing (400), the payload differs (422), the key is blocked or still
+in progress after ``wait`` (409), or the store is unavailable (503).
 
 The C library classifies each response. These are the defaults; ``src/http/outcome/verdict.rs`` has the exceptions.
 
@@ -14,5 +15,5 @@ The C library classifies each response. These are the defaults; ``src/http/outco
 | another 5xx, or 408 without ``Retry-After`` | ``MAY_HAVE_HAPPENED`` | is executed, unless ``at_most_once`` |
 
 Followers in the leader's process share its response in all three cases. An exception counts as the third row and
-``NothingHappened`` as the second, but neither leaves a response to share.
+``NothingHappened`` as the second, but in these two cases there is no response to share.
 """

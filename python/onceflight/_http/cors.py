@@ -1,10 +1,12 @@
 """CORS headers for responses that the application didn't generate for this request.
 
-The application owns the CORS policy. For a rejection, or a replay of a response to another origin, this module learns
-the policy by sending the application a preflight request, as a browser would.
+The application owns the CORS policy. A rejection has no CORS headers from the application, and neither has a response
+that is replayed to a different origin. For these responses, this module learns the policy by sending the application a
+preflight request, as a browser would.
 
-Some frameworks call a view for any method, so an application without CORS support could execute a preflight as an
-order. A preflight for a view is therefore sent only after the application has been seen to emit CORS headers.
+Some frameworks call a view for any method, so an application without CORS support could mistake a preflight for a real
+request, and place an order. A preflight for a view is therefore sent only after the application has been seen to emit
+CORS headers.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ class Preflight(NamedTuple):
     """A preflight request to the application."""
 
     headers: Headers
-    """The headers to add to those of the original request, from which ``OMITTED_HEADERS`` is removed."""
+    """The preflight's own headers. It also gets all headers of the original request except ``OMITTED_HEADERS``."""
     is_server_wide: bool = False
     """Whether the request is ``OPTIONS *``, which reaches no view."""
 
@@ -65,7 +67,7 @@ class Cors:
         self._supports_cors = _has_cors_headers(headers) or self._supports_cors
 
     def allow(self, keys: List[str], answer: Answer) -> Answer:
-        """Adds the key headers to a preflight response in which the application has allowed the other headers."""
+        """Allows the idempotency key headers in a preflight response, if the application has allowed the request."""
         self.learn(answer.headers)
         if not keys or not _grants(answer):
             return answer
@@ -95,7 +97,7 @@ class Cors:
 
 
 def granted(answer: Answer, reply: Headers) -> Answer:
-    """Copies to a onceflight response the CORS headers that the application sent to the same origin."""
+    """Copies the CORS headers from ``reply``, the application's response to the same origin, into ``answer``."""
     if _has_cors_headers(answer.headers) or not _has_cors_headers(reply):
         return answer
     grants = [pair for pair in reply if pair[0].lower() in GRANTS]

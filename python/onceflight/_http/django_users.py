@@ -7,8 +7,10 @@ from typing import Any, Dict, Union
 
 
 class DetachedSession(Dict[str, Any]):
-    """A detached copy of a session. Django would rotate or flush a session that was signed with an earlier
-    ``SECRET_KEY``, but only the application can send the new cookie to the browser."""
+    """A detached copy of a session. Django's ``get_user`` rotates or flushes a session that was signed with an earlier
+    ``SECRET_KEY``. That must not happen to the real session here, because only the application can send the new cookie
+    to the browser.
+    """
 
     def cycle_key(self) -> None:
         pass

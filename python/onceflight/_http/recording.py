@@ -1,9 +1,10 @@
 """Records a response while it is being sent, and stores it when it ends.
 
-A response with a length is buffered completely before the client receives any of it. One without a length, such as an
-event stream, is forwarded chunk by chunk, and only its end waits for the record. If the client disconnects, the rest is
-still read, because the client will retry. A list or a non-streaming Django response from a WSGI application counts as
-having a length. A response that is too large to store is always forwarded chunk by chunk.
+A response with a length is buffered completely before the client receives any of it. A response without a length, such
+as an event stream, is forwarded chunk by chunk, and only its end is delayed until the response is stored. If the client
+disconnects, the rest of the response is still read and stored, so that the client's retry gets it. A list or a
+non-streaming Django response from a WSGI application counts as having a length. A response that is too large to store
+is always forwarded chunk by chunk.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ class Recording:
 
 
 class Stream:
-    """The chunks of a response whose headers have been sent. ``close`` reads the chunks that the client hasn't.
+    """The chunks of a response whose headers have been sent. ``close`` records the chunks that the client hasn't read.
 
     ``recording`` is None if the key is already settled.
     """

@@ -18,7 +18,9 @@ Headers = List[Tuple[str, str]]
 Field = Callable[[str], Optional[str]]
 """Looks up a request header by its lower-case name."""
 
-# These values mirror onceflight.h.
+# These values mirror onceflight.h. The first line has the key requirements (OFF to REQUIRED) and the verdicts (KEEP to
+# MAY_HAVE_HAPPENED); USUAL selects the default. The second line has the reasons for `Rules.reject`. The last two lines
+# have the flags for `signs`, which describe how a view ended. BROKE_OFF, for example, marks a truncated stream.
 USUAL, OFF, OPTIONAL, REQUIRED, KEEP, NOTHING_HAPPENED, MAY_HAVE_HAPPENED = range(7)
 INCOMPLETE, CARRIED_OUT, LENGTH_REQUIRED, NOT_EXECUTED, NO_RESPONSE = 400, 409, 411, 503, 500
 SHOWS_ERRORS, TELLS_OF_AN_ERROR, HAS_WRITTEN, HAS_FAILED = 1, 2, 4, 8
@@ -32,7 +34,9 @@ DOCUMENT = ("Content-Type", "application/problem+json")
 
 KEYS = ("idempotency-key", "x-idempotency-key")
 KEEP_HEADER = "onceflight-keep"
-"""The header with which an application overrides the verdict. Only a onceflight proxy receives it."""
+"""The header with which an application overrides the verdict. The header is removed from the response, unless the
+client is a onceflight proxy.
+"""
 ATTEMPT = "onceflight-attempt"
 """A onceflight proxy sends this header with each request that has a key."""
 
@@ -40,10 +44,10 @@ GIL_RELEASE_LEN = 1 << 14  # Above this many bytes, hashing a body takes longer 
 
 _NAME_SIZE = ctypes.sizeof(_native.HttpName)
 _REQUEST_SIZE = ctypes.sizeof(_native.HttpRequest)
-_KEY = _native.HttpName.key.offset
-_NAME = _native.HttpName.name.offset
-_OPERATION = _native.HttpName.operation.offset
-_SCOPE = 32  # This many hexadecimal digits precede the client key.
+_KEY_OFFSET = _native.HttpName.key.offset
+_NAME_OFFSET = _native.HttpName.name.offset
+_OPERATION_OFFSET = _native.HttpName.operation.offset
+_SCOPE_LEN = 32  # This many hexadecimal digits precede the client key.
 
 
 class Defaults(NamedTuple):
@@ -75,12 +79,12 @@ class Answer(NamedTuple):
 
     @property
     def is_unframed(self) -> bool:
-        """Whether it may have a body, and has no ``Content-Length``."""
+        """Whether the status allows a body, but the response has no ``Content-Length``."""
         bodiless = self.code < 200 or self.code in (204, 304)
         return not bodiless and not any(name.lower() == "content-length" for name, _ in self.headers)
 
     def framed(self, method: str) -> Answer:
-        """Adds the length, unless the response may not have one."""
+        """Adds ``Content-Length`` if it is missing and the status allows a body. For HEAD, only removes the body."""
         if method == "HEAD":
             return self._replace(body=b"")
         if not self.is_unframed:
@@ -132,8 +136,8 @@ class Keyed(NamedTuple):
 
     @property
     def name(self) -> bytes:
-        """The name that includes the caller. It is the record's name unless the key is unique."""
-        return bytes(self.record)[_NAME : _NAME + self.record.name_len]
+        """The client key, scoped to the caller. The record is stored under this name unless ``is_unique`` is true."""
+        return bytes(self.record)[_NAME_OFFSET : _NAME_OFFSET + self.record.name_len]
 
     @property
     def is_unique(self) -> bool:
@@ -142,13 +146,13 @@ class Keyed(NamedTuple):
 
     @property
     def reader(self) -> str:
-        """A digest of the caller's credentials, or else of its cookies. It is empty unless the key is unique."""
+        """A digest of the caller's credentials, or else of its cookies. It is empty unless ``is_unique`` is true."""
         return bytes(self.record.marked_fingerprint)[len(self.record.fingerprint) : self.record.marked_len].hex()
 
     @property
     def operation(self) -> bytes:
-        """The name without the caller. It is empty unless the key is unique."""
-        return bytes(self.record)[_OPERATION : _OPERATION + self.record.operation_len]
+        """The client key in a scope that omits the caller. It is empty unless ``is_unique`` is true."""
+        return bytes(self.record)[_OPERATION_OFFSET : _OPERATION_OFFSET + self.record.operation_len]
 
 
 def no_field(name: str) -> None:
@@ -164,9 +168,11 @@ def key_of(field: Field) -> Optional[str]:
 def to_request(
     method: str, field: Field = no_field, *, scheme: str = "", body_len: int = 0, **fields: Optional[bytes]
 ) -> _native.HttpRequest:
-    """Builds the C library's request struct from a decoded path. A field that is None is unknown or absent."""
+    """Builds the C library's request struct. The path must be percent-decoded. None means that a field is unknown or
+    absent.
+    """
     request = _native.HttpRequest(_REQUEST_SIZE, method.encode())
-    # A proxy that doesn't report the scheme may have terminated TLS.
+    # Behind a proxy that doesn't report the scheme, "http" is unreliable, because the proxy may have terminated TLS.
     is_guessed = scheme == "http" and any(map(field, ("x-forwarded-for", "x-real-ip", "via")))
     request.scheme = latin(field("x-forwarded-proto") or ("" if is_guessed else scheme)) or None
     request.body_len, request.path_is_decoded = body_len, True
@@ -236,7 +242,9 @@ class Rules(_native.Handle):
         length: str = "",
         field: Field = no_field,
     ) -> bool:
-        """Returns whether the request has a key to honour. Its other headers are read only to build a rejection."""
+        """Returns whether the request has a key to honour, or raises ``Refused``. ``field`` is used only for the
+        rejection.
+        """
         header = None if key is None else latin(key)
         response = ResponseHandle()
         code = quick.http_check(
@@ -257,13 +265,13 @@ class Rules(_native.Handle):
 
     def identify(self, request: _native.HttpRequest) -> Keyed:
         name, response = _native.HttpName(_NAME_SIZE), ResponseHandle()
-        # A compressed body may expand to any size.
+        # `lib` releases the GIL. It is used for a large body, and for a compressed body, which may expand to any size.
         calls = lib if request.payload_len > GIL_RELEASE_LEN or request.content_encoding_len else quick
         code = calls.http_identify(self._pointer, byref(request), byref(name), response._adopt())
         if code == REFUSED:
             raise Refused(self._customised(_answer(response)))
         check(code)
-        key = bytes(name)[_KEY + _SCOPE : _KEY + name.key_len].decode()
+        key = bytes(name)[_KEY_OFFSET + _SCOPE_LEN : _KEY_OFFSET + name.key_len].decode()
         return Keyed(key, name, request, name.is_from_another != 0)
 
     def settle(
@@ -313,7 +321,7 @@ class Rules(_native.Handle):
     ) -> Answer:
         """Builds a rejection. ``reason`` is the error code of a failed begin, or one of ``INCOMPLETE``,
         ``CARRIED_OUT``, ``LENGTH_REQUIRED``, ``NOT_EXECUTED`` and ``NO_RESPONSE``. Browsers get a page, which includes
-        the HTML in ``form``. ``overrides`` override fields of the problem document."""
+        the HTML in ``form``. ``overrides`` replaces fields of the problem document."""
         response = ResponseHandle()
         check(quick.http_refuse_for(self._pointer, byref(request), reason, response._adopt()))
         answer = _answer(response)

@@ -94,7 +94,8 @@ def _in_short_transaction(operation: Callable[[Records], T]) -> T:
         except (DatabaseError, InterfaceError):
             if connection.vendor != "sqlite":
                 connection.close()
-                with suppress(DatabaseError):  # Django also reconnects after a failed rollback.
+                # This mirrors Django's `atomic`, which reconnects after a failed rollback.
+                with suppress(DatabaseError):
                     connection.connect()
         raise
     return result

@@ -18,7 +18,9 @@ View = TypeVar("View", bound=Callable[..., Any])
 WORK = "_onceflight_work"
 """The request attribute that holds the `DjangoWork` while the view runs."""
 KEY_ERROR = "_onceflight_key_error"
-"""The request attribute that holds an EmptyKey error. ``@once`` raises it later, after any outer login check."""
+"""The request attribute that holds an EmptyKey error. The ``@once`` wrapper raises the error, so that a login check in
+an outer decorator runs first.
+"""
 
 
 @overload
@@ -48,7 +50,8 @@ def once(
 
     ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. The braces
     name the view's arguments; a function of those arguments works too. Every finished request releases the lock, so
-    the view must check whether the order is already paid. A client key is optional, and still gets its replay.
+    the view must check whether the order is already paid. A client key is optional. If a request has one, a retry with
+    that key still receives the first response.
 
     ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
     runs it again. Pass ``provider_key(request)`` to your payment provider to make that safe. Without this option,
@@ -64,8 +67,8 @@ def once(
     policy = Policy(key, only_database=only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorate(view: Callable[..., Any]) -> Callable[..., Any]:
-        def check(arguments: Any) -> None:
-            # A method's first argument is the view instance. A REST framework request wraps Django's.
+        def validate_request(arguments: Any) -> None:
+            # A method's first argument is the view instance. REST framework wraps Django's request in its own class.
             request = next(argument for argument in arguments if hasattr(argument, "META"))
             request = getattr(request, "_request", request)
             # There is no resolver match if a test calls the view directly.
@@ -81,7 +84,7 @@ def once(
 
             @wraps(view)
             async def async_wrapper(*arguments: Any, **names: Any) -> Any:
-                check(arguments)
+                validate_request(arguments)
                 return await view(*arguments, **names)
 
             decorated: Callable[..., Any] = async_wrapper
@@ -89,7 +92,7 @@ def once(
 
             @wraps(view)
             def sync_wrapper(*arguments: Any, **names: Any) -> Any:
-                check(arguments)
+                validate_request(arguments)
                 return view(*arguments, **names)
 
             decorated = sync_wrapper

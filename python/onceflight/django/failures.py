@@ -36,7 +36,8 @@ SUCCESS, ERROR = 25, 40  # These are the levels of django.contrib.messages, whic
 def patch_template_backends() -> None:
     """Patches the template backends so that a request's `Work` sees the context of each template that it renders.
 
-    Django has no other hook that covers ``render()``. Its own test client also wraps a template method.
+    Django has no other hook that covers ``render()``. Django's own test runner patches a template method in the same
+    way.
     """
     for engine in "django", "jinja2":
         try:

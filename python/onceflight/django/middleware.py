@@ -82,7 +82,8 @@ class IdempotencyMiddleware:
         except BaseException as error:
             await sync_to_async(self._abort)(request, error)
             raise
-        # The relay starts immediately, because the client may disconnect before Django requests the first chunk.
+        # The relay (see `streams`) reads and records an async stream. It starts immediately, because the client may
+        # disconnect before Django requests the first chunk.
         reading = work.relay.start() if work and work.relay and hasattr(request, "scope") else None
         if cancelled is not None:
             if reading is not None:
@@ -148,7 +149,8 @@ class IdempotencyMiddleware:
         work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
         if work is not None:
             work.has_error_message = work.has_error_message or has_error_message(request)
-            # Django's middleware stores the messages too late for them to be part of a replay.
+            # The messages are stored now, because Django's message middleware would add their cookie only after the
+            # response has been recorded for replays.
             with suppress(Exception):
                 request._messages.update(response)
             try:

@@ -8,7 +8,7 @@ from .._once import recovery
 
 
 class UnknownOutcome(models.Model):
-    """A row of the records table. The admin lists only those whose view ended without a known outcome."""
+    """A row of the records table. The admin lists only the rows whose view ended without a known outcome."""
 
     epoch = models.BigIntegerField(primary_key=True)
     scope = models.BinaryField()

@@ -21,7 +21,9 @@ PARTS = pages.PARTS + "\n{form}"
 """The format in which the C library returns the values for the template."""
 
 TOKEN = '<input type="hidden" name="csrfmiddlewaretoken" value="">'
-"""A placeholder for the CSRF field. The token is generated only when a form is shown, because that sets a cookie."""
+"""A placeholder for the CSRF field. The token is generated only when a form is shown, because generating it sets a
+cookie.
+"""
 
 
 def to_response(request: HttpRequest, source: Answer) -> HttpResponse:

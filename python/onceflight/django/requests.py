@@ -116,7 +116,8 @@ def _session(request: HttpRequest) -> Session:
         return Session(cookies=cookies)
 
     def initial() -> Any:
-        # A middleware may have written a value that differs in each request, such as the time of the last visit.
+        # A modified session is loaded again, because a middleware may have written a value that differs in each
+        # request, such as the time of the last visit.
         if not getattr(session, "modified", False):
             return session
         return type(session)(request.COOKIES.get(settings.SESSION_COOKIE_NAME))
@@ -132,5 +133,5 @@ def _user_of_rest_framework(request: HttpRequest, view: Callable[..., Any]) -> A
     instance.action_map, instance.args, instance.kwargs = getattr(view, "actions", None), (), {}
     try:
         return instance.initialize_request(request).user
-    except Exception:  # The view rejects such a request.
+    except Exception:  # Authentication has failed, which the view itself will report.
         return None

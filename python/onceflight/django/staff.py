@@ -19,8 +19,8 @@ def unknown_outcomes() -> List[UnknownOutcome]:
 
 def decide(outcome: Union[UnknownOutcome, str], *, happened: bool, even_if_finished: bool = False) -> bool:
     """Resolves a blocked request. ``outcome`` is an item of `unknown_outcomes`, a key or lock such as ``order 7``, or a
-    reference. If it happened, the client's key can't run the view again; otherwise it can. A lock is released in both
-    cases, so record the payment first.
+    reference. With ``happened=True``, a retry with the same client key doesn't run the view again. With
+    ``happened=False``, it does. A lock is released in both cases, so record the payment first.
 
     With ``happened=False, even_if_finished=True``, this also releases a ``key=`` whose response is stored.
 

@@ -13,7 +13,7 @@ from .._http.rules import BROKE_OFF, Answer
 
 
 def record(response: StreamingHttpResponse, head: Answer, keeper: StreamKeeper) -> Optional[Relay]:
-    """Starts recording the content. Returns the relay that reads it if the content is asynchronous."""
+    """Starts recording the content. For asynchronous content, returns the ``Relay`` that reads it."""
     content, recording = response.streaming_content, Recording(head, keeper.max_len)
     if getattr(response, "is_async", False):
         relay = Relay(content, Stream(iter(()), lambda: None, keeper, recording), keeper.finish_within)
@@ -21,7 +21,8 @@ def record(response: StreamingHttpResponse, head: Answer, keeper: StreamKeeper) 
         return relay
     stream = Stream(iter(content), lambda: None, keeper, recording)
     response.streaming_content = stream
-    # This must run before the view's generator is closed, which would look like the end of the stream.
+    # `stream.close` must run before Django closes the view's generator, because a closed generator would look like a
+    # complete stream.
     response._resource_closers.insert(0, stream.close)
     return None
 
@@ -32,10 +33,10 @@ class Relay:
     def __init__(self, content: AsyncIterator[bytes], stream: Stream, finish_within: float) -> None:
         self._content, self._stream, self._finish_within = content, stream, finish_within
         self._task: Optional[asyncio.Task[None]] = None
-        self._is_cancelled = False
+        self._has_client_stopped = False
 
     def start(self) -> asyncio.Task[None]:
-        """Starts reading. The task is cancelled after ``finish_within`` seconds unless a client is consuming it."""
+        """Starts reading. The task is cancelled after ``finish_within`` seconds unless a client is reading."""
         if self._task is None:
             self._queue: asyncio.Queue[Optional[bytes]] = asyncio.Queue()
             self._task = asyncio.ensure_future(self._read())
@@ -50,7 +51,7 @@ class Relay:
                 self._queue.task_done()
                 yield chunk
         finally:
-            self._is_cancelled = True
+            self._has_client_stopped = True
             self._start_timer(task)
             while not self._queue.empty():  # The task may be waiting for the queue to drain.
                 self._queue.get_nowait()
@@ -67,9 +68,9 @@ class Relay:
             async for chunk in self._content:
                 await sync_to_async(self._stream.add)(chunk)
                 self._queue.put_nowait(chunk)
-                # The body is too large to store, so the client's backpressure applies.
+                # If the body is too large to store, the task no longer reads ahead, but waits for the client.
                 if not self._stream.is_recorded:
-                    if self._is_cancelled:
+                    if self._has_client_stopped:
                         return
                     await self._queue.join()
             await sync_to_async(self._stream.end)()

@@ -60,7 +60,8 @@ class ViewTransaction:
         self._atomic: Optional[transaction.Atomic] = None
         self._savepoints: Dict[str, bool] = {}  # This maps each savepoint to ``has_written`` at that point.
         self._wrappers: Tuple[Any, ...] = ()
-        self._inner_block_rolled_back = False  # ATOMIC_REQUESTS has rolled back its block inside this transaction.
+        # Whether the `atomic` block of ATOMIC_REQUESTS, which is nested in this transaction, was rolled back.
+        self._inner_block_rolled_back = False
 
     def start(self, uses_transaction: bool) -> None:
         connection = connections[database()]

@@ -15,11 +15,13 @@ register = template.Library()
 
 @register.simple_tag(takes_context=True)
 def idempotency_key(context: Context) -> Html:
-    """Renders a new key, and keeps the page out of shared caches. A guest gets a session, which then owns the key."""
+    """Renders a new key, and keeps the page out of shared caches. A visitor who is not logged in gets a guest ID in the
+    session, and the key is scoped to that ID.
+    """
     request = context.get("request") or getattr(context, "request", None)
     if request is not None and hasattr(request, "META"):
         request.META[HAS_KEY] = True
-        # This disables cache_page, which runs inside the middleware.
+        # This disables `cache_page`, which would cache the page before the middleware marks it as private.
         getattr(request, "_request", request)._cache_update_cache = False
     session = getattr(request, "session", None)
     is_guest = not getattr(getattr(request, "user", None), "is_authenticated", False)

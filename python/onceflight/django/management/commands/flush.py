@@ -13,8 +13,8 @@ from ...tables import after_flush
 
 class Command(flush.Command):
     def handle(self, **options: Any) -> None:
-        # The signal is sent after all other tables are empty, and not if the user cancels. Data migrations also send it
-        # to create permissions, so the receiver is connected only for this command.
+        # `flush` sends `post_migrate` after it has emptied all other tables, but not if the user cancels. Data
+        # migrations also send that signal to create permissions, so the receiver is connected only for this command.
         config = apps.app_configs.get("onceflight")
         if config is None:  # A test has restricted ``available_apps``.
             super().handle(**options)
