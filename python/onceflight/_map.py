@@ -2,8 +2,8 @@
 
 The *table* is implemented by the native library. Of all callers with the same key, one *leads*, and the others *follow*
 and get its outcome. A leader *settles* its key: it *completes* with a response, *cancels* if nothing happened, or
-*abandons* if its work may have had an effect. A table with ``at_most_once`` (``_holds``) blocks an abandoned key, whose
-callers get ``Unknown``.
+*abandons* if its work may have had an effect. A table with ``at_most_once`` (``_holds``) blocks an abandoned key, and
+later callers get ``Unknown``.
 
 | part | read in this order | look up when needed |
 |-|-|-|
@@ -21,7 +21,7 @@ support) and ``_alembic``. Some words have two meanings:
 | word | usual meaning | exception |
 |-|-|-|
 | name | the bytes of a key | ``Name`` in ``_once`` adds a scope and a fingerprint |
-| record | a store's entry for one key | ``Keyed.record`` only names one; a ``Recording`` collects a response body |
-| spare | a reusable grant | ``Result.spare`` is a fallback in ``typed_json`` if the serializer failed |
+| record | a store's entry for one key | ``Keyed.record`` is a record's name; a ``Recording`` buffers a response |
+| spare | a reusable grant | ``Result.spare`` is a fallback encoding of a result whose serializer failed |
 | stale | an outdated result | ``Stale`` and ``E_STALE`` mean that a lead has ended or was superseded |
 """

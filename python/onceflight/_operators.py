@@ -42,7 +42,9 @@ class Operators(Base):
 
     def undecided(self, max: int = 100) -> List[Record]:
         """Returns the keys that await a decision, across all programs that share the store. With ``at_most_once``,
-        callers get ``Unknown`` for them. If the work wasn't done, ``evict`` the record, and the next caller runs it."""
+        callers get ``Unknown`` for them. If the work wasn't done, ``evict`` the record, and the next caller does the
+        work.
+        """
         return self._records("undecided", checks.whole("max", max, 100))
 
     def evict(self, key: object) -> bool:
@@ -58,7 +60,7 @@ class Operators(Base):
         return self._records("list_scope", name, len(name), limit)
 
     def evict_scope(self, scope: Union[str, bytes]) -> int:
-        """Evicts all records of a scope, and returns their count. Keys that are begun concurrently may remain."""
+        """Evicts all records of a scope, and returns their count. Records that are created meanwhile may remain."""
         name, count = to_scope(scope), ctypes.c_uint64()
         self._call("evict_scope", name, len(name), ctypes.byref(count))
         return count.value

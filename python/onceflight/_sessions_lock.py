@@ -1,7 +1,8 @@
 """Serializes changes to a session table across threads.
 
-Between a ``begin`` that leads and its ``record``, the library rejects all other changes, so other threads wait for the
-``record``. The thread that called ``begin`` does not wait, because it would deadlock.
+When ``begin`` tells a caller to execute a request, the library rejects all other changes until that caller has called
+``record``. Other threads therefore wait for the ``record``. The thread that called ``begin`` does not wait, because it
+would deadlock.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ class EntryLock:
         self.entry: Optional[Entry] = None
 
     def __enter__(self) -> None:
-        # A forked child may have inherited the lock in a locked state. The library rejects its calls anyway.
+        # A forked child skips the lock, which it may have inherited in a locked state. That is safe, because the
+        # library rejects the child's calls anyway.
         if os.getpid() != self._process:
             return
         self._changed.acquire()
@@ -63,8 +65,8 @@ class EntryLock:
             self._changed.notify_all()
 
     def fail(self, entry: Entry) -> None:
-        """Marks an entry whose execution ended without a record. The next change abandons it unless it is recorded
-        first.
+        """Marks an entry whose execution ended without a record. The next change to the table abandons the entry,
+        unless the entry is recorded first.
         """
         with self._changed:
             if self.entry is entry:

@@ -1,5 +1,8 @@
-"""Pickle support for tables. Existing pickles refer to ``unpack`` in this module, so neither may be renamed. A table is
-pickled as its URL and options, and each process opens it once, however many tasks carry it.
+"""Pickle support for tables. Existing pickles refer to ``unpack`` in this module, so the function and the module must
+not be renamed.
+
+A table is pickled as its URL and options. Each process opens the table only once, even if it unpickles the table for
+many tasks.
 """
 
 from __future__ import annotations
@@ -47,14 +50,16 @@ def pack(table: Table, kind: Type[Table], url: str, options: Dict[str, Any]) -> 
 def unpack(
     kind: Type[Table], url: str, options: Dict[str, Any], serializer: Any, sender: Optional[Tuple[int, str]] = None
 ) -> Table:
-    """Does not connect, because an error during unpickling would kill the worker without reaching the caller."""
+    """Rebuilds a table without connecting, because an error during unpickling would kill the worker without reaching
+    the caller.
+    """
     if sender is not None and sender != (os.getpid(), main_script()):
         note_sender(sender[1])
     try:
-        written = pickle.dumps(serializer)
+        pickled_serializer = pickle.dumps(serializer)
     except Exception:  # Only cloudpickle can write this serializer, so the table cannot be identified and reused.
-        written = b""
-    key = repr((kind, url, options)).encode() + written
+        pickled_serializer = b""
+    key = repr((kind, url, options)).encode() + pickled_serializer
     table = _unpickled.get(key)
     if table is None or table._closed:
         table = kind.__new__(kind)
@@ -63,6 +68,6 @@ def unpack(
         kind.__init__(
             table, url, serializer=importlib.import_module(serializer) if is_module else serializer, **options
         )
-        if written:
+        if pickled_serializer:
             _unpickled[key] = table
     return table

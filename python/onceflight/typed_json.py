@@ -11,8 +11,8 @@ and dict keys keep their types. An instance of a subclass of a supported type co
 compare equal, and is rejected otherwise. numpy's numbers come back as Python numbers.
 
 Dataclasses, Pydantic 2 models, named tuples and enums are looked up by module and name among the imported modules.
-Reading imports nothing but numpy, for an array, and calls none of the program's constructors or validators, so a store
-cannot make a process run its code. A value is ``Outdated`` if its class is missing or has changed incompatibly.
+Reading imports nothing but numpy, for an array, and calls none of the program's constructors or validators, so data in
+a store cannot make a process execute code. A value is ``Outdated`` if its class is missing or has changed incompatibly.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ MARK = "!"
 
 
 class Outdated(TypeError):
-    """A stored value no longer fits the code: its class is missing, has a new field without a default, or has lost a
-    member. ``run`` then repeats the work, unless its table has ``at_most_once``. Your own serializer may raise this,
-    too.
+    """A stored value no longer fits the code: its class is missing, has a new field without a default, or no longer has
+    a stored field or enum member. ``run`` then repeats the work, unless its table has ``at_most_once``. Your own
+    serializer may raise this, too.
     """
 
 
@@ -163,7 +163,7 @@ def _unpack(members: Dict[str, Any]) -> Any:
 
 
 def _pack_tuple(value: Tuple[Any, ...], pack: Callable[[Any], Any] = _pack) -> List[Any]:
-    """Writes the class of a named tuple first, if it can be found again."""
+    """Packs a tuple. The first item is the class name of a named tuple, or None if there is no class to look up."""
     named = hasattr(value, "_fields") and has_name(type(value))
     return [stored_name(type(value)) if named else None, *map(pack, value)]
 
@@ -204,7 +204,7 @@ def _state(value: Any) -> Dict[str, Any]:
 
 
 def _unpack_dataclass(packed: List[Any]) -> Any:
-    """Sets the fields as ``pickle`` does. Fields that the class has gained since then get their defaults."""
+    """Sets the fields as ``pickle`` does. Fields that were added after the value was stored get their defaults."""
     kind: Any = _find(packed[0], object)
     state = packed[1]
     if not (isinstance(kind, type) and dataclasses.is_dataclass(kind)):
@@ -292,7 +292,8 @@ _TYPES: Dict[str, Tuple[Type[Any], Callable[[Any], Any], Callable[[Any], Any]]] 
     ),
 }
 
-# Subclasses of these types may have additional state.
+# An instance of a subclass of these types may have additional state, so it is written only if it equals the value that
+# would be read back.
 EXACT = ("decimal", "fraction", "datetime", "date", "time", "timedelta", "uuid")
 
 

@@ -70,7 +70,7 @@ def flag(name: str, value: Any) -> bool:
 
 
 def at_most_once(value: Any, on_lease_expired: Any) -> Any:
-    """Returns the effective ``on_lease_expired``, for which ``at_most_once`` is an alias of "hold"."""
+    """Returns the effective ``on_lease_expired``. ``at_most_once=True`` means ``on_lease_expired="hold"``."""
     if value is None or not flag("at_most_once", value):
         return on_lease_expired
     if on_lease_expired == "take_over":

@@ -1,7 +1,7 @@
 """Resets the package's state in a forked child.
 
-Python runs its fork hooks only for forks that it makes itself, and uWSGI forks in C. The library then rejects the
-child's first call, upon which ``reset_if_forked`` runs the hooks.
+Python runs its fork hooks only for forks that it makes itself, and uWSGI forks in C. After such a fork, the native
+library rejects the child's first call. The package reacts by calling ``reset_if_forked``, which runs the hooks.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ from typing import Callable, Dict, List
 
 _process = os.getpid()
 _hooks: List[Callable[[], None]] = []
-_locks: Dict[int, threading.RLock] = {}  # There is one per process, because a child may inherit a locked lock.
+# Each process has its own lock, because a child may inherit a lock that is held.
+_locks: Dict[int, threading.RLock] = {}
 
 
 def in_child(hook: Callable[[], None]) -> None:
@@ -23,8 +24,8 @@ def in_child(hook: Callable[[], None]) -> None:
 def is_reset_pending() -> bool:
     """Returns whether this is a forked child whose hooks have not finished.
 
-    At that point Python is already freeing the objects of the parent's other threads. Callbacks must not take locks
-    then, because one of those threads may have held them.
+    Before the hooks finish, Python is already freeing the objects of the parent's other threads. The finalizers of
+    those objects must not take locks, because one of those threads may have held a lock at the fork.
     """
     return os.getpid() != _process
 

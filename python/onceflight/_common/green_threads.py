@@ -1,4 +1,4 @@
-"""Support for the green threads of gevent and eventlet. They share one OS thread, so none may block in C."""
+"""Support for the green threads of gevent and eventlet. They share one OS thread, so they must not block in C."""
 
 from __future__ import annotations
 
@@ -37,5 +37,5 @@ def on_system_thread(call: Callable[..., int], detail: Callable[[], str], *argum
 
 def detail(code: int) -> str:
     """Returns the message of the error that ``on_system_thread`` has just returned to this green thread."""
-    known, text = _details.pop(get_ident(), (0, "")) if _details else (0, "")
-    return text if known == code else ""
+    recorded_code, text = _details.pop(get_ident(), (0, "")) if _details else (0, "")
+    return text if recorded_code == code else ""

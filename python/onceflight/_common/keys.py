@@ -3,7 +3,7 @@
 | value | encoding |
 |-|-|
 | text | UTF-8 |
-| ``bytes``, ``bytearray``, ``memoryview`` | as they are |
+| ``bytes``, ``bytearray``, ``memoryview`` | the bytes themselves |
 | an integer | ``FF`` and ``int:70000`` |
 | a UUID | ``FF`` and ``uuid:`` with 32 hexadecimal digits |
 | a tuple | ``FF`` and ``tuple:``, then for each item its length in decimal, ``:`` and its bytes |

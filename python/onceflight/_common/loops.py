@@ -1,7 +1,7 @@
 """Helpers for code that runs on both threads and tasks, and under both asyncio and Trio.
 
 Shared logic is written once, as a coroutine. A task awaits it, and a thread runs it with ``run_blocking``. On a thread,
-each ``await`` ends in an ordinary blocking call, so the coroutine never suspends and needs no event loop.
+each ``await`` only leads to an ordinary blocking call, so the coroutine never suspends and needs no event loop.
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ async def sleep(seconds: float) -> None:
 
 
 def call_soon() -> Callable[[Callable[[], None]], object]:
-    """Returns a thread-safe function that schedules a callback in the current loop. The callback runs in the current
-    context, from which httpx detects the async library.
+    """Returns a thread-safe function that schedules a callback in the current loop. The callback runs in a copy of the
+    current context, because httpx uses the context to tell asyncio from Trio.
     """
     loop: Any = trio().lowlevel.current_trio_token() if trio() else asyncio.get_running_loop()
     return partial(loop.run_sync_soon if trio() else loop.call_soon_threadsafe, copy_context().run)

@@ -2,12 +2,16 @@
 
 | the stream | a new caller | its producer |
 |-|-|-|
-| is open | reads from the first item | continues on the fastest reader's demand; always, if it ``finishes`` |
-| is longer than ``max_bytes`` | gets a new stream | continues on the fastest reader's demand |
-| has ended, or has no reader and doesn't finish | gets a new stream | stops |
+| is open | reads from the first item | continues when the fastest reader needs an item (1) |
+| is longer than ``max_bytes`` | gets a new stream | continues when the fastest reader needs an item |
+| has ended, or has no reader (1) | gets a new stream | stops |
 
-Readers that join with an ``owner`` produce the items themselves instead, oldest reader first. Otherwise a slow reader
-delays no other reader: its items are buffered until it is ``max_bytes`` behind the fastest one.
+(1) A stream that is started with ``finishes`` is produced to its end, even if no reader needs an item.
+
+A slow reader delays no other reader: its items are buffered until it is ``max_bytes`` behind the fastest reader.
+
+If the readers join with an ``owner``, there is no separate producer. The oldest reader then produces the items on its
+own thread or task, and the other readers depend on its pace.
 """
 
 from __future__ import annotations
@@ -32,7 +36,8 @@ TURN: Any = object()
 """Returned to a reader that has to produce the next item itself."""
 
 _open: Dict[Hashable, Stream] = {}
-_lock = RLock()  # It guards all streams, and is reentrant because the garbage collector may close a reader anywhere.
+# This lock guards all streams. It is reentrant because the garbage collector may close a reader anywhere.
+_lock = RLock()
 
 
 def join(key: Hashable, max_bytes: int, owner: object = None) -> Reader:
@@ -45,7 +50,7 @@ def join(key: Hashable, max_bytes: int, owner: object = None) -> Reader:
             forget(key)
         stream = _open.get(key) or Stream(key, max_bytes)
         reader = Reader(stream, owner)
-        if stream.is_open:  # Otherwise a finalizer has just closed its last reader.
+        if stream.is_open:  # The stream is closed only if a finalizer has just closed its last reader.
             _open[key] = stream
             return reader
     return join(key, max_bytes, owner)
@@ -72,7 +77,9 @@ class Stream:
         """None until the stream is started."""
         self.is_open = True
         self.runs_ahead = False
-        """Whether to produce without local demand, because other processes may be waiting for the end."""
+        """Whether to produce items that no reader needs yet, because other processes may be waiting for the stream's
+        end.
+        """
         self.is_too_long = False
         self.lease: Optional[float] = None
         """The seconds for which the producer may work before another caller takes over."""
@@ -84,14 +91,14 @@ class Stream:
         self._first = self._count = self._size = 0
         self._cursors: Dict[object, int] = {}  # The index of each reader's next item.
         self._owners: Dict[object, object] = {}  # The readers that produce items themselves, oldest first.
-        self._driver: object = None  # This is the owner of the oldest such reader.
+        self._driver: object = None  # The thread or task of the oldest reader in `_owners`.
         self._demand: Set[object] = set()  # These readers are waiting for an item.
         self.has_ended = False
         self._error: Optional[BaseException] = None
         self._trace: Optional[TracebackType] = None
         self._process = os.getpid()
         self._changed = Condition(_lock)
-        self._waiting = 0  # The number of threads in `_wait`. Without any, an item needs no notification.
+        self._waiting = 0  # The number of threads in `_wait`. If it is 0, `_changed` need not be notified.
         self._wakers: Set[Callable[[], object]] = set()
 
     def start(self, producer: object, finishes: bool) -> bool:
@@ -112,23 +119,23 @@ class Stream:
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether the last reader has left. It is always false in a forked child."""
+        """Whether all readers have been closed. It is always false in a forked child."""
         return not self._cursors and self._process == os.getpid()
 
     def wait_for_demand(self) -> bool:
         """Returns whether to produce another item."""
-        self._wait(self._is_due, None)
+        self._wait(self._should_wake_producer, None)
         return self.is_wanted
 
     async def wait_for_demand_async(self) -> bool:
-        await self._wait_async(self._is_due, None)
+        await self._wait_async(self._should_wake_producer, None)
         return self.is_wanted
 
-    def _is_due(self) -> bool:
+    def _should_wake_producer(self) -> bool:
         return bool(self._demand) or self._finishes or not self._cursors or self.runs_ahead and not self.is_too_long
 
     def wait_until_finished(self, timeout: float) -> None:
-        """Waits for the end of the stream, unless the stream stops with its last reader."""
+        """Waits for the end of a stream that was started with ``finishes``. Does not wait for other streams."""
         if self._process == os.getpid():
             self._wait(lambda: self.has_ended or not self._finishes, timeout)
 
@@ -144,7 +151,9 @@ class Stream:
         del evicted  # User objects are freed outside the lock.
 
     def _evict(self) -> List[object]:
-        """Marks the stream as too long. Removes the items that all readers have, or that exceed ``max_bytes``."""
+        """Marks the stream as too long. Removes the items that all readers have read, and then the oldest items until
+        about ``max_bytes`` remain. An item that no reader has read is never removed.
+        """
         self.is_too_long, self._finishes = True, False
         self.close()
         evicted: List[object] = []
@@ -193,12 +202,12 @@ class Stream:
     async def _wait_async(self, is_ready: Callable[[], bool], timeout: Optional[float]) -> None:
         if is_ready():
             return
-        trio, soon = loops.trio(), loops.call_soon()
+        trio, schedule = loops.trio(), loops.call_soon()
         ready = (trio or asyncio).Event()
 
         def wake() -> None:
             if is_ready():
-                soon(ready.set)
+                schedule(ready.set)
 
         try:
             with _lock:
@@ -292,7 +301,8 @@ class Reader:
             if not stream.has_ended:
                 return TURN if self._owner is not None and stream._driver == self._owner else TIMED_OUT
         if stream._error is not None:
-            raise stream._error.with_traceback(stream._trace)  # Each raise would extend the traceback.
+            # The saved traceback is restored, because each raise would otherwise extend it.
+            raise stream._error.with_traceback(stream._trace)
         return END
 
     def close(self) -> None:
@@ -325,7 +335,7 @@ def _is_ready(stream: Stream, reader: object, owner: object) -> bool:
 def _after_fork() -> None:
     global _lock
     _lock = RLock()  # Another thread may have held the lock at the fork.
-    _open.clear()  # Their producers exist only in the parent.
+    _open.clear()  # The producers of these streams exist only in the parent.
 
 
 fork.in_child(_after_fork)

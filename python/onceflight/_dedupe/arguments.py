@@ -1,7 +1,8 @@
 """The default key of ``@dedupe``: the bound arguments of a call, with defaults applied.
 
 The key is ``FF``, ``args:``, and then ``NAME=LENGTH:VALUE`` for each parameter in order, with the value encoded by
-``encode_argument``. It includes the names so that reordering the parameters cannot return another call's result.
+``encode_argument``. The key includes the names, so that a call cannot get another call's result after the parameters
+have been reordered.
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ class ArgumentKey:
             declared = list(inspect.signature(fn).parameters.values())
         except (TypeError, ValueError):  # Some built-in functions have no signature.
             declared = []
-        # Annotations are dropped because the key is pickled with a function that is sent to a worker.
+        # Annotations are dropped, because this object is pickled when the function is sent to a worker, and annotations
+        # might not be picklable.
         parameters = [each.replace(annotation=Parameter.empty) for each in declared]
         self._signature = inspect.Signature(parameters)
         self._names = tuple(each.name for each in parameters)
@@ -67,7 +69,9 @@ class ArgumentKey:
             if self._is_variadic:
                 bound = self._signature.bind(*args, **kwargs)
                 bound.apply_defaults()
-                if self._var_keyword:  # The function can observe this order, which a dict's encoding ignores.
+                # The function can observe the order of its keyword arguments. They are encoded as a tuple, because the
+                # encoding of a dict ignores order.
+                if self._var_keyword:
                     bound.arguments[self._var_keyword] = tuple(bound.arguments[self._var_keyword].items())
                 return tuple(bound.arguments.values())
             # Signature.bind takes as long as the rest of a cache hit, so ordinary signatures are bound here.

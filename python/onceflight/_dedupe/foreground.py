@@ -1,7 +1,8 @@
 """Generators with ``background=False``: the oldest reader of a stream runs the generator on its own thread or task.
 
-The *producer* is a generator that takes the steps of ``run``, and suspends after each item that it adds to the stream.
-It belongs to the stream, so the next reader resumes it when the oldest one leaves. Closing it abandons its lead.
+The *producer* is an internal generator that executes the steps of ``Table.run``, and suspends after each item that it
+adds to the stream. The stream owns the producer, so the next reader can resume it when the oldest reader stops reading.
+Closing the producer abandons its lead.
 """
 
 from __future__ import annotations
@@ -26,10 +27,14 @@ if TYPE_CHECKING:
     from ..table import Table
 
 REFRESH: Any = object()
-"""A producer yields this before it refreshes a stale result, for which only its own reader is to wait."""
+"""A producer yields this before it refreshes a stale result. Only the reader that advances the producer waits for the
+refresh.
+"""
 
 RETRY_PAUSE = 0.001
-"""Seconds until a reader retries if another reader that joined on its thread is advancing the producer."""
+"""Seconds that a reader sleeps if it is its turn, but the producer is already running. That can happen if two readers
+joined on the same thread or task.
+"""
 
 
 def read(table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, Any]) -> Generator[Any, None, None]:
@@ -48,7 +53,7 @@ def read(table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, An
                     try:
                         producer.runner = get_ident()
                         step = next(producer.steps, END)
-                        if step is not None and producer.reached(step):
+                        if step is not None and producer.end_stream(step):
                             next(producer.steps, END)
                     except BaseException as error:
                         producer.fail(error)
@@ -65,7 +70,7 @@ def read(table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, An
                 if item is not TURN:
                     yield deepcopy(item) if copies else item
         finally:
-            if producer.is_left_by(reader):
+            if producer.close_reader(reader):
                 producer.steps.close()
 
 
@@ -87,7 +92,7 @@ async def read_async(
                     try:
                         producer.runner = asyncio.current_task()
                         step = await _advance(producer.steps)
-                        if step is not None and producer.reached(step):
+                        if step is not None and producer.end_stream(step):
                             await _advance(producer.steps)
                     except BaseException as error:
                         producer.fail(error)
@@ -105,7 +110,7 @@ async def read_async(
                 if item is not TURN:
                     yield deepcopy(item) if copies else item
         finally:
-            if producer.is_left_by(reader):
+            if producer.close_reader(reader):
                 await producer.steps.aclose()
 
 
@@ -138,15 +143,17 @@ class ForegroundProducer(Producer):
         self.cached: Any = None
         """The result of ``run``, once the producer has finished."""
         self.running = Lock()
-        """Held by the reader that is advancing the producer. Readers use it directly, to save two calls per item."""
+        """Held by the reader that is advancing the producer. Readers acquire and release it without helper methods,
+        which saves two calls per item.
+        """
 
     def reject_recursion(self, runner: object) -> None:
         """Raises if the thread or task that has failed to acquire ``running`` is the one that holds it."""
         if self.runner == runner:
             raise WouldDeadlock(RECURSION)
 
-    def reached(self, step: object) -> bool:
-        """Ends the stream after ``END`` or ``REFRESH``. Returns whether the producer has a refresh left to do."""
+    def end_stream(self, step: object) -> bool:
+        """Ends the stream after ``END`` or ``REFRESH``. Returns whether the producer still has to do a refresh."""
         if self._stream.has_ended:
             return False
         if self.cached is not None:
@@ -159,12 +166,12 @@ class ForegroundProducer(Producer):
         is_shared = isinstance(error, Exception) and not is_time_limit(error)
         self._stream.end(error if is_shared else Interrupted())
 
-    def is_left_by(self, reader: Reader) -> bool:
-        """Closes the reader, and returns whether it was the last one, which has to close the producer."""
+    def close_reader(self, reader: Reader) -> bool:
+        """Closes the reader. Returns True if it was the last reader. The caller must then close the producer."""
         reader.close()
         if not self._stream.is_abandoned or not self.running.acquire(blocking=False):
             return False
-        self._stream.producer = END  # Without this reference cycle, the items are freed immediately.
+        self._stream.producer = END  # This breaks a reference cycle, so the items are freed immediately.
         return True
 
     def produce(self) -> Generator[Any, None, None]:
@@ -172,8 +179,8 @@ class ForegroundProducer(Producer):
         while self.cached is None:
             reply: Reply = [None]
             try:
-                with closing(self._run_steps(reply, None)) as todo:
-                    for step in todo:
+                with closing(self._run_steps(reply, None)) as run_steps:
+                    for step in run_steps:
                         if type(step) is Renew:
                             yield REFRESH
                             reply[0] = table._renew(step, lambda: list(self._fn()))
@@ -189,7 +196,7 @@ class ForegroundProducer(Producer):
                             except Exception as error:
                                 if not is_time_limit(error):
                                     reply[0] = Raised(error)
-                                    for settle in todo:
+                                    for settle in run_steps:
                                         reply[0] = table._do(settle)
                                 raise
                             reply[0] = self._items
@@ -197,7 +204,7 @@ class ForegroundProducer(Producer):
                                 break
                 self._finish_with(reply[0])
             except (Unfinished, CalleeFailed) as error:
-                self._check(error)
+                self._reraise_unless_unfinished(error)
 
     async def produce_async(self) -> AsyncGenerator[Any, None]:
         aio = self._table.aio
@@ -206,14 +213,15 @@ class ForegroundProducer(Producer):
             return [item async for item in self._fn()]
 
         async def take(step: Any) -> Any:
-            return await aio._do(await aio._pump(), step, collect)  # The next reader may have another loop.
+            # The event pump is looked up for each step, because the next reader may run on another event loop.
+            return await aio._do(await aio._pump(), step, collect)
 
         await aio._pump()  # This opens the table without blocking the loop.
         while self.cached is None:
             reply: Reply = [None]
             try:
-                with closing(self._run_steps(reply, asyncio.current_task())) as todo:
-                    for step in todo:
+                with closing(self._run_steps(reply, asyncio.current_task())) as run_steps:
+                    for step in run_steps:
                         if type(step) is Renew:
                             yield REFRESH
                         if step is not CALL:
@@ -225,12 +233,13 @@ class ForegroundProducer(Producer):
                                 if self._add(item):
                                     await to_thread(self._forget)
                                 yield None
-                                if source.ag_frame is None:  # The loop of an earlier reader has closed it.
+                                # An earlier reader's event loop has closed the generator at shutdown.
+                                if source.ag_frame is None:
                                     return
                         except Exception as error:
                             if not is_time_limit(error):
                                 reply[0] = Raised(error)
-                                for settle in todo:
+                                for settle in run_steps:
                                     reply[0] = await take(settle)
                             raise
                         finally:
@@ -240,7 +249,7 @@ class ForegroundProducer(Producer):
                             break
                 self._finish_with(reply[0])
             except (Unfinished, CalleeFailed) as error:
-                self._check(error)
+                self._reraise_unless_unfinished(error)
 
     def _run_steps(self, reply: Reply, task: asyncio.Task[Any] | None) -> Steps:
         table, options = self._table, self._options
@@ -254,7 +263,9 @@ class ForegroundProducer(Producer):
     def _open_source(self) -> Any:
         leader = self._table._core.leading.get(self._table._name(self._name))
         if leader is not None:
-            leader[:2] = 0, None  # Any reader may settle this lead, so a wait of this thread for it can end.
+            # Any reader may settle this lead, so the lead gets no owning thread or task. Otherwise a wait on this
+            # thread would be reported as a deadlock.
+            leader[:2] = 0, None
         return super()._open_source()
 
     def _finish_with(self, result: Any) -> None:

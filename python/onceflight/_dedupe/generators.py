@@ -1,7 +1,8 @@
 """``@dedupe`` on generators: all callers in this process read one stream.
 
-An ordinary ``run`` produces the stream. Its work passes on each item and returns the list of all items, which the table
-caches like any other result for later callers and other processes.
+A call of ``Table.run`` produces the stream. The function that it runs adds each of the generator's items to the stream,
+and finally returns the list of all items. The table caches that list like any other result, for later callers and for
+other processes.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from ..table import Table
 
 DEFAULT_MAX_BYTES = 16 << 20  # This is the default size limit of a stream.
-STORE_LEASE_MS = 30_000  # This is the library's default over a store.
+STORE_LEASE_MS = 30_000  # This is the native library's default lease for a table with a store.
 
 RESTART: Any = object()
 """Tells a reader to join a new stream."""
@@ -40,7 +41,7 @@ EXIT_TIMEOUT = 30.0  # Seconds that an exiting process waits for a stream to fin
 
 
 class Unfinished(Exception):
-    """Ends a lead whose stream has no complete list to share. Its followers begin again."""
+    """Raised by a leader that has no complete list of items to share. Its followers call ``run`` again."""
 
     __module__ = "onceflight._generators"  # Stored records contain this name.
 
@@ -53,7 +54,9 @@ class Interrupted(Cancelled):
 
 
 def stream_key(table: Table, name: bytes, options: Dict[str, Any]) -> Hashable:
-    """Includes the fingerprint, so that another payload gets its own stream, whose ``run`` raises Mismatch."""
+    """Returns the key of a call's stream. The key includes the fingerprint, so that a call with a different payload
+    does not join the stream, but gets Mismatch from its own ``run``.
+    """
     fingerprint = options.get("fingerprint")
     return table, name, None if fingerprint is None else table._name(fingerprint), options.get("background")
 
@@ -80,13 +83,15 @@ def read(table: Table, name: bytes, fn: Callable[[], Any], options: Dict[str, An
 
 
 async def read_async(table: Table, name: bytes, fn: Callable[[], Any], options: Dict[str, Any]) -> AsyncIterator[Any]:
-    asyncio.get_running_loop()  # Without a loop, this raises before others can join a stream that has no producer.
+    # If no event loop is running, this raises before a stream exists. Otherwise other callers could join a stream whose
+    # producer never starts.
+    asyncio.get_running_loop()
     item = RESTART
     while item is RESTART:
         reader, producer = _join(table, name, fn, options)
         try:
             if producer is not None:
-                loops.start_task(producer.run_async()).add_done_callback(producer.ended)
+                loops.start_task(producer.run_async()).add_done_callback(producer.on_task_done)
             while True:
                 item = await (reader.next_async(None) if producer else follow(reader, options["timeout"], True))
                 if item is END or item is RESTART:
@@ -97,19 +102,20 @@ async def read_async(table: Table, name: bytes, fn: Callable[[], Any], options: 
 
 
 async def follow(reader: Reader, timeout: Optional[float], is_async: bool) -> Any:
-    """Waits for an item of another caller's generator. Returns it, or ``END``, ``TURN`` or ``RESTART``.
+    """Waits for an item of another caller's generator. Returns the item, ``END``, ``TURN`` or ``RESTART``.
 
-    When that caller's lease ends, a reader without items takes over. One that has items cannot continue with those of
-    another run, so it keeps reading for as long as they arrive less than a lease apart.
+    When that caller's lease ends, a reader that has no items yet takes over. A reader that already has items cannot
+    continue with the items of a new run. It therefore keeps reading, as long as the gap between two items is shorter
+    than the lease.
     """
     stream, start = reader.stream, monotonic()
     deadline = inf if timeout is None else start + timeout
     while True:
         lease = stream.lease or inf
         lost_at = max(stream.expires_at, start + lease) if reader.position else stream.expires_at
-        pause = max(min(deadline, lost_at, monotonic() + lease) - monotonic(), 0)
+        wait = max(min(deadline, lost_at, monotonic() + lease) - monotonic(), 0)
         try:
-            item = await reader.next_async(None if pause == inf else pause) if is_async else reader.next(pause)
+            item = await reader.next_async(None if wait == inf else wait) if is_async else reader.next(wait)
         except Interrupted:
             if reader.position:
                 raise
@@ -135,7 +141,7 @@ def join(table: Table, name: bytes, options: Dict[str, Any], owner: object = Non
 
 
 def _lease(table: Table, lease: Optional[Duration]) -> Optional[float]:
-    """The seconds after which the table may replace a leader, or None if it never does while this process lives."""
+    """Returns the seconds after which the table may replace a leader, or None if a running leader is never replaced."""
     settings = table._settings
     lease_ms = to_ms(lease, settings["lease_ms"] or (STORE_LEASE_MS if table._durable else FOREVER))
     if lease_ms != FOREVER and (table._durable if settings["heartbeat"] is None else settings["heartbeat"]):
@@ -166,27 +172,29 @@ class Producer:
     ) -> None:
         self._table, self._name, self._fn, self._options, self._stream = table, name, fn, options, stream
         self.runner: object = None
-        """The producer's thread or task. Work that runs anywhere else is a refresh, whose readers get the old list."""
+        """The producer's thread or task. If the table calls the work on another thread or task, that call is a
+        background refresh, and the readers get the stale list of items.
+        """
         self._has_run = False
         self._items: Optional[List[Any]] = []
         """None once the items are too large to cache."""
 
     def run(self) -> None:
         self._begin(get_ident())
-        atexit.register(self._finish)
+        atexit.register(self._wait_at_exit)
         try:
             while not self._has_run and self._stream.is_wanted:
                 try:
                     return self._end(self._table.run(self._name, self._work, **self._options))
                 except (Unfinished, CalleeFailed) as error:
-                    self._check(error)
+                    self._reraise_unless_unfinished(error)
             self._stream.end()
         except BaseException as error:
             self._stream.end(error)
         finally:
-            atexit.unregister(self._finish)
+            atexit.unregister(self._wait_at_exit)
 
-    def _finish(self) -> None:
+    def _wait_at_exit(self) -> None:
         """At exit, waits for a stream that will be stored. The wait is bounded, because some streams never end."""
         if self._has_run and self._table._durable:
             self._stream.wait_until_finished(EXIT_TIMEOUT)
@@ -197,10 +205,10 @@ class Producer:
             try:
                 return self._end(await self._table.aio.run(self._name, self._work_async, **self._options))
             except (Unfinished, CalleeFailed) as error:
-                self._check(error)
+                self._reraise_unless_unfinished(error)
         self._stream.end()
 
-    def ended(self, task: asyncio.Task[None]) -> None:
+    def on_task_done(self, task: asyncio.Task[None]) -> None:
         if task.cancelled():
             self._stream.end(Cancelled("the task producing this stream was cancelled, perhaps by its loop's shutdown"))
         elif task.exception() is not None:
@@ -210,7 +218,7 @@ class Producer:
         self.runner = runner
         _producing.set((*_producing.get(), self._stream))
 
-    def _check(self, error: Exception) -> None:
+    def _reraise_unless_unfinished(self, error: Exception) -> None:
         if isinstance(error, CalleeFailed) and (self._has_run or error.kind != f"{Unfinished.__module__}.Unfinished"):
             raise error
 
@@ -282,9 +290,11 @@ class Producer:
         return self._items is None
 
     def _forget(self) -> None:
-        """Frees the key, because new callers cannot join this stream and it may never end."""
+        """Frees the key for a new leader, because new callers cannot join a stream that is too long, and the stream
+        might never end.
+        """
         if not self._table._holds:
-            # Over a store, ``forget`` leaves a key in flight as it is.
+            # With a store, ``forget`` does not free a key that is in flight, so the key is evicted.
             (self._table.evict if self._table._durable else self._table.forget)(self._name)
 
     def _all_items(self) -> List[Any]:

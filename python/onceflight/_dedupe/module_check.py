@@ -1,8 +1,8 @@
 """Warns when a store holds a function's results under the name of another module.
 
-The results cannot be adopted automatically, because a moved function is indistinguishable from a function in another
-program with the same name and even the same code. The store therefore records the first module of each name, and the
-warning asks for a ``scope``.
+The function cannot use those results automatically, because a moved function is indistinguishable from a function in
+another program with the same name and even the same code. The store therefore records the module in which each function
+name was first seen, and the warning asks the user to pass a ``scope``.
 """
 
 from __future__ import annotations
@@ -35,7 +35,9 @@ class _ModuleRegistry(Table):
 
 
 _checks: Dict[Tuple[str, bytes, str], Thread] = {}
-"""The checks that this process has started. A function that is pickled by value is recreated for each task."""
+"""The checks that this process has started. They are remembered because a function that is pickled by value is
+decorated again for each task, and must be checked only once.
+"""
 
 
 def check_module(table: Table, name: str, scope: str) -> None:

@@ -1,8 +1,8 @@
 """Separates the results of a method by instance. In memory, each instance has its own results unless ``key`` uses the
 instance.
 
-A store outlives the instances, so they cannot be identified there. A warning is issued when two instances share a
-method's results.
+A store outlives the instances, so a key in a store cannot identify an instance. Instead, a warning is issued when two
+instances share a method's results.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ VIEWS = (  # Web frameworks create an instance of these for each request.
 )
 
 _numbers = itertools.count(1)
-_known: Dict[int, Tuple[weakref.ref[Any], int]] = {}  # The key is the address of a live object.
-# It guards changes of ``_known``, and is reentrant because a weakref callback may run inside.
+_instances: Dict[int, Tuple[weakref.ref[Any], int]] = {}  # The key is the address of a live object.
+# This lock guards changes to ``_instances``. It is reentrant because a weakref callback may run while it is held.
 _lock = threading.RLock()
 
 
@@ -38,7 +38,7 @@ class Owners:
 
     def __init__(self, fn: Callable[..., Any], once: Callable[..., Any], durable: bool) -> None:
         self._name, self._once, self._durable = getattr(fn, "__name__", ""), once, durable
-        self._kinds: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
+        self._is_method_of: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
         self._first: Optional[weakref.ref[Any]] = None
 
     def __getstate__(self) -> Tuple[str, Callable[..., Any], bool]:
@@ -47,23 +47,23 @@ class Owners:
 
     def __setstate__(self, state: Tuple[str, Callable[..., Any], bool]) -> None:
         self._name, self._once, self._durable = state
-        self._kinds, self._first = weakref.WeakKeyDictionary(), None
+        self._is_method_of, self._first = weakref.WeakKeyDictionary(), None
 
     def prefix(self, args: Tuple[Any, ...]) -> bytes:
         """Returns the prefix for the key of a call."""
         owner = args[0] if args else None
         kind: Any = owner if isinstance(owner, type) else type(owner)  # A class method receives the class itself.
-        is_method = self._kinds.get(kind)
+        is_method = self._is_method_of.get(kind)
         if is_method is None:
-            is_method = self._kinds[kind] = not _is_view(kind) and bool(_members(kind, self._once))
+            is_method = self._is_method_of[kind] = not _is_view(kind) and bool(_members(kind, self._once))
         if not is_method:
             return b""
         if not self._durable:
             return b"%d\0" % number_of(owner, self._name)
-        self._check(owner)
+        self._warn_if_shared(owner)
         return b""
 
-    def _check(self, owner: Any) -> None:
+    def _warn_if_shared(self, owner: Any) -> None:
         try:
             first = self._first = self._first or weakref.ref(owner)
         except TypeError:
@@ -92,7 +92,8 @@ def _class_name(fn: Callable[..., Any]) -> str:
 def receiver_name(fn: Callable[..., Any]) -> str:
     """Returns "self" or "cls" for a method, and otherwise an empty string.
 
-    A decorator cannot see whether ``staticmethod`` will be applied after it, so this relies on the parameter's name.
+    A decorator cannot see whether ``staticmethod`` will be applied to its result, so this relies on the parameter's
+    name.
     """
     try:
         first = next(iter(inspect.signature(fn).parameters), "") if _class_name(fn) else ""
@@ -102,14 +103,16 @@ def receiver_name(fn: Callable[..., Any]) -> str:
 
 
 def check_receiver(fn: Callable[..., Any], action: str, args: Tuple[Any, ...]) -> None:
-    """Rejects ``method.forget(x)`` without the instance: a bound method does not bind its function's attributes."""
+    """Rejects ``obj.method.forget(x)``, which lacks the instance. ``forget`` is an attribute of the function, so Python
+    does not pass ``obj`` to it.
+    """
     outer = _class_name(fn)
     if not outer:
         return
     receiver = receiver_name(fn)
     if not receiver:  # The parameter has an unconventional name, or this is a static method.
         parent: Any = functools.reduce(
-            lambda at, name: getattr(at, name, None), outer.split("."), sys.modules.get(fn.__module__)
+            lambda parent, name: getattr(parent, name, None), outer.split("."), sys.modules.get(fn.__module__)
         )
         members = _members(parent, fn) if isinstance(parent, type) else []
         if not members or any(isinstance(each, staticmethod) for each in members):
@@ -147,10 +150,10 @@ def _wrapped(fn: Any) -> List[Any]:
 
 def key_ignores_instance(fn: Callable[..., Any], key: Callable[..., Any]) -> bool:
     """Returns whether a function may be a method whose ``key`` does not use the instance."""
-    return bool(_class_name(fn)) and inspect.isfunction(fn) and not _uses_first(key)
+    return bool(_class_name(fn)) and inspect.isfunction(fn) and not _uses_first_parameter(key)
 
 
-def _uses_first(key: Callable[..., Any]) -> bool:
+def _uses_first_parameter(key: Callable[..., Any]) -> bool:
     code = getattr(key, "__code__", None)
     if code is None:  # It is a built-in, such as str.
         return True
@@ -167,9 +170,9 @@ def _is_view(kind: Any) -> bool:
 
 def number_of(owner: Any, method: str) -> int:
     address = id(owner)
-    known = _known.get(address)
-    if known is not None and known[0]() is owner:
-        return known[1]
+    entry = _instances.get(address)
+    if entry is not None and entry[0]() is owner:
+        return entry[1]
     try:
         reference = weakref.ref(owner, lambda dead: _forget(address, dead))
     except TypeError:
@@ -178,19 +181,19 @@ def number_of(owner: Any, method: str) -> int:
             "include its ID in the key, or pass dedupe a scope= if instances may share results"
         ) from None
     with _lock:
-        known = _known.get(address)
-        if known is None or known[0]() is not owner:  # Otherwise another thread has registered it.
-            known = _known[address] = reference, next(_numbers)
-        return known[1]
+        entry = _instances.get(address)
+        if entry is None or entry[0]() is not owner:  # Another thread may have registered the object in the meantime.
+            entry = _instances[address] = reference, next(_numbers)
+        return entry[1]
 
 
 def _forget(address: int, dead: weakref.ref[Any]) -> None:
     if fork.is_reset_pending():
         return
     with _lock:
-        known = _known.get(address)
-        if known is not None and known[0] is dead:
-            del _known[address]
+        entry = _instances.get(address)
+        if entry is not None and entry[0] is dead:
+            del _instances[address]
 
 
 def _after_fork() -> None:

@@ -19,11 +19,15 @@ S = TypeVar("S")
 
 
 class Untyped:
-    """Only ``Any`` is assignable to this class. Without it, pyright takes a result of type ``Any`` for a coroutine."""
+    """Only ``Any`` is assignable to this class. Its overloads come first, because pyright would otherwise treat a
+    result of type ``Any`` as a coroutine.
+    """
 
 
 class Controls(Protocol[P, R_co]):  # type: ignore[misc]
-    """The attributes of a decorated function. A bound method forwards them, so they always take ``self`` explicitly."""
+    """The attributes of a decorated function. Python does not bind them to an instance, so on a method they take the
+    instance as an explicit argument.
+    """
 
     __name__: str
     __qualname__: str

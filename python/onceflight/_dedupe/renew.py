@@ -1,13 +1,14 @@
 """``renew`` of decorated functions, for both threads and tasks (see ``_common.loops``).
 
 The cached result stays in place while ``renew`` computes the new one outside any flight, and ``onceflight_replace``
-then swaps them atomically. The new result must not be cached if the key was forgotten in the meantime, because it may
-then be based on outdated data. A *guard* detects that:
+then replaces the old result atomically. The new result must not be cached if the key was forgotten in the meantime,
+because the result might then be based on outdated data. A *guard* detects such a ``forget``:
 
-* In memory, a guard is an entry in ``Objects.renewals``. Renewals run concurrently, and one that publishes its result
-  revokes the guards of those that started earlier.
-* Over a store, a guard is a lead that was begun with ``ONCEFLIGHT_GUARD``, and that a ``forget`` in any language ends.
-  Renewals of one key therefore run one at a time, and those that are queued together share the next one.
+* In memory, a guard is an entry in ``Objects.renewals``. Renewals run concurrently. When a renewal caches its result,
+  it revokes the guards of all renewals that started earlier.
+* Over a store, a guard is a lead that is requested with the flag ``ONCEFLIGHT_GUARD``. A ``forget`` from any language's
+  bindings ends that lead. Renewals of one key therefore run one at a time, and all calls that are waiting for the guard
+  share the result of the next renewal.
 """
 
 from __future__ import annotations
@@ -34,8 +35,9 @@ from ..outcome import Lead, Response
 if TYPE_CHECKING:
     from ..table import Table
 
-# A store does not detach a forgotten flight, whose work may have read the old data. A renewal that only followed such a
-# flight tries once more, because any flight that is running then has started later.
+# With a store, new callers still join a flight after its key is forgotten, although that flight may have read the old
+# data. A renewal that has only followed such a flight tries once more. Two attempts suffice, because any flight that
+# the second attempt finds has started after the `forget`.
 STORE_ATTEMPTS = 2
 
 
@@ -64,7 +66,8 @@ class Renewal:
                 if not table._durable:
                     return await self._forget_and_run()
                 result = await self._run()
-                if self._has_run:  # Otherwise the result is from work that may have started before this call.
+                # A result from another caller is not used, because its work may have started before this call.
+                if self._has_run:
                     self._is_published = True
                     return result
             value = await finished(self._fn) if self._is_async else self._fn()
@@ -83,10 +86,13 @@ class Renewal:
         if not table._durable:
             running = tuple(table._objects.renewals.get(self._name, ()))
             return self._name in table._objects.kept or any(each is not self for each in running)
-        return any(self._staleness) or await self._call(self._state) == "completed"  # A stale result has no record.
+        # `look_up` does not report a stale result, so a function that allows stale results is assumed to have one.
+        return any(self._staleness) or await self._call(self._state) == "completed"
 
     async def _acquire_guard(self) -> bool:
-        """Returns False if, instead, a renewal that started after this call has cached its result."""
+        """Acquires the guard and returns True. Returns False without the guard if a renewal that started after this
+        call has cached its result.
+        """
         table = self._table
         if not table._durable:
             table._objects.begin_renewal(self._name, self)
@@ -166,7 +172,7 @@ class Renewal:
         return result.value
 
     def _wait_for_running_work(self) -> None:
-        """The library would wait for it too, but Ctrl-C cannot interrupt that call."""
+        """Waits for the key's current leader. ``onceflight_replace`` would wait too, but Ctrl-C cannot interrupt it."""
         if self._state() == "in progress":
             timeout, fingerprint = self._options["timeout"], self._options.get("fingerprint")
             with suppress(Cancelled, Mismatch, NotKept):
@@ -200,5 +206,5 @@ class Renewal:
         return self._table.run(self._name, work, **self._options)
 
     async def _call(self, fn: Callable[..., Any], *arguments: Any) -> Any:
-        """Calls ``fn``. A task uses a thread for it if it would wait for the store."""
+        """Calls ``fn``. An async caller runs it on a thread if the table has a store, because the call would block."""
         return await to_thread(fn, *arguments) if self._is_async and self._table._durable else fn(*arguments)

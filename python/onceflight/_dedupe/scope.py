@@ -1,10 +1,12 @@
 """Derives a decorated function's scope from its module and qualified name, if that name is unique.
 
 All lambdas of a module share a name, as do the closures that an outer function creates on each call. In memory, such a
-function also gets a sequence number. Over a store it needs an explicit scope that other processes can use too.
+function also gets a sequence number. With a store, the function needs an explicit scope, because other processes would
+not assign the same number.
 
-A program's entry module is called ``__main__`` there, and by its own name wherever it is imported. A program that loads
-files by path, as Airflow does, generates module names, which may change with each version.
+Module names are not always stable. A script is called ``__main__`` when it is run, but has its own name when it is
+imported. A program that loads files by path, as Airflow does, generates module names that may change with each
+deployment.
 """
 
 from __future__ import annotations
@@ -22,13 +24,13 @@ from .._common.warn import warn
 _numbers = itertools.count(1)
 
 
-def scope_of(fn: Callable[..., Any], durable: bool, known: Dict[str, Any]) -> str:
-    """``known`` holds the inner functions and wrappers that the table has already seen."""
+def scope_of(fn: Callable[..., Any], durable: bool, seen_functions: Dict[str, Any]) -> str:
+    """``seen_functions`` holds the inner functions and wrappers that the table has already seen."""
     module = getattr(fn, "__module__", None)
     if module == "__mp_main__":  # This is the parent's main module in a multiprocessing child.
         module = "__main__"
     name = f"{module}.{getattr(fn, '__qualname__', type(fn).__name__)}"
-    reason = _ambiguity(fn, name, known)
+    reason = _ambiguity(fn, name, seen_functions)
     if reason is None:
         if durable and _has_generated_module(fn):
             warn(
@@ -57,7 +59,9 @@ def _has_generated_module(fn: Callable[..., Any]) -> bool:
 
 
 def version_of(fn: Callable[..., Any], version: Union[str, int]) -> str:
-    """For ``True``, returns a digest of the function's own code, which is stable for one Python version."""
+    """Returns the version as text. ``True`` stands for a digest of the function's own bytecode. That digest changes
+    with the Python version.
+    """
     if version is not True:
         return str(version)
     code = getattr(inspect.unwrap(fn), "__code__", None)
@@ -76,9 +80,13 @@ def _parts(code: CodeType) -> Iterator[str]:
             yield repr(sorted(map(repr, value)) if isinstance(value, frozenset) else value)
 
 
-def _ambiguity(fn: Callable[..., Any], name: str, known: Dict[str, Any]) -> Optional[str]:
+def _ambiguity(fn: Callable[..., Any], name: str, seen_functions: Dict[str, Any]) -> Optional[str]:
     original: Any = inspect.unwrap(fn)  # The wrapper has copied this function's name.
-    if fn is not original and getattr(fn, "__closure__", None) and _is_conflicting_wrapper(fn, original, name, known):
+    if (
+        fn is not original
+        and getattr(fn, "__closure__", None)
+        and _is_conflicting_wrapper(fn, original, name, seen_functions)
+    ):
         return "another wrapper of the same function has the same name, and may behave differently"
     if not hasattr(fn, "__qualname__"):
         return f"a value of type {type(fn).__name__} has no name"
@@ -90,19 +98,19 @@ def _ambiguity(fn: Callable[..., Any], name: str, known: Dict[str, Any]) -> Opti
         return None
     if original.__closure__ or original.__defaults__ or original.__kwdefaults__:
         return "it is recreated by each call of the enclosing function, and may differ each time"
-    if known.setdefault(name, original.__code__) != original.__code__:
+    if seen_functions.setdefault(name, original.__code__) != original.__code__:
         return "another function has the same name"
     return None
 
 
-def _is_conflicting_wrapper(fn: Any, original: Any, name: str, known: Dict[str, Any]) -> bool:
-    """Returns whether a wrapper with different behaviour around the same function already has this name.
+def _is_conflicting_wrapper(fn: Any, original: Any, name: str, seen_functions: Dict[str, Any]) -> bool:
+    """Returns whether this name already belongs to another wrapper of the same function that behaves differently.
 
     A reloaded wrapper does not count, because it wraps a new function.
     """
-    seen = [each() for each in known.get(f"wrapped {name}", ())]
+    seen = [each() for each in seen_functions.get(f"wrapped {name}", ())]
     if seen[:1] != [original] or seen[1] is None:
-        known[f"wrapped {name}"] = weakref.ref(original), weakref.ref(fn)
+        seen_functions[f"wrapped {name}"] = weakref.ref(original), weakref.ref(fn)
         return False
     return not _is_equivalent(seen[1], fn)
 

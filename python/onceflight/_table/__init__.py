@@ -1,15 +1,15 @@
 """The implementation of ``Table`` and ``AsyncTable`` on top of the native table.
 
-A call takes a ``Grant``, which owns the lead or response that the library returns, and begins its key. If another
-caller leads, a thread waits in ``Table._wait``, and a task in ``event_pump`` or ``trio``. ``begin`` then returns the
-lead or the response. In ``run``, a leader also calls the function and settles with its result. In memory, the library
-stores only the lead's ID, and ``_objects`` holds the result under that ID. A store receives the bytes that ``_records``
-writes. The ``run`` module lists the outcome for each caller.
+Each call passes a ``Grant`` to the native ``begin``. The grant is a reusable object that receives and owns the
+resulting lead or response. If another caller leads, a thread waits in ``Table._wait``, and a task in ``event_pump`` or
+``trio``. ``begin`` then returns the lead or the response. In ``run``, a leader also calls the function and settles with
+its result. In memory, the library stores only the lead's ID, and ``_objects`` holds the result under that ID. A store
+receives the bytes that ``_records`` writes. The ``run`` module lists the outcome for each caller.
 
 | a grant's ``state`` | it owns | dropping it |
 |-|-|-|
 | ``NOTHING`` | nothing | does nothing |
-| ``ASKED`` | a response, or a lead without any effect | frees the response; cancels the lead |
+| ``ASKED`` | a response, or a lead whose work has not started | frees the response; cancels the lead |
 | ``STARTED`` | a lead whose work may have begun | abandons the lead |
 | ``DONE`` | a lead whose response was too large | completes the lead without a response |
 

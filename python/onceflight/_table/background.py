@@ -25,7 +25,9 @@ _tasks: dict[asyncio.Task[Any], tuple[Renew, Coroutine[Any, Any, object]]] = {}
 
 
 def skip_refresh_if_full(request: Request) -> None:
-    """Spares the caller a lead that it would have to cancel, which the library counts and logs as a failed refresh."""
+    """Asks the library not to start a refresh if all slots are in use. The caller would otherwise get a lead and have
+    to cancel it, and the library would count and log that as a failed refresh.
+    """
     if _slots.acquire(blocking=False):
         _slots.release()
     else:
@@ -69,7 +71,7 @@ def refresh_in_task(step: Renew, refresh: Callable[[], Coroutine[Any, Any, objec
 
 
 def abandon_tasks_of_closed_loops() -> None:
-    """A loop that is closed without cancelling its tasks would keep their leads forever."""
+    """Abandons the leads of refresh tasks whose loop was closed without cancelling them. Such tasks never finish."""
     for task in _tasks.copy():
         if task.get_loop().is_closed():
             loops.tasks.discard(task)
@@ -95,10 +97,12 @@ def _finish(task: asyncio.Task[Any]) -> None:
     log_failure(step.name, "its task was cancelled, as at the end of an event loop")
 
 
-def log_failure(name: bytes, why: object) -> None:
+def log_failure(name: bytes, reason: object) -> None:
     key = name.decode(errors="backslashreplace")[:100]
-    trace = why if isinstance(why, BaseException) else None
-    logger.warning("the renewal of %r has failed, and the old result stays until its end: %s", key, why, exc_info=trace)
+    trace = reason if isinstance(reason, BaseException) else None
+    logger.warning(
+        "the renewal of %r has failed, and the old result stays until its end: %s", key, reason, exc_info=trace
+    )
 
 
 def _after_fork() -> None:

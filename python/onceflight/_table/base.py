@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class _OnFirstUse:
-    """Opens a table on first use. The instance attribute that this sets then shadows the descriptor."""
+    """Opens a table on first use. Opening sets an instance attribute, which then shadows this descriptor."""
 
     def __get__(self, table: Base, owner: Type[Base]) -> Core:
         return table._open()
@@ -63,14 +63,14 @@ class Base:
         self._start()
         # An invalid URL or store is reported by the constructor.
         if self._durable:
-            # The connection is closed again, because a preloading server forks its workers next: they cannot open a
-            # file that the parent has open, and no threads may exist yet. An unavailable store is left for the first
-            # call to report, unless ``open_timeout`` is set.
-            is_late = settings["open_timeout_ms"] is None
-            if is_late:
+            # The connection is closed again, because a preloading server forks its workers next. A worker cannot open a
+            # file that its parent has open, and the parent must not have started threads before it forks. If the store
+            # is unavailable, the first call reports that instead of the constructor, unless ``open_timeout`` is set.
+            defers_errors = settings["open_timeout_ms"] is None
+            if defers_errors:
                 self._open_deadline = monotonic() + (settings["store_timeout_ms"] or 5000) / 1000
             if self._checks_store:
-                self._connect(open_late=int(is_late)).close()
+                self._connect(open_late=int(defers_errors)).close()
         elif self._holds:
             events.flush()  # From now on the library queues its events, such as the warning about a missing TTL.
             self._open()
@@ -87,23 +87,26 @@ class Base:
         self._probes_lock = threading.RLock()
         self._pumps: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, Any] = weakref.WeakKeyDictionary()
         self._opening = threading.RLock()
-        self._failed: Tuple[float, int, str] = 0, 0, ""
+        self._last_open_failure: Tuple[float, int, str] = 0, 0, ""
         """The time, error code and message of the last failure to open the table."""
         self._spares = deque()
         self._file_users: List[threading.Thread] = []
-        """Other threads that have the SQLite file open. ``close`` joins them, so that a program may then move the file
-        or fork.
+        """Other threads that have the SQLite file open. ``close`` joins these threads, so that a program may then move
+        the file or fork.
         """
 
     def _start_in_child(self) -> None:
-        """Retains the parent's state, because freeing it could close connections that both processes share."""
+        """Resets the table in a forked child. The parent's state is kept alive, because freeing it could close
+        connections that both processes share.
+        """
         core = self.__dict__.pop("_core", None)
         self._inherited = self._inherited, core, self._objects, self._pumps, self._spares
         self._start()
 
     def forget(self, key: object) -> None:
         """Removes a cached result. If the key is in flight, its followers still get the result, but it is not cached.
-        Over a store, a new caller in another process may get that result too, if callers there already wait for it.
+        With a store, a new caller in another process may still get the flight's result, if that process already has
+        followers of the flight.
 
         A function decorated with ``@dedupe`` has its own keys and its own ``forget``.
         """
@@ -113,7 +116,9 @@ class Base:
         self._forget(name)
 
     def _warn_if_function_key(self, key: bytes) -> None:
-        """Warns without forgetting, because two functions may use the same key and one of them may be a payment."""
+        """Warns if the key belongs to a decorated function. The function's result is not forgotten, because two
+        functions may use the same key, and forgetting the wrong result could repeat a payment.
+        """
         for names in filter(None, [each() for each in self._functions.valuerefs()]):
             is_per_object = names.owners is not None and not self._durable
             if is_per_object or self._has(self._name(names.prefix + key)):
@@ -147,7 +152,9 @@ class Base:
         self._invalidate(name)
 
     def _invalidate(self, name: bytes) -> None:
-        """Removes the cached result, but lets running calls of ``renew`` on an in-memory table cache theirs."""
+        """Removes the cached result. Unlike after ``_forget``, a running ``renew`` in memory may still cache its
+        result.
+        """
         self._objects.forget(name)
         self._call("forget", name, len(name))
 
@@ -167,7 +174,7 @@ class Base:
                 return cast(Core, self.__dict__["_core"])
             if self._closed:
                 raise error_for(Closed.code, _native.describe(Closed.code))
-            failed_at, code, message = self._failed
+            failed_at, code, message = self._last_open_failure
             if failed_at > requested_at:  # Another attempt failed while this caller waited for the lock.
                 raise error_for(code, message)
             if self._durable:
@@ -175,11 +182,11 @@ class Base:
             try:
                 core = self._connect(open_timeout_ms=int(min(max(self._open_deadline - monotonic(), 0), 1e9) * 1000))
             except OnceflightError as error:
-                self._failed = monotonic(), error.code, str(error)
+                self._last_open_failure = monotonic(), error.code, str(error)
                 raise
             if not self._durable:
                 self._objects.native = NativeCache(self.__dict__.get("_core", core))
-            # A finalizer may have opened it meanwhile.
+            # A finalizer on this thread may have opened the table in the meantime.
             opened: Core = self.__dict__.setdefault("_core", core)
             self._spares = opened.spares
             return opened
@@ -205,7 +212,7 @@ class Base:
         return grant
 
     def _probe(self, request: _native.Request, grant: Grant) -> int:
-        """Begins without waiting. Returns E_TIMEOUT if another caller leads."""
+        """Calls the native ``begin`` without waiting. Returns E_TIMEOUT if another caller leads."""
         timeout_ms, request.timeout_ms = request.timeout_ms, 0
         core = grant.core
         code: int = core.calls.begin_request(core.pointer, byref(request), grant.lead_out, grant.response_out)

@@ -36,10 +36,11 @@ class Cache(Base):
             found = _find(self._objects, name, response, None, False)
             if found is not None:
                 return found.take() if type(found) is Outcome else found
-            self._forget_response(name, response)  # Its object was evicted or replaced in the meantime.
+            # The Python object for this response was evicted or replaced in the meantime.
+            self._forget_response(name, response)
 
     def insert(self, key: object, value: object) -> None:
-        """Caches a value for the table's ``completed_ttl``, replacing any other.
+        """Caches a value for the table's ``completed_ttl``, replacing the key's cached result.
 
         If the key is in flight, its followers still get their leader's result, but that result is not cached. Raises
         InvalidArgument if the table caches nothing, and TooLarge if the value exceeds ``max_completed_bytes``.

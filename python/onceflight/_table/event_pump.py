@@ -17,8 +17,8 @@ from .waits import Wait
 
 
 class Pump:
-    """The event queue of one table and one loop. Its descriptor is registered only while a task is waiting, so an idle
-    or closed table leaves nothing in the loop.
+    """The event queue of one table and one loop. The queue's file descriptor is registered with the loop only while a
+    task is waiting, so the loop holds no reference to an idle or closed table.
     """
 
     def __init__(self, core: Core) -> None:
@@ -28,7 +28,11 @@ class Pump:
         self._waits: Dict[int, asyncio.Future[Grant]] = {}
 
     async def begin(self, request: _native.Request, grant: Grant, name: bytes) -> Grant:
-        """Returns a grant whose event has the outcome."""
+        """Calls the native ``begin``, and waits for the leader if there is one.
+
+        The outcome is in ``event.outcome`` of the returned grant, which also owns the lead or the response. After a
+        wait, the returned grant is not the one that was passed in.
+        """
         with Wait(self._core, name, request.timeout_ms, asyncio.current_task()) as wait:
             tag = next(self._tags)
             grant.event.outcome = quick.begin_async(
@@ -41,7 +45,9 @@ class Pump:
             return delivered
 
     async def settle(self, step: Settle) -> Optional[OnceflightError]:
-        """Writes to the store and returns its error. The work is done, so even a cancelled task waits for the write."""
+        """Writes a result to the store, and returns the store's error or None. Even a cancelled task waits for the
+        write, because the work is already done and its result must not be lost.
+        """
         write = asyncio.ensure_future(self._write(step))
         cancelled: Optional[asyncio.CancelledError] = None
         while not write.done():
@@ -58,13 +64,13 @@ class Pump:
 
     async def _write(self, step: Settle) -> Optional[OnceflightError]:
         grant, status, data, ttl_ms, abandons = step
-        tag, at, number = next(self._tags), grant.core.pointer, grant.event.lead
+        tag, pointer, lead_id = next(self._tags), grant.core.pointer, grant.event.lead
         if data is None:
-            code = quick.complete_unkept_async(at, number, status, self._queue._pointer, tag)
+            code = quick.complete_unkept_async(pointer, lead_id, status, self._queue._pointer, tag)
         elif abandons:
-            code = await to_thread(_native.lib.abandon_with, at, number, status, data, len(data))
+            code = await to_thread(_native.lib.abandon_with, pointer, lead_id, status, data, len(data))
         else:
-            code = quick.complete_async(at, number, status, data, len(data), ttl_ms, self._queue._pointer, tag)
+            code = quick.complete_async(pointer, lead_id, status, data, len(data), ttl_ms, self._queue._pointer, tag)
         if code != PENDING:
             return failure(code) if code else None
         try:
@@ -84,7 +90,9 @@ class Pump:
             return delivered
         except BaseException:
             if future.done() and not future.cancelled() and not future.exception():
-                future.result().let_go()  # The task was cancelled after the event, so its lead passes on.
+                # The task was cancelled after its event had arrived. If the event has made it the leader, this cancels
+                # the lead, so that the next follower can lead.
+                future.result().let_go()
             raise
         finally:
             if periodic is not None:
@@ -107,7 +115,7 @@ class Pump:
                 return
             future = self._waits.pop(grant.event.tag, None)
             if future is None or future.done():
-                grant.let_go()  # Its task was cancelled in this iteration of the loop.
+                grant.let_go()  # The task that waited for this event was cancelled in this iteration of the loop.
             elif grant.event.outcome < 0:
                 future.set_exception(failure(grant.event.outcome))
                 grant.spare()
@@ -124,9 +132,9 @@ class _PeriodicCheck:
 
     def _check(self) -> None:
         try:
-            pause = self._wait.check()
+            delay = self._wait.check()
         except WouldDeadlock as error:
             if not self._future.done():
                 self._future.set_exception(error)
         else:
-            self.timer = self._future.get_loop().call_later(pause, self._check)
+            self.timer = self._future.get_loop().call_later(delay, self._check)

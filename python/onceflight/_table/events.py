@@ -19,7 +19,8 @@ from .._native import E_BUFFER, E_TIMEOUT, FOREVER, are_threads_green, lib, told
 
 logger = logging.getLogger("onceflight")
 
-# Both are keyed by process ID, because a forked child has no listener and may inherit a locked lock.
+# Both dicts are keyed by process ID, because a forked child has no listener thread, and may inherit a lock that is
+# held.
 _listeners: dict[int, threading.Thread] = {}
 _locks: dict[int, threading.RLock] = {}
 
@@ -32,7 +33,8 @@ def listen() -> None:
     if _listeners.setdefault(os.getpid(), thread) is not thread:
         return
     flush()  # The library starts to queue events at the first read.
-    if multiprocessing := sys.modules.get("multiprocessing.util"):  # Its forked workers skip atexit.
+    # The forked workers of multiprocessing do not run atexit hooks.
+    if multiprocessing := sys.modules.get("multiprocessing.util"):
         multiprocessing.Finalize(None, flush, exitpriority=0)
     try:
         thread.start()
@@ -41,7 +43,7 @@ def listen() -> None:
 
 
 def flush() -> None:
-    """Returns once every event so far has been logged."""
+    """Logs all queued events. If another thread is logging an event, waits for that thread."""
     with _locks.setdefault(os.getpid(), threading.RLock()):
         while True:
             code, text = told(lib.log_next, 0)
@@ -58,7 +60,8 @@ def _flush_at_exit() -> None:
 
 def _forward() -> None:
     while True:
-        # A green thread must not block in C. An event that does not fit the empty buffer stays in the queue.
+        # This call waits for an event without removing it: the buffer has size 0, so the library returns E_BUFFER and
+        # keeps the event queued. A green thread polls instead, because it must not block in C.
         code = lib.log_next(0 if are_threads_green() else FOREVER, None, ctypes.byref(ctypes.c_size_t(0)))
         if code == E_BUFFER:
             flush()

@@ -1,8 +1,8 @@
 """``run_many``: one ``run`` per key, with the steps of all keys executed in batches.
 
-Each key has its own ``run.steps`` generator, so its outcome is the same as with ``run``. The ``Begin`` steps form one
-native batch, the ``CALL`` steps one call of the function, and the ``Settle`` steps one completion. ``_Runs.drive``
-executes them for both threads and tasks (see ``_common.loops``).
+Each key has its own ``run.steps`` generator, so its outcome is the same as with ``run``. All ``Begin`` steps are sent
+as one native batch. All ``CALL`` steps are served by one call of the function, and all ``Settle`` steps by one native
+call. ``_Runs.drive`` executes the steps for both threads and tasks (see ``_common.loops``).
 """
 
 from __future__ import annotations
@@ -101,10 +101,11 @@ class Many(Base):
         """``run`` for many keys. Calls fn with a list of the keys that are neither cached nor in flight, and then waits
         for the remaining keys. Returns all results in the order of ``keys``.
 
-        fn returns one result per key, in order or as a dict. It never gets a key twice, and is called again for keys
-        whose leaders have given up. If fn raises, the exception is the outcome of all its keys and is raised here, as
-        is a ValueError for a wrong number of results. With ``at_most_once``, even NothingHappened blocks the keys if fn
-        got more than one, because it may have finished some of them.
+        ``fn`` returns one result per key, as a sequence in the same order or as a dict. Its list never contains a key
+        twice. ``fn`` is called again for keys whose leaders have given up. If ``fn`` raises, the exception is the
+        outcome of all keys in its list, and is raised here. A wrong number of results counts as a ValueError from
+        ``fn``. With ``at_most_once``, even NothingHappened blocks the keys if ``fn`` got several keys, because ``fn``
+        may have finished the work for some of them.
 
         If ``run`` would raise an error such as Mismatch or Unknown for one key, the other keys are still processed, and
         the first such error is raised afterwards. With ``return_exceptions``, each error is returned in the list
@@ -190,7 +191,8 @@ def _result_per_key(keys: list[Any], returned: Any) -> list[Any]:
 
 
 def _is_sequence(value: Any) -> bool:
-    """Includes arrays and query sets, which are not registered as a ``Sequence``, but no text and no labelled data.
+    """Returns whether a value can serve as a list of results. Arrays and query sets can, although they are not
+    registered as a ``Sequence``. Text, dataframes and series cannot.
 
     Iterating over a dataframe yields its columns, and the order of a series need not be that of the keys.
     """
@@ -228,7 +230,7 @@ class _Run:
 
 
 class _Batch(Handle):
-    """A native batch. Its methods take a lock, because a cancelled task may close it while a thread is using it."""
+    """A native batch. Its methods take a lock, because a cancelled task may close the batch while a thread uses it."""
 
     _free = lib.batch_free
 
@@ -237,7 +239,7 @@ class _Batch(Handle):
         self.lock = threading.Lock()
         self.indices = (ctypes.c_size_t * len(runs))()
         self.unstarted = ctypes.c_size_t()
-        """The number of ``indices`` with leads for which the function has not been called yet."""
+        """The number of entries at the start of ``indices`` whose leads have not been passed to the function yet."""
         self.unsaved: tuple[Any, ...] | None = None
         self.core = runs[0].step.grant.core
         requests = (Request * len(runs))(*(run.step.request for run in runs))
@@ -286,7 +288,7 @@ class _Batch(Handle):
         with self.lock:
             for index in self.indices[: self.unstarted.value]:
                 if (lead := self._outcome(index)[1]) and self.core.calls.cancel(self.core.pointer, lead):
-                    break  # The store may be unavailable.
+                    break  # The store may be unavailable, so each further cancellation could time out.
             cell = self.__dict__.pop("_cell", None)
             if cell is not None:
                 _calls.batch_free(cell.value)
@@ -311,9 +313,10 @@ class _Runs:
         if len(payloads) != len(keys):
             raise ValueError(f"there are {len(payloads)} fingerprints for {len(keys)} keys: pass one for each key")
         self._table, self._fn, self._copies, self._is_async = cast("Table", table), fn, copies, is_async
-        self._task = asyncio.current_task() if is_async else None  # It is also None under a callback.
+        # `current_task` returns None if a loop callback runs this code.
+        self._task = asyncio.current_task() if is_async else None
         self._batch: _Batch | None = None
-        self._failed: Raised | None = None
+        self._raised: Raised | None = None
         self._requested: list[_Run] = []
         distinct: dict[tuple[bytes, bytes | None], _Run] = {}
         for key, fingerprint in zip(keys, payloads):
@@ -322,7 +325,7 @@ class _Runs:
             if flight not in distinct:
                 request, reply = table._make_request(name, *durations, fingerprint, BACK_OFF), [None]
                 table._staleness.put(request)
-                renews = any(table._staleness)  # The result then replaces a stale one.
+                renews = any(table._staleness)  # With stale results allowed, a new result may replace a stale one.
                 todo = steps(table, name, fn, request, serializer, copies, reply, self._task, renews=renews)
                 distinct[flight] = _Run(key, todo, reply)
             self._requested.append(distinct[flight])
@@ -331,7 +334,7 @@ class _Runs:
     async def drive(self) -> None:
         for run in self._runs:
             run.advance(None)
-        while self._failed is None and (runs := [run for run in self._runs if run.step is not None]):
+        while self._raised is None and (runs := [run for run in self._runs if run.step is not None]):
             begins = [run for run in runs if type(run.step) is Begin]
             if begins and self._batch is None:
                 self._begin(begins)
@@ -340,7 +343,7 @@ class _Runs:
             if called := [run for run in runs if run.step is CALL]:
                 await self._work(called)
             for run in runs:  # These steps may block, so they run only while no lead is held.
-                if self._failed is None and run.step not in (None, CALL) and type(run.step) is not Begin:
+                if self._raised is None and run.step not in (None, CALL) and type(run.step) is not Begin:
                     if any(other.step is CALL for other in runs):
                         break
                     run.advance(await self._blocking(self._table._do, run.step))
@@ -396,11 +399,11 @@ class _Runs:
         except Exception as error:
             if is_time_limit(error):  # A time limit concerns only this caller, so the next one leads.
                 raise
-            self._failed = Raised(error, is_from_batch=len(runs) > 1)
-            returned = [self._failed] * len(runs)
+            self._raised = Raised(error, is_from_batch=len(runs) > 1)
+            returned = [self._raised] * len(runs)
         for run, value in zip(runs, returned):
             run.advance(value)
-        batched = [run for run in runs if run.index is not None and _is_plain(run.step)]
+        batched = [run for run in runs if run.index is not None and _can_be_batched(run.step)]
         rejections = []
         if batch is not None and batched:
             batch.stage(batched)
@@ -421,8 +424,8 @@ class _Runs:
                 run.advance(rejection)
 
     def results(self, return_exceptions: bool) -> list[Any]:
-        if self._failed is not None:
-            raise self._failed.error
+        if self._raised is not None:
+            raise self._raised.error
         results, seen = [], set()
         for run in self._requested:
             if run.error is not None and not return_exceptions:
@@ -436,11 +439,16 @@ class _Runs:
 
     def close(self) -> None:
         """Ends all unfinished runs."""
-        batch, self._batch, self._failed = self._batch, None, None
+        batch, self._batch, self._raised = self._batch, None, None
         try:
             if batch is not None:
-                for run in batch.runs:  # The batch ends their leads within a single timeout.
-                    if run.index is not None and run.grant is not None and (run.step is CALL or _is_plain(run.step)):
+                # `batch.end` ends the leads that the batch owns, and needs only one store timeout for all of them.
+                for run in batch.runs:
+                    if (
+                        run.index is not None
+                        and run.grant is not None
+                        and (run.step is CALL or _can_be_batched(run.step))
+                    ):
                         run.grant.settled()
                     elif type(run.step) is Settle:
                         _settle_later(run.step)
@@ -451,11 +459,11 @@ class _Runs:
         finally:
             for run in self._runs:
                 run.todo.close()
-                run.error = None  # The traceback refers to the run.
+                run.error = None  # This breaks a reference cycle, because the error's traceback refers to the run.
                 run.reply.clear()
 
 
-def _is_plain(step: Any) -> bool:
+def _can_be_batched(step: Any) -> bool:
     return type(step) is Settle and step.data is not None and not step.abandons and step.ttl_ms == DEFAULT
 
 

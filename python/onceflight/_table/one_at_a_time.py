@@ -1,4 +1,6 @@
-"""``one_at_a_time``: a lock per key, implemented as a lead that shares no result and passes to the next caller."""
+"""``one_at_a_time``: a lock per key. The holder of the lock is the key's leader. It ends its lead without sharing a
+result, so the next caller becomes the leader.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +25,7 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-PREFIX = b"\xffone at a time:"  # It keeps the lock apart from a cached result with the same key.
+PREFIX = b"\xffone at a time:"  # The prefix keeps the lock apart from a cached result with the same key.
 GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 
 
@@ -70,7 +72,8 @@ class _Decorator:
 def _reject_lazy(result: Any, fn: Callable[..., Any], title: str) -> Any:
     """Raises ``TypeError`` if the result would run a generator's body after the lock is released.
 
-    Only the result reveals this, because a wrapper around a generator function may also consume the generator.
+    The function alone does not reveal this, because a wrapper around a generator function may either return the
+    generator or consume it.
     """
     is_generator = (inspect.isgenerator(result) or inspect.isasyncgen(result)) and result.__name__ != "<genexpr>"
     is_lazy = any(hasattr(type(result), method) for method in ("__next__", "__anext__", "__enter__", "__aenter__"))
@@ -155,7 +158,7 @@ def _requests(table: Table, key: object, timeout: Duration | None) -> tuple[byte
     table._make_request(name, seconds, 0, None, None)  # This validates the timeout.
 
     def request() -> _native.Request:
-        # RECOVER lets the next caller acquire a lost holder's lock even with at_most_once.
+        # With RECOVER, the next caller acquires the lock after its holder is lost, even if the table has at_most_once.
         return table._make_request(
             name, seconds and max(start + seconds - monotonic(), 0), 0, None, None, _native.RECOVER
         )
@@ -164,7 +167,11 @@ def _requests(table: Table, key: object, timeout: Duration | None) -> tuple[byte
 
 
 def _release(table: Table, lead: Lead) -> None:
-    """Cancelling preserves the order of the queue, but only a completion clears a store's record of a lost leader."""
+    """Releases the lock, normally by cancelling the lead, which preserves the order of the waiting callers.
+
+    With a store and no waiting callers, the lead is completed instead, because only a completion clears the store's
+    record of an earlier lost leader.
+    """
     if table._durable and not lead.followers():
         lead.complete_for(0)
     else:

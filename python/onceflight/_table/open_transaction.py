@@ -1,8 +1,8 @@
 """``Table.run`` inside an open Django transaction.
 
 The work's writes can still be rolled back, which would leave a cached result such as "created" for an order that does
-not exist. This module therefore detects writes, and forgets the result on rollback. The adapters for other frameworks
-handle this themselves.
+not exist. This module therefore detects writes, and forgets the result on rollback. It covers only Django, because the
+``@once`` adapters of other frameworks handle their own transactions.
 """
 
 from __future__ import annotations
@@ -46,8 +46,9 @@ class Watch:
                 connection.execute_wrappers.remove(self)
 
     def fault(self, url: str) -> Optional[str]:
-        """Returns why the result cannot be stored, if the transaction holds the lock of the table's own file. If the
-        table uses another database, this only logs a warning.
+        """Returns an error message if the work has uncommitted writes to the table's own SQLite file. The transaction
+        then holds the file's lock, so the result cannot be stored. Uncommitted writes to any other database only cause
+        a warning in the log.
         """
         uncommitted = [connection for connection in self._written if connection.in_atomic_block]
         if any(_uses_file(connection, url) for connection in uncommitted):
@@ -61,12 +62,15 @@ class Watch:
         for connection in self._written:
             if connection.in_atomic_block:
                 connection.on_commit(_RollbackHook(forget))
-                # The hook goes first, because Django discards the hooks after one that raises.
+                # The hook goes first, because Django discards the remaining hooks if one hook raises, and that would
+                # look like a rollback.
                 connection.run_on_commit.insert(0, connection.run_on_commit.pop())
 
 
 class _RollbackHook:
-    """Detects a rollback. Django has no rollback hook, but it discards the commit hooks without calling them."""
+    """Detects a rollback. Django has no rollback hook, but a rollback discards the commit hooks. If this commit hook is
+    garbage collected without having been called, the transaction was therefore rolled back.
+    """
 
     def __init__(self, forget: Callable[[], None]) -> None:
         self._forget: Optional[Callable[[], None]] = forget

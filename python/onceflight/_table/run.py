@@ -2,33 +2,35 @@
 
 | step | the driver | its reply |
 |-|-|-|
-| ``Begin`` | begins the key, and waits for its leader | the grant, whose event has the outcome |
+| ``Begin`` | calls the native ``begin``, and waits for any leader | the ``Grant`` that owns the lead or response |
 | ``CALL`` | calls or awaits the function | the return value, or ``Raised`` |
-| ``Settle`` | settles the lead over a store | the error, or None |
+| ``Settle`` | settles the lead in the store | the error, or None |
 | ``Drop`` | forgets an unreadable or invalid result, once for all callers | |
 | ``Renew`` | drives new ``steps`` with this lead, possibly in the background | ``[result]`` if there is a new one |
 
 ``Table._follow`` is the driver for threads, and ``AsyncTable._follow`` for tasks. After an exception that is not shared
-with followers, the driver closes the generator, which abandons the lead. Replies pass through a one-item list, which
-finally holds the result, because a ``for`` loop takes half the time of ``send``. The generator performs non-blocking
-operations itself, so an uncontended key in memory yields only ``CALL``.
+with followers, the driver closes the generator, which abandons the lead. The driver puts each reply into a one-item
+list, because iterating with ``for`` takes half the time of ``generator.send``. When the generator ends, that list holds
+the result. The generator performs non-blocking operations itself, so an uncontended key in memory yields only ``CALL``.
 
-``call`` is the fast path for a thread and an in-memory table. It leads or replays without the generator, or passes its
-grant to ``steps``.
+``call`` is the fast path for a thread and an in-memory table. It handles a new leader and a cached result without the
+generator. In any other case, it passes its grant to ``steps``.
 
 Over a store, ``_lead_over_store`` settles as follows. The leader always gets its own result or exception.
 
-| the function | the lead is | followers in this process | followers in others |
+| the function | the lead is | followers in this process | followers in other processes |
 |-|-|-|-|
 | returns | completed, for the ttl | get the value | get the value |
 | returns an unstorable value | completed, for the ttl | get ``NotKept`` (1) | get ``NotKept`` (1) |
-| is interrupted, as by Ctrl-C | abandoned | one leads (2) | one leads (2) |
-| raises, and ``_abandons`` says so | abandoned | get the exception | one leads (2) |
+| is interrupted, as by Ctrl-C | abandoned | one becomes the leader (2) | one becomes the leader (2) |
+| raises, and ``_abandons`` is true | abandoned | get the exception | one becomes the leader (2) |
 | raises otherwise | completed, and not cached | get the exception | get ``CalleeFailed`` |
 
-(1) None, a bool or a number still reaches them; see ``Result.spare``. (2) With ``at_most_once`` they get ``Unknown``.
-If the store rejects a result, the leader gets ``Unrecorded``, or ``Stale`` if it was superseded; both carry the value.
-In memory, ``_share`` and ``_share_error`` settle in the same way, but share the object itself.
+(1) The followers still get the value if it is None, a bool or a number; see ``Result.spare``.
+(2) With ``at_most_once``, the followers get ``Unknown`` instead.
+
+If the store rejects a result, the leader gets ``Unrecorded``. A leader that has been superseded gets ``Stale``. Both
+errors carry the value. In memory, ``_share`` and ``_share_error`` settle in the same way, but share the object itself.
 """
 
 from __future__ import annotations
@@ -67,7 +69,7 @@ from ..errors import NothingHappened, NotKept, OnceflightError, Stale, TooLarge,
 from ..outcome import ASKED, NOTHING, STARTED, Grant, Response, describe, restore_leader
 from . import open_transaction
 from .base import Base, is_child
-from .native_cache import NUMBER, RUN, object_id
+from .native_cache import LEAD_ID_LEN, RUN, object_id
 from .stale import FRESH, takes_stale
 
 if TYPE_CHECKING:
@@ -76,9 +78,11 @@ if TYPE_CHECKING:
 
 MUST_WAIT = E_TIMEOUT  # A non-blocking begin found a leader, or has not queried the store yet.
 
-PLAIN = frozenset((bool, bytes, dict, float, int, list, str, type(None)))  # No framework mutates these.
+# Results of these types are shared as they are, because no web framework mutates them.
+PLAIN = frozenset((bool, bytes, dict, float, int, list, str, type(None)))
 
-MAX_DROPS = 3  # The limit per call on outdated results, which old code that is still running may store again.
+# One call removes at most this many outdated results, because a process with older code may keep storing new ones.
+MAX_DROPS = 3
 
 TOO_LARGE = "it is larger than the table's max_response_len. Raise that, or return less"
 
@@ -91,7 +95,9 @@ class Raised(NamedTuple):
 
     error: Exception
     is_from_batch: bool = False
-    """The call had several keys, so even NothingHappened proves nothing about this one."""
+    """Whether the function got several keys. If so, even NothingHappened does not prove that this key's work was
+    skipped.
+    """
 
     @property
     def has_effect(self) -> bool:
@@ -114,8 +120,10 @@ class Settle(NamedTuple):
 
 
 class Drop(NamedTuple):
-    """Removes a result if it is unchanged. Stores have no compare-and-delete, so callers compare and remove one at a
-    time, under an auxiliary key. This keeps a late caller from removing the new result.
+    """Removes a stored result if it still equals ``data``.
+
+    Stores have no atomic compare-and-delete, so only the leader of the auxiliary ``key`` compares and removes the
+    result. Otherwise a slow caller could remove a new result that another caller has just stored.
     """
 
     key: bytes
@@ -127,7 +135,7 @@ class Drop(NamedTuple):
 
 
 class Renew(NamedTuple):
-    """The caller has an outdated result. These steps compute the new one, and use their own reply."""
+    """Refreshes a stale result. ``steps`` computes the new result, and has its own ``reply`` list."""
 
     name: bytes
     steps: Callable[[Optional["asyncio.Task[Any]"]], "Steps"]
@@ -144,7 +152,7 @@ Step = Union[_Call, Begin, Settle, Drop, Renew]
 Steps = Generator[Step, None, None]
 Valid = Optional[Callable[[Any], object]]
 Reply = List[Any]
-"""Finally holds the result, or another caller's ``Outcome`` to take the result from."""
+"""The one-item list for replies. In the end it holds the result, or another caller's ``Outcome`` with the result."""
 
 
 def call(
@@ -179,7 +187,8 @@ def call(
             _share(objects, grant, attached or grant.lead.value, returned, ttl_ms, False, ttl_ms != table._ttl_ms)
             attached = 0
             return returned
-        # While no lead is settling, the cached outcome belongs to this response or to a later one.
+        # While no lead is being settled, the cached object is at least as new as the native response, so their IDs need
+        # not be compared.
         if code == REPLAYED and not objects.settling:
             cached = objects.kept.get(name)
             if cached is not None and raw_status(grant.response) == RUN:
@@ -230,11 +239,11 @@ def steps(
     link: Optional[Link] = None
     grant: Optional[Grant]
     attached = 0  # This is the lead's ID if its outcome may be cached.
-    drops = 0 if table._holds else MAX_DROPS
+    drops_left = 0 if table._holds else MAX_DROPS
     has_dropped = False
     grant, reply[0] = reply[0], None
     try:
-        # Begin until this caller leads, or has a result that it can use.
+        # Call `begin` until this caller leads, or has a result that it can use.
         while True:
             if grant is not None:
                 code = grant.event.outcome
@@ -275,21 +284,23 @@ def steps(
                 try:
                     reply[0] = read(objects, name, response, link, serializer)
                 except Unreadable as error:
-                    if not (drops and error.is_outdated):
+                    if not (drops_left and error.is_outdated):
                         raise
                     logging.getLogger("onceflight").warning(
                         "a stored result is unreadable and is computed again: %s", error.__cause__
                     )
-                    drops -= 1
+                    drops_left -= 1
                 else:
                     if not replayed or _is_valid(reply[0], valid):
                         return
                     is_valid = partial(_is_still_valid, table, name, serializer, valid)
-                if has_dropped:  # The rejected result may be an outdated one, which stays during a refresh.
+                # The rejected result may be a stale one, which the table keeps serving during a refresh. From now on,
+                # this call therefore accepts only fresh results.
+                if has_dropped:
                     FRESH.put(cast(_native.Request, request))
                 has_dropped = True
-                both = hashlib.sha256(b"%d:%s%s" % (len(name), name, response.data))
-                key = b"\xffoutdated:" + both.hexdigest()[:32].encode()
+                digest = hashlib.sha256(b"%d:%s%s" % (len(name), name, response.data))
+                key = b"\xffoutdated:" + digest.hexdigest()[:32].encode()
                 yield Drop(key, name, response.data, cast(_native.Request, request), is_valid)
                 continue
             reply[0] = found = _find(objects, name, response, link, copies)
@@ -297,19 +308,20 @@ def steps(
                 return
             table._forget_response(name, response)
 
-        # This caller leads. If there is an outdated result, separate steps refresh it, with the old one as the
-        # fallback.
+        # This caller leads. If the key has a stale result, a separate `steps` generator refreshes it, and this caller
+        # gets the stale result unless the refresh returns a new one.
         if request is not None and not renews and takes_stale(request):
-            old = _stale_result(table, grant, name, serializer, copies, valid)
-            if old:
+            stale = _stale_result(table, grant, name, serializer, copies, valid)
+            if stale:
                 grant.event.outcome = LEAD
-                # A task that was lost before, as with its event loop, would probably be lost again.
+                # If an earlier refresh was lost, for example because its event loop ended, a new background task would
+                # probably be lost too. A task therefore refreshes in the foreground after the first attempt.
                 background = background and (task is None or _attempt(grant) == 1)
                 refresh_reply: Reply = [grant]
                 grant = None
                 renewal = partial(steps, table, name, fn, request, serializer, copies, refresh_reply, renews=True)
                 yield Renew(name, renewal, refresh_reply, background)
-                reply[0] = (reply[0] or old)[0]
+                reply[0] = (reply[0] or stale)[0]
                 return
 
         # The leader does the work, and settles through ``_lead_over_store`` or, in memory, ``_share``.
@@ -345,8 +357,8 @@ def steps(
 
 
 def _find(objects: Objects, name: bytes, response: Response, link: Optional[Link], copies: bool) -> Any:
-    """Returns the outcome that an in-memory response refers to, or None if its object is gone. A response that was
-    completed through ``begin`` is returned as it is.
+    """Returns the outcome that an in-memory response refers to, or None if its object is gone. A response from
+    ``Lead.complete`` refers to no object, and is returned unchanged.
     """
     lead = _lead_of(response)
     found = objects.find(name, link, lead) if lead else response
@@ -368,7 +380,7 @@ def _is_still_valid(table: Base, name: bytes, serializer: Serializer, valid: Val
 
 
 def _stale_result(table: Base, grant: Grant, name: bytes, serializer: Serializer, copies: bool, valid: Valid) -> Reply:
-    """Returns the result that a lead refreshes as a one-item list, or an empty list if the caller cannot use it."""
+    """Returns a one-item list with the stale result that this lead refreshes, or an empty list if it is unusable."""
     response = grant.stale()
     if response is None:
         return []
@@ -385,7 +397,7 @@ def _stale_result(table: Base, grant: Grant, name: bytes, serializer: Serializer
 def _share(
     objects: Objects,
     grant: Grant,
-    number: int,
+    lead_id: int,
     returned: Any,
     ttl_ms: int,
     copies: bool,
@@ -397,11 +409,11 @@ def _share(
     ``has_own_ttl`` means that the TTL was not part of the request, and must be passed now.
     """
     core, name = grant.core, grant.name
-    outcome = returned if type(returned) in PLAIN and not copies else Outcome.of(number, returned, copies)
+    outcome = returned if type(returned) in PLAIN and not copies else Outcome.of(lead_id, returned, copies)
     try:
-        objects.settling[number] = outcome
+        objects.settling[lead_id] = outcome
         if has_own_ttl:
-            code = quick.complete_for(core.pointer, number, RUN, bytes(grant.lead), NUMBER, ttl_ms)
+            code = quick.complete_for(core.pointer, lead_id, RUN, bytes(grant.lead), LEAD_ID_LEN, ttl_ms)
         else:
             code = raw_complete_event(core.at, grant.event_out)
         if not code or code == E_STALE:
@@ -410,11 +422,11 @@ def _share(
                 restore_leader(core.leading, name, grant.leader, leader)
             grant.leader, grant.state = None, NOTHING
         if ttl_ms or code or objects.links or objects.kept:
-            objects.settled(name, number, outcome, 0 if code else ttl_ms, fingerprint_len)
+            objects.settled(name, lead_id, outcome, 0 if code else ttl_ms, fingerprint_len)
         else:  # There are no followers, and nothing is cached.
-            del objects.settling[number]
+            del objects.settling[lead_id]
     except BaseException:  # Ctrl-C has interrupted the completion.
-        objects.settled(name, number, outcome, 0)
+        objects.settled(name, lead_id, outcome, 0)
         raise
     if code:
         raise _with_value(failure(code), returned)
@@ -422,19 +434,19 @@ def _share(
 
 def _share_error(table: Base, grant: Grant, name: bytes, request: Optional[_native.Request], raised: Raised) -> None:
     """Passes the exception to the followers without caching it."""
-    core, number = grant.core, grant.event.lead
-    outcome = table._objects.settling[number] = Outcome(number, None, raised.error)
+    core, lead_id = grant.core, grant.event.lead
+    outcome = table._objects.settling[lead_id] = Outcome(lead_id, None, raised.error)
     try:
         if table._holds and not raised.has_effect:  # `fail_with` would block the key.
-            code = quick.complete_for(core.pointer, number, RUN, bytes(grant.lead), NUMBER, 0)
+            code = quick.complete_for(core.pointer, lead_id, RUN, bytes(grant.lead), LEAD_ID_LEN, 0)
         elif raised.has_effect and request is not None and request.fingerprint is not None:  # See `_abandons`.
-            code = quick.abandon_with(core.pointer, number, RUN, bytes(grant.lead), NUMBER)
+            code = quick.abandon_with(core.pointer, lead_id, RUN, bytes(grant.lead), LEAD_ID_LEN)
         else:
-            code = quick.fail_with(core.pointer, number, RUN, bytes(grant.lead), NUMBER)
+            code = quick.fail_with(core.pointer, lead_id, RUN, bytes(grant.lead), LEAD_ID_LEN)
         if code == 0 or code == E_STALE:
             grant.settled()
     finally:
-        table._objects.settled(name, number, outcome, 0)
+        table._objects.settled(name, lead_id, outcome, 0)
 
 
 def _lead_over_store(
@@ -483,8 +495,10 @@ def _lead_over_store(
 
 
 def _settle_unkept(table: Base, grant: Grant, name: bytes, result: Result, reply: Reply) -> Generator[Step, None, Any]:
-    """Stores the first that fits: ``NotKept`` with the fallback value, ``NotKept`` alone, or no response. Returns the
-    store's error.
+    """Settles a lead whose result cannot be stored, and returns the store's error or None.
+
+    The first of these records that fits the size limit is stored: ``NotKept`` with the fallback value, ``NotKept``
+    alone, or a record without a response.
     """
     not_kept = NotKept(f"{LOST}: {result.lost}")
     if result.spare is not None:
@@ -508,11 +522,12 @@ def _settle_with_error(table: Base, grant: Grant, name: bytes, error: Exception,
 
 
 def _abandons(table: Base, grant: Grant, request: Optional[_native.Request], raised: Raised) -> bool:
-    """Returns whether a leader abandons its key after its work raised, since that may have had an effect.
+    """Returns whether a leader whose work has raised abandons its lead, which records that the work may have had an
+    effect.
 
-    With ``at_most_once``, abandoning prevents a repeat of the work. With a fingerprint, it allows only the same payload
-    to be retried. After an earlier attempt, it preserves the attempt number and the checkpoint for the next leader.
-    ``NothingHappened`` leaves the key as it was before the attempt.
+    With ``at_most_once``, abandoning prevents a repeat of the work. With a fingerprint, abandoning allows only the same
+    payload to be retried. After an earlier attempt, abandoning preserves the attempt number and the checkpoint for the
+    next leader. ``NothingHappened`` leaves the key as it was before the attempt.
     """
     if raised.has_effect and (table._holds or (request is not None and request.fingerprint is not None)):
         return True
@@ -530,7 +545,7 @@ def _attempt(grant: Grant) -> int:
 
 
 def _lead_of(response: Response) -> int:
-    """Returns the ID of the lead that a response refers to, or 0 if it was completed through ``begin``."""
+    """Returns the ID of the lead that a response refers to, or 0 for a response from ``Lead.complete``."""
     return object_id(RUN, response.data) if response.status == RUN else 0
 
 

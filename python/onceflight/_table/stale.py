@@ -1,7 +1,8 @@
 """``stale_for`` and ``renew_before``: the options of a request that accepts stale results.
 
 The library decides when a result is outdated, and which caller refreshes it. That caller gets a lead and the old
-result. It either refreshes the result itself, or returns the old one and passes the lead to ``background``.
+result. The caller either refreshes the result itself, or returns the old result and lets the ``background`` module
+refresh it.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ class Staleness(NamedTuple):
     renew_before: int = 0
 
     def changed(self, stale_for: Optional[Duration], renew_before: Optional[Duration], at_most_once: bool) -> Staleness:
-        """Returns a copy with the options that are not None overridden."""
+        """Returns a copy with these options. An argument that is None keeps the current value."""
         if stale_for is None and renew_before is None:
             return self
         for name, seconds in (("stale_for", stale_for), ("renew_before", renew_before)):

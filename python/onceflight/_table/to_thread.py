@@ -1,6 +1,7 @@
 """Runs blocking calls for tasks, each on a new thread. The process joins these threads before it exits.
 
-The event loop's executor is not used, because all of its threads may be waiting for such a call.
+The event loop's executor is not used, because it could deadlock: all of its threads may be waiting for a key that this
+call would settle.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""``begin`` for Trio, which httpx also supports. A cancelled task leaves the queue immediately."""
+"""``begin`` for Trio, which httpx also supports. A cancelled task stops being a follower immediately."""
 
 from __future__ import annotations
 

@@ -51,14 +51,15 @@ async def finished(fn: Callable[[], Awaitable[T]]) -> T:
 
 
 def is_coroutine_function(fn: Callable[..., Any]) -> bool:
-    """Also recognises a ``partial`` of one, and an object with an ``async __call__``."""
+    """Like ``inspect.iscoroutinefunction``, but also accepts a ``partial`` and an object with an ``async __call__``."""
     return inspect.iscoroutinefunction(fn) or bool(_flags(fn) & _COROUTINE)
 
 
 def is_time_limit(error: BaseException) -> bool:
     """Returns whether a signal handler raised the exception, as with Celery's soft time limit.
 
-    Only handlers that are still installed count, because the function would have removed its own by now.
+    Only handlers that are still installed count. A handler that the user's function installed for its own timeout has
+    been removed by now, so its exception is an ordinary failure.
     """
     if threading.current_thread() is not threading.main_thread():
         return False

@@ -26,7 +26,7 @@ def _parts(before: Any, after: Any) -> Iterator[Tuple[str, Any, Any]]:
     if isinstance(before, dict):
         yield from (("key", one, other) for one, other in zip(before, after))
         before, after = before.values(), after.values()
-    elif isinstance(before, (set, frozenset)):  # Their order is arbitrary.
+    elif isinstance(before, (set, frozenset)):  # The order of a set is arbitrary, so its items are sorted by type.
         before, after = (sorted(each, key=lambda item: type(item).__name__) for each in (before, after))
     elif dataclasses.is_dataclass(before):
         names = [field.name for field in dataclasses.fields(before)]

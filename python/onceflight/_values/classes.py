@@ -1,7 +1,7 @@
 """Names classes in stored results and keys, and finds them again without importing anything.
 
-A name is ``module:qualname``. A class of the main script is ``__main__/script:qualname``, so that the script and the
-programs that import it agree.
+A name is ``module:qualname``. A class of the main script is ``__main__/script:qualname``, so that both the script and
+the programs that import it can find the class.
 
 joblib and Dask send a script's classes to their workers by value, with cloudpickle. Such a copy is not an attribute of
 any module in the worker, so it is looked up in cloudpickle's registry and named after the script that it came from.
@@ -27,7 +27,7 @@ def note_sender(script: str) -> None:
 
 
 def stored_name(kind: type) -> str:
-    """Raises ``TypeError`` if the name would not lead back to this class."""
+    """Returns the name of a class. Raises ``TypeError`` if looking up that name would not find this class."""
     module = kind.__module__
     if module in ("__main__", "__mp_main__"):
         module = MAIN + (main_script() if _attribute("__main__", kind.__qualname__) is kind else _origin(kind))
@@ -96,7 +96,9 @@ def _copies() -> list[type]:
 
 
 def _origin(kind: type) -> str:
-    """The script that a copy came from. A class without methods, such as an enum, does not record it."""
+    """Returns the script that a copied class came from. Only a class's methods record their script, so for a class
+    without methods, such as an enum, the script is inferred from the sender or from other copies.
+    """
     scripts = (_script_of(kind), _sender, *map(_script_of, _copies()), main_script())
     return next(script for script in scripts if script is not None)
 

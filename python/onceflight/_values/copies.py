@@ -1,7 +1,8 @@
 """Copies results for followers if the leader may mutate them.
 
 Web frameworks modify a response after the view returns, for example to add a session cookie, set the length or compress
-the body. Each caller therefore gets its own copy, taken before that. ``copy=True`` does this for any value.
+the body. Each caller therefore gets its own copy, which is made before the framework modifies the response. With
+``copy=True``, a result of any type is copied.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ def is_streamed(response: Any) -> bool:
 
 def copy_response(response: Any) -> Any:
     if is_streamed(response):
-        return response  # It is rejected when a follower takes it.
+        return response  # A streamed response cannot be copied. A follower that would get it gets `NotKept` instead.
     clone = object.__new__(type(response))
     for name, item in vars(response).items():
         if name in MUTATED:
@@ -56,7 +57,7 @@ def copy_response(response: Any) -> Any:
             item = copy.copy(item)
         clone.__dict__[name] = item
     if "raw_headers" in clone.__dict__:  # This is a Starlette response.
-        clone.__dict__.pop("_headers", None)  # It is a view of the original's headers.
+        clone.__dict__.pop("_headers", None)  # `_headers` is a view of the original response's headers.
         clone.background = None  # The background task must run only once.
     return clone
 

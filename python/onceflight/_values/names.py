@@ -1,13 +1,14 @@
 """Encodes any value as a key or a fingerprint. Stored records are looked up by this encoding, so it must not change.
 
-Values that ``_common.keys`` accepts use its encoding, and dicts of such values use that of earlier releases. Any other
-value is ``FF``, a tag, ``:`` and its content. A class is identified by its module and name, or rejected.
+Values that ``_common.keys`` accepts use its encoding, and dicts of such values keep the encoding of earlier releases.
+Any other value is ``FF``, a tag, ``:`` and its content. A class is identified by its module and name. A value is
+rejected if that name does not identify its class.
 
 | value | content |
 |-|-|
-| a list, a set | the items, as of a tuple; those of a set sorted |
-| a dict | its pairs, sorted, each as a tuple; those of an inner ``OrderedDict`` in their order |
-| a dict with several values for a name, as of a form | all values |
+| a list, a set | the items, encoded as in a tuple; a set's items are sorted |
+| a dict | its sorted pairs, each as a tuple; the pairs of a nested ``OrderedDict`` keep their order |
+| a dict with several values for a name, such as form data | all values |
 | a float, a ``Decimal``, a date, a time, a path and the like | its text |
 | an enum | its class and its name |
 | a dataclass | its class and its attributes, without fields that it doesn't compare |
@@ -17,8 +18,9 @@ value is ``FF``, a tag, ``:`` and its content. A class is identified by its modu
 
 The values of cached properties are never included.
 
-``True``, ``False`` and ``None`` are ``FF`` and that word. ``None`` is rejected alone and in a tuple, where it usually
-is a missing ID that would make all such calls share one result.
+``True``, ``False`` and ``None`` are encoded as ``FF`` followed by their name. ``None`` is rejected as the whole key and
+as an item of a top-level tuple. In those positions it is usually a missing ID, and all calls that lack the ID would
+share one result.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ READABLE_PREFIX_LEN = 100  # This many bytes of a longer key stay readable in lo
 
 
 def _decimal(value: Decimal) -> str:
-    """Strips trailing zeros. ``normalize`` would also round."""
+    """Strips trailing zeros. ``Decimal.normalize`` is not used, because it also rounds."""
     sign, digits, exponent = value.as_tuple()
     if not isinstance(exponent, int):
         return str(value)
@@ -54,7 +56,7 @@ def _decimal(value: Decimal) -> str:
     return str(Decimal((sign, tuple(significant), exponent + len(digits) - len(significant)))) if significant else "0"
 
 
-_TEXTS: Tuple[Tuple[type, Callable[[Any], str]], ...] = (
+_TEXT_ENCODERS: Tuple[Tuple[type, Callable[[Any], str]], ...] = (
     (float, float.__repr__),
     (complex, complex.__repr__),
     (Decimal, _decimal),
@@ -77,8 +79,9 @@ def to_name(value: Any) -> bytes:
 def encode_argument(value: Any) -> bytes:
     """Encodes an argument for the default key. Unlike ``to_name``, it accepts None.
 
-    It also distinguishes values that ``to_name`` has to conflate for the sake of stored keys: bytes and text, a
-    subclass and its base, time zones with the same offset, and the formats of memoryviews and categoricals.
+    It also distinguishes some values that ``to_name`` must encode identically to stay compatible with stored keys:
+    bytes and text, a subclass and its base, time zones with the same offset, and the formats of memoryviews and
+    categoricals.
     """
     try:
         return _bytes(value, is_exact=True)
@@ -105,7 +108,8 @@ def _legacy_encoding(value: Any) -> Optional[bytes]:
 def _top_level(value: Any) -> bytes:
     if isinstance(value, tuple):
         return _tagged("tuple", map(_top_level, value))
-    return to_key(value) if value is None else _bytes(value)  # type: ignore[arg-type] # This explains the rejection.
+    # `to_key` rejects None with a message that explains why.
+    return to_key(value) if value is None else _bytes(value)  # type: ignore[arg-type]
 
 
 def shortened(name: bytes) -> bytes:
@@ -114,7 +118,7 @@ def shortened(name: bytes) -> bytes:
 
 
 def is_empty(value: object) -> bool:
-    """Returns whether all calls with this key would be the same."""
+    """Returns whether a key is empty or None, and so would make unrelated calls share one result."""
     if isinstance(value, tuple):
         return all(is_empty(item) for item in value)
     return value is None or (isinstance(value, (str, bytes, bytearray, memoryview, dict)) and not value)
@@ -165,13 +169,13 @@ def _bytes(value: Any, is_state: bool = False, is_exact: bool = False) -> bytes:
     if isinstance(value, dict):
         if kind is not dict and (lists := _lists(value)):
             return each("lists", lists)
-        if hasattr(kind, "lists"):  # Its attributes only describe how it was parsed.
+        if hasattr(kind, "lists"):  # The attributes of form data only describe how it was parsed, so they are omitted.
             return _bytes(dict(value.items()), is_state, is_exact)
         pairs = [each("tuple", *pair) for pair in value.items()]
         return with_attributes(dict, _tagged("dict", pairs if isinstance(value, OrderedDict) else sorted(pairs)))
     if isinstance(value, (set, frozenset)):
         return with_attributes(set, _tagged("set", sorted(_bytes(item, is_state, is_exact) for item in value)))
-    for base, text in _TEXTS:
+    for base, text in _TEXT_ENCODERS:
         if isinstance(value, base):
             return with_attributes(base, each(base.__name__.lower(), text(value)))
     if dataclasses.is_dataclass(kind) and has_value(kind):
@@ -205,12 +209,14 @@ def _class(kind: type) -> str:
 
 
 def _loose_class(kind: type) -> str:
-    """Also names a local class. That suffices for a value that is identified by its content."""
+    """Like ``_class``, but accepts a local class, whose name may be ambiguous. An ambiguous name is harmless here,
+    because the value is also identified by its content.
+    """
     return class_name(kind) if has_name(kind) else f"{kind.__module__}:{kind.__qualname__}"
 
 
 def _zone(value: datetime | time) -> list[str | None]:
-    """Names the time zone. The default ``repr`` is omitted because it contains an address."""
+    """Names the time zone. Python's default ``repr`` is omitted, because it contains a memory address."""
     kind = type(value.tzinfo)
     return [_loose_class(kind), value.tzname(), None if kind.__repr__ is object.__repr__ else repr(value.tzinfo)]
 
@@ -225,8 +231,8 @@ def _pandas_types(value: Any) -> list[Any]:
 
 
 def _lists(value: Any) -> Optional[Dict[Any, Any]]:
-    """Returns all values of a dict whose ``items`` omits some, such as Django's ``QueryDict`` or Werkzeug's
-    ``MultiDict``.
+    """Returns all values of a multi-valued dict, whose ``items`` yields only one value per name. Examples are Django's
+    ``QueryDict`` and Werkzeug's ``MultiDict``.
     """
     if hasattr(type(value), "lists"):
         lists = dict(value.lists())
@@ -240,7 +246,7 @@ def _compares_attributes(value: Any) -> bool:
     """Returns whether the ``==`` of a dict subclass may compare more than its items."""
     if type(value).__eq__ == vars(dict)["__eq__"] or not _attributes(value, dict):
         return False
-    with suppress(AttributeError):  # Its ``==`` reads an attribute of the other operand.
+    with suppress(AttributeError):  # An AttributeError shows that ``==`` reads an attribute of the other operand.
         return value.__eq__(dict(value.items())) is not True
     return True
 
@@ -248,7 +254,7 @@ def _compares_attributes(value: Any) -> bool:
 def _attributes(value: Any, base: type = object) -> Dict[str, Any]:
     """Returns the attributes that an object has in addition to those of ``base``."""
     kind, own = type(value), getattr(value, "__dict__", {})
-    found = {} if own is value else _uncached(kind, own)
+    found = {} if own is value else _without_caches(kind, own)
     for each in kind.__mro__:
         if "__slots__" in vars(each) and each not in base.__mro__ and not each.__module__.startswith("pathlib"):
             slots = (name for name, slot in vars(each).items() if isinstance(slot, MemberDescriptorType))
@@ -256,10 +262,10 @@ def _attributes(value: Any, base: type = object) -> Dict[str, Any]:
     return found
 
 
-def _uncached(kind: type, state: Dict[Any, Any]) -> Dict[Any, Any]:
+def _without_caches(kind: type, state: Dict[Any, Any]) -> Dict[Any, Any]:
     """Omits the attributes that only record how an object was created or used."""
     return {
-        name: _uncached(kind, item) if name == "__dict__" else item  # Pydantic nests its fields.
+        name: _without_caches(kind, item) if name == "__dict__" else item  # Pydantic nests its fields.
         for name, item in state.items()
         if name != "__orig_class__" and type(getattr(kind, str(name), None)).__name__ != "cached_property"
     }
@@ -292,9 +298,11 @@ def _state(value: Any) -> Any:
     try:
         if has_value(type(value)) and not callable(value):
             reduced = value.__reduce_ex__(2)
-            if isinstance(reduced, str):  # It is the name of a global.
+            if isinstance(reduced, str):  # Pickle saves this object as the name of a global.
                 return [type(value), reduced]
-            state = [(_uncached(type(value), each) or None) if type(each) is dict else each for each in reduced[2:3]]
+            state = [
+                (_without_caches(type(value), each) or None) if type(each) is dict else each for each in reduced[2:3]
+            ]
             return [*reduced[:2], *state, *(list(items or ()) for items in reduced[3:5])]
     except TypeError:  # The object cannot be pickled.
         pass

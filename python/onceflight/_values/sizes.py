@@ -1,11 +1,12 @@
 """Estimates how much memory a result keeps alive.
 
 A result includes all values that it refers to, at any depth, and a view includes the memory behind it. An object that
-is compared by identity, such as a client or a logger, may lead to the whole program. Such an object counts only if the
-result owns it: either all references to it come from within the result, or it refers back to a part of the result, as a
-tree node does.
+is compared by identity, such as a client or a logger, may refer, indirectly, to everything in the program. Such an
+object counts only if the result owns it: either all references to it come from within the result, or it refers back to
+a part of the result, as a tree node refers to its parent.
 
-Results may share large blocks, such as the batch of which each is a row. A table counts each block once.
+Results may share large *blocks* of memory, for example if each result is a row of the same array. A table counts each
+block only once.
 """
 
 from __future__ import annotations
@@ -23,11 +24,13 @@ from typing import Any, Callable, Dict, Hashable, Iterable, List, Set, Tuple, ca
 from .names import has_value
 
 BLOCK = 4096  # Objects of at least this many bytes are counted once for all results.
-MAX_SHARED_KEYS = 32  # A dict with more keys owns them. Fewer keys are usually names that all results share.
+# The keys of a dict count only if it has more than this many. The keys of a smaller dict are usually field names that
+# all results share.
+MAX_SHARED_KEYS = 32
 MAX_NEIGHBOURS = 200  # The number of neighbouring objects that are searched for references back to an object.
 ATOMS = frozenset((bool, bytearray, bytes, complex, float, int, str, type(None)))
 CONTAINERS = frozenset((dict, frozenset, list, set, tuple))
-PROGRAM = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, CodeType, FrameType)
+CODE_TYPES = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, CodeType, FrameType)
 
 Blocks = Dict[int, int]
 """Sizes by address."""
@@ -52,8 +55,8 @@ def size_of(value: Any, limit: float = float("inf"), objects: bool = True, views
 
 
 def _size_of_small(value: Any) -> int:
-    """The fast path for a few strings and numbers, for which a traversal would cost more than the call. Returns 0 for
-    any other value.
+    """The fast path for a few strings and numbers, for which a traversal would cost more than the rest of ``run``.
+    Returns 0 for any other value.
     """
     parts = [value]
     for part in parts:  # The loop appends to the list.
@@ -74,17 +77,19 @@ class _Walk:
         self._has_objects, self._has_views = objects, views
         # Counts the references from the result to objects that are compared by identity.
         self._references: Dict[int, int] = defaultdict(int)
-        self._candidates: Dict[int, Any] = {}  # Those of these objects that have further references so far.
-        self._owned: Set[int] = set()  # Those whose further references come only from objects that they own.
-        self._seen: Dict[int, Any] = {}  # The references prevent the reuse of addresses.
+        # The objects in `_references` that also have references that the traversal has not found yet.
+        self._candidates: Dict[int, Any] = {}
+        # The candidates whose remaining references all come from objects that the candidate itself owns.
+        self._owned: Set[int] = set()
+        self._seen: Dict[int, Any] = {}  # The objects are kept alive here, so that their addresses are not reused.
         self._objects: Set[int] = set()  # The objects that have attributes.
         self._inner: List[Any] = []  # The next level of the traversal.
 
     def count(self, level: List[Any]) -> List[Any]:
-        """Empties the level, and returns the next one."""
+        """Counts the objects of one level of the traversal, empties the list, and returns the next level."""
         addresses = list(map(id, level))
         found = dict(zip(addresses, level))
-        times: Dict[int, int] = {}
+        occurrences: Dict[int, int] = {}
         level.clear()
         is_first, self._inner = not self._seen, []
         kinds: Dict[int, List[Any]] = defaultdict(list)
@@ -95,32 +100,36 @@ class _Walk:
             try:
                 count, is_value = _rule_of(cast(Hashable, type(parts[0])))
                 if not is_value and not is_first:
-                    times = times or Counter(addresses)
-                    parts = self._own(parts, times) if self._has_objects else []
+                    occurrences = occurrences or Counter(addresses)
+                    parts = self._select_owned(parts, occurrences) if self._has_objects else []
                 self._seen.update(zip(map(id, parts), parts))
                 count(self, parts)
             except Exception:  # User classes may raise, but the work is done and its caller must get the result.
                 continue
         return self._inner
 
-    def _own(self, parts: List[Any], times: Dict[int, int]) -> List[Any]:
+    def _select_owned(self, parts: List[Any], occurrences: Dict[int, int]) -> List[Any]:
         self._candidates.update(zip(map(id, parts), parts))
         probe = object()
-        holders = {0: probe}, {0: probe}, [probe]  # This mirrors ``found``, ``_candidates`` and ``parts``.
+        # The probe is held in the same way as each part is held by ``found``, ``_candidates`` and ``parts``. Its
+        # reference count is therefore the number of references that the traversal itself adds.
+        holders = {0: probe}, {0: probe}, [probe]
         del probe
-        ours = next(map(getrefcount, holders[2]))
+        own_references = next(map(getrefcount, holders[2]))
         own = []
         for part, count in zip(parts, list(map(getrefcount, parts))):
             address = id(part)
-            self._references[address] += times[address]
-            if count - ours <= self._references[address] or address in self._owned or self._refers_back(part):
+            self._references[address] += occurrences[address]
+            if count - own_references <= self._references[address] or address in self._owned or self._refers_back(part):
                 own.append(self._candidates.pop(address))
         return own
 
     def in_cycles(self) -> List[Any]:
-        """Returns the candidates that the program doesn't hold, such as the root of an inner tree.
+        """Returns the candidates that only the result and reference cycles keep alive, such as the root of a nested
+        tree.
 
-        As in Python's collector, an object is held if it has a reference that wasn't found, or a held one refers to it.
+        As in Python's garbage collector, the rest of the program *holds* an object if the object has a reference that
+        the search hasn't found, or if a held object refers to it.
         """
         if not self._candidates:
             return []
@@ -139,17 +148,17 @@ class _Walk:
     def _search(self, nearby: Dict[int, Any]) -> Dict[int, List[int]]:
         """Adds the neighbours of these objects to ``nearby``. Returns the referents of each object."""
         edges: Dict[int, List[int]] = {}
-        parts, left = list(nearby.values()), MAX_NEIGHBOURS * len(nearby)
+        parts, budget = list(nearby.values()), MAX_NEIGHBOURS * len(nearby)
         for part in parts:  # The loop appends to the list.
-            if type(part) in CONTAINERS and len(part) > left:
+            if type(part) in CONTAINERS and len(part) > budget:
                 continue
             inner = list(filter(gc.is_tracked, gc.get_referents(part)))
             edges[id(part)] = list(map(id, inner))
             for each in inner:
-                if id(each) not in nearby and id(each) not in self._seen and not issubclass(type(each), PROGRAM):
+                if id(each) not in nearby and id(each) not in self._seen and not issubclass(type(each), CODE_TYPES):
                     nearby[id(each)] = each
                     parts.append(each)
-            if (left := left - 1) <= 0:
+            if (budget := budget - 1) <= 0:
                 break
         return edges
 
@@ -188,7 +197,9 @@ class _Walk:
         self._inner += inner
 
     def frames(self, parts: List[Any]) -> None:
-        """Ignores pandas' own size, which covers the visible data and not the memory that is kept alive."""
+        """Counts pandas objects. Their ``__sizeof__`` is ignored, because it reports only the visible data and not all
+        memory that is kept alive.
+        """
         self.objects(parts, object.__sizeof__)
 
     def views(self, parts: List[memoryview]) -> None:
@@ -227,7 +238,7 @@ class _Walk:
 def _rule_of(kind: Any) -> Tuple[Callable[[_Walk, List[Any]], None], bool]:
     """Returns the method that counts this type, and whether its instances count even if they are shared."""
     libraries = {(str(base.__module__).partition(".")[0], base.__name__) for base in kind.__mro__}
-    if issubclass(kind, PROGRAM):
+    if issubclass(kind, CODE_TYPES):
         return _Walk.nothing, True
     if kind in ATOMS:
         return _Walk.leaves, True

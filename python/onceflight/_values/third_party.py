@@ -58,7 +58,9 @@ def model_name(kind: Any) -> list[str]:
 
 
 def parametrized(origin: Any, name: str) -> Any:
-    """Falls back to the generic class, whose instances compare equal to those of its parametrizations."""
+    """Returns the parametrized class with this name, such as ``Page[int]``. If there is no unique match, returns the
+    generic class, whose instances compare equal to instances of its parametrized classes.
+    """
     matches = [kind for kind in origin.__subclasses__() if kind.__name__ == name]
     return matches[0] if len(matches) == 1 else origin
 
@@ -68,7 +70,9 @@ def missing_fields(kind: Any, state: dict[str, Any]) -> list[str]:
 
 
 def restore_model(kind: Any, state: dict[str, Any]) -> Any:
-    """Runs no validator. Fields that the class has gained get their defaults, and those it has lost are dropped."""
+    """Rebuilds a model without running validators. Fields that have been added to the class since the model was stored
+    get their defaults, and fields that have been removed are dropped.
+    """
     stored = state["fields"]
     values: dict[str, Any] = {}
     for name, field in kind.model_fields.items():
@@ -99,7 +103,7 @@ def restore_model(kind: Any, state: dict[str, Any]) -> Any:
 
 
 def is_array(value: Any) -> bool:
-    """Subclasses such as masked arrays have more state than their items, so they do not count."""
+    """Returns whether the value is exactly an ``ndarray``. Subclasses, such as masked arrays, have additional state."""
     return type(value) in _class("numpy", "ndarray")
 
 
