@@ -181,7 +181,7 @@ class Idempotency:
             return self._engine(db), None
         if isinstance(db, Engine):
             return db, None
-        # The views create their own sessions from it, so only its engine is available here.
+        # The views create their own sessions from a sessionmaker, so only its engine is available here.
         if isinstance(db, sessionmaker):
             return db().get_bind(), None
         if db is None:

@@ -133,7 +133,8 @@ class Adapter(HTTPAdapter):
         response: requests.Response = received.response
         if received.can_pass_through:
             return response
-        # A wrapper has already read the body, for example to log it. The loop only passes the body to the followers.
+        # A wrapper may have read the body already, for example to log it. The loop then only passes the body to the
+        # followers.
         if response._content_consumed:
             for _ in () if received.is_whole else received.for_caller():
                 pass

@@ -175,7 +175,7 @@ class SharedAttempt(Attempt):
         call = self.call
         while reader.stream.producer is None:
             shared = self.coalesce._shared.get(self.key)
-            # This thread or task is the leader, so waiting for the response would deadlock.
+            # If this thread or task is itself the leader, waiting for the response would deadlock.
             if shared is not None and shared.owner == _current_owner() and not shared.is_settled:
                 return await self.send_uncoalesced()
             if shared is not None:

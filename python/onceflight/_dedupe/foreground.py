@@ -233,7 +233,7 @@ class ForegroundProducer(Producer):
                                 if self._add(item):
                                     await to_thread(self._forget)
                                 yield None
-                                # An earlier reader's event loop has closed the generator at shutdown.
+                                # An earlier reader's event loop may have closed the generator at shutdown.
                                 if source.ag_frame is None:
                                     return
                         except Exception as error:

@@ -137,7 +137,7 @@ class NamedRequest:
             log.warning(NO_USER, head.method, head.path)
         keyed = options.rules.identify(self.native)
         self.key, record = keyed.key, keyed.record
-        # The caller is anonymous, but its cookies may hold a login that onceflight doesn't recognise.
+        # An anonymous caller's cookies may hold a login that onceflight doesn't recognise.
         if keyed.is_unique and not caller.principal:
             self.owner, self.is_owned_by_cookies = keyed.reader, True
         elif caller.user:

@@ -14,8 +14,9 @@ a marker row, the *mark*, which shows after a crash whether the commit took effe
 A view's writes are of two kinds:
 
 - *Deferred* rows commit together with the response. Rows are deferred with ``atomic=True``, in a repeatable view, and
-in a Django view that runs in a transaction. - *Binding* rows have committed before the response, so a retry would write
-them again. Rows never count as binding if the view has ``atomic=False``, or is a Django view without a transaction.
+  in a Django view that runs in a transaction.
+- *Binding* rows have committed before the response, so a retry would write them again. Rows never count as binding if
+  the view has ``atomic=False``, or is a Django view without a transaction.
 
 The C library classifies the view's result; ``_http/__init__`` lists the usual statuses. The first matching case
 applies:

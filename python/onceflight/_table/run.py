@@ -294,8 +294,8 @@ def steps(
                     if not replayed or _is_valid(reply[0], valid):
                         return
                     is_valid = partial(_is_still_valid, table, name, serializer, valid)
-                # The rejected result may be a stale one, which the table keeps serving during a refresh. From now on,
-                # this call therefore accepts only fresh results.
+                # A result that is rejected again may be a stale one, which the table keeps serving during a refresh.
+                # After its first drop, this call therefore accepts only fresh results.
                 if has_dropped:
                     FRESH.put(cast(_native.Request, request))
                 has_dropped = True

@@ -151,7 +151,7 @@ class SessionWork(Work):
             super().claim()
         finally:
             locked, database.locked = database.locked, None
-        # Another request leads and needs the write lock, so the lock is released.
+        # If another request leads, it needs the write lock, so this request releases the lock.
         if locked is not None and self._granted is None:
             database.call(lambda: _restart_transaction(locked))
         elif self._data_version is not None and self._granted is not None:
