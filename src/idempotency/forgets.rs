@@ -32,7 +32,7 @@ struct KeyState {
 /// A handle that makes the table record each `forget` of one key.
 pub(crate) struct TrackedKey {
     log: Arc<ForgetLog>,
-    id: RecordId,
+    pub id: RecordId,
     /// The key's last `forget` at the time when this handle was created.
     pub forgotten_at: Sequence,
 }

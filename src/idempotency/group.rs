@@ -23,7 +23,7 @@ use super::leases::GrantedLead;
 use super::listener::Subscription;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::Timestamp;
-use crate::store::{RecordKey, Response, Token};
+use crate::store::{RecordId, RecordKey, Response, Token};
 use crate::table::internal::{
     BeginOutcome, BytesKey, Completion, Granted, MemoryTable, Settle, SharedValue, TableConfig,
     lead_id,
@@ -123,26 +123,26 @@ impl LocalGroups {
 
     /// Returns the sequence number for a request that is about to be sent.
     pub fn next_sequence(&self, key: &RecordKey) -> Sequence {
-        Sequence(self.shard(key).last_sequence.fetch_add(1, Ordering::SeqCst) + 1)
+        self.shard(key.id()).next_sequence()
     }
 
     /// Returns the number of the last request that may already have been sent.
     pub fn last_sequence(&self, key: &RecordKey) -> Sequence {
-        Sequence(self.shard(key).last_sequence.load(Ordering::SeqCst))
+        Sequence(self.shard(key.id()).last_sequence.load(Ordering::SeqCst))
     }
 
     /// Records that the store has forgotten a key.
     pub fn record_forget(&self, key: &RecordKey) {
-        self.shard(key).forgets.record(key.id(), self.next_sequence(key));
+        self.shard(key.id()).forgets.record(key.id(), self.next_sequence(key));
     }
 
     /// Makes the table record each `forget` of a key for as long as the returned handle exists.
     pub fn track(&self, key: &RecordKey) -> Arc<TrackedKey> {
-        Arc::new(self.shard(key).forgets.track(key.id(), self.last_sequence(key)))
+        Arc::new(self.shard(key.id()).forgets.track(key.id(), self.last_sequence(key)))
     }
 
-    fn shard(&self, key: &RecordKey) -> &Shard {
-        &self.shards[usize::from(key.id().0[0]) % SHARDS]
+    fn shard(&self, id: RecordId) -> &Shard {
+        &self.shards[usize::from(id.0[0]) % SHARDS]
     }
 
     /// Ends a group with an outcome for its followers.
@@ -168,6 +168,12 @@ impl LocalGroups {
 
     pub fn followers(&self, group: u64) -> usize {
         self.flights.waiting(lead_id(group))
+    }
+}
+
+impl Shard {
+    fn next_sequence(&self) -> Sequence {
+        Sequence(self.last_sequence.fetch_add(1, Ordering::SeqCst) + 1)
     }
 }
 
@@ -224,6 +230,12 @@ impl ClaimPermit {
         }
         permit.token = Token::draw()?;
         Ok(permit)
+    }
+
+    /// Returns the sequence number for a request that is about to be sent. The number comes from
+    /// the counter of the group's key, even if a hook has redirected the claim to another key.
+    pub fn next_sequence(&self) -> Sequence {
+        self.groups.shard(self.tracked_key.id).next_sequence()
     }
 
     /// Makes the group wait for the outcome of `lead`, unless it already waits for one.

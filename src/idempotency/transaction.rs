@@ -301,7 +301,7 @@ impl Uncommitted<'_> {
     pub fn commit<T: Transaction>(self, tx: T) -> Result<(), Error> {
         let Self { claimed, response, is_released } = self;
         let TransactionLead { shared, mut permit, key, held, ttl, hook, .. } = *claimed;
-        let sequence = shared.groups.next_sequence(&key);
+        let sequence = permit.next_sequence();
         permit.follow(SeenLead { epoch: held.epoch, seen_at: sequence });
         if let Err(error) = tx.commit() {
             if is_released {

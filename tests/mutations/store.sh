@@ -241,7 +241,7 @@ at memcached mod.rs 's/let ttl = if item\.is_forgotten\(\)/let ttl = if false/'
 
 broken forgotten-here-while-loaded idempotency \
     forget::response_forgotten_in_flight_reaches_only_earlier_callers src/idempotency/group.rs \
-    's/self\.shard\(key\)\.forgets\.record\(/if false { $&/; s/key\.id\(\), self\.next_sequence\(key\)\);/$& }/'
+    's/self\.shard\(key\.id\(\)\)\.forgets\.record\(/if false { $&/; s/key\.id\(\), self\.next_sequence\(key\)\);/$& }/'
 broken forgotten-release-is-shared idempotency \
     forget::later_caller_does_not_share_the_response_of_a_forgotten_release src/idempotency/leases/driver/settle.rs \
     's/\(Sequence::FOR_ALL, Some\(lead\.as_seen\(\)\)\)/(Sequence::FOR_ALL, None)/'
