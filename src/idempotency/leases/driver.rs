@@ -71,7 +71,7 @@ pub(crate) struct GrantedLead {
 }
 
 impl LeadDriver {
-    /// Creates a driver. `timer` must call back into it when a lead's timer is due.
+    /// Creates a driver. `timer` must call back into the driver when a lead's timer is due.
     pub(in crate::idempotency) fn new(
         store: &Arc<dyn Store>,
         config: &TableConfig,
@@ -96,7 +96,7 @@ impl LeadDriver {
         }
     }
 
-    /// Starts the threads that leads depend on. It must succeed before a claim is sent.
+    /// Starts the threads that leads depend on. This call must succeed before a claim is sent.
     pub(in crate::idempotency) fn ensure_started(&self) -> Result<(), Error> {
         if !self.is_started.load(Ordering::Relaxed) {
             self.pool.start()?;
@@ -113,7 +113,7 @@ impl LeadDriver {
         reservation: Reservation<'_>,
         lead: ActiveLead,
     ) -> Option<GrantedLead> {
-        let (granted, taken_over) = (GrantedLead::of(&lead), lead.taken_over);
+        let (granted, taken_over) = (GrantedLead::from_active(&lead), lead.taken_over);
         if !reservation.insert(lead) {
             return None;
         }
@@ -122,8 +122,8 @@ impl LeadDriver {
     }
 
     /// Runs [`before_work`](crate::idempotency::hook::LeadHook::before_work) for a registered lead,
-    /// whose lease is renewed meanwhile. Returns `false` if the lead has ended, so that its caller
-    /// must not start the work.
+    /// whose lease is renewed meanwhile. Returns `false` if the lead has ended, in which case its
+    /// caller must not start the work.
     pub(in crate::idempotency) fn prepare(&self, id: u64) -> bool {
         let Some((lead, _)) = self.apply(id, Event::Withhold) else { return false };
         if let Some(hook) = &lead.hook {
@@ -151,7 +151,7 @@ impl LeadDriver {
     }
 
     pub fn details(&self, id: u64) -> Result<GrantedLead, Error> {
-        Ok(GrantedLead::of(&self.live_or_stale(id)?))
+        Ok(GrantedLead::from_active(&self.live_or_stale(id)?))
     }
 
     /// Returns the outdated response that the lead is refreshing.
@@ -228,7 +228,7 @@ impl LeadDriver {
 }
 
 impl GrantedLead {
-    fn of(lead: &ActiveLead) -> Self {
+    fn from_active(lead: &ActiveLead) -> Self {
         let checkpoint = lead.checkpoint.clone();
         Self { id: lead.id, fence: lead.held.epoch, attempt: lead.attempt, checkpoint }
     }

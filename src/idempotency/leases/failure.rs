@@ -1,6 +1,7 @@
 //! The message of a failed attempt, for the next attempt and for operators.
 //!
-//! It is stored in an auxiliary record just before the lead is settled, and read only on request.
+//! The message is stored in an auxiliary record just before the lead is settled, and read only on
+//! request.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,8 +24,9 @@ pub(crate) fn truncate(message: &str) -> Arc<str> {
     message[..end].into()
 }
 
-/// Replaces the stored message with this attempt's. It is kept for as long as the key: without
-/// expiry if an `at_most_once` lead is abandoned.
+/// Replaces the stored message with the message of this attempt. The message is kept for the lead's
+/// retention period. If an `at_most_once` lead is abandoned, the message never expires, like the
+/// key's own record.
 ///
 /// # Errors
 /// [`Store`](ErrorKind::Store) if the store is unavailable. Any other error only loses the message.
@@ -37,8 +39,8 @@ pub(crate) fn write(
     let awaits_operator = is_abandoning && lead.at_most_once;
     let message = match &lead.failure {
         Some(message) => Arc::clone(message),
-        // The key is being decided, so the previous attempt's message is stored again with an
-        // expiry.
+        // The previous attempt's message was stored without an expiry. This lead resolves the
+        // unknown outcome, so that message is stored again with an expiry.
         None if lead.at_most_once && lead.attempt > 1 && !awaits_operator => {
             let Some(message) = read(store, &lead.key, deadline)? else { return Ok(()) };
             message.into()

@@ -28,21 +28,25 @@ const PURGE_DELAY_AFTER_EXPIRY: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a release's first attempt while the store is failing.
 const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
-/// Maximum number of queued claims per server. Further ones are left to their leases or, with
-/// `at_most_once`, to an operator. Leads are always queued, because an unavailable server grants no
-/// new ones.
+/// Maximum number of queued claims per server. Any further claim isn't released, so its key stays
+/// blocked until the lease expires or, with `at_most_once`, until an operator resolves it. Releases
+/// of leads are always queued. Their number can't grow without bound, because an unavailable server
+/// grants no new leads.
 const MAX_QUEUED: usize = 4096;
 
 /// A release that must reach the store although its caller has gone.
 struct PendingRelease {
     key: Arc<RecordKey>,
     cleanup: Cleanup,
-    /// When the release becomes unnecessary, because lease expiry has the same effect.
+    /// The time at which the lease expires. The release is unnecessary from then on, because the
+    /// expiry has the same effect.
     expires_at: Timestamp,
-    /// Untried releases go first. A primary whose replicas are down applies each immediately, but
-    /// confirms none.
+    /// Whether the release has been sent before. Untried releases are sent first, because a failed
+    /// release may already have taken effect: a primary server whose replicas are down applies
+    /// every release immediately, but never confirms it.
     was_tried: bool,
-    /// Notes go last, because only the other releases can unblock a key.
+    /// Whether this deletes an operator note (see `notes.rs`). Such deletions are sent last,
+    /// because a leftover note doesn't block a key, whereas an unreleased claim or lead does.
     is_note: bool,
 }
 
@@ -72,8 +76,8 @@ enum Attempt {
 /// How a claim or lead without an owner is released.
 #[derive(Clone, Copy)]
 pub(crate) enum Cleanup {
-    /// Neither this attempt nor an earlier one had any effect. The remains of the record are kept
-    /// for this long.
+    /// Neither this attempt nor an earlier one had any effect. The store keeps the cancelled record
+    /// for the given duration.
     Cancel(Token, Duration),
     /// This attempt had no effect, but an earlier one may have.
     Withdraw(Token),
@@ -84,7 +88,7 @@ pub(crate) enum Cleanup {
 }
 
 impl Cleanup {
-    pub fn of(lead: &ActiveLead) -> Self {
+    pub fn for_lead(lead: &ActiveLead) -> Self {
         match lead.state.phase {
             Phase::Cancelled if lead.taken_over => Self::Withdraw(lead.held.token),
             Phase::Cancelled => Self::Cancel(lead.held.token, lead.retention),
@@ -108,8 +112,10 @@ impl Cleanup {
             store.release(key, held, Release::Cancel { successor: false, keep }, deadline)
         };
         if cancel()? == Settled::Stale {
-            // The claim may still be committing, and any withdrawal waits for that. A fresh token
-            // is used, because the claim's own would mark a later attempt as abandoned.
+            // The claim's transaction might still be committing. A withdrawal with any token waits
+            // for that commit, after which the cancellation is repeated. The withdrawal uses a new
+            // token so that it changes nothing. With the claim's own token, it would mark the
+            // record as abandoned unless the claim was the key's first attempt.
             store.withdraw(key, Token::draw()?, deadline)?;
             let _ = cancel()?;
         }
@@ -136,9 +142,10 @@ struct State {
     /// The kind of release that is being sent.
     in_flight: Option<Attempt>,
     purge_at: Timestamp,
-    keep_up_at: Timestamp,
-    /// The time of the latest requested purge. An earlier purge doesn't replace it, because its
-    /// records haven't expired by then.
+    maintenance_at: Timestamp,
+    /// The latest time for which a purge has been requested. A purge that runs before this time
+    /// doesn't satisfy the request, because the records that prompted the request haven't expired
+    /// yet.
     requested_purge_at: Timestamp,
     /// The earliest time of the next purge, which limits the load on the store.
     min_purge_at: Timestamp,
@@ -152,7 +159,7 @@ enum Step {
     /// Send this release to this server.
     Release(u64, PendingRelease),
     Purge,
-    KeepUp,
+    Maintenance,
     Wait(Timestamp),
 }
 
@@ -167,7 +174,7 @@ impl Housekeeper {
             queues: HashMap::new(),
             in_flight: None,
             purge_at: NEVER,
-            keep_up_at: NEVER,
+            maintenance_at: NEVER,
             requested_purge_at: 0,
             min_purge_at: 0,
             interval: FIRST_PURGE_DELAY,
@@ -191,12 +198,12 @@ impl Housekeeper {
         // Jitter keeps processes that start together from purging together.
         let jitter = u64::from(100 * (std::process::id() % 16));
         let first = from_now(FIRST_PURGE_DELAY + Duration::from_millis(jitter));
-        self.state.lock().keep_up_at = first;
+        self.state.lock().maintenance_at = first;
         self.purge_by(first);
     }
 
-    /// Releases a claim whose result was lost. The store may have granted it, with a lease until
-    /// `lease_until`.
+    /// Releases a claim whose result was lost. The store may have granted the claim, with a lease
+    /// until `lease_until`.
     pub fn release_claim(
         self: &Arc<Self>,
         key: &Arc<RecordKey>,
@@ -209,7 +216,7 @@ impl Housekeeper {
 
     /// Releases a lead that was dropped while the store was unavailable.
     pub fn release_lead(self: &Arc<Self>, lead: &ActiveLead) {
-        let (cleanup, expires_at) = (Cleanup::of(lead), lead.state.lease.expires_at);
+        let (cleanup, expires_at) = (Cleanup::for_lead(lead), lead.state.lease.expires_at);
         self.enqueue_release(&lead.key, cleanup, lead.at_most_once, expires_at, usize::MAX);
     }
 
@@ -230,8 +237,8 @@ impl Housekeeper {
         lease_until: Timestamp,
         max_queued: usize,
     ) {
-        // An expired lead counts as abandoned, which blocks an `at_most_once` key. Its release is
-        // therefore retried indefinitely.
+        // An expired lead counts as abandoned, which blocks an `at_most_once` key. A release that
+        // would unblock such a key is therefore retried indefinitely.
         let blocks_key = at_most_once && !matches!(cleanup, Cleanup::Abandon(_));
         let expires_at = if blocks_key { NEVER } else { lease_until };
         let key = Arc::clone(key);
@@ -241,7 +248,7 @@ impl Housekeeper {
         );
     }
 
-    /// Queues a release, unless `max_queued` already wait for its server.
+    /// Queues a release, unless `max_queued` releases are already queued for the same server.
     fn enqueue(self: &Arc<Self>, release: PendingRelease, max_queued: usize) {
         let server = self.store.server_of(&release.key);
         let mut state = self.state.lock();
@@ -292,17 +299,19 @@ impl Housekeeper {
         while (state.in_flight.is_some() || state.next_release_at() != NEVER)
             && !clock::passed(until)
         {
-            // A retry may wait for replicas past the deadline, so this thread sends the untried
-            // releases itself.
+            // The housekeeper's current retry might wait for the server's replicas until after the
+            // deadline, so this thread sends the untried releases itself.
             if state.in_flight == Some(Attempt::Retry)
                 && let Some((server, release)) = state.take_untried()
             {
                 drop(state);
-                let soon = deadline.min(clock::instant_after(FIRST_ATTEMPT_TIMEOUT));
-                let result = catch_panic(|| release.cleanup.send(&*self.store, &release.key, soon));
+                let attempt_deadline = deadline.min(clock::instant_after(FIRST_ATTEMPT_TIMEOUT));
+                let result = catch_panic(|| {
+                    release.cleanup.send(&*self.store, &release.key, attempt_deadline)
+                });
                 if !matches!(result, Some(Ok(()))) {
                     // A distant store may need more than the short timeout.
-                    self.state.lock().unconfirmed(server, release);
+                    self.state.lock().requeue_unconfirmed(server, release);
                     self.flush();
                 }
                 state = self.state.lock();
@@ -312,7 +321,7 @@ impl Housekeeper {
         }
     }
 
-    /// Runs the housekeeper without its timer, which stops when the table closes.
+    /// Runs the housekeeper directly, because its timer stops when the table closes.
     fn flush(self: &Arc<Self>) {
         Arc::clone(self).fire();
     }
@@ -335,10 +344,10 @@ impl State {
         if clock::passed(self.purge_at) {
             return Step::Purge;
         }
-        if clock::passed(self.keep_up_at) {
-            return Step::KeepUp;
+        if clock::passed(self.maintenance_at) {
+            return Step::Maintenance;
         }
-        Step::Wait(self.next_release_at().min(self.purge_at).min(self.keep_up_at))
+        Step::Wait(self.next_release_at().min(self.purge_at).min(self.maintenance_at))
     }
 
     fn take_untried(&mut self) -> Option<(u64, PendingRelease)> {
@@ -354,11 +363,11 @@ impl State {
         waiting.map(|pending| pending.at).min().unwrap_or(NEVER)
     }
 
-    /// Requeues a failed release, and delays the others for its server.
-    fn failed(&mut self, server: u64, release: PendingRelease, is_last_attempt: bool) {
+    /// Requeues a failed release, and delays the other releases for the same server.
+    fn requeue_failed(&mut self, server: u64, release: PendingRelease, is_last_attempt: bool) {
         let pending = self.queues.entry(server).or_default();
         if is_last_attempt {
-            // The remaining claims and leads end with their leases.
+            // The remaining claims and leads stay in the store until their leases expire.
             pending.queue.clear();
         } else {
             pending.insert(PendingRelease { was_tried: true, ..release });
@@ -369,16 +378,16 @@ impl State {
 
     /// Requeues a release that a reachable server didn't confirm, without delaying the untried
     /// ones.
-    fn unconfirmed(&mut self, server: u64, release: PendingRelease) {
+    fn requeue_unconfirmed(&mut self, server: u64, release: PendingRelease) {
         self.queues
             .entry(server)
             .or_default()
             .insert(PendingRelease { was_tried: true, ..release });
     }
 
-    /// Schedules the next purge for `regular_at`, or for a requested time that is not before
-    /// `earliest`.
-    fn purged(&mut self, regular_at: Timestamp, earliest: Timestamp) {
+    /// Schedules the next purge for `regular_at`, or for the time of a pending request if that time
+    /// is earlier. A requested purge never runs before `earliest`.
+    fn schedule_next_purge(&mut self, regular_at: Timestamp, earliest: Timestamp) {
         let requested = if clock::passed(self.requested_purge_at) {
             NEVER
         } else {
@@ -422,19 +431,19 @@ impl Housekeeper {
                             if !error.is_unavailable()
                                 && state.queues.get(&server).is_some_and(has_new) =>
                         {
-                            state.unconfirmed(server, release);
+                            state.requeue_unconfirmed(server, release);
                         }
-                        _ => state.failed(server, release, is_last_attempt),
+                        _ => state.requeue_failed(server, release, is_last_attempt),
                     }
                 }
-                Step::KeepUp => {
+                Step::Maintenance => {
                     let interval = catch_panic(|| self.store.keep_up(self.deadline())).flatten();
-                    self.state.lock().keep_up_at = interval.map_or(NEVER, from_now);
+                    self.state.lock().maintenance_at = interval.map_or(NEVER, from_now);
                 }
                 Step::Purge => {
                     // After a suspension, a lead with a short TTL looks expired until its heartbeat
                     // arrives.
-                    self.pool.wait_out_grace();
+                    self.pool.wait_for_grace_period();
                     let began = clock::now();
                     let result = catch_panic(|| self.store.purge(PURGE_BATCH, self.deadline()));
                     let elapsed = Duration::from_nanos(clock::now() - began);
@@ -445,7 +454,7 @@ impl Housekeeper {
                     let mut state = self.state.lock();
                     state.interval = next_purge_interval(state.interval, purged_count, elapsed);
                     let regular_at = from_now(state.interval);
-                    state.purged(regular_at, from_now(4 * elapsed));
+                    state.schedule_next_purge(regular_at, from_now(4 * elapsed));
                 }
             }
         }
@@ -476,8 +485,9 @@ impl Housekeeper {
         done
     }
 
-    /// Counts a completed record with a short TTL. Many of them trigger a purge once they have
-    /// expired, however long the interval has grown.
+    /// Counts a completed record with a short TTL. After every [`SHORT_LIVED_THRESHOLD`] such
+    /// records, a purge is requested for shortly after their expiry, however long the regular
+    /// interval has grown.
     pub(super) fn count_short_lived(&self, ttl: Duration) {
         if self.short_lived.fetch_add(1, Ordering::Relaxed) % SHORT_LIVED_THRESHOLD
             == SHORT_LIVED_THRESHOLD - 1

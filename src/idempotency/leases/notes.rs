@@ -1,15 +1,16 @@
 //! The auxiliary record that describes a lead for operators: its [note](Undecided::note).
 //!
-//! A hook decides whether a lead gets a note, and writes it. The table reads and deletes notes
-//! itself, because `undecided`, `evict` and `recover` must work in a process that has no hook.
+//! A hook decides whether a lead gets a note, and writes the note. The table reads and deletes
+//! notes itself, because `undecided`, `evict` and `recover` must work in a process that has no
+//! hook.
 //!
 //! The record stays in progress, and its fingerprint is the note: the Unix time in seconds as 8
-//! little-endian bytes, followed by the text. One store call therefore writes it, and one deletes
-//! it.
+//! little-endian bytes, followed by the text. Writing a note and deleting a note therefore each
+//! take one store call.
 //!
-//! The work matters more than its note, which may be on another server. A failed write or delete
-//! never reaches a caller, and delays it by at most [`TIMEOUT`]. That server is then skipped for
-//! [`BACKOFF`], and the housekeeper deletes the notes that remain.
+//! The work matters more than its note, which may be on another server. A failed write or delete is
+//! never reported to the caller, and delays the caller by at most [`TIMEOUT`]. The note's server is
+//! then skipped for [`BACKOFF`], and the housekeeper deletes the notes that remain.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ pub(crate) struct Notes {
     store: Arc<dyn Store>,
     store_timeout: Duration,
     housekeeper: Arc<Housekeeper>,
-    /// Until when each server is skipped.
+    /// The time until which note calls to each server are skipped.
     backoff_until: Mutex<HashMap<u64, Timestamp>>,
 }
 
@@ -41,7 +42,8 @@ pub(crate) enum Timing {
     /// The calling thread tries first, because the housekeeper alone couldn't keep up with many
     /// leaders.
     Now,
-    /// The housekeeper does it, because a closing table needs its time for the other leads.
+    /// The housekeeper deletes the note, because a closing table needs its limited time to settle
+    /// the other leads.
     Deferred,
 }
 
@@ -71,7 +73,8 @@ impl Notes {
         [&unix_time().as_secs().to_le_bytes(), text.as_bytes()].concat()
     }
 
-    /// Adds the note to a record. It also stands in for a missing time or failure message.
+    /// Reads a record's note into `record`. If `record` has no age or no failure message, the
+    /// note's age or text is used for that field.
     pub(in crate::idempotency) fn read_into(&self, record: &mut Undecided) -> Result<(), Error> {
         let note = self
             .store

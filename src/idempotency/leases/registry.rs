@@ -24,14 +24,14 @@ use crate::store::{Held, RecordId, RecordKey};
 /// Maximum total size of the unrecorded responses that are kept in memory.
 const MAX_UNRECORDED_BYTES: usize = 256 << 20;
 
-/// A lead that the store has granted. Values outside the registry are snapshots.
+/// A lead that the store has granted. An `ActiveLead` outside the registry is a snapshot.
 #[derive(Clone)]
 pub(crate) struct ActiveLead {
     pub id: u64,
     pub key: Arc<RecordKey>,
     pub fingerprint: Option<Arc<[u8]>>,
     pub held: Held,
-    /// The number of the claim that granted it.
+    /// The sequence number of the claim that granted the lead.
     pub claimed_at: Sequence,
     /// The key of the lead's group.
     pub tracked_key: Arc<TrackedKey>,
@@ -41,9 +41,9 @@ pub(crate) struct ActiveLead {
     pub ttl: Duration,
     /// How long the store remembers the lead after it is lost or cancelled.
     pub retention: Duration,
-    /// Whether it succeeded an attempt that may have taken effect.
+    /// Whether the lead took over from an attempt that may have taken effect.
     pub taken_over: bool,
-    /// Whether it did so for a request with `recover`.
+    /// Whether the lead took over for a request with `recover`.
     pub has_recovered: bool,
     pub at_most_once: bool,
     pub renewal: Option<Arc<Renewal>>,
@@ -95,8 +95,8 @@ struct Inner {
     leads: HashMap<u64, ActiveLead>,
     /// The leads' timers. A timer that has fired is absent until an event sets it again.
     schedule: BTreeSet<(Timestamp, u64)>,
-    /// When `timer` fires at the latest. Later entries don't touch it, so most requests avoid the
-    /// pool's lock.
+    /// The latest time at which `timer` fires. Scheduling a later entry doesn't reset the timer, so
+    /// most requests avoid the pool's lock.
     timer_at: Timestamp,
     /// The IDs of the unrecorded leads, by record.
     unrecorded: HashMap<RecordId, u64>,
@@ -252,7 +252,8 @@ impl LeaseRegistry {
 }
 
 impl Reservation<'_> {
-    /// Registers a new lead. Returns `false` if the table has closed, and so wouldn't renew it.
+    /// Registers a new lead. Returns `false` if the table has closed, because a closed table
+    /// wouldn't renew the lease.
     pub(super) fn insert(self, lead: ActiveLead) -> bool {
         let registry = self.0;
         // The count is decremented below, under the same lock as the insertion.

@@ -17,11 +17,12 @@
 //! | `Unrecorded` | the leader has gone, and the table retries the write with backoff | the response |
 //!
 //! The [`Write`] says whether a settling call to the store is in flight, and whether an earlier one
-//! has an unknown outcome. At most one is in flight at a time.
+//! has an unknown outcome. A call with an unknown outcome is *in doubt*. At most one settling call
+//! is in flight at a time.
 //!
-//! The [`Lease`] says until when no other process can take over. Expiry doesn't end a lead. It only
-//! releases the local followers, which then query the store like callers in any other process. The
-//! lead ends when the store accepts a settling write, or reports that another leader has the
+//! The [`Lease`] says until when no other process can take over. Expiry doesn't end a lead. Expiry
+//! only releases the local followers, which then query the store like callers in any other process.
+//! The lead ends when the store accepts a settling write, or reports that another leader has the
 //! record.
 
 #[cfg(test)]
@@ -35,11 +36,13 @@ use crate::store::Response;
 /// Lower bound on the heartbeat interval, which is normally a quarter of the lease.
 pub(super) const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Time that a leader has to settle a staged response, for example to replace an oversized one. The
-/// table then writes it, so that followers don't wait indefinitely.
+/// Time that a leader has to settle a staged response, for example by replacing an oversized
+/// response. After this time the table writes the staged response itself, so that followers don't
+/// wait indefinitely.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Delay before the first retry of an unrecorded response. It doubles up to five times.
+/// Delay before the first retry of an unrecorded response. The delay doubles after each of the
+/// first five failed retries.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, PartialEq)]
@@ -64,7 +67,8 @@ pub(crate) enum Phase {
     },
     Queued {
         result: StagedResult,
-        /// Whether the leader has abandoned the lead since. The table then retries a failed write.
+        /// Whether the leader has abandoned the lead since the response was queued. The table then
+        /// retries a failed write.
         is_orphaned: bool,
     },
     Unrecorded {
@@ -78,9 +82,10 @@ pub(crate) enum Phase {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct StagedResult {
     pub response: Response,
-    /// The end of its TTL, which is counted from the end of the work.
+    /// The end of the response's TTL, which is counted from the end of the work.
     pub expires_at: Timestamp,
-    /// Whether the requested TTL was above zero. An elapsed TTL still leaves a stale copy.
+    /// Whether the requested TTL was above zero. Such a response gets a stale copy even if its TTL
+    /// has elapsed before the write.
     pub is_cached: bool,
 }
 
@@ -181,10 +186,10 @@ pub(super) struct Env {
     pub ttl: Duration,
     /// How long the store remembers the lead after its lease has expired.
     pub retention: Duration,
-    /// Whether the lead succeeded an attempt that may have taken effect.
+    /// Whether the lead took over from an attempt that may have taken effect.
     pub taken_over: bool,
     pub at_most_once: bool,
-    /// Whether the table has shut down, so that nothing can be retried later.
+    /// Whether the table has shut down, in which case nothing can be retried later.
     pub is_shut_down: bool,
     /// Bytes that are still available for unrecorded responses.
     pub unrecorded_capacity: usize,
@@ -236,8 +241,9 @@ pub(super) enum Action {
     Recheck,
     /// Let the next local follower query the store, then send [`Event::FollowersReleased`].
     ///
-    /// The lead stays attached to its group until then. Otherwise a leader that learns in between
-    /// that it is stale could begin again, find its own group, and wait for itself.
+    /// The lead stays attached to its group until then. Otherwise a leader that learns between
+    /// these two steps that its lead is stale could begin again, find its own group, and wait for
+    /// itself.
     ReleaseFollowers,
     /// Release the followers in the same way, then send [`Event::Remove`].
     Supersede,
@@ -281,7 +287,7 @@ impl LeadState {
         };
         match (event, self.phase.clone()) {
             // A lead that its caller hasn't received can't have had any effect.
-            (E::Withhold, _) => self.intending(Phase::Cancelled).then(Action::None),
+            (E::Withhold, _) => self.enter_unless_staged(Phase::Cancelled).then(Action::None),
             (E::Deliver, _) if is_writing => self.then(Action::Reject),
             (E::Deliver, _) => self.in_phase(Phase::Working).then(Action::None),
 
@@ -298,24 +304,24 @@ impl LeadState {
             ) => self.then(Action::Reject),
 
             // A response is staged before it is written, so that a failed write can be retried.
-            (E::Stage(response, ttl), _) => self.staging(staged(response, ttl), now),
+            (E::Stage(response, ttl), _) => self.stage(staged(response, ttl), now),
             (E::Queue(response, ttl), _) => {
                 let result = staged(response, ttl);
                 self.in_phase(Phase::Queued { result, is_orphaned: false }).then(Action::None)
             }
             (E::Unqueue, Phase::Staged { result, .. } | Phase::Queued { result, .. }) => {
-                self.staging(result, now)
+                self.stage(result, now)
             }
             (E::Unqueue, _) => self.then(Action::None),
 
             // The leader completes. An expired lease is no obstacle: only the store knows whether
             // another leader has taken over.
             (E::Complete(response, ttl), _) => {
-                self.completing(staged(response, ttl), ttl.unwrap_or(env.ttl))
+                self.start_completion(staged(response, ttl), ttl.unwrap_or(env.ttl))
             }
 
-            // Work that is done is never abandoned or declined, because other callers would repeat
-            // it.
+            // A lead whose work is done is never abandoned or declined, because other callers would
+            // repeat the work.
             (E::Settle(Intent::Abandon), Phase::Queued { result, .. }) => {
                 self.in_phase(Phase::Queued { result, is_orphaned: true }).then(Action::None)
             }
@@ -327,30 +333,31 @@ impl LeadState {
                 Phase::Staged { result, .. } | Phase::Queued { result, .. },
             ) => {
                 let ttl = result.ttl_left(now);
-                self.completing(result, ttl)
+                self.start_completion(result, ttl)
             }
 
             // The phase records the leader's intent, in case the write has to be repeated later.
             (E::Settle(Intent::Abandon | Intent::AbandonWith), phase) => {
                 let action =
                     if phase.result().is_some() { Action::WriteStaged } else { Action::Abandon };
-                self.intending(Phase::Working).writing(action)
+                self.enter_unless_staged(Phase::Working).start_write(action)
             }
-            // An earlier attempt may have taken effect, so the record is left as that attempt left
-            // it.
+            // An earlier attempt may have taken effect, so the record must stay marked as
+            // abandoned.
             (E::Settle(Intent::Cancel | Intent::Decline), _) if env.taken_over => {
-                self.intending(Phase::Cancelled).writing(Action::Abandon)
+                self.enter_unless_staged(Phase::Cancelled).start_write(Action::Abandon)
             }
             (E::Settle(Intent::Cancel | Intent::Decline), _) => {
-                self.intending(Phase::Cancelled).writing(Action::Cancel)
+                self.enter_unless_staged(Phase::Cancelled).start_write(Action::Cancel)
             }
-            (E::Drop | E::Reclaim, _) => self.writing(Action::Finalize),
+            (E::Drop | E::Reclaim, _) => self.start_write(Action::Finalize),
 
             // A settling write has ended. After a write in doubt, the store may hold an earlier
-            // response than the one that was just sent, so the followers must read it from there.
-            (E::Completed, _) if write.is_in_doubt() => self.over(Followers::QueryStore),
-            (E::Completed | E::Settled, _) => self.over(Followers::Share),
-            (E::Remove, _) => self.over(Followers::QueryStore),
+            // response than the one that was just sent, so the followers must read the response
+            // from the store.
+            (E::Completed, _) if write.is_in_doubt() => self.end_lead(Followers::QueryStore),
+            (E::Completed | E::Settled, _) => self.end_lead(Followers::Share),
+            (E::Remove, _) => self.end_lead(Followers::QueryStore),
             (E::WriteSkipped, _) => Self { write: write.ended(false), ..self }.then(Action::None),
             (E::WriteFailed { in_doubt }, phase) => {
                 let (phase, is_orphaned) = match phase {
@@ -368,7 +375,7 @@ impl LeadState {
             }
             (E::FinalizeFailed, phase) => {
                 let Some(phase) = phase.unrecorded(env) else {
-                    let (next, effects) = self.over(Followers::QueryStore);
+                    let (next, effects) = self.end_lead(Followers::QueryStore);
                     return (next, Effects { action: Action::HandToHousekeeper, ..effects });
                 };
                 let next = Self { phase, write: Write::InDoubt, has_group: false, ..self };
@@ -387,17 +394,18 @@ impl LeadState {
                 Self { lease: Lease { duration: previous, ..lease }, ..self }
                     .with_timer(at, Action::None)
             }
-            // The lead's own settling write may have reached the store first. It keeps the
-            // followers.
+            // The lead's own settling write may have reached the store first. The followers stay
+            // with the lead, so that they get the outcome of that write.
             (E::UpdateRejected, _) if is_writing => self.then(Action::None),
-            (E::UpdateRejected, _) => self.over(Followers::QueryStore),
+            (E::UpdateRejected, _) => self.end_lead(Followers::QueryStore),
 
             // The timer fires. Heartbeats continue while the table writes a response.
             (E::Timer { .. }, _) if now >= self.settle_at() => {
                 Self { write: write.started(), ..self }
                     .with_timer(lease.next_heartbeat(), Action::Finalize)
             }
-            // After a suspension, a heartbeat gets its chance before the followers are released.
+            // After this process was suspended, a heartbeat is attempted before the followers are
+            // released.
             (E::Timer { was_suspended }, _)
                 if is_expired && has_group && !(was_suspended && now < lease.heartbeat_until) =>
             {
@@ -412,7 +420,7 @@ impl LeadState {
                 let forgotten_at = after(lease.expires_at, env.retention);
                 self.with_timer(if env.at_most_once { NEVER } else { forgotten_at }, Action::None)
             }
-            (E::Timer { .. }, _) => self.over(Followers::Unchanged),
+            (E::Timer { .. }, _) => self.end_lead(Followers::Unchanged),
             (E::FollowersReleased, _) => Self { has_group: false, ..self }.then(Action::None),
 
             // A heartbeat has ended. It may have overwritten a duration that the leader set
@@ -459,7 +467,7 @@ impl LeadState {
     }
 
     /// Enters `phase`, unless that would discard a response.
-    fn intending(self, phase: Phase) -> Self {
+    fn enter_unless_staged(self, phase: Phase) -> Self {
         if self.phase.result().is_some() { self } else { self.in_phase(phase) }
     }
 
@@ -471,7 +479,7 @@ impl LeadState {
     }
 
     /// Starts a settling write, or rejects the call if one is in flight.
-    fn writing(self, action: Action) -> (Self, Effects) {
+    fn start_write(self, action: Action) -> (Self, Effects) {
         if self.write.is_in_flight() {
             return self.then(Action::Reject);
         }
@@ -485,20 +493,20 @@ impl LeadState {
         (next, Effects { sets_timer: true, ..effects })
     }
 
-    fn staging(self, result: StagedResult, now: Timestamp) -> (Self, Effects) {
+    fn stage(self, result: StagedResult, now: Timestamp) -> (Self, Effects) {
         let timer_at = self.timer_at;
         self.in_phase(Phase::Staged { result, settle_at: after(now, SETTLE_TIMEOUT) })
             .with_timer(timer_at, Action::None)
     }
 
     /// Starts the write of `result`, or rejects the call if a write is in flight.
-    fn completing(self, result: StagedResult, ttl: Duration) -> (Self, Effects) {
+    fn start_completion(self, result: StagedResult, ttl: Duration) -> (Self, Effects) {
         let phase = match self.phase {
             _ if self.write.is_in_flight() => return self.then(Action::Reject),
             Phase::Queued { is_orphaned, .. } => Phase::Queued { result, is_orphaned },
             _ => Phase::Staged { result, settle_at: NEVER },
         };
-        self.in_phase(phase).writing(Action::Complete { ttl })
+        self.in_phase(phase).start_write(Action::Complete { ttl })
     }
 
     fn renewed(self, duration: Option<Duration>, sent: Timestamp) -> (Self, Effects) {
@@ -506,7 +514,7 @@ impl LeadState {
         Self { lease, ..self }.with_timer(lease.next_timer(sent), Action::None)
     }
 
-    fn over(self, followers: Followers) -> (Self, Effects) {
+    fn end_lead(self, followers: Followers) -> (Self, Effects) {
         let followers = followers.only_if(self.has_group);
         (self, Effects { action: Action::None, followers, sets_timer: false, is_over: true })
     }

@@ -1,5 +1,5 @@
-//! Completions and heartbeats of many leads in one store call. Leads that the store leaves out fall
-//! back to single calls.
+//! Completions and heartbeats of many leads in one store call. Each lead that the store omits from
+//! a batch gets its own call afterwards.
 
 use std::mem;
 use std::time::{Duration, Instant};
@@ -14,7 +14,8 @@ use crate::platform::clock;
 use crate::store::many::split_batch;
 use crate::store::{Completion, Response};
 
-/// A lead whose write is in flight as part of a batch. Dropping it reports the write as skipped.
+/// A lead whose write is in flight as part of a batch. Dropping this value reports the write as
+/// skipped.
 struct BatchedWrite<'a> {
     driver: &'a LeadDriver,
     /// The lead's position in the caller's list.
@@ -115,8 +116,9 @@ impl LeadDriver {
         Ok(BatchedWrite { driver: self, index, lead, response, sequence })
     }
 
-    /// Replaces the stale copies of the leads that the store renews in one call. Single completions
-    /// replace the others. Returns an error if the store timed out.
+    /// Renews the leads in one store call, and replaces the stale copies of those that were
+    /// renewed. Each other lead is completed separately, which also replaces its copy. Returns an
+    /// error if the store timed out.
     fn replace_copies(&self, batch: &[BatchedWrite<'_>]) -> Result<(), Error> {
         let due = batch.iter().filter_map(|write| Some((&write.lead, write.copy_write()?)));
         let mut due: Vec<_> = due.collect();
@@ -125,7 +127,8 @@ impl LeadDriver {
         due.retain(|(lead, _)| lead.state.lease.duration == lease);
         let held: Vec<_> = due.iter().map(|(lead, _)| (&*lead.key, lead.held)).collect();
         let deadline = self.deadline();
-        let accepted = self.accepted(self.store.renew_many(&held, lease, deadline), deadline)?;
+        let accepted =
+            self.accepted_entries(self.store.renew_many(&held, lease, deadline), deadline)?;
         let renewed = due.into_iter().zip(accepted).filter_map(|(it, ok)| ok.then_some(it));
         let (leads, writes): (Vec<_>, Vec<_>) = renewed.unzip();
         if copies::replace(&*self.store, &writes, &|| self.deadline()).is_ok() {
@@ -147,7 +150,7 @@ impl LeadDriver {
         });
         let deadline = self.deadline();
         let result = self.store.complete_many(&completions.collect::<Vec<_>>(), deadline);
-        let mut accepted = self.accepted(result, deadline)?.into_iter();
+        let mut accepted = self.accepted_entries(result, deadline)?.into_iter();
         for write in mem::take(batch) {
             if accepted.next() == Some(true) {
                 write.succeed();
@@ -176,7 +179,8 @@ impl LeadDriver {
         let (sent, deadline) =
             (clock::now(), clock::instant_after(self.heartbeat_timeout(duration)));
         let held: Vec<_> = batch.iter().map(|lead| (&*lead.key, lead.held)).collect();
-        let result = self.accepted(self.store.renew_many(&held, duration, deadline), deadline);
+        let result =
+            self.accepted_entries(self.store.renew_many(&held, duration, deadline), deadline);
         // All leads get the same retry time, so that they stay in one batch.
         let retry_at = clock::from_now(MIN_HEARTBEAT_INTERVAL);
         for (at, lead) in batch.iter().enumerate() {
@@ -199,9 +203,9 @@ impl LeadDriver {
 
     /// Returns which entries of a batch the store accepted.
     ///
-    /// An error before the deadline counts as none accepted, because a single key may have caused
-    /// it. Single calls then find out which.
-    fn accepted(
+    /// After an error before the deadline, no entry counts as accepted. A single key might have
+    /// caused that error, so each entry is then sent separately.
+    fn accepted_entries(
         &self,
         result: Result<Vec<bool>, Error>,
         deadline: Instant,

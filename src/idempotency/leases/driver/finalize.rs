@@ -1,11 +1,13 @@
 //! Settles leads whose leaders have gone.
 //!
-//! The driver makes one attempt. If that fails, a release is left to the housekeeper, and a
-//! response stays in this process as an *unrecorded* lead. Its lease is still renewed, and the
-//! write is retried with backoff, and before any local caller claims the key.
+//! The driver makes one attempt. If that attempt fails and the lead has no response, the
+//! housekeeper retries the release. A lead with a response instead stays in this process as an
+//! *unrecorded* lead. The driver keeps renewing its lease, and retries the write with backoff. The
+//! driver also retries the write before any local caller claims the key.
 //!
-//! While that lease certainly lasts, no other process can lead, so local callers get the response
-//! from memory. After that they get the store's error until the store confirms the response.
+//! While that lease is certain not to have expired, no other process can lead, so local callers get
+//! the response from memory. Afterwards, local callers get the store's error until the store
+//! confirms the response.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -26,18 +28,20 @@ use crate::table::internal::Settle;
 const SHUTDOWN_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 impl LeadDriver {
-    /// Settles a lead whose handle was dropped, as its phase says.
+    /// Settles a lead whose handle was dropped. The lead's [`Phase`] determines what the store
+    /// records.
     pub fn drop_lead(&self, id: u64, deadline: Instant) {
         if let Some((lead, _)) = self.try_apply(id, Event::Drop) {
-            // After a write in doubt, the leader may already have waited for the full store
-            // timeout.
+            // If an earlier write has failed with an unknown outcome, the leader may already have
+            // waited for the full store timeout, so this attempt gets a short timeout.
             let is_retry = lead.state.write.is_in_doubt();
-            let soon = clock::instant_after(PROBE_TIMEOUT);
-            self.finalize(&lead, if is_retry { deadline.min(soon) } else { deadline });
+            let probe_deadline = clock::instant_after(PROBE_TIMEOUT);
+            self.finalize(&lead, if is_retry { deadline.min(probe_deadline) } else { deadline });
         }
     }
 
-    /// Drops many leads within one store timeout. The remaining ones are settled in the background.
+    /// Drops many leads within one store timeout. Leads that aren't settled by then are settled in
+    /// the background.
     pub fn drop_leads(&self, ids: impl IntoIterator<Item = u64>) {
         if self.is_forked() {
             return;
@@ -48,8 +52,8 @@ impl LeadDriver {
         }
     }
 
-    /// Records that a lead's caller will never receive it, so that a shutdown cancels it instead of
-    /// abandoning it. This doesn't call the store.
+    /// Records that a lead's caller will never receive it, so that a shutdown cancels the lead
+    /// instead of abandoning it. This doesn't call the store.
     pub(in crate::idempotency) fn withhold(&self, id: u64) {
         self.apply(id, Event::Withhold);
     }
@@ -62,7 +66,8 @@ impl LeadDriver {
             renewal.set_outdated(None);
         }
         let taken_over = lead.is_some_and(|lead| lead.taken_over);
-        // A withheld takeover is withdrawn, so that it doesn't count as an attempt.
+        // A takeover that its caller never received is withdrawn, so that the takeover doesn't
+        // count as an attempt.
         if taken_over || self.settle(id, Settle::Cancel).is_err() {
             self.reclaim(id, self.cleanup_deadline());
         }
@@ -86,8 +91,9 @@ impl LeadDriver {
 
     /// Retries the write of an unrecorded lead before a caller claims its key.
     ///
-    /// Returns `None` if the caller can go on to the store. Otherwise returns the outcome for a
-    /// caller with this fingerprint that follows the epoch `following`, and its sequence number.
+    /// Returns `None` if the caller can go on to the store. Otherwise returns the caller's outcome,
+    /// with the sequence number of that outcome. `fingerprint` is the caller's fingerprint, and
+    /// `following` is the epoch that the caller waits for.
     pub(in crate::idempotency) fn serve_unrecorded(
         &self,
         lead: &ActiveLead,
@@ -156,9 +162,9 @@ impl LeadDriver {
             if has_response {
                 return self.store_staged(lead, deadline).map(drop);
             }
-            let cleanup = Cleanup::of(lead);
+            let cleanup = Cleanup::for_lead(lead);
             let is_abandoning = !matches!(cleanup, Cleanup::Cancel(..));
-            // The release matters more than the message, so an error is ignored.
+            // The release matters more than the failure message, so an error is ignored.
             let _ = failure::write(&*self.store, lead, is_abandoning, deadline);
             cleanup.send(&*self.store, &lead.key, deadline)
         };

@@ -15,8 +15,9 @@ impl LeadDriver {
         self.check_fork()?;
         self.revoke_guard(key)?;
         let was_unrecorded = match self.registry.unrecorded(key) {
-            // The store still has this completed lead in progress. It is released by its token,
-            // because another process may have taken over.
+            // The leader has completed, but the store still shows the lead as in progress. The
+            // record is released with the lead's token instead of being evicted, because another
+            // process may have taken over.
             Some(lead) => {
                 let release = Release::Cancel { successor: false, keep: Duration::ZERO };
                 let released = self.store.release(key, lead.held, release, self.deadline())?;
@@ -26,8 +27,9 @@ impl LeadDriver {
             }
             None => false,
         };
-        // If the store has applied a write in doubt, its response must be neither sent again nor
-        // served from memory.
+        // The store may have applied a write that appeared to fail. If `forget` finds a stored
+        // response, that write must not be repeated, and its response must not be served from
+        // memory.
         let in_doubt =
             self.registry.ids(|lead| lead.state.write.is_in_doubt() && *lead.key == *key);
         let was_stored = self.store.forget(key, self.deadline())?;
@@ -45,7 +47,8 @@ impl LeadDriver {
     /// Deletes a record in any state, with its auxiliary records.
     pub(in crate::idempotency) fn evict(&self, key: &RecordKey) -> Result<bool, Error> {
         self.check_fork()?;
-        // The note goes first, because the next leader may write its own once the record is gone.
+        // The operator note is deleted first, because the next leader might write a new note as
+        // soon as the record is gone.
         self.notes.evict(key, Timing::Now);
         self.revoke_guard(key)?;
         let existed = self.evict_record(key)?;
@@ -71,9 +74,10 @@ impl LeadDriver {
     /// Deletes the stale copy of a key whose record was just forgotten or evicted, and returns
     /// whether there was one.
     ///
-    /// A leader that has claimed the key in between may have read the copy, and would restore it if
-    /// the store can't hold its own response. That lead is therefore forgotten too, and the copy is
-    /// deleted again in case it has already been restored.
+    /// A new leader may have claimed the key and read the copy after the record was changed, but
+    /// before the copy was deleted. That leader would restore the copy if its new response were too
+    /// large for the store. The new lead is therefore forgotten too, and the copy is deleted again
+    /// in case it has already been restored.
     fn evict_copy(&self, key: &RecordKey) -> Result<bool, Error> {
         let copy = AuxRecord::StaleCopy.key_of(key);
         let had_copy = self.store.evict(&copy, self.deadline())?;

@@ -92,7 +92,7 @@ impl LeadDriver {
         log::warn!(target: "onceflight", "another process took over from a leader in this process, or its record was dropped");
     }
 
-    /// Makes the lease end `lease` from now. `None` renews it with its current duration.
+    /// Makes the lease end `lease` from now. `None` renews the lease with its current duration.
     pub fn renew(&self, id: u64, lease: Option<Duration>) -> Result<(), Error> {
         check_lease(lease)?;
         let duration = lease.map_or(self.live_or_stale(id)?.state.lease.duration, ending);

@@ -19,8 +19,8 @@ use crate::table::internal::Settle;
 impl LeadDriver {
     /// Stores the response, and then shares it with the local followers.
     ///
-    /// An oversized response leaves the lead live. Unless the leader supplies a smaller one, the
-    /// store then records that the work was executed.
+    /// An oversized response leaves the lead live. If the leader doesn't complete again with a
+    /// smaller response, the store records only that the work was executed.
     pub fn complete(
         &self,
         id: u64,
@@ -96,8 +96,8 @@ impl LeadDriver {
         self.apply_for_leader(id, Event::Stage(response, ttl)).map(drop)
     }
 
-    /// Saves the response of a lead that a worker thread is about to complete. That call reports
-    /// any error.
+    /// Saves the response of a lead that a worker thread is about to complete. This method ignores
+    /// errors, because the worker's completion reports them.
     pub fn queue_response(&self, id: u64, response: Response, ttl: Option<Duration>) {
         self.apply(id, Event::Queue(response, ttl));
     }
@@ -143,7 +143,8 @@ impl LeadDriver {
         }
     }
 
-    /// Lets the hook, or a recovery, clean up after a lead that the store has settled.
+    /// Cleans up after the store has settled a lead. A lead with a hook calls that hook. A lead
+    /// that has recovered its key deletes the lost leader's operator note.
     pub(super) fn after_settle(&self, lead: &ActiveLead, timing: Timing) {
         if lead.hook.is_none() && !lead.has_recovered {
             return;
@@ -174,7 +175,8 @@ impl LeadDriver {
     }
 
     /// Returns whether a rejection can be stored with a TTL of zero, so that followers in other
-    /// processes get it too. That must not overwrite anything that earlier attempts left.
+    /// processes get it too. The stored rejection must not overwrite a checkpoint, or the record of
+    /// an earlier attempt that may have taken effect.
     fn can_store_rejection(&self, id: u64, response: &Response) -> Result<bool, Error> {
         let lead = self.live_or_stale(id)?;
         let fits = response.data().len() <= self.config.max_response_len;

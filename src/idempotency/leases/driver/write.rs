@@ -14,11 +14,11 @@ use crate::idempotency::leases::state::{Action, Effects, Event};
 use crate::platform::clock;
 use crate::store::{Record, Release, Response, Settled};
 
-/// Number of attempts to write the failure message before settling without it.
+/// Number of attempts to write the failure message before the lead is settled without the message.
 const MAX_MESSAGE_ATTEMPTS: u32 = 3;
 
-/// Reports a write as failed if the store panics during it, so that dropping the lead can settle
-/// it.
+/// Reports a write as failed if the store panics during the write, so that the lead can still be
+/// settled when its handle is dropped.
 struct WriteGuard<'a>(&'a LeadDriver, u64);
 
 impl Drop for WriteGuard<'_> {
@@ -78,7 +78,8 @@ impl LeadDriver {
         }
     }
 
-    /// Returns whether settling the lead writes a failure message, or ends an earlier attempt's.
+    /// Returns whether settling the lead writes a failure message, or sets an expiry on the message
+    /// of an earlier attempt.
     pub(super) fn affects_failure_message(lead: &ActiveLead) -> bool {
         lead.failure.is_some() || lead.at_most_once && lead.attempt > 1
     }
@@ -105,7 +106,7 @@ impl LeadDriver {
         }
     }
 
-    /// Writes the staged response, or only its status if the store can't hold it.
+    /// Writes the staged response, or only its status if the response is too large for the store.
     pub(super) fn store_staged(
         &self,
         lead: &ActiveLead,
@@ -139,8 +140,9 @@ impl LeadDriver {
 
     /// Sends a write for a lead, with retries.
     ///
-    /// A store that rejects writes may still show that another leader has taken over. That is
-    /// reported as `Stale`, because after any other error the caller would continue as the leader.
+    /// If the write fails, a read might still show that another leader has taken over. The takeover
+    /// is reported as `Stale`, because after any other error the caller would continue as the
+    /// leader.
     pub(super) fn send(
         &self,
         lead: &ActiveLead,
@@ -164,8 +166,8 @@ impl LeadDriver {
     /// Retries a store call with backoff until the store timeout, so that a server restart loses no
     /// response.
     ///
-    /// If the store has been unavailable for longer than that, there is only one short attempt.
-    /// Otherwise every leader would wait for the full timeout in turn.
+    /// If the store has already been unavailable for longer than the store timeout, there is only
+    /// one short attempt. Otherwise every leader would wait for the full timeout in turn.
     pub(in crate::idempotency) fn with_retries<T>(
         &self,
         call: impl Fn(Instant) -> Result<T, Error>,

@@ -55,7 +55,7 @@ fn requested_purge_survives_an_earlier_purge() {
     housekeeper.purge_by(requested);
     let mut state = housekeeper.state.lock();
     assert_eq!(early, state.purge_at);
-    state.purged(hours(3), early);
+    state.schedule_next_purge(hours(3), early);
     assert_eq!(requested, state.purge_at);
 }
 
@@ -70,7 +70,7 @@ fn unavailable_server_does_not_delay_the_others() {
     let mut next = || match state.next() {
         Step::Release(server, release) => {
             if server == 1 {
-                state.failed(server, release, false);
+                state.requeue_failed(server, release, false);
             }
             Some(server)
         }
@@ -93,7 +93,7 @@ fn hanging_servers_are_tried_round_robin() {
     for server in 0..20 {
         let Step::Release(tried, release) = state.next() else { panic!("all are due") };
         assert_eq!(server, tried);
-        state.failed(server, release, false);
+        state.requeue_failed(server, release, false);
     }
     assert!(matches!(state.next(), Step::Wait(_)));
 }
