@@ -1,7 +1,8 @@
 //! Keys of the auxiliary records that a table stores beside a key's own record.
 //!
-//! Each is an ordinary record in a scope that the library reserves, and its key is the ID of the
-//! record that it belongs to. They therefore need no support from any store or schema.
+//! An auxiliary record is an ordinary record in a scope that the library reserves. Its key is the
+//! ID of the record that it describes. Auxiliary records therefore need no support from any store
+//! or schema.
 
 use std::time::Duration;
 
@@ -25,8 +26,9 @@ impl AuxRecord {
         RecordKey::new(self.scope_of(record.scope()), record.id().0).expect("the scope is short")
     }
 
-    /// All kinds but failures have one auxiliary scope per scope, so that they can be evicted with
-    /// it.
+    /// Returns the reserved scope that holds this kind of record for the keys in `scope`. Failure
+    /// messages all share one reserved scope. Every other kind has a separate reserved scope for
+    /// each `scope`, so that `evict_scope` can find and delete its records.
     pub fn scope_of(self, scope: &[u8]) -> Vec<u8> {
         let scoped = |kind: &[u8]| [kind, Fingerprint::of([scope]).as_bytes()].concat();
         match self {
@@ -38,8 +40,8 @@ impl AuxRecord {
     }
 }
 
-/// Returns a claim for the library's own use. It neither follows nor takes over, and its record is
-/// kept for as long as its lease.
+/// Returns a claim for the library's own use. The claim neither waits for another leader nor takes
+/// over from one. The store keeps its record for the duration of `lease`.
 pub(crate) fn internal_claim(
     token: Token,
     fingerprint: Option<&[u8]>,

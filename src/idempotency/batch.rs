@@ -17,13 +17,15 @@ use crate::table::many::{self, Batch, Round};
 use crate::table::{Outcome, Role};
 
 impl IdempotencyTable {
-    /// [`run`](Self::run) for many keys. It claims them together, calls `work` with those that it
-    /// leads, and stores their responses together. Then it waits for the keys that others lead. It
-    /// returns what `run` would for each key, in the order of `keys`.
+    /// [`run`](Self::run) for many keys. This method claims the keys together, calls `work` with
+    /// the keys that this caller leads, and stores their responses together. It then waits for the
+    /// keys that other callers lead. It returns the result that `run` would return for each key, in
+    /// the order of `keys`.
     ///
-    /// `work` returns one response for each key that it gets. Otherwise these keys are abandoned,
-    /// as after a panic, and get [`Invalid`](ErrorKind::Invalid). It gets no key twice. It is
-    /// called again with keys whose leaders have given up.
+    /// `work` must return one response for each key that it receives. Otherwise these keys are
+    /// abandoned, as after a panic, and their result is [`Invalid`](ErrorKind::Invalid). `work`
+    /// never receives the same key twice, but it is called again with keys whose other leaders have
+    /// given up.
     ///
     /// ```
     /// use onceflight::store::MemoryStore;
@@ -54,11 +56,12 @@ impl IdempotencyTable {
     }
 
     /// [`run_many`](Self::run_many) for [requests](Self::request) with their own scopes,
-    /// fingerprints and options, and for work that may fail. `work` gets the indexes of the missing
-    /// requests, counted from 0.
+    /// fingerprints and options, and for work that may fail. `work` receives the zero-based indexes
+    /// of the requests that it must compute.
     ///
     /// # Errors
-    /// Returns the error of `work`. Its keys are abandoned, and the call waits for no others.
+    /// Returns the error of `work`. The keys that `work` received are abandoned, and the call
+    /// doesn't wait for the remaining keys.
     pub fn try_run_many<'t, 'r, E>(
         &'t self,
         requests: impl IntoIterator<Item = Request<'t, 'r>>,
@@ -139,7 +142,8 @@ impl Batch for StoreBatch<'_> {
         roles
     }
 
-    /// Drops the remaining leads. The table keeps retrying the responses that are staged.
+    /// Drops the remaining leads. If a lead already has a response that the store hasn't accepted,
+    /// the table keeps retrying that write.
     fn abandon(&mut self) {
         self.shared.driver.drop_leads(self.leads.drain().map(|(_, id)| id));
     }

@@ -55,8 +55,8 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Sets the namespace of the keys, so that `order 7` of two shops are two keys. A request can
-    /// override it. The maximum length is [`RecordKey::MAX_SCOPE`] bytes.
+    /// Sets the namespace of the keys, so that two shops can each use the key `order 7`. A request
+    /// can override the scope. The maximum length is [`RecordKey::MAX_SCOPE`] bytes.
     pub fn scope(mut self, scope: impl AsRef<[u8]>) -> Self {
         self.config.scope = scope.as_ref().into();
         self
@@ -73,19 +73,22 @@ impl Builder {
         /// `Duration::MAX`, a crash leaves the key in progress until an operator evicts it.
         lease(lease: Duration) = lease;
 
-        /// Sets whether leases are renewed automatically while the process lives, every quarter of
-        /// the lease.
+        /// Sets whether the table renews its leases automatically while the process is running. A
+        /// lease is renewed each time a quarter of its duration has passed.
         heartbeat(on: bool) = heartbeat;
 
-        /// Limits how long heartbeats renew a lease. Set it if your work may hang: another caller
-        /// then takes over, even if the first one is still working.
+        /// Limits how long heartbeats renew a lease. Set this limit if your work might hang.
+        /// Another caller then takes over when the lease expires, even if the first leader is still
+        /// working.
         max_lead(max: Duration) = max_lead;
 
-        /// Sets how long the store may go without responding, also while it is opened. A long
-        /// transfer that makes progress doesn't time out. Settling is retried for this long.
+        /// Sets how long the store may go without responding, including while the table opens the
+        /// store. A long transfer that makes progress doesn't time out. A write that settles a lead
+        /// is retried for this long.
         store_timeout(timeout: Duration) = store_timeout;
 
-        /// Sets after how long a wait is logged, with its leader. `Duration::MAX` disables that.
+        /// Sets how long a caller waits before the table logs the wait and the leader that causes
+        /// it. `Duration::MAX` disables this logging.
         log_wait_after(time: Duration) = log_wait_after;
 
         /// Limits the number of keys that this process leads concurrently. Further callers get
@@ -128,10 +131,11 @@ impl Builder {
     }
 
     /// Never repeats work that may have happened, such as a payment. After a leader is lost or
-    /// abandons its key, callers get [`Unknown`](ErrorKind::Unknown) until the outcome is decided:
-    /// the old leader completes after all, a request with [`recover`](super::Request::recover)
-    /// does, or the key is evicted. The store keeps the key until then. Responses don't expire
-    /// unless you set a [`ttl`](Self::ttl). This is `on_lease_expired(OnLeaseExpired::Hold)`.
+    /// abandons its key, callers get [`Unknown`](ErrorKind::Unknown) until the outcome is decided.
+    /// That happens when the old leader completes after all, when a request with
+    /// [`recover`](super::Request::recover) completes, or when the key is evicted. The store keeps
+    /// the key until then. Responses don't expire unless you set a [`ttl`](Self::ttl). This is
+    /// `on_lease_expired(OnLeaseExpired::Hold)`.
     pub fn at_most_once(self) -> Self {
         self.on_lease_expired(OnLeaseExpired::Hold)
     }
@@ -139,7 +143,7 @@ impl Builder {
     /// Opens a table over the store with this URL; see [`store::open`](crate::store::open). Tables
     /// of one process with the same URL share their connections.
     pub fn open(self, url: &str) -> Result<IdempotencyTable, Error> {
-        Ok(IdempotencyTable { shared: StoreTable::open(url, self.checked()?)? })
+        Ok(IdempotencyTable { shared: StoreTable::open(url, self.into_config()?)? })
     }
 
     /// Like [`open`](Self::open), but doesn't wait for a store that is still starting. Until the
@@ -147,7 +151,7 @@ impl Builder {
     /// executed. For requests in [your own transaction](super::Request::claim_in), use
     /// [`open`](Self::open).
     pub fn open_late(self, url: &str) -> Result<IdempotencyTable, Error> {
-        Ok(IdempotencyTable { shared: StoreTable::open_late(url, self.checked()?)? })
+        Ok(IdempotencyTable { shared: StoreTable::open_late(url, self.into_config()?)? })
     }
 
     /// Creates a table over this store.
@@ -155,10 +159,10 @@ impl Builder {
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid) if an option is out of range.
     pub fn over(self, store: Arc<dyn Store>) -> Result<IdempotencyTable, Error> {
-        Ok(IdempotencyTable { shared: StoreTable::new(store, self.checked()?) })
+        Ok(IdempotencyTable { shared: StoreTable::new(store, self.into_config()?) })
     }
 
-    fn checked(self) -> Result<TableConfig, Error> {
+    fn into_config(self) -> Result<TableConfig, Error> {
         let invalid = |detail: &'static str| Err(Error::new(ErrorKind::Invalid, detail));
         RecordKey::new(&self.config.scope, [])?;
         self.config.check()?;

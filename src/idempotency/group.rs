@@ -1,18 +1,18 @@
 //! Coalesces the callers of this process. A *group* is all local callers with the same key and
 //! fingerprint.
 //!
-//! One caller holds the group's [`ClaimPermit`] and queries the store. The others follow it, as in
-//! any in-memory table. The fingerprint is part of a group's key because only the store knows which
-//! of two fingerprints is the right one.
+//! One caller holds the group's [`ClaimPermit`] and queries the store. The other callers follow
+//! that caller, as in any in-memory table. The fingerprint is part of a group's key because only
+//! the store knows which of two conflicting fingerprints the key is bound to.
 //!
-//! Each store request gets a [`Sequence`] number. Its result is valid only for callers that began
-//! before it was sent, because a later caller may have begun after a `forget`, in any process. Such
-//! a caller queries the store again.
+//! Each store request gets a [`Sequence`] number. The result of a request is valid only for callers
+//! that began before the request was sent, because a later caller may have begun after a `forget`,
+//! in any process. Such a caller queries the store again.
 //!
-//! A store gives a forgotten response to any claim that follows its lead. A caller that begins
-//! after a `forget` on this table therefore ignores every [`SeenLead`] from before that `forget`. A
-//! `forget` in another process is noticed only by the group's next claim, because followers don't
-//! query the store.
+//! A store still returns a forgotten response to any claim that was waiting for the lead that
+//! produced the response. A caller that begins after a `forget` on this table therefore ignores
+//! every [`SeenLead`] from before that `forget`. A `forget` in another process is noticed only by
+//! the group's next claim, because followers don't query the store.
 
 use std::mem;
 use std::sync::Arc;
@@ -58,7 +58,8 @@ impl Sequence {
 #[derive(Clone, Copy)]
 pub(crate) struct SeenLead {
     pub epoch: u64,
-    /// The last store request that granted the lead, or found it in progress and not forgotten.
+    /// The last store request that either granted the lead, or reported that the lead was in
+    /// progress and not forgotten.
     pub seen_at: Sequence,
 }
 
@@ -80,7 +81,8 @@ pub(crate) struct SequencedOutcome {
     pub lead: Option<SeenLead>,
 }
 
-/// The right to query the store for a group. Dropping it passes it to the next follower.
+/// The right to query the store for a group. When a permit is dropped, the next follower receives
+/// it.
 #[allow(clippy::struct_excessive_bools)] // They are independent observations, not a state.
 pub(crate) struct ClaimPermit {
     groups: Arc<LocalGroups>,
@@ -93,7 +95,8 @@ pub(crate) struct ClaimPermit {
     pub awaited: Option<u64>,
     /// The last request for which the store reported the awaited lead as in progress.
     last_in_progress: Sequence,
-    /// Whether the store has reported a later lead since, after a takeover or a `forget`.
+    /// Whether the store has reported a later epoch than the awaited one, which happens after a
+    /// takeover or a `forget`.
     has_successor: bool,
     /// Whether this is the group's first permit.
     is_first: bool,
@@ -109,7 +112,8 @@ pub(crate) struct ClaimPermit {
 impl LocalGroups {
     pub fn new(config: &TableConfig) -> Self {
         let config = TableConfig {
-            // The registry limits leads instead, so that replays need no capacity.
+            // The lease registry enforces `max_in_flight` instead, so that a caller that only
+            // replays a stored response doesn't count toward the limit.
             max_in_flight: usize::MAX,
             max_waiters: config.max_waiters,
             log_wait_after: config.log_wait_after,
@@ -149,8 +153,8 @@ impl LocalGroups {
     pub fn resolve(&self, group: u64, outcome: SequencedOutcome) {
         let response = Some(SharedValue::new(outcome));
         let completion = Completion { response, weight: 0, keep: false, ttl: None };
-        // This fails only if the group was closed or passed on, and so has no followers under this
-        // ID.
+        // This call fails only if the table has closed or the permit has moved to another caller.
+        // In both cases no follower waits under this ID.
         let _ = self.flights.complete(lead_id(group), completion);
     }
 
@@ -183,7 +187,7 @@ impl GroupOutcome {
     }
 
     /// Returns the result for one caller.
-    pub fn to_begun(&self) -> Result<BeginOutcome<Response, GrantedLead>, Error> {
+    pub fn to_result(&self) -> Result<BeginOutcome<Response, GrantedLead>, Error> {
         match self {
             Self::Shared(response) => require_body(response).map(BeginOutcome::Shared),
             Self::Replayed(response) => require_body(response).map(BeginOutcome::Replayed),
@@ -198,15 +202,17 @@ pub(crate) fn require_body(response: &Response) -> Result<Response, Error> {
 }
 
 impl ClaimPermit {
-    /// Wraps the lead of a group's flight. `has_rejoined` says that the caller comes from an
-    /// earlier group, as its followers may. `tracked_key` is the caller's own handle.
+    /// Wraps the lead of a group's flight. `has_rejoined` says that the caller has rejected the
+    /// outcome of an earlier group, so its followers might come from that group too. `tracked_key`
+    /// provides the last `forget` before the caller began.
     pub fn new(
         groups: &Arc<LocalGroups>,
         granted: Granted,
         has_rejoined: bool,
         tracked_key: &Arc<TrackedKey>,
     ) -> Result<Self, Error> {
-        // The permit exists before anything can fail, so that an error passes the group on.
+        // The permit exists before anything can fail, so that an error drops the permit and the
+        // next follower receives it.
         let mut permit = Self {
             groups: Arc::clone(groups),
             group: granted.id.get(),
@@ -250,8 +256,8 @@ impl ClaimPermit {
     /// request that was sent before the holder began.
     pub fn observe_leader(&mut self, epoch: u64, sequence: Sequence, began_after: Sequence) {
         if self.last_in_progress <= began_after {
-            // The awaited lead hasn't been seen since the holder began, which may have been after a
-            // `forget`.
+            // The store hasn't reported the awaited lead since the holder began. The holder may
+            // have begun after a `forget` of that lead, so the group switches to any later epoch.
             self.awaited = self.awaited.filter(|awaited| *awaited >= epoch);
         }
         if *self.awaited.get_or_insert(epoch) == epoch {
@@ -262,7 +268,8 @@ impl ClaimPermit {
         }
     }
 
-    /// Marks the group as waiting for another process, which is logged from `log_at` on.
+    /// Marks the group as waiting for another process, and has that wait logged if it lasts until
+    /// `log_at`.
     pub fn mark_waiting(&mut self, log_at: Timestamp) {
         if !mem::replace(&mut self.has_waited, true) {
             self.groups.flights.set_remote_wait(lead_id(self.group), Some(log_at));
@@ -307,7 +314,8 @@ impl ClaimPermit {
             .resolve(mem::take(&mut self.group), SequencedOutcome { outcome, sequence, lead });
     }
 
-    /// Consumes the permit without passing it on, because a registered lead now ends the group.
+    /// Consumes the permit without passing it to a follower. The holder has become the leader, so
+    /// the group now ends when its lead is settled.
     pub fn disarm(mut self) {
         self.group = 0;
     }

@@ -1,8 +1,8 @@
 //! The extension point for protocols whose requests involve more than one plain record.
 //!
-//! A request carries at most one [`Hook`]. The table calls it around each claim. If the request
-//! leads, the hook may supply a [`LeadHook`], which the table calls around the completion or
-//! release. Requests without a hook never enter this code.
+//! A request carries at most one [`Hook`]. The table calls the hook before and after each claim. If
+//! the request leads, the hook may supply a [`LeadHook`], which the table calls around the
+//! completion or release. Requests without a hook never enter this code.
 //!
 //! | when | call | the hook may |
 //! |-|-|-|
@@ -33,7 +33,7 @@ pub(crate) trait HookFactory: Sync {
 
 /// Takes part in the claims of one request.
 pub(crate) trait Hook: Send + Sync {
-    /// Returns the record to claim, if that isn't the request's current one.
+    /// Returns another record to claim, or `None` to claim the request's current record.
     fn before_claim(
         &mut self,
         table: &StoreTable,
@@ -56,7 +56,8 @@ pub(crate) trait Hook: Send + Sync {
     /// Returns whether [`after_claim`](Self::after_claim) may call the store.
     fn reviews_claims(&self) -> bool;
 
-    /// Called for an accepted mismatch. Returns a record and fingerprint to claim instead.
+    /// Handles a fingerprint mismatch that [`after_claim`](Self::after_claim) has accepted. Returns
+    /// a record and fingerprint to claim instead, or `None` to report the mismatch.
     fn on_mismatch(
         &mut self,
         table: &StoreTable,
@@ -64,8 +65,8 @@ pub(crate) trait Hook: Send + Sync {
         deadline: Instant,
     ) -> Result<Option<Target>, Error>;
 
-    /// Returns whether a record with the fingerprint `stored` is certainly a mismatch, for a caller
-    /// that can only read it.
+    /// Returns whether a record with the fingerprint `stored` is certainly a mismatch. The table
+    /// asks this for a caller that reads the record without claiming it.
     fn confirms_mismatch(&self, request: &ClaimRequest, stored: Option<&[u8]>) -> bool;
 
     fn clone_box(&self) -> Box<dyn Hook>;
@@ -73,8 +74,8 @@ pub(crate) trait Hook: Send + Sync {
 
 /// Takes part in the settling of one lead.
 pub(crate) trait LeadHook: Send + Sync {
-    /// Called once before the leader gets a lead outside of a transaction. It can't fail the
-    /// request.
+    /// Runs once before the leader receives its lead, unless the lead is inside a transaction. This
+    /// method can't fail the request.
     fn before_work(&self, notes: &Notes, key: &RecordKey, held: Held, lease: Option<Duration>);
 
     /// Returns a checkpoint as the record stores it.
@@ -117,7 +118,8 @@ pub(crate) struct Target {
 
 /// A hook's decision about the result of a claim.
 pub(crate) enum Review {
-    /// Continue with this result. The hook applies if the result is a lead.
+    /// Continue with this result. If the result is a lead, the table attaches the [`LeadHook`] to
+    /// that lead.
     Accept(Claimed, Option<Arc<dyn LeadHook>>),
     /// Claim the same record again.
     Retry,

@@ -44,7 +44,7 @@ pub struct Lead<'t> {
 /// The ID of a handle that has nothing left to settle. No lead has this ID.
 const SETTLED: u64 = 0;
 
-/// The error of a failed completion, which returns the response to the caller.
+/// The error of a failed completion. It gives the response back to the caller.
 ///
 /// ```
 /// use onceflight::idempotency::Begin;
@@ -114,8 +114,8 @@ impl<'t> Lead<'t> {
     }
 
     /// Describes a failure, for [`last_failure`](Self::last_failure) in the next attempt, and for
-    /// operators. The message is stored when the lead is settled, and kept for as long as a
-    /// response. It is truncated to 4,096 bytes.
+    /// operators. The message is stored when the lead is settled, and is kept for as long as a
+    /// response would be. The message is truncated to 4,096 bytes.
     ///
     /// ```
     /// use onceflight::idempotency::Begin;
@@ -167,15 +167,15 @@ impl<'t> Lead<'t> {
         self.finish(response, None)
     }
 
-    /// Like [`complete`](Self::complete), but stores the response for `ttl`. Zero only shares it
-    /// with the callers that wait.
+    /// Like [`complete`](Self::complete), but stores the response for `ttl`. With a TTL of zero,
+    /// only the callers that are already waiting receive the response.
     pub fn complete_for(self, response: Response, ttl: Duration) -> Result<(), Refused<'t>> {
         self.finish(response, Some(ttl))
     }
 
-    /// Completes without a response, because it is too large or can't be serialized. All other
-    /// callers get [`NotKept`](crate::ErrorKind::NotKept) with this status until the TTL has
-    /// passed, and the work isn't repeated.
+    /// Completes without storing the response, for a response that is too large or can't be
+    /// serialized. All other callers get [`NotKept`](crate::ErrorKind::NotKept) with this status
+    /// until the TTL has passed, and the work isn't repeated.
     pub fn complete_unkept(self, status: i32) -> Result<(), Error> {
         self.finish(Response::unkept(status), None).map_err(|refused| refused.error)
     }
@@ -190,8 +190,8 @@ impl<'t> Lead<'t> {
                 if self.shared.driver.is_live(self.granted.id) {
                     return Err(Refused { error, response, lead: Some(self) });
                 }
-                // The lead is over. If it was lost while the write failed, `Stale` is the error
-                // that matters.
+                // The lead is over. If the lead was lost during a failed write, the caller gets
+                // `Stale` in place of the write's error, because a retry can't succeed.
                 let lost = matches!(error.kind(), ErrorKind::Store | ErrorKind::TooLarge);
                 self.disarm();
                 let error = if lost { ErrorKind::Stale.into() } else { error };
@@ -212,7 +212,8 @@ impl<'t> Lead<'t> {
     }
 
     /// Cancels, and gives this response to the callers that wait in this process instead of letting
-    /// them lead. It isn't stored. Callers that wait in other processes lead.
+    /// them lead. The response isn't stored, so a caller that waits in another process becomes the
+    /// next leader.
     pub fn cancel_with(self, response: Response) -> Result<(), Error> {
         self.settle(Settle::CancelWith(response))
     }
@@ -229,8 +230,9 @@ impl<'t> Lead<'t> {
         self.settle(Settle::Abandon)
     }
 
-    /// Abandons, and gives this response to the callers that wait in this process. It isn't stored.
-    /// The next caller takes over, or the key is blocked, depending on the table's policy.
+    /// Abandons, and gives this response to the callers that wait in this process. The response
+    /// isn't stored. The next caller takes over, or the key is blocked, depending on the table's
+    /// policy.
     pub fn abandon_with(self, response: Response) -> Result<(), Error> {
         self.settle(Settle::AbandonWith(response))
     }
@@ -240,7 +242,8 @@ impl<'t> Lead<'t> {
         self.settle(Settle::Decline)
     }
 
-    /// After an error, dropping the handle makes the table retry the release.
+    /// Settles the lead. If that fails, the handle is dropped, which makes the table retry the
+    /// release.
     fn settle(self, how: Settle<Response>) -> Result<(), Error> {
         let settled = self.shared.driver.settle(self.granted.id, how);
         if settled.is_ok() {

@@ -10,13 +10,13 @@
 //! | `Listening` | is woken immediately, and misses nothing after its next read | the connection fails, or the table closes |
 //! | `Disconnected` | is woken immediately, and polls with backoff | the listener reconnects, which it tries while there are subscribers |
 //!
-//! Tables that share a store also share its listener, which stops with the last of them. The store
-//! connection is closed a minute after the last subscriber has gone.
+//! Tables that share a store also share its listener, which stops when the last of those tables
+//! closes. The listener closes its connection to the store after a minute without subscribers.
 //!
 //! A notification may be late or spurious, so it only causes another read of the record. A caller
 //! therefore subscribes, reads again, and only then waits.
 //!
-//! Lock order: the listener's state, then a subscriber. Wakers are called with neither held.
+//! Lock order: the listener's state, then a subscriber. Wakers are called with neither lock held.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -208,7 +208,8 @@ impl Subscription {
         self.subscriber.notify.take()
     }
 
-    /// Returns when to read the record even without a notification, given the rest of its lease.
+    /// Returns when to read the record even without a notification, given the remaining time of the
+    /// leader's lease.
     pub fn next_poll(&mut self, lease_left: Option<Duration>) -> Timestamp {
         let poll_interval = if self.shared.state.lock().phase == ListenerPhase::Disconnected {
             let now = self.poll_interval;

@@ -84,8 +84,8 @@ pub(crate) mod internal {
 /// - However many callers in a process wait for a key, the process makes one claim.
 /// - A lead has a lease. A heartbeat renews it while the process lives. If a process was paused and
 ///   another one has taken over, its lead is [`Stale`](crate::ErrorKind::Stale).
-/// - No caller gets a response before the store has it. Only the process that holds the response
-///   may return it earlier, while its lease lasts.
+/// - No caller gets a response before the store has it. The exception is the leader's own process,
+///   which can return the response earlier while the leader's lease lasts.
 /// - If the store can't be reached, nothing is executed: [`Store`](crate::ErrorKind::Store).
 /// - Fences never decrease, so another system can reject a superseded leader.
 ///
@@ -128,13 +128,13 @@ impl IdempotencyTable {
         Builder::default()
     }
 
-    /// Invalidates a stored response. No caller that begins after this returns gets it, in any
-    /// process. Returns whether there was anything to invalidate.
+    /// Invalidates a stored response. No caller in any process gets that response if it begins
+    /// after this method has returned. Returns whether there was anything to invalidate.
     ///
-    /// A leader that is working continues, and no other caller leads meanwhile. Its response goes
-    /// to the callers that already wait, and isn't stored. Later callers wait, and then lead. In
-    /// another process, a later caller may still share that response by joining a local leader or
-    /// follower, because only one caller per process queries the store.
+    /// A leader that is working continues, and no other caller leads meanwhile. The leader's
+    /// response goes to the callers that are already waiting, and isn't stored. Later callers wait,
+    /// and then lead. In another process, a later caller may still share that response by joining a
+    /// local leader or follower, because only one caller per process queries the store.
     pub fn forget(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         self.shared.forget(&self.record_key(key.as_ref())?)
     }
@@ -175,7 +175,7 @@ impl IdempotencyTable {
 
     /// For operators: returns at most `max` keys, of all scopes, that wait for a decision. With
     /// `at_most_once`, their callers get [`Unknown`](crate::ErrorKind::Unknown). If the work was
-    /// done, leave the key. If it wasn't, [`evict`](Self::evict) it.
+    /// done, leave the key as it is. If the work wasn't done, [`evict`](Self::evict) the key.
     ///
     /// ```
     /// use onceflight::IdempotencyTable;

@@ -8,13 +8,14 @@
 //! | `Claim` | store requests of non-blocking callers | 16 |
 //! | `Housekeeping` | purges and retried releases | 1 |
 //!
-//! Any job may hang in the store. Each lane has its own limit, so it can't starve another one. An
-//! idle worker serves the lanes in this order. A worker is started when a job finds none idle, and
-//! exits after an idle timeout, except for the last one.
+//! Any job may hang in the store. Each lane has its own concurrency limit, so hanging jobs in one
+//! lane can't starve another lane. An idle worker serves the lanes in the order of the table above.
+//! The pool starts a worker when a job arrives and no worker is idle. Workers exit after an idle
+//! timeout, except for the last idle worker.
 //!
 //! Timers fire on a thread that never calls the store. Lease expiry, a caller's deadline and a
-//! closing table are therefore noticed in time, whatever the store does. That thread also detects
-//! that the process was suspended, by waking late.
+//! closing table are therefore noticed in time, whatever the store does. If the timer thread wakes
+//! much later than it intended, the pool concludes that the process was suspended.
 //!
 //! Lock order: the pool's lock is a leaf. Jobs and timer callbacks run without it.
 
@@ -68,14 +69,14 @@ impl Timer {
         Self { id: state.last_timer_id, pool: pool.clone(), callback }
     }
 
-    /// Sets the timer to exactly this time. [`NEVER`] cancels it.
+    /// Sets the timer to exactly this time. [`NEVER`] cancels the timer.
     pub fn fire_at(&self, at: Timestamp) {
         self.set(at, |_, _| true);
     }
 
     /// Sets the timer to this time, unless it already fires earlier.
     pub fn fire_by(&self, at: Timestamp) {
-        self.set(at, |before, now| now < before);
+        self.set(at, |old, new| new < old);
     }
 
     fn set(&self, at: Timestamp, should_replace: impl FnOnce(Timestamp, Timestamp) -> bool) {
@@ -158,20 +159,21 @@ struct LaneQueue {
 
 type Task = Box<dyn FnOnce() + Send>;
 
-/// A task, and the lead whose later tasks must wait for it.
+/// A task, and the ID of its lead. Later tasks of that lead must wait for this task.
 struct Job(Option<u64>, Task);
 
 /// How long an idle worker waits before it exits.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timed waits don't advance while the machine sleeps. This bounds how late a timer fires
-/// afterwards.
+/// The longest single wait of the timer thread. Timed waits don't advance while the machine sleeps,
+/// so this limit bounds how late a timer fires after the machine wakes.
 const MAX_TIMER_SLEEP: Duration = Duration::from_secs(1);
 
 /// The timer thread counts as suspended if it wakes this much later than it intended.
 const MIN_SUSPENSION: Nanos = 250_000_000;
 
-/// How long a suspension is remembered. A shorter one doesn't replace it during that time.
+/// How long a suspension is remembered. During that time, only a longer suspension replaces the
+/// remembered one.
 const SUSPENSION_MEMORY: Nanos = 10_000_000_000;
 
 /// Upper bound on the grace period after a suspension. A leader's process needs up to
@@ -220,8 +222,8 @@ impl WorkerPool {
     }
 
     /// Blocks until the `Settle` lane is empty or `until` has passed, so that completions reach the
-    /// store before the program exits. Returns immediately on a worker, which would wait for
-    /// itself.
+    /// store before the program exits. On a worker thread this returns immediately, because the
+    /// worker would otherwise wait for itself.
     pub fn wait_for_settles(&self, until: Timestamp) {
         let mut state = self.0.state.lock();
         while state.pending_settles > 0
@@ -244,14 +246,15 @@ impl WorkerPool {
 
     /// Starts a dedicated thread for a task that runs until the table closes.
     pub fn spawn(&self, name: &str, task: impl FnOnce() + Send + 'static) -> io::Result<()> {
-        self.0.thread(&mut self.0.state.lock(), name, task)
+        self.0.spawn_thread(&mut self.0.state.lock(), name, task)
     }
 
     /// Returns the end of the grace period, if this process has just resumed from a suspension that
-    /// matters for such a lease.
+    /// lasted longer than a quarter of `lease`.
     ///
-    /// Leases keep running while a machine sleeps or a container is paused. Their leaders may have
-    /// been suspended too, so they get half a lease to send a heartbeat.
+    /// Leases keep running while a machine sleeps or a container is paused. The leaders that hold
+    /// those leases may have been suspended too. The grace period gives them half a lease, up to
+    /// [`MAX_GRACE`], to send a heartbeat.
     pub fn grace_after_suspension(&self, lease: Option<Duration>) -> Option<Timestamp> {
         let lease = lease?;
         let resumed = self.resumed_after(lease / 4)?;
@@ -259,7 +262,7 @@ impl WorkerPool {
     }
 
     /// Blocks until the longest possible grace period has ended, if this process has just resumed.
-    pub fn wait_out_grace(&self) {
+    pub fn wait_for_grace_period(&self) {
         if let Some(resumed) = self.resumed_after(MAX_GRACE) {
             std::thread::sleep(
                 MAX_GRACE.saturating_sub(Duration::from_nanos(clock::now() - resumed)),
@@ -285,7 +288,7 @@ impl WorkerPool {
         self.0.timers_changed.notify_one();
     }
 
-    /// Blocks until all threads have ended, or `until`.
+    /// Blocks until all threads have ended or `until` has passed.
     pub fn join(&self, until: Timestamp) {
         let mut state = self.0.state.lock();
         while state.live_threads > 0 && !clock::passed(until) {
@@ -295,8 +298,8 @@ impl WorkerPool {
 }
 
 impl State {
-    /// Records a suspension if the timer thread is late, and returns whether it is. Any thread may
-    /// be the first to run after a suspension.
+    /// Records a suspension if the timer thread is late, and returns `true` in that case. Other
+    /// threads call this too, because they might run before the timer thread after a suspension.
     fn detect_suspension(&mut self, now: Timestamp) -> bool {
         let Some(due) = self.wakes_at.take_if(|due| now.saturating_sub(*due) > MIN_SUSPENSION)
         else {
@@ -326,7 +329,7 @@ impl State {
     }
 
     /// Returns the number of jobs that could start now.
-    fn ready(&self) -> usize {
+    fn ready_jobs(&self) -> usize {
         let ready = |(lane, queue): (&Lane, &LaneQueue)| {
             queue.waiting.len().min(lane.max_concurrency() - queue.busy)
         };
@@ -334,7 +337,7 @@ impl State {
     }
 
     /// Marks a job as finished, and queues the next task of its lead.
-    fn end(&mut self, lane: Lane, lead: Option<u64>) {
+    fn finish_job(&mut self, lane: Lane, lead: Option<u64>) {
         if let Some(queue) = self.lanes.get_mut(&lane) {
             queue.busy -= 1;
         }
@@ -353,7 +356,7 @@ impl State {
 impl Shared {
     /// Starts a worker if a job would otherwise wait. Fails only if there is no worker at all.
     fn ensure_worker(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
-        if state.ready() <= state.idle + state.starting {
+        if state.ready_jobs() <= state.idle + state.starting {
             return Ok(());
         }
         match self.spawn_worker(state) {
@@ -364,12 +367,12 @@ impl Shared {
 
     fn spawn_worker(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
         let shared = Arc::clone(self);
-        self.thread(state, "onceflight-store", move || shared.run_worker())?;
+        self.spawn_thread(state, "onceflight-store", move || shared.run_worker())?;
         state.starting += 1;
         Ok(())
     }
 
-    fn thread(
+    fn spawn_thread(
         self: &Arc<Self>,
         state: &mut State,
         name: &str,
@@ -388,7 +391,7 @@ impl Shared {
     fn start_timer_thread(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
         if !state.has_timer_thread {
             let shared = Arc::clone(self);
-            self.thread(state, "onceflight-timer", move || shared.run_timers())?;
+            self.spawn_thread(state, "onceflight-timer", move || shared.run_timers())?;
             (state.has_timer_thread, state.wakes_at) = (true, Some(clock::now()));
         }
         Ok(())
@@ -403,7 +406,7 @@ impl Shared {
                 drop(state);
                 let _ = catch_panic(task);
                 state = self.state.lock();
-                state.end(lane, lead);
+                state.finish_job(lane, lead);
                 self.done.notify_all();
                 continue;
             }
@@ -413,7 +416,7 @@ impl Shared {
                 state = self.jobs_ready.wait(state, until);
             }
             state.idle -= 1;
-            let is_needed = state.ready() > 0 || !state.closed && state.idle == 0;
+            let is_needed = state.ready_jobs() > 0 || !state.closed && state.idle == 0;
             if !is_needed && (state.closed || clock::passed(until)) {
                 state.workers.retain(|thread| *thread != serial());
                 return;

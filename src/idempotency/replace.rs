@@ -1,8 +1,9 @@
 //! Replaces a stored response. If the replacement succeeds, the key is never vacant in between.
 //!
 //! The new response is computed outside the key's lead, so that other callers keep getting the old
-//! one. It is then stored by a claim that turns the completed record into a lead in one step, and
-//! by that lead's completion. Callers that arrive between the two wait for the completion.
+//! one. Storing the new response takes two steps: a claim atomically turns the completed record
+//! into a lead, and that lead then completes. Callers that arrive between these steps wait for the
+//! completion.
 //!
 //! That claim discards the old response. If a later step fails, the key can therefore be left
 //! without any response.
@@ -10,8 +11,8 @@
 //! A `forget` during the computation must win, because the new response may be based on outdated
 //! data. The caller therefore leads the key's *guard*, an auxiliary record, while it computes.
 //! `forget` evicts the guard before it changes the key's own record, and the guard is checked after
-//! the claim. A concurrent `forget` thus either fails that check, or finds the lead or its
-//! response.
+//! the claim. A concurrent `forget` thus either makes that check fail, or comes late enough to
+//! invalidate the new lead or its response.
 
 use std::sync::Arc;
 
@@ -42,7 +43,8 @@ impl StoreTable {
     ) -> Result<(), Error> {
         let driver = &self.driver;
         let check_guard = || guard.map_or(Ok(()), |guard| driver.renew(guard, None));
-        // The claim discards the old response, so known obstacles are ruled out before it.
+        // The claim discards the old response, so the checks that can already fail run before the
+        // claim.
         driver.check_response_len(response)?;
         check_guard()?;
         let request = ClaimRequest { replaces: true, refresh: Refresh::Always, ..request };

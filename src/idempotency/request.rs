@@ -26,8 +26,8 @@ impl IdempotencyTable {
         self.request(key.as_ref()).begin()
     }
 
-    /// Leads, or waits for the leader for at most `timeout`. With zero, it queries the store once
-    /// and doesn't wait.
+    /// Leads, or waits for the leader for at most `timeout`. With a timeout of zero, this method
+    /// queries the store once and doesn't wait.
     pub fn begin_timeout(
         &self,
         key: impl AsRef<[u8]>,
@@ -36,7 +36,8 @@ impl IdempotencyTable {
         self.request(key.as_ref()).timeout(timeout).begin()
     }
 
-    /// Calls `work`, or waits for the caller that is calling it. See [`Request::run`].
+    /// Calls `work`, or waits for another caller that is already doing the work for this key. See
+    /// [`Request::run`].
     pub fn run(
         &self,
         key: impl AsRef<[u8]>,
@@ -151,14 +152,15 @@ impl<'t, 'r> Request<'t, 'r> {
         }
     }
 
-    /// Sets the namespace of the key, so that `order 7` of two shops are two keys.
+    /// Sets the namespace of the key, so that two shops can each use the key `order 7`.
     pub fn scope(mut self, scope: &'r (impl AsRef<[u8]> + ?Sized)) -> Self {
         self.scope = Some(scope.as_ref());
         self
     }
 
     /// Sets bytes that identify the payload. If the key is in use with other bytes, the request
-    /// gets [`Mismatch`](ErrorKind::Mismatch). A missing fingerprint matches only a missing one.
+    /// gets [`Mismatch`](ErrorKind::Mismatch). A request without a fingerprint matches only a
+    /// record without a fingerprint.
     pub fn fingerprint(mut self, fingerprint: &'r (impl AsRef<[u8]> + ?Sized)) -> Self {
         self.fingerprint = Some(fingerprint.as_ref());
         self
@@ -283,7 +285,7 @@ impl<'t, 'r> Request<'t, 'r> {
 }
 
 /// Completes a lead with the result of `run`. For an oversized response, the store records only
-/// that the work was executed, so that it isn't repeated.
+/// that the work was executed, so that no caller repeats the work.
 pub(crate) fn publish(lead: Lead<'_>, response: Response) -> Role {
     match lead.complete(response) {
         Ok(()) => Role::Led,
@@ -310,8 +312,9 @@ impl fmt::Debug for Request<'_, '_> {
 /// The outcome of a `begin`, before it is wrapped for Rust or C.
 pub(crate) type Begun = BeginOutcome<Response, GrantedLead>;
 
-/// The default TTL with `at_most_once`. It is finite, so that the remaining TTL reveals a record's
-/// age, and it fits a [`Nanos`](crate::platform::clock::Nanos), which holds 584 years.
+/// The default TTL with `at_most_once`. This TTL is finite, so that the remaining TTL of a record
+/// reveals the record's age. The value fits into [`Nanos`](crate::platform::clock::Nanos), whose
+/// range is 584 years.
 pub(super) const PERMANENT_TTL: Duration = Duration::from_secs(500 * 365 * 24 * 3600);
 
 /// Returns how long the store remembers a lost or cancelled lead for its successor.
@@ -337,13 +340,14 @@ pub(crate) struct ClaimRequest {
     /// Present if the caller accepts outdated responses.
     pub renewal: Option<Arc<Renewal>>,
     pub refresh: Refresh,
-    /// Whether it leads even if the key has a response. See `replace.rs`.
+    /// Whether the caller leads even if the key has a response. See `replace.rs`.
     pub replaces: bool,
     pub recover: bool,
     pub at_most_once: bool,
     pub hook: Option<Box<dyn Hook>>,
-    /// For deadlock detection: the thread that will settle the lead, the mark of the caller's
-    /// thread if a worker claims for it, or 0.
+    /// Identifies the caller's thread for deadlock detection, or is 0 if the thread is unknown. The
+    /// value is the serial number of the thread that will settle the lead. If a worker claims on
+    /// the caller's behalf, the value comes from `thread::mark_for_others` instead.
     pub thread: u32,
 }
 
@@ -448,8 +452,8 @@ impl ClaimRequest {
         }
     }
 
-    /// Returns the outcome for this request if this process holds a response that the store still
-    /// doesn't accept.
+    /// Retries the write of a response that this process holds for the key but hasn't been able to
+    /// store. If that write fails again, returns the outcome for this request.
     pub(super) fn serve_unrecorded(
         &self,
         table: &StoreTable,

@@ -37,8 +37,9 @@ impl IdempotencyTable {
     /// ```
     ///
     /// # Errors
-    /// As [`list_scope`](Self::list_scope). After [`Store`](crate::ErrorKind::Store) some records
-    /// may be gone: call it again.
+    /// Returns the same errors as [`list_scope`](Self::list_scope). After a
+    /// [`Store`](crate::ErrorKind::Store) error, only some of the records might be deleted, so call
+    /// this method again.
     pub fn evict_scope(&self, scope: impl AsRef<[u8]>) -> Result<usize, Error> {
         self.shared.evict_scope(scope.as_ref())
     }
@@ -55,7 +56,8 @@ impl StoreTable {
     }
 
     pub fn evict_scope(&self, scope: &[u8]) -> Result<usize, Error> {
-        // A guard may outlast its key's record, and must be revoked before that record is evicted.
+        // The guard of a running replacement (see `replace.rs`) can outlast its key's record. The
+        // guard must be revoked before that record is evicted.
         self.for_each_record(&AuxRecord::Guard.scope_of(scope), usize::MAX, |guard| {
             self.evict(&guard.key).map(drop)
         })?;
@@ -68,7 +70,7 @@ impl StoreTable {
         self.for_each_record(&AuxRecord::StaleCopy.scope_of(scope), usize::MAX, |copy| {
             self.evict(&copy.key).map(drop)
         })?;
-        // A note outlasts its record if its deletion has failed.
+        // An operator note outlasts its record if an earlier attempt to delete the note has failed.
         self.for_each_record(&AuxRecord::Note.scope_of(scope), usize::MAX, |note| {
             self.with_store(|store, deadline| store.evict(&note.key, deadline)).map(drop)
         })?;
@@ -87,8 +89,8 @@ impl StoreTable {
             let page = self.scan(|store, deadline| {
                 store.list(scope, after, remaining.min(PAGE_SIZE), deadline)
             })?;
-            // A short page may not be the last one, because a record can expire while the store
-            // reads it.
+            // More pages can follow a short page, because records can expire while the store reads
+            // a page.
             let Some(last) = page.last() else { break };
             (after, remaining) = (Some(last.key.id()), remaining.saturating_sub(page.len()));
             page.into_iter().try_for_each(&mut visit)?;

@@ -3,7 +3,8 @@
 //!
 //! A key's record expires when its response becomes outdated, so a refresh is an ordinary lead with
 //! a lease and a fence. A *copy* of the response is kept for longer in an auxiliary record (see
-//! `stale/copies.rs`). Callers read the copy if they find the key in progress, or skip its refresh.
+//! `stale/copies.rs`). A caller reads the copy if it finds the key in progress, or if it skips the
+//! refresh.
 //!
 //! A leader replaces the copy just before it completes, so that the copy is never older than a
 //! response that a caller has seen. Callers that arrive in between find no copy, and wait for the
@@ -25,11 +26,13 @@ use crate::platform::sync::Mutex;
 use crate::store::{RecordId, Response, Settled, Store};
 use crate::table::internal::{Refresh, Staleness, log_failed_renewal};
 
-/// Number of times to retry replacing the copy before completing without it. The copy may be on
-/// another server than the key's own record.
+/// Number of times to retry a failed write of the copy before the lead completes without a new
+/// copy. The retries are limited because the copy might be on a failing server while the key's own
+/// record is on a healthy one.
 const MAX_COPY_RETRIES: u32 = 3;
 
-/// The state of a request that accepts outdated responses. Its lead takes it over.
+/// The state of a request that accepts outdated responses. If the request leads, its lead shares
+/// this state.
 ///
 /// If a lead has found an outdated response and hasn't replaced it, dropping this state counts as a
 /// failed refresh.
@@ -92,7 +95,7 @@ impl Renewal {
     }
 
     /// Returns the write that must precede the completion of `lead`, if there is one. A copy that
-    /// has already expired is written too, because that removes the earlier one.
+    /// has already expired is written too, because the write removes the previous copy.
     pub(super) fn copy_write<'a>(
         &self,
         lead: RefreshClaim<'a>,
@@ -130,7 +133,8 @@ impl Renewal {
         Ok(self.record_ttl(response, ttl))
     }
 
-    /// Returns the error if it fails the completion too.
+    /// Handles a failed write of the copy. Returns the error if the lead's completion must fail
+    /// too.
     fn on_copy_error(&self, error: Error) -> Result<(), Error> {
         match error.kind() {
             ErrorKind::TooLarge if self.outdated().is_some() => Err(error),

@@ -33,7 +33,8 @@ pub(crate) struct StoreTable {
     pub(super) listener: Listener,
     pub(super) health: Arc<StoreHealth>,
     pub(super) reused_keys: ReusedKeyWarning,
-    /// Only the leads' timer refers to the heartbeat otherwise, and it does so weakly.
+    /// Keeps the heartbeat alive, because the only other reference is a weak one in the leads'
+    /// timer.
     _heartbeat: Arc<Heartbeat>,
     pub(super) hasher: RandomState,
     /// The non-blocking callers, by the IDs of their timers. `None` once the table is closed.
@@ -46,7 +47,8 @@ pub(crate) struct StoreTable {
     pub(super) lock_waiters: AtomicUsize,
     /// The guard from [`Store::attach_table`], until the table is closed and has no leads.
     attachment: Mutex<Option<Box<dyn Send>>>,
-    /// The number of handles that keep the table open: its own, and those of asynchronous callers.
+    /// The number of handles that keep the table open: the table's own handle, and the handles of
+    /// asynchronous callers.
     handles: AtomicUsize,
 }
 
@@ -85,11 +87,12 @@ impl StoreTable {
         }
     }
 
-    /// Creates a table. If another table uses the server at `url`, its store replaces `store`.
+    /// Creates a table. If another table already uses the server at `url`, the new table shares
+    /// that table's store and drops `store`.
     fn build(url: Option<&str>, store: Arc<dyn Store>, config: TableConfig) -> Arc<Self> {
         let attachment = store.attach_table();
-        // Closing waits for the listener before it drops an attachment, so that listener must
-        // notice quickly.
+        // A closing table waits for its listener thread before it drops the attachment. With an
+        // attachment, the listener therefore checks more often whether the table has closed.
         let slice = Duration::from_millis(if attachment.is_some() { 20 } else { 250 });
         let (timeout, pool) = (config.store_timeout, WorkerPool::default());
         let listener = match url.filter(|_| attachment.is_none() && !store.capabilities().in_memory)
@@ -251,8 +254,8 @@ impl StoreTable {
         }
     }
 
-    /// Closes the table, and settles its remaining leads. Those that can't be settled within a
-    /// second end with their leases.
+    /// Closes the table, and settles its remaining leads. A lead that can't be settled within a
+    /// second stays in the store until its lease expires.
     pub fn shutdown(self: &Arc<Self>) {
         if self.is_forked() {
             // The locks, threads and connections belong to the parent, so their destructors must
@@ -268,8 +271,8 @@ impl StoreTable {
         self.detach();
     }
 
-    /// Lets the store close its file before this returns, so that a child process can open it and
-    /// no journal remains.
+    /// Lets the store close its file before this returns, so that a child process can open the file
+    /// and no journal file remains.
     fn detach(&self) {
         if self.attachment.lock().is_some() {
             self.pool.join(from_now(self.driver.cleanup_timeout()));

@@ -120,14 +120,14 @@ impl<'t> Request<'t, '_> {
     /// Leads inside the caller's transaction, or waits for the leader: first for callers of this
     /// process, and then for the commit or rollback of the other transaction.
     ///
-    /// Claim the key before the transaction writes anything else, because its locks stay while it
-    /// waits here. `docs/guides/transactions.md` has an example.
+    /// Claim the key before the transaction writes anything else, because the transaction keeps all
+    /// its locks while this method waits. `docs/guides/transactions.md` has an example.
     ///
     /// # Errors
     /// Those of [`begin`](Self::begin), and [`Invalid`](ErrorKind::Invalid): the transaction
     /// belongs to another kind of store. [`Timeout`](ErrorKind::Timeout): the key is in progress
-    /// outside of a transaction, or another transaction holds it for longer than the database's
-    /// lock timeout. Roll back, and begin again later.
+    /// outside of a transaction, or another transaction holds the key for longer than the
+    /// database's lock timeout. Roll back, and begin again later.
     pub fn claim_in<T: Transaction>(self, tx: &mut T) -> Result<BeginIn<'t>, Error> {
         let (shared, mut request) = (self.shared(), self.claim_request()?);
         let store = store_of::<T>(shared)?;
@@ -141,9 +141,9 @@ impl<'t> Request<'t, '_> {
         if let Some((sequence, outcome)) =
             request.serve_unrecorded(shared, permit.awaited, deadline)
         {
-            let begun = outcome.to_begun();
-            // After an error the next follower tries again, because this attempt had a short
-            // timeout.
+            let begun = outcome.to_result();
+            // After an error the next follower tries again, because this caller's short timeout
+            // might have caused the error.
             if sequence != Sequence::FOR_ALL {
                 permit.resolve(sequence, outcome);
             }
@@ -261,7 +261,7 @@ impl<'t> LeadIn<'t> {
     }
 }
 
-/// The error of a failed completion, which returns the response to the caller.
+/// The error of a failed completion. It gives the response back to the caller.
 ///
 /// ```
 /// use onceflight::idempotency::LeadIn;
@@ -291,12 +291,12 @@ crate::error::impl_rejection!(RefusedIn<'_>);
 impl Uncommitted<'_> {
     /// Commits the caller's transaction, and shares the response with all callers that wait.
     ///
-    /// If the commit's acknowledgement is lost, this checks whether the store has the response. If
-    /// it has, the caller's rows were committed too.
+    /// If the commit's acknowledgement is lost, this method checks whether the store has the
+    /// response. If the response is there, the caller's rows were committed too.
     ///
     /// # Errors
-    /// The transaction's error, if nothing is committed yet. A server that lost its connection may
-    /// still commit later, which the next caller with the key finds out.
+    /// The transaction's error, if nothing is committed yet. If the connection was lost, the server
+    /// might still commit later. The next caller with the key then gets the response.
     /// [`Store`](ErrorKind::Store) if the store is unavailable; begin again with the same key.
     pub fn commit<T: Transaction>(self, tx: T) -> Result<(), Error> {
         let Self { claimed, response, is_released } = self;
@@ -307,7 +307,8 @@ impl Uncommitted<'_> {
             if is_released {
                 return Err(error); // There is no record that could reveal whether it committed.
             }
-            // Repeated outside the transaction, the completion succeeds only if it was committed.
+            // The completion is repeated outside the transaction, where it succeeds only if the
+            // transaction has committed.
             let encoded =
                 hook.map_or_else(|| response.clone(), |hook| hook.encode_response(&response));
             let again = shared.driver.with_retries(|deadline| {

@@ -84,8 +84,9 @@ impl Request<'_, '_> {
     ) -> Result<Outcome<Response>, RunError<E>> {
         let request = self.for_run();
         let (shared, claim_request) = (request.shared(), request.claim_request()?);
-        // The caller registers before it begins, so that it cannot miss an error. It never polls
-        // asynchronous work, so with a zero timeout it is not part of a cycle of tasks.
+        // The caller registers before it begins, so that it cannot miss an error. The caller never
+        // polls asynchronous work, so it can't be part of a deadlock between tasks. The zero
+        // timeout excludes it from that deadlock detection.
         let of_key = WorkOfKey::new(Arc::clone(shared), &claim_request)?;
         let share = Share::new(of_key.work(), Duration::ZERO)?;
         let begun = request.begin_as(claim_request);
@@ -100,9 +101,9 @@ impl Request<'_, '_> {
                 Ok(response) => (response.clone(), publish(lead, response)),
                 Err(error) => {
                     let (text, error) = (format!("{error:#}"), Arc::new(error));
-                    // After a takeover this fails, and the followers wait for the new leader.
-                    // The error of a refresh isn't shared, because the other callers may be about
-                    // to receive the stale response.
+                    // After a takeover `set_failure` fails, so the error isn't shared and the
+                    // followers wait for the new leader. The error of a refresh isn't shared,
+                    // because the other callers may be about to receive the stale response.
                     if lead.set_failure(&text).is_ok() && lead.stale().is_none() {
                         share.work().fail(&error);
                     }

@@ -195,7 +195,7 @@ broken told-too-late layers asynchronous::timely_response_is_shared_while_the_po
 broken told-after-questions idempotency store_failures::async_follower_gets_its_response_while_other_claims_hang \
     src/idempotency/claim/pending.rs 's/if attempt\.has_group_outcome\(\)/if false/'
 broken waits-in-groups layers asynchronous::hung_store_fails_all_queued_callers_together src/idempotency/claim/pending.rs \
-    's/if clock::passed\(late_from\)/if false/'
+    's/if clock::passed\(queue_deadline\)/if false/'
 
 # The mutation also removes the first purge, which would wake the same thread.
 broken slept-heartbeat-late crash suspend::sqlite::lease_is_renewed_promptly_after_resume src/idempotency/pool.rs 's/at\.min\(slice\)/at/' \

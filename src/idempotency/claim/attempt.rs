@@ -9,11 +9,12 @@
 //! | `Watching` | waits for a notification, the end of the lease, an unavailable store, or a locked record | `Claiming` |
 //! | `Over` | has its outcome | |
 //!
-//! A holder that can't continue, because it times out or panics, passes the permit to the next
-//! follower.
+//! A *group* is all local callers with the same key and fingerprint, and only the holder of the
+//! group's *permit* queries the store (see `group.rs`). If the holder times out or panics, the next
+//! follower gets the permit.
 //!
-//! A blocking caller waits in `Following` and `Watching`. For a non-blocking one, `pending.rs`
-//! advances the attempt on a worker thread whenever its waker is called.
+//! A blocking caller waits in `Following` and `Watching`. For a non-blocking caller, `pending.rs`
+//! advances the attempt on a worker thread whenever the attempt's waker is called.
 
 pub(super) mod batch;
 mod follow;
@@ -50,25 +51,26 @@ pub(crate) struct ClaimAttempt {
     group_key: Box<[u8]>,
     hash: u64,
     deadline: Timestamp,
-    /// The real timeout and deadline of a caller that accepts outdated responses. Its first pass
-    /// doesn't wait.
+    /// The real timeout and deadline of a caller that accepts outdated responses. Such a caller
+    /// first runs the state machine with a zero timeout. It makes a second pass with the real
+    /// timeout only if it finds no outdated response.
     deferred_timeout: Option<(Duration, Timestamp)>,
-    /// Whether it has yet to decide if it takes an outdated response instead of leading.
+    /// Whether the caller has yet to decide between taking an outdated response and leading.
     may_skip_refresh: bool,
-    /// When its wait is logged.
+    /// The time at which the caller's wait is logged.
     log_wait_at: Timestamp,
-    /// The last store request that was sent before this caller began. Only later results are valid
-    /// for it.
+    /// The last store request that was sent before this caller began. Only the results of later
+    /// requests are valid for this caller.
     began_after: Sequence,
     /// Provides the last `forget` of the caller's key on this table before the caller began.
     tracked_key: Arc<TrackedKey>,
     /// The key of the latest claim, if a hook has redirected that claim to another key.
     tracked_target: Option<Arc<TrackedKey>>,
-    /// The lead that it waited for in an earlier group.
+    /// The lead that the caller waited for in an earlier group.
     awaited: Option<SeenLead>,
-    /// Whether it comes from an earlier group, whose outcome was too old for it.
+    /// Whether the caller has already rejected the outcome of an earlier group as too old.
     has_rejoined: bool,
-    /// For a non-blocking caller, called when the attempt can advance.
+    /// The waker of a non-blocking caller, which is called when the attempt can advance.
     waker: Option<Arc<dyn Waker>>,
     state: ClaimState,
     /// Whether a non-blocking caller has to wait for its waker.

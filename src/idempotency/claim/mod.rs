@@ -4,24 +4,25 @@
 //! Suppose that process A works on `order 7`, and two callers in process B request it:
 //!
 //! 1. B's callers form a group. Only the first one, which holds the permit, queries the store.
-//! 2. It claims the key. The store returns `InProgress`, with the epoch of A's lead.
+//! 2. That caller claims the key. The store returns `InProgress`, with the epoch of A's lead.
 //! 3. The caller subscribes to the record, claims again in case A has just completed, and waits.
 //! 4. A completes. The store saves the response, and notifies B.
-//! 5. The caller claims once more, naming the epoch that it waited for. It therefore gets the
-//!    response even with a TTL of zero, and shares it with its group.
+//! 5. The caller claims once more, naming the epoch that it waited for. The caller therefore gets
+//!    the response even with a TTL of zero, and shares the response with its group.
 //!
 //! If A is lost, B's caller claims again when the lease expires.
 //!
 //! Invariants:
 //!
-//! - **The store has a response before any caller gets it.** Only the process that produced the
-//!   response may return it earlier, while its lease certainly lasts.
+//! - **The store has a response before any caller gets it.** The exception is the process that
+//!   produced the response, which can return the response earlier while the lease is certain not to
+//!   have expired.
 //! - **A store's result is valid only for callers that began before the claim was sent.** A later
 //!   caller may have begun after a `forget`.
-//! - **A delayed message changes nothing newer.** Claims and renewals expire, checkpoints are
-//!   numbered, and all other writes name their lead.
+//! - **A delayed message never overwrites newer state.** Claims and renewals expire, checkpoints
+//!   are numbered, and all other writes name their lead.
 //! - **A settling write is retried, because the work is done.** A claim whose result was lost is
-//!   withdrawn instead.
+//!   withdrawn, because no work has started under that claim.
 //!
 //! | file | responsibility |
 //! |-|-|
@@ -33,7 +34,7 @@
 //! | `transaction.rs` | the claim inside a caller's transaction |
 //! | `suspension.rs` | delays a takeover after this process was suspended |
 //!
-//! A granted lead is registered in `leases/`, which is responsible for it from then on.
+//! A granted lead is registered in `leases/`, which manages the lead from then on.
 
 mod attempt;
 mod pending;

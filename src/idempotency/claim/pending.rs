@@ -9,12 +9,12 @@
 //! | `Over` | the caller has read the outcome, or has gone | |
 //!
 //! A caller gets an error at its deadline, or when the table closes, even if the store hangs. A
-//! later result of the store is discarded, and a lead in it is released. If no other leader is
-//! known at the deadline, `Timeout` would be wrong, so the store gets [extra
-//! time](MIN_STORE_TIMEOUT), as in a blocking call.
+//! later result of the store is discarded, and any lead in that result is released. `Timeout` means
+//! that another caller leads the key. If no other leader is known at the deadline, the store
+//! therefore gets [extra time](MIN_STORE_TIMEOUT), as in a blocking call.
 //!
 //! Lock order: a begin's state, then the pool, a lock of the groups, or the table's list of pending
-//! callers. Wakers are called with none of them held.
+//! callers. Wakers are called with none of these locks held.
 
 use std::mem;
 use std::sync::{Arc, Weak};
@@ -55,9 +55,9 @@ struct BeginState {
 enum BeginPhase {
     Queued {
         attempt: ClaimAttempt,
-        /// If no worker has started by then and the store is failing, the caller fails without a
-        /// store call.
-        late_from: Timestamp,
+        /// If no worker has started on the attempt by this time and the store is failing, the
+        /// caller fails without a store call.
+        queue_deadline: Timestamp,
     },
     Stepping {
         /// Whether another process was known to lead when the worker started.
@@ -203,11 +203,11 @@ impl SharedBegin {
     fn queue(self: &Arc<Self>, state: &mut BeginState) {
         state.phase = match mem::replace(&mut state.phase, BeginPhase::Over) {
             BeginPhase::Waiting(attempt) => {
-                let late_from = from_now(self.shared.config.store_timeout);
+                let queue_deadline = from_now(self.shared.config.store_timeout);
                 let lane = if attempt.has_group_outcome() { Lane::Deliver } else { Lane::Claim };
                 let me = Arc::clone(self);
                 self.shared.pool.run(lane, move || me.advance());
-                BeginPhase::Queued { attempt, late_from }
+                BeginPhase::Queued { attempt, queue_deadline }
             }
             BeginPhase::Stepping { awaits_other_process, .. } => {
                 BeginPhase::Stepping { awaits_other_process, is_woken: true }
@@ -219,11 +219,11 @@ impl SharedBegin {
     /// Advances the attempt on a worker thread.
     fn advance(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        let (mut attempt, late_from) = match mem::replace(&mut state.phase, BeginPhase::Over) {
-            BeginPhase::Queued { attempt, late_from } => (attempt, late_from),
+        let (mut attempt, queue_deadline) = match mem::replace(&mut state.phase, BeginPhase::Over) {
+            BeginPhase::Queued { attempt, queue_deadline } => (attempt, queue_deadline),
             phase => return state.phase = phase,
         };
-        if clock::passed(late_from) && self.shared.health.is_unavailable_for(Duration::ZERO) {
+        if clock::passed(queue_deadline) && self.shared.health.is_unavailable_for(Duration::ZERO) {
             state.phase = BeginPhase::Waiting(attempt);
             let detail =
                 "earlier calls to the store have timed out; check the store, or try again later";
@@ -265,8 +265,9 @@ impl SharedBegin {
         }
     }
 
-    /// Discards an unread outcome. A worker releases a lead, because that calls the store. The lead
-    /// is marked as withheld first, in case the table shuts down before.
+    /// Discards an unread outcome. If the outcome is a lead, a worker releases it, because the
+    /// release calls the store. The lead is first marked as undelivered, so that a shutdown that
+    /// precedes the worker cancels the lead instead of abandoning it.
     fn discard(&self, previous: BeginPhase) {
         if let BeginPhase::Ready(Ok(Begun::Lead(lead))) = previous {
             let shared = Arc::clone(&self.shared);

@@ -1,5 +1,5 @@
 //! Delays a takeover after this process was suspended, because the leader may have been suspended
-//! with it and be about to send a heartbeat.
+//! at the same time and might be about to send a heartbeat.
 
 use std::thread;
 use std::time::Duration;
@@ -28,7 +28,8 @@ pub(super) fn wait_for_heartbeat(
                 return;
             }
             Ok(None) if !has_seen_leader => return,
-            // The network may still be coming up, and an expired lead with a short TTL reads as
+            // An error is retried, because the network might still be reconnecting. A missing
+            // record is retried too, because the store reports an expired lead with a short TTL as
             // absent.
             _ => thread::sleep(POLL_INTERVAL),
         }

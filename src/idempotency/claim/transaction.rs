@@ -11,7 +11,8 @@ use crate::idempotency::table::StoreTable;
 use crate::platform::clock;
 use crate::store::Claimed;
 
-/// Timeout of a store call outside the caller's transaction, which may have locked the record.
+/// Timeout of a store call outside the caller's transaction. The timeout is short, because that
+/// transaction may have locked the record.
 pub(crate) const OUTSIDE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Claims the request's record, following the redirections of its hook.
@@ -22,8 +23,8 @@ pub(crate) fn claim_in_transaction(
     permit: &ClaimPermit,
 ) -> Result<(Claimed, Option<Arc<dyn LeadHook>>), Error> {
     loop {
-        // The claim doesn't request a notification, because no other connection would see that
-        // mark.
+        // The claim doesn't request a notification, because the request would be written inside the
+        // transaction, where no other connection could see it.
         let claimed = writer.claim(&request.key, &request.claim(permit, false))?;
         // The deadline starts now, because the claim may have waited for another transaction.
         let is_reviewed = request.hook.as_ref().is_some_and(|hook| hook.reviews_claims());

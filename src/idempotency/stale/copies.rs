@@ -30,8 +30,8 @@ pub(crate) struct RefreshClaim<'a> {
     pub fingerprint: Option<&'a [u8]>,
     pub held: Held,
     pub lease: Option<Duration>,
-    /// The end of the new response's TTL, which has passed if its write was delayed. It is `None`
-    /// if the requested TTL is zero.
+    /// The end of the new response's TTL. This time can be in the past if the write was delayed.
+    /// The value is `None` if the requested TTL is zero.
     pub cached_until: Option<Timestamp>,
 }
 
@@ -94,11 +94,11 @@ pub(crate) fn read(
     copies.collect()
 }
 
-/// Replaces copies. After an error, the call can be repeated for any of them.
+/// Replaces copies. After an error, the call can safely be repeated for any of the writes.
 ///
-/// The store must just have renewed each lead. That shows that it will accept the completion, even
-/// if the lease and the record had expired, and keeps a superseded leader away from its successor's
-/// copy.
+/// The caller must renew each lead immediately before this call. A successful renewal shows that
+/// the store will accept the lead's completion, even if the lease and the record had expired. The
+/// renewal also stops a superseded leader from overwriting its successor's copy.
 ///
 /// `forget` marks the key's record before it evicts the copy, so a concurrent `forget` either is
 /// detected here or ends the claim on the copy.
@@ -136,7 +136,8 @@ pub(crate) fn replace(
 }
 
 /// Returns the writes whose leads still hold their keys and weren't forgotten, and withdraws the
-/// claims of the others. Only a claim reveals a `forget`, by reporting a later epoch.
+/// claims on the copies of all other writes. Each lead's key is probed with a claim, because only
+/// the result of a claim reveals a `forget`: it reports a later epoch than the lead's.
 fn retain_current<'w, 'a>(
     store: &dyn Store,
     granted: Vec<(&'w CopyWrite<'a>, Held)>,
@@ -172,13 +173,13 @@ fn claim_all(
     claims.iter().map(result).collect()
 }
 
-/// Makes a batch call if there are several items. An error leaves all of them to single calls,
-/// because one key may have caused it.
+/// Makes a batch call if there are several items. After an error this returns no results, so that
+/// the caller retries each item separately, because a single key might have caused the error.
 fn batched<T, R>(items: &[T], call: impl FnOnce(&[T]) -> Result<Vec<R>, Error>) -> Vec<R> {
     if items.len() > 1 { call(items).unwrap_or_default() } else { Vec::new() }
 }
 
-/// Returns the items that a batch call has left to single calls.
+/// Returns the items that a batch call hasn't processed, each of which needs its own call.
 fn skipped<'a, T>(items: &'a [T], done: &'a [bool]) -> impl Iterator<Item = &'a T> {
     items.iter().enumerate().filter(|(at, _)| done.get(*at) != Some(&true)).map(|(_, item)| item)
 }

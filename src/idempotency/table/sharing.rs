@@ -2,7 +2,8 @@
 //! and one listener.
 //!
 //! Each table still connects briefly when it opens, so that it creates a missing schema and reports
-//! a rejected login. It skips that only if the server has no connection left.
+//! a rejected login. A table skips that connection only if the server has reached its connection
+//! limit.
 
 use std::sync::Arc;
 use std::{env, fs};
@@ -42,8 +43,8 @@ fn connection_id(url: &str) -> Fingerprint {
     // These variables complete a Postgres URL.
     let variables = env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG"));
     parts.extend(variables.map(|variable| format!("{variable:?}")));
-    // A store reads its certificates once. A table that is opened after their renewal needs the new
-    // ones.
+    // A store reads its certificates once. The modification times are hashed, so that a table that
+    // is opened after a certificate was renewed gets a new store with the new certificate.
     let files = url.split(['?', '&']).filter_map(|it| it.strip_prefix("ssl")?.split_once('='));
     let changed = files.filter_map(|(_, file)| fs::metadata(file).ok()?.modified().ok());
     parts.extend(changed.map(|time| format!("{time:?}")));

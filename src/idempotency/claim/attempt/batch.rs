@@ -2,8 +2,10 @@
 //!
 //! Each request is an ordinary attempt: it takes its group's permit, and handles the store's result
 //! like a single caller. A batch holds no permit while it works or waits for another key, because
-//! other callers would wait for it. It remembers the epoch that it follows instead. For the same
-//! reason, it is paused in the queue of every local group except the one that it is waiting for.
+//! that would block the other local callers of the permit's key. Instead, each request remembers
+//! the epoch of the lead that it follows. For the same reason, a request that follows a local group
+//! is *paused*, so that it isn't offered the permit, unless the batch is currently waiting for that
+//! request.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -47,7 +49,7 @@ struct Member {
 
 /// A claim that has no result yet.
 struct OpenClaim<'a> {
-    /// The position of its member in `open`.
+    /// The position of the claim's request in [`ClaimBatch::open`].
     at: usize,
     permit: ClaimPermit,
     reservation: Reservation<'a>,
@@ -73,7 +75,8 @@ impl ClaimBatch {
         self.open.first().map(|it| it.index)
     }
 
-    /// Returns the next round of outcomes, which may be empty. The caller must settle its leads.
+    /// Returns the next round of outcomes, which may be empty. The caller must settle the leads
+    /// among these outcomes.
     pub fn next(&mut self, until: Timestamp) -> Round<Begun> {
         if let Err(error) = self.shared.check_fork() {
             return self.open.drain(..).map(|it| (it.index, Err(error.clone()))).collect();
@@ -157,8 +160,9 @@ impl ClaimBatch {
         }
     }
 
-    /// Reads the stale copies that the new outcomes need, and concludes those. Returns `false` if
-    /// some requests have begun their second pass instead.
+    /// Reads the stale copies that the new outcomes need, and passes each new outcome to
+    /// [`ClaimAttempt::conclude`]. Returns `false` if some requests found no stale copy and have
+    /// started over with their real timeouts.
     fn conclude_all(&mut self) -> bool {
         let shared = &self.shared;
         let requests = self.open.iter().filter(|it| it.needs_copy()).map(|it| &it.attempt.request);
@@ -176,8 +180,8 @@ impl ClaimBatch {
         are_concluded
     }
 
-    /// Claims keys on one server. After an `outage`, the remaining keys get its error, because each
-    /// call would wait for its own timeout.
+    /// Claims keys on one server. After an `outage`, the remaining keys get the same error without
+    /// a store call, because each further call would wait for a full timeout.
     fn claim_on_server(
         &mut self,
         shared: &StoreTable,
@@ -200,15 +204,16 @@ impl ClaimBatch {
             && outage.is_none()
             && shared.health.is_unavailable_for(Duration::ZERO)
         {
-            // A read probes the store, because each failed claim would have to be queued for
-            // release.
+            // The store has been failing, so a read checks it first. A failed read needs no
+            // cleanup, whereas each failed claim must be queued for release.
             let attempt = &self.open[first.at].attempt;
             let deadline = attempt.store_deadline(false);
             let read = shared.store.read(&attempt.request.key, deadline);
             *outage = read.err().filter(|error| is_outage(error, deadline));
         }
-        // The store skips keys that another batch is claiming. A single claim waits for that batch,
-        // so a second round finds them.
+        // The store skips keys that another batch is claiming. The single claim after the first
+        // round waits for that other batch, so the second round can get results for the skipped
+        // keys.
         for round in 0.. {
             if round < 2 && claims.len() > 1 && outage.is_none() {
                 *outage = self.send_batch(shared, &mut claims).err();
@@ -260,8 +265,9 @@ impl ClaimBatch {
         }
         let mut results = match results {
             Err(error) if is_late && error.kind() == ErrorKind::Store => return Err(error),
-            // A single key may be the cause. Single claims with the same tokens find out which, and
-            // recover any granted leads.
+            // A single key might have caused the error, so each claim is repeated separately. The
+            // repeated claims use the same tokens, and so recover any leads that the batch was
+            // granted.
             results => results.unwrap_or_default().into_iter(),
         };
         for claim in mem::take(claims) {
@@ -358,7 +364,7 @@ impl Member {
         self.outcome = self.attempt.transition();
     }
 
-    /// Sends one claim. Returns its error if that indicates an outage.
+    /// Sends one claim. Returns the claim's error if the error indicates an outage.
     fn send_single(
         &mut self,
         shared: &StoreTable,
@@ -367,12 +373,12 @@ impl Member {
     ) -> Option<Error> {
         let deadline = self.attempt.store_deadline(false);
         // A server that waits for its replicas times out shortly before the deadline.
-        let late = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
+        let outage_from = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
         claim.sent.get_or_insert_with(clock::now);
         let key = &self.attempt.request.key;
         let claimed = shared.store.claim(key, &self.claim(&claim.permit, waits), deadline);
         shared.health.record(&claimed);
-        let outage = claimed.as_ref().err().filter(|error| is_outage(error, late)).cloned();
+        let outage = claimed.as_ref().err().filter(|error| is_outage(error, outage_from)).cloned();
         self.on_result(claim, claimed, waits);
         outage
     }

@@ -61,12 +61,13 @@ impl ClaimAttempt {
         };
         match arrived {
             Ok(BeginOutcome::Lead(granted)) => self.on_permit(granted),
-            // Only the permit is of use to a caller that replaces the response.
+            // A caller that replaces the response must lead, so it ignores the group's outcome and
+            // joins again.
             Ok(_) if self.request.replaces => (ClaimState::Joining, ClaimStep::Continue),
             Ok(BeginOutcome::Bypass) => done(Ok(Begun::Bypass)),
             Ok(BeginOutcome::Shared(found) | BeginOutcome::Replayed(found)) => {
                 if self.accepts(&found) {
-                    return done(found.outcome.to_begun());
+                    return done(found.outcome.to_result());
                 }
                 self.awaited =
                     found.lead.filter(|lead| lead.seen_at > self.tracked_key.forgotten_at);
@@ -77,9 +78,9 @@ impl ClaimAttempt {
         }
     }
 
-    /// Returns whether the group's outcome is valid for this caller. It must be from a request that
-    /// was sent after the caller began, and not from a lead that was forgotten before. `Unknown`
-    /// isn't valid for a caller that may recover.
+    /// Returns whether the group's outcome is valid for this caller. The outcome must come from a
+    /// request that was sent after the caller began. It must not come from a lead that was
+    /// forgotten before the caller began. `Unknown` isn't valid for a caller that may recover.
     pub(super) fn accepts(&self, found: &SequencedOutcome) -> bool {
         found.sequence > self.began_after
             && found.lead.is_none_or(|lead| lead.seen_at > self.tracked_key.forgotten_at)

@@ -16,10 +16,12 @@ impl ClaimAttempt {
             }
     }
 
-    /// Replaces `Timeout` with an outdated response, if the caller accepts one. Its first pass
-    /// doesn't wait, so `Timeout` means that another caller leads, or that it skips the refresh.
+    /// Replaces `Timeout` with an outdated response, if the caller accepts one. Such a caller makes
+    /// its first pass through the state machine with a zero timeout. `Timeout` then means that
+    /// another caller leads, or that this caller skips the refresh.
     ///
-    /// Returns `None` if there is no such response, and a second pass begins.
+    /// Returns `None` if there is no outdated response. The attempt then begins a second pass, with
+    /// the caller's real timeout.
     pub(super) fn conclude(
         &mut self,
         outcome: Result<Begun, Error>,

@@ -38,7 +38,7 @@ impl ClaimAttempt {
         let unrecorded =
             self.request.serve_unrecorded(shared, permit.awaited, self.deadline_for(&permit));
         if let Some((sequence, outcome)) = unrecorded {
-            let begun = outcome.to_begun();
+            let begun = outcome.to_result();
             // If only this caller's deadline caused the error, the next follower tries again.
             if sequence != Sequence::FOR_ALL || !may_wait || !clock::passed(self.deadline) {
                 permit.resolve(sequence, outcome);
@@ -49,8 +49,8 @@ impl ClaimAttempt {
         // The probe, the claim and the hook's review share this deadline.
         let deadline = self.deadline_for(&permit);
         if permit.failing_since.is_some() || shared.health.is_unavailable_for(Duration::ZERO) {
-            // A read probes the store, because each failed claim would have to be queued for
-            // release.
+            // The store has been failing, so a read checks it first. A failed read needs no
+            // cleanup, whereas each failed claim must be queued for release.
             let sent = clock::now();
             if let Err(error) = shared.store.read(&self.request.key, deadline) {
                 return self.on_store_error(permit, sent, error);
@@ -110,7 +110,7 @@ impl ClaimAttempt {
                 } else {
                     GroupOutcome::Replayed(response)
                 };
-                let begun = outcome.to_begun();
+                let begun = outcome.to_result();
                 permit.resolve_or_pass_on(sequence, outcome);
                 done(begun)
             }
@@ -148,8 +148,8 @@ impl ClaimAttempt {
         let mut lead = request.to_lead(&shared.config, &permit, grant, (sequence, sent), hook);
         lead.tracked_target.clone_from(&self.tracked_target);
         let Some(granted) = shared.driver.register(reservation, lead) else {
-            // The table has closed, and the program may exit soon, so this thread tries the
-            // release.
+            // The table has closed, and the program may exit soon, so this thread releases the
+            // claim itself. The housekeeper gets the release only if that fails.
             let cleanup = request.cleanup(permit.token);
             if cleanup.send(&*shared.store, &request.key, self.deadline_for(&permit)).is_err() {
                 self.release_claim_later(permit.token, sent);
@@ -159,7 +159,8 @@ impl ClaimAttempt {
         permit.mark_leading();
         permit.disarm();
         if has_hook && !shared.driver.prepare(granted.id) {
-            // The table has closed, or the key was evicted. Starting over finds out which.
+            // The table has closed, or the key was evicted. The caller starts over, and then either
+            // gets `Closed` or claims the key again.
             return (ClaimState::Joining, ClaimStep::Continue);
         }
         done(Ok(Begun::Lead(granted)))
@@ -181,7 +182,8 @@ impl ClaimAttempt {
         }
     }
 
-    /// Queues the release of a claim that the store may have granted although no caller holds it.
+    /// Queues the release of a claim. The store may have granted the claim, but no caller holds the
+    /// lead.
     fn release_claim_later(&self, token: Token, sent: Timestamp) {
         let Self { shared, request, .. } = self;
         let (cleanup, expiry) = (request.cleanup(token), Lease::expiry(sent, request.lease));
@@ -189,7 +191,7 @@ impl ClaimAttempt {
     }
 
     /// Handles a failed store request. The store may be restarting, so a caller that follows
-    /// another process keeps waiting until the store has been unavailable for its timeout.
+    /// another process keeps waiting until the store has been unavailable for `store_timeout`.
     pub(super) fn on_store_error(
         &self,
         mut permit: ClaimPermit,
@@ -224,7 +226,7 @@ impl ClaimAttempt {
         self.on_record(self.shared.store.read(&self.request.key, self.store_deadline(false))?)
     }
 
-    /// Returns the outcome of [`peek`](Self::peek) for the record that it has read.
+    /// Returns the outcome of [`peek`](Self::peek) for a record that has been read from the store.
     pub(super) fn on_record(&self, record: Option<Record>) -> Result<Begun, Error> {
         let (request, record) = (&self.request, record.ok_or(ErrorKind::Timeout)?);
         let stored = record.fingerprint.as_deref();
@@ -267,7 +269,7 @@ impl ClaimAttempt {
 }
 
 /// Allows one caller to claim a locked record. Each such claim occupies a connection while it
-/// waits, so their number is limited.
+/// waits, so the number of concurrent claims on locked records is limited.
 struct LockWaitSlot<'a>(&'a AtomicUsize);
 
 impl<'a> LockWaitSlot<'a> {

@@ -1,4 +1,5 @@
-//! The state `Watching`: the holder of a permit waits until its next claim may have another result.
+//! The state `Watching`: the holder of a permit waits until the record might have changed, and then
+//! claims the key again.
 
 use std::time::Duration;
 
