@@ -25,6 +25,7 @@
 //! The lead ends when the store accepts a settling write, or reports that another leader has the
 //! record.
 
+mod lease;
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +33,7 @@ use std::time::Duration;
 
 use crate::platform::clock::{FOREVER, NEVER, Timestamp, span};
 use crate::store::Response;
+pub(crate) use lease::Lease;
 
 /// Lower bound on the heartbeat interval, which is normally a quarter of the lease.
 pub(super) const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
@@ -98,17 +100,6 @@ pub(crate) enum Write {
     InDoubt,
     /// A call is in flight, and an earlier one is in doubt.
     Retrying,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Lease {
-    /// `None` for a lease that never expires.
-    pub duration: Option<Duration>,
-    /// The earliest time at which the store can consider the lease expired. It is counted on the
-    /// local clock from before the claim or renewal was sent.
-    pub expires_at: Timestamp,
-    /// When automatic renewal stops. It is 0 if heartbeats are disabled.
-    pub heartbeat_until: Timestamp,
 }
 
 /// How a leader ends its lead without a new response to store.
@@ -577,26 +568,6 @@ impl Write {
 
     fn ended(self, in_doubt: bool) -> Self {
         if in_doubt || self.is_in_doubt() { Self::InDoubt } else { Self::Idle }
-    }
-}
-
-impl Lease {
-    /// Returns the earliest expiry of a lease that was requested at `sent`.
-    pub fn expiry(sent: Timestamp, duration: Option<Duration>) -> Timestamp {
-        after(sent, duration.unwrap_or(FOREVER))
-    }
-
-    /// Returns the time of the heartbeat that follows a renewal at `renewed_at`, or the expiry if
-    /// heartbeats have stopped by then.
-    fn next_timer(self, renewed_at: Timestamp) -> Timestamp {
-        let Some(duration) = self.duration else { return NEVER };
-        let next = after(renewed_at, (duration / 4).max(MIN_HEARTBEAT_INTERVAL));
-        if next < self.heartbeat_until { next } else { self.expires_at }
-    }
-
-    /// Returns [`next_timer`](Self::next_timer) for the last successful renewal.
-    fn next_heartbeat(self) -> Timestamp {
-        self.next_timer(self.expires_at.saturating_sub(span(self.duration.unwrap_or_default())))
     }
 }
 
