@@ -270,7 +270,7 @@ impl Error {
     /// Adds advice about rayon to a deadlock error. Only the Rust API calls this method, because
     /// the advice does not apply to other languages.
     #[cold]
-    pub(crate) fn for_rust(self) -> Self {
+    pub(crate) fn with_rayon_advice(self) -> Self {
         if self != ErrorKind::WouldDeadlock.into() {
             return self;
         }
@@ -374,7 +374,7 @@ pub enum RunError<E> {
 }
 
 impl<E> RunError<E> {
-    pub(crate) fn of_work(error: E) -> Self {
+    pub(crate) fn from_work(error: E) -> Self {
         Self::Work(Arc::new(error))
     }
 }

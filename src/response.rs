@@ -138,7 +138,7 @@ impl Response {
     }
 
     /// Creates a response and returns two references to it.
-    pub(crate) fn twice(status: i32, data: &[u8], label: &[u8]) -> (Self, Self) {
+    pub(crate) fn new_pair(status: i32, data: &[u8], label: &[u8]) -> (Self, Self) {
         let mut one = Self::labelled(status, data, label);
         let other = one.clone_unique();
         (one, other)
@@ -313,7 +313,7 @@ mod tests {
 
     #[test]
     fn rewrite_requires_unique_reference_and_equal_lengths() {
-        let (mut response, second) = Response::twice(1, b"one", b"label");
+        let (mut response, second) = Response::new_pair(1, b"one", b"label");
         assert!(response.rewrite(2, b"two", b"lobes").is_none(), "held");
         drop(second);
         assert!(response.rewrite(2, b"four", b"lobes").is_none(), "longer");

@@ -221,12 +221,12 @@ impl<K: Key, V: Value, S> OwnedLead<K, V, S> {
     /// Returns a borrowed lead that does not abandon the flight when it is dropped.
     fn as_lead(&self) -> ManuallyDrop<Lead<'_, K, V>> {
         let parts = self.parts.expect("a lead that was settled is gone");
-        ManuallyDrop::new(Lead::of_parts(&self.table, parts))
+        ManuallyDrop::new(Lead::from_parts(&self.table, parts))
     }
 
     fn settle<T>(mut self, operation: impl FnOnce(Lead<'_, K, V>) -> T) -> T {
         let parts = self.parts.take().expect("a lead is settled once");
-        operation(Lead::of_parts(&self.table, parts))
+        operation(Lead::from_parts(&self.table, parts))
     }
 
     fn complete_inner(
@@ -246,7 +246,7 @@ impl<K: Key, V: Value, S> OwnedLead<K, V, S> {
 impl<K: Key, V: Value, S> Drop for OwnedLead<K, V, S> {
     fn drop(&mut self) {
         if let Some(parts) = self.parts.take() {
-            drop(Lead::of_parts(&self.table, parts));
+            drop(Lead::from_parts(&self.table, parts));
         }
     }
 }

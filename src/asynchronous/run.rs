@@ -155,7 +155,7 @@ impl Request<'_, '_> {
                 StoreBegin::Bypass => {
                     // A bypassed caller no longer waits for the shared work.
                     drop(share);
-                    (work.await.map_err(RunError::of_work)?, Role::Bypassed)
+                    (work.await.map_err(RunError::from_work)?, Role::Bypassed)
                 }
             };
             Ok(Outcome { value, role })

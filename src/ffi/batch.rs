@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::platform::clock::{self, Timestamp};
 use crate::response::Response;
 use crate::table::internal::BeginOutcome;
-use crate::table::many::firsts;
+use crate::table::many::first_indexes;
 
 /// Requests that are begun and completed together. A batch may be used by one thread at a time.
 pub struct onceflight_batch {
@@ -223,7 +223,7 @@ pub unsafe extern "C" fn onceflight_batch_free(batch: *mut onceflight_batch) {
 
 impl onceflight_batch {
     fn new(table: &Table, requests: Vec<Result<ParsedRequest<'_>, CallFailure>>) -> Self {
-        let firsts = firsts(requests.iter().enumerate().map(|(at, request)| {
+        let firsts = first_indexes(requests.iter().enumerate().map(|(at, request)| {
             request.as_ref().map(|it| (it.key, it.fingerprint)).map_err(|_| at)
         }));
         let mut states: Vec<_> = firsts.iter().map(|_| KeyState::Pending).collect();
@@ -276,7 +276,7 @@ impl onceflight_batch {
     }
 
     fn complete(&mut self, all: &[(usize, Response)]) -> Result<(), CallFailure> {
-        let first_uses = firsts(all.iter().map(|(index, _)| index));
+        let first_uses = first_indexes(all.iter().map(|(index, _)| index));
         for (at, (index, _)) in all.iter().enumerate() {
             let is_delivered = self.delivered.binary_search_by_key(index, |it| it.0).is_ok();
             if first_uses[at] != at

@@ -267,7 +267,7 @@ impl onceflight_http {
         let key = key::read(key.unwrap_or_default(), rules.strict)?;
         check_len(rules, *body_len)?;
         let names = rules.names(&key, received);
-        name.is_from_another = self.callers.differ(rules, &key, received, &names).into();
+        name.is_from_another = self.callers.record_caller(rules, &key, received, &names).into();
         let Names { own, operation } = names;
         name.fingerprint = *own.fingerprint.as_bytes();
         let [earlier, first] = rules.fingerprints_of_first_release(received);

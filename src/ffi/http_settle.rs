@@ -19,7 +19,7 @@ use super::table::{self, onceflight_lead, onceflight_table};
 use crate::error::Error;
 use crate::http::Keep;
 use crate::http::headers::{self, HeaderField};
-use crate::http::outcome::settlement::{Settlement, Settles};
+use crate::http::outcome::settlement::{SettleLead, Settlement};
 use crate::http::outcome::{AppResponse, Content, ViewSignals};
 use crate::http::record::NOT_KEPT;
 use crate::response::Response;
@@ -173,7 +173,7 @@ pub unsafe extern "C" fn onceflight_http_settle_answer(
             if let Some(out) = out {
                 out.put(&verdict_of(&classified.settlement));
             }
-            classified.settlement.carry_out(&mut lead)?;
+            classified.settlement.apply(&mut lead)?;
             Ok(classified.validity)
         })();
         if settled.is_err() {
@@ -354,7 +354,7 @@ struct LeadById<'t> {
     max_len: usize,
 }
 
-impl Settles for LeadById<'_> {
+impl SettleLead for LeadById<'_> {
     fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error> {
         let data = if data.len() <= self.max_len { data } else { NOT_KEPT };
         self.backend.complete(self.lead, status, Some(data), ttl).map(drop)

@@ -60,7 +60,7 @@ pub(super) fn duration(ms: u64) -> Duration {
 
 impl LengthLimits {
     pub fn new(config: &TableConfig, options: &onceflight_options) -> Self {
-        let http_response = options.apply_to(TableConfig::over_store()).max_response_len;
+        let http_response = options.apply_to(TableConfig::for_store()).max_response_len;
         Self { key: config.max_key_len, response: config.max_response_len, http_response }
     }
 }

@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn defaults_match_the_table_config_and_the_manual() {
-        assert_eq!(Defaults::MIDDLEWARE.keep, TableConfig::over_store().ttl);
+        assert_eq!(Defaults::MIDDLEWARE.keep, TableConfig::for_store().ttl);
         let manual = include_str!("../../docs/http.md");
         let all = [Defaults::MIDDLEWARE, Defaults::PROXY, Defaults::VIEW, Defaults::VIEW_IN_WORKER];
         for Defaults { wait, keep, retry_after, finish_within } in all {

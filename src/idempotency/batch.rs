@@ -70,7 +70,7 @@ impl IdempotencyTable {
         let shared = &self.shared;
         let claim_request = |request: Request<'t, 'r>| {
             if !Arc::ptr_eq(request.shared(), shared) {
-                return Err(many::of_another_table());
+                return Err(many::wrong_table_error());
             }
             request.for_run().claim_request()
         };
@@ -78,7 +78,7 @@ impl IdempotencyTable {
         let groups = all.iter().enumerate().map(|(at, it)| {
             it.as_ref().map(|it| (it.key.scope(), it.key.key(), &it.fingerprint)).map_err(|_| at)
         });
-        let firsts = many::firsts(groups);
+        let firsts = many::first_indexes(groups);
         let (mut open, mut rejected) = (Vec::new(), Vec::new());
         for (index, claim_request) in
             all.into_iter().enumerate().filter(|(at, _)| firsts[*at] == *at)

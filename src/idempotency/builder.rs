@@ -50,7 +50,7 @@ pub struct Builder {
 
 impl Default for Builder {
     fn default() -> Self {
-        Self { config: TableConfig::over_store() }
+        Self { config: TableConfig::for_store() }
     }
 }
 

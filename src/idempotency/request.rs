@@ -14,7 +14,7 @@ use super::leases::{ActiveLead, Cleanup, GrantedLead, LeadState, check_lease, ch
 use super::stale::Renewal;
 use super::table::StoreTable;
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{FOREVER, Timestamp, ending};
+use crate::platform::clock::{FOREVER, Timestamp, finite};
 use crate::platform::thread;
 use crate::store::{Claim, Claimed, Grant, Held, RecordKey, Response, Token};
 use crate::table::internal::{BeginOutcome, Refresh, Staleness, TableConfig, stale_options};
@@ -238,12 +238,17 @@ impl<'t, 'r> Request<'t, 'r> {
     }
 
     pub(crate) fn begin_as(&self, request: ClaimRequest) -> Result<Begin<'t>, Error> {
-        Ok(match ClaimAttempt::new(self.shared, request, None).run().map_err(Error::for_rust)? {
-            Begun::Lead(granted) => Begin::Lead(Lead::new(self.shared, granted)),
-            Begun::Shared(response) => Begin::Shared(response),
-            Begun::Replayed(response) => Begin::Replayed(response),
-            Begun::Bypass => Begin::Bypass,
-        })
+        Ok(
+            match ClaimAttempt::new(self.shared, request, None)
+                .run()
+                .map_err(Error::with_rayon_advice)?
+            {
+                Begun::Lead(granted) => Begin::Lead(Lead::new(self.shared, granted)),
+                Begun::Shared(response) => Begin::Shared(response),
+                Begun::Replayed(response) => Begin::Replayed(response),
+                Begun::Bypass => Begin::Bypass,
+            },
+        )
     }
 
     /// Calls `work`, or waits for the caller that is calling it.
@@ -271,7 +276,7 @@ impl<'t, 'r> Request<'t, 'r> {
             key: Arc::new(key),
             fingerprint: self.fingerprint.map(Into::into),
             timeout: self.timeout,
-            lease: ending(self.lease.unwrap_or(config.lease)),
+            lease: finite(self.lease.unwrap_or(config.lease)),
             ttl: self.ttl.unwrap_or(ClaimRequest::default_ttl(config, self.at_most_once)),
             renewal,
             refresh: self.refresh,

@@ -114,7 +114,7 @@ impl Request<'_, '_> {
             },
             Begin::Shared(response) => (response, Role::Shared),
             Begin::Replayed(response) => (response, Role::Replayed),
-            Begin::Bypass => (work().map_err(RunError::of_work)?, Role::Bypassed),
+            Begin::Bypass => (work().map_err(RunError::from_work)?, Role::Bypassed),
         };
         Ok(Outcome { value, role })
     }

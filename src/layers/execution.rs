@@ -220,9 +220,9 @@ impl LeadGuard {
 
     /// Starts the settlement immediately. The settlement continues even if the returned future is
     /// dropped.
-    fn carry_out(&mut self, settlement: Settlement) -> BlockingTask<Result<(), Error>> {
+    fn apply(&mut self, settlement: Settlement) -> BlockingTask<Result<(), Error>> {
         let lead = self.lead.take().expect("a lead is settled only once");
-        lead.settle(move |lead| settlement.carry_out(&mut Some(lead)))
+        lead.settle(move |lead| settlement.apply(&mut Some(lead)))
     }
 
     /// Ends the lead without a response, so that the request isn't executed again.
@@ -234,7 +234,7 @@ impl LeadGuard {
             ..AppResponse::new(summary, status, &[], Content::Broken)
         };
         let settlement = self.settings.idempotency.rules.settlement(&app_response);
-        self.carry_out(settlement)
+        self.apply(settlement)
     }
 
     /// Settles the lead after the inner service has returned an error.
@@ -271,7 +271,7 @@ impl LeadGuard {
         };
         let (mut settlement, checked) = self.decide(head, executed, content);
         let for_proxy = settlement.for_proxy.take();
-        let settling = self.carry_out(settlement);
+        let settling = self.apply(settlement);
         (for_proxy, async { settling.await.and(checked) })
     }
 }

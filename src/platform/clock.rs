@@ -15,7 +15,7 @@ pub(crate) const NEVER: Timestamp = Timestamp::MAX;
 pub(crate) const FOREVER: Duration = Duration::MAX;
 
 /// Converts a duration to the form that stores use, in which `None` is infinite.
-pub(crate) fn ending(time: Duration) -> Option<Duration> {
+pub(crate) fn finite(time: Duration) -> Option<Duration> {
     (time != FOREVER).then_some(time)
 }
 

@@ -19,7 +19,7 @@ const TOMBSTONE_MARKER: usize = 1;
 impl SessionReply {
     #[inline]
     pub fn cached(status: i32, data: &[u8], digest: Option<&Fingerprint>) -> (Self, Response) {
-        let (response, shared) = Response::twice(status, data, label(digest));
+        let (response, shared) = Response::new_pair(status, data, label(digest));
         (Self(response), shared)
     }
 
@@ -42,7 +42,7 @@ impl SessionReply {
 
     #[cold]
     pub fn tombstone(status: i32, digest: Option<&Fingerprint>) -> Self {
-        Self(Response::twice(status, &[], &[label(digest), &[0; TOMBSTONE_MARKER]].concat()).0)
+        Self(Response::new_pair(status, &[], &[label(digest), &[0; TOMBSTONE_MARKER]].concat()).0)
     }
 
     pub fn is_tombstone(&self) -> bool {

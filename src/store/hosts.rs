@@ -45,7 +45,7 @@ pub(super) fn with_deadlines<T>(
 }
 
 /// Calls `open` for each host in order, and returns the first success.
-pub(super) fn first_of<T, C>(
+pub(super) fn first_success<T, C>(
     hosts: &[T],
     deadline: Instant,
     mut open: impl FnMut(&T, Instant) -> Result<C, Error>,
@@ -60,14 +60,14 @@ pub(super) fn first_of<T, C>(
     Err(failed.expect("a URL names a host"))
 }
 
-/// Like [`first_of`], for a request that any host can serve. Each host except the last gets at most
+/// Like [`first_success`], for a request that any host can serve. Each host except the last gets at most
 /// one second to respond.
 pub(super) fn any_of<T, A>(
     hosts: &[T],
     deadline: Instant,
     mut request: impl FnMut(&T, Instant) -> Result<A, Error>,
 ) -> Result<A, Error> {
-    first_of(hosts, deadline, |host, until| {
+    first_success(hosts, deadline, |host, until| {
         let is_last = hosts.last().is_some_and(|last| std::ptr::eq(last, host));
         request(
             host,

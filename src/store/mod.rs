@@ -73,11 +73,11 @@ mod memcached;
 mod memory;
 #[cfg(feature = "mysql")]
 mod mysql;
-mod owned;
 #[cfg(any(feature = "servers", feature = "sqlite"))]
 mod pool;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod process_local;
 mod record;
 #[cfg(feature = "redis")]
 mod redis;

@@ -57,7 +57,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use super::owned::Owned;
+use super::process_local::ProcessLocal;
 #[cfg(feature = "servers")]
 use super::stream::extended;
 use crate::error::Error;
@@ -123,7 +123,7 @@ type Open<C> = dyn Fn(Instant) -> Result<C, Error> + Send + Sync;
 
 /// A pool of connections `C`, each used by one thread at a time.
 pub(crate) struct Pool<C: Poolable> {
-    state: Owned<Arc<Mutex<State<C>>>>,
+    state: ProcessLocal<Arc<Mutex<State<C>>>>,
     open: Box<Open<C>>,
 }
 
@@ -194,7 +194,7 @@ impl<C: Poolable> Pool<C> {
                 timer_at: NEVER,
             })
         });
-        Self { state: Owned::new(state), open: Box::new(open) }
+        Self { state: ProcessLocal::new(state), open: Box::new(open) }
     }
 
     /// Sets the maximum number of connections. `&mut self` guarantees that none is in use.

@@ -23,7 +23,7 @@ use socket2::SockRef;
 pub(super) use self::progress::SystemSocket;
 pub(super) use self::progress::{PROGRESS_INTERVAL, Progress, extend, extended};
 pub(super) use self::secure::{Parameters, Tls};
-use super::owned::Owned;
+use super::process_local::ProcessLocal;
 
 /// Default time for which a call on a reused connection waits for data before it fails.
 const REUSED_READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ enum Layer {
 }
 
 struct Socket {
-    tcp: Owned<TcpStream>,
+    tcp: ProcessLocal<TcpStream>,
     /// The deadline of the call for which the connection was opened. A call with a different
     /// deadline is reusing the connection.
     first_deadline: Instant,
@@ -70,7 +70,7 @@ impl Stream {
         deadline: Instant,
     ) -> io::Result<Self> {
         let socket = Socket {
-            tcp: Owned::new(dial::connect(addresses, deadline)?),
+            tcp: ProcessLocal::new(dial::connect(addresses, deadline)?),
             first_deadline: deadline,
             progress: Progress::new(deadline),
             is_listening: false,
@@ -113,7 +113,7 @@ impl Stream {
     }
 
     /// Upgrades the connection to TLS.
-    pub fn secured(self, tls: &Tls, host: &str) -> io::Result<Self> {
+    pub fn upgrade_to_tls(self, tls: &Tls, host: &str) -> io::Result<Self> {
         match self.0 {
             Layer::Plain(socket) => tls.handshake(socket, host).map(Self),
             #[cfg(feature = "tls")]

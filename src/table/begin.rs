@@ -137,7 +137,7 @@ impl<R, L> BeginOutcome<R, L> {
     }
 }
 
-pub(crate) enum MemoryBegun<K: StoredKey, R: StoredResponse> {
+pub(crate) enum MemoryBegin<K: StoredKey, R: StoredResponse> {
     Lead(Granted),
     Replayed(R),
     Follow(Joined<K, R>),
@@ -225,7 +225,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         query: Q,
         request: &MemoryRequest<'_>,
         waker: Option<&Arc<dyn Waker>>,
-    ) -> Result<MemoryBegun<K, R>, Error> {
+    ) -> Result<MemoryBegin<K, R>, Error> {
         self.check_fork()?;
         if request.options.staleness.is_set() {
             self.enable_stale(request.options.staleness)?;
@@ -246,7 +246,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                     let response = response.clone();
                     drop(shard);
                     local.counters.replayed.increment();
-                    return Ok(MemoryBegun::Replayed(response));
+                    return Ok(MemoryBegin::Replayed(response));
                 }
                 if cached.is_valid() {
                     let same_fingerprint = cached.fingerprint() == request.fingerprint;
@@ -271,7 +271,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 )?;
                 if let Some(response) = found.replay(false) {
                     local.counters.replayed.increment();
-                    return Ok(MemoryBegun::Replayed(response));
+                    return Ok(MemoryBegin::Replayed(response));
                 }
                 lookup = Some(Box::new(found));
             }
@@ -306,7 +306,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 ));
                 drop(shard);
                 self.count_lead(&local, thread, until);
-                return Ok(MemoryBegun::Lead(Granted { id, attempt: 1 }));
+                return Ok(MemoryBegin::Lead(Granted { id, attempt: 1 }));
             }
         }
     }
@@ -343,7 +343,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         slot: Slot,
         Caller { request, waker, lookup }: Caller<'_, R>,
         deferred: &mut Deferred<K, R>,
-    ) -> Result<MemoryBegun<K, R>, Error> {
+    ) -> Result<MemoryBegin<K, R>, Error> {
         if entries.at(slot).fingerprint() != request.fingerprint {
             return Err(ErrorKind::Mismatch.into());
         }
@@ -357,7 +357,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 if let Some(lookup) = lookup {
                     entries.at(slot).extras_or_new(&self.defaults).replaces = lookup.made_by;
                 }
-                return Ok(MemoryBegun::Lead(self.install_successor(
+                return Ok(MemoryBegin::Lead(self.install_successor(
                     local,
                     entries,
                     slot,
@@ -369,7 +369,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
         if let Some(response) = lookup.and_then(|lookup| lookup.replay(true)) {
             local.counters.replayed.increment();
-            return Ok(MemoryBegun::Replayed(response));
+            return Ok(MemoryBegin::Replayed(response));
         }
         if request.follow == Follow::No {
             local.counters.timeouts.increment();
@@ -401,7 +401,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.update_timer(entry, false);
         local.counters.joined.increment();
         let table = self.weak_self.upgrade().expect("the caller keeps the table alive");
-        Ok(MemoryBegun::Follow(Joined { table, waiters, state }))
+        Ok(MemoryBegin::Follow(Joined { table, waiters, state }))
     }
 
     /// Records the options of a flight's new leader, and updates the timer and the counters.

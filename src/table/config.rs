@@ -106,7 +106,7 @@ impl Default for TableConfig {
 impl TableConfig {
     /// Returns the defaults for a store-backed table. Its responses outlive the process, and other
     /// processes can detect a crash only through an expired lease.
-    pub fn over_store() -> Self {
+    pub fn for_store() -> Self {
         Self {
             ttl: Duration::from_secs(24 * 3600),
             lease: Duration::from_secs(30),
@@ -137,7 +137,7 @@ mod tests {
     /// A default limit would let a second server start a long job that is still running.
     #[test]
     fn heartbeat_is_unlimited_by_default() {
-        let config = TableConfig::over_store();
+        let config = TableConfig::for_store();
         assert!(config.heartbeat);
         assert_eq!(FOREVER, config.max_lead);
         assert_eq!(ENDLESS, config.lease_of(Duration::from_secs(30)));

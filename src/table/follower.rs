@@ -7,7 +7,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use once_cell::sync::OnceCell;
 
-use super::begin::{BeginOutcome, Follow, Granted, Joined, MemoryBegun, MemoryRequest, Query};
+use super::begin::{BeginOutcome, Follow, Granted, Joined, MemoryBegin, MemoryRequest, Query};
 use super::deadlock;
 use super::entry::{LeadOptions, StoredKey, StoredResponse};
 use super::shards::folded;
@@ -271,9 +271,9 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         let Self { options, follow, deadline, hash, .. } = *self;
         let request = MemoryRequest { options, fingerprint, follow, deadline };
         match self.table.begin(SameKey { key, hash }, &request, self.waker.as_ref())? {
-            MemoryBegun::Lead(granted) => Ok(Some(BeginOutcome::Lead(granted))),
-            MemoryBegun::Replayed(response) => Ok(Some(BeginOutcome::Replayed(response))),
-            MemoryBegun::Follow(Joined { waiters, state, .. }) => {
+            MemoryBegin::Lead(granted) => Ok(Some(BeginOutcome::Lead(granted))),
+            MemoryBegin::Replayed(response) => Ok(Some(BeginOutcome::Replayed(response))),
+            MemoryBegin::Follow(Joined { waiters, state, .. }) => {
                 (self.waiters, self.state) = (waiters, state);
                 self.cancel_timer();
                 self.table.watch_waits();

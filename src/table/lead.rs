@@ -64,14 +64,14 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
 
     /// Reverses [`Self::into_parts`].
     #[inline(always)]
-    pub(crate) fn of_parts<S>(table: &'t DedupTable<K, V, S>, parts: LeadParts) -> Self {
+    pub(crate) fn from_parts<S>(table: &'t DedupTable<K, V, S>, parts: LeadParts) -> Self {
         Self { table: &table.table, hooks: &table.hooks, parts }
     }
 
     #[inline(always)]
     pub(super) fn new<S>(table: &'t DedupTable<K, V, S>, granted: Granted, thread: u32) -> Self {
         let Granted { id, attempt } = granted;
-        Self::of_parts(table, LeadParts { id, attempt, thread })
+        Self::from_parts(table, LeadParts { id, attempt, thread })
     }
 
     /// Shares `value` with all followers, and caches it for the TTL of the request or the table.

@@ -44,7 +44,7 @@ pub(crate) trait Batch {
 
 /// Maps each request to the index of the first equal request. Only that first request is executed,
 /// and its duplicates copy its result.
-pub(crate) fn firsts<T: Hash + Eq>(requests: impl Iterator<Item = T>) -> Vec<usize> {
+pub(crate) fn first_indexes<T: Hash + Eq>(requests: impl Iterator<Item = T>) -> Vec<usize> {
     let mut seen = HashMap::with_capacity(requests.size_hint().0);
     requests.enumerate().map(|(index, request)| *seen.entry(request).or_insert(index)).collect()
 }
@@ -62,7 +62,7 @@ pub(crate) fn run<B: Batch, E>(
             outcomes[index] = Some(match outcome {
                 Ok(BeginOutcome::Shared(value)) => Ok(Outcome { value, role: Role::Shared }),
                 Ok(BeginOutcome::Replayed(value)) => Ok(Outcome { value, role: Role::Replayed }),
-                Err(error) => Err(error.for_rust()),
+                Err(error) => Err(error.with_rayon_advice()),
                 Ok(BeginOutcome::Lead(()) | BeginOutcome::Bypass) => {
                     missing.push(index);
                     continue;
@@ -101,7 +101,7 @@ pub(crate) fn run<B: Batch, E>(
 }
 
 /// Returns the error for a request that was created by a different table.
-pub(crate) fn of_another_table() -> Error {
+pub(crate) fn wrong_table_error() -> Error {
     Error::new(
         ErrorKind::Invalid,
         "this request belongs to another table; create it with this table's `request`",

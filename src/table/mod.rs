@@ -79,7 +79,7 @@ pub(crate) mod internal {
     //! The parts of the table that the C ABI, store-backed tables and sessions use.
     pub(crate) use super::backoff::Backoff;
     pub(crate) use super::begin::{
-        BeginOutcome, Follow, Granted, MemoryBegun, MemoryRequest, Query,
+        BeginOutcome, Follow, Granted, MemoryBegin, MemoryRequest, Query,
     };
     pub(crate) use super::bytes::{BytesKey, BytesQuery};
     pub(crate) use super::config::{TableConfig, config_options, stale_options};

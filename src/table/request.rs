@@ -6,7 +6,7 @@ use std::borrow::Borrow;
 use std::hash::{BuildHasher, Hash};
 use std::time::Duration;
 
-use super::begin::{BeginOutcome, Follow, MemoryBegun, MemoryRequest};
+use super::begin::{BeginOutcome, Follow, MemoryBegin, MemoryRequest};
 use super::config::stale_options;
 use super::entry::{LeadOptions, Refresh};
 use super::flight::Staleness;
@@ -192,13 +192,13 @@ where
         timeout: Duration,
     ) -> Result<BeginOutcome<V>, Error> {
         let outcome = match table.table.begin(query, request, None)? {
-            MemoryBegun::Replayed(value) => BeginOutcome::Replayed(value),
-            MemoryBegun::Lead(granted) => BeginOutcome::Lead(granted),
-            MemoryBegun::Follow(joined) => {
+            MemoryBegin::Replayed(value) => BeginOutcome::Replayed(value),
+            MemoryBegin::Lead(granted) => BeginOutcome::Lead(granted),
+            MemoryBegin::Follow(joined) => {
                 let deadline = clock::after(clock::span(timeout));
                 Waiter::new(joined, query.hash, request, None)
                     .wait(deadline, true)
-                    .map_err(Error::for_rust)?
+                    .map_err(Error::with_rayon_advice)?
             }
         };
         Ok(outcome.with_value())
@@ -224,11 +224,11 @@ where
         let table = self.table;
         let query = table.query(self.key);
         Ok(match table.table.begin(query, request, None)? {
-            MemoryBegun::Replayed(value) => TryBegin::Replayed(value.into_value()),
-            MemoryBegun::Lead(granted) => {
+            MemoryBegin::Replayed(value) => TryBegin::Replayed(value.into_value()),
+            MemoryBegin::Lead(granted) => {
                 TryBegin::Lead(Lead::new(table, granted, request.options.thread))
             }
-            MemoryBegun::Follow(joined) => {
+            MemoryBegin::Follow(joined) => {
                 let waiter = Waiter::new(joined, query.hash, request, None);
                 TryBegin::Follower(Follower::new(table, waiter))
             }

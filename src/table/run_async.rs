@@ -142,7 +142,7 @@ where
             }
             Begin::Shared(value) => (value, Role::Shared),
             Begin::Replayed(value) => (value, Role::Replayed),
-            Begin::Bypass => (work.await.map_err(RunError::of_work)?, Role::Bypassed),
+            Begin::Bypass => (work.await.map_err(RunError::from_work)?, Role::Bypassed),
         };
         Ok(Outcome { value, role })
     }

@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 
-use super::begin::{BeginOutcome, MemoryBegun};
+use super::begin::{BeginOutcome, MemoryBegin};
 use super::follower::Waiter;
 use super::request::publish;
 use super::{Begin, DedupTable, Key, Outcome, Request, Role, Value};
@@ -81,7 +81,7 @@ where
             },
             Begin::Shared(value) => (value, Role::Shared),
             Begin::Replayed(value) => (value, Role::Replayed),
-            Begin::Bypass => (work().map_err(RunError::of_work)?, Role::Bypassed),
+            Begin::Bypass => (work().map_err(RunError::from_work)?, Role::Bypassed),
         };
         Ok(Outcome { value, role })
     }
@@ -96,13 +96,13 @@ where
         let outcome = match fast.flatten() {
             Some(outcome) => outcome,
             None => match table.table.begin(query, &request, None)? {
-                MemoryBegun::Lead(granted) => BeginOutcome::Lead(granted),
-                MemoryBegun::Replayed(value) => BeginOutcome::Replayed(value),
-                MemoryBegun::Follow(joined) => {
+                MemoryBegin::Lead(granted) => BeginOutcome::Lead(granted),
+                MemoryBegin::Replayed(value) => BeginOutcome::Replayed(value),
+                MemoryBegin::Follow(joined) => {
                     let mut waiter = Waiter::new(joined, query.hash, &request, None);
                     waiter.accept_errors::<E>();
                     let outcome = waiter.wait(clock::from_now(self.timeout), true);
-                    outcome.map_err(|error| waiter.run_error(Error::for_rust(error)))?
+                    outcome.map_err(|error| waiter.run_error(Error::with_rayon_advice(error)))?
                 }
             },
         };

@@ -12,7 +12,7 @@ use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
 use crate::platform::thread;
 use crate::response::Response;
 use crate::table::internal::{
-    BeginOutcome, BytesKey, BytesQuery, Completion, Follow, LeadOptions, MemoryBegun,
+    BeginOutcome, BytesKey, BytesQuery, Completion, Follow, LeadOptions, MemoryBegin,
     MemoryRequest, MemoryTable, Query, Settle, TableConfig, Waiter, Waker, lead_id,
 };
 use crate::table::many::{Followers, Following};
@@ -119,9 +119,9 @@ impl MemoryBackend {
         let converted =
             MemoryRequest { options, fingerprint: request.fingerprint, follow, deadline };
         Ok(match self.table.begin(query, &converted, waker.as_ref())? {
-            MemoryBegun::Lead(granted) => BeginState::Ready(BeginOutcome::Lead(granted)),
-            MemoryBegun::Replayed(response) => BeginState::Ready(BeginOutcome::Replayed(response)),
-            MemoryBegun::Follow(joined) => {
+            MemoryBegin::Lead(granted) => BeginState::Ready(BeginOutcome::Lead(granted)),
+            MemoryBegin::Replayed(response) => BeginState::Ready(BeginOutcome::Replayed(response)),
+            MemoryBegin::Follow(joined) => {
                 BeginState::Wait(Waiter::new(joined, query.hash, &converted, waker))
             }
         })

@@ -173,7 +173,7 @@ impl Table {
     pub fn open(url: Option<&str>, options: &onceflight_options) -> Result<Self, Error> {
         let defaults = match url {
             None => TableConfig { max_response_len: MAX_LEN, ..TableConfig::default() },
-            Some(_) => TableConfig::over_store(),
+            Some(_) => TableConfig::for_store(),
         };
         let config = options.apply_to(defaults);
         config.check()?;

@@ -14,7 +14,7 @@ use crate::http::legacy::Lookback;
 use crate::idempotency::internal::{
     Begun, ClaimAttempt, ClaimBatch, ClaimRequest, GrantedLead, PendingBegin, StoreTable,
 };
-use crate::platform::clock::{self, Timestamp, ending};
+use crate::platform::clock::{self, Timestamp, finite};
 use crate::platform::signals::catch_panic;
 use crate::platform::sync::Mutex;
 use crate::platform::thread;
@@ -63,7 +63,7 @@ impl StoreBackend {
             key: Arc::new(key),
             fingerprint: request.fingerprint.map(Into::into),
             timeout: request.timeout,
-            lease: ending(request.lease.unwrap_or(config.lease)),
+            lease: finite(request.lease.unwrap_or(config.lease)),
             ttl: request.ttl.unwrap_or(ClaimRequest::default_ttl(config, at_most_once)),
             renewal,
             refresh: request.refresh,

@@ -21,7 +21,7 @@ impl LatestCallers {
     /// Records this request's caller, and returns whether the same key and payload were recently
     /// sent by another caller. Unique keys and verified users are exempt, because they can't be
     /// misidentified.
-    pub fn differ(
+    pub fn record_caller(
         &self,
         rules: &Rules,
         key: &str,

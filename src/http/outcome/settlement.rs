@@ -84,7 +84,7 @@ enum Ending {
 }
 
 /// A lead in any table, or in a transaction.
-pub(crate) trait Settles {
+pub(crate) trait SettleLead {
     /// Stores a response. The lead stays live after `TooLarge`.
     fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error>;
     /// Releases the key. The followers get the response `shared`. The module's first table says
@@ -205,7 +205,7 @@ impl AppResponse<'_> {
 }
 
 impl Settlement {
-    pub fn carry_out(&self, lead: &mut impl Settles) -> Result<(), Error> {
+    pub fn apply(&self, lead: &mut impl SettleLead) -> Result<(), Error> {
         if let Some(failure) = &self.failure {
             lead.explain(failure);
         }

@@ -265,7 +265,8 @@ impl Idempotency {
     ) -> Keyed {
         self.rules.receive(request, path, Some(request.body().as_ref()), |received| {
             let names = self.rules.names(&key, received);
-            let has_other_credentials = self.callers.differ(&self.rules, &key, received, &names);
+            let has_other_credentials =
+                self.callers.record_caller(&self.rules, &key, received, &names);
             let in_lookback = self.lookback.is_active(self.table.shared());
             let uses_own_name = in_lookback || received.is_verified;
             let fallbacks = if in_lookback {

@@ -7,7 +7,7 @@ use http::{Response, StatusCode};
 use super::{Idempotency, Keyed};
 use crate::error::{Error, ErrorKind};
 use crate::http::headers::fields;
-use crate::http::outcome::settlement::{Settlement, Settles};
+use crate::http::outcome::settlement::{SettleLead, Settlement};
 use crate::http::outcome::{AppResponse, Content};
 use crate::http::rules::Keep;
 use crate::idempotency::Lead;
@@ -87,7 +87,7 @@ impl Idempotency {
     ) -> (Settlement, Result<(), Error>) {
         self.with_app_response(keyed, response, content, |app_response| {
             let settlement = self.rules.settlement(app_response);
-            let settled = settlement.carry_out(&mut Some(lead)).and_then(|()| app_response.check());
+            let settled = settlement.apply(&mut Some(lead)).and_then(|()| app_response.check());
             (settlement, settled)
         })
     }
@@ -112,7 +112,7 @@ pub(super) fn whole_content(response: &Response<impl AsRef<[u8]>>) -> Content<'_
 }
 
 /// The `Option` becomes `None` once the lead has ended.
-impl Settles for Option<Lead<'_>> {
+impl SettleLead for Option<Lead<'_>> {
     fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error> {
         let (lead, stored) =
             (self.take().ok_or(ErrorKind::Stale)?, StoredResponse::new(status, data));

@@ -8,7 +8,7 @@ use super::settle::whole_content;
 use super::{Execution, Idempotency, Keyed};
 use crate::error::{Error, ErrorKind};
 use crate::http::headers::{KEEP, NO};
-use crate::http::outcome::settlement::Settles;
+use crate::http::outcome::settlement::SettleLead;
 use crate::http::problem::Problem;
 use crate::http::record::NOT_KEPT;
 use crate::http::request::{Recipient, remove_keep_header};
@@ -94,7 +94,7 @@ impl Idempotency {
         }
         let unknown = self.rules.at_most_once.then(|| self.rules.unknown_record());
         let mut tx_lead = TransactionLead { lead: Some(lead), tx: &mut tx, written: None, unknown };
-        let carried_out = settlement.carry_out(&mut tx_lead);
+        let carried_out = settlement.apply(&mut tx_lead);
         let written = carried_out.and_then(|()| tx_lead.written.ok_or(ErrorKind::Stale.into()));
         match written.map(|written| written.commit(tx)) {
             Ok(Ok(())) => self.first_with(settlement.for_proxy, &method, response),
@@ -135,7 +135,7 @@ impl<'t, T: Transaction> TransactionLead<'t, '_, T> {
     }
 }
 
-impl<T: Transaction> Settles for TransactionLead<'_, '_, T> {
+impl<T: Transaction> SettleLead for TransactionLead<'_, '_, T> {
     fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error> {
         self.write(|mut lead, tx| {
             if let Some(ttl) = ttl {

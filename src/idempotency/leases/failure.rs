@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::registry::ActiveLead;
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::aux_keys::{AuxRecord, internal_claim};
-use crate::platform::clock::ending;
+use crate::platform::clock::finite;
 use crate::store::{Claim, Claimed, Held, RecordKey, Response, Store, Token};
 
 /// Maximum length of a stored message, in bytes.
@@ -53,7 +53,7 @@ pub(crate) fn write(
     }
     let key = AuxRecord::Failure.key_of(&lead.key);
     let keep = if awaits_operator { Duration::MAX } else { lead.retention };
-    let claim = Claim { take_over: true, ..internal_claim(Token::draw()?, None, ending(keep)) };
+    let claim = Claim { take_over: true, ..internal_claim(Token::draw()?, None, finite(keep)) };
     // Any existing message is from an earlier attempt.
     store.evict(&key, deadline)?;
     let Claimed::Lead(grant) = store.claim(&key, &claim, deadline)? else { return Ok(()) };

@@ -9,7 +9,7 @@ use std::time::Instant;
 use crate::error::Error;
 use crate::platform::clock::{self, Nanos, Timestamp};
 use crate::platform::sync::{Condvar, Mutex};
-use crate::store::owned::Owned;
+use crate::store::process_local::ProcessLocal;
 use crate::store::{Heard, News};
 
 const MIN_INTERVAL: Nanos = 2_000_000;
@@ -31,14 +31,14 @@ impl WaitCounter {
     }
 
     pub fn poller(self: &Arc<Self>) -> Poller {
-        let (last_count, waits) = (*self.count.lock(), Owned::new(Arc::clone(self)));
+        let (last_count, waits) = (*self.count.lock(), ProcessLocal::new(Arc::clone(self)));
         Poller { waits, last_count, interval: MIN_INTERVAL, next: clock::after(MIN_INTERVAL) }
     }
 }
 
 /// Reports [`Heard::Any`] whenever it is time to poll.
 pub(super) struct Poller {
-    waits: Owned<Arc<WaitCounter>>,
+    waits: ProcessLocal<Arc<WaitCounter>>,
     last_count: u64,
     interval: Nanos,
     next: Timestamp,

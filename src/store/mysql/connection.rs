@@ -11,7 +11,7 @@ use super::url::MysqlSettings;
 use super::wire::{MysqlReply, MysqlWire, WireError, value};
 use crate::error::Error;
 use crate::store::MysqlStatement;
-use crate::store::hosts::{Address, first_of};
+use crate::store::hosts::{Address, first_success};
 use crate::store::pool::{ConnectionFailure, Poolable};
 use crate::store::sql::SqlParams;
 use crate::store::sql::retry::{RetryPolicy, send_until};
@@ -110,9 +110,10 @@ impl MysqlServer {
 impl MysqlConnection {
     /// Connects to the first writable server in the URL.
     pub fn open(server: &Arc<MysqlServer>, deadline: Instant) -> Result<Self, Error> {
-        let mut connection = first_of(&server.settings.addresses, deadline, |address, until| {
-            Self::connect(server, address, until)
-        })?;
+        let mut connection =
+            first_success(&server.settings.addresses, deadline, |address, until| {
+                Self::connect(server, address, until)
+            })?;
         connection.set_first_deadline(deadline);
         Ok(connection)
     }

@@ -13,8 +13,8 @@ use super::wire::value;
 use crate::error::Error;
 use crate::platform::clock::{self, Nanos, Timestamp};
 use crate::platform::sync::{Condvar, Mutex};
-use crate::store::owned::Owned;
 use crate::store::pool::require_spare_capacity;
+use crate::store::process_local::ProcessLocal;
 use crate::store::{Heard, News, RecordId};
 
 /// Bounds of the polling interval, in nanoseconds.
@@ -82,7 +82,7 @@ impl MysqlWaits {
 
 pub(super) struct MysqlListener {
     /// `None` after the connection has failed.
-    connection: Owned<Option<MysqlConnection>>,
+    connection: ProcessLocal<Option<MysqlConnection>>,
     waits: Arc<MysqlWaits>,
     /// The number of ended waits that this listener has reported.
     reported: u64,
@@ -96,8 +96,9 @@ impl MysqlListener {
         waits: &Arc<MysqlWaits>,
         deadline: Instant,
     ) -> Result<Self, Error> {
-        let connection =
-            Owned::new(Some(require_spare_capacity(MysqlConnection::open(server, deadline)?)?));
+        let connection = ProcessLocal::new(Some(require_spare_capacity(MysqlConnection::open(
+            server, deadline,
+        )?)?));
         let reported = waits.state.lock().ended_count;
         Ok(Self { connection, waits: Arc::clone(waits), reported, last_poll: (0, 0) })
     }

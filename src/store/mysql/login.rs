@@ -72,7 +72,7 @@ pub(super) fn authenticate(
             let mut request = Vec::new();
             SslRequest::new(flags, GIGABYTE, UTF8).serialize(&mut request);
             wire.send(&request)?;
-            wire = wire.secured(tls, &address.host)?;
+            wire = wire.upgrade_to_tls(tls, &address.host)?;
             is_secure = true;
         }
         _ => {}

@@ -115,8 +115,8 @@ impl MysqlWire {
     }
 
     /// Upgrades the connection to TLS.
-    pub fn secured(self, tls: &Tls, host: &str) -> io::Result<Self> {
-        let stream = BufReader::new(self.stream.into_inner().secured(tls, host)?);
+    pub fn upgrade_to_tls(self, tls: &Tls, host: &str) -> io::Result<Self> {
+        let stream = BufReader::new(self.stream.into_inner().upgrade_to_tls(tls, host)?);
         Ok(Self { stream, ..self })
     }
 

@@ -19,7 +19,7 @@ use super::statements::{StatementTexts, types};
 use super::values::{Params, in_order, typed};
 use crate::error::Error;
 use crate::store::PostgresStatement;
-use crate::store::hosts::{first_of, with_deadlines};
+use crate::store::hosts::{first_success, with_deadlines};
 use crate::store::pool::{ConnectionFailure, Poolable};
 use crate::store::sql::SqlParams;
 use crate::store::sql::retry::{NO_WAIT_LOCK_TIMEOUT, RetryPolicy, SqlFault, send_until};
@@ -82,7 +82,7 @@ impl Poolable for Connection {
 impl Connection {
     /// Connects to the first host in the URL that accepts the connection.
     pub(super) fn open(server: &Arc<PostgresServer>, deadline: Instant) -> Result<Self, Error> {
-        first_of(&connect_order(&server.config, &server.targets), deadline, |host, until| {
+        first_success(&connect_order(&server.config, &server.targets), deadline, |host, until| {
             let opened = Self::connect_host(server, host, until);
             if opened.is_err() && Instant::now() >= until {
                 host.mark_timed_out();

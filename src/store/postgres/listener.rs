@@ -11,13 +11,13 @@ use std::time::Instant;
 use super::connection::Connection;
 use super::server::PostgresServer;
 use crate::error::{Error, ErrorKind};
-use crate::store::owned::Owned;
 use crate::store::pool::require_spare_capacity;
+use crate::store::process_local::ProcessLocal;
 use crate::store::{Heard, News};
 
 pub(super) struct PostgresListener {
     /// `None` after the connection has failed.
-    connection: Owned<Option<Connection>>,
+    connection: ProcessLocal<Option<Connection>>,
 }
 
 impl PostgresListener {
@@ -38,7 +38,7 @@ impl PostgresListener {
             return Err(Error::new(ErrorKind::Unsupported, text));
         };
         connection.run(&format!("LISTEN {channel}"), deadline)?;
-        Ok(Self { connection: Owned::new(Some(connection)) })
+        Ok(Self { connection: ProcessLocal::new(Some(connection)) })
     }
 }
 

@@ -12,7 +12,7 @@ use super::connection::{RedisConnection, connection_error, reply_error};
 use super::servers::RedisServers;
 use crate::error::Error;
 use crate::store::hosts::Address;
-use crate::store::owned::Owned;
+use crate::store::process_local::ProcessLocal;
 use crate::store::{Heard, News, pool};
 
 /// Idle time before a PING is sent, and also the timeout for its reply.
@@ -20,7 +20,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct RedisListener {
     address: Address,
-    connection: Owned<RedisConnection>,
+    connection: ProcessLocal<RedisConnection>,
     /// When a message was last received.
     last_message: Instant,
     /// When the outstanding PING was sent.
@@ -44,7 +44,7 @@ impl RedisListener {
             connection.listen();
             Ok(Self {
                 address,
-                connection: Owned::new(connection),
+                connection: ProcessLocal::new(connection),
                 last_message: Instant::now(),
                 ping_sent: None,
             })

@@ -101,7 +101,7 @@ use self::servers::RedisServers;
 use self::url::RedisSettings;
 use super::checkpoints::next_checkpoint;
 use super::grace::grace;
-use super::owned::Owned;
+use super::process_local::ProcessLocal;
 use super::{
     Claim, Claimed, Held, News, Record, RecordId, RecordKey, Release, Response, Settled, Store,
     Token, Undecided,
@@ -152,7 +152,7 @@ const MAX_BYTES: usize = 512 << 20;
 /// # Ok::<(), onceflight::Error>(())
 /// ```
 pub struct RedisStore {
-    servers: Owned<RedisServers>,
+    servers: ProcessLocal<RedisServers>,
     scripts: Scripts,
     /// The channel on which a record's ID is published if the record is settled while another
     /// process waits for it.
@@ -205,7 +205,7 @@ impl RedisStore {
 
     fn new(settings: RedisSettings) -> Self {
         let channel = format!("{}:{}:settled", settings.prefix, settings.login.db());
-        let servers = Owned::new(RedisServers::new(settings));
+        let servers = ProcessLocal::new(RedisServers::new(settings));
         let scripts = Scripts::new(&channel, servers.settings());
         Self { servers, scripts, channel, scans: Scans::default() }
     }

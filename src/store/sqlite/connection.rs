@@ -23,8 +23,8 @@ use crate::error::Error;
 use crate::platform::clock::{self, Timestamp};
 use crate::platform::fork;
 use crate::platform::sync::AtomicU64;
-use crate::store::owned::Owned;
 use crate::store::pool::{ConnectionFailure, Poolable};
+use crate::store::process_local::ProcessLocal;
 
 /// Checkpoints the WAL earlier than SQLite's default, so that other programs rarely reach their own
 /// checkpoint threshold. A checkpoint by a program with SQLite before 3.51.3 can corrupt the file
@@ -50,7 +50,7 @@ pub(super) struct Db {
     info: Arc<FileInfo>,
     /// Counts this connection in the registry, and must be dropped after `connection`. The child of
     /// a fork never decrements the count of an inherited connection.
-    _counted: Owned<CountedConnection>,
+    _counted: ProcessLocal<CountedConnection>,
 }
 
 /// A connection that is leaked in the child of a fork, where closing it would release the parent's
@@ -66,7 +66,7 @@ impl Db {
     pub(super) fn open(info: &Arc<FileInfo>, deadline: Instant) -> Result<Self, Error> {
         info.check()?;
         let _inside = InsideSqlite::enter();
-        let counted = Owned::new(CountedConnection::new(&info.registered));
+        let counted = ProcessLocal::new(CountedConnection::new(&info.registered));
         let connection = if info.read_only {
             open_to_read(&info.path)
         } else {

@@ -21,8 +21,8 @@ use super::query::RecordOps;
 use crate::error::Error;
 use crate::platform::clock;
 use crate::platform::sync::Mutex;
-use crate::store::owned::Owned;
 use crate::store::pool::Pool;
+use crate::store::process_local::ProcessLocal;
 
 /// Maximum number of queued changes per transaction. The limit bounds latency, because no change is
 /// committed before the last one is applied.
@@ -31,7 +31,7 @@ const MAX_BATCH: usize = 32;
 pub(super) struct Writer {
     /// A pool of one connection. It is never contended, because only the current writer takes it.
     db: Pool<Db>,
-    queue: Owned<CommitQueue<Arc<dyn Change>>>,
+    queue: ProcessLocal<CommitQueue<Arc<dyn Change>>>,
 }
 
 /// A change that another thread can apply in its transaction.
@@ -56,7 +56,7 @@ impl<T: Send, A: Fn(&RecordOps<'_>) -> Result<T, SqliteFault> + Send + Sync> Cha
 
 impl Writer {
     pub fn new(open: impl Fn(Instant) -> Result<Db, Error> + Send + Sync + 'static) -> Self {
-        Self { db: Pool::new(1, open), queue: Owned::new(CommitQueue::new()) }
+        Self { db: Pool::new(1, open), queue: ProcessLocal::new(CommitQueue::new()) }
     }
 
     /// Runs `act` in a transaction that holds the write lock from the start. A transaction that

@@ -9,7 +9,7 @@ use super::{Request, publish};
 use crate::error::Error;
 use crate::platform::clock::{self, NEVER};
 use crate::platform::thread;
-use crate::table::begin::{BeginOutcome, Follow, MemoryBegun, MemoryRequest};
+use crate::table::begin::{BeginOutcome, Follow, MemoryBegin, MemoryRequest};
 use crate::table::follower::Waiter;
 use crate::table::many::{self, Batch, Followers, Following, Round};
 use crate::table::shared::SharedValue;
@@ -80,13 +80,14 @@ where
     {
         let requests: Vec<_> = requests.into_iter().collect();
         let is_own = |request: &Request<'t, 'r, K, V, S, Q>| std::ptr::eq(request.table, self);
-        let firsts = many::firsts(requests.iter().map(|it| (is_own(it), it.key, it.fingerprint)));
+        let firsts =
+            many::first_indexes(requests.iter().map(|it| (is_own(it), it.key, it.fingerprint)));
         let (mut begun, mut following) = (Vec::new(), Vec::new());
         for (index, request) in
             requests.into_iter().enumerate().filter(|(at, _)| firsts[*at] == *at)
         {
             if !is_own(&request) {
-                begun.push((index, Err(many::of_another_table())));
+                begun.push((index, Err(many::wrong_table_error())));
                 continue;
             }
             let (query, deadline) = (self.query(request.key), clock::from_now(request.timeout));
@@ -94,9 +95,9 @@ where
             let request =
                 MemoryRequest { deadline, ..request.for_run().same_thread().build_request(follow) };
             let outcome = match self.table.begin(query, &request, None) {
-                Ok(MemoryBegun::Lead(granted)) => Ok(BeginOutcome::Lead(granted)),
-                Ok(MemoryBegun::Replayed(value)) => Ok(BeginOutcome::Replayed(value.into_value())),
-                Ok(MemoryBegun::Follow(joined)) => {
+                Ok(MemoryBegin::Lead(granted)) => Ok(BeginOutcome::Lead(granted)),
+                Ok(MemoryBegin::Replayed(value)) => Ok(BeginOutcome::Replayed(value.into_value())),
+                Ok(MemoryBegin::Follow(joined)) => {
                     let waiter = Waiter::new(joined, query.hash, &request, None);
                     following.push(Following { index, hash: query.hash, deadline, waiter });
                     continue;

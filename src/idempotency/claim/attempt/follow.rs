@@ -9,7 +9,7 @@ use crate::idempotency::group::{ClaimPermit, SequencedOutcome};
 use crate::idempotency::request::Begun;
 use crate::platform::clock::NEVER;
 use crate::table::internal::{
-    BeginOutcome, BytesQuery, Follow, Granted, LeadOptions, MemoryBegun, MemoryRequest, Waiter,
+    BeginOutcome, BytesQuery, Follow, Granted, LeadOptions, MemoryBegin, MemoryRequest, Waiter,
 };
 
 impl ClaimAttempt {
@@ -25,12 +25,12 @@ impl ClaimAttempt {
         let options = self.join_options();
         let query = BytesQuery { key: &self.group_key, hash: self.hash };
         match self.shared.groups.flights.begin(query, &options, self.waker.as_ref()) {
-            Ok(MemoryBegun::Lead(granted)) => self.on_permit(granted),
-            Ok(MemoryBegun::Follow(joined)) => {
+            Ok(MemoryBegin::Lead(granted)) => self.on_permit(granted),
+            Ok(MemoryBegin::Follow(joined)) => {
                 let waiter = Waiter::new(joined, self.hash, &options, self.waker.clone());
                 (ClaimState::Following(Box::new(waiter)), ClaimStep::Continue)
             }
-            Ok(MemoryBegun::Replayed(_)) => unreachable!("a group's outcome is never cached"),
+            Ok(MemoryBegin::Replayed(_)) => unreachable!("a group's outcome is never cached"),
             Err(error) if error.kind() == ErrorKind::Timeout => {
                 (ClaimState::Peeking, ClaimStep::Continue)
             }

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::idempotency::leases::failure;
 use crate::idempotency::leases::registry::ActiveLead;
 use crate::idempotency::leases::state::{Action, Event, MIN_HEARTBEAT_INTERVAL};
-use crate::platform::clock::{self, ending, from_now};
+use crate::platform::clock::{self, finite, from_now};
 use crate::platform::signals::catch_panic;
 use crate::store::{RecordKey, Settled};
 
@@ -95,7 +95,7 @@ impl LeadDriver {
     /// Makes the lease end `lease` from now. `None` renews the lease with its current duration.
     pub fn renew(&self, id: u64, lease: Option<Duration>) -> Result<(), Error> {
         check_lease(lease)?;
-        let duration = lease.map_or(self.live_or_stale(id)?.state.lease.duration, ending);
+        let duration = lease.map_or(self.live_or_stale(id)?.state.lease.duration, finite);
         let (lead, effects) = self.apply_for_leader(id, Event::SetLease(duration))?;
         let Action::Renew { previous } = effects.action else { unreachable!("{effects:?}") };
         let sent = clock::now();

@@ -11,14 +11,14 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::fork;
 
 /// A value that only the process that created it may use or drop.
-pub(super) struct Owned<T> {
+pub(super) struct ProcessLocal<T> {
     /// `None` only during `drop`.
     value: Option<T>,
     /// The fork generation of the process that created the value. It differs in a forked child.
     pub generation: u64,
 }
 
-impl<T> Owned<T> {
+impl<T> ProcessLocal<T> {
     pub fn new(value: T) -> Self {
         Self { value: Some(value), generation: fork::register() }
     }
@@ -34,7 +34,7 @@ impl<T> Owned<T> {
     }
 }
 
-impl<T> Deref for Owned<T> {
+impl<T> Deref for ProcessLocal<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -42,13 +42,13 @@ impl<T> Deref for Owned<T> {
     }
 }
 
-impl<T> DerefMut for Owned<T> {
+impl<T> DerefMut for ProcessLocal<T> {
     fn deref_mut(&mut self) -> &mut T {
         self.value.as_mut().expect("the value is only taken in drop")
     }
 }
 
-impl<T> Drop for Owned<T> {
+impl<T> Drop for ProcessLocal<T> {
     fn drop(&mut self) {
         if self.is_forked() {
             mem::forget(self.value.take());
