@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Mutation tests for the tower layers. Each mutation must make the named test fail.
 
-# broken NAME TEST FILE PERL: TEST must fail after the PERL substitution is applied to src/layers/FILE.
-broken() { mutation "$1" layers "$2" "src/layers/$3" "$4"; }
+# mutate NAME TEST FILE PERL: TEST must fail after the PERL substitution is applied to src/layers/FILE.
+mutate() { mutation "$1" layers "$2" "src/layers/$3" "$4"; }
 
 mutation once-said layers unknown_outcome::inner_service_reports_whether_a_request_was_executed src/http/outcome/settlement.rs \
     's/holds_unanswered && !at_most_once/holds_unanswered && false/'
@@ -10,47 +10,47 @@ mutation once-gateway layers unknown_outcome::gateway_status_leaves_the_outcome_
     's/502\.\.=504 \| 520\.\./599/'
 mutation once-broken layers unknown_outcome::truncated_success_is_not_executed_again src/http/outcome/verdict.rs \
     's/\|\| outcome_is_at_end\(\)/|| true/'
-broken once-trailers settlements::each_response_settles_the_key_as_listed execution.rs 's/trailers: &trailers/trailers: \&trailers[..0]/'
-broken once-only settlements::each_response_settles_the_key_as_listed idempotency.rs 's/if settings\.at_most_once \{/if false {/'
+mutate once-trailers settlements::each_response_settles_the_key_as_listed execution.rs 's/trailers: &trailers/trailers: \&trailers[..0]/'
+mutate once-only settlements::each_response_settles_the_key_as_listed idempotency.rs 's/if settings\.at_most_once \{/if false {/'
 mutation once-forgotten layers keys::proxy_in_front_receives_the_settlement src/http/outcome/settlement.rs \
     's/request\.recipient\.is_proxy/request.path.is_empty()/'
-broken once-coalesced coalesce::coalesced_writes_share_any_response_except_a_new_session coalesce/registry.rs \
+mutate once-coalesced coalesce::coalesced_writes_share_any_response_except_a_new_session coalesce/registry.rs \
     's/fits && may_share_write/false && may_share_write/'
-broken late-cut-off unknown_outcome::execution_continues_after_its_client_disconnects background.rs \
+mutate late-cut-off unknown_outcome::execution_continues_after_its_client_disconnects background.rs \
     's/background\.disconnected\.store\(true.*?;/$& if true { return }/'
-broken late-at-the-stop unknown_outcome::a_program_can_await_one_of_its_layers background.rs 's/if state\.count == 0 \{(\s+return;)/if true {$1/'
-broken late-done-twice unknown_outcome::runtime_shutdown_blocks_the_key execution.rs 's/if why\.is_some\(\) \|\| /if /'
-broken nested-by-another-axum nested_router::nested_prefixes_separate_requests_in_axum_0_7 mod.rs 's/current\.or_else\(previous\)/current/'
-broken nested-by-an-unknown-axum nested_router::unsupported_axum_version_is_rejected mod.rs \
+mutate late-at-the-stop unknown_outcome::a_program_can_await_one_of_its_layers background.rs 's/if state\.count == 0 \{(\s+return;)/if true {$1/'
+mutate late-done-twice unknown_outcome::runtime_shutdown_blocks_the_key execution.rs 's/if why\.is_some\(\) \|\| /if /'
+mutate nested-by-another-axum nested_router::nested_prefixes_separate_requests_in_axum_0_7 mod.rs 's/current\.or_else\(previous\)/current/'
+mutate nested-by-an-unknown-axum nested_router::unsupported_axum_version_is_rejected mod.rs \
     's/!type_name::<B>\(\)\.ends_with\(BODY\)/true/'
 mutation grpc-without-a-key layers grpc::call_without_a_key_is_forwarded src/http/request/recipient.rs 's/self\.grpc\.is_some\(\)/self.is_proxy/'
 mutation cors-key layers keys::preflight_response_allows_the_key_header src/layers/allow_key.rs 's/!status\.is_success\(\)/true/'
 mutation cors-repeated layers keys::replay_allows_only_origins_that_the_service_allows src/http/reply/mod.rs 's/granted == Some\(it\)/!it.is_empty()/'
-broken shared-private coalesce::unshareable_response_goes_to_its_sender_and_others_bypass coalesce/sharing.rs \
+mutate shared-private coalesce::unshareable_response_goes_to_its_sender_and_others_bypass coalesce/sharing.rs \
     's/it\.name == "private"/it.name == "none"/'
-broken shared-cookie coalesce::unshareable_response_goes_to_its_sender_and_others_bypass coalesce/sharing.rs \
+mutate shared-cookie coalesce::unshareable_response_goes_to_its_sender_and_others_bypass coalesce/sharing.rs \
     's/if headers\.contains_key\(SET_COOKIE\)/if false/'
-broken shared-left coalesce::unshareable_response_is_dropped_if_its_sender_left coalesce/reader.rs \
+mutate shared-left coalesce::unshareable_response_is_dropped_if_its_sender_left coalesce/reader.rs \
     's/is_senders_only && !has_sender/is_senders_only && false/'
-broken shared-old coalesce::a_request_after_a_write_joins_no_older_one coalesce/registry.rs 's/fetch_add\(1, SeqCst\)/fetch_add(0, SeqCst)/'
-broken shared-kept window::write_invalidates_cached_responses coalesce/hints.rs 's/fetch_add\(1, Relaxed\)/fetch_add(0, Relaxed)/'
-broken shared-varied visitors::browser_and_gateway_headers_matter_only_for_dependent_responses coalesce/sharing.rs \
+mutate shared-old coalesce::a_request_after_a_write_joins_no_older_one coalesce/registry.rs 's/fetch_add\(1, SeqCst\)/fetch_add(0, SeqCst)/'
+mutate shared-kept window::write_invalidates_cached_responses coalesce/hints.rs 's/fetch_add\(1, Relaxed\)/fetch_add(0, Relaxed)/'
+mutate shared-varied visitors::browser_and_gateway_headers_matter_only_for_dependent_responses coalesce/sharing.rs \
     's/\(_, Relevance::As\(aspect\)\) => Some\(aspect\)/(_, Relevance::As(_)) => Some(Aspects::NONE)/'
-broken shared-ignored visitors::ignored_names_are_compared_unless_the_response_is_public coalesce/sharing.rs \
+mutate shared-ignored visitors::ignored_names_are_compared_unless_the_response_is_public coalesce/sharing.rs \
     's/!is_declared_public\(headers\)/false/'
-broken shared-key visitors::public_path_overrides_only_no_store_and_no_cache coalesce/search.rs \
+mutate shared-key visitors::public_path_overrides_only_no_store_and_no_cache coalesce/search.rs \
     's/self\.has_key \|= names_key/self.has_key &= names_key/'
-broken shared-form visitors::page_with_a_key_goes_only_to_its_sender coalesce/dispatch.rs 's/if page == Page::WithoutKey/if true/'
-broken stream-stampede coalesce::one_follower_sends_after_the_timeout coalesce/dispatch.rs 's/\.await else \{ continue \}/.await else { break }/'
-broken shared-stale window::a_response_is_replayed_as_long_as_it_is_fresh coalesce/sharing.rs 's/lifetime\.saturating_sub\(age\)/lifetime/'
-broken stream-last coalesce::last_reader_keeps_waiting_after_its_timeout coalesce/dispatch.rs \
+mutate shared-form visitors::page_with_a_key_goes_only_to_its_sender coalesce/dispatch.rs 's/if page == Page::WithoutKey/if true/'
+mutate stream-stampede coalesce::one_follower_sends_after_the_timeout coalesce/dispatch.rs 's/\.await else \{ continue \}/.await else { break }/'
+mutate shared-stale window::a_response_is_replayed_as_long_as_it_is_fresh coalesce/sharing.rs 's/lifetime\.saturating_sub\(age\)/lifetime/'
+mutate stream-last coalesce::last_reader_keeps_waiting_after_its_timeout coalesce/dispatch.rs \
     's/if !self\.readers\.last\(\)\.is_some_and\(FetchReader::is_last\)/if true/'
-broken stream-locked readers::leaving_reader_drops_its_waker_outside_the_lock coalesce/buffer.rs \
+mutate stream-locked readers::leaving_reader_drops_its_waker_outside_the_lock coalesce/buffer.rs \
     's/self\.dropped\.waker = removed\.waker\.take\(\);/drop(removed.waker.take());/'
-broken stream-ended readers::no_reader_depends_on_another coalesce/reader.rs \
+mutate stream-ended readers::no_reader_depends_on_another coalesce/reader.rs \
     's/let shared_waker = Waker::from\(Arc::clone\(&self\.fetch\)\);(\s+let guard = PanicGuard\(&self\);\s+let polled)/let shared_waker = cx.waker().clone();$1/'
-broken stream-woken readers::reader_woken_during_another_poll_is_woken_again coalesce/reader.rs 's/if was_woken/if false/'
-broken stream-unbounded readers::lagging_reader_is_disconnected_without_delaying_others coalesce/buffer.rs 's/while !self\.try_make_room\(len, max_len\.saturating_mul\(MAX_LAG_FACTOR\)\)\s+&& self\.disconnect_slowest\(\)\s+\{\}//'
+mutate stream-woken readers::reader_woken_during_another_poll_is_woken_again coalesce/reader.rs 's/if was_woken/if false/'
+mutate stream-unbounded readers::lagging_reader_is_disconnected_without_delaying_others coalesce/buffer.rs 's/while !self\.try_make_room\(len, max_len\.saturating_mul\(MAX_LAG_FACTOR\)\)\s+&& self\.disconnect_slowest\(\)\s+\{\}//'
 mutation stream-reset proxy connections::rejected_http_2_upload_receives_its_response \
     src/bin/onceflight/server/upload.rs 's/if !body\.is_end_stream\(\) =>/if false =>/'
 mutation lost-at-the-end proxy backend::unsafe_request_avoids_connections_that_may_be_closing \

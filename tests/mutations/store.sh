@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Mutation tests for the stores and the store-backed table. Each mutation must make the named test fail.
 
-# broken NAME TARGET TEST FILE PERL [FILE PERL]...: TEST of TARGET must fail after each PERL is applied to its FILE.
-broken() { mutation "$@"; }
+# mutate NAME TARGET TEST FILE PERL [FILE PERL]...: TEST of TARGET must fail after each PERL is applied to its FILE.
+mutate() { mutation "$@"; }
 
 # rule NAME TEST begins a group of mutations that remove one guarantee from several stores. In TEST, % is the store.
 # at STORE FILE PERL [FILE PERL]... adds the group's mutation for one store. Each FILE is relative to src/store/STORE.
@@ -87,138 +87,138 @@ redis=src/store/redis
 memcached=src/store/memcached
 by_the_wall='s/\(self\.boot != \[0; 16\]\)/false/'
 
-broken settle-writes-over-another-memcached store settles::memcached::completion_and_cancel_are_mutually_exclusive \
+mutate settle-writes-over-another-memcached store settles::memcached::completion_and_cancel_are_mutually_exclusive \
     $memcached/wire.rs \
     's/"cas \{key\} 0 \{exptime\} \{len\} \{cas\}/"set {key} 0 {exptime} {len}/; s/Some\(FoundItem \{ cas, \.\. \}\)/Some(FoundItem { cas: _, .. })/'
-broken dropped-tables-are-made-anew store sqlite_file::file_whose_tables_were_dropped_is_rejected \
+mutate dropped-tables-are-made-anew store sqlite_file::file_whose_tables_were_dropped_is_rejected \
     src/store/sqlite/schema.rs 's/None if has_object\(&transaction, "onceflight_keys"\)\?/None if false/'
-broken lease-of-another-container store sqlite_file::lease_survives_different_boot_id_of_same_boot \
+mutate lease-of-another-container store sqlite_file::lease_survives_different_boot_id_of_same_boot \
     $sqlite/statements.rs 's/\s+OR abs\(.*? \/ 2000000//s'
-broken lease-by-the-wall-clock crash clocks::sqlite::wrong_clock_does_not_end_lease $sqlite/statements.rs \
+mutate lease-by-the-wall-clock crash clocks::sqlite::wrong_clock_does_not_end_lease $sqlite/statements.rs \
     's/ <= :wall, 0\) AND NOT ", live!\(\), "\)"/ <= :wall, 0))"/' $sqlite/times.rs "$by_the_wall"
-broken retention-by-the-wall-clock store sqlite_clock::forward_clock_jump_expires_nothing $sqlite/times.rs "$by_the_wall"
-broken lease-by-the-wall-clock-redis crash clocks::redis::wrong_clock_does_not_end_lease $redis/lua/fresh.lua \
+mutate retention-by-the-wall-clock store sqlite_clock::forward_clock_jump_expires_nothing $sqlite/times.rs "$by_the_wall"
+mutate lease-by-the-wall-clock-redis crash clocks::redis::wrong_clock_does_not_end_lease $redis/lua/fresh.lua \
     's/local now = .*/local now = tonumber(string.sub(ARGV[4], 1, 16))/' \
     $redis/lua/claim.lua 's/local now = .*/local now = tonumber(string.sub(ARGV[4], 1, 16))/' $redis/mod.rs \
     's/(fn claim\(.*?\{\n)/$1let wall = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros().to_string();\n/s; s/ttl_millis\.as_bytes\(\), &options/$&, &[wall.as_bytes(), DEADLINE_PLACEHOLDER].concat()/'
-broken lease-by-the-wall-clock-memcached crash clocks::memcached::lead_with_wrong_clock_blocks_others \
+mutate lease-by-the-wall-clock-memcached crash clocks::memcached::lead_with_wrong_clock_blocks_others \
     $memcached/item.rs 's/const MAX_RELATIVE_EXPTIME: i32 = .*;/const MAX_RELATIVE_EXPTIME: i32 = 0;/; s/MAX_RELATIVE_EXPTIME\.\. => 0,//' \
     $memcached/wall.rs 's/> MAX_SKEW/> NEVER - MAX_SKEW/'
-broken fence-drawn-side-by-side-postgres store claims::postgres::leads_never_overlap_under_churn \
+mutate fence-drawn-side-by-side-postgres store claims::postgres::leads_never_overlap_under_churn \
     $postgres/sql/insert.sql \
     's/ELSE \{lock\}/ELSE true/; s/nextval\(\{epochs\}\)/(SELECT drawn FROM (SELECT $& AS drawn, pg_sleep(random() * 0.005)) AS early)/'
-broken fence-without-the-counter-redis store redis_records::epochs_increase_if_counter_is_lost \
+mutate fence-without-the-counter-redis store redis_records::epochs_increase_if_counter_is_lost \
     $redis/lua/claim.lua 's/if last >= epoch then/if false then/'
-broken fence-without-the-counter-redis-fresh store redis_records::new_record_epoch_exceeds_counter \
+mutate fence-without-the-counter-redis-fresh store redis_records::new_record_epoch_exceeds_counter \
     $redis/lua/fresh.lua 's/if last >= epoch then/if false then/'
-broken fence-without-the-clock-redis store redis_records::epochs_grow_without_counter_or_record \
+mutate fence-without-the-clock-redis store redis_records::epochs_grow_without_counter_or_record \
     $redis/lua/fresh.lua 's/epoch = now/epoch = 1/; s/time\[1\] \.\. .*\)\)/1))/'
-broken fence-of-the-clock-alone-redis crash server_clocks::redis::backward_jump_expires_nothing $redis/lua/claim.lua \
+mutate fence-of-the-clock-alone-redis crash server_clocks::redis::backward_jump_expires_nothing $redis/lua/claim.lua \
     's/if last >= epoch then/if false then/' $redis/lua/fresh.lua 's/if last >= epoch then/if false then/'
-broken fence-of-the-clock-alone-memcached crash clocks::memcached::lease_expires_despite_wrong_clock \
+mutate fence-of-the-clock-alone-memcached crash clocks::memcached::lease_expires_despite_wrong_clock \
     $memcached/claim.rs 's/last_epoch\.saturating_add\(1\)\.max\(wall::now\(\)\)/wall::now()/'
-broken fence-without-the-clock-memcached store memcached_servers::reconnects_to_restarted_server \
+mutate fence-without-the-clock-memcached store memcached_servers::reconnects_to_restarted_server \
     $memcached/claim.rs 's/\.max\(wall::now\(\)\)//'
-broken completed-is-led-again crash leaders::sqlite::killed_leaders_are_taken_over $sqlite/statements.rs \
+mutate completed-is-led-again crash leaders::sqlite::killed_leaders_are_taken_over $sqlite/statements.rs \
     's/" AS is_expired/" OR state = 2 AND abs(random() % 4) = 0 AS is_expired/'
-broken attempt-forgotten crash attempts::sqlite::lost_attempt_is_remembered src/idempotency/leases/state.rs \
+mutate attempt-forgotten crash attempts::sqlite::lost_attempt_is_remembered src/idempotency/leases/state.rs \
     's/if env\.taken_over/if false/'
-broken attempt-forgotten-after-a-lost-answer store idempotent::redis::retried_takeover_gets_its_lead \
+mutate attempt-forgotten-after-a-lost-answer store idempotent::redis::retried_takeover_gets_its_lead \
     $redis/lua/claim.lua 's/attempt > 1 and 1 or 0/0/'
-broken checkpoint-forgotten store settles::sqlite::checkpoint_reaches_the_successor $sqlite/ops.rs \
+mutate checkpoint-forgotten store settles::sqlite::checkpoint_reaches_the_successor $sqlite/ops.rs \
     's/":checkpoint": from\.checkpoint,/":checkpoint": None::<\&[u8]>,/; s/Succession \{ attempt, checkpoint, lost \} = from/Succession { attempt, checkpoint: _, lost } = from;\nlet checkpoint = None/'
 
-broken settle-undone-by-its-news-postgres store postgres_server::failed_notification_does_not_undo_settlement \
+mutate settle-undone-by-its-news-postgres store postgres_server::failed_notification_does_not_undo_settlement \
     $postgres/connection.rs 's/texts\.without_notify\(statement\)/$&.filter(|_| false)/'
-broken settle-lost-on-a-forgotten-connection store deadlines::postgres::dropped_connection_is_replaced_before_the_deadline \
+mutate settle-lost-on-a-forgotten-connection store deadlines::postgres::dropped_connection_is_replaced_before_the_deadline \
     src/store/pool.rs 's/(self\.connection\.insert\(connection\))\.mark_reused\(\)/let _ = $1/'
-broken fence-begins-anew-on-a-replica-postgres store postgres_epochs::epochs_increase_across_failover \
+mutate fence-begins-anew-on-a-replica-postgres store postgres_epochs::epochs_increase_across_failover \
     $postgres/fences.rs 's/if highest_seen <= generated && !is_new/if true/'
 
 leads='s/(let claimed = shared\.store\.claim\(.*?);/$1.or_else(|_: Error| {\nOk::<_, Error>(Claimed::Lead(crate::store::Grant { epoch: 1, attempt: 1, checkpoint: None, taken_over: false }))\n});/'
-broken fail-closed-leads crash files::sqlite::foreign_write_lock_blocks_only_writes src/idempotency/claim/attempt/query.rs "$leads"
-broken fail-closed-leads-postgres crash outages::postgres::tables_recover_from_outages src/idempotency/claim/attempt/query.rs "$leads"
-broken fail-closed-leads-redis crash outages::redis::tables_recover_from_outages src/idempotency/claim/attempt/query.rs "$leads"
+mutate fail-closed-leads crash files::sqlite::foreign_write_lock_blocks_only_writes src/idempotency/claim/attempt/query.rs "$leads"
+mutate fail-closed-leads-postgres crash outages::postgres::tables_recover_from_outages src/idempotency/claim/attempt/query.rs "$leads"
+mutate fail-closed-leads-redis crash outages::redis::tables_recover_from_outages src/idempotency/claim/attempt/query.rs "$leads"
 
 is_done='s/(call\(deadline\)\s+\}\));/$1.or(Ok::<_, Error>(Settled::Done));/'
-broken fail-closed-unacknowledged-is-done crash files::sqlite::moved_file_fails_until_restored src/idempotency/leases/driver/write.rs "$is_done"
-broken fail-closed-unacknowledged-is-done-postgres crash outages::postgres::tables_recover_from_outages src/idempotency/leases/driver/write.rs "$is_done"
-broken stale-is-told-that-it-is-done crash superseded::sqlite::superseded_leaders_change_nothing src/idempotency/leases/driver/write.rs \
+mutate fail-closed-unacknowledged-is-done crash files::sqlite::moved_file_fails_until_restored src/idempotency/leases/driver/write.rs "$is_done"
+mutate fail-closed-unacknowledged-is-done-postgres crash outages::postgres::tables_recover_from_outages src/idempotency/leases/driver/write.rs "$is_done"
+mutate stale-is-told-that-it-is-done crash superseded::sqlite::superseded_leaders_change_nothing src/idempotency/leases/driver/write.rs \
     's/Ok\(Settled::Done\) => \{/Ok(Settled::Done | Settled::Stale) => {/; s/ +Ok\(Settled::Stale\) => \{[^}]*\}\n//'
-broken stale-is-told-of-the-store idempotency error_precedence::superseded_leader_gets_stale_although_writes_fail \
+mutate stale-is-told-of-the-store idempotency error_precedence::superseded_leader_gets_stale_although_writes_fail \
     src/idempotency/leases/driver/write.rs 's/if result\.is_err\(\)/if false/'
-broken forgotten-here-told-elsewhere idempotency forget::later_caller_does_not_share_a_replay_in_transit \
+mutate forgotten-here-told-elsewhere idempotency forget::later_caller_does_not_share_a_replay_in_transit \
     src/idempotency/claim/attempt/follow.rs 's/found\.sequence > self\.began_after/true/' src/idempotency/group.rs 's/if self\.is_first/if false/'
-broken forgotten-while-completed idempotency forget::later_caller_does_not_share_a_completion_in_transit \
+mutate forgotten-while-completed idempotency forget::later_caller_does_not_share_a_completion_in_transit \
     src/idempotency/claim/attempt/follow.rs 's/found\.sequence > self\.began_after/true/'
-broken forgotten-but-in-memory idempotency forget::forget_discards_an_unacknowledged_response \
+mutate forgotten-but-in-memory idempotency forget::forget_discards_an_unacknowledged_response \
     src/idempotency/leases/driver/invalidate.rs 's/if was_stored \{/if false {/'
-broken corrupt-state-is-in-progress crash corrupt::sqlite::corrupt_records_are_detected src/store/sql/rows.rs \
+mutate corrupt-state-is-in-progress crash corrupt::sqlite::corrupt_records_are_detected src/store/sql/rows.rs \
     's/_ => Err\(corrupt\(self\.id\)\)/_ => Ok(RecordState::InProgress)/'
-broken corrupt-key-unchecked crash corrupt::sqlite::corrupt_records_are_detected src/store/sql/claim.rs \
+mutate corrupt-key-unchecked crash corrupt::sqlite::corrupt_records_are_detected src/store/sql/claim.rs \
     's/if !cells\.flag\(column::IS_SAME_KEY\)\? \{/if !cells.flag(column::IS_SAME_KEY)? \&\& false {/'
-broken file-replaced-unnoticed crash files::sqlite::replaced_file_grants_no_lead $sqlite/connection.rs \
+mutate file-replaced-unnoticed crash files::sqlite::replaced_file_grants_no_lead $sqlite/connection.rs \
     's/self\.info\.check\(\)\.map_err\(.*?\)\?;//; s/\binfo\.check\(\)\?;//'
-broken file-open-after-its-table store sqlite_processes::dropped_table_has_closed_its_file src/idempotency/pool.rs \
+mutate file-open-after-its-table store sqlite_processes::dropped_table_has_closed_its_file src/idempotency/pool.rs \
     's/state\.live_threads > 0/state.live_threads > 99/' src/idempotency/table.rs 's/\{ 20 \} else/{ 2000 } else/'
-broken purge-of-what-is-in-progress crash clocks::sqlite::wrong_clock_does_not_end_lease $sqlite/statements.rs \
+mutate purge-of-what-is-in-progress crash clocks::sqlite::wrong_clock_does_not_end_lease $sqlite/statements.rs \
     's/( <= :before) AND NOT ",\s*live!\(\),\s*"/$1 AND :now IS NOT NULL AND :wall IS NOT NULL/g' $sqlite/times.rs "$by_the_wall"
-broken transaction-in-two-parts crash transactions::sqlite::record_and_row_are_atomic_under_kills $sqlite/mod.rs \
+mutate transaction-in-two-parts crash transactions::sqlite::record_and_row_are_atomic_under_kills $sqlite/mod.rs \
     's/self\.within\(transaction, \|ops\| ops\.complete/transaction.execute_batch("COMMIT; BEGIN IMMEDIATE").map_err(|error| Error::store(error.to_string()))?;\n$&/'
-broken answer-believed crash transactions::sqlite::lost_commit_reply_is_resolved src/idempotency/transaction.rs \
+mutate answer-believed crash transactions::sqlite::lost_commit_reply_is_resolved src/idempotency/transaction.rs \
     's/if again == Settled::Stale \{/if true || again == Settled::Stale {/'
-broken full-refuses-what-it-has store memcached_servers::full_server_rejects_new_keys_but_serves_existing_ones \
+mutate full-refuses-what-it-has store memcached_servers::full_server_rejects_new_keys_but_serves_existing_ones \
     $memcached/wire.rs 's/added\.unwrap_or\(false\)/added?/'
-broken full-refuses-heartbeats-redis store redis_records::full_server_accepts_heartbeats $redis/lua/renew.lua \
+mutate full-refuses-heartbeats-redis store redis_records::full_server_accepts_heartbeats $redis/lua/renew.lua \
     's/local ends, keep/redis.call("SETRANGE", KEYS[1], 0, FORMAT)\n$&/'
-broken full-refuses-heartbeats-memcached store memcached_servers::full_server_accepts_heartbeats $memcached/mod.rs \
+mutate full-refuses-heartbeats-memcached store memcached_servers::full_server_accepts_heartbeats $memcached/mod.rs \
     's/is_heartbeat, \.\.write/is_heartbeat: false, ..write/'
-broken unheard-undoes-a-completion store redis_records::completes_without_publish_permission \
+mutate unheard-undoes-a-completion store redis_records::completes_without_publish_permission \
     $redis/lua/complete.lua 's/redis\.pcall/redis.call/'
-broken full-refuses-texts idempotency failure_messages::lead_settles_although_a_full_store_rejects_the_message src/idempotency/leases/driver/write.rs \
+mutate full-refuses-texts idempotency failure_messages::lead_settles_although_a_full_store_rejects_the_message src/idempotency/leases/driver/write.rs \
     's/&& error\.kind\(\) == ErrorKind::Store\n//'
-broken waits-in-line idempotency unrecorded::followers_share_one_wait_for_a_hung_store src/idempotency/claim/attempt/query.rs \
+mutate waits-in-line idempotency unrecorded::followers_share_one_wait_for_a_hung_store src/idempotency/claim/attempt/query.rs \
     's/permit\.resolve\(/permit.resolve_or_pass_on(/'
-broken waits-for-others-tasks layers asynchronous::completion_does_not_queue_behind_claims src/idempotency/pool.rs \
+mutate waits-for-others-tasks layers asynchronous::completion_does_not_queue_behind_claims src/idempotency/pool.rs \
     's/state\.push\(Lane::Settle, Job\(lead/state.push(Lane::Claim, Job(lead/'
-broken settle-out-of-order layers asynchronous::calls_for_one_lead_run_in_order src/idempotency/pool.rs \
+mutate settle-out-of-order layers asynchronous::calls_for_one_lead_run_in_order src/idempotency/pool.rs \
     's/lead\.and_then/lead.filter(|_| false).and_then/'
-broken waits-with-the-connection store postgres_transaction::transaction_waiter_releases_its_connection \
+mutate waits-with-the-connection store postgres_transaction::transaction_waiter_releases_its_connection \
     src/store/sql/retry.rs 's/_ if statement\.is_claim_step\(\)/$& \&\& false/'
-broken lease-taken-after-a-lock store sqlite_file::blocked_claim_gives_the_leader_time_to_renew \
+mutate lease-taken-after-a-lock store sqlite_file::blocked_claim_gives_the_leader_time_to_renew \
     $sqlite/times.rs 's/if self\.waited > LONG_WAIT/if false/'
-broken silence-is-a-leader layers asynchronous::short_timeout_does_not_limit_the_first_claim src/idempotency/claim/pending.rs \
+mutate silence-is-a-leader layers asynchronous::short_timeout_does_not_limit_the_first_claim src/idempotency/claim/pending.rs \
     's/let error = if others_lead/let error = if true/'
-broken told-too-late layers asynchronous::timely_response_is_shared_while_the_pool_is_busy \
+mutate told-too-late layers asynchronous::timely_response_is_shared_while_the_pool_is_busy \
     src/idempotency/claim/attempt.rs 's/!waiter\.is_notified\(\) \|\| waiter\.has_timed_out\(\)/true/' \
     src/idempotency/claim/pending.rs 's/if attempt\.has_group_outcome\(\)/if false/'
-broken told-after-questions idempotency store_failures::async_follower_gets_its_response_while_other_claims_hang \
+mutate told-after-questions idempotency store_failures::async_follower_gets_its_response_while_other_claims_hang \
     src/idempotency/claim/pending.rs 's/if attempt\.has_group_outcome\(\)/if false/'
-broken waits-in-groups layers asynchronous::hung_store_fails_all_queued_callers_together src/idempotency/claim/pending.rs \
+mutate waits-in-groups layers asynchronous::hung_store_fails_all_queued_callers_together src/idempotency/claim/pending.rs \
     's/if clock::passed\(queue_deadline\)/if false/'
 
 # The mutation also removes the first purge, which would wake the same thread.
-broken slept-heartbeat-late crash suspend::sqlite::lease_is_renewed_promptly_after_resume src/idempotency/pool.rs 's/at\.min\(slice\)/at/' \
+mutate slept-heartbeat-late crash suspend::sqlite::lease_is_renewed_promptly_after_resume src/idempotency/pool.rs 's/at\.min\(slice\)/at/' \
     src/idempotency/leases/housekeeper.rs 's/FIRST_PURGE_DELAY: Duration = Duration::from_secs\(5\)/FIRST_PURGE_DELAY: Duration = Duration::from_secs(5000)/'
-broken slept-response-replayed crash suspend::sqlite::responses_expire_during_suspension src/platform/clock.rs 's/now\(\)\.saturating_sub\(awake\)/0/'
+mutate slept-response-replayed crash suspend::sqlite::responses_expire_during_suspension src/platform/clock.rs 's/now\(\)\.saturating_sub\(awake\)/0/'
 
-broken slept-leader-replaced crash suspend::sqlite::suspended_leader_keeps_its_lead src/idempotency/pool.rs \
+mutate slept-leader-replaced crash suspend::sqlite::suspended_leader_keeps_its_lead src/idempotency/pool.rs \
     's/lease \/ 4/lease * 4/'
-broken transfer-is-silence store slow_network::redis::progress_extends_the_deadline src/store/stream/progress.rs \
+mutate transfer-is-silence store slow_network::redis::progress_extends_the_deadline src/store/stream/progress.rs \
     's/MIN_PROGRESS: usize = 4 << 10/MIN_PROGRESS: usize = 4 << 20/'
-broken released-before-the-replica store redis_replicas::release_waits_for_the_replica $redis/script.rs \
+mutate released-before-the-replica store redis_replicas::release_waits_for_the_replica $redis/script.rs \
     's/release: needs_replicas\(record, /release: operation(/'
-broken given-back-behind-a-retry store redis_replicas::hanging_retry_does_not_block_withdrawals_at_shutdown \
+mutate given-back-behind-a-retry store redis_replicas::hanging_retry_does_not_block_withdrawals_at_shutdown \
     src/idempotency/leases/housekeeper.rs 's/if state\.in_flight == Some\(Attempt::Retry\)/$& \&\& false/'
-broken given-back-once-at-the-end idempotency close::drop_retries_a_release_whose_first_attempt_fails \
+mutate given-back-once-at-the-end idempotency close::drop_retries_a_release_whose_first_attempt_fails \
     src/idempotency/leases/housekeeper.rs 's/if !matches!\(result, Some\(Ok\(\(\)\)\)\)/$& \&\& false/'
-broken heartbeat-waits-for-the-index store redis_topology::leader_does_not_wait_for_migrating_index $redis/script.rs \
+mutate heartbeat-waits-for-the-index store redis_topology::leader_does_not_wait_for_migrating_index $redis/script.rs \
     's/Some\(Box::new\(unindexed\)\)/Some(Box::new(unindexed.indexed()))/'
-broken note-unwritten http crash_notes::every_server_kind_leaves_a_note_in_sqlite src/http/hook/mod.rs \
+mutate note-unwritten http crash_notes::every_server_kind_leaves_a_note_in_sqlite src/http/hook/mod.rs \
     's/at_most_once && table\.supports_notes\(\)/$& \&\& false/'
-broken note-waited-for idempotency notes::lease_is_renewed_while_the_note_is_written src/idempotency/leases/notes.rs \
+mutate note-waited-for idempotency notes::lease_is_renewed_while_the_note_is_written src/idempotency/leases/notes.rs \
     's/Duration::from_millis\(250\)/Duration::from_secs(250)/'
-broken note-stays idempotency notes::note_is_deleted_despite_a_failed_call src/http/hook/note.rs \
+mutate note-stays idempotency notes::note_is_deleted_despite_a_failed_call src/http/hook/note.rs \
     's/delete\)\.is_none\(\)/$& \&\& false/'
 
 rule late-checkpoint delayed_requests::%::late_checkpoint_does_not_replace_newer_one
@@ -229,7 +229,7 @@ rule late-claim delayed_requests::%::late_claim_does_not_lead
 at redis lua/fresh.lua 's/if now >= /if false and now >= /'
 at postgres sql/insert.sql 's/statement_timestamp\(\) >= \$10::timestamptz/\$10::timestamptz IS NULL/'
 
-broken late-after-a-lock-mysql store mysql_transaction::claim_unblocked_after_its_deadline_leaves_nothing \
+mutate late-after-a-lock-mysql store mysql_transaction::claim_unblocked_after_its_deadline_leaves_nothing \
     src/store/mysql/sql/may_lead.sql 's/sysdate\(6\)/now(6)/'
 
 rule forgotten-on-its-way forgets::%::response_of_forgotten_lead_is_not_cached
@@ -239,39 +239,39 @@ at postgres sql/complete.sql 's/WHEN status < 0/WHEN false/'
 at redis lua/complete.lua 's/if status < 0/if false/'
 at memcached mod.rs 's/let ttl = if item\.is_forgotten\(\)/let ttl = if false/'
 
-broken forgotten-here-while-loaded idempotency \
+mutate forgotten-here-while-loaded idempotency \
     forget::response_forgotten_in_flight_reaches_only_earlier_callers src/idempotency/group.rs \
     's/self\.shard\(key\.id\(\)\)\.forgets\.record\(/if false { $&/; s/key\.id\(\), self\.next_sequence\(key\)\);/$& }/'
-broken forgotten-release-is-shared idempotency \
+mutate forgotten-release-is-shared idempotency \
     forget::later_caller_does_not_share_the_response_of_a_forgotten_release src/idempotency/leases/driver/settle.rs \
     's/\(Sequence::FOR_ALL, Some\(lead\.as_seen\(\)\)\)/(Sequence::FOR_ALL, None)/'
-broken forgets-anothers-lead idempotency forget::forget_does_not_release_another_processes_lead src/idempotency/leases/driver/invalidate.rs \
+mutate forgets-anothers-lead idempotency forget::forget_does_not_release_another_processes_lead src/idempotency/leases/driver/invalidate.rs \
     's/self\.store\.release\(key, lead\.held, release, self\.deadline\(\)\)\?/{ let _ = release; self.evict(key)?; Settled::Done }/'
-broken hung-server-takes-others-along idempotency leases::hung_server_does_not_delay_heartbeats_to_other_servers \
+mutate hung-server-takes-others-along idempotency leases::hung_server_does_not_delay_heartbeats_to_other_servers \
     src/idempotency/leases/heartbeat.rs 's/self\.store\.server_of\(&key\)/{ let _ = key; 0 }/; s/Lane::Renew\(part\.server\)/Lane::Renew(0)/'
-broken all-wait-for-transactions store postgres_transaction::transaction_waiters_leave_connections_free \
+mutate all-wait-for-transactions store postgres_transaction::transaction_waiters_leave_connections_free \
     src/idempotency/claim/attempt/query.rs 's/MAX: usize = 4/MAX: usize = 99/'
-broken response-lost-at-the-end idempotency close::drop_retries_unrecorded_responses \
+mutate response-lost-at-the-end idempotency close::drop_retries_unrecorded_responses \
     src/idempotency/leases/driver/finalize.rs 's/if self\.registry\.count\(\) == 0 \|\|/if true ||/'
 
 # Stale results.
-broken stale-for-nobody table stale::one_caller_refreshes_while_others_get_stale_value src/table/flight.rs \
+mutate stale-for-nobody table stale::one_caller_refreshes_while_others_get_stale_value src/table/flight.rs \
     's/Self::Stale => others_lead/Self::Stale => others_lead \&\& false/'
-broken stale-for-ever table stale::stale_value_expires_during_refresh src/table/flight.rs \
+mutate stale-for-ever table stale::stale_value_expires_during_refresh src/table/flight.rs \
     's/ttl\.saturating_add\(self\.stale_for\)/ttl.saturating_add(self.stale_for).max(1 << 50)/'
-broken stale-for-another-payload store stale::sqlite::stale_response_requires_staleness_and_the_same_fingerprint src/idempotency/stale/copies.rs \
+mutate stale-for-another-payload store stale::sqlite::stale_response_requires_staleness_and_the_same_fingerprint src/idempotency/stale/copies.rs \
     's/it\.fingerprint\.as_deref\(\) == request\.fingerprint\.as_deref\(\)/it.epoch > 0 || request.recover/'
-broken stale-after-forget store stale::sqlite::forget_discards_the_stale_response_and_its_refresh src/idempotency/stale/copies.rs \
+mutate stale-after-forget store stale::sqlite::forget_discards_the_stale_response_and_its_refresh src/idempotency/stale/copies.rs \
     's/if epoch == write\.lead\.held\.epoch/if epoch >= write.lead.held.epoch/'
-broken model-stale-after-forget model tables_over_memory_store_conform src/idempotency/stale/copies.rs \
+mutate model-stale-after-forget model tables_over_memory_store_conform src/idempotency/stale/copies.rs \
     's/if epoch == write\.lead\.held\.epoch/if epoch >= write.lead.held.epoch/'
-broken late-completion-leaves-the-copy idempotency refresh::completion_that_is_retried_after_its_ttl_supersedes_the_stale_copy \
+mutate late-completion-leaves-the-copy idempotency refresh::completion_that_is_retried_after_its_ttl_supersedes_the_stale_copy \
     src/idempotency/stale.rs 's/lead\.cached_until\?/lead.cached_until.filter(|at| !clock::passed(*at))?/'
-broken forgotten-copy-is-restored idempotency refresh::oversized_refresh_does_not_restore_a_forgotten_copy \
+mutate forgotten-copy-is-restored idempotency refresh::oversized_refresh_does_not_restore_a_forgotten_copy \
     src/idempotency/leases/driver/invalidate.rs 's/if had_copy \{/if false {/'
-broken model-stale-for-nobody model in_memory_table_conforms src/table/flight.rs \
+mutate model-stale-for-nobody model in_memory_table_conforms src/table/flight.rs \
     's/Self::Stale => others_lead/Self::Stale => others_lead \&\& false/'
-broken busy-batch-is-offered-the-permit idempotency refresh::free_key_does_not_wait_for_busy_batches src/idempotency/claim/attempt/batch.rs \
+mutate busy-batch-is-offered-the-permit idempotency refresh::free_key_does_not_wait_for_busy_batches src/idempotency/claim/attempt/batch.rs \
     's/self\.set_paused\(true\)/self.set_paused(false)/'
-broken stale-outlasts-its-tenant store stale::sqlite::evict_scope_deletes_stale_copies src/idempotency/scopes.rs \
+mutate stale-outlasts-its-tenant store stale::sqlite::evict_scope_deletes_stale_copies src/idempotency/scopes.rs \
     's/scope_of\(scope\)/scope_of(b"nobody")/'

@@ -1,76 +1,76 @@
 # shellcheck shell=bash
 # Mutation tests for the crate's unit tests. Each mutation must make the named test fail.
 
-# broken NAME TEST FILE PERL [FILE PERL]...: TEST must fail after each PERL substitution is applied to its FILE.
-broken() { mutation "$1" onceflight "${@:2}"; }
+# mutate NAME TEST FILE PERL [FILE PERL]...: TEST must fail after each PERL substitution is applied to its FILE.
+mutate() { mutation "$1" onceflight "${@:2}"; }
 
 # The state machine.
-broken overtaken-lead-still-settles table::flight::tests::transitions_during_offer_with_expired_leader src/table/flight.rs \
+mutate overtaken-lead-still-settles table::flight::tests::transitions_during_offer_with_expired_leader src/table/flight.rs \
     's/(may_have_run: [^,]*,)(\s*\.\.Self::new)/$1\n leader: self.leader.or(Some(id)),$2/'
-broken renewal-leaves-the-offer table::flight::tests::transitions_during_offer_with_expired_leader src/table/flight.rs \
+mutate renewal-leaves-the-offer table::flight::tests::transitions_during_offer_with_expired_leader src/table/flight.rs \
     's/Self \{ offered: None, until, lapsed: false, \.\.self \}/Self { until, lapsed: false, ..self }/'
-broken lapsed-offer-not-passed-on table::flight::tests::expired_offer_moves_to_next_follower src/table/flight.rs \
+mutate lapsed-offer-not-passed-on table::flight::tests::expired_offer_moves_to_next_follower src/table/flight.rs \
     's/queue\.len\(\) == 1 && queue/queue.len() < 9 \&\& queue/'
-broken renewal-not-seen-by-the-alarm table::flight::tests::transitions_during_lease src/table/flight.rs \
+mutate renewal-not-seen-by-the-alarm table::flight::tests::transitions_during_lease src/table/flight.rs \
     's/\(FlightEvent::Time, _\) if !ended =>/(FlightEvent::Time, _) if false =>/'
-broken anyone-recovers table::flight::tests::under_hold_the_first_follower_that_recovers_leads src/table/policy.rs \
+mutate anyone-recovers table::flight::tests::under_hold_the_first_follower_that_recovers_leads src/table/policy.rs \
     's/(fn may_lead\b.*?\|\| )self\.takes_over\(recovers\)/$1(recovers || !recovers)/s'
-broken unknown-line-not-dismissed table::flight::tests::on_lease_expired_hold src/table/flight.rs \
+mutate unknown-line-not-dismissed table::flight::tests::on_lease_expired_hold src/table/flight.rs \
     's/self\.withdraw_offer\(cx\.now\)\.deliver\(delivery\)/self.withdraw_offer(cx.now).with_reply(ToCaller::Done)/'
-broken orphan-kept-after-close table::flight::tests::a_closed_table_keeps_no_flight_without_a_leader src/table/flight.rs \
+mutate orphan-kept-after-close table::flight::tests::a_closed_table_keeps_no_flight_without_a_leader src/table/flight.rs \
     's/ \|\| cx\.closed//'
-broken cancel-promotes-under-fail-all table::flight::tests::on_cancel_fail_all src/table/flight.rs \
+mutate cancel-promotes-under-fail-all table::flight::tests::on_cancel_fail_all src/table/flight.rs \
     's/if !policy\.promotes\(\)/if false/'
-broken lost-leader-forgotten table::flight::tests::after_a_cancel_the_key_is_vacant_unless_an_earlier_leader_was_lost src/table/flight.rs \
+mutate lost-leader-forgotten table::flight::tests::after_a_cancel_the_key_is_vacant_unless_an_earlier_leader_was_lost src/table/flight.rs \
     's/self\.may_have_run \|\| reason == Reason::Lost/self.may_have_run/'
-broken forgotten-flight-has-a-successor table::flight::tests::forgotten_flight_has_no_successor src/table/flight.rs \
+mutate forgotten-flight-has-a-successor table::flight::tests::forgotten_flight_has_no_successor src/table/flight.rs \
     's/(\(FlightEvent::Cancel \| FlightEvent::Abandon, _\)) if self\.forgotten/$1 if false/'
-broken held-flight-makes-room table::flight::tests::on_lease_expired_hold src/table/flight.rs \
+mutate held-flight-makes-room table::flight::tests::on_lease_expired_hold src/table/flight.rs \
     's/self\.forgotten \|\| policy\.takes_over\(false\)/true/'
-broken offer-to-a-sleeper-ends table::flight::tests::offer_to_blocking_follower_never_expires src/table/flight.rs \
+mutate offer-to-a-sleeper-ends table::flight::tests::offer_to_blocking_follower_never_expires src/table/flight.rs \
     's/if queue\.blocks\(to\)/if false/'
 
 # Timers.
-broken promoted-lease-not-watched table::table::tests::lease_timer_is_set_for_each_leader_with_followers src/table/table.rs \
+mutate promoted-lease-not-watched table::table::tests::lease_timer_is_set_for_each_leader_with_followers src/table/table.rs \
     's/let waited_for = !over && /let waited_for = !over \&\& flight.attempt() == 1 \&\& /'
 
 # Forks.
-broken parked-among-the-parents-threads platform::sync::tests::contended_lock_works_after_fork src/platform/sync.rs \
+mutate parked-among-the-parents-threads platform::sync::tests::contended_lock_works_after_fork src/platform/sync.rs \
     's/if fork::generation\(\) == 0 \{ self\.0\.lock\(\)/if true { self.0.lock()/'
 
 # Lead IDs and fences.
-broken fence-of-the-leads-number table::settle::tests::fences_increase_when_lead_ids_wrap src/table/settle.rs \
+mutate fence-of-the-leads-number table::settle::tests::fences_increase_when_lead_ids_wrap src/table/settle.rs \
     's/LAST\.fetch_add\(1, Ordering::Relaxed\) \+ 1/lead.get()/'
-broken fence-with-the-keys-hash table::settle::tests::keys_have_consecutive_fences src/table/settle.rs \
+mutate fence-with-the-keys-hash table::settle::tests::keys_have_consecutive_fences src/table/settle.rs \
     's/LAST\.fetch_add\(1, Ordering::Relaxed\) \+ 1/lead.get()/'
-broken thread-numbers-begin-anew platform::thread::tests::exhausted_serials_do_not_wrap src/platform/thread.rs \
+mutate thread-numbers-begin-anew platform::thread::tests::exhausted_serials_do_not_wrap src/platform/thread.rs \
     's/number\.checked_add\(1\)/Some(number.wrapping_add(1))/'
 
 # Invalidation by writes.
-broken shared-own layers::coalesce::invalidation::tests::write_invalidates_its_path_parents_and_caller \
+mutate shared-own layers::coalesce::invalidation::tests::write_invalidates_its_path_parents_and_caller \
     src/layers/coalesce/invalidation.rs 's/credentials\.chain\(.*?cookies\)\)/credentials/'
 
 # Payload fingerprints.
-broken same-token-counts http::payload::tests::forms_are_compared_by_fields src/http/payload/ignored_fields.rs 's/    "_token",/    "_tokens",/'
-broken same-file-without-type http::payload::tests::uploads_are_compared_by_parts src/http/payload/form.rs \
+mutate same-token-counts http::payload::tests::forms_are_compared_by_fields src/http/payload/ignored_fields.rs 's/    "_token",/    "_tokens",/'
+mutate same-file-without-type http::payload::tests::uploads_are_compared_by_parts src/http/payload/form.rs \
     's/in &headers \{/in \&headers[..1] {/'
-broken same-rows-mixed http::payload::tests::field_order_matters_only_within_lists src/http/payload/fields.rs \
+mutate same-rows-mixed http::payload::tests::field_order_matters_only_within_lists src/http/payload/fields.rs \
     's/end = end\.max\(\*last\)/end = end.max(at)/'
-broken same-last-name-wins http::payload::tests::invalid_or_ambiguous_json_is_compared_by_bytes src/http/payload/json.rs \
+mutate same-last-name-wins http::payload::tests::invalid_or_ambiguous_json_is_compared_by_bytes src/http/payload/json.rs \
     's/order\(&pair\[0\], &pair\[1\]\)\.is_eq\(\)/false/'
-broken same-text-is-a-number http::payload::tests::numbers_are_exact_decimals src/http/payload/mod.rs \
+mutate same-text-is-a-number http::payload::tests::numbers_are_exact_decimals src/http/payload/mod.rs \
     's/is_json\.then/(is_json || true).then/'
-broken same-packed-without-end http::payload::tests::compressed_bodies_are_compared_by_content src/http/payload/unpack.rs \
+mutate same-packed-without-end http::payload::tests::compressed_bodies_are_compared_by_content src/http/payload/unpack.rs \
     's/\(decoder\.total_in\(\) == body\.len\(\) as u64\)/(true)/'
 
 # Shared asynchronous work over a store.
-broken failure-looked-for-once table::work::tests::follower_sees_an_error_that_arrives_while_its_wait_is_polled src/table/work.rs \
+mutate failure-looked-for-once table::work::tests::follower_sees_an_error_that_arrives_while_its_wait_is_polled src/table/work.rs \
     's/\|ended\| match self\.take_failure\(\)/|ended| match None/'
 
 # Eviction and expiry.
-broken eviction-blocks-other-keys table::window::tests::large_eviction_neither_delays_nor_loses_capacity_to_other_keys \
+mutate eviction-blocks-other-keys table::window::tests::large_eviction_neither_delays_nor_loses_capacity_to_other_keys \
     src/table/window.rs 's/let mut guard = None;/let mut guard = Some(self.eviction_lock.lock());/'
-broken eviction-loses-its-capacity table::window::tests::large_eviction_neither_delays_nor_loses_capacity_to_other_keys \
+mutate eviction-loses-its-capacity table::window::tests::large_eviction_neither_delays_nor_loses_capacity_to_other_keys \
     src/table/window.rs 's/\*partial\.get_or_insert\(0\) \+= victim\.weight\(\);/self.release(victim.weight());/'
-broken expiry-bounds-lost-on-resize table::slab::tests::expired_responses_are_found_after_moves_and_resizing \
+mutate expiry-bounds-lost-on-resize table::slab::tests::expired_responses_are_found_after_moves_and_resizing \
     src/table/expiry_tree.rs 's/\.take\(blocks\)/.take(1)/'
