@@ -130,6 +130,12 @@ impl LocalGroups {
         self.shard(key.id()).next_sequence()
     }
 
+    /// Returns the sequence number for a request of the group that tracks `key`. The group's
+    /// followers compare it with the counter of that key, even if a hook has redirected the claim.
+    pub fn next_group_sequence(&self, key: &TrackedKey) -> Sequence {
+        self.shard(key.id).next_sequence()
+    }
+
     /// Returns the number of the last request that may already have been sent.
     pub fn last_sequence(&self, key: &RecordKey) -> Sequence {
         Sequence(self.shard(key.id()).last_sequence.load(Ordering::SeqCst))
@@ -241,7 +247,7 @@ impl ClaimPermit {
     /// Returns the sequence number for a request that is about to be sent. The number comes from
     /// the counter of the group's key, even if a hook has redirected the claim to another key.
     pub fn next_sequence(&self) -> Sequence {
-        self.groups.shard(self.tracked_key.id).next_sequence()
+        self.groups.next_group_sequence(&self.tracked_key)
     }
 
     /// Makes the group wait for the outcome of `lead`, unless it already waits for one.

@@ -462,11 +462,11 @@ impl ClaimRequest {
     pub(super) fn serve_unrecorded(
         &self,
         table: &StoreTable,
-        following: Option<u64>,
+        permit: &ClaimPermit,
         deadline: Instant,
     ) -> Option<(Sequence, GroupOutcome)> {
         let lead = table.driver.registry.unrecorded(&self.key)?;
-        table.driver.serve_unrecorded(&lead, self.fingerprint.as_deref(), following, deadline)
+        table.driver.serve_unrecorded(&lead, self.fingerprint.as_deref(), permit, deadline)
     }
 
     pub fn target(&self) -> Target {

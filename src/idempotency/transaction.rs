@@ -138,9 +138,7 @@ impl<'t> Request<'t, '_> {
         };
         let deadline = clock::instant_after(OUTSIDE_TIMEOUT);
         request.before_claim(shared, deadline)?;
-        if let Some((sequence, outcome)) =
-            request.serve_unrecorded(shared, permit.awaited, deadline)
-        {
+        if let Some((sequence, outcome)) = request.serve_unrecorded(shared, &permit, deadline) {
             let begun = outcome.to_result();
             // After an error the next follower tries again, because this caller's short timeout
             // might have caused the error.

@@ -35,8 +35,7 @@ impl ClaimAttempt {
             return self.retry_locked(permit);
         }
         let sequence = shared.groups.next_sequence(&self.sequence_key);
-        let unrecorded =
-            self.request.serve_unrecorded(shared, permit.awaited, self.deadline_for(&permit));
+        let unrecorded = self.request.serve_unrecorded(shared, &permit, self.deadline_for(&permit));
         if let Some((sequence, outcome)) = unrecorded {
             let begun = outcome.to_result();
             // If only this caller's deadline caused the error, the next follower tries again.

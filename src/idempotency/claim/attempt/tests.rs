@@ -39,3 +39,29 @@ fn caller_that_begins_after_forget_queries_the_store_again() {
         assert!(matches!(after.join().unwrap(), Ok(Begun::Lead(_))));
     });
 }
+
+#[test]
+fn follower_shares_the_response_of_a_redirected_lead() {
+    let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
+    let shared = &table.shared;
+    // The timeout ends the test if it fails.
+    let request =
+        |key: &str| table.request(key).timeout(Duration::from_secs(60)).claim_request().unwrap();
+    // The target's counter must be behind the counter of the group's key.
+    let sequence = shared.groups.next_sequence(&request("k").key);
+    let target = (0..1000)
+        .map(|number| request(&number.to_string()).target())
+        .find(|target| shared.groups.last_sequence(&target.key) < sequence)
+        .unwrap();
+    let mut leader = ClaimAttempt::new(shared, request("k"), None);
+    leader.request.retarget(target);
+    let Ok(Begun::Lead(lead)) = leader.run() else { panic!("the target is vacant") };
+    thread::scope(|scope| {
+        let follower = scope.spawn(|| ClaimAttempt::new(shared, request("k"), None).run());
+        while shared.stats().waiting == 0 {
+            thread::yield_now();
+        }
+        shared.driver.complete(lead.id, &Response::new(1, b"done"), None).unwrap();
+        assert!(matches!(follower.join().unwrap(), Ok(Begun::Shared(_))));
+    });
+}

@@ -112,7 +112,7 @@ impl LeadDriver {
             return Err(error);
         }
         let (lead, _) = self.apply_for_leader(id, Event::Complete(response.clone(), None))?;
-        let sequence = self.groups.next_sequence(&lead.key);
+        let sequence = self.groups.next_group_sequence(&lead.tracked_key);
         Ok(BatchedWrite { driver: self, index, lead, response, sequence })
     }
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::{LeadDriver, PROBE_TIMEOUT};
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::group::{GroupOutcome, Sequence};
+use crate::idempotency::group::{ClaimPermit, GroupOutcome, Sequence};
 use crate::idempotency::leases::failure;
 use crate::idempotency::leases::housekeeper::Cleanup;
 use crate::idempotency::leases::notes::Timing;
@@ -93,12 +93,12 @@ impl LeadDriver {
     ///
     /// Returns `None` if the caller can go on to the store. Otherwise returns the caller's outcome,
     /// with the sequence number of that outcome. `fingerprint` is the caller's fingerprint, and
-    /// `following` is the epoch that the caller waits for.
+    /// `permit` belongs to the caller's group, whose key may differ from the lead's.
     pub(in crate::idempotency) fn serve_unrecorded(
         &self,
         lead: &ActiveLead,
         fingerprint: Option<&[u8]>,
-        following: Option<u64>,
+        permit: &ClaimPermit,
         deadline: Instant,
     ) -> Option<(Sequence, GroupOutcome)> {
         let Err(error) = self.store_staged(lead, deadline) else {
@@ -108,10 +108,10 @@ impl LeadDriver {
         };
         // The lead is read again after the sequence number is taken. The outcome therefore reflects
         // any `forget`, and is valid for all callers that arrived during the write.
-        let sequence = self.groups.next_sequence(&lead.key);
+        let sequence = permit.next_sequence();
         let lead = self.registry.get(lead.id)?;
         let result = lead.state.phase.result()?.clone();
-        let follows = following.is_some_and(|epoch| lead.held.epoch >= epoch);
+        let follows = permit.awaited.is_some_and(|epoch| lead.held.epoch >= epoch);
         Some(if clock::passed(lead.state.lease.expires_at) {
             (Sequence::FOR_ALL, GroupOutcome::Failed(error))
         } else if lead.fingerprint.as_deref() != fingerprint {

@@ -110,7 +110,7 @@ impl LeadDriver {
     /// Carries out [`Action::Complete`].
     fn write_response(&self, lead: &ActiveLead, ttl: Duration) -> Result<(), Error> {
         let response = &lead.state.phase.result().expect("the response is staged").response;
-        let sequence = self.groups.next_sequence(&lead.key);
+        let sequence = self.groups.next_group_sequence(&lead.tracked_key);
         let completed = self.write(lead, Event::Completed, false, |deadline| {
             self.check_response_len(response)?;
             self.store_response(lead, response, ttl, deadline)
