@@ -21,9 +21,9 @@ pub(super) struct Client {
     pub config: Builder,
     pub table: Arc<DedupTable<Vec<u8>, Arc<TableEntry>>>,
     pub generations: Generations,
-    /// Held for writing while a finished stream is replaced by its buffered response, so that no
-    /// caller finds the key missing in between. Callers hold it for reading while they call
-    /// `try_begin` on the table.
+    /// This lock is held for writing while a finished stream is replaced by its buffered response,
+    /// so that no caller finds the key missing in between. Callers hold it for reading while they
+    /// call `try_begin` on the table.
     pub begin_lock: parking_lot::RwLock<()>,
 }
 
@@ -48,8 +48,8 @@ pub(super) struct Call {
     pub options: Options,
     /// The caller's own ureq settings.
     pub settings: CallSettings,
-    /// The time for which the response is cached even if it has `no-store`, so that the second
-    /// click of a double click receives it.
+    /// How long the response is cached so that the second click of a double click receives it. This
+    /// applies even to a response with `no-store`.
     pub window: Duration,
     /// How long the response may be served stale. This field and `renew_before` are zero for
     /// writes, whose responses are never refreshed.

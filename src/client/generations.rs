@@ -8,7 +8,8 @@
 //! | PUT, DELETE | its caller sends a different write to the host |
 //! | POST, PATCH | the same as for PUT, but only if the earlier request has completed |
 //!
-//! A POST or PATCH in flight is always joined, because a second click must not pay again.
+//! A POST or PATCH always joins an identical request that is in flight, because a second click must
+//! not pay again.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -30,8 +31,8 @@ pub(super) struct Generations {
     hasher: RandomState,
 }
 
-/// The last write, keyed by the hash of a host or of a host and caller. When `new` is full, it
-/// replaces `old`, which approximates an LRU cache.
+/// The last write to each host, and the last write by each caller of a host. Both are keyed by
+/// hash. When `new` is full, it replaces `old`, which approximates an LRU cache.
 #[derive(Default)]
 struct LastWrites {
     new: HashMap<u64, LastWrite>,
@@ -47,14 +48,14 @@ struct LastWrite {
     generation: u64,
 }
 
-/// The hashes of a request's host, and of its host and caller.
+/// Two hashes of a request: one covers only the host, and the other covers the host and the caller.
 #[derive(Clone, Copy)]
 pub(super) struct WriteScope {
     host: u64,
     caller: u64,
 }
 
-/// A guard for a write in progress, which records the write again when it is dropped.
+/// A guard for a write in progress. Dropping the guard records the write again.
 pub(super) struct WriteGuard<'c> {
     generations: &'c Generations,
     scope: WriteScope,
@@ -62,9 +63,9 @@ pub(super) struct WriteGuard<'c> {
 }
 
 impl Generations {
-    /// Computes a request's scope. A server may send requests on behalf of users who differ only in
-    /// their credentials or in the agent that holds their cookies, so both count as part of the
-    /// caller.
+    /// Computes a request's scope. The credentials and the agent that holds the cookies both count
+    /// as part of the caller. When a server sends requests on behalf of several users, these two
+    /// can be the only difference between those users.
     pub fn scope(&self, parts: &Parts, caller: Option<&[u8]>, agent: Option<u64>) -> WriteScope {
         let name = parts.uri.host().map(str::to_ascii_lowercase);
         let host = self.hasher.hash_one((name, parts.uri.port_u16()));

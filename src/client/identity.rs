@@ -11,9 +11,9 @@ use ureq::http::request::Parts;
 use ureq::http::{HeaderName, Method};
 
 /// Builds a key from the method, URL, headers and body, and from `config_hash`, which covers the
-/// headers that ureq adds. If ureq stores cookies, the key also includes `agent`, which consists of
-/// the agent's ID and its count of responses that have set cookies. `caller` is ignored for
-/// requests with an `Idempotency-Key`.
+/// headers that ureq adds. If ureq stores cookies, the key also includes `agent`, a pair of the
+/// agent's ID and the number of responses that have set cookies in that agent. `caller` is ignored
+/// for requests with an `Idempotency-Key`.
 pub(super) fn request_key(
     parts: &Parts,
     body: &[u8],
@@ -95,8 +95,8 @@ pub(super) fn custom_key(key: &[u8]) -> Vec<u8> {
     [b"c", key].concat()
 }
 
-/// Returns `true` if a request with this method and no content is sent without a body, rather than
-/// with a body of length 0.
+/// Returns `true` if an empty request with this method is sent without a body, rather than with a
+/// body of length 0.
 pub(super) fn has_no_body(method: &Method) -> bool {
     !matches!(*method, Method::POST | Method::PUT | Method::PATCH)
 }

@@ -22,16 +22,16 @@
 //! - The leader receives `text/event-stream` or NDJSON. The request reads the same stream from the
 //!   beginning. A GET shares a stream only if the response has `Cache-Control: public`. The stream
 //!   closes when its last reader is dropped, unless the request has an `Idempotency-Key`.
-//! - The request is a read and finds a [stale](Builder::stale_for) response that another request is
-//!   renewing. It gets the stale response immediately.
+//! - The request is a read, and it finds a [stale](Builder::stale_for) response that another
+//!   request is renewing. It gets the stale response immediately.
 //!
 //! A request **is sent** and gets its own response in these cases:
 //!
-//! - A different write has since been sent to the same host: by any caller if the request is a
-//!   read, or by the same [caller](Wish::caller) if it is a write. A POST or PATCH still joins an
-//!   identical request in flight.
-//! - Coalescing is off, the request body is too large, or an inner middleware sends the request
-//!   while it is handling an identical one.
+//! - A different write was sent to the same host after the leader's request. For a read, a write by
+//!   any caller counts. For a write, only another write by the same [caller](Wish::caller) counts.
+//!   A POST or PATCH still joins an identical request in flight.
+//! - Coalescing is off, the request body is too large, or the request comes from an inner
+//!   middleware that is handling an identical request.
 //!
 //! If a waiting request cannot get the leader's response, the result depends on whether it is safe
 //! to repeat:
@@ -100,14 +100,14 @@ use incremental::IncrementalBodies;
 /// A server that sends requests on behalf of many users must [set the caller](Wish::caller).
 /// Otherwise identical concurrent requests from two users count as one.
 ///
-/// Each caller keeps its own timeouts and its own `http_status_as_error` setting. Redirects follow
-/// the configuration of the leader's agent. Give each agent with a client certificate its own
-/// `Coalesce`.
+/// Each caller keeps its own timeouts and its own `http_status_as_error` setting. The configuration
+/// of the leader's agent determines how redirects are handled. If an agent has a client
+/// certificate, give that agent its own `Coalesce`.
 ///
 /// With ureq's `cookies` feature, each agent has its own cookie jar, so agents share nothing.
 /// **Create a separate `Config` for each agent**, with a clone of the `Coalesce`. ureq does not
-/// tell a middleware which agent sent a request, so agents created from the same `Config` or its
-/// clones count as one, and one user could get another's page.
+/// tell a middleware which agent sent a request, so all agents that share a `Config` or its clones
+/// count as one agent. One user could then get another user's page.
 ///
 /// ```no_run
 /// use onceflight::client::{Coalesce, Wish};
@@ -294,9 +294,9 @@ impl Coalesce {
         let _guard = self.client.generations.start_write(scope, write_hash);
         let uri = request.uri().clone();
         let result = next.handle(request);
-        // ureq also stores cookies set by redirects but exposes only the final response, so assume
-        // that any redirect has set one. A response that another middleware has created has no
-        // extensions, and therefore no final URI to compare.
+        // A redirect can set cookies too. ureq stores them but exposes only the final response, so
+        // assume that every redirect has set a cookie. A response that another middleware has
+        // created has no extensions, and therefore no final URI to compare.
         let may_set = |response: &Response<Body>| {
             response.headers().contains_key(SET_COOKIE)
                 || identity::agents_store_cookies()

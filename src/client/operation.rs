@@ -74,9 +74,9 @@ impl Operation {
     /// Sends the request, retrying until there is a final response or the time limit is reached.
     ///
     /// It retries after a connection error (including a truncated response of up to 1 MiB), a
-    /// timeout, the statuses 408, 425, 429, 502, 503 and 504, and a 409 that reports an earlier
-    /// attempt still in progress. Any other status is final. Retries use exponential backoff with
-    /// jitter, and wait at least as long as the server's `Retry-After`.
+    /// timeout, the statuses 408, 425, 429, 502, 503 and 504, and a 409 if it means that an earlier
+    /// attempt is still in progress. Any other status is final. Retries use exponential backoff
+    /// with jitter, and wait at least as long as the server's `Retry-After`.
     ///
     /// # Errors
     /// The error of the last attempt. If the name is empty, nothing is sent and the error is
@@ -131,8 +131,8 @@ impl Operation {
         })
     }
 
-    /// The retry loop. `send` makes one attempt with the given timeout and must return an error
-    /// status as a response rather than as an error.
+    /// The retry loop. `send` makes one attempt with the given timeout. It must return `Ok` even
+    /// for a response with an error status.
     fn send_with_retries<B>(
         &self,
         agent: &Agent,

@@ -215,17 +215,17 @@ impl Builder {
         self
     }
 
-    /// Sets how long the response to a read may be served stale after its TTL. The first request
-    /// that finds the stale response is sent to the server, while all other requests get the stale
-    /// response immediately. If the request that was sent fails, its caller gets the stale response
-    /// too.
+    /// Sets how long a stale response may be served after its TTL has passed. This applies only to
+    /// reads. The first request that finds the stale response is sent to the server, while all
+    /// other requests get the stale response immediately. If the request that was sent fails, its
+    /// caller gets the stale response too.
     pub fn stale_for(mut self, time: Duration) -> Self {
         self.stale_for = time;
         self
     }
 
-    /// Sets how long before the end of its TTL the response to a read becomes
-    /// [stale](Self::stale_for).
+    /// Makes the response to a read [stale](Self::stale_for) early, when only `time` remains of its
+    /// TTL.
     pub fn renew_before(mut self, time: Duration) -> Self {
         self.renew_before = time;
         self
@@ -255,8 +255,8 @@ impl Builder {
         self
     }
 
-    /// Sets a callback that runs once for each coalesced request when it finishes, on the thread
-    /// that read its response.
+    /// Sets a callback that runs once whenever a coalesced request finishes. The callback runs on
+    /// the thread that read the response.
     pub fn on_event(mut self, on_event: impl Fn(&Event) + Send + Sync + 'static) -> Self {
         self.on_event = Some(Box::new(on_event));
         self

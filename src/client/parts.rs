@@ -88,7 +88,7 @@ impl BodyError {
     }
 }
 
-/// A reader that fails, appended to a truncated body.
+/// A reader that always fails. It is appended to a truncated body.
 struct FailingReader(Option<ureq::Error>);
 
 impl Read for FailingReader {

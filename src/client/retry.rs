@@ -162,8 +162,8 @@ pub fn retry<T>(
     }
 }
 
-/// Returns the delay after `attempt`: a random value between half and all of a limit that doubles
-/// from 50 ms up to 10 s.
+/// Returns the delay after `attempt`: a random value between 50% and 100% of a limit. The limit
+/// starts at 50 ms and doubles with each attempt, up to 10 s.
 pub(super) fn backoff(attempt: u32) -> Result<Duration, ureq::Error> {
     let max = 10_000.min(50 << attempt.saturating_sub(1).min(10));
     let jitter = u64::from(u32::from_le_bytes(random()?));

@@ -1,7 +1,8 @@
 //! Reads the ureq settings that a caller has configured on its agent or request.
 //!
-//! ureq exposes these settings only to name resolvers. To read them, a dummy request is run on an
-//! agent whose resolver records the settings and fails before any I/O.
+//! ureq exposes these settings only to name resolvers. To read them, this module runs a dummy
+//! request on a special agent. That agent's resolver records the settings and then fails before any
+//! I/O.
 
 use std::cell::Cell;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -66,7 +67,7 @@ impl Resolver for SettingsProbe {
     }
 }
 
-/// Returns the settings of a request inside a middleware.
+/// Returns the settings of a request that a middleware has received.
 pub(super) fn of(parts: &Parts) -> CallSettings {
     read(with_extensions_of(parts).middleware_config())
 }

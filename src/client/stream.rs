@@ -1,5 +1,5 @@
-//! A server-sent event or JSON lines stream that all callers with an identical request read from
-//! the beginning.
+//! A shared stream of server-sent events or JSON lines. Every caller with an identical request
+//! reads the stream from the beginning.
 //!
 //! The leader settles its lead as soon as the response head arrives, and the table holds the stream
 //! for as long as new callers may join. Whichever reader is furthest ahead reads from the
@@ -31,8 +31,8 @@ pub(super) struct StreamOptions {
     pub max: usize,
     /// Whether the complete response is cached for later callers.
     pub is_cached: bool,
-    /// Whether to read to the end even without readers, because a caller with an idempotency key is
-    /// expected to retry and then needs the whole stream.
+    /// Whether the stream is read to the end even after all readers are gone. A caller with an
+    /// idempotency key is expected to retry, and its retry needs the whole stream.
     pub drains: bool,
     pub close: Box<Close>,
 }

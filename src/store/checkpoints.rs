@@ -1,5 +1,5 @@
-//! Sequence numbers for checkpoints in network stores. They prevent a request that the network has
-//! delayed from overwriting a later checkpoint.
+//! Sequence numbers for checkpoints in network stores. They ensure that a delayed request cannot
+//! overwrite a later checkpoint.
 
 use std::sync::atomic::Ordering;
 

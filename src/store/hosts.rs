@@ -31,8 +31,8 @@ pub(super) fn split_port(host: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// Pairs each item with a deadline that gives it an equal share of the remaining time, so that an
-/// unresponsive host leaves time for the next.
+/// Pairs each item with its own deadline. Each item gets an equal share of the remaining time, so
+/// that an unresponsive host leaves time for the next.
 pub(super) fn with_deadlines<T>(
     all: &[T],
     deadline: Instant,

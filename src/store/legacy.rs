@@ -30,10 +30,10 @@ pub(super) fn is_undecided(response: &Response) -> bool {
         && response.data().windows(marker.len()).any(|window| window == marker)
 }
 
-/// Logs a warning if a request is not executed because of a record that earlier releases would
-/// already have expired. Each table logs the warning at most once.
+/// Logs a warning if an old record prevents a request from executing, when that record would
+/// already have expired in earlier releases. Each table logs the warning at most once.
 ///
-/// No store records the age of a record, so the age is derived from the remaining TTL. Getting the
+/// No store tracks the age of a record, so the age is derived from the remaining TTL. Getting the
 /// TTL costs an extra read, and a token bucket limits the rate of these reads.
 #[derive(Default)]
 pub(crate) struct ReusedKeyWarning {

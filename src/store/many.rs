@@ -24,7 +24,7 @@ pub struct Completion<'a> {
 /// Maximum number of keys in one call.
 const MAX_KEYS: usize = 1000;
 
-/// Maximum number of bytes in one call, unless a single key exceeds it.
+/// Maximum number of bytes in one call. A key with a larger payload gets a call of its own.
 const MAX_BYTES: usize = 4 << 20;
 
 /// The keys of one call to a store.

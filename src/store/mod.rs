@@ -1,5 +1,5 @@
-//! A store keeps one record for each key beyond the lifetime of a process, and decides which
-//! process leads the key. Every store implements the [`Store`] trait.
+//! A store keeps one record for each key, and decides which process leads the key. The records can
+//! outlive a process. Every store implements the [`Store`] trait.
 //!
 //! | Store | URL | Durability | Notification of other processes |
 //! |-|-|-|-|
@@ -42,7 +42,7 @@
 //!   documents otherwise.
 //! - A claim whose fingerprint differs from the record's gets `Mismatch`, even if the record is
 //!   completed.
-//! - A claim that does not lead changes nothing, except that it can set the record's flag that a
+//! - A claim that does not lead changes nothing, except that it can flag the record to show that a
 //!   caller is waiting.
 //! - All times come from the store's own clock. Clocks of different processes are never compared.
 //! - An unreadable record causes an error, never a panic or a wrong result.

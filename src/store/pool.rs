@@ -33,8 +33,8 @@
 //! connection, and the first waiter tries to connect again after a delay.
 //!
 //! Other processes need connections too. If a server is nearly full, a new connection is therefore
-//! kept only for a short *time slice* and is then closed. All processes thus take turns using the
-//! server's last connections.
+//! kept only for a short *time slice* and is then closed. All processes thus take turns with the
+//! server's few remaining connections.
 //!
 //! While the server is full, the timeout of every waiting caller restarts whenever a connection is
 //! handed to a waiter. A long queue therefore causes no timeouts as long as it advances.
@@ -68,16 +68,16 @@ use crate::platform::timer::{Timer, TimerEvent, TimerHandler, TimerKind};
 /// Default maximum number of connections of a store.
 pub(crate) const MAX_CONNECTIONS: usize = 16;
 
-/// Minimum time for which a connection stays open after a background use, since the next purge may
-/// follow immediately.
+/// Minimum time for which a connection stays open after background work. The next purge may follow
+/// immediately, and can then reuse the connection.
 const MIN_BACKGROUND_IDLE: Duration = Duration::from_secs(1);
 
 /// Minimum length of a time slice. A slice also lasts at least four times as long as it took to
 /// open the connection.
 const MIN_TIME_SLICE: Duration = Duration::from_millis(250);
 
-/// Delay before a pool that has connections retries a full server. A pool without connections waits
-/// for one to three times `SHORT_RETRY_DELAY`.
+/// Delay before the pool tries again to connect to a full server. If the pool has no connection at
+/// all, the delay is instead between one and three times `SHORT_RETRY_DELAY`.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SHORT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -96,7 +96,8 @@ pub(crate) trait Poolable: Send + 'static {
         true
     }
 
-    /// Returns how many more connections the server accepted when this one was opened, if known.
+    /// Returns how many more connections the server had room for at the time this one was opened,
+    /// if that is known.
     fn spare_capacity(&self) -> Option<i64> {
         None
     }
@@ -108,8 +109,8 @@ fn is_scarce(connection: &impl Poolable) -> bool {
     connection.spare_capacity().is_some_and(|spare_capacity| spare_capacity < 8)
 }
 
-/// Rejects a connection that is meant for notifications if the server is nearly full. Such a
-/// connection is not essential, because waiting callers poll when there is no listener.
+/// Rejects a listener's connection if the server is nearly full. Such a connection is not
+/// essential, because waiting callers poll when there is no listener.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(crate) fn require_spare_capacity<C: Poolable>(connection: C) -> Result<C, Error> {
     if is_scarce(&connection) {
@@ -137,8 +138,8 @@ struct State<C> {
     full_error: Option<(Error, Timestamp)>,
     /// When a waiter last got a connection while slots were suspended.
     queue_advanced_at: Timestamp,
-    /// Idle connections, ordered by expiry. The last one is reused first, so connections that only
-    /// a burst needed expire at the front.
+    /// Idle connections, ordered by expiry. The last one is reused first, so the surplus
+    /// connections from a burst stay at the front and expire.
     idle: Vec<Idle<C>>,
     /// Waiting callers in FIFO order.
     waiters: VecDeque<Arc<Condvar>>,
@@ -146,7 +147,8 @@ struct State<C> {
     /// A reference to the mutex that contains this state. The timer uses it to call back.
     this: Weak<dyn TimerHandler>,
     /// When the timer fires next. This time is never later than the expiry of the first idle
-    /// connection, but can be earlier if the connection for which the timer was set has been taken.
+    /// connection. It can be earlier if the timer was set for a connection that a caller has since
+    /// taken.
     timer_at: Timestamp,
 }
 
@@ -360,8 +362,8 @@ impl<C: Poolable> Pool<C> {
         }
     }
 
-    /// Fails in the child of a fork. Store calls that use no connection need this check, and all
-    /// others get it from [`get`](Self::get).
+    /// Fails in the child of a fork. A store method must call this if it uses no connection. For
+    /// all other methods, [`get`](Self::get) performs the check.
     ///
     /// # Errors
     /// [`Forked`](crate::ErrorKind::Forked) if the pool was created by a parent process.

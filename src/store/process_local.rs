@@ -10,7 +10,7 @@ use std::ops::{Deref, DerefMut};
 use crate::error::{Error, ErrorKind};
 use crate::platform::fork;
 
-/// A value that only the process that created it may use or drop.
+/// A value that may be used or dropped only in the process that created it.
 pub(super) struct ProcessLocal<T> {
     /// `None` only during `drop`.
     value: Option<T>,

@@ -42,8 +42,8 @@ pub enum Release {
 }
 
 impl Release {
-    /// Returns the release that undoes a claim with this attempt number, after the reply to the
-    /// claim was lost. A store that cannot decrement attempt numbers can use this release to
+    /// Returns the `Release` that undoes a claim whose reply was lost. `attempt` is the attempt
+    /// number of that claim. A store that cannot decrement attempt numbers can use this release to
     /// implement [`Store::withdraw`](super::Store::withdraw).
     pub const fn of_withdrawn(attempt: u32) -> Self {
         if attempt > 1 {

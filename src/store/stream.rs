@@ -1,5 +1,5 @@
-//! A TCP connection, optionally with TLS, whose calls end at a deadline. The deadline is extended
-//! while data is being transferred (see `progress.rs`).
+//! A TCP connection, optionally with TLS. Every call on the connection ends at a deadline. The
+//! deadline is extended while data is being transferred (see `progress.rs`).
 //!
 //! Socket timeouts apply to each read and write, and changing them costs a system call. The timeout
 //! is therefore set once to a short interval, and the operation is retried until the deadline. The
@@ -61,8 +61,8 @@ struct Socket {
 }
 
 impl Stream {
-    /// Connects to the first address of `host` that accepts. Name resolution is subject to the
-    /// system resolver's timeout, not to `deadline`.
+    /// Tries the addresses of `host` in order until one accepts the connection. Name resolution is
+    /// subject to the system resolver's timeout, not to `deadline`.
     pub fn connect(
         host: &str,
         addresses: impl ToSocketAddrs,
@@ -90,7 +90,8 @@ impl Stream {
         self.socket().progress.set_deadline(deadline);
     }
 
-    /// Sets the deadline that identifies the call for which the connection was opened.
+    /// Records the deadline of the call that opened the connection. A call with a different
+    /// deadline counts as reusing the connection.
     pub fn set_first_deadline(&mut self, deadline: Instant) {
         self.socket().first_deadline = deadline;
     }

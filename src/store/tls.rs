@@ -238,7 +238,7 @@ impl ServerCertVerifier for Verifier {
         ) {
             // A certificate that is listed in `sslrootcert` is trusted even if its chain fails
             // verification, but only within its validity period. rustls checks that period first,
-            // so any other error means that the certificate is within it.
+            // so any other error means that the period check has passed.
             Err(error) if is_out_of_date(&error) || !self.listed.contains(certificate) => {
                 return Err(error);
             }

@@ -50,7 +50,7 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         deadline: Instant,
     ) -> Result<Claimed, Error>;
 
-    /// Sets the lease to end `lease` from now, or never if it is `None`.
+    /// Restarts the lease with the duration `lease`. With `None`, the lease never expires.
     fn renew(
         &self,
         key: &RecordKey,
@@ -168,7 +168,7 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
     fn read(&self, key: &RecordKey, deadline: Instant) -> Result<Option<Record>, Error>;
 
     /// Returns up to `max` records of a scope in ID order, starting after `after`. Expired records
-    /// and responses are omitted.
+    /// are skipped, and the returned records do not include their responses.
     ///
     /// # Errors
     /// [`Timeout`](crate::ErrorKind::Timeout) if the store has no scope index and could not finish
@@ -195,9 +195,9 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         Ok(found)
     }
 
-    /// Returns up to `max` records that await an operator's decision, from all scopes. The last
-    /// attempt of such a record may have taken effect, so its key is blocked until the outcome is
-    /// known.
+    /// Searches all scopes, and returns up to `max` records that await an operator's decision. The
+    /// last attempt of such a record may have taken effect, so its key is blocked until the outcome
+    /// is known.
     ///
     /// # Errors
     /// [`Timeout`](crate::ErrorKind::Timeout), as for [`list`](Self::list), and

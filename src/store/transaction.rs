@@ -1,4 +1,5 @@
-//! Records inside the caller's own transaction, committed atomically with the caller's data.
+//! Writes records inside the caller's own transaction, so that they are committed atomically with
+//! the caller's data.
 
 use std::time::Duration;
 
@@ -47,8 +48,8 @@ pub trait Transaction: Sized {
     /// Runs [`Store::release`] in this transaction. The release becomes visible on commit.
     ///
     /// # Errors
-    /// The default implementation returns [`Invalid`](crate::ErrorKind::Invalid). A response that
-    /// would normally cause the key to be released is then stored as the key's result instead.
+    /// The default implementation returns [`Invalid`](crate::ErrorKind::Invalid). In that case, the
+    /// response is stored as the key's result even if it would normally release the key.
     fn release(
         &mut self,
         _store: &Self::Store,

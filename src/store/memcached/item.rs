@@ -140,8 +140,8 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Returns whether the record has expired. `unchanged` is how long an in-progress record has
-    /// been observed without a heartbeat.
+    /// Returns whether the record has expired. For an in-progress record, `unchanged` is how long
+    /// this process has seen no heartbeat.
     pub fn is_expired(&self, unchanged: Nanos, now: wall::Time) -> bool {
         match self.state {
             Some(RecordState::InProgress) => {
@@ -217,7 +217,7 @@ impl<'a> Item<'a> {
         Self::decode_trusted(bytes)
     }
 
-    /// Decodes a value that this process encoded. Skips the verification of the checksum, which
+    /// Decodes a value that this process encoded. The checksum is not verified, because that step
     /// accounts for two thirds of the decoding time.
     pub fn decode_trusted(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let rest = bytes.len().checked_sub(CHECKSUM).and_then(|len| bytes.get(1..len));

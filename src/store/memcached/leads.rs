@@ -1,5 +1,5 @@
-//! A cache of the items that this store wrote for its own leads. The cache saves a read when the
-//! store settles such a lead.
+//! A cache of the items that this store wrote for its own leads. With the cache, the store can
+//! settle such a lead without reading its item first.
 //!
 //! A CAS value is only meaningful within one server process. A restarted server loses its items and
 //! resets its CAS counter, so a new item can get the CAS value of a lost item. A cached item is

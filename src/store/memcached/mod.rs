@@ -14,7 +14,7 @@
 //! The first read is skipped if its result can be predicted, and the conditional write verifies the
 //! prediction. A claim assumes that the key is vacant and pipelines its `add` with a read. A
 //! settlement starts from the item that its claim wrote (see [`leads`]). A completion therefore
-//! takes one round trip, and so does a claim unless it replaces an existing record.
+//! takes one round trip. A claim also takes one, unless it replaces an existing record.
 //!
 //! | Transition | Command |
 //! |-|-|
@@ -59,9 +59,9 @@ use crate::platform::clock::{self, Nanos, Timestamp};
 
 /// A store backed by one or more memcached servers, for work that may occasionally run twice.
 ///
-/// It can be used from any thread, but not in the child of a fork. A claim of a new key, the
-/// completion of that key, and a claim that does not lead take one round trip each. Other calls
-/// take two.
+/// It can be used from any thread, but not in the child of a fork. Three kinds of call take one
+/// round trip: a claim of a new key, the completion of that key, and a claim that does not lead.
+/// Other calls take two.
 ///
 /// # Weaker than other stores
 ///
@@ -91,8 +91,9 @@ use crate::platform::clock::{self, Nanos, Timestamp};
 /// server reassigns only the keys that this server gains or loses. Change the list only while no
 /// key is in progress.
 ///
-/// Connect to the servers directly, because a proxy would hide a server restart from the store. A
-/// leader whose record was lost in the restart could then settle the record of another leader.
+/// Connect to the servers directly, because a proxy would hide a server restart from the store. If
+/// the store missed a restart, a leader whose record was lost in that restart could settle the
+/// record of another leader.
 ///
 /// ```no_run
 /// use onceflight::IdempotencyTable;
@@ -455,8 +456,8 @@ impl Store for MemcachedStore {
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error> {
         let lead = self.update(key, deadline, Assumption::Unknown, |current, now| {
             let Some(Observed { item, .. }) = current? else {
-                // The claim may still be in flight to a stalled server. Writing a tombstone, which
-                // is an item without a record, makes the `add` of that claim fail.
+                // The claim may still be in flight to a stalled server. A tombstone (an item
+                // without a record) is written so that the claim's `add` fails.
                 return Ok(Decision::write(
                     &Item::tombstone(key, Held { token, epoch: 0 }, now),
                     None,

@@ -5,8 +5,9 @@
 //! length of the lease, as measured by this process's monotonic clock. Every renewal changes the
 //! record's heartbeat counter.
 //!
-//! The time is measured from the arrival of one response to the sending of a later request. If both
-//! reads return the same version, the server must have had that version for the whole interval.
+//! The interval starts when the response to one read arrives, and ends when a later read is sent.
+//! If both reads return the same version, the server must have had that version for the whole
+//! interval.
 //!
 //! At most [`MAX_ENTRIES`] records are tracked. If an entry is dropped, its measurement restarts,
 //! which delays a takeover of that record by up to one lease.

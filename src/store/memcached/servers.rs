@@ -74,8 +74,8 @@ impl MemcachedServers {
         Ok(all_respond)
     }
 
-    /// Fails in the child of a fork. Store calls that use no connection need this check, and all
-    /// others get it from the pool.
+    /// Fails in the child of a fork. A store method must call this if it uses no connection. For
+    /// all other methods, the pool performs the check.
     ///
     /// # Errors
     /// [`Forked`](ErrorKind::Forked) if the store was created by a parent process.

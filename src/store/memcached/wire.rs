@@ -7,8 +7,8 @@
 //! The client libraries that were evaluated either connect without a timeout or have no per-call
 //! timeout. They also prefer the newer `ms` command. In every mode, `ms` deletes the existing item
 //! if the new item is too large, which would lose an in-progress record. `add` and `cas` keep the
-//! existing item. The advantage of `ms` is that it can return the new CAS value, but a `gets` that
-//! is pipelined with the `add` returns that value too.
+//! existing item. The advantage of `ms` is that it can return the new CAS value, but this module
+//! gets that value by pipelining a `gets` with the `add`.
 
 use std::collections::HashMap;
 use std::fmt::Arguments;
@@ -125,8 +125,8 @@ impl MemcachedConnection {
         Ok(())
     }
 
-    /// Returns the current wall-clock time, against which the expiry of this server's records is
-    /// measured.
+    /// Returns the current time on the wall clock that determines when this server's records
+    /// expire.
     pub fn now(&mut self) -> Result<Time, ConnectionFailure> {
         if self.clock.is_old() {
             self.read_stats()?;
@@ -170,9 +170,9 @@ impl MemcachedConnection {
         }
     }
 
-    /// Detects the configuration endpoint of an Amazon `ElastiCache` cluster, which resolves to an
-    /// arbitrary node. Every node reports the names of all nodes, and the endpoint is not among
-    /// those names.
+    /// Detects the configuration endpoint of an Amazon `ElastiCache` cluster. That endpoint
+    /// resolves to an arbitrary node. Every node reports the names of all nodes, and the endpoint
+    /// is not among those names.
     fn check_members(&mut self) -> Result<(), ConnectionFailure> {
         self.send(format_args!("config get cluster\r\n"), &[], format_args!(""))?;
         let head = self.read_line()?;

@@ -59,7 +59,7 @@ const ROW_OVERHEAD: usize = 512;
 /// that the work was done.
 const ALWAYS_ACCEPTED_LEN: usize = 1024;
 
-/// Number of outdated entries allowed in `expiries`, in addition to one per record.
+/// `expiries` may hold one outdated entry per record, plus this many more.
 pub(super) const MAX_OUTDATED_EXPIRIES: usize = 1024;
 
 /// Number of retained notifications. A listener that falls further behind gets `Heard::Any`.

@@ -1,7 +1,7 @@
 //! A connection to one Redis server, on which every call ends at its deadline.
 //!
-//! The `redis` crate's own connection has a timeout per read, which a stalling or trickling server
-//! could restart indefinitely. The crate is therefore used only for encoding and parsing.
+//! The `redis` crate's own connection has only a timeout per read, so a server that trickles bytes
+//! could prolong a call indefinitely. The crate is therefore used only for encoding and parsing.
 //!
 //! After an error, the connection must be discarded because a reply may still be in flight.
 
@@ -156,9 +156,9 @@ impl RedisConnection {
         self.stream.get_mut().set_listening(true);
     }
 
-    /// Returns the command with its deadline placeholder set to the time at which the client gives
-    /// up. The script checks that deadline, so the command has no effect if the network, a proxy or
-    /// the server delays it beyond that time.
+    /// Returns a copy of the command in which the deadline placeholder is replaced with the time at
+    /// which the client gives up. The script checks that deadline, so the command has no effect if
+    /// the network, a proxy or the server delays it beyond that time.
     pub(super) fn with_deadline(
         &mut self,
         command: &[u8],
@@ -189,7 +189,8 @@ impl RedisConnection {
     fn read_clock(&mut self, deadline: Instant) -> RedisResult<(Instant, u64)> {
         let time = self.call(&redis::cmd("TIME").get_packed_command(), deadline)?;
         let (seconds, micros): (u64, u64) = redis::from_redis_value(time?)?;
-        // The server read its clock before this instant, so derived deadlines are never too late.
+        // The server took its reading before this instant, so deadlines that are derived from the
+        // reading are never too late.
         let clock = (Instant::now(), seconds * 1_000_000 + micros);
         self.clock = Some(clock);
         Ok(clock)

@@ -37,7 +37,7 @@ pub(super) fn encode_first_attempt(key: &RecordKey, claim: &Claim<'_>) -> Vec<u8
     record
 }
 
-/// Encodes the bytes before the length fields, with the flag for waiting processes cleared.
+/// Encodes the bytes that precede the length fields. The flag for waiting processes is cleared.
 pub(super) fn encode_prefix(state: u8, status: i32) -> [u8; 7] {
     let [a, b, c, d] = status.to_le_bytes();
     [FORMAT as u8, state, b'0', a, b, c, d]
@@ -48,7 +48,7 @@ pub(super) fn encode_lead(held: Held) -> Vec<u8> {
     [&held.epoch.to_le_bytes()[..], &held.token.0].concat()
 }
 
-/// Encodes the prefix that the name field of every record in `scope` starts with.
+/// Encodes the start of the name field, which is the same for every record in `scope`.
 pub(super) fn encode_scope(scope: &[u8]) -> Vec<u8> {
     [&len(scope.len())[..], scope].concat()
 }

@@ -45,14 +45,14 @@
 //! `claim_migrating.lua` instead.
 //!
 //! A record is a string instead of a hash because the server's cost depends on the number of
-//! commands, arguments and strings that a script creates. With a string, a claim that leads takes
-//! four commands, and a completion takes two. The client also encodes the record itself, and sends
-//! it as one argument.
+//! commands, arguments and strings that a script creates. With a string, a claim takes four
+//! commands if it leads, and a completion takes two. The client also encodes the record itself, and
+//! sends it as one argument.
 //!
 //! A new epoch is the partition's last epoch plus 1, or the server's clock in µs if that is
-//! greater. Epochs therefore increase even if the stored last epoch is lost.
+//! greater. Epochs therefore increase even if the partition's last epoch is lost.
 //!
-//! When a record for which another process waits is settled, the record's ID is published on
+//! If a record is settled while another process waits for it, the record's ID is published on
 //! `onceflight:0:settled`, where 0 is the database number.
 //!
 //! # Weaker guarantees than a SQL database
@@ -62,8 +62,8 @@
 //!   hour to reach the disk. Work whose record is lost in a crash runs again.
 //! - Replication is asynchronous. A failover can lose acknowledged claims, so a key may have two
 //!   leads unless writes wait for replicas (`?replicas=1`). The second lead has the higher epoch if
-//!   the new primary's clock is not behind, so a resource that checks fences rejects the first
-//!   lead.
+//!   the new primary's clock is not behind, so the first lead is rejected by any resource that
+//!   checks fences.
 //! - With a `maxmemory-policy` other than `noeviction`, a full server silently evicts records,
 //!   including those in progress. The store therefore rejects such a server, and also a server that
 //!   does not report its policy. `?eviction=allow` in the URL disables this check. The policy
@@ -136,8 +136,9 @@ const MAX_BYTES: usize = 512 << 20;
 ///
 /// Leases are measured by the server's wall clock. If that clock jumps forward, a lease can expire
 /// early: another caller takes over, and the previous leader gets
-/// [`Stale`](crate::ErrorKind::Stale). If the clock jumps back, lost leaders are replaced later.
-/// Fences increase in either case. Configure the server to slew its clock instead of stepping it.
+/// [`Stale`](crate::ErrorKind::Stale). If the clock jumps back, it takes longer to replace a lost
+/// leader. Fences increase in either case. Configure the server to slew its clock instead of
+/// stepping it.
 ///
 /// The store can be used from any thread. Every call ends at its deadline, except while it resolves
 /// a host name. In the child of a fork, an inherited store returns [`Forked`](ErrorKind::Forked).
@@ -162,16 +163,26 @@ pub struct RedisStore {
 }
 
 impl RedisStore {
-    /// Opens
-    /// `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]` or `redis-cluster://[USER:PASSWORD@]HOST:PORT,HOST:PORT`.
-    /// Any listed node of a cluster is enough to discover the others.
+    /// Opens the store at a URL, which has one of these forms:
     ///
-    /// For TLS, use `rediss://…` or `rediss-cluster://…`.
+    /// - `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]` names a single server.
+    /// - `redis-cluster://[USER:PASSWORD@]HOST:PORT,HOST:PORT` lists nodes of a cluster. Any one of
+    ///   them is enough to discover the others.
+    /// - `redis+sentinel://[USER:PASSWORD@]HOST[:PORT],HOST[:PORT][/DATABASE]?service=NAME` lists
+    ///   sentinels, whose default port is 26379. `NAME` is their name for the primary.
+    ///
+    /// For TLS, use `rediss://…`, `rediss-cluster://…` or `rediss+sentinel://…`.
     ///
     /// The URL may have these query parameters:
     ///
     /// - `prefix=NAME`: the prefix of all keys, `onceflight` by default.
     /// - `replicas=COUNT`: how many replicas must acknowledge each write, except heartbeats.
+    /// - `scopes=index`: maintain an index of the records in each scope, so that listing a scope
+    ///   does not scan all keys. The index adds at least five commands to each write.
+    /// - `max_connections=COUNT`: the maximum number of connections to each server, 16 by default.
+    ///   Each listener uses one more.
+    /// - `sentinel_username=USER`, `sentinel_password=PASSWORD`: the credentials for the sentinels,
+    ///   if they differ from the primary's.
     /// - `eviction=allow`: accept a server that evicts records when its memory is full.
     /// - `active-replica=allow`: accept a `KeyDB` active replica.
     /// - `sslrootcert=FILE`, `sslcert=FILE`, `sslkey=FILE`, `sslmode=MODE`: as in libpq.
@@ -491,8 +502,8 @@ fn claim_args(key: &RecordKey, claim: &Claim<'_>) -> (Vec<u8>, String, Vec<u8>) 
     (first, ttl_millis, options)
 }
 
-/// Returns the key's TTL in milliseconds for a record that expires after `time`, including the
-/// grace period. Rounds down, so that a response is never replayed beyond its TTL.
+/// Returns the key's TTL in milliseconds for a record that expires after `time`. The key's TTL
+/// includes the grace period. Rounds down, so that a response is never replayed beyond its TTL.
 fn ttl_millis(time: Duration) -> String {
     (time.as_millis().min(MAX_TTL_MILLIS) + grace().as_millis()).to_string()
 }

@@ -4,8 +4,8 @@
 //! before the first page is returned.
 //!
 //! If a scan does not finish before the deadline, the call fails with a timeout, and the next call
-//! for the same scope resumes the scan. All pages of one listing come from the same scan. The scan
-//! for records that await an operator's decision works the same way.
+//! for the same scope resumes the scan. All pages of one listing come from the same scan. The same
+//! rules apply to the scan for undecided records, which await an operator's decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

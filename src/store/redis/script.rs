@@ -30,7 +30,7 @@ pub(super) struct Script {
     /// Whether the script updates the scope index. If so, the script takes the scope's sorted set
     /// as an additional last key.
     has_index: bool,
-    /// How long to retry while a migration has the script's keys on two servers.
+    /// How long to retry while the script's keys are split between two servers by a migration.
     pub migration_timeout: Duration,
     /// A variant of the script that does not update the index. It is used after `migration_timeout`
     /// has passed.

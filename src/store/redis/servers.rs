@@ -61,8 +61,8 @@ struct SlotMap {
     servers: HashMap<Address, Arc<RedisServer>>,
     /// The owner of each partition. The list is empty until the slot map has been fetched.
     owners: Vec<Arc<RedisServer>>,
-    /// The server that failed most recently. It is asked for the slot map last, and is not used
-    /// until the map has been refreshed.
+    /// The server that failed most recently. It is not used until the slot map has been refreshed,
+    /// and a refresh tries all other servers first.
     suspect: Option<Address>,
 }
 
@@ -84,7 +84,8 @@ impl RedisServers {
     }
 
     /// Runs a command on the owner of a partition, possibly more than once. `migration_timeout` is
-    /// how long to retry while a slot migration has the command's keys on two servers.
+    /// how long to retry while the command's keys are split between two servers by a slot
+    /// migration.
     ///
     /// # Errors
     /// Fails if no reply arrives by the deadline, or if the server replies with an error. TRYAGAIN
@@ -213,7 +214,8 @@ impl RedisServers {
         Ok(known(&self.map.lock()).expect("all partitions are known"))
     }
 
-    /// Returns the new owner of a partition after `failed` has failed, if there is one.
+    /// Returns the new owner of a partition, if there is one. `failed` is the server that has just
+    /// failed.
     fn new_owner(
         &self,
         partition: u8,

@@ -1,6 +1,6 @@
-//! Fast paths for encoding script calls and parsing integer replies, which every lead needs. The
-//! `redis` crate is slower at both: it copies command arguments twice, and its parser zeroes 8 KiB
-//! even for an integer reply. All other messages use the crate.
+//! Fast paths for two steps that every lead needs: encoding a script call and parsing an integer
+//! reply. The `redis` crate is slower at both: it copies command arguments twice, and its parser
+//! zeroes 8 KiB even for an integer reply. All other messages use the crate.
 
 /// Encodes a command as a RESP array.
 pub(super) fn pack<'a>(words: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {

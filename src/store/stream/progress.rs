@@ -25,8 +25,8 @@ thread_local! {
     static EXTENDED: Cell<Option<(Instant, Instant)>> = const { Cell::new(None) };
 }
 
-/// Returns the time to which the call's transfers have extended `deadline`, or `deadline` itself if
-/// it has not been extended.
+/// Returns the new value of `deadline` if the call's transfers have extended it, and otherwise
+/// `deadline` itself.
 pub(in crate::store) fn extended(deadline: Instant) -> Instant {
     EXTENDED.get().filter(|(given, _)| *given == deadline).map_or(deadline, |(_, until)| until)
 }

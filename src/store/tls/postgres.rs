@@ -1,8 +1,8 @@
 //! Connects `tokio-postgres` to `tokio-rustls`.
 //!
-//! Cargo cannot enable a dependency only when two features are both on. A ready-made adapter crate
-//! would have to be a dependency of either `tls` or `postgres`. The `tls` feature would then pull
-//! in the Postgres driver, or the `postgres` feature would pull in rustls.
+//! Cargo has no way to make a dependency conditional on two features at once. A ready-made adapter
+//! crate would have to be a dependency of either `tls` or `postgres`. The `tls` feature would then
+//! pull in the Postgres driver, or the `postgres` feature would pull in rustls.
 
 use std::future::Future;
 use std::io;
