@@ -41,7 +41,8 @@ impl HttpCall {
         }
     }
 
-    /// Returns `GraphQl` if the response's `Content-Type` declares it, and otherwise `self`.
+    /// Returns `GraphQl` if the response's `Content-Type` declares GraphQL. Otherwise returns
+    /// `self`.
     pub fn with_response_type(self, content_type: &[u8]) -> Self {
         let is_declared = is_type(content_type, &["application/graphql-response+json"]);
         if is_declared { Self::GraphQl } else { self }
@@ -90,8 +91,8 @@ fn has_hash(call: &Value) -> bool {
     call["extensions"]["persistedQuery"]["sha256Hash"].is_string()
 }
 
-/// Returns the nesting depth of the member `query` if every call in a JSON text carries the hash of
-/// its query. The hash then identifies the query, so the fingerprint can ignore that member.
+/// If every call in a JSON text carries the hash of its query, returns the nesting depth of the
+/// member `query`. The hash then identifies the query, so the fingerprint can ignore that member.
 pub(super) fn depth_of_hashed_query(text: &[u8]) -> Option<usize> {
     let parsed = contains(text, b"\"persistedQuery\"").then(|| parse(text))??;
     calls(&parsed).all(has_hash).then(|| 1 + usize::from(parsed.is_array()))

@@ -3,7 +3,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
-/// The header that says whether a request was executed, and so how its key is settled. An
+/// The header that says whether a request was executed, which decides how its key is settled. An
 /// application sets it to inform this library, and this library sets it to inform an `onceflight`
 /// proxy in front of the server. No other client receives the header.
 pub(crate) const KEEP: &str = "onceflight-keep";

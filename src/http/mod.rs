@@ -30,7 +30,7 @@
 // | 4 | `outcome/` | classifies the application's response, and settles the key | `Verdict`, then `Settlement` |
 //
 // After step 2, the table claims the record and calls `hook/`. A leader continues with step 4, and
-// any other request with step 3. Three front ends call these steps and do the I/O: `server/`
+// any other request with step 3. Three callers run these steps and do the I/O: `server/`
 // ([`Idempotency`]), `crate::layers` and `crate::ffi`. Start at `handle` in `server/mod.rs`.
 //
 // | term | meaning |

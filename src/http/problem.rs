@@ -100,8 +100,8 @@ const UNAVAILABLE: u8 = 14;
 const DATA_LOSS: u8 = 15;
 
 impl Problem {
-    /// Returns the problem that a client gets for an error of the table. The problem omits the
-    /// error's message, which is meant for the operator.
+    /// Converts an error from the table into the problem that the client gets. The problem omits
+    /// the error's message, which is meant for the operator.
     pub fn of(error: &Error) -> Self {
         match error.kind() {
             ErrorKind::Mismatch => Self::KeyReused,
@@ -109,8 +109,8 @@ impl Problem {
                 Self::InProgress
             }
             ErrorKind::Unknown => Self::OutcomeUnknown,
-            // This error occurs only if code other than this module wrote the record. This module
-            // stores the data `NOT_KEPT` for a response that is too large.
+            // This error occurs only if code other than this module wrote the record. When a
+            // response is too large, this module stores `NOT_KEPT` as its data instead.
             ErrorKind::NotKept => {
                 Self::ResponseNotKept(error.status().and_then(valid_status).unwrap_or_default())
             }

@@ -7,8 +7,8 @@
 
 use crate::store::Response;
 
-/// The prefix of a sealed response or checkpoint, followed by the mark's length and the mark. No
-/// other HTTP record starts with it.
+/// The prefix of a sealed response or checkpoint. The mark's length and the mark follow it. No
+/// other HTTP record starts with this prefix.
 pub(crate) const SEALED: &[u8] = b"\x02sealed";
 
 /// The length of the payload's part of a fingerprint.
@@ -18,7 +18,8 @@ const PAYLOAD_LEN: usize = 16;
 /// of its credentials.
 pub(crate) type ReaderMark = [u8; 17];
 
-/// How a caller relates to the reader of a record with another fingerprint.
+/// How a caller relates to a record's reader, when the caller's fingerprint differs from the
+/// record's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReaderMatch {
     /// The reader is this caller, so the payload differs.

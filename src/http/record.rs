@@ -27,8 +27,8 @@ pub(crate) const NOT_KEPT: &[u8] = &[WITHOUT_BODY];
 /// The prefix of a stored trailer's name.
 pub(crate) const TRAILER: &str = "onceflight-trailer-";
 
-/// The field that identifies the client of a response that sets cookies: see `request/cookies.rs`.
-/// The first release replays it as an ordinary header.
+/// If a response sets cookies, this field identifies the client that they were meant for: see
+/// `request/cookies.rs`. The first release replays it as an ordinary header.
 pub(super) const CLIENT_HEADER: &str = "onceflight-client";
 
 /// Encodes headers and a body as a record's data.

@@ -113,7 +113,8 @@ pub(crate) struct Rules {
     pub is_verified: bool,
     /// The principal of a caller without credentials.
     pub anonymous_principal: Vec<u8>,
-    /// Whether all keys are random, so that each names its operation.
+    /// Whether all keys are random. If they are, a key alone identifies its operation, whoever the
+    /// caller is.
     pub unique_keys: bool,
     /// A function that extracts the payload to compare. With `None`, the canonical form of the body
     /// is compared.
@@ -186,7 +187,7 @@ fn authorization(headers: &HeaderMap) -> Vec<u8> {
     headers.get(AUTHORIZATION).map(|value| value.as_bytes().to_vec()).unwrap_or_default()
 }
 
-/// Defines setters that store their argument unchanged, through the type's method `with`.
+/// Defines setters that call the type's `with` method to store their argument unchanged.
 macro_rules! options {
     ($($(#[$text:meta])* $name:ident: $type:ty,)+) => {
         $(

@@ -44,8 +44,8 @@ pub(super) struct StartedResponse<R> {
 type ExecutionResult<R, E> = Result<StartedResponse<R>, E>;
 type ExecutionTask<R, E> = Pin<Box<dyn Future<Output = ExecutionResult<R, E>> + Send>>;
 
-/// Waits until no [`IdempotencyLayer`](super::IdempotencyLayer) in the program is executing a
-/// request, for at most 8 seconds. Await it after your server has stopped:
+/// Waits up to 8 seconds, until no [`IdempotencyLayer`](super::IdempotencyLayer) in the program is
+/// executing a request. Await it after your server has stopped:
 ///
 /// ```
 /// # async fn serve(app: axum::Router, listener: tokio::net::TcpListener) -> std::io::Result<()> {
@@ -138,7 +138,8 @@ impl ExecutionCounter {
     }
 }
 
-/// Counts one execution as running, for its layer and globally, until it is dropped.
+/// Counts one execution as running until this guard is dropped. It updates both the layer's counter
+/// and the global counter.
 struct RunningGuard(Arc<ExecutionCounter>);
 
 impl RunningGuard {
@@ -197,8 +198,9 @@ impl Background {
         }
     }
 
-    /// Returns the response of an execution, which continues even if this future is dropped.
-    /// Returns `None` if the execution panicked in its own task, or the runtime has shut down.
+    /// Runs an execution and returns its response. The execution continues even if this future is
+    /// dropped. Returns `None` if the execution panicked in its own task, or the runtime has shut
+    /// down.
     pub fn run_to_completion<R: Send + 'static, E: Send + 'static>(
         self,
         execution: impl Future<Output = ExecutionResult<R, E>> + Send + 'static,

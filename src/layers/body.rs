@@ -16,8 +16,8 @@ use super::pipe::PipeReader;
 use super::{BoxError, HttpBody, Polled};
 use crate::http::headers::is_type;
 
-/// The body of a request that a layer forwards, or of a response that it returns. It is a wrapped
-/// body, a buffer, or one reader of a shared stream.
+/// The body type of the requests that a layer forwards and the responses that it returns. A value
+/// is a wrapped body, a buffer, or one reader of a shared stream.
 ///
 /// ```
 /// use bytes::Bytes;

@@ -50,8 +50,8 @@ impl PreflightPolicy {
     }
 }
 
-/// Copies the CORS and `Vary` headers of the inner service's response to the response that replaces
-/// it.
+/// Copies the CORS and `Vary` headers from the inner service's response into the response that
+/// replaces it.
 pub(super) fn inherit(upstream: &HeaderMap, headers: &mut HeaderMap) {
     for (name, value) in
         upstream.iter().filter(|(name, _)| is_cors_header(name.as_ref()) || *name == VARY)

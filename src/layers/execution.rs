@@ -11,7 +11,7 @@
 //! | returns any other error, panics in any other case, or is cancelled because its client has disconnected | is blocked with `hold`, and otherwise abandoned |
 //!
 //! Retries of a *blocked* key get 409 `outcome-unknown`. To block a key, the layer stores that
-//! rejection as the key's response or, with `at_most_once`, abandons the lead.
+//! rejection as the key's response. With `at_most_once`, it abandons the lead instead.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -85,9 +85,9 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
     }
     let (mut head, body) = response.into_parts();
     settings.preflight.learn(&head.headers);
-    // A response without a length is streamed to the client if a background task can collect it for
-    // the store. Its client may read it incrementally, and the content type doesn't reveal whether
-    // that is the case. Event streams are always streamed.
+    // A client may want to read a response incrementally, and the content type doesn't always
+    // reveal that. A response of unknown length is therefore streamed to the client, provided that
+    // a background task can collect it for the store. Event streams are always streamed.
     let has_events =
         head.headers.get(CONTENT_TYPE).is_some_and(|it| is_event_stream(it.as_bytes()));
     let streams = has_events || outlives_client && body.size_hint().exact().is_none();

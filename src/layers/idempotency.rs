@@ -30,7 +30,7 @@ use crate::http::request::{Recipient, is_from_proxy, remove_keep_header};
 use crate::http::{Idempotency, Keyed, Problem};
 use crate::table::Role;
 
-/// Executes requests with the same `Idempotency-Key` once, by the rules of an [`Idempotency`].
+/// Executes a request once per `Idempotency-Key`, by the rules of an [`Idempotency`].
 ///
 /// A request with a key reaches the inner service with a buffered body, and with an
 /// [`Execution`](crate::http::Execution) in its extensions. Requests without a key are streamed
@@ -101,10 +101,10 @@ impl IdempotencyLayer {
         /// [`Idempotency`] has the same option:
         /// [`Builder::at_most_once`](crate::http::Builder::at_most_once).
         at_most_once: bool,
-        /// A weaker form of [`at_most_once`](Self::at_most_once). After [`Executed::Unknown`], an
-        /// error or a panic of the inner service, retries get 409 `outcome-unknown` for the table's
-        /// TTL. Without this option, the next retry is executed. A complete 500 response allows
-        /// another execution with or without this option.
+        /// A weaker form of [`at_most_once`](Self::at_most_once). If the inner service reports
+        /// [`Executed::Unknown`], returns an error or panics, retries get 409 `outcome-unknown` for
+        /// the table's TTL. Without this option, the next retry is executed. A complete 500
+        /// response allows another execution with or without this option.
         ///
         /// The table's [`on_lease_expired`](crate::idempotency::Builder::on_lease_expired) decides
         /// what happens to the keys of a process that crashed.
@@ -112,23 +112,24 @@ impl IdempotencyLayer {
         /// Limits the total size of the bodies that the layer buffers. At the limit, a request gets
         /// 503 before it is executed, and a response is forwarded without being stored.
         memory: Memory,
-        /// Lets the next request run as another attempt after a failure response from the inner
-        /// service, even if the table blocks a key after its leader is lost. This is for the
+        /// Allows another attempt after a failure response from the inner service. This applies
+        /// even if the table is configured to block a key whose leader was lost. This is for the
         /// `onceflight` proxy.
         #[doc(hidden)]
         repeats_failures: bool,
     }
 
-    /// Sets whether the layer sends a preflight request (`OPTIONS`) to the inner service, to get
-    /// the CORS headers for a rejection, or for a replay to another origin. If this is off, such
-    /// responses have no CORS headers, and a CORS layer around this one must add them.
+    /// Sets whether the layer sends a preflight request (`OPTIONS`) to the inner service. The layer
+    /// uses that request to get CORS headers when it rejects a request, or replays a response to
+    /// another origin. If this is off, such responses have no CORS headers, and a CORS layer around
+    /// this one must add them.
     #[must_use]
     pub fn preflight(self, preflight: bool) -> Self {
         self.with(|settings| settings.preflight.explicit = Some(preflight))
     }
 
-    /// Sets a function that decides from an error of the inner service whether the request was
-    /// executed. `E` is the service's error type.
+    /// Sets a function that receives an error from the inner service, and decides whether the
+    /// request was executed. `E` is the service's error type.
     #[must_use]
     pub fn errors<E: 'static>(
         self,
@@ -139,11 +140,12 @@ impl IdempotencyLayer {
     }
 
     /// Sets a function that spawns tasks, such as `|task| drop(tokio::spawn(task))`, so that
-    /// executions outlive their clients on runtimes other than tokio. Without it, those runtimes
-    /// cancel an execution when its client disconnects, and its outcome is unknown.
+    /// executions outlive their clients on runtimes other than tokio. Without this function, those
+    /// runtimes cancel an execution when its client disconnects, and the execution's outcome is
+    /// unknown.
     ///
-    /// If executions outlive their clients, a response without a length is also streamed to the
-    /// client while it is collected.
+    /// Whenever executions can outlive their clients, the layer streams a response of unknown
+    /// length to the client while collecting it for the store.
     #[must_use]
     pub fn spawn(self, spawn: impl Fn(Task) + Send + Sync + 'static) -> Self {
         self.with(|settings| settings.spawn = Some(Arc::new(spawn)))
@@ -353,7 +355,8 @@ async fn begin<B: HttpBody>(
             settings.observer.notify(Step::Replays, &head);
             (Role::Replayed, stored)
         }
-        // This layer never declines to share, but another program with the same keys may.
+        // `Bypass` means that the leader declined to share its result. This layer never does that,
+        // but another program that uses the same keys may.
         Ok(StoreBegin::Bypass) => return reject(Problem::InProgress),
         Err(error) => {
             let refused = server.refuse_with_error(to, &Problem::of(&error), error);
@@ -364,7 +367,8 @@ async fn begin<B: HttpBody>(
         settings.preflight.learn_from(stored.data());
     }
     let mut reply = server.replay_for(&keyed, &head.method, &stored);
-    // Each caller gets its own copy of the response, which takes over the request's reservation.
+    // Each caller gets its own copy of the response. That copy takes over the request's memory
+    // reservation.
     if !reservation.resize(reply.body().len()) {
         return reject(Problem::Overloaded);
     }

@@ -5,8 +5,8 @@
 //! | the response to an execution with a key | the whole limit |
 //! | any other | three quarters |
 //!
-//! The last quarter is reserved for the responses to executions with an idempotency key, because
-//! they can't be reproduced: the execution is over, and retries get only what was stored. Other
+//! The last quarter is reserved for the responses to requests with an idempotency key. Such a
+//! response can't be reproduced: the execution is over, and retries get only what was stored. Other
 //! requests can be rejected, or run without sharing.
 //!
 //! A reservation never waits for capacity, because two partly buffered bodies could deadlock, each
@@ -16,8 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// Bodies up to this length aren't counted, so most requests are served even at the limit. Such a
-/// body adds little, because the rest of a request uses about as much memory. The value is no
-/// higher because one HTTP/2 connection can have hundreds of requests.
+/// body adds little, because the rest of a request uses about as much memory. A higher threshold
+/// would leave too much memory uncounted, because one HTTP/2 connection can have hundreds of
+/// requests.
 const MAX_UNCOUNTED_LEN: usize = 4 << 10;
 
 /// Minimum available capacity for starting an execution.
@@ -79,8 +80,8 @@ impl Memory {
         Reservation { account: Arc::clone(&self.0), bytes: 0, limit: self.general_limit() }
     }
 
-    /// Returns an empty reservation for the response to an execution with a key, which may use the
-    /// whole limit.
+    /// Returns an empty reservation that may grow to the whole limit. It is for the response to a
+    /// request with an idempotency key.
     pub(super) fn reservation_for_outcome(&self) -> Reservation {
         let mut reservation = self.reservation();
         reservation.limit = self.0.limit;

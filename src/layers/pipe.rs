@@ -24,7 +24,8 @@ type Shared<B> = Arc<Mutex<State<B>>>;
 struct State<B> {
     chunks: VecDeque<Bytes>,
     end: Option<Body<B>>,
-    /// The chunks' share of the memory limit, until the client has read them or disconnected.
+    /// The chunks' share of the memory limit. It is held until the client has read the chunks or
+    /// has disconnected.
     reservation: Option<Reservation>,
     waker: Option<Waker>,
 }

@@ -39,8 +39,8 @@ impl HttpLead {
     }
 
     /// Writes to the legacy copy, if there is one. A failed write leaves the copy in progress,
-    /// which is safe because earlier releases then execute nothing. The error is therefore ignored,
-    /// except within a transaction.
+    /// which is safe because earlier releases don't execute a request whose copy is in progress.
+    /// The error is therefore ignored, except within a transaction.
     fn write_copy(
         &self,
         writer: &mut dyn RecordWriter,

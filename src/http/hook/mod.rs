@@ -32,7 +32,7 @@ pub(crate) struct HttpHook {
     fallbacks: Option<Arc<Fallbacks>>,
     /// Whether the [lookback period](super::legacy::Lookback) was active when the request arrived.
     in_lookback: bool,
-    /// Whether the record's name is final, so that `before_claim` doesn't look up the fallback
+    /// Whether the record's name is final. If it is, `before_claim` doesn't look up the fallback
     /// names.
     is_name_resolved: bool,
     note: Option<Arc<str>>,
@@ -71,8 +71,8 @@ impl HttpHook {
         }
     }
 
-    /// Adds a note for operators if a crash would block the key, which is the case with
-    /// `at_most_once`. `text` is formatted only if the note is needed.
+    /// Adds a note for operators if `at_most_once` is set, because a crash would then block the
+    /// key. `text` is formatted only if the note is needed.
     pub fn with_note(self, table: &StoreTable, at_most_once: bool, text: &dyn Display) -> Self {
         let is_needed = at_most_once && table.supports_notes();
         Self { note: is_needed.then(|| text.to_string().into()), ..self }
@@ -164,9 +164,9 @@ impl Hook for HttpHook {
         claimed: Claimed,
         deadline: Instant,
     ) -> Result<Review, Error> {
-        // The request was redirected to a legacy record and has been granted its lead, so the
-        // earlier release's leader has given up. The request returns to the shared record, which is
-        // the one that all callers look up.
+        // The request was redirected to a legacy record and now leads that record, which means that
+        // the earlier release's leader has given up. The request returns to the shared record,
+        // which is the one that all callers look up.
         if let (Some(origin), Claimed::Lead(grant)) = (&self.origin, &claimed)
             && origin.can_lead_instead(request, grant)
         {
@@ -192,9 +192,9 @@ impl Hook for HttpHook {
             Decision::Retry => Ok(Review::Retry),
             Decision::OwnRecord(key) => Ok(self.redirect(request, key)),
             Decision::LegacyRecord(key) => {
-                // Returning to the shared record requires releasing the legacy record, which a
-                // transaction may be unable to do. A request in a transaction therefore never
-                // returns.
+                // To return to the shared record, a request must release the legacy record. A
+                // transaction may be unable to do that, so a request in a transaction stays with
+                // the legacy record.
                 if !is_transaction {
                     let (unique, fallbacks) = (unique.clone(), self.fallbacks.clone());
                     self.origin =
@@ -234,9 +234,9 @@ impl Hook for HttpHook {
 }
 
 impl Origin {
-    /// Returns whether the request can give up the legacy record that it was just granted, and lead
-    /// the shared record instead. It can if the legacy record has no lost attempt and no
-    /// checkpoint, or if the shared record's leader will claim the legacy record as its copy.
+    /// Returns whether the request can lead the shared record instead of the legacy record that it
+    /// was just granted. It can if the legacy record has no lost attempt and no checkpoint, or if
+    /// the shared record's leader will claim the legacy record as its copy.
     fn can_lead_instead(&self, request: &ClaimRequest, grant: &Grant) -> bool {
         let is_free = !grant.taken_over && grant.checkpoint.is_none();
         let is_own = self.unique.own.as_ref() == Some(&request.key);

@@ -19,8 +19,8 @@ use crate::http::record::is_undecided;
 use crate::idempotency::internal::{Notes, SettledLead, Settlement, Timing, internal_claim};
 use crate::store::{Claim, Claimed, Held, RecordKey, Release, Store, Token};
 
-/// The lease of a note. It bounds the lifetime of a note that is left behind when the lead's record
-/// is deleted.
+/// The lease of a note. If the lead's record is deleted and its note is left behind, this lease
+/// limits the note's lifetime.
 const MAX_AGE: Duration = Duration::from_secs(366 * 24 * 3600);
 
 pub(super) struct RequestNote {
@@ -49,8 +49,8 @@ impl RequestNote {
         let _ = self.sent.set(notes.try_call(&key, lease, write).flatten());
     }
 
-    /// Deletes a note that was sent to the store or shortens its lease, according to the table in
-    /// the module documentation.
+    /// Deletes the note or shortens its lease, according to the table in the module documentation.
+    /// The note must have been sent to the store.
     pub fn finish(&self, notes: &Notes, lead: &SettledLead<'_>) {
         let (key, token) = (Notes::key_of(lead.key), lead.held.token);
         let held = self.sent.get().copied().flatten().map(|epoch| Held { token, epoch });

@@ -3,9 +3,9 @@
 //!
 //! The record's fingerprint consists of the payload's fingerprint and a *mark* that identifies the
 //! caller who may read the response (see `../reader.rs`). Other callers have a different
-//! fingerprint, so the store itself withholds the response from them, and they never share a result
-//! with that caller within a process. The store answers them with `Mismatch`, which this file
-//! interprets as follows:
+//! fingerprint, so the store itself withholds the response from them. For the same reason, they
+//! never receive the response as followers within a process. The store answers them with
+//! `Mismatch`, which this file interprets as follows:
 //!
 //! | the record | another caller |
 //! |-|-|
@@ -146,9 +146,9 @@ impl<'a> UniqueClaim<'a> {
     ) -> Result<Claimed, Error> {
         let (claim, stored) = (self.claim, record.fingerprint.as_deref());
         if split(stored.unwrap_or_default()).0 == split(self.fingerprint()).0 {
-            // `following` is cleared, so that this caller doesn't receive a rejection that the
-            // leader shared with its followers without storing it. Such a rejection, for example a
-            // 401, may not apply to this caller.
+            // `following` is cleared, because the leader may share a rejection with its followers
+            // without storing it. Such a rejection, for example a 401, may not apply to this
+            // caller, so this caller must not receive it.
             return self
                 .writer
                 .claim(&record.key, &Claim { fingerprint: stored, following: None, ..*claim });
@@ -177,8 +177,8 @@ impl<'a> UniqueClaim<'a> {
         checkpoint.is_some_and(|it| self.own_checkpoint(stored, it).is_none())
     }
 
-    /// Returns the data of a checkpoint in a record with the fingerprint `stored`, or `None` if the
-    /// checkpoint belongs to another caller.
+    /// Returns a checkpoint's data, or `None` if the checkpoint belongs to another caller. `stored`
+    /// is the fingerprint of the record that holds the checkpoint.
     fn own_checkpoint<'c>(&self, stored: &[u8], checkpoint: &'c [u8]) -> Option<&'c [u8]> {
         let requested = split(self.fingerprint()).1;
         if let Some((mark, data)) = open(checkpoint) {
@@ -211,7 +211,8 @@ fn accept(claimed: Claimed) -> Decision {
     Decision::Accept(claimed, HttpLead::default())
 }
 
-/// Returns the record's fingerprint with the mark of the caller that may read its response.
+/// Returns the record's payload fingerprint, followed by the mark of the caller that may read the
+/// response.
 fn reader_of(record: &Record) -> Vec<u8> {
     let (payload, mark) = split(record.fingerprint.as_deref().unwrap_or_default());
     let sealed = record.response.as_ref().and_then(unseal);
@@ -223,7 +224,8 @@ fn withhold(response: &Response) -> Claimed {
     if is_undecided(response) { Claimed::Unknown } else { Claimed::Completed(carried_out()) }
 }
 
-/// Adds to a grant the attempts that an earlier release made under the caller's own name.
+/// Merges two grants, so that the result includes the attempts that an earlier release made under
+/// the caller's own name.
 fn merge(grant: Grant, copy_grant: Grant) -> Grant {
     Grant {
         epoch: grant.epoch,

@@ -35,11 +35,11 @@ use crate::store::{
 
 const LEASE: Duration = Duration::from_secs(28 * 24 * 3600);
 
-/// The header that identifies a copy, as the first header of its response. Clients never see it,
-/// because earlier releases overwrite this header in a replay.
+/// The header that identifies a copy. It is the first header of the copy's response. Clients never
+/// see it, because earlier releases overwrite this header in a replay.
 const MARKER: HeaderField<'static> = (REPLAYED.as_bytes(), b"copy");
 
-/// Claims the copy for a request that was just granted the lead of a unique key.
+/// Claims the copy after a request has been granted the lead of a unique key.
 pub(in crate::http) struct CopyClaim<'a> {
     pub store: &'a dyn Store,
     pub writer: &'a mut dyn RecordWriter,

@@ -89,8 +89,8 @@ impl Rules {
         [parts.map_or(bytes, |parts| of(&parts)), bytes]
     }
 
-    /// Returns the fingerprint that the releases after the first one computed, or `None` if it
-    /// equals the current one.
+    /// Returns the fingerprint as it was computed after the first release, or `None` if it equals
+    /// the current fingerprint.
     pub fn fingerprint_of_later_releases(
         &self,
         received: &ReceivedRequest<'_>,

@@ -1,8 +1,8 @@
 //! Derives the name of a request's record, and fingerprints its payload. This is step 2 of the
 //! parent module.
 //!
-//! All servers that handle a route derive the same names, whatever their language, so only one of
-//! them executes a request. A name is a scope and a key. The host is part of the key and isn't
+//! Whatever their language, all servers that handle a route derive the same names, so only one
+//! server executes a request. A name is a scope and a key. The host is part of the key and isn't
 //! hashed, so that operators can read it.
 //!
 //! | name | scope: a hash of | key | fingerprint | file |

@@ -1,7 +1,7 @@
-//! Detects when the same key and payload arrive with two different credentials, and the key isn't
-//! unique (see `unique.rs`). The two requests count as separate operations, and both are executed.
-//! Usually, however, they come from one caller whose token or signature has changed, so its retry
-//! has repeated the work.
+//! Detects when the same key and payload arrive with two different credentials. This applies only
+//! to keys that aren't unique (see `unique.rs`). The two requests count as separate operations, and
+//! both are executed. Usually, however, they come from one caller whose token or signature has
+//! changed, so its retry has repeated the work.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

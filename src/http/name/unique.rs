@@ -1,9 +1,9 @@
 //! Names the operation of a unique key, independently of its caller. The caller's identity only
 //! controls access to the response.
 //!
-//! A UUID of version 4 or 7 is unique, and so is any key with `unique_keys`. The record of a unique
-//! key is named as if its caller were anonymous. In that way, all releases use the same name for an
-//! anonymous caller's request.
+//! A UUID of version 4 or 7 is unique. If the option `unique_keys` is set, every key is unique. The
+//! record of a unique key is named as if its caller were anonymous. In that way, all releases use
+//! the same name for an anonymous caller's request.
 //!
 //! | a caller has | its response may be read by |
 //! |-|-|

@@ -56,7 +56,7 @@ fn to_http(value: &[u8]) -> StatusCode {
 
 /// Returns the status in a gRPC-Web body, and whether messages precede it.
 fn in_body(content_type: &[u8], body: &[u8]) -> Option<(StatusCode, bool)> {
-    /// The flag that marks a frame as the trailers, in the frame's first byte. A four-byte length
+    /// The flag in a frame's first byte that marks the frame as the trailers. A four-byte length
     /// follows that byte.
     const TRAILERS: u8 = 0x80;
     let is_text = content_type.strip_prefix(b"application/grpc-web")?.starts_with(b"-text");
@@ -73,8 +73,8 @@ fn in_body(content_type: &[u8], body: &[u8]) -> Option<(StatusCode, bool)> {
     }
 }
 
-/// Decodes Base64 with padding anywhere, because servers encode each frame separately. Base64
-/// libraries reject padding in the middle of their input.
+/// Decodes Base64. Padding may appear anywhere, because servers encode each frame separately.
+/// Base64 libraries reject padding in the middle of their input.
 fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
     const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut bytes = Vec::with_capacity(text.len() / 4 * 3);

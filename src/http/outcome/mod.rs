@@ -3,7 +3,8 @@
 //!
 //! `verdict.rs` decides whether the request was executed. It uses `redirect.rs` and `grpc.rs` for
 //! responses whose HTTP status isn't conclusive. `settlement.rs` then chooses the data to store,
-//! the way in which the lead ends, and the `Onceflight-Keep` header for a proxy in front.
+//! the way in which the lead ends, and the `Onceflight-Keep` header for a proxy in front of the
+//! server.
 
 pub(crate) mod grpc;
 mod redirect;
@@ -75,8 +76,8 @@ pub(crate) struct OnDoubt {
     pub at_most_once: bool,
     /// Whether the key is blocked for its TTL if the application itself didn't respond.
     pub holds_unanswered: bool,
-    /// Whether a failure response from the application allows another attempt, even if the table
-    /// blocks a key after its leader is lost.
+    /// Whether a failure response from the application allows another attempt. This applies even if
+    /// the table is configured to block a key whose leader was lost.
     pub repeats_failures: bool,
 }
 

@@ -39,8 +39,9 @@ impl Rules {
         }
     }
 
-    /// Returns whether the target is the request's own path on the same service, and differs by
-    /// using HTTPS, by using another host of the service, or in a trailing slash.
+    /// Returns whether the target is a variant of the request's own path on the same service. A
+    /// variant switches to HTTPS, uses another host of the service, or adds or removes a trailing
+    /// slash.
     ///
     /// A server behind a proxy may not know its public URL. A redirect to HTTP or to an internal
     /// host therefore doesn't count as a difference, and its target is treated as a confirmation
@@ -62,7 +63,8 @@ impl Rules {
         target.host.is_none_or(|host| self.service_of(host) == self.service_of(&request.host))
     }
 
-    /// Returns whether the target is a login page of the same site that leads back to this request.
+    /// Returns whether the target is a login page on the same site, with this request's URL as its
+    /// return address.
     fn is_login(&self, request: &RequestSummary, target: &Target<'_>) -> bool {
         let Some(path) = target.path.map(decoded).filter(|_| self.is_same_service(request, target))
         else {

@@ -1,6 +1,6 @@
 //! Decides how a key is settled after the application has responded. A settlement consists of the
 //! data to store, the way in which the lead ends, and the `Onceflight-Keep` header for a proxy in
-//! front.
+//! front of the server.
 //!
 //! [`Rules::settlement`] returns the decision as plain data, without I/O. `handle`, `handle_in`,
 //! the layer, the C ABI and the servers in other languages only carry it out.
@@ -14,17 +14,17 @@
 //! | `FreeForSamePayload` | is in doubt | the response, in this process only | is executed if it has the same payload |
 //!
 //! A follower that gets no response, for example because the response is incomplete, is treated
-//! like a retry. `Free` restores the key's state from before this attempt. If an earlier attempt
-//! was in doubt or left a checkpoint, the key therefore stays bound to that attempt's payload.
+//! like a retry. `Free` restores the state that the key had before this attempt. The key therefore
+//! stays bound to an earlier attempt's payload if that attempt was in doubt or left a checkpoint.
 //! Otherwise a retry could charge card B for an order that card A has already paid for.
 //!
 //! # Requests in doubt
 //!
 //! A request is *in doubt* if it may have been executed. Such a request is *unanswered* if the
-//! application gave no response of its own, which shows as a gateway's status or as a success with
-//! a truncated body. It also counts as unanswered if the application declared the doubt in
-//! `Onceflight-Keep` or `Executed`. Any other request in doubt is an *answered* failure, such as a
-//! plain 500.
+//! application gave no response of its own. The response then has a gateway's status, or is a
+//! success with a truncated body. The request also counts as unanswered if the application declared
+//! the doubt in `Onceflight-Keep` or `Executed`. Any other request in doubt is an *answered*
+//! failure, such as a plain 500.
 //!
 //! | first matching server | [`OnDoubt`] | unanswered | answered |
 //! |-|-|-|-|
@@ -33,7 +33,7 @@
 //! | any other layer with `hold` | `holds_unanswered` | `StoreRejection` | `Abandon` |
 //! | any other, including the proxy with `--take-over` | none | `Abandon` | `Abandon` |
 //!
-//! In these cases, a request is in doubt without a response, or its key is settled elsewhere:
+//! In the following cases, either there is no response or the key is settled elsewhere:
 //!
 //! | case | the key |
 //! |-|-|
@@ -150,9 +150,9 @@ impl Rules {
         built_in.into_iter().any(is) || self.strip.iter().any(|it| is(it.as_str()))
     }
 
-    /// Returns the text that identifies the client in a record that sets cookies, so that only this
-    /// client gets them in a replay. Returns `None` if `Set-Cookie` isn't stored or `old_names` is
-    /// set.
+    /// Returns the text that identifies the client. It is stored with a response that sets cookies,
+    /// so that only this client gets the cookies in a replay. Returns `None` if `Set-Cookie` isn't
+    /// stored or `old_names` is set.
     fn client_mark(&self, client: Option<Fingerprint>) -> Option<String> {
         let matters = !self.strips(b"set-cookie") && !self.old_names;
         matters.then(|| client.map_or_else(|| "none".into(), |client| client.to_string()))
@@ -179,9 +179,10 @@ impl AppResponse<'_> {
         }
     }
 
-    /// Returns the `Onceflight-Keep` for a proxy in front, because only the innermost server knows
-    /// how the key was settled. If the proxy and this server have different options, the stricter
-    /// options take effect. The first matching row applies:
+    /// Returns the `Onceflight-Keep` value for a proxy in front of this server. The proxy needs it
+    /// because only the innermost server knows how the key was settled. If the proxy and this
+    /// server have different options, the stricter options take effect. The first matching row
+    /// applies:
     ///
     /// | the request | the proxy gets | so that the proxy |
     /// |-|-|-|

@@ -13,9 +13,9 @@
 //! | a redirect to the same request elsewhere, or to a login (`redirect.rs`) | wasn't executed |
 //! | any other status | is classified by [`Keep::usual`] |
 //!
-//! A gRPC call is classified by its own status (`grpc.rs`) rather than the 200 that carries it, and
-//! so is a failed GraphQL or JSON-RPC call (`call.rs`). A 503 alone proves nothing, because
-//! gateways also send it after the application has received the request.
+//! A gRPC call is classified by its gRPC status (`grpc.rs`), not by its HTTP status 200. Likewise,
+//! the body decides for a failed GraphQL or JSON-RPC call (`call.rs`). A 503 alone proves nothing,
+//! because gateways also send it after the application has received the request.
 //!
 //! The second pass reconsiders every "was executed" of the first pass, even if it came from
 //! `Executed::Yes` or `Onceflight-Keep: yes`. A *view* is a web framework's handler, and *writing*
@@ -45,8 +45,9 @@ use crate::http::headers::{KEEP, NO, is_grpc};
 use crate::http::rules::{Keep, Rules};
 
 /// The TTL of the response if a view has written to its database and reports an error. The view may
-/// have recorded a declined card, or failed to send an email after the payment. This TTL stops a
-/// double click from paying twice, and allows another card later.
+/// have recorded a declined card, or failed to send an email after the payment. This TTL is long
+/// enough to keep a double click from paying twice, and short enough to let the user try another
+/// card.
 const SHORT_TTL: Duration = Duration::from_secs(10);
 
 /// The classification of a response.
@@ -102,9 +103,9 @@ impl Rules {
         }
     }
 
-    /// Returns whether the handler's transaction commits. A response such as 402 commits and
-    /// releases the key, because the handler's rows may record a declined payment, and the next
-    /// attempt may succeed.
+    /// Returns whether the handler's transaction commits. After a response such as 402, the
+    /// transaction commits and the key is released, because the handler's rows may record a
+    /// declined payment, and the next attempt may succeed.
     pub fn commits(&self, response: &AppResponse<'_>) -> bool {
         // The request is omitted here, so that a failed GraphQL or JSON-RPC call counts as a 200
         // and commits. Such a call may have written rows that record its failure.
@@ -129,7 +130,8 @@ impl AppResponse<'_> {
         parse(self.header(KEEP)?)
     }
 
-    /// Returns the status, or the equivalent one for a call that reports its failure with 200.
+    /// Returns the response's status. If a call reports its failure with status 200, returns the
+    /// HTTP status that is equivalent to that failure.
     fn effective_status(&self) -> StatusCode {
         if self.status != StatusCode::OK {
             return self.status;

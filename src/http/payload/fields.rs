@@ -37,8 +37,8 @@ pub(super) fn write(to: &mut Fingerprinter, kind: &str, fields: &[FormField]) {
     }
 }
 
-/// Splits the fields into groups that may be reordered, and returns the groups sorted by the lowest
-/// list name in each.
+/// Splits the fields into groups, such that the order of the groups doesn't matter. Returns the
+/// groups, sorted by each group's lowest list name.
 ///
 /// The fields of a list stay in one group, because their order matters to servers. Any fields
 /// between them belong to that group too: in `article=5&gift=on&article=7`, the position of `gift`

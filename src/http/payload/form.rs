@@ -11,8 +11,8 @@ pub(super) fn encoded<'b>(
     ignored: &IgnoredFields<'_>,
 ) -> Option<Vec<FormField<'b>>> {
     // `curl -d` and some libraries label anything as a form, but `+` and `%41` must not be decoded
-    // in JSON, XML or text. A body with characters that a form would escape is therefore not
-    // parsed. The check doesn't short-circuit, because scanning every byte is faster.
+    // in JSON, XML or text. A body therefore isn't parsed if it has characters that a form would
+    // escape. The check doesn't short-circuit, because scanning every byte is faster.
     #[allow(clippy::needless_bitwise_bool)]
     let is_form_byte = |&byte: &u8| {
         let others = [b'"', b'<', b'>', b'\\', b'^', b'`', b'{', b'|', b'}', b';'];

@@ -1,11 +1,11 @@
-//! The form fields and JSON members that a fingerprint ignores because they change on a retry, such
-//! as CSRF tokens.
+//! The form fields and JSON members that a fingerprint ignores. These are values that change on a
+//! retry, such as CSRF tokens.
 //!
 //! Stored fingerprints depend on these lists. A request is compared with its record in only two
 //! canonical forms: one ignores the fields in all current lists, and the other ignores only
 //! [`ORIGINAL_TOKENS`]. A new entry in [`WORDS`] or [`NAMES`] can therefore cause a 422 for a
 //! request that is sent before an upgrade and retried after it. This happens if the request has the
-//! new field and also a field that is already in one of those two lists. To add an entry, make
+//! new field and also a field that is already in `WORDS` or `NAMES`. To add an entry, make
 //! `legacy/names.rs` also try the previous lists.
 
 use std::cell::Cell;
@@ -23,7 +23,7 @@ const ORIGINAL_TOKENS: [&str; 9] = [
     "_wpnonce",
 ];
 
-/// Substrings that identify a CSRF or CAPTCHA field, in any case. `token` and `nonce` aren't
+/// Case-insensitive substrings that identify a CSRF or CAPTCHA field. `token` and `nonce` aren't
 /// listed, because payment services use them for cards.
 const WORDS: [&str; 5] = ["csrf", "xsrf", "captcha", "antiforgery", "wpnonce"];
 

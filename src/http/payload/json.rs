@@ -17,7 +17,7 @@ const MAX_DEPTH: usize = 1000;
 /// Maximum body length. Offsets have 32 bits, and also address the rewritten bytes after the body.
 const MAX_LEN: usize = 1 << 30;
 
-/// Maximum number of padding zeros for writing a number without an exponent.
+/// Maximum number of padding zeros. A number that would need more is written with an exponent.
 const MAX_ZEROS: usize = 9;
 
 /// Returns the canonical text, or `None` if the input is invalid, has a duplicate member name, or
@@ -187,7 +187,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Records the rewritten bytes from `start` on.
+    /// Records the rewritten bytes that begin at the offset `start`.
     #[inline(always)]
     fn record_rewritten(&mut self, start: usize) {
         let (start, end) = (self.body.len() + start, self.body.len() + self.rewritten.len());
@@ -398,14 +398,15 @@ fn unescaped_len(bytes: &[u8]) -> usize {
     at + bytes[at..].iter().position(ends).unwrap_or(bytes.len() - at)
 }
 
-/// Returns the bytes from the start of a name on.
+/// Returns the bytes of a name, and all bytes that follow it.
 #[inline(always)]
 fn name_from<'a>(body: &'a [u8], rewritten: &'a [u8], start: u32) -> &'a [u8] {
     let start = start as usize;
     body.get(start..).unwrap_or_else(|| &rewritten[start - body.len()..])
 }
 
-/// Returns the first eight bytes of a name of this length, as a number that sorts like the name.
+/// Returns a name's first eight bytes as a number that sorts like the name. The name is the first
+/// `length` bytes of `from`.
 #[inline(always)]
 fn head(from: &[u8], length: u32) -> u64 {
     let bytes = from.first_chunk().copied().unwrap_or_else(|| {
@@ -524,7 +525,7 @@ fn rewrite_number(body: &[u8], start: usize, to: &mut Vec<u8>) -> Option<usize> 
     Some(body.len() - rest.len())
 }
 
-/// Finishes a number whose digits were written from `start` on. Its value is 0.DIGITS × 10^`point`.
+/// Finishes a number whose digits begin at the offset `start`. Its value is 0.DIGITS × 10^`point`.
 fn write_point(to: &mut Vec<u8>, start: usize, point: i64) {
     while to.ends_with(b"0") {
         to.pop();

@@ -1,9 +1,9 @@
 //! Computes the canonical form of a request body, so that a retry matches even if it is serialized
 //! differently.
 //!
-//! The resulting fingerprints are stored, so after any change to this module it must still be
-//! possible to compute the fingerprints of earlier releases (`legacy/names.rs`).
-//! `docs/design/fingerprint.md` defines the format.
+//! The resulting fingerprints are stored. If you change this module, `legacy/names.rs` must still
+//! be able to compute the fingerprints of earlier releases. `docs/design/fingerprint.md` defines
+//! the format.
 
 mod fields;
 mod form;
@@ -23,7 +23,7 @@ use super::headers::essence;
 use crate::fingerprint::Fingerprinter;
 
 /// Adds a body's canonical form to a fingerprint, as its last fields. Two bodies add the same
-/// fields exactly if they are equivalent.
+/// fields if and only if they are equivalent.
 ///
 /// A body in an unrecognised format is *opaque*, and adds only its bytes, as one field. Any other
 /// body adds the name of its format, followed by its content. A body that exceeds `max_len` after
@@ -138,8 +138,8 @@ fn text<'b>(content_type: &[u8], body: &'b [u8]) -> Option<Cow<'b, str>> {
     match body {
         [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes),
         [0xfe, 0xff, units @ ..] => utf16(units, u16::from_be_bytes),
-        // JSON starts with an ASCII character, so without a byte order mark, the position of that
-        // character's zero byte reveals the byte order.
+        // JSON starts with an ASCII character, which has one zero byte in UTF-16. If there is no
+        // byte order mark, the position of that byte reveals the byte order.
         [1..=255, 0, ..] => utf16(body, u16::from_le_bytes),
         [0, 1..=255, ..] => utf16(body, u16::from_be_bytes),
         _ => {

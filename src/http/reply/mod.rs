@@ -20,7 +20,8 @@ use super::request::{Format, Recipient};
 use super::rules::Rules;
 use crate::fingerprint::Fingerprint;
 
-/// The header with a rejection's problem name, for scripts that receive a page.
+/// The header that names a rejection's problem, so that a script can identify the problem even if
+/// it receives an HTML page.
 const PROBLEM: &str = "Onceflight-Problem";
 
 /// The characters that `grpc-message` must escape.
@@ -108,8 +109,9 @@ impl Rules {
         reply.add(PROBLEM, problem.name());
         // The proxy must not store a rejection, so it normally gets `no`. After a failed commit or
         // a lost response it gets `unknown`, because the request may have been executed. The proxy
-        // would otherwise take `Retry-After` to mean that nothing happened and allow a retry, which
-        // this server can't deduplicate if the request reached it without a key.
+        // would otherwise take `Retry-After` to mean that nothing happened, and would allow a
+        // retry. This server can't deduplicate that retry if the request arrived here without a
+        // key.
         if to.is_proxy {
             let is_unknown = matches!(problem, Problem::CommitFailed | Problem::NoResponse(_));
             reply.add(KEEP, if is_unknown { "unknown" } else { "no" });

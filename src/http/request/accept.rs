@@ -1,5 +1,6 @@
-//! Chooses the format of a rejection. Clients that prefer HTML to JSON, as browsers do for pages
-//! and forms, get a page. Programs accept `*/*` or JSON, and get a problem document.
+//! Chooses the format of a rejection. A client gets a page if it prefers HTML to JSON, as a browser
+//! does when it navigates or submits a form. Programs accept `*/*` or JSON, and get a problem
+//! document.
 
 /// The format of a rejection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

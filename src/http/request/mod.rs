@@ -50,9 +50,9 @@ pub(crate) struct ReceivedRequest<'a> {
     pub recipient: Recipient,
 }
 
-/// A request extension with the caller that the proxy has identified by its cookies. In the
-/// record's key, the caller's name comes last, after the host. Operators can therefore find the
-/// record by a prefix, without knowing the caller.
+/// A request extension that holds the caller's identity, which the proxy derives from the caller's
+/// cookies. In the record's key, the caller's name comes last, after the host. Operators can
+/// therefore find the record by a prefix, without knowing the caller.
 #[derive(Clone, Debug)]
 pub struct Caller {
     pub(super) name: String,

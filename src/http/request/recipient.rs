@@ -46,8 +46,8 @@ pub(crate) fn is_from_proxy(request: &HeaderMap) -> bool {
     request.contains_key(ATTEMPT)
 }
 
-/// Removes `Onceflight-Keep` from the response to a request without a key. The header is retained
-/// for the `onceflight` proxy, which may need it to settle a key of its own.
+/// Removes `Onceflight-Keep` from a response whose request had no key. The header is retained for
+/// the `onceflight` proxy, which may need it to settle a key of its own.
 pub(crate) fn remove_keep_header(is_from_proxy: bool, response: &mut HeaderMap) {
     if !is_from_proxy {
         response.remove(KEEP);

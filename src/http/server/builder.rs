@@ -166,8 +166,9 @@ impl Builder {
         self.with(|rules| rules.alias(hosts))
     }
 
-    /// Sets a function that returns the bytes that identify the payload, such as some of the body's
-    /// fields. They replace the canonical form of the body. The query string is always included.
+    /// Sets a function that extracts the payload to compare, such as some of the body's fields. The
+    /// function's result replaces the canonical form of the body. The query string is always
+    /// included.
     pub fn payload(
         self,
         payload: impl Fn(&Uri, &HeaderMap, &[u8]) -> Vec<u8> + Send + Sync + 'static,
@@ -175,8 +176,8 @@ impl Builder {
         self.with(|rules| rules.payload = Some(Box::new(payload)))
     }
 
-    /// Ignores form fields and JSON members with these names, at any depth, because they change on
-    /// a retry. An example is `sent_at`.
+    /// Ignores form fields and JSON members with these names, at any depth. Use this for values
+    /// that change on a retry, such as `sent_at`.
     pub fn ignore_fields(self, names: impl IntoIterator<Item: Into<String>>) -> Self {
         self.with(|rules| rules.ignored_fields.extend(names.into_iter().map(Into::into)))
     }
@@ -186,9 +187,9 @@ impl Builder {
         self.with(|rules| rules.keep = Box::new(keep))
     }
 
-    /// Replaces the default login pages. A redirect to a login page, with the request's URL as its
-    /// return address, implies that the request wasn't executed. Each page is a path segment such
-    /// as `login`, or a whole path such as `/account/enter`.
+    /// Replaces the default login pages. A request counts as not executed if it is redirected to a
+    /// login page whose return address is the request's URL. Each page is a path segment such as
+    /// `login`, or a whole path such as `/account/enter`.
     pub fn login_pages(self, pages: impl IntoIterator<Item: Into<String>>) -> Self {
         self.with(|rules| rules.login_pages = pages.into_iter().map(Into::into).collect())
     }
@@ -236,10 +237,10 @@ impl Builder {
         /// card then stays declined for this key.
         replay_all: bool,
 
-        /// Names records as builds A and B in `docs/upgrading.md` do, and compares raw payloads.
-        /// Set this while such a build uses the same store. Without this option, the current build
-        /// still finds the old build's records, but the old build doesn't find the current build's
-        /// records.
+        /// Uses the record names of builds A and B (see `docs/upgrading.md`), and compares raw
+        /// payloads. Set this while such a build uses the same store. Without this option, the
+        /// current build still finds the old build's records, but the old build doesn't find the
+        /// current build's records.
         old_names: bool,
 
         /// Sets how long a request waits for an earlier request with the same key. With zero, the
@@ -283,8 +284,8 @@ impl Builder {
     }
 }
 
-/// Warns once per process that keys are disabled. It writes to stderr, because the program may have
-/// no logger, and avoids `eprintln`, which panics if stderr is closed.
+/// Warns once per process that keys are disabled. The warning goes to stderr, because the program
+/// may have no logger. This function avoids `eprintln`, which panics if stderr is closed.
 fn warn() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

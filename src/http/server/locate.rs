@@ -18,8 +18,8 @@ struct ResultSlot(Mutex<Option<oneshot::Sender<RecordKey>>>);
 
 impl OnTimer for ResultSlot {
     fn fire(self: Arc<Self>) {
-        // Dropping the sender wakes a task, so the sender is bound to a variable and dropped only
-        // after the lock is released.
+        // Dropping the sender wakes a task, which must not happen under the lock. Binding the
+        // sender to a variable delays the drop until the lock is released.
         let _sender = self.0.lock().take();
     }
 }

@@ -1,5 +1,5 @@
-//! The blocking server API, [`Idempotency`], which executes each request with a key once. This file
-//! has `handle` and its first steps, `identify` and `begin`.
+//! The blocking server API, [`Idempotency`], which executes a request once per key. This file has
+//! `handle` and its first steps, `identify` and `begin`.
 
 mod builder;
 mod execution;
@@ -31,7 +31,7 @@ use crate::idempotency::internal::{Hook, HookFactory, StoreTable};
 use crate::idempotency::{self, Begin, IdempotencyTable};
 use crate::store::RecordKey;
 
-/// Executes requests with the same `Idempotency-Key` once.
+/// Executes a request once per `Idempotency-Key`.
 ///
 /// Share it by reference or in an `Arc`, and call it from any thread. It blocks while it waits for
 /// the store or for another request with the same key.
@@ -194,8 +194,9 @@ impl Idempotency {
             Ok(Begin::Shared(stored) | Begin::Replayed(stored)) => {
                 self.replay_for(&keyed, &method, &stored)
             }
-            // This type never declines to share a result, but another program that uses the same
-            // keys may decline. There is then no response to replay.
+            // `Bypass` means that the leader declined to share its result. This type never does
+            // that, but another program that uses the same keys may. There is then no response to
+            // replay.
             Ok(Begin::Bypass) => self.refuse(to, &Problem::InProgress),
             Err(error) => self.refuse_with_error(to, &Problem::of(&error), error),
         }

@@ -19,7 +19,7 @@ impl Idempotency {
         self.rules.receive(request, path, None, |received| self.rules.names("", received).own.scope)
     }
 
-    /// Returns the names that the record of a client's key may have. The current name comes first,
+    /// Returns the possible names of the record for a client's key. The current name comes first,
     /// followed by those of earlier releases.
     ///
     /// ```
@@ -46,7 +46,7 @@ impl Idempotency {
 }
 
 impl IdempotencyTable {
-    /// Finds the record of an HTTP request from a key without its host suffix. This is for the
+    /// Finds the record of an HTTP request, even if `key` lacks its host suffix. This is for the
     /// `onceflight` binary.
     #[doc(hidden)]
     pub fn find(&self, key: impl AsRef<[u8]>) -> Result<RecordKey, Error> {

@@ -27,8 +27,8 @@ impl Idempotency {
     /// | is a 200 for a GraphQL or JSON-RPC call that failed during execution | commits | is released, or blocked for its TTL with `at_most_once` |
     /// | is 401, 403, 404, 405, 408, 412, 421, 425, 428, 429 or a 5xx, or the handler panics | is rolled back | is unchanged; the next waiting request is executed |
     ///
-    /// With `Onceflight-Keep: yes`, any response is stored. With `Retry-After`, any 4xx is rolled
-    /// back.
+    /// With `Onceflight-Keep: yes`, any response is stored. With `Retry-After`, any 4xx rolls the
+    /// transaction back.
     ///
     /// A handler therefore reports a failure by its status. If the commit fails, the client gets
     /// [`CommitFailed`](Problem::CommitFailed), and the next request with the key finds out whether
@@ -65,7 +65,8 @@ impl Idempotency {
             Ok(BeginIn::Shared(stored) | BeginIn::Replayed(stored)) => {
                 self.replay_for(&keyed, request.method(), &stored)
             }
-            // Another program that uses the same keys has declined to share, as in `handle`.
+            // Another program that uses the same keys has declined to share its result: see
+            // `handle`.
             Ok(BeginIn::Bypass) => self.refuse(&to, &Problem::InProgress),
             Err(error) => self.refuse_with_error(&to, &Problem::of(&error), error),
         }
@@ -159,8 +160,8 @@ impl<T: Transaction> SettleLead for TransactionLead<'_, '_, T> {
         }
     }
 
-    /// A lead in a transaction can't be abandoned. This method stores an `outcome-unknown`
-    /// rejection with `at_most_once`, and otherwise releases the key.
+    /// A lead in a transaction can't be abandoned. If `at_most_once` is set, this method stores an
+    /// `outcome-unknown` rejection. Otherwise it releases the key.
     fn abandon(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error> {
         match self.unknown.take() {
             Some(unknown) => {

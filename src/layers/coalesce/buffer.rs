@@ -12,7 +12,8 @@ use super::sharing::CacheMetadata;
 use crate::layers::BoxError;
 use crate::layers::memory::Reservation;
 
-/// The index of the cursor of the *sender*: the request that was sent to the inner service.
+/// The index of the sender's cursor. The *sender* is the request that was sent to the inner
+/// service.
 pub(super) const SENDER: usize = 0;
 
 /// Maximum distance between the fastest and the slowest reader, as a multiple of `max_body`. It
@@ -34,7 +35,7 @@ pub(super) struct Buffer {
     /// The body's declared length.
     pub len: Option<u64>,
     reservation: Reservation,
-    /// Whether a chunk that a prefetcher read has exceeded the size or memory limit. The log keeps
+    /// Whether a prefetcher has read a chunk that exceeded the size or memory limit. The log keeps
     /// that chunk, and all prefetchers stop.
     is_full: bool,
     pub caching: Option<CacheMetadata>,
@@ -108,7 +109,7 @@ impl Buffer {
         Some(cursor)
     }
 
-    /// Returns whether the prefetcher of this cursor's reader may continue.
+    /// Returns whether the reader with this cursor may continue to prefetch.
     pub fn may_prefetch(&mut self, cursor: usize) -> bool {
         !self.is_full && !self.cursor(cursor).is_disconnected
     }

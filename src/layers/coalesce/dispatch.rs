@@ -66,7 +66,7 @@ pub(super) fn respond<S: Inner<B>, B: HttpBody>(
 }
 
 /// Reads a request's whole body. If the body is too large, has trailers or fails, the request can't
-/// be compared, and the error is an equivalent body to forward.
+/// be compared. `Err` then holds an equivalent body to forward.
 async fn read<B: HttpBody>(
     registry: &Registry,
     body: B,
@@ -86,8 +86,8 @@ async fn join_or_send<S: Inner<B>, B: HttpBody>(
 ) -> ResponseResult<S::Reply, S::Error> {
     let registry = waiter.registry;
     loop {
-        // Only reads bypass here, because a write that bypassed would be executed in addition to
-        // the identical write in flight.
+        // Only a read may bypass here. If a write bypassed, it would be executed in addition to the
+        // identical write in flight.
         if waiter.compared.reads
             && registry.hints.should_bypass(&waiter.compared, registry.settings.hit_for_pass)
         {
@@ -155,7 +155,7 @@ struct Waiter<'s> {
     registry: &'s Arc<Registry>,
     identity: Arc<Identity>,
     compared: Arc<ComparableRequest>,
-    /// The aspects in which this request must equal the sender of a fetch that it joins.
+    /// To join a fetch, this request must equal the fetch's sender in these aspects.
     aspects: Aspects,
     /// The number of writes, to any path, that had succeeded when this request arrived.
     writes_before: u64,
@@ -176,8 +176,9 @@ impl<'s> Waiter<'s> {
         body: &[u8],
     ) -> Self {
         let compared = Arc::new(ComparableRequest::new(&identity, head, body));
-        // `changes` is 0 for a write. Each write increments the counters of its own tags, so
-        // identical writes would otherwise get different keys and never join each other.
+        // `changes` is 0 for a write. Each write increments the counters of its own tags. If those
+        // counters were used here, identical writes would get different keys and never join each
+        // other.
         let changes = if compared.reads && !registry.settings.window.is_zero() {
             let cookies = identity.counted_cookies(&head.headers);
             let uri = original_uri(&head.uri, &head.extensions);
@@ -345,8 +346,8 @@ impl<'s> Waiter<'s> {
         reader
     }
 
-    /// Calls the inner service, and erases its types because requests to any of the layer's
-    /// services may join the fetch.
+    /// Calls the inner service. The service's types are erased, because a request may join the
+    /// fetch through any of the layer's services.
     fn call_inner<S: Inner<B>, B: HttpBody>(
         &self,
         mut inner: S,

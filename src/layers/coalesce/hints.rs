@@ -2,8 +2,8 @@
 //! vain. It also counts the writes that invalidate cached responses.
 //!
 //! A *mark* is a flag that expires. Marks and learned aspects come only from responses to reads,
-//! and never from a 5xx. The *hit-for-pass period*, which the option `apart` sets, is how long
-//! requests bypass coalescing after an unshareable response. `mod.rs` defines *aspect*, *resource*
+//! and never from a 5xx. The *hit-for-pass period* is the time for which requests bypass coalescing
+//! after an unshareable response. The option `apart` sets it. `mod.rs` defines *aspect*, *resource*
 //! and *visitor*.
 //!
 //! | [`Mark`] | is set by | while it lasts | ends |
@@ -32,8 +32,8 @@ use crate::platform::clock;
 
 const BUCKETS: usize = 8192;
 
-/// Maximum duration of [`Mark::Page`]. The duration is short, because the resource's pages aren't
-/// searched while the mark lasts, so a shareable page would go unnoticed.
+/// Maximum duration of [`Mark::Page`]. While the mark lasts, the resource's pages aren't searched,
+/// so a shareable page goes unnoticed. The duration is therefore short.
 const MAX_PAGE_BYPASS: Duration = Duration::from_secs(5);
 
 pub(super) struct Hints {
@@ -155,9 +155,9 @@ impl Hints {
         self.bucket(hash).restricts_encoding.get(hash) == Some(1)
     }
 
-    /// Returns the time in milliseconds, which wraps after 49 days. An expired mark would seem to
-    /// expire in the distant future, so `has_mark` ignores a mark whose remaining time exceeds its
-    /// full duration.
+    /// Returns the time in milliseconds, which wraps after 49 days. With wrapping subtraction, an
+    /// expired mark seems to expire in the distant future, so `has_mark` ignores a mark whose
+    /// remaining time exceeds its full duration.
     fn now(&self) -> u32 {
         let since = (clock::now() - self.start) / 1_000_000;
         u32::try_from(since & LOW_32_BITS).unwrap_or(0)

@@ -2,9 +2,9 @@
 //! a freshness lifetime. `writes.rs` has the rule for all other responses.
 //!
 //! Reads and writes are mapped to *tags*, and a write invalidates the reads that share a tag with
-//! it. A write to `/cart/items` invalidates `/cart/items` and `/cart` with any query, and all reads
-//! with the writer's cookies or credentials. It doesn't invalidate `/`, because almost every write
-//! goes to a path below `/`.
+//! it. A write to `/cart/items` invalidates the reads of `/cart/items` and `/cart`, whatever their
+//! query is. It also invalidates all reads that have the writer's cookies or credentials. It
+//! doesn't invalidate `/`, because almost every write goes to a path below `/`.
 
 use ::http::header::{AUTHORIZATION, HOST, HeaderValue};
 use ::http::{HeaderMap, Uri};

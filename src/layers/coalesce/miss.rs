@@ -43,14 +43,15 @@ pub(super) struct PastMisses {
 }
 
 impl Miss {
-    /// Returns the next step, and `past` updated with this miss.
+    /// Returns the next step, and a copy of `past` that includes this miss.
     pub fn next(self, reads: bool, past: PastMisses) -> (Next, PastMisses) {
         match self {
             _ if !reads => (Next::Bypass, past),
             Self::Differs(_) => (Next::Retry, past),
             Self::Failure { .. } | Self::Page(Page::Broken) => (Next::RetryUntilTimeout, past),
-            // Another visitor's response is worth one retry: a page may set a cookie for a new
-            // visitor, but be shareable among visitors that already have a session.
+            // If the response was meant for another visitor, one retry is worthwhile: a page may
+            // set a cookie for a new visitor, but be shareable among visitors that already have a
+            // session.
             Self::Unshareable { is_same_visitor: false, .. } if !past.unshareable => {
                 (Next::Retry, PastMisses { unshareable: true, ..past })
             }

@@ -29,10 +29,10 @@
 //! # Which readers get the response
 //!
 //! The sender always gets its own response or error, unless a fetch that it joined earlier responds
-//! first. Take five GETs of one URL, two from Safari and three from Firefox. A Firefox request is
-//! the sender, and the response has `Vary: User-Agent`. The other two Firefox requests get that
-//! response. The Safari requests have a miss and retry: one starts a new fetch, and the other joins
-//! that fetch.
+//! first. For example, suppose that five GETs of one URL arrive, two from Safari and three from
+//! Firefox. A Firefox request is the sender, and the response has `Vary: User-Agent`. The other two
+//! Firefox requests get that response. The Safari requests have a miss and retry: one starts a new
+//! fetch, and the other joins that fetch.
 //!
 //! For a request that has joined, the first matching row applies:
 //!
@@ -163,13 +163,13 @@ impl CoalesceLayer {
         /// Sets how long a complete response is cached. It is never cached beyond its own freshness
         /// lifetime (RFC 9111).
         window: Duration,
-        /// Sets how many distinct requests can be joined or replayed at once. At this limit, a new
-        /// request evicts an older one. The evicted request continues for the requests that have
-        /// already joined it.
+        /// Sets how many distinct requests can be available for joining or replay at the same time.
+        /// At this limit, a new request evicts an older one. The evicted request continues for the
+        /// requests that have already joined it.
         max_in_flight: usize,
         /// Sets the maximum size in bytes of a shared or cached response. A response that declares
         /// a greater length isn't shared. If a response declares no length, a client is
-        /// disconnected when it lags behind the fastest client by four times this size.
+        /// disconnected once its lag behind the fastest client exceeds four times this size.
         max_body: usize,
         /// Limits the total size of the bodies that the layer buffers. A response that doesn't fit
         /// isn't shared.
@@ -184,10 +184,10 @@ impl CoalesceLayer {
         self.with(|settings| settings.hit_for_pass = apart)
     }
 
-    /// Sets the timeout for waiting on another request's response, as a function that returns a
-    /// sleep, such as `|| tokio::time::sleep(Duration::from_secs(30))`. After the timeout, one
-    /// waiting request is forwarded, and all waiting requests take whichever response arrives
-    /// first.
+    /// Sets the timeout for waiting on another request's response. The argument is a function that
+    /// returns a sleep future, such as `|| tokio::time::sleep(Duration::from_secs(30))`. After the
+    /// timeout, one waiting request is forwarded, and all waiting requests take whichever response
+    /// arrives first.
     ///
     /// After an unshareable failure, one request is forwarded and the others wait for it. If the
     /// failures continue for the length of this timeout, each waiting request is forwarded

@@ -1,8 +1,8 @@
-//! Keeps pages that contain an idempotency key from being shared. Otherwise all clients that got
-//! the page would submit the same key, and only one of their orders would be executed.
+//! Ensures that a page isn't shared if it contains an idempotency key. Otherwise all clients that
+//! got the page would submit the same key, and only one of their orders would be executed.
 //!
-//! A page is therefore shared only after a complete search (`search.rs`). A page that no other
-//! request waits for is searched only if the operator has declared it public.
+//! A page is therefore shared only after a complete search (`search.rs`). If no other request is
+//! waiting for a page, the page is searched only if the operator has declared it public.
 //!
 //! | page | searched by | if it can't be read completely |
 //! |-|-|-|

@@ -118,8 +118,8 @@ impl FetchReader {
         })
     }
 
-    /// Returns a pending future or body to the fetch. Other readers that were woken during this
-    /// reader's poll found nothing to poll. They are woken again, because this reader may be
+    /// Puts a pending future or body back into the fetch. If other readers were woken while this
+    /// reader held it, they found nothing to poll. They are woken again, because this reader may be
     /// dropped without polling again.
     fn put_back(&self, polled: Stage) {
         let was_woken = {
@@ -132,8 +132,8 @@ impl FetchReader {
         }
     }
 
-    /// Handles the response head. The response is shared if it is shareable, another reader or the
-    /// cache needs it, and it fits in memory.
+    /// Handles the response head. The response is shared if it is shareable, fits in memory, and is
+    /// needed by another reader or the cache.
     fn on_response(&mut self, response: Response<Boxed>) -> HeadOutcome {
         let (head, body) = response.into_parts();
         let len = body.size_hint();
@@ -164,8 +164,8 @@ impl FetchReader {
     }
 
     /// Delivers an error or an unshared response to the sender. If the sender was cancelled, this
-    /// reader gets the outcome instead. An unshareable response is dropped in that case, because
-    /// only the sender may see it.
+    /// reader gets the outcome instead. The exception is an unshareable response, which is then
+    /// dropped because only the sender may see it.
     fn deliver_unshared(&self, outcome: HeadOutcome) -> HeadOutcome {
         let is_senders_only = self.fetch.sharing.get().is_some_and(|it| it.depends.is_err());
         let mut outcome = Some(outcome);

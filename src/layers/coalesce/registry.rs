@@ -102,8 +102,8 @@ impl Registry {
                 (clock::from_now(remaining), has_lifetime(&response.headers));
             CacheMetadata { until, received: clock::now(), age, has_lifetime }
         });
-        // A coalesced write was executed on behalf of all its readers, so they may share even a
-        // response that reads could not.
+        // A coalesced write was executed on behalf of all its readers, so they may share its
+        // response even if that response would be unshareable for a GET.
         let is_shared_write =
             !sender.reads && (depends.is_ok() || fits && may_share_write(&sent.facts, response));
         Sharing {

@@ -1,9 +1,9 @@
 //! Searches a page for an idempotency key, chunk by chunk.
 //!
 //! A key can't be distinguished from other text, so the search looks for its name:
-//! `idempotency_key`, `Idempotency-Key` or `idempotencyKey`, in any case. The only exception is the
-//! form script from the documentation, which contains the name but no key, because it generates the
-//! key in the browser.
+//! `idempotency_key`, `Idempotency-Key` or `idempotencyKey`, ignoring case. The only exception is
+//! the documented script for forms. That script contains the name but no key, because it generates
+//! the key in the browser.
 
 use std::io::{self, Write};
 

@@ -197,8 +197,8 @@ fn negotiated(request: &ComparableRequest, response: &response::Parts, varied: A
     aspects
 }
 
-/// Returns the aspects that keep `ours` from getting the response to `theirs`. `depends` has the
-/// aspects that the response depends on.
+/// Returns the aspects that prevent the request `ours` from sharing the response to the request
+/// `theirs`. `depends` holds the aspects that the response depends on.
 pub(super) fn conflicts(
     ours: &ComparableRequest,
     theirs: &ComparableRequest,
@@ -260,8 +260,8 @@ impl Identity {
 /// Returns whether coalesced writes may share a response. Cache directives don't prevent sharing,
 /// because each write would otherwise be executed separately. However, a response that sets a new
 /// cookie isn't shared, because the cookie may start a session or cart that several people must not
-/// share. This restriction doesn't apply if the writes have the same `Authorization`, or already
-/// sent a cookie of that name, because they then come from one user or session.
+/// share. This restriction doesn't apply if the writes have the same `Authorization`, or if they
+/// already carry a cookie with that name. Such writes come from one user or session.
 pub(super) fn may_share_write(facts: &RequestFacts, response: &response::Parts) -> bool {
     let has = |set: &HeaderValue| facts.cookies.iter().any(|it| it == name(set.as_bytes()));
     facts.authorized || response.headers.get_all(SET_COOKIE).iter().all(has)

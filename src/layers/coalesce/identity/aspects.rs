@@ -1,5 +1,5 @@
-//! *Aspects* are the parts in which requests may differ and still wait for each other. Only the
-//! response reveals which aspects it depends on.
+//! An *aspect* is a part of a request. Requests that differ only in aspects may still wait for each
+//! other, because only the response reveals which aspects it depends on.
 
 use std::ops::{BitAnd, BitOr, BitOrAssign};
 

@@ -1,5 +1,5 @@
-//! A request in comparable form: a hash of the parts that are always compared, and the other parts
-//! by aspect.
+//! A request in comparable form. The parts that are always compared are reduced to one hash. The
+//! other parts are grouped by aspect.
 
 use std::ops::Range;
 
@@ -41,8 +41,8 @@ pub(crate) struct FetchKey {
 #[derive(Clone, Copy)]
 pub(crate) struct Resource(pub u64);
 
-/// A hash of a resource and the request's ignored parts. If the request has no ignored parts, the
-/// hash equals the resource's hash.
+/// A hash that combines a resource with the request's ignored parts. If the request has no ignored
+/// parts, the hash equals the resource's hash.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Visitor(pub u64);
 
@@ -122,8 +122,8 @@ impl ComparableRequest {
         let uri = original_uri(&request.uri, &request.extensions);
         let reads = request.method.is_safe();
         let is_public = reads && identity.is_public(uri);
-        // Only one of several coalesced writes is executed, so writes that differ can't be
-        // separated later, when the response is known. Most of their aspects are therefore always
+        // Only one of several coalesced writes is executed. Once the response is known, it is too
+        // late to separate writes that differ. Most aspects of a write are therefore always
         // compared.
         let relevance_of = |default| match default {
             Relevance::As(aspect)

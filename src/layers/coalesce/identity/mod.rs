@@ -108,10 +108,10 @@ impl Identity {
         Ok(())
     }
 
-    /// Always compares this header. For example, count `X-Forwarded-For` if the response depends on
+    /// Always compares this header. For example, pass `X-Forwarded-For` if the response depends on
     /// the client's address. The header must be present when the request reaches the layer, because
-    /// headers that the inner service adds aren't compared. Use [`add`](Self::add) to compare such
-    /// values.
+    /// headers that the inner service adds aren't compared. Use [`add`](Self::add) to compare a
+    /// value that isn't in a header yet.
     pub fn count(&mut self, name: &HeaderName) {
         self.headers.set(name.as_str(), true);
     }
@@ -231,9 +231,9 @@ impl Identity {
 /// Methods for the `onceflight` binary only. They may change in any release.
 #[doc(hidden)]
 impl Identity {
-    /// Returns whether a cookie may distinguish callers that send the same idempotency key. An
-    /// ignored cookie still may: requests that can share a page don't necessarily come from the
-    /// same caller.
+    /// Returns whether a cookie may distinguish callers that send the same idempotency key. Even an
+    /// ignored cookie may distinguish them, because requests that can share a page don't
+    /// necessarily come from the same caller.
     pub fn may_identify_caller(&self, cookie: &[u8]) -> bool {
         let name = str::from_utf8(cookie).ok();
         name.is_none_or(|name| self.cookies.of(name) == Some(true) || !is_analytics(name))
