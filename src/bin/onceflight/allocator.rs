@@ -12,7 +12,7 @@ const MMAP_THRESHOLD: libc::c_int = 1 << 20;
 /// system calls for each request.
 const TRIM_THRESHOLD: libc::c_int = 4 << 20;
 
-/// The interval at which free pages between smaller blocks are released.
+/// How often the allocator releases the free pages that lie between smaller blocks.
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Configures the allocator. This must be called before a second thread starts.

@@ -134,8 +134,8 @@ impl StoreArgs {
     }
 }
 
-/// Returns the key for hashing callers and payloads. All programs that share a store must use the
-/// same key.
+/// Returns the secret with which callers and payloads are hashed. All programs that share a store
+/// must use the same secret.
 pub fn secret() -> Result<[u8; 16], CommandError> {
     let Some(text) = read_confidential("secret")? else { return Ok(Fingerprint::PUBLIC_KEY) };
     let digits =

@@ -34,7 +34,7 @@ pub fn start_warnings(command: &str) {
     let (prefix, seen) = (format!("onceflight {command}: warning:"), Mutex::new(HashSet::new()));
     let write = move |line: &mut Formatter, record: &Record<'_>| {
         let message = record.args().to_string();
-        // The library logs warnings that a user can act on with the target `onceflight`, without a
+        // If a user can act on a warning, the library gives it the target `onceflight`, without a
         // module path.
         if record.target() == "onceflight" && seen.lock().insert(message.clone()) {
             writeln!(line, "{prefix} {message}")?;

@@ -1,7 +1,8 @@
 //! Generates the man page and the shell completions from the command-line definition.
 //!
-//! `packaging/` contains the generated files, because a cross-compiled program cannot be run while
-//! it is packaged. A test in `tests/run/command_line.rs` checks that they are current.
+//! `packaging/` contains the generated files, because a cross-compiled program cannot be run on the
+//! machine that builds the package. A test in `tests/run/command_line.rs` checks that they are
+//! current.
 
 use std::io::{self, Write};
 
@@ -32,7 +33,7 @@ pub fn man_page(root: Command) -> io::Result<()> {
     let mut root = root.disable_help_subcommand(true).mut_subcommands(show_all);
     root.build();
     let mut page = Vec::new();
-    // The date is blank to keep the page reproducible. The date is a space because an empty string
+    // The date is blank to keep the page reproducible. A space is used because an empty string
     // would shift the other fields of the title line.
     let man = Man::new(root.clone()).title("ONCEFLIGHT").date(" ").manual("User Commands");
     man.render_title(&mut page)?;

@@ -173,7 +173,7 @@ fn print_row(label: &str, response: &dyn Display) -> io::Result<()> {
     writeln!(io::stdout(), "{label:28}{response}")
 }
 
-/// Prints a response, and how it differs from the first one.
+/// Prints a response, and says whether its status and body match those of the first response.
 fn print_comparison(label: &str, first: &CheckResponse, again: &CheckResponse) -> io::Result<()> {
     let same = if first.status == again.status { "same" } else { "different" };
     let body = if first.body == again.body { "same" } else { "different" };

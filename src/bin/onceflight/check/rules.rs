@@ -16,7 +16,7 @@ use super::client::{CheckResponse, RequestError};
 
 /// The violations of each convention.
 pub struct Evaluation {
-    /// Whether the method returns 201 at first, and 200 when it is repeated.
+    /// Whether created-then-ok expects 201 for the first request and 200 for a repeated one.
     creates: bool,
     pub created_then_ok: Violations,
     pub draft: Violations,
@@ -64,7 +64,7 @@ impl Evaluation {
         }
     }
 
-    /// Evaluates the response to a request that reused the key of the first request with a
+    /// Evaluates the response to a request that has the same key as the first request but a
     /// different body.
     pub fn reused(&mut self, first: &CheckResponse, reused: &CheckResponse) {
         let status = code(reused);

@@ -67,9 +67,9 @@ impl Decoder {
                     }
                     return Ok(Some(Frame::data(read.split_to(len))));
                 }
-                // The first byte is checked without waiting for the rest of the line. Otherwise the
-                // proxy could forward the head of this invalid request to the backend during the
-                // wait.
+                // The first byte is checked without waiting for the rest of the line. Otherwise,
+                // while the decoder waits, the proxy could forward the head of an invalid request
+                // to the backend.
                 Self::Size if !read[0].is_ascii_hexdigit() => return Err("a chunk has no size"),
                 Self::Size => {
                     let Some(line) = line(read, MAX_LINE)? else { return Ok(None) };

@@ -1,7 +1,8 @@
 //! Parses heads, and determines the framing of their bodies (RFC 9112, 6.3).
 //!
-//! An ambiguous request is rejected. A malformed response is accepted if its meaning is
-//! unambiguous, as in nginx, because the backend has already executed the request.
+//! An ambiguous request is rejected. A response is treated more leniently, because the backend has
+//! already executed the request. Like nginx, the parser accepts a malformed response if its meaning
+//! is unambiguous.
 
 use std::fmt;
 use std::mem::MaybeUninit;
@@ -189,7 +190,8 @@ struct ControlHeaders {
 }
 
 impl ControlHeaders {
-    /// Copies the headers into a map, except those that this struct represents completely.
+    /// Copies the headers into a map, but omits a header if the fields of this struct hold all of
+    /// its information.
     fn read(read: &Bytes, lines: &[Header<'_>], into: &mut HeaderMap) -> Result<Self, ParseError> {
         let mut declared = Self::default();
         for line in lines {

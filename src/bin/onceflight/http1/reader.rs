@@ -14,7 +14,7 @@ use super::decode::Decoder;
 use super::parse::{self, ParseError, RequestInfo, ResponseHead};
 use crate::net::Stream;
 
-/// The initial read size, which doubles while reads fill the buffer.
+/// The initial size of a read. The size doubles each time a read fills the buffer.
 const INITIAL_READ_SIZE: usize = 8 << 10;
 
 /// The maximum number of empty lines before a head.
@@ -29,7 +29,8 @@ pub struct Reader<S = Stream> {
     read_size: usize,
     /// The maximum size of a head, and of one read.
     max_size: usize,
-    /// The length of the prefix of `read` that is known not to contain a complete head.
+    /// The number of bytes at the start of `read` that were searched without finding a complete
+    /// head.
     searched: usize,
     /// The number of empty lines before the next head.
     empty_lines: u8,

@@ -333,7 +333,7 @@ impl Writer {
         let _ = self.stream.shutdown().await;
     }
 
-    /// Closes the connection in a way that shows the peer that the message is truncated.
+    /// Closes the connection abruptly, so that the peer can tell that the message is truncated.
     pub fn abort_connection(&self) {
         if !self.closes_with_reset {
             self.stream.abort();

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 /// The delay before the next address is tried concurrently (RFC 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// How long an address that failed or was too slow stays at the end of the list of candidates.
+/// How long an address is tried last after it has failed or been too slow.
 const PENALTY: Duration = Duration::from_secs(30);
 
 /// A host and a port.

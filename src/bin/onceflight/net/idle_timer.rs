@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 /// Measures how long the peer has been idle. A connection polls this timer whenever it waits, so a
-/// poll must be cheap, and usually only reads the clock. The underlying tokio timer is moved to a
-/// later deadline only after it has fired too early.
+/// poll must be cheap, and usually only reads the clock. Activity does not postpone the underlying
+/// tokio timer. That timer fires at its old deadline, and is only then moved to the new one.
 #[derive(Default)]
 pub struct IdleTimer {
     since: Option<Instant>,

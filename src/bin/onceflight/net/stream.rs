@@ -21,8 +21,9 @@ pub struct Stream(Arc<Mutex<Connection>>);
 
 struct Connection {
     kind: Kind,
-    /// The connection was aborted locally, or a write saw a reset. This flag is needed because the
-    /// kernel reports a reset only once, and later reads would look like a clean EOF.
+    /// The connection was aborted locally, or a write failed because the peer had reset it. This
+    /// flag is needed because the kernel reports a reset only once, and later reads would look like
+    /// a clean EOF.
     is_broken: bool,
     /// A write fails if it makes no progress for this long.
     write_timeout: Duration,
@@ -74,9 +75,9 @@ impl Stream {
         };
     }
 
-    /// Sets whether closing the socket, even by process exit, sends a reset. Without TLS, only a
-    /// reset signals that a close-delimited message was truncated. Returns `true` if the connection
-    /// is plain TCP and the option was set.
+    /// Sets whether the socket sends a reset when it closes, even if it closes because the process
+    /// exits. Without TLS, a reset is the only way to signal that a close-delimited message was
+    /// truncated. Returns `true` if the connection is plain TCP and the option was set.
     pub fn set_reset(&self, resets: bool) -> bool {
         let linger = resets.then_some(Duration::ZERO);
         match &self.0.lock().kind {

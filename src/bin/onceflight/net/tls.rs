@@ -20,7 +20,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// A server or client certificate and its key, loaded from two PEM files that can be reloaded.
+/// A server or client certificate and its key. They come from two PEM files, and can be reloaded.
 #[derive(Debug)]
 pub struct Certificate {
     /// The common prefix of the certificate's flag and the key's flag, such as `--tls`. Error

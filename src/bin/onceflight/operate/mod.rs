@@ -97,8 +97,8 @@ fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Command
     let (scopes, limit) = (selector.scopes(), max.saturating_add(1));
     let scopes: Vec<_> = scopes.iter().map(Vec::as_slice).collect();
     let mut records = search(|| selection.store.some(&scopes, limit, deadline()))?;
-    // If the scopes also contain keys of other hosts, they are listed again page by page, and those
-    // keys are filtered out.
+    // If the result includes keys of other hosts, each scope is listed again page by page, and
+    // those keys are filtered out.
     if records.iter().any(|record| !selector.has(&record.key)) {
         records.clear();
         for scope in scopes {
@@ -176,9 +176,9 @@ pub fn evict(args: EvictArgs) -> Result<ExitCode, CommandError> {
         let (table, mut count) = (selection.table(b"")?, 0);
         for (number, scope) in selection.selector()?.scopes().iter().enumerate() {
             // Any scope after the first is the result of decoding the escapes in `--scope`. This
-            // program prints only binary scopes with escapes, so a decoded scope that is plain text
-            // was not copied from its output. Such a scope could belong to another tenant, and is
-            // skipped.
+            // program prints a scope with escapes only if the scope is binary. If the decoded scope
+            // is plain text, the flag was therefore not copied from the program's output. Such a
+            // scope could belong to another tenant, and is skipped.
             if number > 0 && str::from_utf8(scope).is_ok_and(|it| !it.contains(char::is_control)) {
                 continue;
             }

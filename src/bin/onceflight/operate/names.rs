@@ -58,7 +58,7 @@ impl RequestSelector {
 }
 
 /// Returns the principal in the legacy format. If the URL has no host, the result is the caller
-/// alone, as written by a proxy that did not scope keys by host.
+/// alone. A proxy that did not scope keys by host wrote its principals in that form.
 fn legacy_principal(target: &Uri, caller: &[u8]) -> Vec<u8> {
     let default_port =
         if target.scheme_str() == Some("https") { principal::HTTPS } else { principal::HTTP };
@@ -144,7 +144,8 @@ impl Selector {
         }
     }
 
-    /// Returns whether a listed record matches the host, since one scope has the keys of all hosts.
+    /// Returns whether a listed record matches the host. This check is needed because one scope has
+    /// the keys of all hosts.
     pub fn has(&self, name: &RecordKey) -> bool {
         let Self::Request(query) = self else { return true };
         let host = query.host_suffix();
@@ -176,7 +177,7 @@ pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
-/// Returns text unchanged, and other bytes with escapes.
+/// Returns printable text unchanged, and escapes any other byte string.
 fn escape_binary(bytes: &[u8]) -> String {
     match str::from_utf8(bytes) {
         Ok(text) if !text.chars().any(char::is_control) => text.into(),

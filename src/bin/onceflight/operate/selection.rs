@@ -45,7 +45,7 @@ impl Selection {
         let is_scope_alone = scope.is_some() && target.is_none() && key.is_none();
         require(!all || is_scope_alone, "--all evicts a whole scope; use it with --scope only")?;
         let store = args.store.resolve()?;
-        // Without a scope or a request, the key is a job's, and the store may be the default one.
+        // Without a scope or a request, the key names a job, and the default store may be used.
         let is_job_scope = !is_named
             && (key.is_some() || store.is_none() || purpose == Operation::Inspect)
             || target.is_none() && scope.as_deref() == Some(slot::SCOPE.as_bytes());
@@ -102,7 +102,8 @@ impl Selection {
         self.selector.as_ref().ok_or_else(no_selector)
     }
 
-    /// Returns the candidate records for which `exists` holds, or `None` without `--key`.
+    /// Returns the candidate records for which `exists` returns `true`. Returns `None` if `--key`
+    /// was not given.
     pub fn records(
         &self,
         exists: impl Fn(&RecordKey) -> Result<bool, Error>,

@@ -115,8 +115,8 @@ impl Demo {
             }
             self.progress.show().await
         })?;
-        // After a round, the backend stops waiting for a number of clients. Otherwise it could
-        // delay the user's own requests.
+        // After a round, the backend no longer waits for the expected clients to arrive. Otherwise
+        // it could delay the user's own requests.
         self.progress.0.send_modify(|counts| counts.expected = 0);
         Ok(counts)
     }

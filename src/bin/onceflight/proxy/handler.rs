@@ -41,10 +41,10 @@
 //! | sends a success longer than `--max-body` | that response | rejects retries with 409 |
 //!
 //! A blocked key stays blocked until an operator evicts it. The key also expires after `--ttl`,
-//! except with `--at-most-once` or if the proxy that executed the request has died. With
+//! unless `--at-most-once` is set or the proxy that executed the request has died. With
 //! `--take-over`, a retry is executed in every case in which the key would be blocked.
-//! `src/http/outcome/` has the exceptions to the first four rows, such as a redirect to a login
-//! page, and decides which responses are stored.
+//! `src/http/outcome/` decides which responses are stored. It also has the exceptions to the first
+//! four rows, such as a redirect to a login page.
 
 use std::future::ready;
 use std::pin::{Pin, pin};

@@ -19,8 +19,8 @@ pub fn key_of(headers: &HeaderMap) -> Option<&HeaderValue> {
     NAMES.iter().find_map(|name| headers.get(name))
 }
 
-/// Removes the hop-by-hop headers, including those that `Connection` names. The remaining headers
-/// keep their order, which `HeaderMap::remove` would change.
+/// Removes the hop-by-hop headers, including those that `Connection` names. The map is rebuilt,
+/// because `HeaderMap::remove` would change the order of the remaining headers.
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     if !headers.keys().any(is_hop_by_hop) {
         return;
@@ -74,7 +74,8 @@ pub fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(UPGRADE, protocol);
 }
 
-/// Joins the separate `Cookie` fields that HTTP/2 allows into one (RFC 9113, 8.2.3).
+/// Joins all `Cookie` fields into one. HTTP/2 allows a client to send them separately (RFC 9113,
+/// 8.2.3).
 pub fn join_cookies(headers: &mut HeaderMap) {
     let lines = headers.get_all(COOKIE);
     let all = || lines.iter().map(HeaderValue::as_bytes);

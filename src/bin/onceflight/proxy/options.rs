@@ -476,7 +476,7 @@ impl ProxyOptions {
         self.log == LogFormat::Json
     }
 
-    /// Returns whether a command line that may be invalid asks for a JSON log.
+    /// Returns whether a command line asks for a JSON log. The command line need not be valid.
     pub fn wants_json(arguments: &[OsString]) -> bool {
         let mut settings = Settings::default();
         let _ = settings.read(&mut command().ignore_errors(true), arguments);
@@ -490,7 +490,7 @@ impl ProxyOptions {
         self.settings.to_lines(&mut command(), self.store.as_deref())
     }
 
-    /// Returns the flags that differ in `new` and that a reload does not apply.
+    /// Returns the flags whose values have changed in `new`, except those that a reload applies.
     pub fn needs_restart_for(&self, new: &Self) -> Vec<String> {
         let all = self.settings.list.iter().chain(&new.settings.list).map(|it| it.flag.as_str());
         let changed = all.filter(|flag| self.settings.values(flag) != new.settings.values(flag));
@@ -500,7 +500,8 @@ impl ProxyOptions {
         flags.collect::<BTreeSet<_>>().into_iter().map(|flag| format!("--{flag}")).collect()
     }
 
-    /// Logs the flags that recipes set, and warns of flags that could expose a user's page.
+    /// Logs the flags that come from recipes, and warns about flags that could expose a user's
+    /// page.
     pub fn log(&self) {
         for (note, flags) in self.settings.recipes.iter().filter_map(|it| it[2..].split_once('\n'))
         {

@@ -95,8 +95,7 @@ impl ProxyProblem {
     }
 }
 
-/// Replaces a problem document that the proxy generated with an HTML page, if `Accept` prefers
-/// HTML.
+/// If `Accept` prefers HTML, replaces the proxy's own problem document with an HTML page.
 pub fn for_browser(
     keys: &Idempotency,
     accept: Option<HeaderValue>,
@@ -116,8 +115,8 @@ pub fn replace_body(response: &mut Response<Reply>, kind: HeaderValue, body: Byt
     *response.body_mut() = body.into();
 }
 
-/// Adds advice for the proxy's operator to a problem document from the layers, if the operator can
-/// fix the problem.
+/// If the layers report a problem that the proxy's operator can fix, adds advice to the problem
+/// document.
 pub fn for_operator(response: &mut Response<Reply>, store: &dyn Any) {
     let Some(problem) = response.extensions().get::<Problem>() else { return };
     if response.headers().get(CONTENT_TYPE).is_none_or(|kind| kind != DOCUMENT) {

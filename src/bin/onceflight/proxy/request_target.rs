@@ -39,7 +39,8 @@ pub fn normalize(
         (host, _) => host.is_some(),
     };
     if let Some(authority) = request.uri().authority() {
-        // A load balancer that terminates TLS passes the client's scheme on over cleartext HTTP/2.
+        // A load balancer that terminates TLS may use cleartext HTTP/2, but still sends the
+        // client's `https` scheme.
         let is_offloaded = match request.uri().scheme_str() {
             Some("http") => false,
             Some("https") if client.is_secure => false,

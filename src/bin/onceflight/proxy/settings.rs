@@ -18,7 +18,7 @@ use crate::text_file;
 /// Each recipe has its name in brackets, a comment about its application, and its settings.
 const RECIPES: &str = include_str!("recipes.txt");
 
-/// Limit on nested `config` lines, which stops a file that includes itself.
+/// The maximum nesting depth of `config` lines. The limit stops a file that includes itself.
 const MAX_DEPTH: usize = 16;
 
 /// One occurrence of a flag.

@@ -9,7 +9,7 @@
 
 const QUOTES: [char; 2] = ['"', '\''];
 
-/// Quotes that word processors and web pages substitute for the ASCII ones.
+/// Word processors and web pages replace ASCII quotes with these characters.
 const TYPOGRAPHIC_QUOTES: [char; 9] = ['“', '”', '„', '‘', '’', '‚', '«', '»', '`'];
 
 /// A flag's name without dashes, and its value.

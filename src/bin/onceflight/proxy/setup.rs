@@ -39,7 +39,7 @@ const PAGE_WAIT: Duration = Duration::from_secs(60);
 /// The maximum number of idle backend connections per core.
 const MAX_IDLE: usize = 512;
 
-/// Implements `--check`, which performs every step of a start except listening.
+/// Implements `--check`, which performs every startup step but does not listen.
 pub fn check(options: &ProxyOptions) -> Result<(), CommandError> {
     let Some(url) = &options.backend else {
         return Err(CommandError::Usage("--check requires --backend".into()));

@@ -1,6 +1,7 @@
 //! Parsers for the values of the proxy's flags.
 //!
-//! A name that can never match a request is rejected, because its rule would silently not apply.
+//! The parsers reject a name if no request can ever match it, because its rule would silently have
+//! no effect.
 
 use http::uri::Authority;
 use http::{HeaderName, HeaderValue, Method};

@@ -70,8 +70,8 @@ impl OutputPipe {
 }
 
 /// Copies the job's output until all pipes are closed. A background process of the job may keep a
-/// pipe open, so copying also stops shortly after the job ends. The end of the job closes
-/// `job_running`.
+/// pipe open, so copying also stops shortly after the job ends. `job_running` reaches EOF when the
+/// job ends.
 pub fn copy(mut pipes: Vec<OutputPipe>, job_running: &PipeReader, recording: &mut Recording) {
     const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
     let mut buffer = vec![0; MAX_CHUNK];

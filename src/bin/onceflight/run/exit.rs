@@ -1,5 +1,5 @@
-//! Exit codes and messages of `run` itself. 124 to 127 have the same meaning as for `timeout` and
-//! `env`. The codes 120 to 123 were chosen because few programs use them.
+//! Exit codes and messages of `run` itself. The codes 124 to 127 have the same meaning as for
+//! `timeout` and `env`. The codes 120 to 123 were chosen because few programs use them.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};

@@ -90,8 +90,8 @@ impl<'o> Job<'o> {
         Ok(end)
     }
 
-    /// Runs the job, and returns when all output is recorded, even if the program that reads this
-    /// process's output has not consumed it yet. An error means that the job did not start.
+    /// Runs the job, and returns when all of its output is recorded. This does not wait for the
+    /// program that reads this process's output. An error means that the job did not start.
     pub fn record(mut self, recording: &mut Recording) -> Result<End, Exit> {
         let options = self.options;
         let ((out, stdout), (err, stderr)) =

@@ -44,7 +44,7 @@ pub struct LeadGrant {
     pub is_takeover: bool,
 }
 
-/// Returns whether this process was started by the job of `run`.
+/// Returns whether this process was started by the job of the given run.
 pub fn is_within(run: &Run) -> bool {
     env::var(ENCLOSING_RUNS_VAR).is_ok_and(|runs| runs.split(' ').any(|id| id == run.id))
 }
@@ -172,16 +172,16 @@ impl Lead<'_> {
         !matches!(completed, Ok(Settled::Stale))
     }
 
-    /// Purges expired records. No process lives long enough to purge on a timer. Instead, one run
-    /// in 16 purges, and so does every run with a large output.
+    /// Purges expired records. No process lives long enough to purge on a timer. Instead, a purge
+    /// follows one in 16 runs, and every run with a large output.
     fn purge_expired(&self, stored: u64) {
         let store = &self.slot.store;
         if self.lease.held().token.0[0] < 16 || stored > 64 << 10 {
             let _ = store.purge(256, after(STORE_TIMEOUT));
         } else if (&**store as &dyn Any).is::<SqliteStore>() {
             // The store is leaked to keep the database from being closed. Closing it would
-            // checkpoint the WAL, which costs four more syncs. Leaving a short WAL for the next
-            // command to read is faster.
+            // checkpoint the WAL, which costs four more syncs. It is faster to let the next command
+            // read a short WAL.
             std::mem::forget(Arc::clone(store));
         }
     }

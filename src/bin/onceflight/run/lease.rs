@@ -1,8 +1,8 @@
 //! The leader's lease on a job's record.
 //!
-//! A store can lose the record of a running job through a restart without persistence, a failover
-//! or an eviction. The leader then claims the key again, and stops its job only if another command
-//! has claimed the key first.
+//! A store can lose the record of a running job if the store fails over, evicts the record, or
+//! restarts without persistence. The leader then claims the key again, and stops its job only if
+//! another command has claimed the key first.
 
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Weak};

@@ -15,8 +15,8 @@ use crate::units;
 
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The TTL of a result if `--key` is set without `--once-a` or `--ttl`, counted from the job's
-/// start. The TTL is shorter than a day so that a daily job always finds the previous result
+/// The TTL of a result if `--key` is set without `--once-a` or `--ttl`. The TTL counts from the
+/// job's start, and is shorter than a day so that a daily job always finds the previous result
 /// expired, even if the scheduler is early or daylight saving time shortens the day.
 const KEY_TTL: Duration = Duration::from_secs(22 * 3600);
 
@@ -167,8 +167,8 @@ impl Options {
         let period = self.once_a.map(|period| period.around(self.invoked_at, &zone)).transpose();
         self.period = period.map_err(|error| CommandError::Usage(format!("--zone: {error}")))?;
         self.store = self.store_args.resolve()?;
-        // If a template left the variable empty, each machine would use its own default store and
-        // run the job.
+        // A template may leave `ONCEFLIGHT_STORE` empty by mistake. If that were accepted, each
+        // machine would use its own default store and run the job.
         require(
             self.store.is_some() || std::env::var_os("ONCEFLIGHT_STORE").is_none(),
             "ONCEFLIGHT_STORE is empty; set it to a store's URL, or unset it to use this \
@@ -182,7 +182,8 @@ impl Options {
         &self.command[0]
     }
 
-    /// Returns how long from now the result of a job is cached. `started` is in seconds since 1970.
+    /// Returns the TTL for a job's result, counted from now. `started` is the job's start time in
+    /// seconds since 1970.
     pub fn ttl(&self, started: i64) -> Duration {
         let expiry = match (&self.period, self.ttl, &self.key) {
             (Some(period), ..) => system_time(period.end),

@@ -10,7 +10,8 @@ use crate::units;
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
 const WEEK: i64 = 7 * DAY;
-/// The first Monday of 1970, from which periods are counted.
+/// The first Monday of 1970. Periods of whole weeks are counted from this day, and other
+/// fixed-length periods from 1 January 1970.
 const MONDAY: i64 = 4 * DAY;
 
 pub type Span = Range<i64>;

@@ -121,7 +121,7 @@ impl Run {
         options.key.is_none() || self.command == Some(slot::command_hash(options, &self.id))
     }
 
-    /// Returns whether this run belongs to an earlier period than the command.
+    /// Returns whether this run belongs to a period before the one in `options`.
     pub(super) fn is_before(&self, options: &Options) -> bool {
         options.period.as_ref().is_some_and(|period| self.invoked_at < period.start)
     }

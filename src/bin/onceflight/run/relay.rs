@@ -14,13 +14,12 @@ use std::time::Duration;
 use super::exit::notify;
 use super::output::{self, Stream};
 
-/// The number of chunks that a running job can be ahead of the reader.
+/// A running job can get ahead of the reader by at most this many chunks.
 const MAX_QUEUED: usize = 4;
 
 enum Item {
     Chunk(Vec<u8>),
-    /// One of the job's output pipes, which a background process keeps open after the job has
-    /// ended.
+    /// An output pipe that a background process keeps open after the job has ended.
     Rest(File),
 }
 

@@ -114,8 +114,8 @@ impl SpoolReader {
         is_locked(&self.file)
     }
 
-    /// Shows the new output, or skips it if there is no printer. Returns the exit code, unless the
-    /// leader was killed before it stored the result.
+    /// Shows the new output, or skips it if there is no printer. Returns the exit code if the spool
+    /// has it, unless the leader was killed before it stored the result.
     pub fn show(&mut self, mut printer: Option<&mut Printer>) -> io::Result<Option<u8>> {
         let has_leader = self.has_leader();
         while let Some((head, bytes)) = self.next() {

@@ -46,8 +46,8 @@ pub fn terminate_with(signal: c_int) -> ! {
     }
 }
 
-/// Makes this process adopt the command's orphans, and has the command killed when the thread that
-/// spawned it exits.
+/// Makes this process adopt the command's orphans. Also tells the kernel to kill the command when
+/// the thread that spawned it exits.
 #[cfg(target_os = "linux")]
 pub fn supervise(command: &mut Command) {
     use std::os::unix::process::{CommandExt, parent_id};
@@ -75,7 +75,7 @@ pub fn reap() -> Option<(pid_t, ExitStatus)> {
     (process > 0).then(|| (process, ExitStatus::from_raw(status)))
 }
 
-/// Waits until a read would not block, and returns which files are ready.
+/// Waits until one of the files can be read without blocking, and returns which files are ready.
 pub fn readable(files: &[BorrowedFd<'_>], limit: Option<Duration>) -> io::Result<Vec<bool>> {
     poll(files, libc::POLLIN, limit)
 }

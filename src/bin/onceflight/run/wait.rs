@@ -1,10 +1,10 @@
 //! Claims the job's record until this process becomes the leader or has replayed another run.
 //!
-//! A follower repeats its claim every second, whenever the store sends a notification, and when the
-//! leader's lease is due to expire. Each claim names the epoch of the first leader that the
-//! follower has seen, which makes the store return that leader's result even if the result is not
-//! cached. Between claims, the follower prints new output from the leader's local output file, the
-//! *spool*, if there is one.
+//! A follower repeats its claim every second. It also claims when the store sends a notification,
+//! and when the leader's lease is due to expire. Each claim names the epoch of the first leader
+//! that the follower has seen. The store then returns that leader's result even if the result is
+//! not cached. Between claims, the follower prints new output from the leader's local output file,
+//! the *spool*, if there is one.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -143,8 +143,8 @@ struct Waiter<'c> {
     /// The last claim found a lost run or an outdated result that this command is not yet allowed
     /// to replace. There is no run to follow, but the time counts towards `--wait`.
     is_blocked: bool,
-    /// Set while the store has lost the record of the followed run. Until this deadline, only that
-    /// run's leader is allowed to claim the key.
+    /// This is set if the store has lost the record of the run that this command follows. Until
+    /// this deadline, only that run's leader is allowed to claim the key.
     reclaim_deadline: Option<Instant>,
     timer: WaitTimer,
 }
@@ -198,9 +198,9 @@ impl Waiter<'_> {
         if self.must_forget {
             self.forget()?;
         }
-        // This command makes no claim while the leader has time to restore its record. A record
-        // that names no run is not the restored record. It comes from the claim of another
-        // follower, which is about to release it.
+        // This command makes no claim while the leader has time to restore its record. If a record
+        // exists but names no run, the leader has not restored it. Another follower has created
+        // that record with a claim, and is about to release it.
         if self.reclaim_deadline.is_some_and(|deadline| Instant::now() < deadline)
             && self.last_run()?.is_none()
         {
@@ -342,9 +342,9 @@ impl Waiter<'_> {
         self.end_with(code)
     }
 
-    /// Exits with the code of the run that was shown. If this command's caller expects stdout and
-    /// has not received all of it, that code would make a partial result look complete, so the
-    /// command fails instead.
+    /// Exits with the code of the run that was shown. The command fails instead if its caller
+    /// expects stdout and has not received all of it, because the run's code would make the partial
+    /// output look complete.
     fn end_with<T>(&self, code: u8) -> Result<T, NoLead> {
         let run = self.run.as_ref().filter(|_| !self.options.no_capture);
         let Some(cause) = run.and_then(|run| self.printer.missing_stdout(run)) else {
@@ -356,13 +356,13 @@ impl Waiter<'_> {
 
     /// Invalidates an outdated result, and returns whether this command did so.
     ///
-    /// A result expires with its period, but clocks differ between machines, so a command of the
-    /// next period may still find it. `--retry-failed` may also find a failure that a command
-    /// without the flag has cached.
+    /// A result expires with its period, but clocks differ between machines, so a command in the
+    /// next period may still find the result. A command with `--retry-failed` may also find a
+    /// failure that was cached by a command without that flag.
     ///
     /// If two commands invalidated the same result, the slower `forget` could hit the next run
-    /// instead. A lock record therefore selects one command. That command also leaves a result
-    /// alone if it is about to expire, because the next run could start before the `forget`
+    /// instead. A lock record therefore selects one command. Even that command does not invalidate
+    /// a result that is about to expire, because the next run could start before the `forget`
     /// arrives.
     fn drop_result(&self, old: &Run) -> Result<bool, Error> {
         let Slot { store, key } = self.slot;
@@ -430,8 +430,8 @@ impl Waiter<'_> {
             return fail(exit::OWN_ERROR, why);
         }
         self.printer.reset_output();
-        // If `--anew` has invalidated the run in progress, the store reports a later epoch than
-        // that run's. The output of such a run is not shown.
+        // If `--anew` has invalidated the run in progress, the store reports an epoch that is later
+        // than the run's own epoch. The output of such a run is not shown.
         self.spool =
             SpoolReader::open(&run).filter(|_| run.epoch >= following && self.accepts(&run));
         if self.options.verbose {
@@ -441,7 +441,7 @@ impl Waiter<'_> {
         Ok(())
     }
 
-    /// Handles a lost run, whose checkpoint decides whether it may be repeated.
+    /// Handles a lost run. The run's checkpoint determines whether the job may be repeated.
     fn handle_lost_run(&mut self) -> Result<Step, NoLead> {
         self.end_with_spool()?;
         let record = self.slot.store.read(&self.slot.key, self.deadline(STORE_TIMEOUT))?;

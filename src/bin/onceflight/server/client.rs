@@ -22,11 +22,11 @@ const MAX_UNSENT_INTERIM: usize = 64 << 10;
 /// How often `tick` is called.
 pub const TICK: Duration = Duration::from_millis(500);
 
-/// The time that a new client gets to send its first request, which allows for a distant client and
-/// the two round trips of TLS.
+/// How long a new client may take to send its first request. The value allows for a distant client
+/// and the two round trips of TLS.
 pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A client that sends consecutive requests pauses for less than this.
+/// The pause between a client's consecutive requests is assumed to be shorter than this.
 const MAX_REQUEST_GAP: Duration = Duration::from_secs(1);
 
 pub struct Client {
@@ -55,7 +55,8 @@ pub struct Client {
 /// Interim responses (1xx) that the connection's task has yet to write.
 #[derive(Default)]
 struct Interim {
-    /// The number of the current request, until its final response starts.
+    /// The sequence number of the current request. This becomes `None` when the final response
+    /// starts.
     current_request: Option<u32>,
     /// The request's version. HTTP/1.0 has no interim responses, and hyper sends none over HTTP/2.
     version: Version,
@@ -125,7 +126,7 @@ impl Client {
         self.is_tunnel.load(Relaxed)
     }
 
-    /// Requests that the connection close after the current request.
+    /// Asks the connection to close after the current request.
     pub fn dismiss(&self) {
         self.is_dismissed.store(true, Relaxed);
         self.task.wake();

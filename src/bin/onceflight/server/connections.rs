@@ -31,7 +31,7 @@ pub enum ConnectionLimit {
 pub struct Connections {
     capacity: ConnectionLimit,
     stopping: watch::Sender<bool>,
-    /// The number of listeners whose next client waits for a slot.
+    /// The number of listeners that have accepted a client and are waiting for a slot.
     waiting: AtomicUsize,
     /// Signals that a slot may be free, because a connection has closed or become idle.
     freed: watch::Sender<()>,
@@ -163,9 +163,9 @@ impl Connections {
 }
 
 impl State {
-    /// Asks some connections to close. Connections that have sent no request are chosen first, then
-    /// idle connections from the oldest, and finally busy connections, which close after their
-    /// response. Upgraded connections are never chosen, because they ignore the request to close.
+    /// Asks some connections to close. Connections that have sent no request are chosen first. Idle
+    /// connections come next, starting with the oldest. Busy connections come last, and close after
+    /// their response. Upgraded connections are never chosen, because they would not close.
     fn evict(&mut self, max: usize) {
         if !self.has_warned {
             self.has_warned = true;
@@ -199,8 +199,8 @@ impl ConnectionSlot {
     /// Marks the connection as upgraded to another protocol.
     pub fn become_tunnel(&self) {
         self.client.become_tunnel();
-        // Taking the lock ensures that `drain` either gets the notification or counts without this
-        // client.
+        // Taking the lock ensures that `drain` either gets the notification or already sees this
+        // client as a tunnel.
         drop(self.connections.state.lock());
         self.connections.changed.notify_all();
     }
@@ -214,7 +214,8 @@ impl Drop for ConnectionSlot {
     }
 }
 
-/// A guard for a request in progress, until its response ends or its client disconnects.
+/// A guard that marks a request as in progress. It is dropped when the response ends or the client
+/// disconnects.
 pub struct RequestGuard<P: Borrow<ConnectionSlot>>(pub P);
 
 impl<P: Borrow<ConnectionSlot>> Drop for RequestGuard<P> {

@@ -21,7 +21,7 @@ use crate::net::{Body, IdleTimer, Stream};
 /// the client has been silent for this long.
 const SHORT_LINGER: Duration = Duration::from_secs(2);
 
-/// The time within which a disconnected client usually resets the connection after a write.
+/// After a write to a disconnected client, the reset usually arrives within this time.
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 
 pub struct Http1Connection<'p> {
@@ -32,7 +32,8 @@ pub struct Http1Connection<'p> {
     reader: Option<Reader>,
     lent_reader: Option<oneshot::Receiver<Reader>>,
     writer: Writer,
-    /// The client's idle timeout within a request, which also limits the time to send a head.
+    /// The client's idle timeout within a request. The client must also send a whole request head
+    /// within this time.
     idle_timeout: Duration,
     idle_timer: IdleTimer,
     /// Part of a head has been received.
@@ -283,8 +284,9 @@ impl<'p> Http1Connection<'p> {
         }
     }
 
-    /// Shuts down the write side, and drains the input for at most `max`. Closing with unread input
-    /// sends a reset, which can discard the last response, such as a 413 during an upload.
+    /// Shuts down the write side, and drains the input for at most `max`. A socket that is closed
+    /// with unread input sends a reset. The reset can make the client lose the last response, such
+    /// as a 413 during an upload.
     async fn linger(&mut self, max: Duration) {
         self.writer.close().await;
         let mut dropped = vec![0; 16 << 10];

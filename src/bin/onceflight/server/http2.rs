@@ -115,8 +115,9 @@ pub async fn serve(
     select(pin!(serving), pin!(shutdown_timeout)).await;
 }
 
-/// A response body that delays an immediate error by one poll. hyper drops an unsent head when the
-/// body fails, and a client without any response may assume that nothing was executed.
+/// A response body that delays its error by one poll if the error comes before any data. Without
+/// the delay, hyper would drop the unsent response head, and a client without any response may
+/// assume that nothing was executed.
 struct Http2Reply {
     body: Reply,
     has_started: bool,

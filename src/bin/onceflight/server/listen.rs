@@ -1,4 +1,5 @@
-//! Binds one listening socket per core to an address. The kernel distributes the connections.
+//! Binds a listening socket for each core, all to the same address. The kernel distributes the
+//! connections among the sockets.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};

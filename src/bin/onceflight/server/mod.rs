@@ -40,8 +40,8 @@ pub const MAX_HEAD: usize = 64 << 10;
 const LINGER: Duration = Duration::from_secs(30);
 
 /// The keep-alive timeout. The value exceeds Cloudflare's 900 s and the timeouts of load balancers.
-/// They must close an idle connection before this server does, because a request fails if it is
-/// sent on a connection that the server is closing.
+/// These intermediaries must close an idle connection before this server does, because a request
+/// fails if it is sent on a connection that the server is closing.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(920);
 
 /// A response body as the library's two layers produce it. Boxing it would cost an allocation per

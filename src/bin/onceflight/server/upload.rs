@@ -47,7 +47,8 @@ pub enum UploadSource {
     },
     Http2 {
         body: Incoming,
-        /// Set if response data was sent since the last read, which restarts the idle timeout.
+        /// Set if response data was sent since the last read. Such progress restarts the idle
+        /// timeout.
         response_progress: Arc<AtomicBool>,
     },
 }

@@ -27,7 +27,7 @@ use crate::operate::names;
 use crate::server::{Client, Connections, Handler, Reply, ResponseFuture, Server, text};
 use prometheus::Page;
 
-/// The number of most frequent requests on the page.
+/// How many of the most frequent requests the page lists.
 const MAX_TOP_REQUESTS: usize = 20;
 
 /// The maximum number of undecided keys on the page.
@@ -39,8 +39,8 @@ const MAX_COUNTED_UNKNOWN: usize = 1000;
 /// How long the metrics wait for the store.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The cached number of undecided keys. Counting scans the store, so the result is reused until
-/// twenty times the scan's duration has passed.
+/// The cached number of undecided keys. A count requires a scan of the store, so the result is
+/// reused for twenty times as long as the scan took.
 #[derive(Default)]
 struct CachedCount {
     keys: Option<usize>,

@@ -19,8 +19,8 @@ use crate::net::{Endpoint, IdleTimer};
 use crate::proxy::headers::{authenticates_connection, remove_hop_by_hop};
 
 /// For a request with a key, the client gets 504 at the idle timeout, but the proxy keeps waiting
-/// so that it can store a late response. The proxy waits for `LATE_RESPONSE_FACTOR` times the idle
-/// timeout, but for no more than the idle timeout plus one hour.
+/// so that it can store a late response. The proxy's own timeout is the idle timeout multiplied by
+/// this factor, and is at most one hour longer than the idle timeout.
 const LATE_RESPONSE_FACTOR: u32 = 120;
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -43,7 +43,8 @@ impl Connection {
         Ok(Box::new(Self { protocol, activity, idle_timer, is_authenticated: false }))
     }
 
-    /// Sends a request, and waits for the response head. After `NeverSent`, `body` is still intact.
+    /// Sends a request, and waits for the response head. If this fails with `NeverSent`, `body` is
+    /// still intact.
     pub(super) async fn send(
         &mut self,
         head: &request::Parts,

@@ -103,8 +103,8 @@ impl Failure {
             Self::NoFileDescriptors(_) => {
                 headers.insert(RETRY_AFTER, HeaderValue::from_static("1"))
             }
-            // The connection must close, because after an incomplete body it is unknown where the
-            // next request starts.
+            // The connection must close, because an incomplete body leaves the start of the next
+            // request unknown.
             Self::Truncated { .. } => headers.insert(CONNECTION, HeaderValue::from_static("close")),
             _ => None,
         };

@@ -134,8 +134,8 @@ impl BackendClient {
         Arc::new(Self { backend: Arc::clone(backend), counts: Arc::clone(counts), pools })
     }
 
-    /// Forwards a request. Synchronous work happens before the future is created, which keeps the
-    /// future small. The future's size matters because the future is moved, and because every
+    /// Forwards a request. To keep the returned future small, synchronous work is done before the
+    /// future is created. The future's size matters because the future is moved, and because every
     /// waiting request holds one.
     pub fn respond<B: HttpBody>(
         self: &Arc<Self>,

@@ -1,6 +1,6 @@
-//! Lets GETs wait for a backend that refuses connections, since it may be restarting. The time
-//! limit counts from the start of the outage, not from the start of each request. During a long
-//! outage, requests therefore fail immediately instead of accumulating.
+//! Lets GET requests wait while the backend refuses connections, since it may be restarting. The
+//! time limit counts from the start of the outage, not from the start of each request. During a
+//! long outage, requests therefore fail immediately instead of accumulating.
 
 use std::io;
 use std::time::Duration;

@@ -23,9 +23,9 @@ const MAX_UNSAFE_IDLE: Duration = Duration::from_secs(1);
 /// The pool's capacity until keep-alive is confirmed.
 const UNCONFIRMED_CAPACITY: usize = 8;
 
-/// After a request is lost on a reused connection, an idle connection that stays open does not
-/// confirm keep-alive for this long. The period is limited because the loss may have been caused by
-/// a restart of the backend.
+/// Normally, an idle connection that stays open confirms keep-alive. After a request is lost on a
+/// reused connection, that evidence is ignored for this period. The period is limited because the
+/// loss may have been caused by a restart of the backend.
 const LOSS_PENALTY: Duration = Duration::from_secs(60);
 
 /// Idle connections, with the most recently used one last.

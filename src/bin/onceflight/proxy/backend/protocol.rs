@@ -48,8 +48,8 @@ pub struct Http1 {
     reader: Reader,
     /// This is `None` if the connection cannot be reused.
     writer: Option<Writer>,
-    /// The write timeout for an upload after the response has started. Before the response starts,
-    /// `Activity` tracks the timeout instead.
+    /// The write timeout that applies if the upload continues after the response has started.
+    /// Before the response starts, `Activity` tracks the timeout instead.
     idle_timeout: Duration,
     /// An upload that the backend has rejected. It is aborted when the response ends.
     rejected_upload: Option<AbortHandle>,
@@ -70,7 +70,8 @@ impl Protocol {
         Ok(Self::Http1(Http1 { stream, reader, writer, idle_timeout, rejected_upload: None }))
     }
 
-    /// Sends a request, and returns the response head. After `NeverSent`, `body` is still intact.
+    /// Sends a request, and returns the response head. If this fails with `NeverSent`, `body` is
+    /// still intact.
     pub async fn send(
         &mut self,
         head: &Parts,
@@ -233,7 +234,7 @@ impl Http1 {
 
 impl Drop for Http1 {
     /// Aborts a rejected upload, and closes the connection if the response was not read to its end.
-    /// Otherwise an upload task that is still running keeps the connection open.
+    /// In all other cases, the connection stays open until any upload task has finished.
     fn drop(&mut self) {
         if let Some(upload) = &self.rejected_upload {
             upload.abort();

@@ -115,9 +115,9 @@ pub fn restore_reason<B>(response: &mut Response<B>) {
     }
 }
 
-/// Rewrites a redirect whose target is the backend, so that the target is the proxy instead. The
-/// path prefix is removed from the target. With `--backend-host`, the host is removed too, because
-/// clients do not use that host name.
+/// Makes a redirect point to the proxy if it points to the backend. The path prefix is removed from
+/// the target. With `--backend-host`, the host is removed too, because clients do not use that host
+/// name.
 fn rewrite_location(headers: &mut HeaderMap, host: &HeaderValue, backend: &Backend) {
     let rewritten = headers.get(LOCATION).and_then(|target| {
         let target = target.to_str().ok()?;

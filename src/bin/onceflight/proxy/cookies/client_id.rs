@@ -78,7 +78,8 @@ pub struct ClientId {
     /// valid only with that session, because a different session could belong to another user whose
     /// login did not pass through the proxy.
     pub(super) session_prefix: u32,
-    /// The session under which the client may have sent keys, and its expiry in seconds since 1970.
+    /// An earlier session under which the client may have sent keys, and the time until which those
+    /// keys are looked up, in seconds since 1970.
     pub(super) earlier: Option<(Session, u32)>,
 }
 
@@ -147,8 +148,8 @@ pub fn now() -> u32 {
 
 impl CallerCookies {
     /// Returns the owner, given the cookies from [`ClientId::take`]. If the client has no ID, its
-    /// session is added to `earlier_owners`. If another client later receives the same session,
-    /// that entry prevents this client from inheriting the other client's earlier owners.
+    /// session is added to `earlier_owners`. Another client may later receive the same session. The
+    /// existing entry then prevents this client from inheriting the other client's earlier owners.
     pub(super) fn owner(&self, session: Session, id_cookies: Option<&HeaderValue>) -> Owner {
         if session == NO_SESSION {
             return Owner::default();

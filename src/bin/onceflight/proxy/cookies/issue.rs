@@ -15,8 +15,8 @@
 //! | does anything else | none | the keys of its ID, if it has one |
 //!
 //! A client might not receive an ID, because IDs are issued only when they are needed
-//! (`marker.rs`). A client might also discard the cookie. The proxy therefore also remembers which
-//! sessions each session has replaced.
+//! (`marker.rs`). A client might also discard the cookie. For each session, the proxy therefore
+//! also remembers the sessions that came before it.
 
 use std::time::SystemTime;
 
@@ -62,8 +62,9 @@ impl SessionChange<'_> {
             // case.
             _ if is_cacheable && !is_tied => None,
             (Some(_), _) if self.is_login => Some(CookieAction::Replace),
-            // Only a tied ID is renewed. An untied ID stays valid when the session changes, and a
-            // delayed response that set it again could overwrite the new ID from a later login.
+            // Only a tied ID is renewed. An untied ID stays valid when the session changes, so it
+            // needs no renewal. If a response did set the ID again and arrived late, it could
+            // overwrite the new ID from a later login.
             (Some(_), _) if is_tied => Some(CookieAction::Renew),
             (Some(_), _) if needs_first => Some(CookieAction::IssueFirst),
             (None, Some(_)) if has_logged_out => Some(CookieAction::Clear),
@@ -181,8 +182,9 @@ impl CallerCookies {
 
     /// Creates a client's first ID. A client that already has a session may have several responses
     /// in flight, and all of them should set the same ID. The ID is therefore derived from the
-    /// session if the `--caller-cookie` is long enough to be unique. Otherwise the ID is random,
-    /// because many clients may share a short value such as `guest`.
+    /// session, provided that the value of the cookie named by `--caller-cookie` is long enough to
+    /// be unique. Otherwise the ID is random, because many clients may share a short value such as
+    /// `guest`.
     fn first_client_id(&self, session: Session, seen: &SeenRequest) -> Option<ClientId> {
         let is_personal = |(name, value): &(&[u8], &[u8])| {
             self.caller_cookie.as_ref().is_some_and(|it| is_named(name, it)) && value.len() >= 16

@@ -12,9 +12,9 @@ use super::SeenRequest;
 /// Path segments of login forms. A client that only fetches the form keeps its client ID.
 const LOGIN_FORMS: &str = "login signin signon";
 
-/// Path segments or whole paths at which a GET logs a user in or out, in the form that
-/// [`normalize`] returns. The client ID is replaced on these pages, so a later retry of the
-/// client's last order would be executed again. For that reason the list must not match
+/// The pages on which a GET logs a user in or out. Each entry is a path segment or a whole path, in
+/// the form that [`normalize`] returns. The client ID is replaced on these pages, so a later retry
+/// of the client's last order would be executed again. For that reason the list must not match
 /// `/payment/callback`.
 const GET_LOGIN_PAGES: &str = "logout oauth oauth2 signout sso /auth";
 

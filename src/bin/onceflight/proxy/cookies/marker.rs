@@ -22,8 +22,8 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After a store failure, the marker is not read again for this long.
 const READ_BACKOFF: Duration = Duration::from_secs(10);
 
-/// The marker is rewritten at this interval while non-unique keys arrive, in case the store has
-/// lost it.
+/// The store may lose the marker, so the marker is rewritten at this interval for as long as
+/// non-unique keys arrive.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The marker lasts as long as a client ID.
@@ -53,8 +53,8 @@ struct LastRead {
 }
 
 impl ClientIdNeed {
-    /// If `is_needed` is set, as with the flag `--badges`, client IDs are issued from the start.
-    /// Sites that share a store but not a secret have separate markers.
+    /// If `is_needed` is set, as with the flag `--badges`, client IDs are issued from the start. If
+    /// sites share a store but use different secrets, each site has its own marker.
     pub fn new(is_needed: bool, store: Option<Arc<dyn Store>>, secret: &[u8; 16]) -> Self {
         let name = Fingerprint::keyed(secret, [b"badges"]).to_string();
         let record = store.zip(RecordKey::new("onceflight-proxy", name).ok());
@@ -113,7 +113,7 @@ impl ClientIdNeed {
 impl Marker {
     fn write(&self) -> Result<(), Error> {
         let (token, deadline) = (Token::draw()?, Instant::now() + STORE_TIMEOUT);
-        // If this process dies between the claim and the completion, the record in progress still
+        // If this process dies between the claim and the completion, the unfinished record still
         // serves as the marker, and no operator has to release it.
         let claim = internal_claim(token, MARKER_TTL);
         if let Claimed::Lead(grant) = self.store.claim(&self.key, &claim, deadline)? {

@@ -138,8 +138,8 @@ impl CallerCookies {
             }
             if session != NO_SESSION {
                 // A unique key needs no owner. With a shared store, the owner is still computed,
-                // because older releases scoped unique keys by owner and their records must be
-                // found.
+                // because the proxy must find the records of older releases, which scoped unique
+                // keys by owner.
                 let owner = if is_unique && !self.has_shared_store {
                     Owner::default()
                 } else {
@@ -198,7 +198,8 @@ impl CallerCookies {
         Session(*Fingerprint::keyed(&self.secret, [&b"value"[..], &counted.join(&b';')]).as_bytes())
     }
 
-    /// Warns once if `--caller-cookie` is missing, or names a cookie that the client lacks.
+    /// Logs a single warning if `--caller-cookie` is not set, or if it names a cookie that the
+    /// client lacks.
     fn warn_if_misconfigured(&self, cookies: Option<&HeaderValue>, session: Session) {
         let is_misconfigured = self.caller_cookie.is_some() == (session == NO_SESSION);
         if !is_misconfigured || cookies.is_none() || self.has_warned.load(Relaxed) {

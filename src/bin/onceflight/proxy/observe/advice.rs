@@ -29,8 +29,8 @@ use super::words::{MAX_PAGE_LEN, WordPosition, Words};
 use crate::net::{Body, FramePoll, Source};
 use crate::proxy::cookies::is_named;
 
-/// Limits on the tracked paths, names and nonce positions. Paths, names and positions beyond these
-/// limits get no advice.
+/// The maximum numbers of paths, names and nonce positions that are tracked. Anything beyond these
+/// limits gets no advice.
 const MAX_PAGES: usize = 256;
 const MAX_NAMES: usize = 1024;
 const MAX_NONCES: usize = 4096;
@@ -98,7 +98,8 @@ pub struct Page {
     samples: Vec<Sample>,
     /// The names in all requests for this page.
     pub names: Names,
-    /// The number of requests that would have been coalesced if each set of names were ignored.
+    /// For each set of names, the number of requests that would have been coalesced if those names
+    /// were ignored.
     pub split: BTreeMap<Names, u64>,
     /// The number of response pairs of each kind. A kind consists of the names in which the
     /// requests differed, and the positions at which the responses differed. The positions are
@@ -187,8 +188,8 @@ impl Findings {
         has_capacity.then(|| self.names.entry(name.clone()).or_default())
     }
 
-    /// Counts a visit. At capacity, this evicts the least visited path without findings, since
-    /// crawlers request many paths only once.
+    /// Counts a visit. At capacity, this evicts the least visited of the paths that have no
+    /// findings. Eviction is needed because crawlers request many paths only once.
     fn record_visit(&mut self, path: &str) -> Option<&mut Page> {
         if self.pages.len() >= MAX_PAGES && !self.pages.contains_key(path) {
             let idle =

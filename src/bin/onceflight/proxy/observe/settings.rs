@@ -2,15 +2,15 @@
 //!
 //! A *name* is a cookie, header or parameter; `advice.rs` defines the other terms. Ignoring a name
 //! affects only public pages, so two rules suffice. A page whose responses differed is never
-//! suggested as public. A name is suggested as ignored unless it may be a login cookie or usually
-//! changed the page.
+//! suggested as public. The file suggests ignoring a name, unless the name may be a login cookie or
+//! the page usually changed with its value.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
 use super::advice::{Advice, Findings, Name, Names, Page};
 
-/// The number of equal response pairs that any advice requires.
+/// No advice is given with fewer equal response pairs than this.
 const MIN_EQUAL_PAIRS: u64 = 3;
 
 /// The number of backend requests that a flag would save, and the numbers of equal and different
@@ -90,9 +90,9 @@ impl Findings {
         Ok(())
     }
 
-    /// Returns whether requests that differ in `names` show the effect of `name` on a page. They do
-    /// not if a login cookie also differs, because that cookie could explain any difference in the
-    /// page.
+    /// Returns whether the effect of `name` on a page can be judged from requests that differ in
+    /// `names`. The effect cannot be judged if a login cookie also differs, because that cookie
+    /// could explain any difference in the page.
     fn is_evidence_for(&self, names: &Names, name: &Name) -> bool {
         let may_be_ignored =
             |other| self.names.get(other).is_some_and(|it| it.reason_to_compare.is_none());

@@ -24,13 +24,15 @@ pub struct Words(Vec<u32>);
 /// The positions at which two pages differ.
 pub struct Differences {
     pub all: BTreeSet<WordPosition>,
-    /// The positions where both pages have a possible nonce. A possible nonce is a long word that
-    /// contains a digit, unless the preceding words announce a token such as a CSRF token.
+    /// The positions where both pages have a possible nonce. A long word that contains a digit is a
+    /// possible nonce, unless the preceding words indicate that it is a token, such as a CSRF
+    /// token.
     pub random: BTreeSet<WordPosition>,
 }
 
-/// Returns whether this word precedes a token that the browser sends back. Such a token may change
-/// on every response, but it is not a harmless nonce, because it is valid only for one session.
+/// Returns whether this word usually precedes a token that the browser sends back, such as a CSRF
+/// token. Such a token may change on every response, but it is not a harmless nonce, because it is
+/// valid only for one session.
 fn announces_token(word: &[u8]) -> bool {
     let has = |part: &[u8]| word.windows(part.len()).any(|it| it.eq_ignore_ascii_case(part));
     word.eq_ignore_ascii_case(b"value") || has(b"srf") || has(b"token")
