@@ -98,7 +98,9 @@ pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
     match unsaved() {
         0 => log::info!("stopped"),
         lost => {
-            log::warn!("stopped before {lost} responses that clients had received were stored");
+            log::warn!(
+                "stopped without storing {lost} responses that clients had already received"
+            );
         }
     }
 }

@@ -86,7 +86,8 @@ impl Period {
         let whole = time.ok().filter(|time| time.subsec_nanos() == 0 && !text.is_empty());
         match whole.and_then(|time| i32::try_from(time.as_secs()).ok()) {
             Some(seconds @ 1..) => Ok(Self::Seconds(seconds.into())),
-            _ => Err("a period is minute, hour, day, week, month, or whole seconds such as 15m"),
+            _ => Err("a period is either one of the words minute, hour, day, week and month, \
+                      or a duration such as 15m; fractions of a second are not supported"),
         }
     }
 
