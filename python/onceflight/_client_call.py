@@ -37,7 +37,7 @@ def known(error: BaseException) -> Optional[Known]:
 
 
 def explain(error: BaseException, state: Known) -> None:
-    """Attaches the state to an error, for ``known`` and, since Python 3.11, as a note in the traceback."""
+    """Attaches the state to an error, where ``known`` finds it. Since Python 3.11, the traceback shows it too."""
     if known(error) is None:
         error.onceflight = state  # type: ignore[attr-defined]
         if hasattr(error, "add_note"):

@@ -43,7 +43,7 @@ class EntryLock:
             while (entry := self.entry) and not entry.failed and self._is_owned_by_other_thread(entry):
                 self._changed.wait(LIVENESS_INTERVAL)
             if entry and entry.failed:
-                # Abandoning is deferred until now, so that the failed request's caller has had time to record it.
+                # The entry is abandoned only now, so that the failed request's caller has had time to record it.
                 self.entry = None
                 entry.abandon()
         except BaseException:

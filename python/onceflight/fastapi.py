@@ -76,10 +76,10 @@ def once(
     Without ``lock`` or ``key``, each request needs a client key: the header ``Idempotency-Key``, or the hidden field
     from ``{{ idempotency_key(request) }}``. A retry with the same key receives the first response.
 
-    ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. The braces
-    name the view's arguments; a function of those arguments works too. Every finished request releases the lock, so
-    the view must check whether the order is already paid. A client key is optional. If a request has one, a retry with
-    that key still receives the first response.
+    ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. Names in braces
+    refer to the view's arguments. You can also pass a function of those arguments. Every finished request releases the
+    lock, so the view must check whether the order is already paid. A client key is optional. If a request has one, a
+    retry with that key still receives the first response.
 
     ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
     runs it again. Pass ``provider_key(request)`` to your payment provider to make that safe. Without this option,
@@ -90,13 +90,15 @@ def once(
     ``atomic=True``: the view's writes are committed in the same transaction that stores its response, so a crash cannot
     save one without the other. A repeatable view is always atomic. Otherwise each ``commit()`` is final immediately.
 
-    ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever, even a redirect
-    to another form, so prefer ``lock``. The key includes the view's name, which ``name`` overrides.
+    ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever. If that response
+    only redirects to another form, the view can never run again to finish the order, so prefer ``lock``. The key
+    includes the view's name, which ``name`` overrides.
 
     ``user``: the parameter that a dependency fills with the user, if it isn't called ``user`` or ``current_user``.
 
-    A replay is sent after the route's ``dependencies=``, the user and the session, and before all other dependencies.
-    Permission checks therefore belong in the route's ``dependencies=`` or in the dependency that finds the user.
+    FastAPI first runs the route's ``dependencies=`` and the dependencies that provide the user and the session. A
+    replay is then sent before any other dependency runs. Permission checks therefore belong in the route's
+    ``dependencies=`` or in the dependency that finds the user.
     """
     policy = Policy(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
 

@@ -120,8 +120,9 @@ class _Transport(Generic[Inner]):
 
 
 class Transport(_Transport[httpx.BaseTransport], httpx.BaseTransport):
-    """A transport for an ``httpx.Client``, which sends requests through ``transport``. Without one, it uses httpx's own
-    transport with ``settings`` such as ``verify``, ``http2`` or ``proxy``, and with the proxies of the environment.
+    """A transport for an ``httpx.Client``. It sends requests through ``transport``. If that argument is omitted, it
+    uses httpx's own transport with ``settings`` such as ``verify``, ``http2`` or ``proxy``, and with the proxies of the
+    environment.
     """
 
     _is_async = False

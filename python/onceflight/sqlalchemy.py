@@ -1,4 +1,4 @@
-"""Operator and migration functions for the records of ``@once``, through SQLAlchemy.
+"""Functions with which operators and migrations manage the records of ``@once`` through SQLAlchemy.
 
 `onceflight.flask` and `onceflight.fastapi` create the tables on first use, and Alembic's autogenerate ignores them.
 """

@@ -69,10 +69,10 @@ def once(
     Without ``lock`` or ``key``, each request needs a client key: the header ``Idempotency-Key``, or the hidden field
     from ``{{ idempotency_key(request) }}``. A retry with the same key receives the first response.
 
-    ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. The braces
-    name the view's arguments; a function of those arguments works too. Every finished request releases the lock, so
-    the view must check whether the order is already paid. A client key is optional. If a request has one, a retry with
-    that key still receives the first response.
+    ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. Names in braces
+    refer to the view's arguments. You can also pass a function of those arguments. Every finished request releases the
+    lock, so the view must check whether the order is already paid. A client key is optional. If a request has one, a
+    retry with that key still receives the first response.
 
     ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
     runs it again. Pass ``provider_key(request)`` to your payment provider to make that safe. Without this option,
@@ -83,8 +83,9 @@ def once(
     ``atomic=True``: the view's writes are committed in the same transaction that stores its response, so a crash cannot
     save one without the other. A repeatable view is always atomic. Otherwise each ``commit()`` is final immediately.
 
-    ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever, even a redirect
-    to another form, so prefer ``lock``. The key includes the view's name, which ``name`` overrides.
+    ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever. If that response
+    only redirects to another form, the view can never run again to finish the order, so prefer ``lock``. The key
+    includes the view's name, which ``name`` overrides.
     """
     policy = Policy(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
 

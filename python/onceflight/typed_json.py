@@ -1,6 +1,6 @@
 """The default serializer for results over a store: JSON with additional types.
 
-Values that ``json.dumps`` supports are written and read as ``json`` does, so numeric dict keys and string enums come
+If ``json.dumps`` supports a value, it is written and read as plain JSON, so numeric dict keys and string enums come
 back as strings, and ``run`` warns about that. There are three exceptions: tuples stay tuples, HTML-safe strings stay
 safe, and keys that JSON would conflate, as in ``{1: "a", "1": "b"}``, stay distinct.
 
@@ -11,8 +11,9 @@ and dict keys keep their types. An instance of a subclass of a supported type co
 compare equal, and is rejected otherwise. numpy's numbers come back as Python numbers.
 
 Dataclasses, Pydantic 2 models, named tuples and enums are looked up by module and name among the imported modules.
-Reading imports nothing but numpy, for an array, and calls none of the program's constructors or validators, so data in
-a store cannot make a process execute code. A value is ``Outdated`` if its class is missing or has changed incompatibly.
+When a value is read, no module is imported except numpy (for an array), and none of the program's constructors or
+validators is called. Data in a store therefore cannot make a process execute code. A value is ``Outdated`` if its class
+is missing or has changed incompatibly.
 """
 
 from __future__ import annotations

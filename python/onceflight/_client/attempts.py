@@ -147,8 +147,8 @@ class SharedAttempt(Attempt):
         self.generation = coalesce._writes.generation(self.scope, self.identity if writes else None)
         joins_across_writes = self.has_operation_key or (writes and call.method in ("POST", "PATCH"))
         self.key = self.identity if joins_across_writes else self.identity + b" %d" % self.generation
-        # A streaming read can share only an event stream, so its own key keeps it from waiting for another caller's
-        # download.
+        # A read whose caller streams the response can share only an event stream. Such a read gets a separate key, so
+        # that it does not wait for another caller's download.
         if call.streams and not writes:
             self.key += b" stream"
         is_default_window = isinstance(options.mutation_ttl, ForVisitors)
@@ -159,7 +159,7 @@ class SharedAttempt(Attempt):
         self.report = partial(coalesce._report, self.key, time.monotonic())
 
     async def run(self) -> Received:
-        """Joins the key's stream before it leads or follows, in case the response is a stream; see ``fanout``."""
+        """Leads or follows. It first joins the key's ``Stream``, in case the response is a stream; see ``fanout``."""
         reader = streams.join((self.coalesce, self.key), self.call.options.max_response)
         try:
             received = await self._follow_or_lead(reader)

@@ -51,7 +51,7 @@ _generations = count()
 
 
 def reads(method: str, url: str, body: bytes) -> bool:
-    """Returns whether a request is read-only. A GraphQL POST is read-only if it is a query and no mutation."""
+    """Returns whether a request is read-only. A GraphQL POST is read-only if it is a query without a mutation."""
     if method != "POST" or "graphql" not in urlsplit(url).path.lower():
         return method in SAFE_METHODS
     text = body.partition(b'"query"')[2]
@@ -126,8 +126,7 @@ def identity(
 
 
 class Writes:
-    """Tracks the latest writes, so that a request that follows a write never gets a response that is older than the
-    write.
+    """Tracks the latest writes, so that a request sent after a write never gets a response from before that write.
 
     | a request | stops sharing the responses of earlier identical requests |
     |-|-|

@@ -1,7 +1,7 @@
 """Reads a response on a separate thread or task, so that followers do not depend on the first caller to read it.
 
 The chunks are also buffered for the first caller, which can therefore close its response early, or read another
-response first. If the response is too long to share, reading ahead stops, and the first caller reads the rest itself.
+response first. If the response is too long to share, the thread or task stops, and the first caller reads the rest.
 """
 
 from __future__ import annotations

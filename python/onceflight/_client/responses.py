@@ -98,7 +98,7 @@ class LiveResponse:
         self.read: List[bytes] = []
         """The chunks that were read before the caller got the response."""
         self.shared: Optional[SharedRequest] = None
-        """Receives the chunks for the followers. It becomes None when ``ReadAhead`` takes over passing them on."""
+        """Receives the chunks for the followers. It becomes None when ``ReadAhead`` starts to forward the chunks."""
         self._lock = RLock()  # The lock is reentrant because the garbage collector may close the response anywhere.
         self._read_by = ReadBy.NOBODY
 

@@ -1,9 +1,9 @@
 """Keeps a request running for its followers after the first caller's read timeout has expired.
 
 An HTTP library sets the read timeout when it sends the request, before any follower exists, and closes the connection
-when the timeout expires. This module therefore wraps each connection's read method, so that a timeout first asks the
-``SharedRequest`` whether to keep reading. The wrapper affects only detached requests (see ``detached``). A connection
-that other code has opened keeps its ordinary timeout.
+when the timeout expires. This module therefore wraps each connection's read method, and on a timeout the wrapper asks
+the ``SharedRequest`` whether to keep reading. The wrapper affects only detached requests (see ``detached``). A
+connection that other code has opened keeps its ordinary timeout.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Identifies the visitor on whose behalf a web server sends requests, unless the program sets ``caller``.
 
-Equal requests for two visitors are separate operations. A visitor who double-clicks sends the same cookies or the same
-``Authorization``. An incoming request with neither header counts as a new visitor. Analytics cookies are ignored,
+Equal requests for two visitors are separate operations. Both requests of a double click carry the same cookies or the
+same ``Authorization``. An incoming request with neither header counts as a new visitor. Analytics cookies are ignored,
 because they change with each click.
 
 A second click arrives as a second incoming request. If a view sends the same request twice while it handles one

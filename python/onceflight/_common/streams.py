@@ -82,7 +82,7 @@ class Stream:
         """
         self.is_too_long = False
         self.lease: Optional[float] = None
-        """The seconds for which the producer may work before another caller takes over."""
+        """The number of seconds for which the producer may work before another caller takes over."""
         self.expires_at = float("inf")
         self.on_unwanted: Callable[[], object] = lambda: None
         """Interrupts a producer that is waiting for its source. Any thread may call it."""

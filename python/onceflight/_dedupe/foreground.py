@@ -32,8 +32,8 @@ refresh.
 """
 
 RETRY_PAUSE = 0.001
-"""Seconds that a reader sleeps if it is its turn, but the producer is already running. That can happen if two readers
-joined on the same thread or task.
+"""The number of seconds that a reader sleeps when it has the turn but finds the producer already running. That can
+happen if two readers joined on the same thread or task.
 """
 
 

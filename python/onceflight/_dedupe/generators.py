@@ -1,6 +1,6 @@
 """``@dedupe`` on generators: all callers in this process read one stream.
 
-A call of ``Table.run`` produces the stream. The function that it runs adds each of the generator's items to the stream,
+A call of ``Table.run`` produces the stream. That call's work function adds each of the generator's items to the stream,
 and finally returns the list of all items. The table caches that list like any other result, for later callers and for
 other processes.
 """

@@ -1,8 +1,8 @@
 """Warns when a store holds a function's results under the name of another module.
 
-The function cannot use those results automatically, because a moved function is indistinguishable from a function in
-another program with the same name and even the same code. The store therefore records the module in which each function
-name was first seen, and the warning asks the user to pass a ``scope``.
+The function cannot use those results automatically, because a moved function is indistinguishable from another
+program's function that has the same name and even the same code. The store therefore records the module in which each
+function name was first seen, and the warning asks the user to pass a ``scope``.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ decorated again for each task, and must be checked only once.
 
 
 def check_module(table: Table, name: str, scope: str) -> None:
-    """Starts the check on a background thread. ``scope`` is the module and the ``name`` of a function."""
+    """Starts the check on a background thread. ``scope`` is the function's ``name``, prefixed with its module."""
     url = table._recipe[0]
     thread = Thread(target=_check, args=(table, name, scope), name="onceflight-module-check", daemon=True)
     if not table._closed and _checks.setdefault((url, table._scope, scope), thread) is thread:

@@ -78,7 +78,7 @@ class Owners:
 
 
 def _members(kind: Any, fn: Callable[..., Any]) -> List[Any]:
-    """The attributes of a class and its bases that are ``fn`` or wrap it, under any name."""
+    """Searches a class and its bases, and returns each attribute that is ``fn`` or wraps it, under any name."""
     found = [each for base in kind.__mro__ for each in list(vars(base).values()) if callable(_function_of(each))]
     return [each for each in found if any(fn is one for one in _wrapped(_function_of(each)))]
 

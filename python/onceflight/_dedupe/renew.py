@@ -90,8 +90,8 @@ class Renewal:
         return any(self._staleness) or await self._call(self._state) == "completed"
 
     async def _acquire_guard(self) -> bool:
-        """Acquires the guard and returns True. Returns False without the guard if a renewal that started after this
-        call has cached its result.
+        """Acquires the guard and returns True. If a later renewal has cached its result in the meantime, returns False
+        without the guard.
         """
         table = self._table
         if not table._durable:
@@ -149,7 +149,7 @@ class Renewal:
         return value
 
     def _store(self, value: Any) -> Any:
-        """Stores the value unless the guard was revoked. Returns the value as other callers get it."""
+        """Stores the value unless the guard was revoked. Returns the value in the form that other callers get."""
         result = write(value, self._options["serializer"] or self._table._serializer)
         if result.data is not None:
             status, data = VALUE, result.data

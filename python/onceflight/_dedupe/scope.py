@@ -104,7 +104,7 @@ def _ambiguity(fn: Callable[..., Any], name: str, seen_functions: Dict[str, Any]
 
 
 def _is_conflicting_wrapper(fn: Any, original: Any, name: str, seen_functions: Dict[str, Any]) -> bool:
-    """Returns whether this name already belongs to another wrapper of the same function that behaves differently.
+    """Returns whether this name already belongs to a wrapper that wraps the same function but behaves differently.
 
     A reloaded wrapper does not count, because it wraps a new function.
     """

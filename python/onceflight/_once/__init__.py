@@ -24,10 +24,9 @@ leader has blocked the key. The next request then reads the mark (see ``recover`
 | no mark, and its view is ``repeatable`` | fences the old leader, and leads |
 | anything else | gets 409 until an operator decides, or until an old leader that is still alive settles |
 
-To *fence* a leader is to prevent it from committing. A request or an operator does that by inserting the leader's mark
-before the leader does. The leader's own insert then fails at every isolation level (``LeaseLost``). On SQLite, a leader
-holds a file lock instead of renewing its lease, because a renewal is a write that would make the view's transaction
-fail.
+To *fence* a leader is to prevent it from committing. To do so, another request or an operator inserts the leader's mark
+first. The leader's own insert then fails at every isolation level (``LeaseLost``). On SQLite, a leader holds a file
+lock instead of renewing its lease, because a renewal is a write that would make the view's transaction fail.
 
 Earlier releases may share the database, which has two consequences. First, those releases don't read marks, so a
 repeatable view completes the record in its own commit if the isolation level allows that. Second, a record's name must

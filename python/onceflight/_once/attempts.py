@@ -1,4 +1,4 @@
-"""Derives the idempotency key that a view sends to its payment provider, from the number of finished attempts.
+"""Counts finished attempts to derive the idempotency key that a view sends to its payment provider.
 
 A provider replays its first response for each idempotency key. The key must therefore stay the same while the outcome
 of a charge is unknown, and must change once the application has seen that outcome. The key is therefore derived from a

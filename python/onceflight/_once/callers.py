@@ -23,7 +23,9 @@ class Caller(NamedTuple):
     label: str
     """A description for operators."""
     user: str = ""
-    """The logged-in user, if ``principal`` is a guest because the form was rendered before the login."""
+    """The logged-in user. It is set only if the form was rendered before the login, in which case ``principal`` is a
+    guest.
+    """
     may_read: bool = True
     """Whether the caller may read a stored response. The key alone isn't enough, as it may have leaked from a log."""
     is_weak: bool = True
@@ -40,7 +42,7 @@ def caller_of(
 ) -> Caller:
     """Identifies a caller. The framework has verified ``user`` and ``session``; ``guest`` is the session's ``GUEST``.
 
-    The key in a form that was rendered for a guest contains the guest's ID. That guest remains the form's caller even
+    If a form was rendered for a guest, its key contains the guest's ID. That guest remains the form's caller even
     after a login. Some logins replace the session and so lose the guest ID, which is why the key is also accepted from
     a session without any guest ID. That is safe because guest IDs can't be guessed.
     """

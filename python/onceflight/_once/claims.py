@@ -1,7 +1,7 @@
 """Claims the records of one request: the record of its key, the record of its lock, or both.
 
 Both records are claimed with the same token and settled in the same transaction. The view's commit includes a marker
-row (a *mark*) for each record, from which the record is recovered after a crash. The lock is claimed first, so a
+row (a *mark*) for each record. After a crash, the record is recovered from its mark. The lock is claimed first, so a
 request that dies while it waits for the lock has not claimed any record. The key's record stores the lock's epoch in
 its note, so that ``recovery`` can list and resolve the two records together.
 """
@@ -82,8 +82,8 @@ class Claimant:
         self.token = os.urandom(16)
 
     def claim(self) -> Outcome:
-        # With an attempt count, a claim has several statements. They need a transaction, because a failure between them
-        # would leave a claimed record whose lease nobody renews.
+        # If attempts are counted, a claim has several statements. They need a transaction, because a failure between
+        # them would leave a claimed record whose lease nobody renews.
         return self._resolve(self._claim_all, needs_transaction=self._attempts is not None)
 
     def look_up(self) -> Outcome:

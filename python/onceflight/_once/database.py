@@ -39,9 +39,9 @@ class Database(Protocol):
 def restarting_before_write(records: Records, restart: Callable[[], object]) -> Records:
     """Wraps ``records`` so that the first write calls ``restart``, which must begin a new SQLite transaction.
 
-    If another connection is writing, a write fails immediately in a transaction that has already read, but waits for
-    the write lock in a new transaction. Restarting is safe because every write statement checks its own preconditions,
-    and so doesn't depend on the earlier reads.
+    If another connection is writing, a transaction that has already read data fails as soon as it tries to write,
+    whereas a new transaction waits for the write lock. Restarting is safe because every write statement checks its own
+    preconditions, and so doesn't depend on the earlier reads.
     """
     has_written = False
 

@@ -18,7 +18,7 @@ GUEST_KEY = re.compile(r"[0-9a-f-]{36}-guest-([0-9a-f-]{32,36})")
 """The format of the keys that ``hidden_field`` generates for a guest."""
 
 HAS_KEY = "onceflight.has_key"
-"""The entry in a request's environ or scope which says that its response contains a key field."""
+"""This entry in a request's environ or scope says that the response contains a key field."""
 CDN_CACHE_HEADERS = ("cdn-cache-control", "surrogate-control", "x-accel-expires")
 """Headers that caches obey in place of ``Cache-Control``."""
 
@@ -42,7 +42,7 @@ class Html(str):
 
 
 def hidden_field(guest: str = "") -> Html:
-    """Returns a hidden field with a new key. ``guest`` is the session's ID for an anonymous visitor."""
+    """Returns a hidden field with a new key. ``guest`` is an anonymous visitor's ID from the session."""
     return Html(_inputs([(KEY_FIELD, f"{uuid4()}-guest-{guest}" if guest else str(uuid4()))]))
 
 
@@ -74,7 +74,7 @@ def polling_form(csrf_field: str, key: str, fingerprint: bytes) -> str:
 
 
 def resubmit_form(csrf_field: str, body: bytes) -> str:
-    """Returns a form for the ``carried-out`` page that resubmits the fields with a new key and a current CSRF token."""
+    """Returns the ``carried-out`` page's form, which resubmits the fields with a new key and a current CSRF token."""
     try:
         fields = parse_qsl(body.decode(), keep_blank_values=True, errors="strict")
     except ValueError:

@@ -1,4 +1,4 @@
-"""Shows other processes that a view is still running.
+"""Lets other processes detect that a view is still running.
 
 With a database server, a background task renews the lease. On SQLite, that write would make the view's transaction
 fail, so the leader locks a file beside the database instead. The operating system releases that lock if the process
@@ -20,9 +20,9 @@ from .records import Records, SqlLead
 from .scheduler import scheduler
 
 LEASE = 6.0
-"""The number of seconds after a leader's last heartbeat at which other requests consider it dead."""
+"""Other requests consider a leader dead this many seconds after its last heartbeat."""
 SLOW_VIEW_WARNING = 100.0
-"""The number of seconds after which a warning is logged about a view that is still running."""
+"""A warning is logged if a view is still running after this many seconds."""
 
 
 class Lease:

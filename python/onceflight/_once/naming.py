@@ -3,7 +3,7 @@
 A client key is scoped to its caller, method, host and path. A route key (``key=``) is the same for all callers and
 payloads. A lock (``lock=``) is a separate record that all callers and views share.
 
-An *alias* is a second name for a record. Through its alias, a client key that is a UUID finds its record after the
+An *alias* is a second name for a record. If a client key is a UUID, a retry uses the alias to find the record after the
 caller's identity has changed. A route key uses an alias to find its record after the view has moved to another module.
 """
 

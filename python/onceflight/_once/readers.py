@@ -17,7 +17,7 @@ from .._http.rules import Field, Headers, latin, to_request
 from .options import Options
 
 TRANSIENT = frozenset({"_flashes", "_messages", "csrf_token", "_csrftoken", "_fresh", "_permanent"})
-"""Session entries of Flask, Django and their extensions that change between pages and say nothing about the user."""
+"""These session entries of Flask, Django and their extensions change between pages and say nothing about the user."""
 
 _DELETES_COOKIE = re.compile(r";\s*(max-age=(0|-\d+)\s*(;|$)|expires=[^;]*\b1970\b)", re.IGNORECASE)
 _ANY_UUID = b"00000000-0000-4000-8000-000000000000"

@@ -141,7 +141,7 @@ class Records:
         return self._call_bool("renew", **lead._asdict(), lease=_ms(lease))
 
     def mark(self, lead: SqlLead, verdict: Optional[Verdict] = None, ttl: Optional[float] = None) -> bool:
-        """Writes the lead's marker row (its *mark*), which shows after a crash that the view's transaction has
+        """Writes the lead's marker row (its *mark*), which lets crash recovery see that the view's transaction has
         committed. Call this method at the end of that transaction.
 
         Returns False if another request or an operator has superseded the lead. The transaction must not commit then.

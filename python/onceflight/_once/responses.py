@@ -32,8 +32,8 @@ ROUTE_PROBLEMS = {
         " it was sent with. Look up the result, and don't send it again."
     },
 }
-"""The problem texts for a ``key=`` or ``lock=``, which replace the default advice to use a new key. The client can't
-choose such a key.
+"""The problem texts for a view with ``key=`` or ``lock=``. They replace the default advice to use a new key, because
+the client can't choose such a key.
 """
 
 

@@ -2,7 +2,7 @@
 
 An adapter provides a `Database`, which runs onceflight's short transactions, and a `Transaction`, which stands for the
 view's own transaction. The only change to the view's transaction is that ``mark`` is called before each commit. It adds
-a marker row, the *mark*, which shows after a crash whether the commit took effect.
+a marker row, the *mark*, which lets crash recovery see whether the commit took effect.
 
 | Stage | The adapter calls | The stage ends when |
 |-|-|-|
@@ -36,9 +36,9 @@ applies:
 
 A lock is blocked whenever the key would be, and is released otherwise. With a lock, error messages are ignored.
 
-If the final commit fails, the error propagates to the framework, and the mark shows the next request whether the commit
-took effect. If another request has taken over the key, the client gets 503. If the key was taken over and the view has
-binding rows, ``LeaseLost`` propagates instead.
+If the final commit fails, the error propagates to the framework, and the next request learns from the mark whether the
+commit took effect. If another request has taken over the key, the client gets 503. If the key was taken over and the
+view has binding rows, ``LeaseLost`` propagates instead.
 """
 
 from __future__ import annotations
@@ -298,8 +298,8 @@ class Work:
     def _finishes_attempt(self, verdict: Verdict) -> bool:
         """Returns whether the view has seen the provider's result, so that the next request needs a new provider key.
 
-        A request that never called ``provider_key`` doesn't finish an attempt. Otherwise an invalid form that is sent
-        after a crash would change the provider key, although the application hasn't recorded the earlier charge yet.
+        A request that never called ``provider_key`` doesn't finish an attempt. Otherwise, sending an invalid form after
+        a crash would change the provider key, although the application hasn't recorded the earlier charge yet.
         """
         if self.attempts is None or not self.attempts.is_key_used or self.response is None or verdict.undoes:
             return False
@@ -334,7 +334,7 @@ class Work:
         self._has_binding_rows = True
 
     def set_response(self, response: Answer, *, is_complete: bool = True, flags: int = 0) -> Verdict:
-        """Records the view's response, so that a commit before ``settle`` can store it in the mark."""
+        """Records the view's response, so that it can be stored in the mark if a commit precedes ``settle``."""
         self.response, self._is_complete, self._flags = response, is_complete, flags
         return self._classify()
 
@@ -430,7 +430,7 @@ class Work:
         def settle(records: Records) -> bool:
             is_still_leader = True
             for lead, lead_verdict in granted.verdicts(verdict):
-                # The missing mark is added, or the next request would assume that the view was rolled back.
+                # The missing mark is added. Otherwise the next request would assume that the view was rolled back.
                 if committed_unmarked and lead_verdict.keep == MAY_HAVE_HAPPENED:
                     records.mark(lead)
                 is_still_leader &= records.settle(lead, lead_verdict, ttl, has_mark=has_mark)

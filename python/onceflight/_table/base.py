@@ -64,8 +64,8 @@ class Base:
         # An invalid URL or store is reported by the constructor.
         if self._durable:
             # The connection is closed again, because a preloading server forks its workers next. A worker cannot open a
-            # file that its parent has open, and the parent must not have started threads before it forks. If the store
-            # is unavailable, the first call reports that instead of the constructor, unless ``open_timeout`` is set.
+            # file while its parent holds that file open, and the parent must not have started threads before it forks.
+            # If the store is unavailable, the error is deferred to the first call, unless ``open_timeout`` is set.
             defers_errors = settings["open_timeout_ms"] is None
             if defers_errors:
                 self._open_deadline = monotonic() + (settings["store_timeout_ms"] or 5000) / 1000
@@ -91,7 +91,7 @@ class Base:
         """The time, error code and message of the last failure to open the table."""
         self._spares = deque()
         self._file_users: List[threading.Thread] = []
-        """Other threads that have the SQLite file open. ``close`` joins these threads, so that a program may then move
+        """Other threads that are using the SQLite file. ``close`` joins these threads, so that a program may then move
         the file or fork.
         """
 
@@ -152,7 +152,7 @@ class Base:
         self._invalidate(name)
 
     def _invalidate(self, name: bytes) -> None:
-        """Removes the cached result. Unlike after ``_forget``, a running ``renew`` in memory may still cache its
+        """Removes the cached result. Unlike ``_forget``, this method still lets a running in-memory ``renew`` cache its
         result.
         """
         self._objects.forget(name)

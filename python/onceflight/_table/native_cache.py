@@ -15,7 +15,7 @@ from .._native import REPLAYED, Core, Request, ResponseHandle, check, quick
 RUN = -(2**31)
 LEAD_ID_LEN = 8
 ENTRY_SIZE = 120
-"""The bytes that the library counts for such an entry, besides its key and its fingerprint."""
+"""The size in bytes that the library counts for one native entry, excluding its key and its fingerprint."""
 
 _insert_ids = itertools.count(-1, -1)
 

@@ -68,8 +68,8 @@ class Watch:
 
 
 class _RollbackHook:
-    """Detects a rollback. Django has no rollback hook, but a rollback discards the commit hooks. If this commit hook is
-    garbage collected without having been called, the transaction was therefore rolled back.
+    """Detects a rollback. Django has no rollback hook, but a rollback discards the commit hooks. This object is a
+    commit hook, so the transaction was rolled back if the object is garbage collected without having been called.
     """
 
     def __init__(self, forget: Callable[[], None]) -> None:

@@ -81,7 +81,7 @@ MUST_WAIT = E_TIMEOUT  # A non-blocking begin found a leader, or has not queried
 # Results of these types are shared as they are, because no web framework mutates them.
 PLAIN = frozenset((bool, bytes, dict, float, int, list, str, type(None)))
 
-# One call removes at most this many outdated results, because a process with older code may keep storing new ones.
+# One call removes at most this many outdated results, because a process with older code may keep storing them.
 MAX_DROPS = 3
 
 TOO_LARGE = "it is larger than the table's max_response_len. Raise that, or return less"
@@ -158,7 +158,9 @@ Reply = List[Any]
 def call(
     table: Table, name: bytes, fn: Callable[..., Any], args: Tuple[Any, ...], kwargs: Dict[str, Any], ttl_ms: int
 ) -> Any:
-    """``Table.run`` in memory with no option other than a TTL, for a key that is short enough for the raw functions."""
+    """The fast path of ``Table.run`` in memory. It supports no option other than a TTL, and the key must be short
+    enough for the raw functions.
+    """
     objects = table._objects
     grant: Optional[Grant]
     try:  # This inlines ``table._take``.
@@ -497,7 +499,7 @@ def _lead_over_store(
 def _settle_unkept(table: Base, grant: Grant, name: bytes, result: Result, reply: Reply) -> Generator[Step, None, Any]:
     """Settles a lead whose result cannot be stored, and returns the store's error or None.
 
-    The first of these records that fits the size limit is stored: ``NotKept`` with the fallback value, ``NotKept``
+    These records are tried in order until one fits the size limit: ``NotKept`` with the fallback value, ``NotKept``
     alone, or a record without a response.
     """
     not_kept = NotKept(f"{LOST}: {result.lost}")
@@ -522,8 +524,8 @@ def _settle_with_error(table: Base, grant: Grant, name: bytes, error: Exception,
 
 
 def _abandons(table: Base, grant: Grant, request: Optional[_native.Request], raised: Raised) -> bool:
-    """Returns whether a leader whose work has raised abandons its lead, which records that the work may have had an
-    effect.
+    """Returns whether the leader abandons its lead after an exception from the work. Abandoning records that the work
+    may have had an effect.
 
     With ``at_most_once``, abandoning prevents a repeat of the work. With a fingerprint, abandoning allows only the same
     payload to be retried. After an earlier attempt, abandoning preserves the attempt number and the checkpoint for the

@@ -6,10 +6,10 @@ that block inside it. A wait with a deadline does not count as part of a cycle, 
 caller that waits for its own lead is rejected even if it has a deadline.
 
 A thread that has received its response stays registered until it runs again, and its key may have a new leader by then.
-A cycle therefore counts only if, for each wait in it, the key still has the leader that the wait saw at its last check.
+A cycle therefore counts only if none of its keys has changed leaders since the wait for that key was last checked.
 
-Only waits for keys are tracked. If a leader joins a thread or awaits a task that needs the leader's key, the wait is
-logged but not rejected.
+Only waits for keys are tracked. A leader may also wait for a thread or task that in turn needs the leader's key. That
+deadlock is logged as a long wait, but is not rejected.
 """
 
 from __future__ import annotations

@@ -58,8 +58,8 @@ def is_coroutine_function(fn: Callable[..., Any]) -> bool:
 def is_time_limit(error: BaseException) -> bool:
     """Returns whether a signal handler raised the exception, as with Celery's soft time limit.
 
-    Only handlers that are still installed count. A handler that the user's function installed for its own timeout has
-    been removed by now, so its exception is an ordinary failure.
+    Only handlers that are still installed count. If the user's function installed a handler for its own timeout, that
+    handler has been removed by now, so its exception is an ordinary failure.
     """
     if threading.current_thread() is not threading.main_thread():
         return False

@@ -48,7 +48,7 @@ def is_streamed(response: Any) -> bool:
 
 def copy_response(response: Any) -> Any:
     if is_streamed(response):
-        return response  # A streamed response cannot be copied. A follower that would get it gets `NotKept` instead.
+        return response  # A streamed response cannot be copied. Followers get `NotKept` instead.
     clone = object.__new__(type(response))
     for name, item in vars(response).items():
         if name in MUTATED:

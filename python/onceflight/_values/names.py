@@ -1,8 +1,8 @@
 """Encodes any value as a key or a fingerprint. Stored records are looked up by this encoding, so it must not change.
 
-Values that ``_common.keys`` accepts use its encoding, and dicts of such values keep the encoding of earlier releases.
-Any other value is ``FF``, a tag, ``:`` and its content. A class is identified by its module and name. A value is
-rejected if that name does not identify its class.
+A value that ``_common.keys`` accepts is encoded by that module, and dicts of such values keep the encoding of earlier
+releases. Any other value is ``FF``, a tag, ``:`` and its content. A class is identified by its module and name. A value
+is rejected if that name does not identify its class.
 
 | value | content |
 |-|-|
@@ -79,9 +79,9 @@ def to_name(value: Any) -> bytes:
 def encode_argument(value: Any) -> bytes:
     """Encodes an argument for the default key. Unlike ``to_name``, it accepts None.
 
-    It also distinguishes some values that ``to_name`` must encode identically to stay compatible with stored keys:
-    bytes and text, a subclass and its base, time zones with the same offset, and the formats of memoryviews and
-    categoricals.
+    To stay compatible with stored keys, ``to_name`` gives some different values the same encoding. This function
+    distinguishes them: bytes and text, a subclass and its base, time zones with the same offset, and the formats of
+    memoryviews and categoricals.
     """
     try:
         return _bytes(value, is_exact=True)
@@ -231,8 +231,8 @@ def _pandas_types(value: Any) -> list[Any]:
 
 
 def _lists(value: Any) -> Optional[Dict[Any, Any]]:
-    """Returns all values of a multi-valued dict, whose ``items`` yields only one value per name. Examples are Django's
-    ``QueryDict`` and Werkzeug's ``MultiDict``.
+    """Returns all values of a multi-valued dict. The ``items`` method of such a dict yields only one value per name.
+    Examples are Django's ``QueryDict`` and Werkzeug's ``MultiDict``.
     """
     if hasattr(type(value), "lists"):
         lists = dict(value.lists())

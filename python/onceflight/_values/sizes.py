@@ -24,8 +24,8 @@ from typing import Any, Callable, Dict, Hashable, Iterable, List, Set, Tuple, ca
 from .names import has_value
 
 BLOCK = 4096  # Objects of at least this many bytes are counted once for all results.
-# The keys of a dict count only if it has more than this many. The keys of a smaller dict are usually field names that
-# all results share.
+# A dict's keys are counted only if there are more than this many. The keys of a smaller dict are usually field names
+# that all results share.
 MAX_SHARED_KEYS = 32
 MAX_NEIGHBOURS = 200  # The number of neighbouring objects that are searched for references back to an object.
 ATOMS = frozenset((bool, bytearray, bytes, complex, float, int, str, type(None)))
@@ -79,7 +79,7 @@ class _Walk:
         self._references: Dict[int, int] = defaultdict(int)
         # The objects in `_references` that also have references that the traversal has not found yet.
         self._candidates: Dict[int, Any] = {}
-        # The candidates whose remaining references all come from objects that the candidate itself owns.
+        # A candidate is in this set if all its remaining references come from objects that it owns.
         self._owned: Set[int] = set()
         self._seen: Dict[int, Any] = {}  # The objects are kept alive here, so that their addresses are not reused.
         self._objects: Set[int] = set()  # The objects that have attributes.
@@ -125,8 +125,8 @@ class _Walk:
         return own
 
     def in_cycles(self) -> List[Any]:
-        """Returns the candidates that only the result and reference cycles keep alive, such as the root of a nested
-        tree.
+        """Returns the candidates that are kept alive only by the result and by reference cycles, such as the root of a
+        nested tree.
 
         As in Python's garbage collector, the rest of the program *holds* an object if the object has a reference that
         the search hasn't found, or if a held object refers to it.

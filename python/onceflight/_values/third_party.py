@@ -112,7 +112,9 @@ def is_time_scalar(value: Any) -> bool:
 
 
 def array_state(array: Any) -> Any:
-    """The array in numpy's ``.npy`` format, or its shape and items where that format would pickle the items."""
+    """Returns the array in numpy's ``.npy`` format. If that format would pickle the items, returns the shape and the
+    items instead.
+    """
     if array.dtype.kind == "O":
         return [list(array.shape), list(array.flat)]
     if array.dtype.kind == "T":

@@ -1,4 +1,4 @@
-"""Defers the commits of an atomic or repeatable view until its response is known, by turning them into savepoints."""
+"""Turns the commits of an atomic or repeatable view into savepoints, to defer them until the response is known."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from .drivers import execute_raw, has_write_lock, in_sqlite_transaction, is_auto
 GUARD = "SAVEPOINT onceflight"
 """A savepoint that is set at the first deferred commit, to detect a lost transaction.
 
-MySQL resolves a deadlock by rolling back a whole transaction. If the view continues in a new transaction, releasing
-this savepoint fails. That failure prevents storing a response whose rows were lost.
+MySQL resolves a deadlock by rolling back a whole transaction. If the view continues in a new transaction, this
+savepoint can no longer be released. The resulting error keeps the response from being stored without its rows.
 """
 
 
@@ -48,7 +48,7 @@ class DeferredCommits:
         connection = self._connect()
         if may_lock and connection.dialect.name == "sqlite":
             if is_shared and in_sqlite_transaction(connection) and not has_write_lock(connection):
-                # A transaction that has already read would fail instead of waiting for the write lock, so it is ended.
+                # After a read, the transaction would fail instead of waiting for the write lock, so it is ended.
                 execute_raw(connection, "COMMIT")
             if not in_sqlite_transaction(connection):
                 # Without an enclosing transaction, releasing one of the view's own savepoints would commit.

@@ -41,7 +41,9 @@ def in_sqlite_transaction(connection: Connection) -> bool:
 
 
 def rows_changed(connection: Connection) -> int:
-    """Returns the rows changed since a SQLite connection was opened, even by raw cursors, or 0 for other databases."""
+    """Returns how many rows a SQLite connection has changed since it was opened, including changes through raw cursors.
+    Returns 0 for other databases.
+    """
     return 0 if (driver := _sqlite_driver(connection)) is None else int(driver.total_changes)
 
 

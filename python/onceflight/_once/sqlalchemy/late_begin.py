@@ -1,7 +1,7 @@
 """On SQLite, delays a view's transaction until its first write, even if the application sends BEGIN before it reads.
 
-An open transaction that has read causes one of two problems. Without WAL mode, it blocks all other commits. In WAL
-mode, it can no longer write after another transaction has committed, and every claim by another request is such a
+Once an open transaction has read data, it causes one of two problems. Without WAL mode, it blocks all other commits. In
+WAL mode, it can no longer write after another transaction has committed, and every claim by another request is such a
 commit.
 
 This module therefore restarts the view's transaction after each read. It stops doing so when SQLite reports that the
@@ -40,8 +40,8 @@ class LateBegin:
             return self._track_savepoint(*savepoint.groups())
         if not in_sqlite_transaction(connection):
             return
-        # A query that fetches a column default for an INSERT or UPDATE doesn't count as a read, because SQLAlchemy
-        # takes its rows directly from the cursor, and a write follows.
+        # SQLAlchemy may query a column default for an INSERT or UPDATE. That query doesn't count as a read, because
+        # SQLAlchemy takes its rows directly from the cursor, and a write follows.
         is_read = context is not None and not context.is_crud and cursor.description is not None
         if not is_read or not self._begin_statements or writes_to_sqlite(connection):
             return self.stop_restarting()

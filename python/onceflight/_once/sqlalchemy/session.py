@@ -100,7 +100,7 @@ class ViewSession:
 
     @property
     def awaits_commit(self) -> bool:
-        """Whether settling must wait until the session has committed or closed."""
+        """Whether the key can be settled only after the session has committed or closed."""
         if self._has_uncommitted_writes:
             return True
         if self._connection is None or self.has_deferred_commits:

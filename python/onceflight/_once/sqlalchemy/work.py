@@ -139,8 +139,8 @@ class SessionWork(Work):
             self.lock_version = LockVersion(self.request.lock, self.attempts.read(records))
 
     def _claim_on_sqlite(self) -> None:
-        """Claims the key, which commits the session's earlier writes. That is unavoidable, because SQLite allows only
-        one writer and the claim must be durable before the view starts.
+        """Claims the key, and thereby commits the session's earlier writes. That is unavoidable, because SQLite allows
+        only one writer and the claim must be durable before the view starts.
 
         If dependencies held the write lock, the lock is reacquired immediately after the commit. If another connection
         has written between these two steps, the dependencies' checks may be outdated, and the request is rejected.

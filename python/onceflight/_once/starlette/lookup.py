@@ -113,7 +113,7 @@ async def _look_up(
     except Refused:  # The endpoint rejects the invalid key later, after FastAPI has validated the request.
         return
     if route is not None and named.caller.is_weak:
-        # Anyone can guess the value of a `key=`, and this caller is no verified user. A later dependency may be the
+        # Anyone can guess the value of a `key=`, and this caller is not a verified user. A later dependency may be the
         # only permission check, so the response isn't replayed before that dependency has run.
         return
     work = SessionWork(named, policy, SqlalchemyDatabase(bind, running_loop()), session)
@@ -164,8 +164,8 @@ def _keyword_only(parameter: Parameter) -> Parameter:
 
 
 def _nested_session(call: Callable[..., Any]) -> Optional[params.Depends]:
-    """Finds a session that only a dependency takes, such as a repository. Through FastAPI's dependency cache, the
-    lookup gets the same session.
+    """Finds a session that is a parameter of a dependency (such as a repository) rather than of the endpoint. Through
+    FastAPI's dependency cache, the lookup gets the same session.
     """
     for dependency in _dependencies(call):
         if dependency.is_session:

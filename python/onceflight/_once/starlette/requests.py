@@ -27,7 +27,7 @@ IDENTITIES = ("id", "pk", "identity", "username", "sub", "email", "name")
 """The attributes that identify a user, in order of preference."""
 
 DISPLAY_NAME = "name "
-"""The prefix of an identity that several users may share."""
+"""An identity with this prefix is only a display name, so several users may have the same identity."""
 BODY = "onceflight.body"  # This scope entry caches the parsed body.
 # This scope entry holds a copy of the session from before the endpoint's dependencies ran.
 SESSION = "onceflight.session"
