@@ -49,7 +49,8 @@
 /// thread at a time. After `fork`, inherited objects fail with ONCEFLIGHT_E_FORKED in the child.
 ///
 /// **Errors.** A call that fails throws onceflight::Error. With `-fno-exceptions` it returns an
-/// onceflight::Expected instead, and a constructor that fails aborts, so prefer `create` there.
+/// onceflight::Expected instead, but a constructor can only abort on failure, so prefer `create` in
+/// such builds.
 ///
 /// **Sections.** Core calls; Results; Errors; Options and requests; Leads; Event loops; Sessions;
 /// Keys, SQL and logging; Implementation.
@@ -148,7 +149,7 @@ public:
     /// Creates an in-memory table.
     explicit Table(const Options &options);
 
-    /// Calls `work`, or waits for the caller that is running it for the same key.
+    /// Calls `work`, or waits if another caller is already running the work for the same key.
     ///
     /// @param request The key, as anything that converts to `std::string_view`, or a Request.
     /// @param work Any callable. It may take a `Lead &`, for example to ask which attempt this is.
@@ -712,8 +713,9 @@ inline Fallible<std::uint64_t> non_negative_ms(milliseconds time)
 
 /// A duration in milliseconds, converted from any `std::chrono` duration that is at least as coarse.
 ///
-/// The maximum of any type, such as `std::chrono::hours::max()`, means `forever`. Other durations
-/// that overflow throw ONCEFLIGHT_E_INVALID, or become `forever` if exceptions are disabled.
+/// The maximum of any type, such as `std::chrono::hours::max()`, means `forever`. If any other
+/// duration overflows, the conversion throws ONCEFLIGHT_E_INVALID, or yields `forever` if
+/// exceptions are disabled.
 class Duration : public milliseconds {
 public:
     constexpr Duration() noexcept : milliseconds(0) {}
@@ -752,9 +754,9 @@ public:
 
     /// Sets how long results are cached.
     Options &completed_ttl(Duration ttl) { return set(onceflight_options_set_completed_ttl_ms, ttl); }
-    /// Sets how long after its TTL a result is still served while one caller refreshes it.
+    /// Sets how long an expired result is still served while one caller refreshes it.
     Options &stale_for(Duration time) { return set(onceflight_options_set_stale_for_ms, time); }
-    /// Sets how long before the end of its TTL a result is refreshed.
+    /// Makes a result due for a refresh this long before its TTL ends.
     Options &renew_before(Duration time) { return set(onceflight_options_set_renew_before_ms, time); }
     /// Sets how long a leader may take before another caller may take over.
     Options &lease(Duration lease) { return set(onceflight_options_set_lease_ms, lease); }
@@ -783,7 +785,7 @@ public:
     Options &max_completed_bytes(std::uint64_t bytes) { return set(onceflight_options_set_max_completed_bytes, bytes); }
     /// Limits the length of a key.
     Options &max_key_len(std::uint64_t bytes) { return set(onceflight_options_set_max_key_len, bytes); }
-    /// Limits the length of a result in bytes.
+    /// Limits the length of a result that is a string or a Body.
     Options &max_response_len(std::uint64_t bytes) { return set(onceflight_options_set_max_response_len, bytes); }
     /// Chooses what happens when a leader cancels.
     Options &on_cancel(OnCancel policy) { return set(onceflight_options_set_on_cancel, static_cast<std::uint64_t>(policy)); }
@@ -859,7 +861,7 @@ struct Request {
     }
 };
 
-/// An object with its own TTL and weight, for the work of Table::run to return.
+/// An object with its own TTL and weight. Return it from the work that you pass to Table::run.
 ///
 /// @code
 /// const auto image = table.run(path, [&] {
@@ -977,7 +979,7 @@ public:
     /// Returns the number of callers in this process that wait for this lead.
     [[nodiscard]] std::uint64_t followers() const noexcept { return onceflight_followers(table_.get(), id_); }
 
-    /// Extends the lease, so that it expires `lease` from now.
+    /// Extends the lease, so that it expires after the given duration, counted from now.
     Fallible<void> renew(Duration lease) { return detail::check(onceflight_renew(table_.get(), id_, detail::to_ms(lease))); }
     /// Saves progress for the next leader, in case the current leader is lost.
     Fallible<void> checkpoint(std::string_view bytes)
@@ -1638,8 +1640,8 @@ struct RunVoid<Work, Key, std::enable_if_t<std::is_convertible_v<Key, Request> &
 /// The status of a response that carries a failure message. It is the same in every language.
 inline constexpr std::int32_t failed_status = 0x6661696c; // "fail"
 
-/// Fails with the failure that the response describes. This is a separate function so that
-/// `check_failure` can be inlined.
+/// Throws or returns the leader's error, which the response describes. This is a separate function
+/// so that `check_failure` can be inlined.
 [[gnu::cold]] inline Fallible<void> fail_with_leader_error(const Response &response)
 {
     if (const auto failure = Shared::get<Failure>(response.get()))
@@ -1654,7 +1656,7 @@ inline constexpr std::int32_t failed_status = 0x6661696c; // "fail"
     ONCEFLIGHT_FAIL(WorkFailed(response.body()));
 }
 
-/// Fails with the leader's failure, if the response describes one.
+/// Throws or returns the leader's error, if the response describes one.
 inline Fallible<void> check_failure(const Response &response)
 {
     if (response.status() == failed_status)
@@ -1662,7 +1664,7 @@ inline Fallible<void> check_failure(const Response &response)
     return Fallible<void>();
 }
 
-/// Fails unless the response is a result in bytes.
+/// Fails if the response carries an object or an error instead of bytes.
 inline Fallible<void> check_bytes(const Response &response)
 {
     ONCEFLIGHT_TRY(check_failure(response));

@@ -28,7 +28,7 @@ pub struct onceflight_batch {
     states: Vec<KeyState>,
     /// The indexes of the requests that need work and that `next` has not returned yet.
     undelivered: Vec<usize>,
-    /// The requests that `next` returned last, with their leads.
+    /// The requests that the latest call to `next` returned, with their leads.
     delivered: Vec<(usize, Option<u64>)>,
     max_response_len: usize,
 }
@@ -105,7 +105,7 @@ pub unsafe extern "C" fn onceflight_batch_next(
     })
 }
 
-/// Completes `count` of the requests that onceflight_batch_next last returned.
+/// Completes `count` requests from among those that onceflight_batch_next last returned.
 ///
 /// Request `places[i]` is completed with `statuses[i]` and `results[i]`. If `statuses` is NULL,
 /// every status is 0. The bytes are copied.

@@ -33,8 +33,8 @@ pub unsafe extern "C" fn onceflight_begin(
     response: *mut *mut onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers are valid. The caller does not free the table before this
-        // call is blocked in `wait`, which does not access the table.
+        // SAFETY: the caller's pointers are valid. The header requires the caller to keep the table
+        // alive until this call returns or blocks in `wait`, and `wait` does not access the table.
         let (outs, table) = unsafe { (BeginOutParams::reset(lead, response)?, table_ref(table)?) };
         // SAFETY: the caller's key is readable during this call.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
@@ -88,8 +88,8 @@ pub unsafe extern "C" fn onceflight_begin_request(
                 return Ok(outs.put(begun));
             }
         }
-        // SAFETY: the caller does not free the table before this call is blocked in `wait`, which
-        // does not access the table.
+        // SAFETY: the header requires the caller to keep the table alive until this call returns or
+        // blocks in `wait`, and `wait` does not access the table.
         let (next, timeout) = unsafe { start(table, request) }?;
         // `next` does not borrow the table, which may be freed from here on.
         Ok(outs.put(next.wait(timeout)?))

@@ -47,7 +47,8 @@ pub const ONCEFLIGHT_E_TOO_LARGE: i32 = -10;
 pub const ONCEFLIGHT_E_CLOSED: i32 = -11;
 /// The object was created by the parent process, before `fork`.
 pub const ONCEFLIGHT_E_FORKED: i32 = -12;
-/// The store failed or is unreachable. A begin that returns this has not granted a lead.
+/// The store failed or is unreachable. If a begin function returns this code, it has not granted a
+/// lead.
 pub const ONCEFLIGHT_E_STORE: i32 = -13;
 /// An earlier attempt may have taken effect, and `at_most_once` has blocked the key.
 pub const ONCEFLIGHT_E_UNKNOWN: i32 = -14;

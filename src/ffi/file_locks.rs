@@ -1,5 +1,5 @@
 //! Lets two copies of SQLite in one process share a file. One copy is linked into this library, and
-//! the other may be, for example, that of Python's `sqlite3` module.
+//! the other may belong to Python's `sqlite3` module, for example.
 //!
 //! SQLite uses POSIX locks, which belong to the process. Two copies therefore do not exclude each
 //! other, and when either closes a descriptor of the file, both lose their locks. Open file
@@ -249,9 +249,9 @@ impl OpenFile {
         if self.descriptors.iter().any(|it| !it.is_closed) {
             return false;
         }
-        // A write lock on the whole file succeeds only if nobody else has a lock. It also prevents
-        // new locks while the descriptors are being closed, because the lock descriptor is closed
-        // last.
+        // Taking a write lock on the whole file succeeds only if nobody else has a lock. The write
+        // lock also prevents new locks while the descriptors are being closed, because the lock
+        // descriptor is closed last.
         let unlocked = self.lock(F_WRLCK);
         if unlocked {
             // SAFETY: SQLite has closed the descriptors, and the caller discards this entry.

@@ -56,15 +56,17 @@ pub struct onceflight_http_options {
     pub problems: *const c_char,
     /// The URL of your documentation on idempotency keys, or NULL.
     pub docs: *const c_char,
-    /// Space-separated names of headers not to store, in addition to hop-by-hop headers; or NULL.
+    /// Space-separated names of headers to omit from stored responses, or NULL. Hop-by-hop headers
+    /// are always omitted.
     pub strip: *const c_char,
     /// The maximum body length of a request with a key. ONCEFLIGHT_DEFAULT selects 16 MiB.
     pub max_request: u64,
     /// The delay for the Retry-After header. ONCEFLIGHT_DEFAULT selects one second.
     pub retry_after_ms: u64,
-    /// Overrides the status of a successful POST or PATCH when it is executed, unless it is 0.
+    /// The status to send when a POST or PATCH is executed successfully. Set both this field and
+    /// `repeated_status`, or leave both at 0 to keep the application's status.
     pub first_status: i32,
-    /// Overrides the status of a successful POST or PATCH when it is replayed, unless it is 0.
+    /// The status to send when a successful POST or PATCH is replayed. See `first_status`.
     pub repeated_status: i32,
     /// If 1, unquoted keys are rejected.
     pub strict_keys: u32,
@@ -258,7 +260,7 @@ pub(super) fn status(code: i32) -> Result<StatusCode, CallFailure> {
 }
 
 /// # Safety
-/// `http` is NULL or rules that aren't freed while the result is used.
+/// `http` is NULL, or points to rules that stay alive while the result is used.
 pub(super) unsafe fn http_ref<'a>(
     http: *const onceflight_http,
 ) -> Result<&'a onceflight_http, CallFailure> {

@@ -31,8 +31,8 @@ pub struct onceflight_http_name {
     pub key: [u8; 288],
     /// The length of `name`.
     pub name_len: usize,
-    /// The record's name for `onceflight inspect` and `onceflight evict`: the 32 hexadecimal digits
-    /// that encode the record's scope, the client's key and the host. See also `operation`.
+    /// The record's name for `onceflight inspect` and `onceflight evict`: the record's scope as 32
+    /// hexadecimal digits, followed by the client's key and the host. See also `operation`.
     pub name: [u8; 544],
     /// Private: 1 if `name` has the format that older releases used.
     pub is_old: u32,
@@ -150,8 +150,8 @@ impl<'a> HttpName<'a> {
     }
 
     /// Splits `text` into the scope and the key of a record in a store. If the table has a scope of
-    /// its own, or the name is in the legacy format, the record uses the table's scope and all of
-    /// `text` is the key.
+    /// its own, or the name is in the legacy format, the record uses the table's scope, and its key
+    /// is all of `text`.
     pub fn split(self, text: &'a [u8], table_scope: &[u8]) -> (Vec<u8>, &'a [u8]) {
         let has_own_scope = table_scope.is_empty() && *field!(self, is_old) == 0;
         match parse_scope(text).filter(|_| has_own_scope) {

@@ -31,9 +31,9 @@ pub const ONCEFLIGHT_HTTP_NOT_EXECUTED: i32 = 503;
 /// A reason for a rejection: the execution failed without a response, and may have taken effect.
 pub const ONCEFLIGHT_HTTP_NO_RESPONSE: i32 = 500;
 
-/// Builds the reply for a request whose begin returned the response `kept`. The reply is the
-/// original response, marked as a replay. If the original response was not stored, the reply is a
-/// rejection. Free `*response`.
+/// Builds the reply for a duplicate request from `kept`, the response that the begin call returned.
+/// The reply is the original response, marked as a replay. If the original response was not stored,
+/// the reply is a rejection. Free `*response`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_replay(
     http: *const onceflight_http,
@@ -101,7 +101,8 @@ fn replay<'k>(rules: &Rules, request: &HttpRequest<'_>, kept: (i32, &'k [u8])) -
 
 /// Builds the reply for a request that was not executed. Free `*response`.
 ///
-/// `reason` is the error that the begin returned, ONCEFLIGHT_BYPASS, or one of the reasons above.
+/// `reason` is the error that the begin call returned, ONCEFLIGHT_BYPASS, or one of the reasons
+/// above.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_refuse(
     http: *const onceflight_http,

@@ -68,8 +68,8 @@ pub struct onceflight_http_request {
     pub content_encoding: *const u8,
     /// The length of `content_encoding`.
     pub content_encoding_len: usize,
-    /// The principal that this server passed for the same client to earlier releases (see
-    /// `old_names`). Pass NULL if it equals `principal`.
+    /// The principal that this server passed for the same client when it used an earlier release of
+    /// the library (see `old_names`). Pass NULL if it equals `principal`.
     pub former_principal: *const u8,
     /// The length of `former_principal`.
     pub former_principal_len: usize,

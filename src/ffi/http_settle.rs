@@ -33,8 +33,8 @@ pub const ONCEFLIGHT_HTTP_TELLS_OF_AN_ERROR: u64 = 2;
 pub const ONCEFLIGHT_HTTP_HAS_WRITTEN: u64 = 4;
 /// A signal: the view raised an exception, or its transaction cannot commit.
 pub const ONCEFLIGHT_HTTP_HAS_FAILED: u64 = 8;
-/// A signal: the view changes only the database that has the records, so a rollback undoes all of
-/// the view's effects.
+/// A signal: the view changes only the database that stores the records, so a rollback undoes all
+/// of the view's effects.
 pub const ONCEFLIGHT_HTTP_ONLY_DATABASE: u64 = 16;
 /// A signal: the server never repeats a request that may have taken effect.
 pub const ONCEFLIGHT_HTTP_AT_MOST_ONCE: u64 = 32;

@@ -19,8 +19,8 @@ pub struct onceflight_lead_info {
     /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
     /// A fencing token. It increases with every leader of a key, so another system can reject a
-    /// superseded leader. Read the token before the work starts. In an in-memory table, a leader
-    /// that first reads its token after it has been superseded receives 1, the lowest token.
+    /// superseded leader. Read the token before the work starts. In an in-memory table, if a leader
+    /// is superseded before it has read its token, it receives 1, the lowest token.
     pub fence: u64,
     /// 1 for the first leader of a flight, and one more for each successor.
     pub attempt: u32,
@@ -69,8 +69,8 @@ pub unsafe extern "C" fn onceflight_followers(
     followers
 }
 
-/// Extends a lease so that it expires `lease_ms` from now. ONCEFLIGHT_DEFAULT selects the lease's
-/// original length.
+/// Extends a lease so that it expires in `lease_ms` milliseconds. ONCEFLIGHT_DEFAULT selects the
+/// lease's original length.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_renew(
     table: *const onceflight_table,

@@ -62,7 +62,7 @@ fn queue() -> Arc<Queue> {
 /// The log contains warnings about events that no call reports as an error: for example, a store
 /// became unavailable or recovered, a lead was taken over, or a caller has waited for a long time.
 /// The log never contains keys, payloads or passwords. Collection starts with the first call of
-/// this function, and the last 256 are retained. `buffer` and `size` are as in
+/// this function, and the last 256 lines are retained. `buffer` and `size` are as in
 /// onceflight_last_error.
 ///
 /// @retval ONCEFLIGHT_E_TIMEOUT No line arrived in time.

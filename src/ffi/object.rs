@@ -15,10 +15,11 @@ use crate::response::{Object, Response};
 /// onceflight_response_object.
 ///
 /// Unless `destroy` is NULL, `destroy(object)` is called exactly once, when the last reference to
-/// the response is released. The call may happen on any thread, including a thread of the library
-/// when the TTL expires. onceflight_table_close_wait waits for a destructor that is running on such
-/// a thread. `exit` and the end of `main` also wait for it, for up to 8 seconds. The shared library
-/// (the *plugin*) that contains `destroy` stays loaded; see onceflight_keep_loaded.
+/// the response is released. The call may happen on any thread. When the TTL expires, it may happen
+/// on one of the library's threads. onceflight_table_close_wait waits for a destructor that is
+/// running on such a thread. `exit` and the end of `main` also wait for it, for up to 8 seconds.
+/// The shared library (the *plugin*) that contains `destroy` stays loaded; see
+/// onceflight_keep_loaded.
 ///
 /// After an error, the caller still owns the object. The exception is ONCEFLIGHT_E_PANIC: the
 /// library may then have cached or destroyed the object, so the caller must not destroy it.
@@ -103,8 +104,8 @@ pub unsafe extern "C" fn onceflight_abandon_with_object(
     })
 }
 
-/// Keeps the plugin that contains this address loaded until the process exits, even after
-/// `dlclose`.
+/// Finds the plugin that contains this address, and keeps it loaded until the process exits, even
+/// after `dlclose`.
 ///
 /// onceflight_complete_object also keeps the plugin loaded, and needs the dynamic loader's lock to
 /// do so. The loader holds that lock while a plugin's constructor runs. If such a constructor may
@@ -124,7 +125,8 @@ fn keep_loaded(code: *const c_void) -> Result<(), CallFailure> {
     Err(Error::new(ErrorKind::Unsupported, detail).into())
 }
 
-/// Wraps an object in a response, and keeps the module of its destructor loaded.
+/// Wraps an object in a response, and prevents the module that contains its destructor from being
+/// unloaded.
 pub(super) fn response_with_object(
     object: *mut c_void,
     destroy: Option<unsafe extern "C" fn(*mut c_void)>,

@@ -46,7 +46,7 @@ const _: () = assert!(MAX_SCOPE == crate::store::RecordKey::MAX_SCOPE);
 pub(super) struct LengthLimits {
     pub key: usize,
     pub response: usize,
-    /// The limit for HTTP responses, which has the store's default even in an in-memory table. For
+    /// The limit for HTTP responses. Even an in-memory table uses the same default as a store. For
     /// a response above this limit, the table records that the request was executed. Without the
     /// limit, a response that exceeded the cache's capacity would not be cached, and a retry would
     /// execute the request again.
@@ -278,8 +278,8 @@ pub unsafe extern "C" fn onceflight_options_set_offer_ms(
     unsafe { set(options, "offer_ms", value) }
 }
 
-/// Sets how long the store may take to respond, including when it is opened. A failed attempt to
-/// settle a lead is retried for up to the same duration. Default: 5 seconds.
+/// Sets how long the store may take to respond. The limit also applies to opening the store. A
+/// failed attempt to settle a lead is retried for up to the same duration. Default: 5 seconds.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_store_timeout_ms(
     options: *mut onceflight_options,
@@ -367,8 +367,8 @@ pub unsafe extern "C" fn onceflight_options_set_max_key_len(
 
 /// Limits the length of a response or a checkpoint.
 ///
-/// Default: 16 MiB with a store, and for HTTP responses. Otherwise there is no limit other than
-/// that of the format, which is just under 4 GiB.
+/// Default: 16 MiB if the table has a store or the response is an HTTP response. Otherwise there is
+/// no limit other than that of the format, which is just under 4 GiB.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_max_response_len(
     options: *mut onceflight_options,

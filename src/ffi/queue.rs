@@ -328,8 +328,8 @@ unsafe fn create_queue(
     })
 }
 
-/// Returns a file descriptor that is readable while the queue has an event, for poll, epoll or
-/// libuv. Returns -1 if the queue has none or is NULL.
+/// Returns a file descriptor for poll, epoll or libuv. The descriptor is readable while the queue
+/// has an event. Returns -1 if the queue has no descriptor or is NULL.
 ///
 /// Do not close the descriptor. If your event loop reads from it, call onceflight_queue_next
 /// afterwards until it returns ONCEFLIGHT_E_TIMEOUT.
@@ -352,8 +352,9 @@ pub unsafe extern "C" fn onceflight_queue_next(
     event: *mut onceflight_event,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers are valid. The queue is not freed before this call blocks,
-        // and from then on the `Arc` keeps it alive.
+        // SAFETY: the caller's pointers are valid. The header requires the caller to keep the queue
+        // alive until this call returns or blocks. While the call is blocked, the `Arc` keeps the
+        // queue alive.
         let (out, queue) = unsafe { (OutFields::reset(event, "event")?, clone_queue(queue)?) };
         out.put(&queue.next(clock::after(clock::span(duration(timeout_ms))))?);
         Ok(ONCEFLIGHT_OK)
@@ -489,8 +490,8 @@ pub unsafe extern "C" fn onceflight_begin_queued(
 /// Like onceflight_queue_next, with one out-parameter per field. Each of them may be NULL.
 ///
 /// If `response` is NULL, the response is freed. Pass `lead` if any request was begun on this
-/// queue. Otherwise a lead that arrives can never be settled, and by default its followers wait
-/// forever.
+/// queue. Otherwise, if an event grants a lead, that lead can never be settled, and by default its
+/// followers wait forever.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_take(
     queue: *const onceflight_queue,

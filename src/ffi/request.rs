@@ -11,13 +11,13 @@ use crate::table::internal::{Refresh, Staleness, TableConfig};
 
 /// Promises that the calling thread will settle the lead, so that the library can detect deadlocks.
 pub const ONCEFLIGHT_SAME_THREAD: u32 = 1;
-/// Lets this caller lead a key that `at_most_once` has blocked.
+/// Lets this caller become the leader of a key that `at_most_once` has blocked.
 pub const ONCEFLIGHT_RECOVER: u32 = 2;
 /// Has no effect. It is accepted for compatibility.
 pub const ONCEFLIGHT_IN_TURN: u32 = 4;
-/// Delays further refreshes of a stale response after three consecutive refreshes have failed.
-/// During the delay, which grows from 1 to 30 seconds, this caller receives the stale response
-/// instead of the lead. With a store, each process counts its own failures.
+/// After three consecutive refreshes of a stale response have failed, this flag delays the next
+/// ones. During the delay, which grows from 1 to 30 seconds, this caller receives the stale
+/// response instead of the lead. With a store, each process counts its own failures.
 pub const ONCEFLIGHT_BACK_OFF: u32 = 8;
 /// This caller receives a stale response, and never leads its refresh. The caller can still become
 /// the leader if nothing is cached.
@@ -44,7 +44,7 @@ pub struct onceflight_request {
     pub fingerprint_len: usize,
     /// How long to wait for the leader. It may be 0 or ONCEFLIGHT_FOREVER.
     pub timeout_ms: u64,
-    /// The lease if this caller leads, or ONCEFLIGHT_DEFAULT.
+    /// The lease to use if this caller becomes the leader, or ONCEFLIGHT_DEFAULT.
     pub lease_ms: u64,
     /// The response's TTL if this caller leads, or ONCEFLIGHT_DEFAULT.
     pub ttl_ms: u64,
@@ -52,9 +52,9 @@ pub struct onceflight_request {
     pub flags: u32,
     /// The result of onceflight_http_identify, which replaces `key` and `fingerprint`; or NULL.
     pub http_name: *const onceflight_http_name,
-    /// Overrides onceflight_options_set_stale_for_ms, unless it is ONCEFLIGHT_DEFAULT.
+    /// A value that overrides onceflight_options_set_stale_for_ms, or ONCEFLIGHT_DEFAULT.
     pub stale_for_ms: u64,
-    /// Overrides onceflight_options_set_renew_before_ms, unless it is ONCEFLIGHT_DEFAULT.
+    /// A value that overrides onceflight_options_set_renew_before_ms, or ONCEFLIGHT_DEFAULT.
     pub renew_before_ms: u64,
 }
 

@@ -19,9 +19,9 @@ use crate::table::internal::Settle;
 ///
 /// @retval ONCEFLIGHT_E_STALE Another leader has taken over, so the response was not shared.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled. Complete it with fewer bytes, or
-/// call onceflight_complete_oversized. If the table has a store and you instead abandon or decline
-/// the lead, or leave it unsettled for a minute, the store records that the work was done, without
-/// a response.
+/// call onceflight_complete_oversized. If you instead abandon the lead, decline it, or leave it
+/// unsettled for a minute, a store-backed table records that the work was done, but stores no
+/// response.
 /// @retval ONCEFLIGHT_E_STORE The lead is still unsettled. Complete it again, or abandon it to make
 /// the library retry storing the response in the background.
 #[unsafe(no_mangle)]
@@ -100,7 +100,8 @@ pub unsafe extern "C" fn onceflight_complete_event(
 }
 
 /// Settles a lead whose work was done, but whose response is too large or cannot be serialized.
-/// Other callers receive ONCEFLIGHT_E_NOT_KEPT for the TTL, so that the work is not repeated.
+/// Until the TTL expires, other callers receive ONCEFLIGHT_E_NOT_KEPT, so that the work is not
+/// repeated.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete_unkept(
     table: *const onceflight_table,
@@ -201,9 +202,9 @@ pub unsafe extern "C" fn onceflight_abandon_with(
 /// Settles a lead whose work has failed, and gives the followers in this process a response that
 /// describes the failure. The bytes are copied, and the response is not cached.
 ///
-/// An in-memory table then forgets the key, so a retry may have a different fingerprint. This
-/// function behaves like onceflight_abandon_with instead if the table has a store or
-/// `at_most_once`, if the key has a checkpoint, or if an earlier leader was lost.
+/// An in-memory table then forgets the key, so a retry may have a different fingerprint. However,
+/// if the table has a store or `at_most_once`, if the key has a checkpoint, or if an earlier leader
+/// was lost, this function behaves like onceflight_abandon_with.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_fail_with(
     table: *const onceflight_table,

@@ -16,8 +16,8 @@ use crate::table::internal::{Settle, Waker};
 /// @retval ONCEFLIGHT_OK The lead is settled, and no event follows. An in-memory table never
 /// returns ONCEFLIGHT_PENDING.
 /// @retval ONCEFLIGHT_PENDING A thread of the library updates the store, and an event with `tag`
-/// reports the result. The response is stored even if you first free the table or the queue, or
-/// call onceflight_queue_leave.
+/// reports the result. The response is stored even if you free the table or the queue, or call
+/// onceflight_queue_leave, before that event arrives.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete_async(
     table: *const onceflight_table,

@@ -17,7 +17,7 @@ use super::key::text;
 /// Postgres, the statement also adds any missing parts to existing tables. In SQLite, run it only
 /// on a file that does not have these tables yet.
 ///
-/// **Postgres** has "claim", "complete", "release", "abandon" and "purge", which deletes expired
+/// **Postgres** has "claim", "complete", "release", "abandon" and "purge". "purge" deletes expired
 /// records. A comment in each statement explains its parameters and columns. `$1` is the
 /// onceflight_fingerprint of the scope and the key, without a secret. With a full URL, this call
 /// queries the server for the schema name and creates missing tables. With "postgres:" alone it
@@ -44,8 +44,8 @@ use super::key::text;
 ///   response. The verdicts "mismatch", "in progress" and "unknown" are errors.
 /// - "lead" (`:id :scope :key :fingerprint :token :attempt :checkpoint :boot :lease_until :ends
 ///   :keep`) takes the lead and returns the epoch, which is the fence.
-/// - "complete" (`:id :token :epoch :status :body :expires`) stores the response. This statement,
-///   "cancel" and "abandon" each change one row, or none if the lead is stale.
+/// - "complete" (`:id :token :epoch :status :body :expires`) stores the response. Like "cancel" and
+///   "abandon", it changes one row, or none if the lead is stale.
 /// - "cancel" (`:id :token :epoch`) ends a lead whose work had no effect.
 /// - "abandon" (`:id :token :epoch`) ends a lead if this or an earlier attempt may have taken
 ///   effect.

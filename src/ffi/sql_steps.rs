@@ -52,8 +52,8 @@ pub struct onceflight_value {
 /// - "claim" must come first in your transaction, and makes other transactions with the same key
 ///   wait. It takes the bytes "key", and optionally "scope" and "fingerprint".
 /// - "settle" takes all results of "claim", with "outcome" changed to "completed". It also takes
-///   "body", and optionally "status" and "ttl" in milliseconds. Without a TTL, the response never
-///   expires. Roll back unless the result "done" is 1.
+///   "body", an optional "status", and an optional "ttl" in milliseconds. Without a TTL, the
+///   response never expires. Roll back unless the result named "done" is 1.
 /// - "purge" deletes some expired records. Run it periodically.
 ///
 /// | "outcome" of "claim" | Meaning |
@@ -88,9 +88,9 @@ pub unsafe extern "C" fn onceflight_steps_new(
 
 /// Passes one value to the steps: `number`, or `len` bytes at `data`, depending on `kind`.
 ///
-/// Before the first onceflight_steps_next, the value is the argument `name`. After that call, pass
-/// the rows of the query's result, one column per call and one row after another. `name` may then
-/// be NULL. A number in a row may be passed as decimal text.
+/// Before the first onceflight_steps_next, the value is an argument of the operation, and `name`
+/// says which one. After that call, pass the rows of the query's result, one column per call and
+/// one row after another. `name` may then be NULL. A number in a row may be passed as decimal text.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_steps_put(
     steps: *mut onceflight_steps,

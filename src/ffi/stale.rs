@@ -9,7 +9,7 @@ use super::settle::limited_bytes;
 use super::table::{onceflight_lead, onceflight_table, table_ref};
 use crate::response::Response;
 
-/// Sets how long after its TTL a response is still served while it is being refreshed.
+/// Sets how long an expired response is still served while it is being refreshed.
 ///
 /// The first caller that finds the response stale becomes the leader. All others receive the stale
 /// response immediately, as ONCEFLIGHT_REPLAYED. If the refresh fails, the stale response remains.
@@ -24,8 +24,8 @@ pub unsafe extern "C" fn onceflight_options_set_stale_for_ms(
     unsafe { set(options, "stale_for_ms", value) }
 }
 
-/// Sets how long before the end of its TTL a response becomes stale, so that it is refreshed early.
-/// See onceflight_options_set_stale_for_ms. Default: 0.
+/// Makes a response stale this many milliseconds before its TTL ends, so that it is refreshed
+/// early. See onceflight_options_set_stale_for_ms. Default: 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_renew_before_ms(
     options: *mut onceflight_options,

@@ -14,6 +14,7 @@ The C library classifies each response. These are the defaults; ``src/http/outco
 | 4xx; 307, 308, 501; 503 with ``Retry-After``; a login redirect | ``NOTHING_HAPPENED`` | is executed |
 | another 5xx, or 408 without ``Retry-After`` | ``MAY_HAVE_HAPPENED`` | is executed, unless ``at_most_once`` |
 
-Followers in the leader's process share its response in all three cases. An exception counts as the third row and
-``NothingHappened`` as the second, but in these two cases there is no response to share.
+Followers in the leader's process share its response in all three cases. If the application raises
+``NothingHappened``, the second row applies, and if it raises any other exception, the third row applies. After an
+exception, however, there is no response to share.
 """

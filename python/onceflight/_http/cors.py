@@ -1,8 +1,8 @@
 """CORS headers for responses that the application didn't generate for this request.
 
-The application owns the CORS policy. A rejection has no CORS headers from the application, and neither has a response
-that is replayed to a different origin. For these responses, this module learns the policy by sending the application a
-preflight request, as a browser would.
+The application owns the CORS policy. A rejection has no CORS headers from the application, and the same is true of a
+response that is replayed to a different origin. For these responses, this module learns the policy by sending the
+application a preflight request, as a browser would.
 
 Some frameworks call a view for any method, so an application without CORS support could mistake a preflight for a real
 request, and place an order. A preflight for a view is therefore sent only after the application has been seen to emit
@@ -97,7 +97,7 @@ class Cors:
 
 
 def granted(answer: Answer, reply: Headers) -> Answer:
-    """Copies the CORS headers from ``reply``, the application's response to the same origin, into ``answer``."""
+    """Copies CORS headers into ``answer`` from ``reply``, which the application generated for the same origin."""
     if _has_cors_headers(answer.headers) or not _has_cors_headers(reply):
         return answer
     grants = [pair for pair in reply if pair[0].lower() in GRANTS]

@@ -2,9 +2,9 @@
 
 A response with a length is buffered completely before the client receives any of it. A response without a length, such
 as an event stream, is forwarded chunk by chunk, and only its end is delayed until the response is stored. If the client
-disconnects, the rest of the response is still read and stored, so that the client's retry gets it. A list or a
-non-streaming Django response from a WSGI application counts as having a length. A response that is too large to store
-is always forwarded chunk by chunk.
+disconnects, the rest of the response is still read and stored, so that the client's retry gets it. If a WSGI
+application returns a list or a non-streaming Django response, the length is treated as known. A response that is too
+large to store is always forwarded chunk by chunk.
 """
 
 from __future__ import annotations

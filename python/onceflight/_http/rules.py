@@ -151,7 +151,7 @@ class Keyed(NamedTuple):
 
     @property
     def operation(self) -> bytes:
-        """The client key in a scope that omits the caller. It is empty unless ``is_unique`` is true."""
+        """The client key, without the caller in its scope. It is empty unless ``is_unique`` is true."""
         return bytes(self.record)[_OPERATION_OFFSET : _OPERATION_OFFSET + self.record.operation_len]
 
 
@@ -319,7 +319,7 @@ class Rules(_native.Handle):
     def reject(
         self, reason: int, request: _native.HttpRequest, form: str = "", overrides: Optional[Mapping[str, str]] = None
     ) -> Answer:
-        """Builds a rejection. ``reason`` is the error code of a failed begin, or one of ``INCOMPLETE``,
+        """Builds a rejection. ``reason`` is the error code from ``begin``, or one of ``INCOMPLETE``,
         ``CARRIED_OUT``, ``LENGTH_REQUIRED``, ``NOT_EXECUTED`` and ``NO_RESPONSE``. Browsers get a page, which includes
         the HTML in ``form``. ``overrides`` replaces fields of the problem document."""
         response = ResponseHandle()

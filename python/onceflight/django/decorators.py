@@ -59,8 +59,9 @@ def once(
 
     ``only_database=True``: like ``repeatable``, for a view that changes nothing outside the database.
 
-    ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever, even a redirect
-    to another form, so prefer ``lock``. The key includes the view's name, which ``name`` overrides.
+    ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever. Even a redirect
+    to another form is stored, and the view then never runs again for that value, so prefer ``lock``. The key includes
+    the view's name, which ``name`` overrides.
 
     Put ``@once`` above decorators such as ``api_view``. For a class, use ``@method_decorator(once, name="dispatch")``.
     """
@@ -105,8 +106,8 @@ def once(
 def provider_key(request: HttpRequest) -> str:
     """Returns the idempotency key to send to your payment provider, in a view with ``repeatable`` or ``lock``.
 
-    The key stays the same after a crash, an exception or a 5xx response. It changes once a request that called this
-    function has finished, for example with a declined card. Call it only where you call the provider.
+    The key stays the same after a crash, an exception or a 5xx response. It changes after a request has called this
+    function and then finished, for example with a declined card. Call this function only where you call the provider.
     """
     if request.resolver_match is None:  # A test calls the view directly.
         return str(uuid4())

@@ -1,4 +1,4 @@
-"""Detects views that report a failure with status 200 or a redirect, through form errors or an error message."""
+"""Detects views that fail but still return status 200 or a redirect. The signs are form errors and error messages."""
 
 from __future__ import annotations
 

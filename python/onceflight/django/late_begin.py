@@ -1,8 +1,8 @@
 """On SQLite, delays a view's transaction until its first write.
 
-SQLite allows one writer at a time, and a transaction that has read can no longer write after another transaction has
-written. A transaction must therefore hold the write lock from its start. If the transaction started with the view, it
-would block all other writes, including logins, during the call to the payment provider. It therefore starts at the
+SQLite allows one writer at a time, and if a transaction starts by reading, it can't write once another transaction has
+written. A transaction must therefore hold the write lock from its start. If the transaction began before the view ran,
+it would block all other writes, including logins, during the call to the payment provider. It therefore starts at the
 first write, and earlier reads run outside any transaction.
 """
 

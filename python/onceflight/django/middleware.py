@@ -149,8 +149,8 @@ class IdempotencyMiddleware:
         work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
         if work is not None:
             work.has_error_message = work.has_error_message or has_error_message(request)
-            # The messages are stored now, because Django's message middleware would add their cookie only after the
-            # response has been recorded for replays.
+            # The messages are stored now, because Django's message middleware would add their cookie too late,
+            # when the response has already been recorded for replays.
             with suppress(Exception):
                 request._messages.update(response)
             try:

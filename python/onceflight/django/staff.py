@@ -22,7 +22,8 @@ def decide(outcome: Union[UnknownOutcome, str], *, happened: bool, even_if_finis
     reference. With ``happened=True``, a retry with the same client key doesn't run the view again. With
     ``happened=False``, it does. A lock is released in both cases, so record the payment first.
 
-    With ``happened=False, even_if_finished=True``, this also releases a ``key=`` whose response is stored.
+    With ``happened=False, even_if_finished=True``, this also releases the key of a view with ``@once(key=...)`` after
+    its response has been stored.
 
     Returns False if nothing was changed, because the request is resolved already or is still running.
     """

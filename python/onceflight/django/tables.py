@@ -16,7 +16,7 @@ def create(alias: str) -> None:
 
 
 def after_migration(*, using: str, **_: Any) -> None:
-    """Creates any missing tables. They are missing if tests run without migrations, and can be after a restore."""
+    """Creates any missing tables. Tables are missing in tests without migrations, and sometimes after a restore."""
     if router.allow_migrate(using, "onceflight"):
         create(using)
 

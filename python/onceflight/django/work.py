@@ -35,7 +35,7 @@ class DjangoWork(Work):
             self.enter()
 
     def finish(self, response: HttpResponseBase) -> None:
-        """Commits and settles the record. Raises LeaseLost if another request has taken over."""
+        """Commits the transaction and settles the record. Raises LeaseLost if another request has taken over."""
         headers = [*response.items(), *(("Set-Cookie", cookie.OutputString()) for cookie in response.cookies.values())]
         captured = Answer(response.status_code, headers, b"" if response.streaming else response.content)
         verdict = self.set_response(captured, is_complete=not response.streaming, flags=HAS_BEGUN * response.streaming)

@@ -23,12 +23,12 @@ use crate::idempotency::internal::ClaimRequest;
 use crate::store::RecordKey;
 use crate::table::internal::{BeginOutcome, Granted, Settle, Waker};
 
-// The buffers of `onceflight_http_name` must fit the longest note and the longest name, which
-// consists of a scope, a key and a host.
+// The buffers of `onceflight_http_name` must have room for the longest note and the longest name. A
+// name consists of a scope, a key and a host.
 const _: () = assert!(32 + key::MAX_LEN + 1 + MAX_HOST_LEN <= 544 && MAX_NOTE_LEN <= 768);
 
 impl StoreBackend {
-    /// Adds the record's other names and the note for operators to a request.
+    /// Extends a request with the record's other names and with the note that operators see.
     pub(super) fn with_http_rules(
         &self,
         name: HttpName<'_>,
@@ -82,8 +82,8 @@ impl MemoryBackend {
     /// Returns whether the caller is a verified user with a per-user record for this key.
     ///
     /// A concurrent retry may create that record at any time, and the user who held the shared name
-    /// may then release it. `begin_http` therefore checks both before and after it obtains the lead
-    /// for the shared name.
+    /// may then release that name. `begin_http` therefore checks twice: before and after it obtains
+    /// the lead for the shared name.
     fn has_per_user_record(&self, name: HttpName<'_>) -> bool {
         is_verified(name.fingerprint())
             && self.table.fingerprint_of(self.query(name.per_user_name())).is_some()
@@ -105,7 +105,7 @@ impl MemoryBackend {
     }
 
     /// Releases a lead and begins the request again, because a duplicate of the request has created
-    /// a record under the other of its two names.
+    /// a record under the request's other name.
     fn begin_again(
         &self,
         name: HttpName<'_>,

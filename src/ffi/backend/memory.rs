@@ -60,8 +60,8 @@ impl MemoryBackend {
             })
     }
 
-    /// Abandons a lead with a response that has an object. After an error the caller still owns
-    /// the object.
+    /// Abandons a lead, and gives its followers a response that carries an object. After an error
+    /// the caller still owns the object.
     pub fn abandon_with_object(&self, lead: u64, response: Response) -> Result<usize, Error> {
         let how = Settle::AbandonWith(response.clone());
         self.table.settle_counted(lead_id(lead), how).inspect_err(|_| response.disown())

@@ -37,8 +37,8 @@ pub(super) trait Backend: Any + Send + Sync {
     /// Starts a request whose caller may block in [`BeginState::wait`].
     fn begin(&self, request: &ParsedRequest<'_>) -> Result<BeginState, Error>;
 
-    /// Starts a request without blocking. Returns `Err` with the outcome if it is already known.
-    /// Otherwise `waker` is called when the follower should be polled.
+    /// Starts a request without blocking. If the outcome is already known, it is returned in the
+    /// inner `Err`. Otherwise `waker` is called when the follower should be polled.
     fn begin_async(
         &self,
         request: &ParsedRequest<'_>,

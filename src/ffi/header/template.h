@@ -247,8 +247,8 @@ struct onceflight_http_name;
 
 // =================================================================================================
 /// @defgroup stores Stores
-/// With a store, processes share their leads and responses, and responses survive a restart. The
-/// options in this section have no effect on an in-memory table.
+/// Processes that use the same store share their leads and responses, and responses survive a
+/// restart. The options in this section have no effect on an in-memory table.
 /// @{
 
 %items onceflight_table_open onceflight_options_set_scope onceflight_options_set_store_timeout_ms

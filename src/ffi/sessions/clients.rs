@@ -79,8 +79,8 @@ pub unsafe extern "C" fn onceflight_sessions_unregister_incarnation(
 
 /// Ends a client's session, whatever its incarnation.
 ///
-/// Prefer onceflight_sessions_unregister_incarnation, because a delayed duplicate of the log entry
-/// for this function also ends the client's next session.
+/// A delayed duplicate of the log entry also ends the client's next session, so prefer
+/// onceflight_sessions_unregister_incarnation.
 ///
 /// @retval ONCEFLIGHT_E_EXPIRED There is no session.
 #[unsafe(no_mangle)]

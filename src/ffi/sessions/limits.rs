@@ -76,8 +76,8 @@ pub unsafe extern "C" fn onceflight_sessions_set_limits(
 
 /// Switches to incarnations that stay unique even after a restore from a backup.
 ///
-/// Until this call, a table whose log may have been started by an older release uses a plain
-/// counter as the incarnation. Call this function while applying a log entry, and only after all
+/// If an older release may have started the table's log, incarnations come from a plain counter
+/// until this function is called. Call this function while applying a log entry, and only after all
 /// replicas have been upgraded, because older releases cannot read the table's snapshots
 /// afterwards.
 #[unsafe(no_mangle)]

@@ -98,8 +98,8 @@ pub unsafe extern "C" fn onceflight_sessions_start_clock(
 
 /// Returns the timestamp for the next entry that this leader proposes.
 ///
-/// The result is the last timestamp in the log plus the time since onceflight_sessions_start_clock,
-/// so a wrong wall clock cannot expire sessions.
+/// The result is the log's last timestamp plus the time that has elapsed since
+/// onceflight_sessions_start_clock, so a wrong wall clock cannot expire sessions.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_clock(
     sessions: *const onceflight_sessions,

@@ -21,8 +21,8 @@ pub const ONCEFLIGHT_SEQUENTIAL: u64 = u64::MAX;
 /// Decides whether to execute a request from the log. After an error, do not execute it.
 ///
 /// - `incarnation` comes from onceflight_sessions_register, or is ONCEFLIGHT_SEQUENTIAL. A client
-///   that does not register passes 0. Its request number 1 then creates the session, and if the
-///   client sends no `ack`, the window advances with `seq`.
+///   that does not register passes 0. Its request with sequence number 1 then creates the session,
+///   and if the client sends no `ack`, the window advances with `seq`.
 /// - `seq` is the client's sequence number, starting at 1. Requests may arrive in any order.
 /// - `ack` is the lowest sequence number for which the client has no reply, and is at most `seq`.
 ///   The responses to lower numbers are discarded. 0 acknowledges nothing.
@@ -36,7 +36,7 @@ pub const ONCEFLIGHT_SEQUENTIAL: u64 = u64::MAX;
 /// @retval ONCEFLIGHT_E_FENCED A newer incarnation has registered.
 /// @retval ONCEFLIGHT_E_SEQ_STALE The client has acknowledged the request.
 /// @retval ONCEFLIGHT_E_WINDOW_FULL The client must acknowledge earlier requests first.
-/// @retval ONCEFLIGHT_E_CONFLICT The number was executed with another digest.
+/// @retval ONCEFLIGHT_E_CONFLICT A request with this number but another digest was executed.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The request was executed, but its response was not stored.
 /// @retval ONCEFLIGHT_E_MALFORMED `seq` is 0 or UINT64_MAX, `ack` is above `seq`, or `client` is
 /// too long.
@@ -71,8 +71,8 @@ pub unsafe extern "C" fn onceflight_sessions_begin(
     })
 }
 
-/// Records the response of the request that is being executed, for its retries. The bytes are
-/// copied.
+/// Records the response of the current request, so that its retries receive that response. The
+/// bytes are copied.
 ///
 /// @retval ONCEFLIGHT_E_TOO_LARGE The response exceeds a limit. The request has ended, and retries
 /// receive this error. Any other error changes nothing.
@@ -98,8 +98,8 @@ pub unsafe extern "C" fn onceflight_sessions_record(
     })
 }
 
-/// Ends the request that is being executed without a response, because it failed or its outcome is
-/// unknown. It is never executed again, and retries receive ONCEFLIGHT_E_TOO_LARGE.
+/// Ends the current request without recording a response, because it failed or its outcome is
+/// unknown. The request is never executed again, and retries receive ONCEFLIGHT_E_TOO_LARGE.
 ///
 /// @retval ONCEFLIGHT_E_INVALID This request is not being executed. Nothing was changed.
 #[unsafe(no_mangle)]
@@ -114,7 +114,7 @@ pub unsafe extern "C" fn onceflight_sessions_abandon(
     unsafe { end(sessions, (client, client_len), incarnation, seq, SessionTable::abandon) }
 }
 
-/// Marks the request that is being executed as failed.
+/// Marks the current request as failed.
 ///
 /// The caller may still record or abandon the request. Otherwise the next change, save or snapshot
 /// abandons the request, so that it does not block the requests of other clients.
