@@ -24,8 +24,8 @@ impl IdempotencyTable {
     ///
     /// `work` must return one response for each key that it receives. Otherwise these keys are
     /// abandoned, as after a panic, and their result is [`Invalid`](ErrorKind::Invalid). `work`
-    /// never receives the same key twice, but it is called again with keys whose other leaders have
-    /// given up.
+    /// never receives the same key twice, but it is called again if the leader of an awaited key
+    /// gives up.
     ///
     /// ```
     /// use onceflight::store::MemoryStore;

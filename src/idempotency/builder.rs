@@ -69,7 +69,7 @@ impl Builder {
     }
 
     config_options! {
-        /// Sets how long a leader that doesn't renew its lease is safe from a takeover. With
+        /// Sets how long a leader is safe from a takeover without renewing its lease. With
         /// `Duration::MAX`, a crash leaves the key in progress until an operator evicts it.
         lease(lease: Duration) = lease;
 
@@ -87,8 +87,8 @@ impl Builder {
         /// is retried for this long.
         store_timeout(timeout: Duration) = store_timeout;
 
-        /// Sets how long a caller waits before the table logs the wait and the leader that causes
-        /// it. `Duration::MAX` disables this logging.
+        /// Sets how long a caller waits before the table logs the wait, naming the leader.
+        /// `Duration::MAX` disables this logging.
         log_wait_after(time: Duration) = log_wait_after;
 
         /// Limits the number of keys that this process leads concurrently. Further callers get
@@ -140,8 +140,8 @@ impl Builder {
         self.on_lease_expired(OnLeaseExpired::Hold)
     }
 
-    /// Opens a table over the store with this URL; see [`store::open`](crate::store::open). Tables
-    /// of one process with the same URL share their connections.
+    /// Opens a table over the store with this URL; see [`store::open`](crate::store::open). Within
+    /// a process, tables with the same URL share their connections.
     pub fn open(self, url: &str) -> Result<IdempotencyTable, Error> {
         Ok(IdempotencyTable { shared: StoreTable::open(url, self.into_config()?)? })
     }

@@ -29,7 +29,7 @@ struct KeyState {
     last_forget: Sequence,
 }
 
-/// A handle that makes the table record each `forget` of one key.
+/// A handle to one key. While it exists, the table records each `forget` of that key.
 pub(crate) struct TrackedKey {
     log: Arc<ForgetLog>,
     pub id: RecordId,

@@ -9,10 +9,10 @@
 //! that began before the request was sent, because a later caller may have begun after a `forget`,
 //! in any process. Such a caller queries the store again.
 //!
-//! A store still returns a forgotten response to any claim that was waiting for the lead that
-//! produced the response. A caller that begins after a `forget` on this table therefore ignores
-//! every [`SeenLead`] from before that `forget`. A `forget` in another process is noticed only by
-//! the group's next claim, because followers don't query the store.
+//! If a claim was waiting for a lead, the store returns that lead's response even after a `forget`.
+//! A caller that begins after a `forget` on this table therefore ignores every [`SeenLead`] from
+//! before that `forget`. A `forget` in another process is noticed only by the group's next claim,
+//! because followers don't query the store.
 
 use std::mem;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ struct Shard {
     forgets: Arc<ForgetLog>,
 }
 
-/// The position of a store request among this table's requests for the same key.
+/// A number that orders this table's store requests for the same key.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Sequence(u64);
 
@@ -77,7 +77,8 @@ pub(crate) enum GroupOutcome {
 pub(crate) struct SequencedOutcome {
     pub outcome: GroupOutcome,
     pub sequence: Sequence,
-    /// The lead that the group waited for. Callers that began too late for this outcome follow it.
+    /// The lead that the group waited for. Callers that began too late for this outcome follow that
+    /// lead.
     pub lead: Option<SeenLead>,
 }
 
@@ -141,12 +142,13 @@ impl LocalGroups {
         Sequence(self.shard(key.id()).last_sequence.load(Ordering::SeqCst))
     }
 
-    /// Records that the store has forgotten a key.
+    /// Remembers that the store has forgotten a key.
     pub fn record_forget(&self, key: &RecordKey) {
         self.shard(key.id()).forgets.record(key.id(), self.next_sequence(key));
     }
 
-    /// Makes the table record each `forget` of a key for as long as the returned handle exists.
+    /// Starts tracking a key. While the returned handle exists, each `forget` of the key is
+    /// recorded.
     pub fn track(&self, key: &RecordKey) -> Arc<TrackedKey> {
         Arc::new(self.shard(key.id()).forgets.track(key.id(), self.last_sequence(key)))
     }
@@ -164,8 +166,8 @@ impl LocalGroups {
         let _ = self.flights.complete(lead_id(group), completion);
     }
 
-    /// Gives the permit to the next follower, which queries the store for the outcome of `lead` or a
-    /// later one.
+    /// Gives the permit to the next follower, which queries the store for the outcome of `lead` or
+    /// of a later lead.
     pub fn pass_on(&self, group: u64, lead: SeenLead) {
         let _ = self.flights.set_note(lead_id(group), [lead.epoch, lead.seen_at.0]);
         let _ = self.flights.settle(lead_id(group), Settle::Cancel);
@@ -258,8 +260,8 @@ impl ClaimPermit {
         }
     }
 
-    /// Records that the request `sequence` found `epoch` in progress. `began_after` is the last
-    /// request that was sent before the holder began.
+    /// Records that the request with the number `sequence` found `epoch` in progress. `began_after`
+    /// is the last request that was sent before the holder began.
     pub fn observe_leader(&mut self, epoch: u64, sequence: Sequence, began_after: Sequence) {
         if self.last_in_progress <= began_after {
             // The store hasn't reported the awaited lead since the holder began. The holder may
@@ -274,7 +276,7 @@ impl ClaimPermit {
         }
     }
 
-    /// Marks the group as waiting for another process, and has that wait logged if it lasts until
+    /// Marks the group as waiting for another process. The wait is logged if it lasts until
     /// `log_at`.
     pub fn mark_waiting(&mut self, log_at: Timestamp) {
         if !mem::replace(&mut self.has_waited, true) {
@@ -282,8 +284,7 @@ impl ClaimPermit {
         }
     }
 
-    /// Clears the mark that this or an earlier holder set with
-    /// [`mark_waiting`](Self::mark_waiting).
+    /// Undoes [`mark_waiting`](Self::mark_waiting), whichever holder of the permit called it.
     pub fn mark_leading(&self) {
         if self.has_waited || !self.is_first {
             self.groups.flights.set_remote_wait(lead_id(self.group), None);

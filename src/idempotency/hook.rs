@@ -78,13 +78,13 @@ pub(crate) trait LeadHook: Send + Sync {
     /// method can't fail the request.
     fn before_work(&self, notes: &Notes, key: &RecordKey, held: Held, lease: Option<Duration>);
 
-    /// Returns a checkpoint as the record stores it.
+    /// Returns the stored form of a checkpoint.
     fn encode_checkpoint<'c>(&self, data: &'c [u8]) -> Cow<'c, [u8]>;
 
-    /// Returns a response as the record stores it.
+    /// Returns the stored form of a response.
     fn encode_response(&self, response: &Response) -> Response;
 
-    /// Completes the record. It must be idempotent, because failed calls are repeated.
+    /// Completes the record. This method must be idempotent, because failed calls are repeated.
     fn complete(
         &self,
         writer: &mut dyn RecordWriter,
@@ -94,8 +94,8 @@ pub(crate) trait LeadHook: Send + Sync {
         ttl: Duration,
     ) -> Result<Settled, Error>;
 
-    /// Releases the record. It must be idempotent. A lead that is dropped without a response is
-    /// released without this call.
+    /// Releases the record. This method must be idempotent. A lead that is dropped without a
+    /// response is released without this call.
     fn release(
         &self,
         writer: &mut dyn RecordWriter,
@@ -131,14 +131,14 @@ pub(crate) struct SettledLead<'a> {
     pub key: &'a RecordKey,
     pub held: Held,
     pub settlement: Settlement<'a>,
-    /// Whether the lead took over from a lost leader by `recover`.
+    /// Whether the lead used `recover` to take over from a lost leader.
     pub has_recovered: bool,
     pub timing: Timing,
 }
 
 #[derive(Clone, Copy)]
 pub(crate) enum Settlement<'a> {
-    /// The work produced this response, which has this much of its TTL left.
+    /// The work produced this response. The duration is its remaining TTL.
     Completed(&'a Response, Duration),
     /// Neither this attempt nor an earlier one had any effect.
     Cancelled,

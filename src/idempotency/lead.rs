@@ -13,11 +13,11 @@ use crate::table::internal::Settle;
 
 /// A leader's right to settle its key: do the work, then call one of the settling methods.
 ///
-/// Dropping a lead, also by a panic, abandons the key: the work may have happened, and the next
-/// caller takes over. After that, every method of the old lead returns
-/// [`Stale`](crate::ErrorKind::Stale) and changes nothing. If the store can't be reached for the
-/// table's `store_timeout`, a method returns [`Store`](crate::ErrorKind::Store), and the lead can
-/// still be settled.
+/// Dropping a lead, including during a panic, abandons the key: the work may have happened, and the
+/// next caller takes over. After that, every method of the old lead returns
+/// [`Stale`](crate::ErrorKind::Stale) and changes nothing. If the store stays unreachable until
+/// `store_timeout` has passed, a method returns [`Store`](crate::ErrorKind::Store), and the lead
+/// can still be settled.
 ///
 /// ```
 /// use onceflight::idempotency::Begin;
@@ -113,9 +113,9 @@ impl<'t> Lead<'t> {
         self.shared.driver.checkpoint(self.granted.id, data)
     }
 
-    /// Describes a failure, for [`last_failure`](Self::last_failure) in the next attempt, and for
-    /// operators. The message is stored when the lead is settled, and is kept for as long as a
-    /// response would be. The message is truncated to 4,096 bytes.
+    /// Sets a failure message, which operators and the next attempt can read with
+    /// [`last_failure`](Self::last_failure). The message is stored when the lead is settled, and is
+    /// kept for as long as a response would be. The message is truncated to 4,096 bytes.
     ///
     /// ```
     /// use onceflight::idempotency::Begin;
@@ -150,7 +150,8 @@ impl<'t> Lead<'t> {
         Checkpoints { shared: Arc::downgrade(self.shared), lead: self.granted.id }
     }
 
-    /// Makes the lease end `lease` from now. `Duration::MAX` never ends.
+    /// Renews the lease for the given duration, counted from now. With `Duration::MAX`, the lease
+    /// never expires.
     pub fn renew(&self, lease: Duration) -> Result<(), Error> {
         self.shared.driver.renew(self.granted.id, Some(lease))
     }
@@ -173,7 +174,7 @@ impl<'t> Lead<'t> {
         self.finish(response, Some(ttl))
     }
 
-    /// Completes without storing the response, for a response that is too large or can't be
+    /// Completes without storing the response. Use this if the response is too large or can't be
     /// serialized. All other callers get [`NotKept`](crate::ErrorKind::NotKept) with this status
     /// until the TTL has passed, and the work isn't repeated.
     pub fn complete_unkept(self, status: i32) -> Result<(), Error> {
@@ -211,9 +212,9 @@ impl<'t> Lead<'t> {
         self.settle(Settle::Cancel)
     }
 
-    /// Cancels, and gives this response to the callers that wait in this process instead of letting
-    /// them lead. The response isn't stored, so a caller that waits in another process becomes the
-    /// next leader.
+    /// Cancels. The callers that wait in this process get this response, and none of them leads.
+    /// The response isn't stored, so a caller that waits in another process becomes the next
+    /// leader.
     pub fn cancel_with(self, response: Response) -> Result<(), Error> {
         self.settle(Settle::CancelWith(response))
     }

@@ -32,7 +32,7 @@ use crate::platform::sync::{Condvar, Mutex};
 use crate::store::{Heard, News, RecordId, Store};
 use crate::table::internal::Waker;
 
-/// How often a subscriber polls although the listener is connected, in case the server has
+/// How often a subscriber polls even while the listener is connected, in case the server has
 /// restarted unnoticed.
 const SAFETY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The first delay between polls or reconnection attempts. It doubles each time.
@@ -43,7 +43,7 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the store connection is kept without subscribers.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One table's handle to a listener, and whether that table is closed.
+/// One table's handle to a listener. The flag says whether that table is closed.
 pub(crate) struct Listener(Arc<Shared>, Arc<AtomicBool>);
 
 /// A listener that another table may join.
@@ -136,7 +136,8 @@ impl Listener {
         WeakListener(Arc::downgrade(&self.0))
     }
 
-    /// Subscribes to a record. The subscription is woken as soon as it can't miss a notification.
+    /// Subscribes to a record. The subscription is woken once it is active, after which it can't
+    /// miss a notification.
     pub fn subscribe(
         &self,
         id: RecordId,

@@ -83,7 +83,7 @@ pub(crate) mod internal {
 /// Compared with an in-memory table:
 /// - However many callers in a process wait for a key, the process makes one claim.
 /// - A lead has a lease. A heartbeat renews it while the process lives. If a process was paused and
-///   another one has taken over, its lead is [`Stale`](crate::ErrorKind::Stale).
+///   another one has taken over, the paused process's lead is [`Stale`](crate::ErrorKind::Stale).
 /// - No caller gets a response before the store has it. The exception is the leader's own process,
 ///   which can return the response earlier while the leader's lease lasts.
 /// - If the store can't be reached, nothing is executed: [`Store`](crate::ErrorKind::Store).
@@ -128,8 +128,8 @@ impl IdempotencyTable {
         Builder::default()
     }
 
-    /// Invalidates a stored response. No caller in any process gets that response if it begins
-    /// after this method has returned. Returns whether there was anything to invalidate.
+    /// Invalidates a stored response. A caller that begins after this method has returned never
+    /// gets that response, in any process. Returns whether there was anything to invalidate.
     ///
     /// A leader that is working continues, and no other caller leads meanwhile. The leader's
     /// response goes to the callers that are already waiting, and isn't stored. Later callers wait,
@@ -158,7 +158,7 @@ impl IdempotencyTable {
         self.shared.with_store(|store, deadline| store.read(&key, deadline))
     }
 
-    /// Returns the failure message of the last attempt at this key, if its leader stored one with
+    /// Returns the failure message of this key's last attempt, if the leader stored one with
     /// [`Lead::set_failure`].
     pub fn last_failure(&self, key: impl AsRef<[u8]>) -> Result<Option<String>, Error> {
         let key = self.record_key(key.as_ref())?;
@@ -173,9 +173,10 @@ impl IdempotencyTable {
         })
     }
 
-    /// For operators: returns at most `max` keys, of all scopes, that wait for a decision. With
-    /// `at_most_once`, their callers get [`Unknown`](crate::ErrorKind::Unknown). If the work was
-    /// done, leave the key as it is. If the work wasn't done, [`evict`](Self::evict) the key.
+    /// For operators: returns the keys that wait for a decision, across all scopes and at most
+    /// `max` of them. With `at_most_once`, their callers get
+    /// [`Unknown`](crate::ErrorKind::Unknown). If the work was done, leave the key as it is. If the
+    /// work wasn't done, [`evict`](Self::evict) the key.
     ///
     /// ```
     /// use onceflight::IdempotencyTable;
@@ -203,8 +204,8 @@ impl IdempotencyTable {
         self.shared.evict(&key)
     }
 
-    /// For operators: deletes at most `max` records of all scopes that expired some seconds ago,
-    /// and returns their number. Tables in use do this automatically, in small batches.
+    /// For operators: deletes up to `max` records that have been expired for some seconds, across
+    /// all scopes, and returns their number. Tables in use do this automatically, in small batches.
     pub fn purge(&self, max: usize) -> Result<usize, Error> {
         self.shared.with_store(|store, deadline| store.purge(max, deadline))
     }

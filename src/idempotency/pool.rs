@@ -128,7 +128,7 @@ struct Shared {
 #[derive(Default)]
 struct State {
     lanes: BTreeMap<Lane, LaneQueue>,
-    /// For each lead with a queued or running job, the tasks that must run after it.
+    /// For each lead with a queued or running job, the tasks that must run after that job.
     serial_queues: HashMap<u64, VecDeque<Task>>,
     timers: BTreeMap<(Timestamp, u64), Weak<dyn OnTimer>>,
     /// The deadline of each timer, by ID.
@@ -144,7 +144,7 @@ struct State {
     has_timer_thread: bool,
     /// When the timer thread intends to wake up.
     wakes_at: Option<Timestamp>,
-    /// The end of the last suspension of this process, and its minimum length.
+    /// When the last suspension of this process ended, and a lower bound on how long it lasted.
     suspension: (Timestamp, Nanos),
     /// The number of threads that are spawned and still hold references.
     live_threads: usize,
@@ -169,7 +169,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// so this limit bounds how late a timer fires after the machine wakes.
 const MAX_TIMER_SLEEP: Duration = Duration::from_secs(1);
 
-/// The timer thread counts as suspended if it wakes this much later than it intended.
+/// The process counts as suspended if the timer thread wakes this much later than intended.
 const MIN_SUSPENSION: Nanos = 250_000_000;
 
 /// How long a suspension is remembered. During that time, only a longer suspension replaces the

@@ -25,7 +25,8 @@ use crate::store::Response;
 use crate::table::internal::Refresh;
 
 impl ClaimRequest {
-    /// Converts this into a request for its key's guard, which all fingerprints share.
+    /// Converts this into a request for its key's guard. A key has one guard, whatever the
+    /// fingerprint.
     pub fn into_guard(self) -> Self {
         let key = Arc::new(AuxRecord::Guard.key_of(&self.key));
         Self { key, fingerprint: None, renewal: None, at_most_once: false, ..self }
@@ -34,7 +35,7 @@ impl ClaimRequest {
 
 impl StoreTable {
     /// Stores a response with the request's options, after waiting for any running work. Returns
-    /// `Stale` if the lead `guard` has ended.
+    /// `Stale` if the lead with the ID `guard` has ended.
     pub fn replace(
         self: &Arc<Self>,
         request: ClaimRequest,
@@ -43,8 +44,8 @@ impl StoreTable {
     ) -> Result<(), Error> {
         let driver = &self.driver;
         let check_guard = || guard.map_or(Ok(()), |guard| driver.renew(guard, None));
-        // The claim discards the old response, so the checks that can already fail run before the
-        // claim.
+        // The claim discards the old response, so every check that is possible at this point runs
+        // before the claim.
         driver.check_response_len(response)?;
         check_guard()?;
         let request = ClaimRequest { replaces: true, refresh: Refresh::Always, ..request };

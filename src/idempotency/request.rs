@@ -102,8 +102,8 @@ impl Begin<'_> {
     }
 }
 
-/// A request with its own scope, timeout, lease, TTL, fingerprint and flags. Options that you don't
-/// set are the table's.
+/// A request with its own scope, timeout, lease, TTL, fingerprint and flags. Any option that you
+/// don't set comes from the table.
 ///
 /// ```
 /// use onceflight::store::MemoryStore;
@@ -216,8 +216,8 @@ impl<'t, 'r> Request<'t, 'r> {
         self
     }
 
-    /// Marks a request of a blocking `run`, which settles its lead on this thread and backs off
-    /// after failed refreshes.
+    /// Configures the request for a blocking `run`. Such a request settles its lead on this thread,
+    /// and backs off after failed refreshes.
     pub(super) fn for_run(mut self) -> Self {
         self.refresh = Refresh::BackOff;
         self.same_thread()
@@ -251,7 +251,7 @@ impl<'t, 'r> Request<'t, 'r> {
         )
     }
 
-    /// Calls `work`, or waits for the caller that is calling it.
+    /// Calls `work`, or waits for another caller that is already doing the work.
     ///
     /// If `work` panics, the key is abandoned, and the panic continues. If the response can't be
     /// stored, this caller gets it anyway: see [`Role::NotKept`], [`Role::Overtaken`] and
@@ -431,8 +431,8 @@ impl ClaimRequest {
             attempt: grant.attempt,
             ttl: self.ttl,
             retention: retention(self.ttl),
-            // For a claim that was sent twice, a store may report a takeover that can't have
-            // happened.
+            // If a claim was sent twice, a store may report a takeover even though the claim didn't
+            // allow one.
             taken_over: grant.taken_over && self.may_take_over(),
             has_recovered: grant.taken_over && self.recover,
             at_most_once: self.at_most_once,
@@ -448,7 +448,7 @@ impl ClaimRequest {
         }
     }
 
-    /// Returns how to release a claim that the store may have granted, but no caller has received.
+    /// Returns how to release a claim whose lead, if the store granted one, never reached a caller.
     pub(super) fn cleanup(&self, token: Token) -> Cleanup {
         if self.may_take_over() {
             Cleanup::Withdraw(token)
@@ -457,8 +457,8 @@ impl ClaimRequest {
         }
     }
 
-    /// Retries the write of a response that this process holds for the key but hasn't been able to
-    /// store. If that write fails again, returns the outcome for this request.
+    /// If this process holds a response for the key that it hasn't been able to store, retries the
+    /// write. If that write fails again, returns the outcome for this request.
     pub(super) fn serve_unrecorded(
         &self,
         table: &StoreTable,

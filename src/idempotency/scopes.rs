@@ -89,8 +89,8 @@ impl StoreTable {
             let page = self.scan(|store, deadline| {
                 store.list(scope, after, remaining.min(PAGE_SIZE), deadline)
             })?;
-            // More pages can follow a short page, because records can expire while the store reads
-            // a page.
+            // A short page isn't necessarily the last one, because records can expire while the
+            // store reads the page.
             let Some(last) = page.last() else { break };
             (after, remaining) = (Some(last.key.id()), remaining.saturating_sub(page.len()));
             page.into_iter().try_for_each(&mut visit)?;

@@ -94,8 +94,8 @@ impl Renewal {
         }
     }
 
-    /// Returns the write that must precede the completion of `lead`, if there is one. A copy that
-    /// has already expired is written too, because the write removes the previous copy.
+    /// Returns the write of the copy, if one must precede the completion of `lead`. A copy that has
+    /// already expired is written too, because the write removes the previous copy.
     pub(super) fn copy_write<'a>(
         &self,
         lead: RefreshClaim<'a>,

@@ -33,8 +33,7 @@ pub(crate) struct StoreTable {
     pub(super) listener: Listener,
     pub(super) health: Arc<StoreHealth>,
     pub(super) reused_keys: ReusedKeyWarning,
-    /// Keeps the heartbeat alive, because the only other reference is a weak one in the leads'
-    /// timer.
+    /// Keeps the heartbeat alive. The timer of the leads has only a weak reference to it.
     _heartbeat: Arc<Heartbeat>,
     pub(super) hasher: RandomState,
     /// The non-blocking callers, by the IDs of their timers. `None` once the table is closed.
@@ -45,7 +44,8 @@ pub(crate) struct StoreTable {
     pub(super) backoffs: Arc<Backoffs>,
     /// The number of claims that wait for another connection's transaction.
     pub(super) lock_waiters: AtomicUsize,
-    /// The guard from [`Store::attach_table`], until the table is closed and has no leads.
+    /// The guard from [`Store::attach_table`]. It is held until the table is closed and has no
+    /// leads.
     attachment: Mutex<Option<Box<dyn Send>>>,
     /// The number of handles that keep the table open: the table's own handle, and the handles of
     /// asynchronous callers.
@@ -271,8 +271,8 @@ impl StoreTable {
         self.detach();
     }
 
-    /// Lets the store close its file before this returns, so that a child process can open the file
-    /// and no journal file remains.
+    /// Lets the store close its file before this method returns. A child process can then open the
+    /// file, and no journal file remains.
     fn detach(&self) {
         if self.attachment.lock().is_some() {
             self.pool.join(from_now(self.driver.cleanup_timeout()));

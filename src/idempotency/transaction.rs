@@ -117,8 +117,8 @@ impl BeginIn<'_> {
 }
 
 impl<'t> Request<'t, '_> {
-    /// Leads inside the caller's transaction, or waits for the leader: first for callers of this
-    /// process, and then for the commit or rollback of the other transaction.
+    /// Leads inside the caller's transaction, or waits for the leader: first for other callers in
+    /// this process, and then for the leader's transaction to commit or roll back.
     ///
     /// Claim the key before the transaction writes anything else, because the transaction keeps all
     /// its locks while this method waits. `docs/guides/transactions.md` has an example.
@@ -222,8 +222,8 @@ impl<'t> LeadIn<'t> {
         }
     }
 
-    /// Releases the key inside the transaction, whose other rows still commit. Callers that wait
-    /// get the response, which isn't stored.
+    /// Releases the key inside the transaction. The transaction's other writes are still committed.
+    /// Callers that wait get the response, which isn't stored.
     pub(crate) fn cancel_in<T: Transaction>(
         self,
         tx: &mut T,
@@ -305,7 +305,7 @@ impl Uncommitted<'_> {
             if is_released {
                 return Err(error); // There is no record that could reveal whether it committed.
             }
-            // The completion is repeated outside the transaction, where it succeeds only if the
+            // The completion is repeated outside the transaction. That write succeeds only if the
             // transaction has committed.
             let encoded =
                 hook.map_or_else(|| response.clone(), |hook| hook.encode_response(&response));

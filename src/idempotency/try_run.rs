@@ -15,11 +15,11 @@ use crate::table::{Outcome, Role};
 impl IdempotencyTable {
     /// Like [`run`](Self::run), for work that can fail.
     ///
-    /// If `work` returns an error, the callers of `try_run` and
-    /// [`try_run_async`](Self::try_run_async) that were waiting for it in this process receive that
-    /// error in an [`Arc`], so `E` need not be `Clone`. The error is never cached, and a
-    /// [stale](super::Builder::stale_for) response stays in place. The error of a refresh goes only
-    /// to the caller that ran it.
+    /// If `work` returns an error, the error is shared with the callers of `try_run` and
+    /// [`try_run_async`](Self::try_run_async) that were waiting in this process. They receive it in
+    /// an [`Arc`], so `E` need not be `Clone`. The error is never cached, and a
+    /// [stale](super::Builder::stale_for) response stays in place. If a refresh fails, only the
+    /// caller that ran the refresh gets the error.
     ///
     /// The key is abandoned, and the error's text becomes its [`last_failure`](Self::last_failure).
     /// Any other caller then runs the work again or, with
@@ -101,9 +101,10 @@ impl Request<'_, '_> {
                 Ok(response) => (response.clone(), publish(lead, response)),
                 Err(error) => {
                     let (text, error) = (format!("{error:#}"), Arc::new(error));
-                    // After a takeover `set_failure` fails, so the error isn't shared and the
-                    // followers wait for the new leader. The error of a refresh isn't shared,
-                    // because the other callers may be about to receive the stale response.
+                    // If another caller has taken over, `set_failure` fails, so the error isn't
+                    // shared and the followers wait for the new leader. The error of a refresh
+                    // isn't shared, because the other callers may be about to receive the stale
+                    // response.
                     if lead.set_failure(&text).is_ok() && lead.stale().is_none() {
                         share.work().fail(&error);
                     }

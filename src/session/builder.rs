@@ -205,12 +205,12 @@ impl SessionTable {
         Ok(())
     }
 
-    /// Makes [`register`](Self::register) return incarnations that remain unique after a restore
+    /// Switches [`register`](Self::register) to incarnations that remain unique after a restore
     /// from a backup.
     ///
-    /// A table whose log may have been started by a release without this method uses plain counters
-    /// until it is upgraded. Apply this as a log entry after all replicas run this version, because
-    /// older versions cannot read snapshots of the table afterwards.
+    /// If a table's log may have been started by a release that predates this method, the table
+    /// uses plain counters until it is upgraded. Apply this as a log entry after all replicas run
+    /// this version, because older versions cannot read snapshots of the table afterwards.
     ///
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid): a request is still in progress.

@@ -26,7 +26,7 @@ use super::ring::Ring;
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
 
-/// Number of low bits of an incarnation that hold its tag, which is a hash of the registration.
+/// Width of the tag in the low bits of an incarnation. The tag is a hash of the registration.
 /// Clients may store incarnations in JSON, where integers are exact up to 53 bits. That leaves 29
 /// bits for the registration count, enough for 500 million registrations.
 pub(super) const TAG_BITS: u32 = 24;
@@ -118,8 +118,8 @@ impl Session {
     /// or `None` if `seq` is higher than every executed request.
     ///
     /// A request with a digest never receives the response to a different request. This protects
-    /// clients that derive sequence numbers from a clock, which can go backwards. A reply cached
-    /// without a digest matches any digest for the same sequence number.
+    /// clients that derive sequence numbers from a clock, which can go backwards. If a reply was
+    /// cached without a digest, it matches any request with the same sequence number.
     pub fn sequential_reply(
         &self,
         seq: u64,
@@ -143,8 +143,8 @@ impl Session {
         }
     }
 
-    /// Discards the replies below `to`. Returns the number of bytes freed, and the last discarded
-    /// reply so that its allocation can be reused.
+    /// Discards the replies below `to`. Returns the number of bytes freed. Also returns the last
+    /// discarded reply, so that its allocation can be reused.
     #[inline(always)]
     pub fn raise_floor(&mut self, to: u64) -> (u64, Option<SessionReply>) {
         let (before, mut spare) = (self.bytes, None);

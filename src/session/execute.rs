@@ -1,4 +1,5 @@
-//! Applies requests from the log: executes new ones and replays the responses to duplicates.
+//! Applies requests from the log. A new request is executed, and a duplicate gets the cached
+//! response.
 
 use super::errors::request_not_begun;
 use super::lru::ClientSlot;
@@ -149,11 +150,12 @@ impl SessionTable {
         }
     }
 
-    /// Records the response to the request in progress. This ends the request even if the response
-    /// is too large to cache.
+    /// Records the response for the request that is in progress. This ends the request even if the
+    /// response is too large to cache.
     ///
-    /// Send the result of this call to the client, so that it matches the result of a retry. If the
-    /// cached responses now exceed `max_bytes`, the least recently used sessions are evicted.
+    /// Send the result of this call to the client, so that the client gets the same result as it
+    /// would on a retry. If the cached responses now exceed `max_bytes`, the least recently used
+    /// sessions are evicted.
     ///
     /// # Errors
     /// - [`TooLarge`](ErrorKind::TooLarge): the response exceeds `max_response_len` or the

@@ -46,9 +46,9 @@ impl SessionTable {
         }
     }
 
-    /// Removes up to `max` expired sessions. A table with `refuse_when_full` removes more of them
-    /// while their cached responses leave no room for a response of the maximum size. The expired
-    /// sessions that remain therefore cannot affect any result, which keeps replicas consistent.
+    /// Removes up to `max` expired sessions. With `refuse_when_full`, removal continues beyond
+    /// `max` until the table has room for a response of the maximum size. As a result, the
+    /// remaining expired sessions cannot affect any outcome, which keeps replicas consistent.
     #[cold]
     pub(super) fn remove_expired(&mut self, max: usize) {
         let mut removed = 0;
@@ -96,7 +96,8 @@ impl SessionTable {
         Some(slot)
     }
 
-    /// Returns the expiry time of a session last used at `last_used`. `u64::MAX` means never.
+    /// Returns the expiry time of a session, given the time of its last use. `u64::MAX` means
+    /// never.
     pub(super) fn expiry(&self, last_used: u64) -> u64 {
         last_used.saturating_add(self.limits.timeout)
     }

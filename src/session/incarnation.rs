@@ -1,7 +1,7 @@
 //! Incarnation numbers, which identify a registration uniquely even after a restore from a backup.
 //!
-//! The table counts registrations. After a restore, the counter repeats values that were already
-//! issued since the backup was taken. An incarnation therefore combines the count with a tag
+//! The table counts registrations. After a restore, the counter repeats the values that were issued
+//! between the backup and the restore. An incarnation therefore combines the count with a tag
 //! derived from the client name and nonce.
 //!
 //! The first releases issued and accepted only the plain count. This version must apply their logs
@@ -23,8 +23,7 @@ pub(super) enum Numbering {
     New,
     Counted,
     Tagged {
-        /// The count of the last registration whose client may have received an untagged
-        /// incarnation.
+        /// The highest count that may have been issued as an untagged incarnation.
         after: u64,
     },
 }

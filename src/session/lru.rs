@@ -3,8 +3,8 @@
 //! Sessions are stored in copy-on-write chunks. [`SessionLru::share`] copies one pointer per chunk,
 //! and a chunk is cloned only if it changes while a snapshot still refers to it. The LRU list and
 //! the name index refer to slots and are not part of a snapshot. A snapshot recovers the LRU order
-//! from each session's [`stamp`](Session::stamp). The list links are stored outside the chunks,
-//! because every use of a session would otherwise modify up to three chunks.
+//! from each session's [`stamp`](Session::stamp). The links of the LRU list are stored outside the
+//! chunks, because every use of a session would otherwise modify up to three chunks.
 //!
 //! The name index is never iterated, so the random hash seed cannot affect the order of sessions.
 
@@ -80,8 +80,8 @@ pub(super) struct SessionLru {
     newest: ClientSlot,
     /// Time of the newest session's last use.
     now: u64,
-    /// All stamps of this table are greater than this value. It is random, so that rows left in the
-    /// same database by an earlier table can be recognized by their stamps.
+    /// All stamps of this table are greater than this value. It is random, so that the stamps
+    /// reveal any rows that an earlier table left in the same database.
     pub base_stamp: u64,
     /// The most recently issued stamp.
     pub last_stamp: u64,
@@ -256,7 +256,8 @@ impl SessionLru {
         self.newest = slot;
     }
 
-    /// Counts the sessions last used at or before `time`, which must be less than [`FREE`].
+    /// Counts the sessions whose last use was at or before `time`. `time` must be less than
+    /// [`FREE`].
     pub fn count_used_until(&self, time: u64) -> usize {
         let newest = self.links.get(self.newest as usize).is_some_and(|link| link.used <= time);
         let all = self.links.iter().filter(|link| link.used <= time).count();

@@ -3,7 +3,7 @@
 //!
 //! Clients number their requests, and the table caches the replies to the most recent ones. The
 //! table is part of the state machine, so every replica applies the same log to it and any future
-//! leader can replay the original reply to a retry. The method comes from the Raft dissertation
+//! leader can answer a retry with the original reply. The method comes from the Raft dissertation
 //! (Ongaro, 2014, section 6.3), with the acknowledgements of RIFL (Lee et al., 2015).
 //!
 //! Start with [`SessionTable`]. [`Node`] connects it to the threads that serve clients. For a
@@ -17,10 +17,11 @@
 //! | higher incarnation | `Fenced` | | |
 //! | same incarnation | [depends on `seq`](SessionTable::begin) | depends on the nonce | ends it |
 //!
-//! If a client has no session, its [implicit](SessionRequest::implicit) request with sequence
-//! number 1, or any [sequential](SessionRequest::sequential) request, creates one and is executed.
-//! Registering with the session's nonce returns the same incarnation, and a different nonce
-//! replaces the session. Expiry and eviction also end a session.
+//! If a client has no session, two kinds of request create one and are then executed: an
+//! [implicit](SessionRequest::implicit) request with sequence number 1, and any
+//! [sequential](SessionRequest::sequential) request. Registering with the session's nonce returns
+//! the same incarnation, and a different nonce replaces the session. Expiry and eviction also end a
+//! session.
 //!
 //! # Invariants
 //!
@@ -77,8 +78,8 @@ use crate::error::{Error, ErrorKind};
 /// Maximum length of a client name or nonce, in bytes.
 pub const MAX_NAME: usize = 255;
 
-/// The client sessions of a replicated state machine, which record the executed requests and their
-/// responses.
+/// The client sessions of a replicated state machine. Each session records its client's executed
+/// requests and their responses.
 ///
 /// The table is part of the state machine, so only log entries may change it; see the [module
 /// documentation](self). Changes take `&mut self`. Between changes, any number of threads may call
@@ -354,8 +355,8 @@ impl SessionTable {
     }
 }
 
-/// Returns `true` if a request with this incarnation and sequence number creates a session for a
-/// client that has no session yet.
+/// Returns `true` if a request with this incarnation and sequence number may create its client's
+/// session.
 #[inline]
 fn creates_session(incarnation: u64, seq: u64) -> bool {
     match incarnation {

@@ -10,7 +10,7 @@
 //! proposes the log entry, and ends with the outcome of applying that entry. If this node loses
 //! leadership, the flight ends with `Unknown`, because the entry may or may not be in the surviving
 //! log. If the proposer times out, the next waiting caller proposes the entry again. This is safe
-//! because the session table prevents an entry that is logged twice from being executed twice.
+//! because the session table executes a request only once, even if the request is logged twice.
 //! Flights are not replicated.
 //!
 //! The `sessions` and `proposals` locks are never held while another lock is acquired or while user
@@ -69,8 +69,8 @@ pub struct Node {
     sessions: Mutex<Sessions>,
     flights: DedupTable<Vec<u8>, ApplyOutcome>,
     /// Channels to the flight leaders that wait for their entries to be applied. The key covers the
-    /// whole request, because an entry with the same sequence number but a different payload or
-    /// acknowledgement, proposed by another node, may be applied first.
+    /// whole request, because another node's entry may be applied first. That entry can have the
+    /// same sequence number but a different payload or acknowledgement.
     proposals: Mutex<HashMap<Vec<u8>, Sender<ApplyOutcome>>>,
     /// Whether this node might still have to apply entries that previous leaders committed.
     behind: AtomicBool,
@@ -205,8 +205,8 @@ impl Node {
         };
         let (proposal, applied) = bounded(1);
         self.proposals.lock().insert(entry.to_vec(), proposal);
-        // Check again: the entry may have been applied, and its flight ended, since the first
-        // check.
+        // Check again. Since the first check, the entry may have been applied and its flight may
+        // have ended.
         let mut outcome = cached_outcome();
         if outcome.is_none() {
             if let Err(error) = self.withdraw_on_panic(entry, propose) {
@@ -218,7 +218,7 @@ impl Node {
         }
         let Some(outcome) = outcome else {
             // Cancelling lets the next waiting caller propose the entry, or removes the flight if
-            // there is none.
+            // no caller is waiting.
             lead.cancel()?;
             return Err(timed_out().into());
         };
@@ -265,8 +265,8 @@ impl Node {
         let entry = entry_key(request);
         let applied = self.withdraw_on_panic(&entry, || self.apply_entry(request, now_ms, execute));
         // While this node is catching up, the entry comes from a previous leader. If the entry's
-        // client does not register, the entry may belong to an older session than the request that
-        // is waiting on this node, so its outcome is not passed to that request.
+        // client does not register, a request that waits on this node may belong to a newer session
+        // than the entry. The entry's outcome is therefore not passed to that request.
         if request.has_incarnation() || !self.is_behind() {
             let output = applied.as_ref().map(|it| Output::Response(it.response.clone()));
             self.notify_proposer(&entry, output.map_err(Error::clone));
@@ -490,8 +490,8 @@ impl Node {
         sessions.clock.now_ms().max(sessions.table.now_ms())
     }
 
-    /// Replaces the table with one restored from the leader's snapshot, and returns the old table.
-    /// Call [`step_down`](Self::step_down) first.
+    /// Replaces the table with one that was restored from the leader's snapshot, and returns the
+    /// old table. Call [`step_down`](Self::step_down) first.
     pub fn install(&self, sessions: SessionTable) -> SessionTable {
         let mut inner = self.sessions.lock();
         inner.clock = ClusterClock::start(sessions.now_ms());

@@ -18,7 +18,7 @@ pub(super) struct OpenRequest {
     pub incarnation: u64,
     pub seq: u64,
     pub digest: Option<Fingerprint>,
-    /// A reply acknowledged by this request, whose allocation can be reused.
+    /// A reply that this request has acknowledged. The reply's allocation can be reused.
     pub spare: Option<SessionReply>,
     /// Whether the execution ended with an error. See `SessionTable::fail`.
     pub failed: bool,
@@ -30,7 +30,7 @@ pub(super) enum RequestLookup<'a> {
     Replayed(Response),
 }
 
-/// The session and table state needed to record the response to a new request.
+/// The parts of the session and the table that are needed to record a new request's response.
 pub(super) struct VacantReply<'a> {
     pub slot: ClientSlot,
     pub session: &'a mut Session,

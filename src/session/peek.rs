@@ -10,8 +10,8 @@ impl SessionTable {
     /// respond to a retry without appending to the log.
     ///
     /// `None` means that this replica has not executed the request, so the request should be
-    /// proposed. While the log has unapplied entries, one of them may still create the session. The
-    /// only final results are then a response, [`SeqStale`](ErrorKind::SeqStale) and
+    /// proposed. While the log has unapplied entries, one of them may still create the session. In
+    /// that case only these results are final: a response, [`SeqStale`](ErrorKind::SeqStale) and
     /// [`Fenced`](ErrorKind::Fenced).
     ///
     /// # Errors
@@ -61,9 +61,9 @@ impl SessionTable {
 
     /// Returns the request's result if no unapplied log entry can change it.
     ///
-    /// A client that does not register may have started a new session in those entries and reused
-    /// its sequence numbers. The results for such a client are therefore final only if `behind` is
-    /// false, which means that the node has applied all entries of previous leaders.
+    /// A client that does not register may have started a new session in an unapplied entry and
+    /// reused its sequence numbers. The results for such a client are therefore final only if
+    /// `behind` is false, which means that the node has applied all entries of previous leaders.
     pub(super) fn final_result(
         &self,
         request: &SessionRequest<'_>,

@@ -54,9 +54,9 @@ impl<'a> SessionRequest<'a> {
     /// numbers with any starting value.
     ///
     /// A request is executed if its sequence number is higher than all previous ones. Otherwise it
-    /// is a retry and gets the response cached for its number or, if there is none, the latest
-    /// response. With a [`digest`](Self::digest), a retry only gets a response that matches both
-    /// its number and its digest. If no such response is cached, the result is a
+    /// is a retry. A retry gets the response that is cached for its number or, if there is none,
+    /// the latest response. With a [`digest`](Self::digest), a retry only gets a response that
+    /// matches both its number and its digest. If no such response is cached, the result is a
     /// [`Conflict`](ErrorKind::Conflict). That happens, for example, if the numbers come from a
     /// clock that has gone backwards.
     ///

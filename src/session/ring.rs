@@ -1,5 +1,5 @@
-//! Ring buffer for one session's replies. It is indexed by sequence number modulo its length, which
-//! is a power of two.
+//! Ring buffer for one session's replies. The buffer's length is a power of two, and a reply's
+//! index is its sequence number modulo that length.
 
 use super::reply::SessionReply;
 

@@ -67,8 +67,8 @@ pub trait Save {
     /// The error type of your database. It must also be able to represent the table's errors.
     type Error: From<Error>;
 
-    /// Deletes all rows. This is called at the start of the first save of a table that was not
-    /// loaded, because any existing rows belong to an earlier table.
+    /// Deletes all rows. If a table was not loaded from rows, its first save begins with this call,
+    /// because any existing rows belong to an earlier table.
     ///
     /// The default implementation does nothing. [`SessionTable::load`] then ignores such rows, and
     /// the next save deletes them.
@@ -337,7 +337,7 @@ impl SessionTable {
         Ok(())
     }
 
-    /// Gives the newest session the stamp from its row, so that the session remains correctly
+    /// Restores the newest session's stamp from its row, so that the session remains correctly
     /// ordered relative to rows that are not rewritten.
     fn restore_stamp(&mut self, stamp: u64) -> Result<(), Error> {
         let Some(slot) = self.lru.newest() else { return Ok(()) };

@@ -10,17 +10,17 @@
 //! | failed at any point | rolls back | invalid; reloaded by the next call |
 //! | another process has written | | reloads the changed rows, or all rows |
 //!
-//! The in-memory table is a cache of the file. Every transaction compares the change counter in the
-//! table row with the cached counter, so correctness depends neither on how the previous call ended
-//! nor on other writers. For each recent change, a circular change log lists the clients whose rows
-//! were written. The first releases do not write this log, so a process that finds a gap in it
-//! reloads all sessions.
+//! The in-memory table is a cache of the file. Every transaction compares the file's change counter
+//! with the cached counter, so correctness depends neither on how the previous call ended nor on
+//! other writers. For each recent change, a circular change log lists the clients whose rows were
+//! written. The first releases do not write this log, so a process that finds a gap in it reloads
+//! all sessions.
 //!
-//! A replay or rejection updates the session's last use, its acknowledgement and the log time only
-//! in memory, so a crash may lose those updates. The loss is safe. The client repeats its
-//! acknowledgement with the next request, and the session's timeout then counts from its last
-//! executed request. Any state that a rejection depends on is committed before the call returns, so
-//! the request is also rejected after a restart.
+//! A replay or rejection changes only the in-memory table, where it updates the session's last use,
+//! its acknowledgement and the log time. A crash may lose those updates. The loss is safe. The
+//! client repeats its acknowledgement with the next request, and the session's timeout then counts
+//! from its last executed request. Any state that a rejection depends on is committed before the
+//! call returns, so the request is also rejected after a restart.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -54,8 +54,8 @@ const SCHEMA: &str = "
         row    BLOB NOT NULL
     ) STRICT;";
 
-/// The circular change log. `clients` lists the clients whose rows a change wrote, each name
-/// prefixed by a length byte.
+/// The circular change log. For each change, `clients` names the clients whose rows were written.
+/// Each name is prefixed with a length byte.
 const CHANGE_LOG_SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS onceflight_session_changes (
         place   INTEGER PRIMARY KEY,
@@ -101,7 +101,8 @@ pub struct DurableSessions {
     connection: ForkSafeConnection,
     file: DatabaseFile,
     table: SessionTable,
-    /// The change counter that `table` corresponds to, or `None` if `table` must be reloaded.
+    /// The file's change counter when `table` last matched the file, or `None` if `table` must be
+    /// reloaded.
     cached_change: Option<i64>,
 }
 

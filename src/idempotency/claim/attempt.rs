@@ -38,15 +38,16 @@ use crate::platform::clock::{NEVER, Timestamp, from_now};
 use crate::store::RecordKey;
 use crate::table::internal::{BytesKey, BytesQuery, SharedValue, Waiter, Waker};
 
-/// Minimum timeout for the first store request. The caller's deadline limits waiting for a leader,
-/// not connecting.
+/// Minimum timeout for the first store request. The caller's deadline applies to the wait for a
+/// leader, and must not cut a connection attempt short.
 pub(crate) const MIN_STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A caller that has no outcome yet.
 pub(crate) struct ClaimAttempt {
     shared: Arc<StoreTable>,
     request: ClaimRequest,
-    /// The key whose counter numbers the store requests. A hook may change `request.key`.
+    /// The original key, whose counter provides the sequence numbers of the store requests. It is
+    /// kept separately because a hook may change `request.key`.
     sequence_key: Arc<RecordKey>,
     group_key: Box<[u8]>,
     hash: u64,
@@ -62,7 +63,7 @@ pub(crate) struct ClaimAttempt {
     /// The last store request that was sent before this caller began. Only the results of later
     /// requests are valid for this caller.
     began_after: Sequence,
-    /// Provides the last `forget` of the caller's key on this table before the caller began.
+    /// Records when this table had last forgotten the key, as of the time the caller began.
     tracked_key: Arc<TrackedKey>,
     /// The key of the latest claim, if a hook has redirected that claim to another key.
     tracked_target: Option<Arc<TrackedKey>>,
@@ -222,8 +223,8 @@ impl ClaimAttempt {
         self.conclude(outcome, copy.unwrap_or(Ok(None)))
     }
 
-    /// Makes one transition. Returns the outcome of this pass, which must be given to
-    /// [`conclude`](Self::conclude).
+    /// Makes one transition. If that ends the current pass, returns an outcome that must be given
+    /// to [`conclude`](Self::conclude).
     fn transition(&mut self) -> Option<Result<Begun, Error>> {
         let (state, step) = match mem::replace(&mut self.state, ClaimState::Over) {
             ClaimState::Joining => self.join(),

@@ -14,9 +14,9 @@
 //!
 //! Invariants:
 //!
-//! - **The store has a response before any caller gets it.** The exception is the process that
-//!   produced the response, which can return the response earlier while the lease is certain not to
-//!   have expired.
+//! - **The store has a response before any caller gets it.** The only exception is the process that
+//!   produced the response. That process can return the response earlier, as long as the lease is
+//!   certain not to have expired.
 //! - **A store's result is valid only for callers that began before the claim was sent.** A later
 //!   caller may have begun after a `forget`.
 //! - **A delayed message never overwrites newer state.** Claims and renewals expire, checkpoints

@@ -8,10 +8,10 @@
 //! | `Ready` | the caller hasn't read the outcome yet | `Over`; or `Queued`, if it doesn't read a lead in time |
 //! | `Over` | the caller has read the outcome, or has gone | |
 //!
-//! A caller gets an error at its deadline, or when the table closes, even if the store hangs. A
-//! later result of the store is discarded, and any lead in that result is released. `Timeout` means
-//! that another caller leads the key. If no other leader is known at the deadline, the store
-//! therefore gets [extra time](MIN_STORE_TIMEOUT), as in a blocking call.
+//! A caller gets an error at its deadline, or when the table closes, even if the store hangs. If
+//! the store responds later, its result is discarded, and any lead in that result is released.
+//! `Timeout` means that another caller leads the key. So if no other leader is known at the
+//! deadline, the store gets [extra time](MIN_STORE_TIMEOUT), as in a blocking call.
 //!
 //! Lock order: a begin's state, then the pool, a lock of the groups, or the table's list of pending
 //! callers. Wakers are called with none of these locks held.
@@ -266,8 +266,8 @@ impl SharedBegin {
     }
 
     /// Discards an unread outcome. If the outcome is a lead, a worker releases it, because the
-    /// release calls the store. The lead is first marked as undelivered, so that a shutdown that
-    /// precedes the worker cancels the lead instead of abandoning it.
+    /// release calls the store. The lead is first marked as undelivered. If the table shuts down
+    /// before the worker runs, the lead is then cancelled instead of abandoned.
     fn discard(&self, previous: BeginPhase) {
         if let BeginPhase::Ready(Ok(Begun::Lead(lead))) = previous {
             let shared = Arc::clone(&self.shared);
@@ -298,7 +298,7 @@ impl SharedBegin {
         self.fail(state, error);
     }
 
-    /// Ends the wait with an error, unless an outcome other than a lead is ready.
+    /// Ends the wait with an error. An outcome that is already ready is kept, unless it is a lead.
     fn fail(&self, mut state: MutexGuard<'_, BeginState>, error: Error) {
         if let BeginPhase::Ready(
             Ok(Begun::Shared(_) | Begun::Replayed(_) | Begun::Bypass) | Err(_),

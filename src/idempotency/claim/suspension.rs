@@ -29,8 +29,7 @@ pub(super) fn wait_for_heartbeat(
             }
             Ok(None) if !has_seen_leader => return,
             // An error is retried, because the network might still be reconnecting. A missing
-            // record is retried too, because the store reports an expired lead with a short TTL as
-            // absent.
+            // record is retried too, because an expired lead looks absent if its TTL is short.
             _ => thread::sleep(POLL_INTERVAL),
         }
     }

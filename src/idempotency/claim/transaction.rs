@@ -23,8 +23,8 @@ pub(crate) fn claim_in_transaction(
     permit: &ClaimPermit,
 ) -> Result<(Claimed, Option<Arc<dyn LeadHook>>), Error> {
     loop {
-        // The claim doesn't request a notification, because the request would be written inside the
-        // transaction, where no other connection could see it.
+        // The claim doesn't request a notification, because the subscription would be recorded
+        // inside the transaction, where no other connection could see it.
         let claimed = writer.claim(&request.key, &request.claim(permit, false))?;
         // The deadline starts now, because the claim may have waited for another transaction.
         let is_reviewed = request.hook.as_ref().is_some_and(|hook| hook.reviews_claims());

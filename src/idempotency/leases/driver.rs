@@ -42,7 +42,7 @@ use crate::store::health::StoreHealth;
 use crate::store::{Response, Store};
 use crate::table::internal::{BeginOutcome, TableConfig};
 
-/// Timeout of a single attempt against a store that is known to be unavailable.
+/// Timeout of a single attempt while the store is known to be unavailable.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(crate) struct LeadDriver {
@@ -121,9 +121,9 @@ impl LeadDriver {
         Some(granted)
     }
 
-    /// Runs [`before_work`](crate::idempotency::hook::LeadHook::before_work) for a registered lead,
-    /// whose lease is renewed meanwhile. Returns `false` if the lead has ended, in which case its
-    /// caller must not start the work.
+    /// Runs [`before_work`](crate::idempotency::hook::LeadHook::before_work) for a registered lead.
+    /// Heartbeats renew the lease meanwhile. Returns `false` if the lead has ended, in which case
+    /// its caller must not start the work.
     pub(in crate::idempotency) fn prepare(&self, id: u64) -> bool {
         let Some((lead, _)) = self.apply(id, Event::Withhold) else { return false };
         if let Some(hook) = &lead.hook {
@@ -217,7 +217,7 @@ impl LeadDriver {
         clock::instant_after(self.config.store_timeout)
     }
 
-    /// Returns the deadline of a call whose result no caller waits for.
+    /// Returns the deadline of a cleanup call. No caller waits for the result of such a call.
     pub(in crate::idempotency) fn cleanup_deadline(&self) -> Instant {
         clock::instant_after(self.cleanup_timeout())
     }

@@ -29,7 +29,8 @@ pub(crate) fn truncate(message: &str) -> Arc<str> {
 /// key's own record.
 ///
 /// # Errors
-/// [`Store`](ErrorKind::Store) if the store is unavailable. Any other error only loses the message.
+/// [`Store`](ErrorKind::Store) if the store is unavailable. After any other error, only the message
+/// is lost.
 pub(crate) fn write(
     store: &dyn Store,
     lead: &ActiveLead,

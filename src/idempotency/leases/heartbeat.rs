@@ -1,7 +1,7 @@
-//! Dispatches the leads whose timers have fired to worker threads.
+//! Hands a lead to a worker thread when the lead's timer fires.
 //!
 //! The timer thread never calls the store. Each server of the store has its own lane, so a server
-//! that hangs doesn't delay the heartbeats for another.
+//! that hangs doesn't delay the heartbeats for other servers.
 
 use std::sync::{Arc, Weak};
 
@@ -11,7 +11,8 @@ use crate::platform::signals::catch_panic;
 use crate::store::Store;
 use crate::store::many::split_batch;
 
-/// Minimum number of due leads for a batch. Fewer are renewed concurrently by single calls.
+/// Minimum number of due leads for a batch. If fewer are due, they are renewed concurrently, with
+/// one call each.
 const MIN_BATCH: usize = 8;
 
 pub(crate) struct Heartbeat {
@@ -21,8 +22,8 @@ pub(crate) struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Creates a heartbeat, and its driver from the timer that connects them. Timers stop firing
-    /// when the heartbeat is dropped.
+    /// Creates a heartbeat and its driver. The closure `driver` receives the timer that connects
+    /// the two. Timers stop firing when the heartbeat is dropped.
     pub fn new(
         store: &Arc<dyn Store>,
         pool: &WorkerPool,

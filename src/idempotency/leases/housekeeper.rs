@@ -21,12 +21,12 @@ const PURGE_BATCH: usize = 4000;
 const MIN_PURGE_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_PURGE_DELAY: Duration = Duration::from_secs(5);
 pub(super) const MAX_PURGE_INTERVAL: Duration = Duration::from_secs(60);
-/// Number of short-lived records that justify an extra purge.
+/// Number of short-lived records after which an extra purge is requested.
 const SHORT_LIVED_THRESHOLD: u64 = 1000;
 const PURGE_DELAY_AFTER_EXPIRY: Duration = Duration::from_secs(3);
 /// Delay before a server's queue is tried again after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout of a release's first attempt while the store is failing.
+/// Timeout of the first attempt to send a release, if the store is failing.
 const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of queued claims per server. Any further claim isn't released, so its key stays
 /// blocked until the lease expires or, with `at_most_once`, until an operator resolves it. Releases
@@ -143,11 +143,11 @@ struct State {
     in_flight: Option<Attempt>,
     purge_at: Timestamp,
     maintenance_at: Timestamp,
-    /// The latest time for which a purge has been requested. A purge that runs before this time
-    /// doesn't satisfy the request, because the records that prompted the request haven't expired
-    /// yet.
+    /// The furthest time in the future for which a purge has been requested. A purge that runs
+    /// before this time doesn't satisfy the request, because the records that prompted the request
+    /// haven't expired yet.
     requested_purge_at: Timestamp,
-    /// The earliest time of the next purge, which limits the load on the store.
+    /// The earliest time of the next purge. This bound limits the load on the store.
     min_purge_at: Timestamp,
     interval: Duration,
     /// Whether the last purge failed.
@@ -202,8 +202,8 @@ impl Housekeeper {
         self.purge_by(first);
     }
 
-    /// Releases a claim whose result was lost. The store may have granted the claim, with a lease
-    /// until `lease_until`.
+    /// Queues the release of a claim whose result was lost. The store may have granted the claim,
+    /// with a lease until `lease_until`.
     pub fn release_claim(
         self: &Arc<Self>,
         key: &Arc<RecordKey>,
@@ -214,7 +214,7 @@ impl Housekeeper {
         self.enqueue_release(key, cleanup, at_most_once, lease_until, MAX_QUEUED);
     }
 
-    /// Releases a lead that was dropped while the store was unavailable.
+    /// Queues the release of a lead that was dropped while the store was unavailable.
     pub fn release_lead(self: &Arc<Self>, lead: &ActiveLead) {
         let (cleanup, expires_at) = (Cleanup::for_lead(lead), lead.state.lease.expires_at);
         self.enqueue_release(&lead.key, cleanup, lead.at_most_once, expires_at, usize::MAX);
@@ -376,8 +376,8 @@ impl State {
         }
     }
 
-    /// Requeues a release that a reachable server didn't confirm, without delaying the untried
-    /// ones.
+    /// Requeues a release whose server was reachable but didn't confirm it. Untried releases aren't
+    /// delayed.
     fn requeue_unconfirmed(&mut self, server: u64, release: PendingRelease) {
         self.queues
             .entry(server)
@@ -460,8 +460,9 @@ impl Housekeeper {
         }
     }
 
-    /// Updates the store's health. A store that expires records by itself returns 0 without
-    /// contacting its server, so a 0 proves nothing unless a purge has failed before.
+    /// Updates the store's health. If a store has its own expiry mechanism, its purge returns 0
+    /// without contacting the server. A result of 0 therefore proves nothing unless the previous
+    /// purge failed.
     fn record_purge(&self, result: &Result<usize, Error>) {
         let failed_before = std::mem::replace(&mut self.state.lock().purge_failed, result.is_err());
         if failed_before || !matches!(result, Ok(0)) {
@@ -497,8 +498,9 @@ impl Housekeeper {
     }
 }
 
-/// Returns the delay until the next purge, aiming for batches that are a quarter full. Slow purges
-/// take at most a fifth of the time, or half of it while there is a backlog.
+/// Returns the delay until the next purge, aiming for batches that are a quarter full. The delay is
+/// long enough that purging occupies at most a fifth of the time, or half of the time while there
+/// is a backlog.
 fn next_purge_interval(interval: Duration, purged_count: usize, elapsed: Duration) -> Duration {
     let interval = match purged_count {
         many if many > PURGE_BATCH / 2 => return MIN_PURGE_INTERVAL.max(elapsed),

@@ -1,12 +1,12 @@
-//! The auxiliary record that describes a lead for operators: its [note](Undecided::note).
+//! A lead's [note](Undecided::note): an auxiliary record that describes the lead for operators.
 //!
 //! A hook decides whether a lead gets a note, and writes the note. The table reads and deletes
 //! notes itself, because `undecided`, `evict` and `recover` must work in a process that has no
 //! hook.
 //!
-//! The record stays in progress, and its fingerprint is the note: the Unix time in seconds as 8
-//! little-endian bytes, followed by the text. Writing a note and deleting a note therefore each
-//! take one store call.
+//! The auxiliary record stays in progress, and its fingerprint holds the note: the Unix time in
+//! seconds as 8 little-endian bytes, followed by the text. Writing a note and deleting a note
+//! therefore each take one store call.
 //!
 //! The work matters more than its note, which may be on another server. A failed write or delete is
 //! never reported to the caller, and delays the caller by at most [`TIMEOUT`]. The note's server is
@@ -32,7 +32,7 @@ pub(crate) struct Notes {
     store: Arc<dyn Store>,
     store_timeout: Duration,
     housekeeper: Arc<Housekeeper>,
-    /// The time until which note calls to each server are skipped.
+    /// For each server, the time until which calls that concern notes are skipped.
     backoff_until: Mutex<HashMap<u64, Timestamp>>,
 }
 
@@ -68,7 +68,7 @@ impl Notes {
         AuxRecord::Note.key_of(record)
     }
 
-    /// Returns the stored form of a note that is written now.
+    /// Returns the stored form of a note, stamped with the current time.
     pub fn encode(text: &str) -> Vec<u8> {
         [&unix_time().as_secs().to_le_bytes(), text.as_bytes()].concat()
     }
@@ -109,13 +109,13 @@ impl Notes {
         }
     }
 
-    /// Has the housekeeper delete the note that was written with `token`.
+    /// Asks the housekeeper to delete the note that was written with `token`.
     pub fn withdraw_later(&self, note: RecordKey, token: Token) {
         self.housekeeper.delete_note(note, Cleanup::Withdraw(token));
     }
 
-    /// Makes a store call for a note, within an eighth of `lease` if there is one. Returns `None`
-    /// if the call fails or is skipped.
+    /// Makes a store call for a note. If `lease` is given, the timeout is at most an eighth of it.
+    /// Returns `None` if the call fails or is skipped.
     pub fn try_call<T>(
         &self,
         note: &RecordKey,

@@ -1,7 +1,7 @@
 //! The leads that this process holds, by ID, with the schedule of their timers.
 //!
-//! [`LeaseRegistry::apply`] is the only way to change a lead's state. A lead's ID is that of its
-//! local group, which is unique within the table.
+//! [`LeaseRegistry::apply`] is the only way to change a lead's state. A lead has the same ID as its
+//! local group. That ID is unique within the table.
 //!
 //! Lock order: the registry's lock is a leaf.
 
@@ -43,7 +43,7 @@ pub(crate) struct ActiveLead {
     pub retention: Duration,
     /// Whether the lead took over from an attempt that may have taken effect.
     pub taken_over: bool,
-    /// Whether the lead took over for a request with `recover`.
+    /// Whether the lead used `recover` to take over from a lost leader.
     pub has_recovered: bool,
     pub at_most_once: bool,
     pub renewal: Option<Arc<Renewal>>,
@@ -95,8 +95,8 @@ struct Inner {
     leads: HashMap<u64, ActiveLead>,
     /// The leads' timers. A timer that has fired is absent until an event sets it again.
     schedule: BTreeSet<(Timestamp, u64)>,
-    /// The latest time at which `timer` fires. Scheduling a later entry doesn't reset the timer, so
-    /// most requests avoid the pool's lock.
+    /// An upper bound on the time at which `timer` fires next. Scheduling a later entry doesn't
+    /// reset the timer, so most requests avoid the pool's lock.
     timer_at: Timestamp,
     /// The IDs of the unrecorded leads, by record.
     unrecorded: HashMap<RecordId, u64>,

@@ -20,10 +20,10 @@
 //! has an unknown outcome. A call with an unknown outcome is *in doubt*. At most one settling call
 //! is in flight at a time.
 //!
-//! The [`Lease`] says until when no other process can take over. Expiry doesn't end a lead. Expiry
-//! only releases the local followers, which then query the store like callers in any other process.
-//! The lead ends when the store accepts a settling write, or reports that another leader has the
-//! record.
+//! The [`Lease`] says how long the lead is safe from a takeover by another process. Expiry doesn't
+//! end a lead. Expiry only releases the local followers, which then query the store like callers in
+//! any other process. The lead ends when the store accepts a settling write, or reports that
+//! another leader has the record.
 
 mod lease;
 #[cfg(test)]
@@ -38,7 +38,7 @@ pub(crate) use lease::Lease;
 /// Lower bound on the heartbeat interval, which is normally a quarter of the lease.
 pub(super) const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Time that a leader has to settle a staged response, for example by replacing an oversized
+/// How long a leader may take to settle a staged response, for example by replacing an oversized
 /// response. After this time the table writes the staged response itself, so that followers don't
 /// wait indefinitely.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -64,7 +64,7 @@ pub(crate) enum Phase {
     Cancelled,
     Staged {
         result: StagedResult,
-        /// When the table writes the result if the leader hasn't.
+        /// The time at which the table writes the result itself, unless the leader has done so.
         settle_at: Timestamp,
     },
     Queued {
@@ -136,7 +136,7 @@ pub(super) enum Event {
 
     /// The store has accepted the write of [`Action::Complete`].
     Completed,
-    /// The store has accepted the write that an [`Event::Settle`] led to.
+    /// The store has accepted the write that followed an [`Event::Settle`].
     Settled,
     /// A settling write has failed. `in_doubt` is true if the store may have applied it.
     WriteFailed { in_doubt: bool },
@@ -216,7 +216,8 @@ pub(super) enum Action {
     Drop,
     /// Send [`Event::Reclaim`].
     Reclaim,
-    /// Make one attempt to record the phase, on behalf of a leader that has gone.
+    /// Make one attempt to store the outcome that the phase stands for, on behalf of a leader that
+    /// has gone.
     Finalize,
     /// Leave the release of the record to the housekeeper.
     HandToHousekeeper,
@@ -232,9 +233,8 @@ pub(super) enum Action {
     Recheck,
     /// Let the next local follower query the store, then send [`Event::FollowersReleased`].
     ///
-    /// The lead stays attached to its group until then. Otherwise a leader that learns between
-    /// these two steps that its lead is stale could begin again, find its own group, and wait for
-    /// itself.
+    /// The lead stays attached to its group until then. Otherwise the leader could get `Stale`
+    /// between these two steps, begin again, find its own group, and wait for itself.
     ReleaseFollowers,
     /// Release the followers in the same way, then send [`Event::Remove`].
     Supersede,
@@ -251,8 +251,8 @@ pub(super) enum Followers {
 }
 
 impl LeadState {
-    /// Returns the state of a lead whose claim was sent at `sent`. Heartbeats last for `max_lead`,
-    /// or are disabled if that is `None`.
+    /// Returns the state of a lead whose claim was sent at `sent`. Heartbeats stop once `max_lead`
+    /// has passed, and are disabled if `max_lead` is `None`.
     pub fn granted(
         duration: Option<Duration>,
         sent: Timestamp,
@@ -277,7 +277,7 @@ impl LeadState {
             StagedResult { response, expires_at: after(now, ttl), is_cached: !ttl.is_zero() }
         };
         match (event, self.phase.clone()) {
-            // A lead that its caller hasn't received can't have had any effect.
+            // Until its caller receives it, a lead can't have any effect.
             (E::Withhold, _) => self.enter_unless_staged(Phase::Cancelled).then(Action::None),
             (E::Deliver, _) if is_writing => self.then(Action::Reject),
             (E::Deliver, _) => self.in_phase(Phase::Working).then(Action::None),
@@ -343,9 +343,9 @@ impl LeadState {
             }
             (E::Drop | E::Reclaim, _) => self.start_write(Action::Finalize),
 
-            // A settling write has ended. After a write in doubt, the store may hold an earlier
-            // response than the one that was just sent, so the followers must read the response
-            // from the store.
+            // A settling write has ended. If an earlier write is in doubt, the store may hold the
+            // response of that write instead of the one that was just sent, so the followers must
+            // read the response from the store.
             (E::Completed, _) if write.is_in_doubt() => self.end_lead(Followers::QueryStore),
             (E::Completed | E::Settled, _) => self.end_lead(Followers::Share),
             (E::Remove, _) => self.end_lead(Followers::QueryStore),
@@ -425,7 +425,8 @@ impl LeadState {
                 self.with_timer(at, Action::None)
             }
             (E::HeartbeatRejected, _) if write == Write::Idle => self.then(Action::Supersede),
-            // The lead's own write may be what ended the record, so that write decides the outcome.
+            // The rejection may be caused by the lead's own write, so the result of that write
+            // decides the outcome.
             (E::HeartbeatRejected, _) => {
                 let lease = Lease { expires_at: lease.expires_at.min(now), ..lease };
                 let action = if is_writing { Action::None } else { Action::ReleaseFollowers };
@@ -477,7 +478,7 @@ impl LeadState {
         Self { write: self.write.started(), ..self }.then(action)
     }
 
-    /// Sets the timer to `at`, or to the time when the table must write the response if that is
+    /// Sets the timer to `at` or to the time when the table must write the response, whichever is
     /// earlier.
     fn with_timer(self, at: Timestamp, action: Action) -> (Self, Effects) {
         let (next, effects) = Self { timer_at: at.min(self.settle_at()), ..self }.then(action);

@@ -8,8 +8,8 @@ use crate::platform::sync::Mutex;
 use crate::store::RecordId;
 use crate::table::internal::Backoff;
 
-/// The number of records in one generation. At least this many of the most recently failed records
-/// are remembered, and at most twice as many.
+/// The number of records in one generation. The records that failed most recently are remembered:
+/// at least this many, and at most twice as many.
 const GENERATION_LEN: usize = 16 * 1024;
 
 #[derive(Default)]

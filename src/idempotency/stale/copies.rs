@@ -10,7 +10,7 @@ use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::store::many::read_all;
 use crate::store::{Claim, Claimed, Completion, Held, RecordKey, Response, Store, Token};
 
-/// The lease of the claims in this file, each of which is settled within a few calls.
+/// The lease of the claims in this file. Each of these claims is settled within a few calls.
 const CLAIM_LEASE: Duration = Duration::from_secs(60);
 
 /// Returns the deadline of a store call that starts now.
@@ -35,7 +35,7 @@ pub(crate) struct RefreshClaim<'a> {
     pub cached_until: Option<Timestamp>,
 }
 
-/// The new copy of a lead that is about to complete.
+/// The copy that a lead writes just before it completes.
 pub(crate) struct CopyWrite<'a> {
     lead: RefreshClaim<'a>,
     /// The key of the copy.
@@ -135,9 +135,10 @@ pub(crate) fn replace(
     skipped(&current, &completed).try_for_each(|(it, held)| it.complete(store, *held, deadline()))
 }
 
-/// Returns the writes whose leads still hold their keys and weren't forgotten, and withdraws the
-/// claims on the copies of all other writes. Each lead's key is probed with a claim, because only
-/// the result of a claim reveals a `forget`: it reports a later epoch than the lead's.
+/// Returns the writes whose leads still hold their keys and weren't forgotten. For every other
+/// write, the claim on the copy is withdrawn. Each lead's key is probed with a claim, because only
+/// the result of a claim reveals a `forget`: after a `forget`, the result has a later epoch than
+/// the lead.
 fn retain_current<'w, 'a>(
     store: &dyn Store,
     granted: Vec<(&'w CopyWrite<'a>, Held)>,
@@ -173,8 +174,8 @@ fn claim_all(
     claims.iter().map(result).collect()
 }
 
-/// Makes a batch call if there are several items. After an error this returns no results, so that
-/// the caller retries each item separately, because a single key might have caused the error.
+/// Makes a batch call if there are several items. A single key might cause the whole call to fail,
+/// so after an error this returns no results, and the caller retries each item separately.
 fn batched<T, R>(items: &[T], call: impl FnOnce(&[T]) -> Result<Vec<R>, Error>) -> Vec<R> {
     if items.len() > 1 { call(items).unwrap_or_default() } else { Vec::new() }
 }

@@ -1,5 +1,5 @@
-//! Lets the tables of one process that use the same server share one store, with its connections,
-//! and one listener.
+//! Shares one store, with its connections, and one listener among the tables of this process that
+//! use the same server.
 //!
 //! Each table still connects briefly when it opens, so that it creates a missing schema and reports
 //! a rejected login. A table skips that connection only if the server has reached its connection
@@ -40,11 +40,12 @@ pub(super) fn share(url: &str, own: Listener) -> Listener {
 fn connection_id(url: &str) -> Fingerprint {
     // The child of a fork must not use its parent's connections.
     let mut parts = vec![url.to_owned(), fork::generation().to_string()];
-    // These variables complete a Postgres URL.
+    // The `PG*` variables supply what a Postgres URL omits.
     let variables = env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG"));
     parts.extend(variables.map(|variable| format!("{variable:?}")));
-    // A store reads its certificates once. The modification times are hashed, so that a table that
-    // is opened after a certificate was renewed gets a new store with the new certificate.
+    // A store reads its certificates once. Their modification times are part of the hash. Once a
+    // certificate is renewed, the next table to open therefore gets a new store with the new
+    // certificate.
     let files = url.split(['?', '&']).filter_map(|it| it.strip_prefix("ssl")?.split_once('='));
     let changed = files.filter_map(|(_, file)| fs::metadata(file).ok()?.modified().ok());
     parts.extend(changed.map(|time| format!("{time:?}")));

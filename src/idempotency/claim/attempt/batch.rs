@@ -4,8 +4,8 @@
 //! like a single caller. A batch holds no permit while it works or waits for another key, because
 //! that would block the other local callers of the permit's key. Instead, each request remembers
 //! the epoch of the lead that it follows. For the same reason, a request that follows a local group
-//! is *paused*, so that it isn't offered the permit, unless the batch is currently waiting for that
-//! request.
+//! is *paused*: it isn't offered the permit. Only the request that the batch is currently waiting
+//! for is not paused.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -101,7 +101,8 @@ impl ClaimBatch {
         round
     }
 
-    /// Waits for the first request like a single caller. Returns whether it has an outcome.
+    /// Waits for the outcome of the first request, as a single caller would. Returns whether the
+    /// request has an outcome.
     fn wait(&mut self, until: Timestamp) -> bool {
         let shared = Arc::clone(&self.shared);
         let Some(member) = self.open.first_mut() else { return false };
@@ -192,7 +193,8 @@ impl ClaimBatch {
         for &at in members {
             let member = &mut self.open[at];
             let Some(permit) = member.acquire_permit() else { continue };
-            // The same key with another fingerprint is claimed after the first one.
+            // If two requests have the same key but different fingerprints, the second is claimed
+            // separately, after the first.
             let id = Some(member.attempt.request.key.id());
             let is_new = mem::replace(&mut last, id) != id;
             match if is_new { member.open_claim(shared, at, permit) } else { Err(permit) } {
@@ -211,9 +213,9 @@ impl ClaimBatch {
             let read = shared.store.read(&attempt.request.key, deadline);
             *outage = read.err().filter(|error| is_outage(error, deadline));
         }
-        // The store skips keys that another batch is claiming. The single claim after the first
-        // round waits for that other batch, so the second round can get results for the skipped
-        // keys.
+        // The store skips keys that another batch is claiming. After the first round, one claim is
+        // sent on its own, and waits for that other batch. The second round can then get results
+        // for the skipped keys.
         for round in 0.. {
             if round < 2 && claims.len() > 1 && outage.is_none() {
                 *outage = self.send_batch(shared, &mut claims).err();
@@ -395,7 +397,7 @@ impl Member {
         let OpenClaim { permit, reservation, sequence, sent, .. } = claim;
         let next = match claimed {
             // The permit is dropped without resolving the group, because other callers may have
-            // begun after a `forget` of that lead.
+            // begun after a `forget` of the lead that this request follows.
             Ok(Claimed::Completed(response)) if self.follows.is_some() => {
                 done(require_body(&response).map(Begun::Shared))
             }

@@ -133,7 +133,7 @@ impl ClaimAttempt {
         }
     }
 
-    /// Hands a granted lead, and with it the group, to the driver.
+    /// Hands a granted lead, together with its group, to the driver.
     fn on_grant(
         &self,
         permit: ClaimPermit,

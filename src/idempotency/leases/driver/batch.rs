@@ -41,7 +41,8 @@ impl BatchedWrite<'_> {
             && !LeadDriver::affects_failure_message(lead)
     }
 
-    /// Returns the write of the stale copy, if that must still precede the completion.
+    /// Returns the write of the stale copy, if the copy has yet to be written before the
+    /// completion.
     fn copy_write(&self) -> Option<CopyWrite<'_>> {
         self.lead.renewal.as_ref()?.copy_write(self.lead.refresh_claim(), self.response)
     }
@@ -117,8 +118,8 @@ impl LeadDriver {
     }
 
     /// Renews the leads in one store call, and replaces the stale copies of those that were
-    /// renewed. Each other lead is completed separately, which also replaces its copy. Returns an
-    /// error if the store timed out.
+    /// renewed. Any other lead is later completed separately, which also replaces its copy. Returns
+    /// an error if the store timed out.
     fn replace_copies(&self, batch: &[BatchedWrite<'_>]) -> Result<(), Error> {
         let due = batch.iter().filter_map(|write| Some((&write.lead, write.copy_write()?)));
         let mut due: Vec<_> = due.collect();
@@ -139,8 +140,8 @@ impl LeadDriver {
         Ok(())
     }
 
-    /// Removes the writes that the store accepts from `batch`. Returns an error if the store timed
-    /// out.
+    /// Sends the completions, and leaves in `batch` only those that the store hasn't accepted.
+    /// Returns an error if the store timed out.
     fn send_completions(&self, batch: &mut Vec<BatchedWrite<'_>>) -> Result<(), Error> {
         let completions = batch.iter().map(|write| Completion {
             key: &write.lead.key,

@@ -52,7 +52,7 @@ impl LeadDriver {
         }
     }
 
-    /// Records that a lead's caller will never receive it, so that a shutdown cancels the lead
+    /// Marks a lead as one that its caller will never receive, so that a shutdown cancels the lead
     /// instead of abandoning it. This doesn't call the store.
     pub(in crate::idempotency) fn withhold(&self, id: u64) {
         self.apply(id, Event::Withhold);
@@ -66,8 +66,8 @@ impl LeadDriver {
             renewal.set_outdated(None);
         }
         let taken_over = lead.is_some_and(|lead| lead.taken_over);
-        // A takeover that its caller never received is withdrawn, so that the takeover doesn't
-        // count as an attempt.
+        // If the unused lead was a takeover, it is withdrawn, so that it doesn't count as an
+        // attempt.
         if taken_over || self.settle(id, Settle::Cancel).is_err() {
             self.reclaim(id, self.cleanup_deadline());
         }

@@ -57,8 +57,8 @@ impl LeadDriver {
         Ok(existed)
     }
 
-    /// Stops a replacement that is being computed. This must precede the change of the key's own
-    /// record; see `replace.rs`.
+    /// Stops a replacement that is being computed. This must happen before the key's own record is
+    /// changed; see `replace.rs`.
     fn revoke_guard(&self, key: &RecordKey) -> Result<(), Error> {
         self.evict_record(&AuxRecord::Guard.key_of(key)).map(drop)
     }

@@ -1,4 +1,4 @@
-//! Operations that leave a lead live: its timer, heartbeats, renewals, checkpoints and failure
+//! Operations that don't end a lead: its timer, heartbeats, renewals, checkpoints and failure
 //! messages.
 
 use std::time::Duration;
@@ -92,7 +92,8 @@ impl LeadDriver {
         log::warn!(target: "onceflight", "another process took over from a leader in this process, or its record was dropped");
     }
 
-    /// Makes the lease end `lease` from now. `None` renews the lease with its current duration.
+    /// Renews the lease for the given duration, counted from now. `None` renews the lease with its
+    /// current duration.
     pub fn renew(&self, id: u64, lease: Option<Duration>) -> Result<(), Error> {
         check_lease(lease)?;
         let duration = lease.map_or(self.live_or_stale(id)?.state.lease.duration, finite);

@@ -19,8 +19,8 @@ use crate::table::internal::Settle;
 impl LeadDriver {
     /// Stores the response, and then shares it with the local followers.
     ///
-    /// An oversized response leaves the lead live. If the leader doesn't complete again with a
-    /// smaller response, the store records only that the work was executed.
+    /// If the response is oversized, the lead stays live. If the leader doesn't complete again with
+    /// a smaller response, the store records only that the work was executed.
     pub fn complete(
         &self,
         id: u64,
@@ -67,7 +67,8 @@ impl LeadDriver {
             increment(&self.counters.cancels);
         }
         if settled.is_some_and(|(_, effects)| effects.followers == Followers::Share) {
-            // The outcome names its lead, so that callers that began after a `forget` reject it.
+            // The outcome identifies its lead, so that a caller can reject the outcome if that
+            // caller began after a `forget`.
             let (sequence, seen) = (Sequence::FOR_ALL, Some(lead.as_seen()));
             let share = |outcome| {
                 self.groups.resolve(id, SequencedOutcome { outcome, sequence, lead: seen });
@@ -86,7 +87,7 @@ impl LeadDriver {
         Ok(())
     }
 
-    /// Saves the response that the store gets if the leader doesn't complete.
+    /// Saves a fallback response, which is stored if the leader doesn't complete.
     pub fn stage_response(
         &self,
         id: u64,
@@ -175,8 +176,8 @@ impl LeadDriver {
     }
 
     /// Returns whether a rejection can be stored with a TTL of zero, so that followers in other
-    /// processes get it too. The stored rejection must not overwrite a checkpoint, or the record of
-    /// an earlier attempt that may have taken effect.
+    /// processes get it too. The stored rejection must overwrite neither a checkpoint nor the
+    /// evidence that an earlier attempt may have taken effect.
     fn can_store_rejection(&self, id: u64, response: &Response) -> Result<bool, Error> {
         let lead = self.live_or_stale(id)?;
         let fits = response.data().len() <= self.config.max_response_len;

@@ -30,8 +30,9 @@ impl Drop for WriteGuard<'_> {
 }
 
 impl LeadDriver {
-    /// Sends a settling write, and applies `on_success` or the failure to the lead. `is_abandoning`
-    /// says that the write leaves the outcome of the work unknown.
+    /// Sends a settling write, and updates the lead with the result. A successful write applies the
+    /// event `on_success`. `is_abandoning` means that the outcome of the work stays unknown after
+    /// the write.
     ///
     /// Returns the final transition, or `None` if the lead was removed during the write.
     pub(super) fn write(
@@ -163,8 +164,8 @@ impl LeadDriver {
             && self.store.read(&lead.key, deadline).is_ok_and(|record| record.is_some_and(is_later))
     }
 
-    /// Retries a store call with backoff until the store timeout, so that a server restart loses no
-    /// response.
+    /// Retries a store call with backoff until the store timeout has passed, so that no response is
+    /// lost when a server restarts.
     ///
     /// If the store has already been unavailable for longer than the store timeout, there is only
     /// one short attempt. Otherwise every leader would wait for the full timeout in turn.

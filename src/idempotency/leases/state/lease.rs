@@ -9,8 +9,8 @@ use crate::platform::clock::{FOREVER, NEVER, Timestamp, span};
 pub(crate) struct Lease {
     /// `None` for a lease that never expires.
     pub duration: Option<Duration>,
-    /// The earliest time at which the store can consider the lease expired. It is counted on the
-    /// local clock from before the claim or renewal was sent.
+    /// The earliest time at which the store can consider the lease expired. The lease is measured
+    /// on the local clock, starting just before the claim or renewal was sent.
     pub expires_at: Timestamp,
     /// When automatic renewal stops. It is 0 if heartbeats are disabled.
     pub heartbeat_until: Timestamp,
