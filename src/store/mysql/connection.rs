@@ -17,8 +17,8 @@ use crate::store::sql::SqlParams;
 use crate::store::sql::retry::{RetryPolicy, send_until};
 use crate::store::stream::Stream;
 
-/// How long a reading of the server's clock is used. After that the clock is read again, because it
-/// may have drifted.
+/// How long a reading of the server's clock stays valid. After that the clock is read again,
+/// because it may have drifted.
 const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 
 /// Session settings. The short lock timeout makes a statement that waits for a row lock fail
@@ -27,7 +27,8 @@ const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 const SETUP: &str = "SET autocommit = 1, sql_mode = 'STRICT_ALL_TABLES', innodb_lock_wait_timeout = 1, sql_safe_updates = 0;
     SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
 
-/// Reads the server's settings and status as name-value rows. A server omits unknown names.
+/// Reads the server's settings and status as name-value rows. A server omits the names that it does
+/// not know.
 const SERVER_INFO: &str = "SHOW VARIABLES WHERE variable_name IN ('read_only', 'innodb_read_only', 'max_allowed_packet', 'wsrep_on', 'log_bin', 'binlog_format',
         'max_connections', 'max_user_connections');
     SHOW GLOBAL STATUS WHERE variable_name IN ('Slaves_running', 'Threads_connected');
@@ -46,7 +47,7 @@ const GALERA_SYNC_WAIT: &str = "SET wsrep_sync_wait = 7";
 /// cases:
 ///
 /// - The caller's deadline has passed.
-/// - The batch has run for half of the grace period, the time for which expired records are kept. A
+/// - The batch has run for half of the grace period, which is how long expired records are kept. A
 ///   slower batch could write an old epoch after a record with a later epoch was created and
 ///   purged.
 /// - The server is read-only. The server itself would still accept writes from a user with the
@@ -90,7 +91,7 @@ impl Drop for MysqlConnection {
     }
 }
 
-/// Bytes of a packet that are reserved for columns other than the key or response.
+/// The number of bytes that each packet reserves for columns other than the key or response.
 const PACKET_OVERHEAD: usize = 4 << 10;
 
 impl MysqlServer {
@@ -118,8 +119,8 @@ impl MysqlConnection {
         Ok(connection)
     }
 
-    /// Treats the connection as new for the call with this deadline, so that the short timeout for
-    /// reused connections does not apply.
+    /// Treats the connection as new during the call that ends at `deadline`, so that the short
+    /// timeout for reused connections does not apply.
     pub fn set_first_deadline(&mut self, deadline: Instant) {
         self.wire.stream().set_first_deadline(deadline);
     }
@@ -249,13 +250,14 @@ impl MysqlConnection {
         if reply.changed > 0 || statement.is_claim_step() {
             return Ok(reply);
         }
-        // If the server's clock was adjusted, the deadline may have seemed to have passed. Read the
-        // clock again and retry.
+        // If the server's clock was adjusted, the server may have wrongly concluded that the
+        // deadline had passed. Read the clock again and retry.
         self.read_clock(policy.deadline)?;
         perform_with_deadline(self)
     }
 
-    /// Returns the time, on the server's clock, at which the client gives up on a request sent now.
+    /// Returns when the client would give up on a request sent now, as a time on the server's
+    /// clock.
     fn server_deadline(&mut self, deadline: Instant) -> Result<i64, ConnectionFailure> {
         if self.clock.0.elapsed() > CLOCK_MAX_AGE {
             self.read_clock(deadline)?;

@@ -20,9 +20,9 @@ use crate::store::{RecordId, Token};
 const EPOCH_GAP: u64 = 1_000_000_000;
 
 /// A timestamp in 2001, in microseconds. A counter starts at the current time, so an epoch below
-/// this value means that the counter was reset. A counter also grows more slowly than the clock, so
-/// restarting it at the current time exceeds all earlier epochs, even those that this process has
-/// not seen.
+/// this value means that the counter was reset. A counter also grows more slowly than the clock.
+/// When it restarts at the current time, it therefore exceeds all earlier epochs, even those that
+/// this process has not seen.
 const MIN_EPOCH: u64 = 1_000_000_000_000_000;
 
 /// Inserts a tombstone with a random `{id}`. If `{epoch}` is NULL, the server generates the epoch.
@@ -44,8 +44,8 @@ pub(super) fn read_highest(
 }
 
 /// Generates a new epoch for a lead whose epoch `low` is below `highest_seen`. Returns `None` if
-/// `low` is legitimate, which happens when a retried claim finds the lead that its first try was
-/// granted.
+/// `low` is legitimate. That happens when a claim is retried and finds that its first try was
+/// already granted the lead.
 pub(super) fn raise_epoch(
     highest: &HighestEpoch,
     connection: &mut MysqlConnection,

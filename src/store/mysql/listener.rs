@@ -44,8 +44,8 @@ struct State {
     active: HashMap<RecordId, (u64, Timestamp)>,
     /// When the newest wait started.
     newest_start: Timestamp,
-    /// The most recently ended waits. `ended_count` is the number of all waits that have ever
-    /// ended.
+    /// The waits that ended most recently. `ended_count` is the total number of waits that have
+    /// ever ended.
     ended: VecDeque<RecordId>,
     ended_count: u64,
 }
@@ -62,7 +62,7 @@ impl State {
 }
 
 impl MysqlWaits {
-    /// Registers a wait for the lead with the epoch that the last claim returned.
+    /// Registers a wait for a lead. `epoch` is the lead's epoch, as returned by the last claim.
     pub(super) fn begin(&self, id: RecordId, epoch: u64) {
         let until = clock::after(clock::span(WAIT_TTL));
         let mut state = self.state.lock();
@@ -168,7 +168,7 @@ impl News for MysqlListener {
             self.last_poll = (clock::now(), clock::now() - started);
             state = waits.state.lock();
             for (id, epoch) in leads {
-                // Skip the key if a wait for a newer lead was registered during the poll.
+                // Skip the key if a caller began to wait for a newer lead during the poll.
                 let wait = state
                     .active
                     .get(&id)

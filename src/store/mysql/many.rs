@@ -1,8 +1,8 @@
 //! Batch operations: many keys in one transaction. MySQL has no array parameters, so values are
 //! inlined as numbers and hexadecimal literals.
 //!
-//! A batch of claims first reads in a separate round trip, so replays take no locks and consume no
-//! epochs.
+//! A batch of claims first reads the records in a separate round trip, so that replays take no
+//! locks and consume no epochs.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -113,8 +113,8 @@ pub(super) fn read(
     ops::records(keys, &reply.results.pop().unwrap_or_default())
 }
 
-/// Evicts the records of `keys`. The update matches epochs that were read beforehand, so it cannot
-/// remove a newer record if it reaches the server late.
+/// Evicts the records of `keys`. The update matches only epochs that were read beforehand. Even if
+/// it reaches the server late, it therefore cannot remove a newer record.
 pub(super) fn evict(
     store: &MysqlStore,
     keys: &[&RecordKey],

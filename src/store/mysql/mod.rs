@@ -12,13 +12,13 @@
 //! | any | tombstone | `forget`, `evict` |
 //! | tombstone or expired, after the grace period | none | `purge` |
 //!
-//! 1. A replay, like any other claim that does not lead, is an insert that changes nothing followed
-//!    by a read. The first caller that waits for a lead flags it as watched.
-//! 2. An epoch is the row's `AUTO_INCREMENT` value, which the server generates without waiting for
-//!    other transactions, shortly before it writes the row. If another record of the key were
-//!    created and deleted in between, the row would be written with a lower epoch than that record
-//!    had. A deleted record therefore stays in the table as a *tombstone*. Only `purge` deletes
-//!    rows, after a grace period of several seconds.
+//! 1. A replay, like any other claim that does not lead, takes two statements: an insert that
+//!    changes nothing, and then a read. The first caller that waits for a lead flags it as watched.
+//! 2. An epoch is the row's `AUTO_INCREMENT` value. The server generates the value shortly before
+//!    it writes the row, and does so without waiting for other transactions. If another record of
+//!    the key were created and deleted between those two steps, the row would get a lower epoch
+//!    than the deleted record. A deleted record therefore stays in the table as a *tombstone*. Only
+//!    `purge` deletes rows, after a grace period of several seconds.
 //! 3. A claim replaces only the record that it evaluated. The write compares the epoch, the state,
 //!    and whether the lease and the record have expired.
 //! 4. All times are microseconds since the Unix epoch on the server's clock, independent of the
@@ -72,13 +72,14 @@ use super::{
 use crate::error::Error;
 use crate::platform::clock;
 
-/// How long [`MysqlStore::open`] waits for the server, and the minimum timeout for creating tables.
+/// How long [`MysqlStore::open`] waits for the server. This is also the minimum timeout for
+/// creating tables.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Advice for a value that exceeds the server's size limit.
 const SIZE_LIMIT_HINT: &str = ", or raise max_allowed_packet there";
 
-/// The width of the smallest ID range that one step of a scan reads.
+/// The minimum width of the ID range that a scan reads in one step.
 const MIN_SCAN_WIDTH: u128 = u128::MAX >> 16;
 
 /// A store backed by MySQL 8.0 or MariaDB 10.6, or newer.
@@ -124,7 +125,8 @@ impl MysqlStore {
         Self::open_within(url, None)
     }
 
-    /// Like [`open`](Self::open), with the table's `store_timeout` in place of the default.
+    /// Like [`open`](Self::open), but a given `timeout` replaces the default timeout. The value
+    /// comes from the idempotency table's `store_timeout` setting.
     pub(crate) fn open_within(url: &str, timeout: Option<Duration>) -> Result<Self, Error> {
         let server = Arc::new(MysqlServer::from_url(url)?);
         let deadline = clock::instant_after(timeout.unwrap_or(OPEN_TIMEOUT));
@@ -163,8 +165,8 @@ impl MysqlStore {
         statements::public(statement)
     }
 
-    /// Claims through `run`, and raises the new lead's epoch if this process has already seen a
-    /// higher epoch.
+    /// Claims `key`, using `run` to execute the statements. Raises the new lead's epoch if this
+    /// process has already seen a higher epoch.
     fn claim_with(
         &self,
         run: &mut impl SqlRun,

@@ -26,8 +26,8 @@ const TABLES: &str = include_str!("sql/schema-1.sql");
 const PROCEDURE: &str = include_str!("sql/procedure-1.sql");
 
 /// Selects which objects exist. The procedure is created after the tables and must be checked
-/// before them. Otherwise a concurrent creation could look like a procedure whose tables were
-/// dropped.
+/// before them. Otherwise another process could create both between the two checks, and the tables
+/// would seem to have been dropped.
 const EXISTING_OBJECTS: &str = "
     SELECT count(*), max(CAST(routine_comment AS signed)) FROM information_schema.routines WHERE routine_schema = database() AND routine_name = 'onceflight_claim';
     SELECT count(*) FROM information_schema.tables WHERE table_schema = database() AND table_name = 'onceflight_records';

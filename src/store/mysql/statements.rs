@@ -11,10 +11,10 @@ pub(super) const NEVER: &str = "9223372036854775807";
 
 /// Expands the placeholders that all statements share.
 ///
-/// `{may_lead}` evaluates to 1, or raises an error that rolls back the statement if `:till` has
-/// passed or the server is read-only. The `read_only` setting does not stop users with the SUPER
-/// privilege. Without this check, such users could lead the same key on both the old and the new
-/// primary after a switchover.
+/// `{may_lead}` normally evaluates to 1. If `:till` has passed or the server is read-only, it
+/// raises an error that rolls back the statement. The `read_only` setting does not stop users with
+/// the SUPER privilege. Without this check, such users could lead the same key on both the old and
+/// the new primary after a switchover.
 pub(super) fn fill(template: &str) -> String {
     template
         .replace("{may_lead}", include_str!("sql/may_lead.sql").trim_end())
@@ -23,7 +23,8 @@ pub(super) fn fill(template: &str) -> String {
         .replace("{grace}", &grace().as_micros().to_string())
 }
 
-/// Returns the text for a program's own transactions, which have no deadline.
+/// Returns the SQL text of `statement` for an application to run in its own transaction. This
+/// variant has no deadline.
 pub(super) fn public(statement: MysqlStatement) -> String {
     let till = if statement == MysqlStatement::Claim { "0" } else { "NULL" };
     text(statement).replace(":till", till)

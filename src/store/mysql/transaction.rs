@@ -1,4 +1,4 @@
-//! Leads inside the caller's own transaction, so that the record and the caller's rows are
+//! Runs leads inside the caller's own transaction, so that the record and the caller's rows are
 //! committed atomically.
 //!
 //! Suppose that two callers use the same key. The first caller claims the key, does its work,
@@ -25,15 +25,15 @@ use crate::store::sql::steps::SqlReply;
 use crate::store::sql::{SqlParam, SqlParams, SqlRun, ops};
 use crate::store::{Claim, Claimed, Held, MysqlStatement, RecordKey, Release, Response, Settled};
 
-/// Same-transaction mode. The transaction may use any isolation level, on any connection to the
-/// store's database whose user can access the tables. Claim before reading anything else, because
-/// at `REPEATABLE READ` the first read takes the snapshot that all later reads see. Avoid holding
-/// the transaction open across calls to other services, because duplicate requests wait until it
-/// ends.
+/// Same-transaction mode. The transaction may use any isolation level and any connection to the
+/// store's database, provided that the connection's user can access the tables. Claim before
+/// reading anything else, because at `REPEATABLE READ` the first read takes the snapshot that all
+/// later reads see. Avoid holding the transaction open across calls to other services, because
+/// duplicate requests wait until it ends.
 ///
 /// If the claim does not lead, end the transaction promptly. Except at `READ COMMITTED`, the
-/// transaction holds a lock on the record. That lock stops a leader that works outside a
-/// transaction from renewing its lease.
+/// transaction holds a lock on the record. If the leader works outside a transaction, it cannot
+/// renew its lease while that lock is held.
 ///
 /// After any error, roll back and start a new transaction. The server rolls back a deadlock victim
 /// completely, and would autocommit any later writes.

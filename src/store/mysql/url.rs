@@ -1,8 +1,9 @@
 //! Parses MySQL URLs: `mysql://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE?NAME=VALUE&NAME=VALUE`.
 //!
 //! Each parameter is either honoured or rejected with an error that names it, because ignoring a
-//! parameter could make a connection less secure than the user expects. Other clients' parameters
-//! for character sets and time zones are accepted, since they affect nothing that the store sends.
+//! parameter could make a connection less secure than the user expects. The parameters that other
+//! clients use for character sets and time zones are accepted, since they affect nothing that the
+//! store sends.
 //!
 //! | Parameter | Meaning |
 //! |-|-|

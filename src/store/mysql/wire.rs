@@ -91,8 +91,9 @@ fn binary_row(columns: Arc<[Column]>, packet: &[u8]) -> io::Result<Row> {
     ParseBuf(packet).parse::<RowDeserializer<ServerSide, Binary>>(columns).map(Into::into)
 }
 
-/// How long a reused connection may receive nothing. The timeout exceeds the server's lock timeout,
-/// and `execute` extends it by one second for each megabyte that the server has to write.
+/// How long a reused connection waits for data before it times out. The timeout exceeds the
+/// server's lock timeout, and `execute` extends it by one second for each megabyte that the server
+/// has to write.
 const REUSED_READ_TIMEOUT: Duration = Duration::from_millis(2500);
 
 const OK: u8 = 0;
@@ -180,8 +181,9 @@ impl MysqlWire {
         self.send(payload)
     }
 
-    /// Sends `COM_QUIT`, without which the server logs a warning on close. The command is skipped
-    /// while a response is outstanding, because the connection may have been dropped.
+    /// Sends `COM_QUIT`, so that the server does not log a warning when the connection closes. The
+    /// command is skipped while a response is outstanding, because the connection may have been
+    /// dropped.
     pub fn quit(&mut self) {
         if !self.awaits_response {
             self.stream().set_deadline(Instant::now() + Duration::from_millis(100));

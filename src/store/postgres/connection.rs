@@ -38,10 +38,11 @@ const SETUP: &str = "SET default_transaction_isolation TO 'read committed';
     SET plan_cache_mode TO force_generic_plan; SET enable_seqscan TO off; SET jit TO off;
     SET lock_timeout TO '100ms'; SET statement_timeout TO 0";
 
-/// Makes the server check every second that the client is still connected. Otherwise a statement
-/// that the client abandoned while it waited for a lock would occupy its connection, and might
-/// later create a lead that no caller knows about. The setting is unavailable before Postgres 14
-/// and on Windows. On those servers, such a lead ends through `withdraw` or when its lease expires.
+/// Makes the server check every second that the client is still connected. Without this check, a
+/// statement would keep waiting for a lock after its client has given up. The statement would
+/// occupy its connection, and might later create a lead that no caller knows about. The setting is
+/// unavailable before Postgres 14 and on Windows. On those servers, such a lead ends through
+/// `withdraw` or when its lease expires.
 const OPTIONAL_SETUP: &str = "SET client_connection_check_interval TO '1s'";
 
 /// Selects how many more connections the server accepts for this role and database. Any role may
@@ -65,8 +66,8 @@ pub(super) struct Connection {
     spare_capacity: Option<i64>,
 }
 
-/// How long a reading of the server's clock is used. After that the clock is read again, because it
-/// may have drifted.
+/// How long a reading of the server's clock stays valid. After that the clock is read again,
+/// because it may have drifted.
 const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 
 impl Poolable for Connection {
@@ -214,13 +215,14 @@ impl Connection {
         if reply.count > 0 {
             return Ok(reply);
         }
-        // If the server's clock was adjusted, the deadline may have seemed to have passed. Read the
-        // clock again and retry.
+        // If the server's clock was adjusted, the server may have wrongly concluded that the
+        // deadline had passed. Read the clock again and retry.
         self.read_clock(policy.deadline)?;
         perform_with_deadline(self)
     }
 
-    /// Returns the time, on the server's clock, at which the client gives up on a request sent now.
+    /// Returns when the client would give up on a request sent now, as a time on the server's
+    /// clock.
     fn server_deadline(&mut self, deadline: Instant) -> Result<SystemTime, ConnectionFailure> {
         if self.clock.0.elapsed() > CLOCK_MAX_AGE {
             self.read_clock(deadline)?;
@@ -339,7 +341,8 @@ impl Connection {
         Ok(self.driver.drive(&self.server.name, self.client.batch_execute(text), deadline)?)
     }
 
-    /// Returns the payloads of all pending notifications, waiting until `until` for the first one.
+    /// Returns the payloads of all pending notifications. If there are none, waits for one up to
+    /// the deadline `until`.
     pub(super) fn notifications(&mut self, until: Instant) -> Result<Vec<String>, Error> {
         self.driver.notifications(&self.server.name, until)
     }

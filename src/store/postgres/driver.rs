@@ -1,7 +1,7 @@
 //! Drives the I/O of a Postgres connection on the calling thread.
 //!
 //! `tokio_postgres` expects a task to drive its connection. Here the calling thread drives the
-//! connection for the duration of each call. The store therefore needs no background threads and
+//! connection for the duration of each call. The store therefore needs no background threads, and
 //! every call ends at its deadline even if the server hangs. A connection whose call timed out must
 //! be discarded, because the next call would receive the outstanding response.
 //!
@@ -143,7 +143,8 @@ impl ConnectionDriver {
         }
     }
 
-    /// Returns the payloads of all pending notifications, waiting until `until` for the first one.
+    /// Returns the payloads of all pending notifications. If there are none, waits for one up to
+    /// the deadline `until`.
     pub(super) fn notifications(
         &mut self,
         server: &str,
@@ -162,7 +163,8 @@ impl ConnectionDriver {
     }
 }
 
-/// Creates the fault for a connection or call that ended, from the driver's error if any.
+/// Creates the fault for a connection or call that has ended. Uses the driver's error if there is
+/// one.
 fn closed_fault(server: &str, error: Option<tokio_postgres::Error>) -> SqlFault {
     error.map_or_else(
         || SqlFault::connection_lost(server, "closed"),

@@ -5,7 +5,7 @@
 //! with the highest epoch that this process has seen. The comparison runs:
 //!
 //! - whenever a connection is opened;
-//! - whenever a claim gets an epoch below the highest epoch seen before that claim. This case is
+//! - whenever a claim gets a lower epoch than one that the process had already seen. This case is
 //!   needed because a pooler keeps client connections open across a failover.
 //!
 //! An unused sequence starts at the current time in microseconds, as epochs do in Redis and
@@ -25,9 +25,9 @@ use crate::store::sql::ops::HighestEpoch;
 /// size shows that the sequence was advanced.
 pub(super) const EPOCH_GAP: u64 = 1_000_000_000;
 
-/// Selects the last value of the sequence, the highest epoch among the records that expire last
-/// (usually the newest), and whether this role may set the sequence. Returns no row on a read-only
-/// server.
+/// Selects three values: the last value of the sequence, the highest epoch among the records with
+/// the latest expiry (usually the newest records), and whether this role may set the sequence.
+/// Returns no row on a read-only server.
 const INSPECT: &str = "
     SELECT {last_value}, coalesce(max(epoch), 0), has_sequence_privilege({epochs}, 'UPDATE')
     FROM (SELECT epoch FROM {schema}.onceflight_records ORDER BY expires_at DESC LIMIT 100) AS last
@@ -66,8 +66,8 @@ impl Fences {
         deadline: Instant,
     ) -> Result<u64, ConnectionFailure> {
         loop {
-            // Load the highest epoch before the query. Concurrent claims keep raising it, so a
-            // later value could make the sequence seem to be behind.
+            // Load the highest epoch before the query. Concurrent claims keep raising that epoch,
+            // so loading it after the query could make the sequence seem to be behind.
             let highest_seen = self.highest.get();
             let rows = connection.query(&self.inspect, deadline)?;
             let Some(row) = rows.first() else { return Ok(highest_seen) };

@@ -1,9 +1,9 @@
 //! Settlement notifications, received with `LISTEN` on a dedicated connection.
 //!
 //! A settlement sends `NOTIFY` in its own transaction, so the notification is delivered only on
-//! commit. Its payload is the record ID. Poolers do not forward notifications, so callers that wait
-//! behind a pooler have to poll. After the connection has failed, notifications may have been lost,
-//! so every later wait returns an error.
+//! commit. Its payload is the record ID. Poolers do not forward notifications, so waiting callers
+//! have to poll if they connect through a pooler. After the connection has failed, notifications
+//! may have been lost, so every later wait returns an error.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -155,8 +155,8 @@ pub(super) fn read(
     ops::records(keys, &query(store, &store.many.read, &arrays, None, deadline)?)
 }
 
-/// Deletes the records of `keys`. The delete matches epochs that were read beforehand, so it cannot
-/// remove a newer record if it reaches the server late.
+/// Deletes the records of `keys`. The delete matches only epochs that were read beforehand. Even if
+/// it reaches the server late, it therefore cannot remove a newer record.
 pub(super) fn evict(
     store: &PostgresStore,
     keys: &[&RecordKey],

@@ -12,8 +12,8 @@
 //! | any | none | `forget`, `evict`, `purge` |
 //!
 //! 1. A replay, like any other claim that does not lead, is one read-only statement that takes no
-//!    row lock and writes no WAL. The exception is the first caller that waits for a lead, which
-//!    flags the record as watched.
+//!    row lock and writes no WAL. The exception is that the first caller to wait for a lead flags
+//!    the record as watched.
 //! 2. A claim of a free key holds an advisory lock on that key until the claim commits. The epoch
 //!    is generated under this lock, so the epochs of a key follow the order of its leads, even
 //!    across evictions and purges. The table does not own the sequence, so truncating the table
@@ -30,8 +30,8 @@
 //! is on. It survives a failover if the standby is synchronous. Otherwise the most recent claims
 //! and epochs may be lost and granted again.
 //!
-//! Behind a pooler, which may switch sessions between transactions, the store keeps no session
-//! state (see `pooler.rs`).
+//! The store keeps no session state behind a pooler, because a pooler may switch sessions between
+//! transactions (see `pooler.rs`).
 
 mod connection;
 mod dial;
@@ -149,7 +149,8 @@ impl PostgresStore {
         Self::open_within(url, None)
     }
 
-    /// Like [`open`](Self::open), with the table's `store_timeout` in place of the default.
+    /// Like [`open`](Self::open), but a given `timeout` replaces the default timeout. The value
+    /// comes from the idempotency table's `store_timeout` setting.
     pub(crate) fn open_within(url: &str, timeout: Option<Duration>) -> Result<Self, Error> {
         let (server, max_connections) = PostgresServer::from_url(url)?;
         let server = Arc::new(server);
@@ -195,8 +196,8 @@ impl PostgresStore {
         self.texts.public(statement)
     }
 
-    /// Claims through `run`, and raises the new lead's epoch if this process has already seen a
-    /// higher epoch.
+    /// Claims `key`, using `run` to execute the statements. Raises the new lead's epoch if this
+    /// process has already seen a higher epoch.
     fn claim_with(
         &self,
         run: &mut impl SqlRun,
@@ -282,7 +283,7 @@ impl Store for PostgresStore {
         let has_token = |found: &RecordOwner| found.held.token == token;
         let mut found = ops::read_owner(&mut run, id)?.filter(has_token);
         if found.is_none() {
-            // This statement changes nothing, but waits for a claim that has not committed yet.
+            // This statement changes nothing, but it waits for a claim that has not committed yet.
             let none = Held { token, epoch: 0 };
             run.count(PostgresStatement::Withdraw, &sql::lead(&id, &none))?;
             found = ops::read_owner(&mut run, id)?.filter(has_token);

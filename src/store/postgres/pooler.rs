@@ -2,12 +2,12 @@
 //!
 //! A pooler may run each transaction in a different server session, and lend that session to other
 //! clients in between. The store therefore keeps no session state: each statement is sent
-//! unprepared, in a transaction that applies its own settings, all in one round trip. `LISTEN` is
-//! unavailable.
+//! unprepared, in a transaction that applies its own settings. The whole transaction takes one
+//! round trip. `LISTEN` is unavailable.
 //!
-//! A pooler is detected by comparing two process IDs: the one that the server sends at startup for
-//! cancel requests, and the result of `pg_backend_pid()`. A pooler has to invent the first ID,
-//! because the backend process changes. The two IDs therefore differ behind a pooler.
+//! A pooler is detected by comparing two process IDs: the one that the server sends at startup (for
+//! use in cancel requests), and the result of `pg_backend_pid()`. A pooler has to invent the first
+//! ID, because the backend process changes. The two IDs therefore differ behind a pooler.
 
 use std::future::{Future, Ready, ready};
 use std::io;
@@ -21,7 +21,7 @@ use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_postgres::{CancelToken, Client, Error};
 
 /// Starts a transaction with the settings of `connection::SETUP`. The planner settings matter
-/// because the server may cache the plan for later statements in any session.
+/// because any session may cache a plan and reuse it for later statements.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
     SET LOCAL plan_cache_mode TO force_generic_plan; SET LOCAL enable_seqscan TO off; SET LOCAL jit TO off;
     SET LOCAL lock_timeout TO '100ms'; SET LOCAL statement_timeout TO 0";
@@ -42,7 +42,7 @@ pub(super) async fn in_own_transaction<T>(
     statement: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
     // Each future sends its query when first polled, and `join3` polls the futures in the order of
-    // its arguments. After a failure, COMMIT rolls back.
+    // its arguments. If the statement fails, COMMIT rolls the transaction back.
     let all = join3(client.batch_execute(BEGIN), statement, client.batch_execute("COMMIT"));
     let (begin_result, done, commit_result) = all.await;
     begin_result?;

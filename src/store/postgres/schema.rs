@@ -18,12 +18,12 @@ use super::template::Schema;
 use crate::error::Error;
 use crate::store::pool::ConnectionFailure;
 
-/// The migration to each version from the previous one. Existing objects are kept or recreated, so
-/// a migration can be repeated.
+/// The migrations in order. Each one upgrades the schema by one version. Existing objects are kept
+/// or recreated, so a migration can be repeated.
 const MIGRATIONS: &[&str] = &[include_str!("sql/schema-1.sql"), include_str!("sql/schema-2.sql")];
 
-/// Records the version. The replica identity is needed because a publication for all tables rejects
-/// a DELETE from a table that has neither a key nor a replica identity.
+/// Records the version. The table has no key, so it needs a replica identity. Otherwise the DELETE
+/// would be rejected in a database that publishes all its tables for replication.
 const SET_VERSION: &str = "
 CREATE TABLE IF NOT EXISTS {schema}.onceflight_schema (version integer NOT NULL);
 ALTER TABLE {schema}.onceflight_schema REPLICA IDENTITY FULL;

@@ -100,7 +100,7 @@ impl Security {
         }
     }
 
-    /// Logs a warning if a failed TLS handshake makes the connection fall back to plain text.
+    /// Logs a warning if the connection falls back to plain text because the TLS handshake failed.
     #[cfg_attr(not(feature = "tls"), allow(unused_variables, clippy::unused_self))]
     pub(super) fn warn_of_fallback(
         &self,

@@ -53,7 +53,8 @@ pub(crate) fn unqualified(statement: PostgresStatement) -> String {
 #[derive(Debug)]
 pub(super) struct StatementTexts {
     own: [String; PostgresStatement::COUNT],
-    /// Variants for a program's own connection and transaction, where nothing is retried.
+    /// Variants that an application runs on its own connection and in its own transaction, where
+    /// nothing is retried.
     public: [String; PostgresStatement::COUNT],
     /// Variants without `NOTIFY`, for the statements that notify waiting callers.
     without_notify: [Option<String>; PostgresStatement::COUNT],

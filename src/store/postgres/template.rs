@@ -46,8 +46,8 @@ impl Schema {
 /// keys don't wait for each other.
 ///
 /// The second lock is shared, and its number depends only on the key. The function
-/// `onceflight_claim` takes the same lock exclusively, so the second lock excludes programs that
-/// claim through that function.
+/// `onceflight_claim` takes the same lock exclusively, so the second lock blocks programs that use
+/// the function to claim the key.
 fn expand_fragments(template: &str) -> String {
     const LOCK_KEY: &str =
         "CAST(CAST('x' || encode(substr($1::bytea, 1, 8), 'hex') AS bit(64)) AS bigint)";

@@ -1,4 +1,4 @@
-//! Leads inside the caller's own transaction, so that the record and the caller's rows are
+//! Runs leads inside the caller's own transaction, so that the record and the caller's rows are
 //! committed atomically.
 //!
 //! Suppose that two callers use the same key. The first caller claims the key, does its work,
@@ -28,9 +28,9 @@ use crate::store::{
     Claim, Claimed, Held, PostgresStatement, RecordKey, Release, Response, Settled,
 };
 
-/// Same-transaction mode. The transaction may use any isolation level, on any connection to the
-/// store's database whose role can access the tables. Avoid holding the transaction open across
-/// calls to other services, because duplicate requests wait until it ends.
+/// Same-transaction mode. The transaction may use any isolation level and any connection to the
+/// store's database, provided that the connection's role can access the tables. Avoid holding the
+/// transaction open across calls to other services, because duplicate requests wait until it ends.
 impl PostgresStore {
     /// Claims `key` inside a transaction. Other claims of the key wait until the transaction
     /// commits or rolls back. `claim.watch` is ignored, because a follower that waited inside a

@@ -8,7 +8,7 @@
 //! | `Replace` | Gives an unchanged record to this claim | Decide, or `Find` |
 //! | `Watch` | Flags that a caller waits, if the lead is still active | Return, or `Find` |
 //!
-//! `Find` follows a write that returns no record. A claim leads if the record contains the claim's
+//! If a write returns no record, `Find` runs next. A claim leads if the record contains the claim's
 //! token. A statement can therefore be sent twice safely, and a takeover never depends on the count
 //! of changed rows.
 
@@ -74,7 +74,7 @@ pub(in crate::store) async fn claim<D: Database>(
     }
 }
 
-/// Claims after queueing behind other transactions that claim the same key.
+/// Waits in a queue behind other transactions that claim the same key, and then claims the key.
 ///
 /// The row is locked before it is read, except at READ COMMITTED. At the other isolation levels,
 /// the first plain read takes the transaction's snapshot. Reading before the wait would hide the
@@ -177,12 +177,12 @@ pub(super) mod column {
     /// A database server returns the checkpoint only to the leader.
     pub const CHECKPOINT: usize = 12;
     pub const STATUS: usize = 13;
-    /// A database server returns an expired body only to followers.
+    /// If the record has expired, a database server returns the body only to followers.
     pub const BODY: usize = 14;
-    /// The table's schema, on a caller's connection to Postgres.
+    /// The table's schema. Present only on a caller's connection to Postgres.
     #[cfg(feature = "capi-core")]
     pub const SCHEMA: usize = 15;
-    /// Whether `Insert` also inserted the alias, on a caller's connection to Postgres.
+    /// Whether `Insert` also inserted the alias. Present only on a caller's connection to Postgres.
     #[cfg(feature = "capi-core")]
     pub const ALIAS_INSERTED: usize = 16;
 }

@@ -32,9 +32,9 @@ use crate::error::Error;
 
 /// A statement that the store sends to the database server.
 ///
-/// The store's `sql` function returns the text, for programs (in C or Python, for example) that run
-/// the statement on their own connection, inside their own transaction. A comment at the top of
-/// each text describes its parameters and columns.
+/// The store's `sql` function returns the statement's SQL text. A program (in C or Python, for
+/// example) can run that text on its own connection, inside its own transaction. A comment at the
+/// top of each text describes its parameters and columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SqlStatement {
@@ -44,7 +44,7 @@ pub enum SqlStatement {
     Complete,
     /// Ends a lead whose work had no effect.
     Release,
-    /// Ends a lead whose work may have taken effect, without a response.
+    /// Ends a lead that has no response but whose work may have taken effect.
     Abandon,
     /// Renews a lease.
     Renew,
@@ -67,7 +67,7 @@ pub enum SqlStatement {
     Withdraw,
     /// Assigns a higher epoch to a lead.
     Fence,
-    /// Lists the records in one range of the table that await an operator's decision.
+    /// Scans one range of the table for records that await an operator's decision.
     Undecided,
     // The steps of the store's own claim (see `claim.rs`). Their texts may change in any release.
     #[doc(hidden)]
@@ -144,7 +144,8 @@ pub(super) use sql_text;
 pub(super) trait SqlRun {
     type Row: SqlRow;
 
-    /// Advice on raising the size limit, appended to the error for an oversized value.
+    /// Advice on raising the size limit. It is appended to the error message if a value is too
+    /// large.
     const SIZE_LIMIT_HINT: &'static str = "";
 
     /// Returns the maximum size of a stored value in bytes.

@@ -61,8 +61,8 @@ pub(in crate::store) use delegate_to_ops;
 /// seen, even if the server's counter has gone backwards.
 ///
 /// If the epoch is too low, `raise` is called with the lead and the highest known epoch, and
-/// returns the new epoch. `raise` returns `None` if the lead has ended or the reply to an earlier
-/// statement was lost. The claim is then repeated.
+/// returns the new epoch. `raise` returns `None` if the lead has ended, or if the reply to an
+/// earlier statement was lost. The claim is then repeated.
 pub(in crate::store) fn claim<R: SqlRun>(
     run: &mut R,
     key: &RecordKey,

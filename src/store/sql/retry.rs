@@ -21,7 +21,7 @@ pub(in crate::store) const NO_WAIT_LOCK_TIMEOUT: Duration = Duration::from_secs(
 
 /// How long a waiting claim retries while another transaction holds the row lock. The timeout is
 /// short because the claim occupies a pooled connection that heartbeats and completions may need.
-/// The table repeats the claim later.
+/// The idempotency table repeats the claim later.
 const CLAIM_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The reason why a statement failed.
@@ -125,7 +125,8 @@ impl RetryPolicy {
     }
 }
 
-/// Runs SQL other than a `SqlStatement`, and retries it until `until` while the table is locked.
+/// Runs SQL other than a `SqlStatement`. While the table is locked, the SQL is retried up to the
+/// deadline `until`.
 pub(in crate::store) fn send_until<T>(
     until: Instant,
     mut attempt: impl FnMut() -> Result<T, SqlFault>,

@@ -67,8 +67,8 @@ pub(in crate::store) fn undecided(row: &impl SqlRow) -> Result<Undecided, Error>
     Ok(Undecided { note, ..Undecided::new(key, cells.number(3)?, cells.duration(4)?) })
 }
 
-/// Returns the note for operators that Python's `@once` stores with a lead. The note is the lead's
-/// checkpoint without the first byte. See `caller/leads.rs`.
+/// Returns the note that Python's `@once` stores with a lead for operators to read. The note is the
+/// lead's checkpoint without the first byte. See `caller/leads.rs`.
 fn note(key: &RecordKey, checkpoint: Option<&[u8]>) -> Option<String> {
     let has_notes = matches!(key.scope(), b"onceflight: requests" | b"onceflight: routes");
     let note = checkpoint?.get(1..).filter(|note| has_notes && !note.is_empty())?;

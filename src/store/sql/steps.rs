@@ -11,7 +11,7 @@ use super::rows::SqlRow;
 use super::{SqlParams, SqlRun, SqlStatement};
 use crate::error::Error;
 
-/// Executes the queries of steps, all on the same database.
+/// Executes the queries that steps issue. All queries go to the same database.
 pub(in crate::store) trait Database {
     type Row: SqlRow;
 
@@ -52,7 +52,7 @@ impl<R: SqlRun> Database for Blocking<'_, R> {
     }
 }
 
-/// Runs steps over a [`Blocking`] database to completion.
+/// Runs `steps` to completion. The steps must use a [`Blocking`] database.
 pub(in crate::store) fn run_blocking<T>(steps: impl Future<Output = T>) -> T {
     match pin!(steps).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(done) => done,

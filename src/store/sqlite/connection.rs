@@ -27,8 +27,8 @@ use crate::store::pool::{ConnectionFailure, Poolable};
 use crate::store::process_local::ProcessLocal;
 
 /// Checkpoints the WAL earlier than SQLite's default, so that other programs rarely reach their own
-/// checkpoint threshold. A checkpoint by a program with SQLite before 3.51.3 can corrupt the file
-/// (see [`CONNECTION`](super::statements::CONNECTION)).
+/// checkpoint threshold. If a program uses a SQLite version before 3.51.3, its checkpoints can
+/// corrupt the file (see [`CONNECTION`](super::statements::CONNECTION)).
 const CHECKPOINT_EARLY: &str = "PRAGMA wal_autocheckpoint = 500";
 
 /// The location and identity of an opened file.
@@ -155,7 +155,8 @@ impl Db {
     }
 
     /// Runs `act` in a deferred transaction, which takes the write lock at its first write. Returns
-    /// `None` if another process holds the lock or has written since the first read.
+    /// `None` if another process holds the lock, or has written since this transaction's first
+    /// read.
     pub(super) fn try_write_deferred<T>(
         &self,
         deadline: Instant,

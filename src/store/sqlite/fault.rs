@@ -41,8 +41,8 @@ impl From<Error> for SqliteFault {
 }
 
 impl SqliteFault {
-    /// Adds advice to a busy error in a transaction that read before it wrote. SQLite does not let
-    /// such a transaction wait for another writer.
+    /// Adds advice to a busy error, for a transaction that began with a read and then tried to
+    /// write. SQLite does not let such a transaction wait for another writer.
     pub fn with_upgrade_advice(self) -> Self {
         match self {
             Self::Sqlite(error) if is_busy(&error) && !is_stale(&error) => {

@@ -13,7 +13,7 @@ pub(super) struct File {
     pub writer: Writer,
     pub readers: Pool<Db>,
     pub info: Arc<FileInfo>,
-    /// The epoch up to which purges have scanned for lost leads.
+    /// Purges have scanned for lost leads up to this epoch.
     pub scan_cursor: Mutex<i64>,
     /// The number of idempotency tables that use the file.
     pub tables: AtomicUsize,

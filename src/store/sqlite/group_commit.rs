@@ -77,8 +77,8 @@ impl<J> CommitQueue<J> {
         if is_busy { None } else { Some(CommitGuard { queue: self, alone: false }) }
     }
 
-    /// Blocks until the caller becomes the writer, another thread has run `job`, or `until` passes.
-    /// A job that is already batched is awaited even after `until`.
+    /// Blocks until the caller becomes the writer, another thread has run `job`, or the deadline
+    /// `until` passes. If the job is already in a batch, the call keeps waiting past the deadline.
     pub fn wait(&self, job: J, until: Timestamp) -> WaitOutcome<'_, J> {
         let waiter =
             Arc::new(CommitWaiter { job, signal: Mutex::new(None), condvar: Condvar::default() });
@@ -114,7 +114,8 @@ impl<J> CommitQueue<J> {
         true
     }
 
-    /// Waits for a signal. Returns `None` after leaving the queue because `until` has passed.
+    /// Waits for a signal. If the deadline `until` passes while the waiter is still queued, leaves
+    /// the queue and returns `None`.
     fn wait_for_signal(
         &self,
         waiter: &Arc<CommitWaiter<J>>,

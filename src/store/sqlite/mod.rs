@@ -4,8 +4,8 @@
 //!
 //! The columns of `onceflight_records`:
 //!
-//! - `epoch` (integer primary key): the fencing token. The epoch numbers all leads of the file and
-//!   never decreases, even if rows are deleted.
+//! - `epoch` (integer primary key): the fencing token. All leads in the file take their epochs from
+//!   one counter, which never decreases, even if rows are deleted.
 //! - `id` (16 bytes, unique): the hash of `scope` and `key`, which are also stored in full.
 //! - `fingerprint` (bytes or NULL).
 //! - `state`: 1 in progress, 2 completed, 3 released.
@@ -49,7 +49,8 @@
 //!
 //! With WAL and `synchronous=FULL`, acknowledged writes survive a crash or power failure if the
 //! disk honours fsync. The file must be on a local disk, not on a network file system. There is one
-//! writer at a time, and waiting writes of one process are committed together (see `writer.rs`).
+//! writer at a time, and the writes that are queued in one process are committed together (see
+//! `writer.rs`).
 //!
 //! # Clocks
 //!
@@ -179,7 +180,8 @@ impl SqliteStore {
         Self::open_file(url, max_connections, OPEN_TIMEOUT, false)
     }
 
-    /// Like [`open`](Self::open), with the table's `store_timeout` in place of the default.
+    /// Like [`open`](Self::open), but a given `timeout` replaces the default timeout. The value
+    /// comes from the idempotency table's `store_timeout` setting.
     pub(crate) fn open_within(url: &str, timeout: Option<Duration>) -> Result<Self, Error> {
         Self::open_file(url, MAX_CONNECTIONS, timeout.unwrap_or(OPEN_TIMEOUT), false)
     }
@@ -308,7 +310,8 @@ impl SqliteStore {
         self.within(transaction, |ops| ops.release(key, held, release))
     }
 
-    /// Returns the SQL statements for programs in other languages that run their own transactions.
+    /// Returns the SQL statements that programs in other languages can run in their own
+    /// transactions.
     pub const fn sql() -> &'static SqliteStatements {
         &statements::SQL
     }

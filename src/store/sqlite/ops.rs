@@ -1,13 +1,13 @@
-//! Record operations on any connection to the file: the store's own, or a caller's connection with
-//! an open transaction.
+//! Operations on records. They run either on one of the store's own connections or on a caller's
+//! connection with an open transaction.
 //!
 //! A write normally runs in a transaction that has held the write lock from its start. The record
 //! then cannot change between the read and the write, and the clocks are read after the lock is
 //! acquired.
 //!
 //! A write can also run in a deferred transaction, which fails if another connection has written
-//! since the read. A deferred transaction reads the clocks before it acquires the lock. The reading
-//! is still accurate, because such a transaction waits for the lock only briefly.
+//! since the read. A deferred transaction reads the clocks before it acquires the lock. The clock
+//! values are still accurate, because such a transaction waits for the lock only briefly.
 
 use std::time::Duration;
 
@@ -99,8 +99,8 @@ impl RecordOps<'_> {
         }
     }
 
-    /// Takes the write lock in a caller's transaction. If the transaction read first, SQLite would
-    /// reject its write after any commit by another connection.
+    /// Takes the write lock in a caller's transaction. If the transaction began with a read and
+    /// another connection then committed, SQLite would reject the transaction's write.
     pub(super) fn lock(&self) -> Result<(), SqliteFault> {
         self.change(sql::LOCK, &[]).map(drop)
     }

@@ -11,8 +11,8 @@ use std::path::Path;
 use crate::error::Error;
 
 /// Checks for hard links and bind mounts. `path` must be absolute and free of symbolic links, which
-/// SQLite resolves itself. A read-only open accepts hard links if there is no WAL, because
-/// incremental backups often link to the previous day's file.
+/// SQLite resolves itself. Hard links are accepted if the file is opened read-only and has no WAL,
+/// because incremental backups often link to the previous day's file.
 pub(super) fn check(path: &Path, metadata: &Metadata, read_only: bool) -> Result<(), Error> {
     let refused =
         |why| Err(Error::store(format!("{} can't be shared safely: {why}", path.display())));

@@ -2,8 +2,9 @@
 //!
 //! - Settled records are found through an index and deleted a few thousand per transaction. After
 //!   each transaction, the purge pauses four times as long as the transaction took. A purge with a
-//!   high limit, as an operator would run, uses larger batches and short pauses while no other
-//!   connection writes. Records that another process waited for are retained a few seconds longer.
+//!   high limit is assumed to come from an operator. As long as no other connection writes, such a
+//!   purge uses larger batches and shorter pauses. Records that another process waited for are
+//!   retained a few seconds longer.
 //! - Lost leads are in-progress records whose lease has expired. They are found by scanning all
 //!   records without the write lock, and are then deleted.
 //! - If nearly all of a large table has expired, a *sweep* rebuilds the table in one step (see
@@ -34,15 +35,15 @@ use crate::store::grace::{grace, short_grace};
 /// most index pages.
 const BATCH_SIZE: usize = 4000;
 
-/// An operator's purge doubles its batch size while no other connection writes and each transaction
-/// takes less than this time.
+/// An operator's purge doubles its batch size after each transaction that takes less than this
+/// time, provided that no other connection has written.
 const MAX_LOCK_TIME: Duration = Duration::from_millis(200);
 
 /// The pause between the transactions of an operator's purge. Some SQLite builds retry a lock only
 /// every 100 ms, and would miss a shorter pause.
 const SHORT_PAUSE: Duration = Duration::from_millis(110);
 
-/// Records read per step of the scan for lost leads.
+/// The number of records that the scan for lost leads reads in each step.
 const SCAN_STEP: i64 = 4096;
 
 /// A sweep runs only if it deletes at least this many records and keeps fewer than `MAX_KEPT`.
@@ -59,8 +60,8 @@ struct Throttle {
 }
 
 impl Throttle {
-    /// Adjusts the batch size, and returns the pause after a transaction that took `took` and saw
-    /// the data version `version`.
+    /// Adjusts the batch size after a transaction, and returns how long to pause. `took` is the
+    /// transaction's duration, and `version` is the data version that it saw.
     fn next_pause(&mut self, took: Duration, version: i64) -> Duration {
         let is_only_writer = self.version.replace(version).is_none_or(|last| last == version);
         if !self.is_urgent || !is_only_writer {
@@ -161,8 +162,8 @@ impl RecordOps<'_> {
         Ok((self.all(sql::LOST_LEADS, next, |row| row.get(0))?, last))
     }
 
-    /// Returns whether any of the next `SCAN_STEP` records after the epoch `after` was written
-    /// before a wall clock adjustment, and therefore has a wrong `expires`.
+    /// Scans the next `SCAN_STEP` records after the epoch `after`. Returns whether any of them has
+    /// a wrong `expires` because the wall clock was adjusted after it was written.
     fn has_skewed_expiry(&self, after: i64) -> Result<bool, SqliteFault> {
         let next = named_params! {":after": after, ":max": SCAN_STEP};
         Ok(self.number(sql::SKEWED_EXPIRY, next)?.is_some())
@@ -183,14 +184,15 @@ impl RecordOps<'_> {
 
 /// Truncates the table and reinserts the remaining records, atomically in one transaction.
 struct Sweep {
-    /// The epochs up to `last` that are kept. All later records are kept too.
+    /// The epochs of the records to keep. The list goes up to `last`, and all later records are
+    /// kept too.
     kept: Vec<i64>,
     last: i64,
 }
 
 impl Sweep {
-    /// Selects the records to keep, without the write lock. The plan stays valid because every
-    /// later claim that leads gives its record an epoch above `last`.
+    /// Selects the records to keep, without the write lock. The plan stays valid because a record
+    /// gets an epoch above `last` whenever a later claim leads.
     ///
     /// Returns `None` if too few records have expired or too many would remain. Also returns `None`
     /// if the application has triggers or foreign keys on the table.
@@ -218,7 +220,7 @@ impl Sweep {
         drop(keep);
         db.execute(sql::SAVE_NEWER, [self.last])?;
         // With triggers enabled, SQLite would delete row by row. Disabling the triggers loses no
-        // notification, because they fire only for watched records and the sweep keeps those.
+        // notification, because they fire only for watched records, which the sweep keeps.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
         let swept = db
             .execute(sql::EMPTY, [])

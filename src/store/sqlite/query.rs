@@ -10,7 +10,7 @@ use super::times::Times;
 use crate::store::sql::SqlParam;
 use crate::store::sql::rows::SqlRow;
 
-/// Record operations on one connection, with one reading of the clocks.
+/// Runs operations on records, using one connection and one reading of the clocks.
 pub(super) struct RecordOps<'a> {
     pub(super) db: &'a Connection,
     pub(super) times: Times,

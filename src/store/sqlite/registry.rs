@@ -1,14 +1,14 @@
 //! Tracks the files that this process has open, for connection sharing and fork safety.
 //!
-//! All stores for one file share its connections, so the writers of a process queue in order
-//! instead of contending for SQLite's lock.
+//! All stores for one file share its connections, so a process's writers wait in a queue instead of
+//! contending for SQLite's lock.
 //!
 //! SQLite keeps a per-process table of files and locks, which the child of a fork inherits. The
 //! child mistakes the parent's locks for its own, so both processes could write concurrently to a
 //! file that was open at the fork. The inherited table cannot be repaired, so the child must not
 //! open such a file. If another thread was inside SQLite at the fork, the child inherits mutexes
-//! that are never released. Every open in that child returns an error, because it could otherwise
-//! hang.
+//! that are never released. In that child, every attempt to open a file returns an error, because
+//! the attempt could otherwise hang.
 //!
 //! The open files and the threads inside SQLite are recorded per fork generation, a number that
 //! changes in the child of each fork. A process never modifies the state of other generations.
@@ -29,7 +29,8 @@ use crate::platform::sync::{AtomicUsize, MutexGuard, StaticMutex, static_mutex};
 
 static OPEN: StaticMutex<Vec<RegistryEntry>> = static_mutex!(Vec::new());
 
-/// The number of threads inside SQLite, for as many generations as [`StaticMutex`] distinguishes.
+/// The number of threads inside SQLite, per fork generation. There is one slot for each generation
+/// that [`StaticMutex`] distinguishes.
 static INSIDE: [AtomicUsize; 8] = [const { AtomicUsize::new(0) }; 8];
 
 struct RegistryEntry {
@@ -111,7 +112,7 @@ pub(super) fn share<F: Any + Send + Sync>(
 ) -> Result<Arc<F>, Error> {
     let (path, identity, mut files) = check_and_lock(path, read_only)?;
     let same = files.iter().filter(|entry| entry.registered.identity == identity);
-    // A closed file may have been deleted and its inode number reused.
+    // A closed file may have been deleted, and another file may now have its inode number.
     let is_same_file = |entry: &&RegistryEntry| entry.registered.is_open() || entry.path == path;
     let shared = |entry: &RegistryEntry| {
         entry.file.upgrade()?.downcast().ok().filter(|file| is_compatible(file))

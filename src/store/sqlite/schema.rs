@@ -79,8 +79,8 @@ fn has_object(db: &Connection, name: &str) -> rusqlite::Result<bool> {
     db.prepare("SELECT 1 FROM sqlite_schema WHERE name = ?1")?.exists([name])
 }
 
-/// Restores the version row after the tables were emptied or copied without their rows, provided
-/// that the schema is otherwise complete.
+/// Restores the version row, provided that the schema is otherwise complete. The row is missing if
+/// the tables were emptied, or were copied without their rows.
 fn restore_version(db: &Transaction<'_>) -> Result<(), SqliteFault> {
     let expected = Connection::open_in_memory()?;
     expected.execute_batch(TABLES)?;

@@ -62,7 +62,7 @@ macro_rules! owned_by_lead {
     };
 }
 
-/// Statements for programs in other languages that claim and settle in their own transaction.
+/// Statements that let programs in other languages claim and settle keys in their own transactions.
 ///
 /// The file must have been created by a [`SqliteStore`](super::SqliteStore). Run the statements in
 /// one transaction that starts with `BEGIN IMMEDIATE`.
@@ -86,7 +86,7 @@ macro_rules! owned_by_lead {
 /// | `:expires` | Expiry of the response on the clock of `:wall`, or NULL for never |
 /// | `:status`, `:body` | The response: a 32-bit integer and bytes |
 ///
-/// A lead that is settled in the transaction that claimed it needs no lease.
+/// A lead needs no lease if it is claimed and settled in the same transaction.
 ///
 /// ```
 /// use onceflight::store::SqliteStore;
@@ -118,9 +118,9 @@ pub struct SqliteStatements {
     ///
     /// Compare the row's `scope` and `key` with your own, because the ID is only a hash.
     pub look: &'static str,
-    /// Makes the caller the leader, after `look` has allowed it in this transaction, and returns
-    /// the `epoch`. Takes `:id`, `:scope`, `:key`, `:fingerprint`, `:token`, `:attempt`,
-    /// `:checkpoint`, `:boot`, `:lease_until`, `:ends` and `:keep`.
+    /// Makes the caller the leader and returns the `epoch`. Run it only after `look` has allowed
+    /// the claim in the same transaction. Takes `:id`, `:scope`, `:key`, `:fingerprint`, `:token`,
+    /// `:attempt`, `:checkpoint`, `:boot`, `:lease_until`, `:ends` and `:keep`.
     pub lead: &'static str,
     /// Completes a lead. Changes one row, or none if the lead was superseded. Takes `:id`,
     /// `:token`, `:epoch`, `:status`, `:body` and `:expires`.
@@ -129,8 +129,8 @@ pub struct SqliteStatements {
     /// superseded. Takes `:id`, `:token` and `:epoch`. Use this statement only for attempt 1. A
     /// successor must roll back or use `abandon`, since an earlier attempt may have taken effect.
     pub cancel: &'static str,
-    /// Deletes at most `:max` records that expired before `:before`, and can run at any time.
-    /// `:before` is on the clock of `:wall`, and should be a few seconds in the past so that
+    /// Deletes at most `:max` records that expired before `:before`. The statement can run at any
+    /// time. `:before` is on the clock of `:wall`, and should be a few seconds in the past so that
     /// waiting callers still get their response.
     pub purge: &'static str,
     /// Abandons a lead, so that the next leader knows of the attempt. Parameters and result are
@@ -156,8 +156,8 @@ pub(super) const WAL_CHECKPOINT: &str = "PRAGMA wal_checkpoint(PASSIVE)";
 /// Takes the write lock without changing anything.
 pub(super) const LOCK: &str = "UPDATE onceflight_meta SET value = value WHERE 0";
 
-/// Selects a record in the columns that `sql/claim.rs` decodes. No column records whether the
-/// previous lead was lost, so every successor counts as a takeover.
+/// Selects a record in the columns that `sql/claim.rs` decodes. The table does not store whether
+/// the previous lead was lost, so every successor counts as a takeover.
 pub(super) const FIND: &str = concat!(
     "SELECT state, epoch, attempt, attempt > 1 AS taken_over, iif(length(boot) = 16, token, NULL) AS token,
         scope = :scope AND key = :key AS is_same_key, fingerprint, iif(",
@@ -306,9 +306,9 @@ pub(super) const UNDECIDED: &str = concat!(
 pub(super) const PURGE: &str = "DELETE FROM onceflight_records WHERE epoch IN
     (SELECT epoch FROM onceflight_records WHERE state <> 1 AND expires <= :before LIMIT :max)";
 
-/// The store's own variant of `PURGE`. Another process may still read the records that are listed
-/// in `onceflight_news`, so they are deleted only if they expired before `:before`. All other
-/// records use the more recent `:short_cutoff`.
+/// The store's own variant of `PURGE`. A record that is listed in `onceflight_news` is deleted only
+/// if it expired before `:before`, because another process may still read it. All other records use
+/// the more recent `:short_cutoff`.
 pub(super) const DROP_SETTLED: &str = concat!(
     "DELETE FROM onceflight_records WHERE epoch IN (SELECT epoch FROM onceflight_records WHERE state <> 1 AND expires <= :short_cutoff AND ",
     expires!(),
@@ -399,7 +399,7 @@ pub(super) const RESTORE: &str =
     "INSERT INTO main.onceflight_records SELECT * FROM temp.onceflight_retained";
 pub(super) const DROP_TEMP: &str = "DROP TABLE temp.onceflight_retained";
 
-/// Selects the last epoch of the next `:max` records, or no row if there are fewer.
+/// Selects the highest epoch among the next `:max` records. Returns no row if fewer records remain.
 pub(super) const RANGE_END: &str = "SELECT epoch FROM onceflight_records WHERE epoch > :after
     ORDER BY epoch LIMIT 1 OFFSET :max - 1";
 

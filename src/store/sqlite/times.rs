@@ -45,18 +45,20 @@ impl Times {
         if self.waited > LONG_WAIT { self.waited.saturating_add(lease) } else { 0 }
     }
 
-    /// Returns the boot-clock time at which a lease or TTL that starts now ends.
+    /// Returns the end of a lease or TTL that starts now, as a time on the boot clock.
     pub(super) fn lease_until(&self, lease: Option<Duration>) -> Option<i64> {
         let nanos = i64::try_from(lease?.as_nanos()).ok()?;
         self.uptime.checked_add(nanos)
     }
 
-    /// Returns the boot time on the current wall clock, or `None` if boots cannot be distinguished.
+    /// Returns when the system booted, according to the wall clock as it is currently set. Returns
+    /// `None` if boots cannot be distinguished.
     pub(super) fn boot_time(&self) -> Option<i64> {
         (self.boot != [0; 16]).then_some(self.wall - self.uptime / 1_000_000)
     }
 
-    /// Returns the wall-clock time `span` from now, rounded down so that no TTL is exceeded.
+    /// Adds `span` to the current wall-clock time. The result is rounded down so that no TTL is
+    /// exceeded.
     pub(super) fn wall_after(&self, span: Option<Duration>) -> Option<i64> {
         Some(self.wall + millis(span?)?)
     }

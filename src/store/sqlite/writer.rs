@@ -8,8 +8,8 @@
 //! own transaction, so that one caller's error never affects another. Changes must therefore be
 //! repeatable.
 //!
-//! A queued change times out at its deadline. After a change has joined a transaction that holds
-//! the write lock, the change no longer times out and waits only for the disk.
+//! A queued change times out at its deadline. Once a change has joined a transaction that holds the
+//! write lock, the change waits only for the disk and can no longer time out.
 
 use std::sync::Arc;
 use std::time::Instant;

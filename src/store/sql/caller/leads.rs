@@ -13,17 +13,17 @@
 //!
 //! The work's transaction does not touch the record, because its row lock would block renewals.
 //! Instead, the transaction inserts the lead's *mark*, a separate row whose ID is derived from the
-//! lead. A successor or an operator inserts a row with the same ID before ending the lead. Only one
-//! of the two inserts can succeed, at every isolation level and on every node of a cluster. If the
-//! work's insert fails, the lead has been *fenced off* and must not commit.
+//! lead. Before a successor or an operator ends the lead, they insert a row with the same ID. Only
+//! one of the two inserts can succeed, at every isolation level and on every node of a cluster. If
+//! the work's insert fails, the lead has been *fenced off* and must not commit.
 //!
 //! There is one exception, because older releases ignore marks. If the work may be repeated and its
 //! response is already known, the leader stops renewing and completes the record in the work's
 //! transaction.
 //!
 //! An *alias* is a row that maps a second key to a record. A record's own key can include the
-//! caller and the request handler. The alias detects a repeated request even if it comes from
-//! another caller or the handler has moved.
+//! caller and the request handler. The alias detects a repeated request even if the caller is
+//! different or the handler has moved.
 //!
 //! Each statement of these steps is safe to run in its own transaction, and every step can be
 //! retried with the same token. In-progress records never expire, and a claim never takes over an
@@ -49,9 +49,9 @@ const ALIAS_SCOPE: &str = "onceflight: signposts";
 pub(super) const COMMITTED: i32 = 0;
 pub(super) const NO_EFFECT: i32 = -1;
 
-/// The first byte of a lead's checkpoint says whether work that has not committed may be repeated.
-/// The byte is either `REPEATABLE` or `NOT_REPEATABLE`. The remaining bytes are a note for
-/// operators.
+/// The first byte of a lead's checkpoint says whether the work may be repeated if it has not
+/// committed. The byte is either `REPEATABLE` or `NOT_REPEATABLE`. The remaining bytes are a note
+/// for operators.
 pub(super) const REPEATABLE: u8 = b'r';
 const NOT_REPEATABLE: u8 = b'h';
 
@@ -85,7 +85,8 @@ pub(super) struct ClaimRequest {
 /// A second key for a record.
 pub(super) struct Alias {
     pub key: Vec<u8>,
-    /// The user that the framework authenticated, or empty. Two users never share an alias.
+    /// The user that the framework authenticated. Empty if there is none. Two users never share an
+    /// alias.
     pub user: Vec<u8>,
     pub ttl: Option<Duration>,
 }
@@ -216,7 +217,7 @@ impl Caller {
             Claimed::InProgress { .. } => return Ok(Outcome::InProgress),
             Claimed::Mismatch => return Ok(Outcome::Mismatch),
         };
-        // Only the row that `Insert` returns on Postgres has this column.
+        // This column exists only on Postgres, in the row that `Insert` returns.
         let alias_inserted = cells.flag(column::ALIAS_INSERTED).unwrap_or(false);
         if let Some((name, alias)) = alias_row.filter(|_| !alias_inserted)
             && let Some(first) = self.insert_or_follow_alias(&name, alias, &lead).await?
@@ -249,7 +250,7 @@ impl Caller {
         Ok(target.and_then(|(id, first)| alias.outcome(&alias_row, id, &first)))
     }
 
-    /// Runs the claim in the statement order that suits the database. `in_transaction` is set if
+    /// Runs the claim's statements in the order that suits the database. `in_transaction` is set if
     /// the work continues in the same transaction.
     async fn run_claim(
         &self,
@@ -330,7 +331,7 @@ impl Caller {
     }
 
     /// Returns the record that an alias points to. Returns `None` if that record is missing,
-    /// released or expired, or is the caller's own record `own`.
+    /// released or expired, or if its ID is `own`, which identifies the caller's record.
     async fn target_of(
         &self,
         alias_row: &StoredRow,
@@ -358,8 +359,8 @@ impl Caller {
         self.update_if_owner(lead, renew, &[("lease", lease.into())]).await
     }
 
-    /// Writes the lead's mark, as the last step of a transaction of the work. Returns `false` if
-    /// the lead has been fenced off, in which case the transaction must not commit.
+    /// Writes the lead's mark. This is the last step in each of the work's transactions. Returns
+    /// `false` if the lead has been fenced off, in which case the transaction must not commit.
     pub(super) async fn mark(&self, lead: &Lead, end: Option<&Settlement>) -> Result<bool, Error> {
         let (status, body, ttl) = match end {
             Some(Settlement::Completed(response, ttl)) => {
@@ -445,8 +446,8 @@ impl Caller {
             return Ok(count == 1);
         }
         // MySQL's row count does not show whether the existing row has this lead's token, so read
-        // the token. A new row skips this read, which fails in a transaction that is older than the
-        // table.
+        // the token. The read is skipped for a new row, because it would fail if the transaction is
+        // older than the table.
         let select_token = "SELECT token FROM {records} WHERE id = :id FOR UPDATE";
         let row =
             self.query(select_token, &lead.schema, &params).await?.rows.pop().unwrap_or_default();

@@ -41,7 +41,7 @@ pub(crate) enum Step {
 /// The SQL that differs between databases.
 pub(in crate::store) struct Dialect {
     pub kind: DatabaseKind,
-    /// Returns the text of a claim statement or of `Purge`.
+    /// Returns the SQL text of `Purge` or of a statement that a claim runs.
     pub text: fn(SqlStatement) -> String,
     /// Placeholders of the form `{name}` in the other queries, with their replacements. A
     /// replacement may contain placeholders that come later in the list.

@@ -40,8 +40,8 @@ pub(super) fn bind(
             };
             match kind {
                 DatabaseKind::Postgres => (word, param, cast),
-                // MySQL gives a sum with an untyped NULL a floating-point type. In `coalesce(sum,
-                // timestamp)`, the timestamp would then be rounded.
+                // If a sum contains an untyped NULL, MySQL treats the sum as floating point. In
+                // `coalesce(sum, timestamp)`, the timestamp would then be rounded.
                 DatabaseKind::Mysql if cast.is_none() => (word, param, Some("signed")),
                 DatabaseKind::Mysql | DatabaseKind::Sqlite => (word, param, None),
             }
@@ -74,7 +74,7 @@ fn first_word(text: &str) -> (&str, &str) {
     text.split_at(end.unwrap_or(text.len()))
 }
 
-/// Strips SQL comments. This relies on no statement having `--` inside a string literal.
+/// Strips SQL comments. This assumes that no string literal contains `--`.
 fn without_comments(text: &str) -> String {
     let lines = text.lines().map(|line| line.split("--").next().unwrap_or_default().trim_end());
     lines.filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")

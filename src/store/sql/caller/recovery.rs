@@ -1,4 +1,4 @@
-//! Recovery of leads whose lease has expired, and operator actions on stored responses.
+//! Recovers leads whose lease has expired, and lets operators act on stored responses.
 //!
 //! A *mark* is a row that the work writes in each transaction that it commits. Recovery can *fence
 //! off* a lead by inserting that row first, which stops the work from committing. See `leads.rs`.
@@ -13,7 +13,7 @@ use crate::store::sql::SqlParam;
 use crate::store::sql::rows::{Cells, corrupt, id_at};
 use crate::store::{Held, RecordId, Response, Token};
 
-/// How long a mark that fences off a lead is retained.
+/// How long a mark is retained if its purpose is to fence off a lead.
 const FENCE_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The result of trying to recover an expired lead.
@@ -39,8 +39,8 @@ impl Caller {
     pub(super) async fn recover(&self, id: RecordId, epoch: u64) -> Result<RecoveryOutcome, Error> {
         self.lock_file().await?;
         let Some(found) = self.read(id, "{unless_locked}").await? else {
-            // Either the record was deleted, or work that runs under an older release has locked
-            // it.
+            // Either the record was deleted, or it is locked by work that runs under an older
+            // release.
             let is_gone = self.read(id, "").await?.is_none();
             return Ok(if is_gone {
                 RecoveryOutcome::Changed
@@ -124,8 +124,8 @@ impl Caller {
         if self.settle_from_mark(self.fence_off(&lead).await?.as_ref(), &lead).await? {
             return Ok(false);
         }
-        // The work may already have written its mark. Clearing the mark's token makes the work's
-        // next write of the mark fail, which prevents further commits.
+        // The work may already have written its mark. Once the mark's token is cleared, the work
+        // cannot write the mark again, and therefore cannot commit again.
         let mark = lead.mark_name().id();
         let params = [
             ("id", (&mark.0).into()),
@@ -136,8 +136,8 @@ impl Caller {
         self.end(&lead, end).await
     }
 
-    /// Replaces the responses in `scope` that contain `in_answer` or whose key ends with `in_key`.
-    /// Returns the number of responses replaced.
+    /// Replaces each response in `scope` if its body contains `in_answer` or its key ends with
+    /// `in_key`. Returns the number of responses replaced.
     pub(super) async fn replace_responses(
         &self,
         scope: &[u8],
@@ -151,7 +151,8 @@ impl Caller {
         Ok(self.query(REPLACE, b"", &params).await?.count)
     }
 
-    /// Returns the operator note that the claim stored. The note is empty if the record is gone.
+    /// Returns the note that the claim stored for operators. The note is empty if the record is
+    /// gone.
     pub(super) async fn note(&self, id: RecordId) -> Result<Vec<u8>, Error> {
         let checkpoint = self.read(id, "").await?.map(|it| it.checkpoint).unwrap_or_default();
         Ok(checkpoint.get(1..).unwrap_or_default().into())

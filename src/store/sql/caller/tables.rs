@@ -1,4 +1,5 @@
-//! Checks for the store's tables over a caller's connection, and creates any missing objects.
+//! Uses a caller's connection to check that the store's tables exist, and to create any missing
+//! objects.
 
 use super::DatabaseKind::{Mysql, Postgres, Sqlite};
 use super::{Caller, Row, query};
@@ -8,8 +9,8 @@ use crate::store::sql::rows::Cells;
 
 const MIN_SQLITE_VERSION: [u32; 2] = [3, 37];
 
-/// Selects the SQLite version, whether the view `onceflight_keys` exists, and whether the tables
-/// exist. A view without tables shows that a migration has dropped the tables.
+/// Selects three values: the SQLite version, whether the view `onceflight_keys` exists, and whether
+/// the tables exist. A view without tables shows that a migration has dropped the tables.
 const SQLITE: &str =
     "SELECT sqlite_version(), EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'onceflight_keys'),
     EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'onceflight_meta')";
@@ -25,8 +26,8 @@ const POSTGRES: &str = "SELECT records IS NOT NULL,
         LATERAL (SELECT to_regclass(here || 'records') AS records, to_regclass(here || 'epochs') AS epochs) AS found";
 
 /// Selects whether the procedure exists and whether it is the latest revision. The procedure is
-/// created after the tables and must be checked before them. Otherwise a concurrent creation could
-/// look like a procedure whose tables were dropped.
+/// created after the tables and must be checked before them. Otherwise another process could create
+/// both between the two checks, and the tables would seem to have been dropped.
 const MYSQL_PROCEDURE: &str = "SELECT count(*), coalesce(max(CAST(routine_comment AS signed)), 0) >= :revision
     FROM information_schema.routines WHERE routine_schema = database() AND routine_name = 'onceflight_claim'";
 const MYSQL_RECORDS: &str = "SELECT count(*) FROM information_schema.tables WHERE table_schema = database() AND table_name = 'onceflight_records'";
