@@ -53,8 +53,8 @@ impl fmt::Debug for RandomState {
 impl BuildHasher for RandomState {
     type Hasher = KeyHasher;
 
-    /// Constructs the hasher instead of cloning one, so that the compiler knows its buffer is empty
-    /// and can remove the checks for buffered bytes.
+    /// Constructs the hasher instead of cloning one, so that the compiler knows that the hasher's
+    /// buffer is empty and can remove the checks for buffered bytes.
     #[inline]
     fn build_hasher(&self) -> KeyHasher {
         KeyHasher(SipHasher13::new_with_keys(self.secret.0, self.secret.1))

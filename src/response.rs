@@ -92,7 +92,7 @@ impl Response {
         Self(start.cast())
     }
 
-    /// Creates the marker that records executed work whose response was not stored.
+    /// Creates a marker, which records that the work was executed but its response was not stored.
     pub(crate) fn unkept(status: i32) -> Self {
         Self::new(status, NOT_KEPT_MARKER)
     }
@@ -123,7 +123,8 @@ impl Response {
     }
 
     pub(crate) fn object(&self) -> Option<Object> {
-        // SAFETY: `with_object` wrote an `Object` there, which is not modified while shared.
+        // SAFETY: `with_object` wrote an `Object` there, and it is not modified while the block is
+        // shared.
         self.head().has_object.then(|| unsafe { self.object_ptr().read_unaligned() })
     }
 
@@ -164,8 +165,8 @@ impl Response {
         Some(self.clone_unique())
     }
 
-    /// Clones a response that has no other references. No other thread can access the count, so a
-    /// plain store replaces the atomic increment.
+    /// Clones a response that has no other references. No other thread can access the count, so
+    /// this method uses a plain store instead of an atomic increment.
     #[inline]
     fn clone_unique(&mut self) -> Self {
         debug_assert_eq!(self.head().ref_count.load(Ordering::Relaxed), 1);
@@ -265,8 +266,9 @@ impl Clone for Response {
 impl Drop for Response {
     #[inline(always)]
     fn drop(&mut self) {
-        // As in `Arc`, release and acquire order all uses of the block before its deallocation. The
-        // acquire is a load because ThreadSanitizer does not support fences.
+        // As in `Arc`, the `Release` and `Acquire` operations make all uses of the block happen
+        // before its deallocation. The `Acquire` operation is a load, because ThreadSanitizer does
+        // not support fences.
         let ref_count = &self.head().ref_count;
         // The only reference can skip the decrement, since no other thread can clone it.
         if ref_count.load(Ordering::Acquire) != 1 {

@@ -161,7 +161,8 @@ pub struct OwnedRefused<K: Key, V: Value, S = RandomState> {
     pub lead: Option<OwnedLead<K, V, S>>,
 }
 
-// The closures must accept a `Lead` of any lifetime, whereas a method path accepts only one.
+// The closures must accept a `Lead` of any lifetime, whereas a path such as `Lead::cancel` is tied
+// to one lifetime.
 #[allow(clippy::redundant_closure_for_method_calls)]
 impl<K: Key, V: Value, S> OwnedLead<K, V, S> {
     pub(crate) fn new(table: Arc<DedupTable<K, V, S>>, parts: LeadParts) -> Self {

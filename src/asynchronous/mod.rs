@@ -20,8 +20,8 @@
 //! lead abandons it.
 //!
 //! At shutdown, drop the table after all its futures and leads. Dropping the table reports the
-//! abandoned leads to the store. Otherwise the process may exit before the table's threads have
-//! reported them.
+//! abandoned leads to the store. If the table is dropped first, the process may exit before the
+//! table's threads have reported them.
 //!
 //! ```
 //! use onceflight::asynchronous::OwnedBegin;

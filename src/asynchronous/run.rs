@@ -20,14 +20,14 @@ use crate::table::internal::{Refresh, Runtime, Share, SharedWork};
 use crate::table::{Outcome, Role};
 
 impl IdempotencyTable {
-    /// Awaits `work`, or waits for the caller that is already running the key's work in any
-    /// process. The returned future blocks no thread, and runs on any runtime. It keeps the table
-    /// open, and can move to another task.
+    /// Awaits `work`, or waits for the response if a caller in any process is already running the
+    /// key's work. The returned future blocks no thread, and runs on any runtime. It keeps the
+    /// table open, and can move to another task.
     ///
-    /// As with the [in-memory table](crate::DedupTable::run_async), all callers of `run_async` that
-    /// wait for the key in this process share ownership of the work. When the last of their futures
-    /// is dropped, the work is cancelled and its key is abandoned. To keep work such as a payment
-    /// from being cancelled, spawn this future as a task.
+    /// As with the [in-memory table](crate::DedupTable::run_async), the work is jointly owned by
+    /// this process's callers of `run_async` for the key. When the last of their futures is
+    /// dropped, the work is cancelled and its key is abandoned. If the work must not be cancelled,
+    /// as with a payment, spawn this future as a task.
     ///
     /// ```
     /// # pollster::block_on(async {

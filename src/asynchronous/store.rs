@@ -229,7 +229,8 @@ pub struct StoreRefused {
     pub lead: Option<StoreLead>,
 }
 
-// The closures must accept a `Lead` of any lifetime, whereas a method path accepts only one.
+// The closures must accept a `Lead` of any lifetime, whereas a path such as `Lead::cancel` is tied
+// to one lifetime.
 #[allow(clippy::redundant_closure_for_method_calls)]
 impl StoreLead {
     fn new(shared: &Arc<StoreTable>, granted: GrantedLead) -> Self {
@@ -318,7 +319,7 @@ impl StoreLead {
     }
 
     /// Settles the lead with `operation` on a worker thread, after all earlier operations. Dropping
-    /// the future doesn't cancel it.
+    /// the future doesn't cancel the operation.
     pub(crate) fn settle<T: Send + 'static>(
         mut self,
         operation: impl FnOnce(Lead<'_>) -> T + Send + 'static,

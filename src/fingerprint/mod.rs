@@ -197,7 +197,8 @@ impl fmt::Debug for Fingerprinter {
     }
 }
 
-/// Writes a tag, then each field as its length and its bytes, then the number of fields.
+/// Writes a frame, which consists of a tag, the fields and the number of fields. Each field is
+/// preceded by its length.
 ///
 /// The encoding is injective because it can be decoded: if exactly 8 bytes remain, they are the
 /// field count, and otherwise the next 8 bytes are the length of a field.

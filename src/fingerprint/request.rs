@@ -82,8 +82,8 @@ impl<'a> RequestKey<'a> {
 
     /// Adds a header given as a `Name: value` line without the line terminator.
     ///
-    /// Returns `None` and adds nothing if the line has no colon, the name is empty or contains an
-    /// invalid character, or the value contains CR, LF or NUL.
+    /// Returns `None` and adds nothing if the line has no colon, if the name is empty or contains
+    /// an invalid character, or if the value contains CR, LF or NUL.
     ///
     /// ```
     /// use onceflight::RequestKey;
@@ -113,8 +113,8 @@ impl<'a> RequestKey<'a> {
     }
 
     /// Hashes the request with a random per-process secret. The result is unpredictable and differs
-    /// between processes, so use it only for in-memory keys. A child forked after the first call
-    /// inherits the secret.
+    /// between processes, so use it only for in-memory keys. If the process forks after the first
+    /// call, the child inherits the secret.
     pub fn finish(&self) -> Fingerprint {
         self.finish_with(process_secret())
     }
@@ -194,7 +194,8 @@ fn is_token(byte: u8) -> bool {
 }
 
 fn process_secret() -> &'static [u8; 16] {
-    // `OnceBox` never blocks, so a child forked while another thread initializes it cannot hang.
+    // `OnceBox` never blocks, so a child cannot hang if it is forked while another thread
+    // initializes the secret.
     static SECRET: OnceBox<[u8; 16]> = OnceBox::new();
     SECRET.get_or_init(|| Box::new(from_kernel().unwrap_or_else(from_std_hasher)))
 }

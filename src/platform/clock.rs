@@ -30,13 +30,13 @@ pub(crate) fn span(duration: Duration) -> Nanos {
     u64::try_from(duration.as_nanos()).unwrap_or(ENDLESS)
 }
 
-/// Returns the time `span` from now, without reading the clock if `span` is infinite.
+/// Adds `span` to the current time. If `span` is infinite, the clock is not read.
 #[inline]
 pub(crate) fn after(span: Nanos) -> Timestamp {
     if span == ENDLESS { NEVER } else { now().saturating_add(span) }
 }
 
-/// Returns the deadline that is `time` from now.
+/// Like `after`, but takes a `Duration`.
 pub(crate) fn from_now(time: Duration) -> Timestamp {
     after(span(time))
 }
@@ -90,9 +90,10 @@ mod real {
     }
 
     /// Returns the coarse time, which changes once per kernel timer *tick*. Linux has no coarse
-    /// clock that includes the time spent suspended, so each thread measures that time once per
-    /// tick and adds it. A tick never spans a suspension, because the clock advances while the
-    /// kernel freezes the threads.
+    /// clock that includes the time spent suspended, so each thread measures the suspended time
+    /// once per tick and adds it to the coarse monotonic clock. A measurement is never reused after
+    /// a suspension: before the machine suspends, the kernel freezes all threads, and the coarse
+    /// clock moves to a new tick during that step.
     #[inline]
     pub(super) fn coarse_now() -> Timestamp {
         std::thread_local! {
@@ -102,8 +103,8 @@ mod real {
         let tick = read(libc::CLOCK_MONOTONIC_COARSE);
         let (last, mut slept) = LAST.get();
         if tick != last {
-            // In this order, preemption between the two reads overestimates the time, which only
-            // makes the caller use the precise clock.
+            // The monotonic clock is read first. If the thread is preempted between the two reads,
+            // the result is too late, which at worst makes the caller use the precise clock.
             let awake = read(libc::CLOCK_MONOTONIC);
             slept = now().saturating_sub(awake);
             LAST.set((tick, slept));
@@ -226,7 +227,8 @@ pub(crate) mod model {
     pub fn advance(by: Duration) {
         with(|clock| clock.elapsed += by);
         if !due().is_empty() {
-            // A separate thread lets other events at this time interleave with the wake-ups.
+            // The wake-ups run on a separate thread, so that they can interleave with other events
+            // that happen at the same virtual time.
             shuttle::thread::spawn(wake);
         }
     }

@@ -1,12 +1,12 @@
-//! Pins shared libraries whose code a thread or an object may need after `dlclose`.
+//! Pins shared libraries, because a thread or an object may need their code after `dlclose`.
 //!
 //! A pinned module is never unloaded. Unpinning a module when its last object is destroyed could
 //! deadlock. The unpinning thread would call the dynamic loader while followers still wait for a
-//! result, and the loader may itself be waiting for one of those followers, in the constructor of
-//! another plugin.
+//! result, but one of those followers may be running the constructor of another plugin, and the
+//! loader waits for that constructor to return.
 //!
-//! Compiler flags cannot replace pinning, because no flag reliably determines which module's copy
-//! of a C++ template the loader uses.
+//! Compiler flags cannot replace pinning, because several modules may contain a copy of the same
+//! C++ template, and no flag reliably controls which copy the loader uses.
 
 #[cfg(unix)]
 #[allow(unsafe_code)] // the standard library has no dynamic loader
@@ -21,7 +21,7 @@ mod loader {
     /// pin the module.
     pub(crate) fn keep(address: *const c_void) -> bool {
         let here = address.addr();
-        // Once the cache is full, other addresses query the loader every time.
+        // When `PINNED` is full, every call with an address that it lacks queries the loader.
         let known = PINNED.iter().map(|pinned| pinned.load(Ordering::Relaxed));
         if known.take_while(|pinned| *pinned != 0).any(|pinned| pinned == here) {
             return true;

@@ -1,10 +1,10 @@
 //! Fork detection.
 //!
 //! A child inherits every table's memory but none of the other threads, so a held lock stays locked
-//! and a leader never settles. Each table and queue therefore records the *generation*, or number
-//! of forks, at the time of its creation, and returns `Forked` if the generation has changed. A
-//! `pthread_atfork` handler increments the generation, so a check costs one load where `getpid`
-//! would need a system call.
+//! and a leader never settles. The *generation* of a process is the number of forks that led to it.
+//! Each table and queue records the generation when it is created, and returns `Forked` if the
+//! generation has changed. A `pthread_atfork` handler increments the generation, so a check costs
+//! only one load, whereas `getpid` would need a system call.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -39,9 +39,9 @@ mod watch {
         // A once-cell would hang a child that was forked during its initialization. Two threads may
         // both install the handler, which harmlessly counts each fork twice.
         if !INSTALLED.load(Ordering::Acquire) {
-            // SAFETY: The handler lives as long as the library and performs one atomic addition,
-            // which is async-signal-safe, as the child of a threaded process requires. If
-            // registration runs out of memory, forks go undetected.
+            // SAFETY: The handler lives as long as the library and performs one atomic addition. It
+            // is therefore async-signal-safe, which is required in the child of a threaded process.
+            // If registration runs out of memory, forks go undetected.
             unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
             INSTALLED.store(true, Ordering::Release);
         }

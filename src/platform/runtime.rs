@@ -8,8 +8,8 @@
 
 use crate::platform::clock::Timestamp;
 
-/// Blocks until woken or until `until`, by calling `sleep` with a deadline. Returns `false` if the
-/// wait would deadlock the runtime.
+/// Blocks until the thread is woken or the deadline `until` passes. To block, this function calls
+/// `sleep` with a deadline. Returns `false` if the wait would deadlock the runtime.
 ///
 /// `leader` returns the thread that began the awaited lead, or `None` if the wait can end without
 /// that leader.
@@ -30,11 +30,11 @@ pub(crate) fn block(
 }
 
 /// Runs `work` in a dedicated rayon pool and blocks until it returns. Wrap a key's work in this
-/// function if the work uses rayon and the callers that request the key are rayon jobs too.
+/// function if the work uses rayon and the key is also requested from rayon jobs.
 ///
-/// A rayon thread that waits for part of the work steals other jobs in the meantime. If a stolen
-/// job needs the same key, that job waits for the work that is suspended lower on its own thread's
-/// stack, which is a deadlock. A dedicated pool has no such jobs to steal.
+/// While a rayon thread waits for part of the work, it steals other jobs. If a stolen job needs the
+/// same key, that job waits for the work. The work is suspended lower on the same thread's stack,
+/// so neither can finish. A dedicated pool has no such jobs to steal.
 ///
 /// Each call starts and stops as many threads as the caller's pool has, which is too expensive for
 /// very small work. The work must not request its own key, because that deadlock is not detected.
@@ -107,7 +107,7 @@ mod compat {
 
 #[cfg(feature = "tokio")]
 mod worker {
-    //! Detects waits that stall a tokio runtime.
+    //! Detects when blocking waits have stalled a tokio runtime.
     //!
     //! A lead can move to another thread unnoticed. A wait is therefore rejected only if the thread
     //! that began the lead is waiting too, and the runtime has made no progress for a second.
@@ -137,8 +137,9 @@ mod worker {
     }
 
     thread_local! {
-        /// This thread's latest probe. It is kept after a wait ends, so that the stall of a runtime
-        /// is detected once instead of costing each later task another second.
+        /// This thread's latest probe. It is kept after a wait ends, so that a stall is detected
+        /// only once. Otherwise each later task would spend another second detecting the same
+        /// stall.
         static PROBE: RefCell<Option<Probe>> = const { RefCell::new(None) };
     }
 

@@ -3,8 +3,8 @@
 //! The installed library is not instrumented, so the sanitizer cannot see its locks. The sanitizer
 //! would report a false race between a leader that builds an object and a follower that reads it.
 //! Each C function therefore releases one process-wide token on entry and acquires it on return, as
-//! if the library had a single mutex. Without the sanitizer, an annotation costs one test of a
-//! static.
+//! if the library had a single mutex. Without the sanitizer, an annotation only checks that a
+//! static pointer is null.
 
 use std::ffi::c_void;
 use std::ptr;

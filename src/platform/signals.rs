@@ -57,7 +57,7 @@ pub(crate) mod spawn_failure {
         static NAME: Cell<Option<&'static str>> = const { Cell::new(None) };
     }
 
-    /// Makes the calling thread's attempts to start threads with this name fail.
+    /// Makes `spawn` fail when the calling thread tries to start a thread with this name.
     pub(crate) fn set(name: Option<&'static str>) {
         NAME.set(name);
     }

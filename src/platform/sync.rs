@@ -143,16 +143,17 @@ mod blocking {
             if deadline == NEVER {
                 return self.0.wait(guard).unwrap_or_else(PoisonError::into_inner);
             }
-            // A condvar's timeout does not advance while the machine is suspended. Waiting for at
-            // most a minute at a time limits how late the deadline is noticed after a resume.
+            // A condvar's timeout does not advance while the machine is suspended. Each wait
+            // therefore lasts at most a minute, so that a passed deadline is noticed soon after the
+            // machine resumes.
             let left = clock::left_until(deadline).min(std::time::Duration::from_secs(60));
             self.0.wait_timeout(guard, left).unwrap_or_else(PoisonError::into_inner).0
         }
     }
 }
 
-/// ThreadSanitizer builds use `parking_lot`, because `std` is not instrumented and accesses ordered
-/// by its locks would be reported as races.
+/// ThreadSanitizer builds use `parking_lot`, because `std` is not instrumented. The sanitizer would
+/// not see the locks of `std`, and would report false races on the data that they protect.
 #[cfg(all(onceflight_tsan, not(onceflight_shuttle)))]
 mod blocking {
     pub(crate) use parking_lot::MutexGuard;

@@ -1,9 +1,9 @@
 //! Thread identifiers.
 //!
 //! Each live thread has a small, unique *number*, starting at 1, which indexes per-thread state.
-//! Numbers of exited threads are reused, lowest first, so arrays need only cover the peak thread
-//! count. A number changes owner under a lock, so the new owner sees its predecessor's writes. The
-//! child of a fork starts numbering afresh.
+//! Numbers of exited threads are reused, lowest first, so an array needs only as many elements as
+//! the peak number of threads. A number changes owner under a lock, so the new owner sees its
+//! predecessor's writes. The child of a fork starts numbering afresh.
 //!
 //! A lead may outlive its thread, so it refers to the thread by a [`serial`] number, which is never
 //! reused.
@@ -68,8 +68,8 @@ const UNASSIGNED: u64 = u64::MAX;
 /// that number would never be released.
 const EXITING: u64 = u64::MAX - 1;
 
-/// The thread's identifiers. They share one variable, because each thread-local costs a lookup in a
-/// shared library.
+/// The thread's identifiers. They share one variable, because in a shared library each thread-local
+/// variable needs its own lookup.
 struct ThreadIds {
     /// The fork generation in the high half, and the thread number in the low half.
     number: Cell<u64>,

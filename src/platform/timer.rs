@@ -1,8 +1,8 @@
 //! Process-wide timers for events that must happen without a caller.
 //!
-//! Timers handle expired leases and offers, the deadlines of non-blocking followers, expired
-//! responses and the logging of long waits. Blocked threads track their own deadlines. Timer
-//! threads start when the first event is scheduled, and stop when the last table is dropped.
+//! Timers expire leases, offers and cached responses. They also time out non-blocking followers and
+//! log long waits. Blocked threads track their own deadlines. Timer threads start when the first
+//! event is scheduled, and stop when the last table is dropped.
 //!
 //! | Kind | Runs | Threads |
 //! |-|-|-|
@@ -10,7 +10,7 @@
 //! | `Reaping` | User code: destructors of expired values, and the logger | One per running handler plus one idle thread, up to 8 |
 //!
 //! A destructor may still be running after the last table is dropped. A normal exit waits for such
-//! a destructor, which might otherwise be interrupted while it writes a file, for example.
+//! a destructor, because the exit could otherwise interrupt it, for example while it writes a file.
 //!
 //! If a timer thread cannot be started, the attempt is repeated whenever an event is scheduled or a
 //! follower blocks. Until an attempt succeeds, the blocking followers fire the events themselves.
@@ -257,7 +257,8 @@ mod service {
     ///
     /// # Errors
     ///
-    /// Returns `Timeout` at `until`, and `WouldDeadlock` if called from such a destructor.
+    /// Returns `Timeout` if the deadline `until` passes, and `WouldDeadlock` if called from such a
+    /// destructor.
     pub(crate) fn wait_for_handlers(handler: Option<usize>, until: Timestamp) -> Result<(), Error> {
         if RUNS_DESTRUCTORS.get() {
             return Err(ErrorKind::WouldDeadlock.into());
@@ -304,7 +305,7 @@ mod service {
     }
 
     /// Starts a timer thread, and returns whether that succeeded. A failure is not an error,
-    /// because every begin also checks leases and every lookup checks expiry.
+    /// because every call to `begin` also checks the lease, and every lookup checks the expiry.
     pub(super) fn start(inner: Arc<Inner>) -> bool {
         let name = match inner.kind {
             TimerKind::Transition => "onceflight-timer",

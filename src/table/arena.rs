@@ -1,10 +1,10 @@
-//! Makes glibc consolidate the freed blocks of expired and evicted responses in small batches.
+//! Makes glibc consolidate freed blocks in small batches as responses expire or are evicted.
 //!
 //! glibc defers consolidation until a large block is allocated or freed in the same arena. After a
 //! million responses have expired, the deferred work stalls the thread that triggers it for half a
-//! second. Consolidating regularly avoids that stall. The thread that drops the responses may use a
-//! different arena than the thread that allocated them, so it triggers consolidation through an
-//! `ArenaAnchor` in the responses' arena.
+//! second. Consolidating regularly avoids that stall. The responses may have been allocated in
+//! another thread's arena. The thread that drops them therefore triggers consolidation through an
+//! `ArenaAnchor`, which lives in that arena.
 
 use std::hint::black_box;
 

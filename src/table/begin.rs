@@ -118,7 +118,8 @@ pub(crate) struct Granted {
     pub attempt: u32,
 }
 
-/// The final result of a begin in any table, after any wait. `L` is the type of the lead.
+/// The final result of a call to `begin`, after any wait. All kinds of table use this type. `L` is
+/// the type of the lead.
 pub(crate) enum BeginOutcome<R, L = Granted> {
     Lead(L),
     Shared(R),

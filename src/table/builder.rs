@@ -142,7 +142,7 @@ impl<K, V, S> Builder<K, V, S> {
     /// Prevents the table from repeating work that may already have taken effect, such as a payment
     /// or an order. This is shorthand for `on_lease_expired(OnLeaseExpired::Hold)`.
     ///
-    /// If a leader abandons its key or its lease expires, callers get
+    /// If a leader abandons its key or lets its lease expire, callers get
     /// [`Unknown`](crate::ErrorKind::Unknown) until the old leader completes, a request with
     /// [`recover`](super::Request::recover) completes, or the key is forgotten. Until then the key
     /// counts towards [`max_in_flight`](Self::max_in_flight).

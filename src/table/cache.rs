@@ -146,7 +146,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 shard.find_cached(hash, query).map(|(position, old)| (position, old.weight()));
             let flight = shard.find_flight(hash, query);
             let replaced = match (&mut reservation, old) {
-                // Reusing the old value's capacity keeps an overwrite from evicting anything.
+                // The new value reuses the old value's capacity, so that an overwrite evicts
+                // nothing.
                 (None, Some((position, old))) if self.window.exchange(old, weight) => {
                     Some(shard.cached.remove(position))
                 }
@@ -220,9 +221,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Ok(())
     }
 
-    /// Removes all cached responses, and passes `event` to every flight that `selects` accepts.
-    /// `selects` must reject a flight once the event has been applied to it, or this method would
-    /// not terminate.
+    /// Removes all cached responses, and passes `event` to every flight for which `selects` returns
+    /// `true`. After the event has been applied to a flight, `selects` must return `false` for it,
+    /// or this method would not terminate.
     pub(super) fn drain(&self, event: FlightEvent, selects: fn(&Entry<K, R>) -> bool) {
         let (mut slabs, mut removed) = (Vec::new(), Vec::new());
         for number in 0..SHARDS {

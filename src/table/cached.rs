@@ -89,8 +89,8 @@ impl<K, R> CachedEntry<K, R> {
         }
     }
 
-    /// Returns whether the response has not expired. The maximum TTL needs no clock read, since no
-    /// machine runs for a century.
+    /// Returns whether the response has not expired. A response with the maximum TTL of a century
+    /// is valid without reading the clock, since no machine runs that long.
     #[inline(always)]
     pub fn is_valid(&self) -> bool {
         self.expires >= CENTURY || clock::is_in_future(self.expires)

@@ -36,8 +36,8 @@ macro_rules! stale_options {
             $this
         }
 
-        /// Makes a result [stale](Self::stale_for) this long before its TTL ends, so that a
-        /// frequently requested result is refreshed before it expires.
+        /// Sets how long before the end of its TTL a result becomes [stale](Self::stale_for). A
+        /// frequently requested result is then refreshed before it expires.
         pub fn renew_before(mut $this, time: std::time::Duration) -> Self {
             $staleness.renew_before = $crate::platform::clock::span(time);
             $this

@@ -1,13 +1,13 @@
 //! Deadlock detection for blocking followers.
 //!
-//! A thread that leads one key may wait for another. If that key's leader waits for the first
-//! thread, directly or transitively, no thread can proceed. Detection covers only leads whose owner
-//! promises to settle them on the thread that began them (`run`, `SAME_THREAD`).
+//! A thread that leads one key may wait for a second key. If the second key's leader waits for the
+//! first thread, directly or transitively, no thread can proceed. Detection covers a lead only if
+//! the thread that began it promises to settle it too (`run`, `SAME_THREAD`).
 //!
 //! Every thread in a cycle holds a lead. A thread that holds no lead therefore adds no edge to the
 //! wait-for graph, and pays only for a thread-local read. Any other thread adds its edge and
 //! searches for a cycle in one critical section, so the thread that closes a cycle always finds the
-//! cycle. Waits with a deadline end by themselves and add no edge.
+//! cycle. A wait that has a deadline ends by itself, so it adds no edge.
 //!
 //! Lock order: the graph's lock is a leaf.
 

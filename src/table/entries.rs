@@ -31,16 +31,16 @@ pub(crate) fn lead_id(number: u64) -> LeadId {
     LeadId::new(number).unwrap_or(LeadId::MAX)
 }
 
-/// Returns the low bits of the key's hash that a lead ID contains.
+/// Extracts the low bits of the key's hash from a lead ID.
 #[inline(always)]
 #[allow(clippy::cast_possible_truncation)] // Only the low bits are needed.
 pub(super) fn hash_bits(id: LeadId) -> u32 {
     id.get() as u32 & ID_HASH_MASK
 }
 
-/// Returns the hash for `others`. The hashes in one shard have the same low bits, and so do their
-/// products with a constant. The rotation moves varying bits to the low end, where the hash table
-/// selects its bucket.
+/// Returns the hash for `others`. The hashes in one shard have the same low bits, even after they
+/// are multiplied by a constant. The rotation moves varying bits to the low end, where the hash
+/// table selects its bucket.
 fn spread(hash: u32) -> u64 {
     u64::from(hash & ID_HASH_MASK).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
 }

@@ -61,8 +61,8 @@ pub(crate) struct LeadOptions {
     pub refresh: Refresh,
 }
 
-/// Decides whether a caller refreshes a stale result that nobody else is refreshing. A caller that
-/// does not refresh the result receives the stale result.
+/// Decides whether a caller refreshes a stale result when nobody else is refreshing it. If the
+/// caller does not refresh the result, it receives the stale one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refresh {
     /// Always refresh. This is the policy of `begin`.
@@ -90,12 +90,12 @@ pub(super) struct Extras<K, R> {
     pub fence: u64,
     /// The timer for `FlightEvent::Time`, with its due time and its lead.
     pub timer_key: Option<(Timestamp, LeadId, TimerKey)>,
-    /// If the leader is waiting for another process, the time at which to log that wait.
+    /// The time at which to log the leader's wait, if the leader is waiting for another process.
     pub remote_wait: Option<Timestamp>,
     /// The last attempt that `long_waits.rs` has logged.
     pub logged: u32,
-    /// If this flight refreshes a stale result, the ID of the lead that produced that result. See
-    /// `stale.rs`.
+    /// If this flight refreshes a stale result, this is the ID of the lead that produced the
+    /// result. See `stale.rs`.
     pub replaces: Option<LeadId>,
     /// The ticket of a dormant flight: see `lost.rs`.
     pub dormant: Option<LeadId>,
@@ -135,9 +135,10 @@ pub(super) struct QueuedFollower {
     /// The time at which the timer removes the follower. It is `NEVER` for a blocking follower,
     /// which tracks its own deadline.
     pub deadline: Timestamp,
-    /// The time at which to log this wait as long.
+    /// The time at which this wait counts as long and is logged.
     pub log_at: Timestamp,
-    /// Whether offers of the lead skip this follower, because its batch is busy with other keys.
+    /// Whether this follower is skipped when the lead is offered. A follower is paused while its
+    /// batch is busy with other keys.
     pub is_paused: bool,
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct Flight {
     leader: Option<LeadId>,
     /// The follower that has been offered the lead.
     offered: Option<LeadId>,
-    /// The time at which the offer expires or, if there is no offer, at which the lease expires.
+    /// The time at which the offer expires. If there is no offer, this is the end of the lease.
     until: Timestamp,
     /// The attempt number, starting at 1.
     attempt: u32,
@@ -116,7 +116,7 @@ pub(crate) enum ToFollowers {
 pub(crate) enum ToCaller {
     /// The event was applied.
     Done,
-    /// The caller leads, replacing a leader that is gone for this reason.
+    /// The caller leads. The `Reason` says why the previous leader is gone.
     Lead(Reason),
     /// The caller follows.
     Follow,
@@ -463,8 +463,8 @@ impl Flight {
     }
 }
 
-/// The period in which a result is stale: from `renew_before` before the end of the TTL until
-/// `stale_for` after it.
+/// The period in which a result is stale. It starts when only `renew_before` of the TTL remains,
+/// and ends when `stale_for` has passed since the end of the TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Staleness {
     pub stale_for: Nanos,

@@ -98,7 +98,8 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         }
     }
 
-    /// Stops or resumes offers of the lead. A paused follower still receives the leader's result.
+    /// Stops or resumes offering the lead to this follower. A paused follower still receives the
+    /// leader's result.
     pub fn set_paused(&mut self, is_paused: bool) {
         if is_paused != self.is_paused && !self.table.is_forked() {
             self.is_paused = is_paused;
@@ -199,8 +200,8 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         }
     }
 
-    /// Sleeps until woken or until `deadline`. Returns `false` if the leader needs this thread to
-    /// make progress.
+    /// Sleeps until woken or until `deadline`. Returns `false` if the leader cannot make progress
+    /// while this thread is blocked.
     fn sleep(&self, deadline: Timestamp) -> bool {
         let until = self.table.timer.before_wait(deadline);
         let leader =
@@ -446,9 +447,9 @@ where
     /// Returns a channel for use in `select!`. The channel receives a message when
     /// [`wait_timeout`](Self::wait_timeout) can return the outcome without blocking.
     ///
-    /// A message can announce an offer of the lead that moves to another follower before
-    /// `wait_timeout` is called. In that case `wait_timeout` returns `Timeout`, and the channel
-    /// receives another message later.
+    /// A message can announce an offer of the lead, and that offer can move to another follower
+    /// before `wait_timeout` is called. In that case `wait_timeout` returns `Timeout`, and the
+    /// channel receives another message later.
     pub fn receiver(&mut self) -> &Receiver<()> {
         let waiter = &mut self.waiter;
         self.channel.get_or_init(|| {

@@ -1,7 +1,7 @@
 //! Transfers a key from one caller to another by changing the key's fingerprint.
 //!
-//! For HTTP keys that all callers share, the fingerprint also identifies the caller that may read
-//! the response. See `http/hook/unique.rs`.
+//! When an HTTP key is shared by all callers, its fingerprint also identifies the caller that may
+//! read the response. See `http/hook/unique.rs`.
 
 use super::begin::Query;
 use super::entry::{Entry, StoredKey, StoredResponse};

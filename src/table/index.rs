@@ -1,4 +1,5 @@
-//! The hash index of a slab, using open addressing with linear probing and one word per response.
+//! The hash index of a slab. It uses open addressing with linear probing, and stores one word per
+//! response.
 //!
 //! The low bits of a word are a slab position plus one, and the high bits are a tag from the hash.
 //! Zero marks an empty word. A separate array of tags would cost each cache hit another memory
@@ -12,7 +13,7 @@ pub(super) struct SlabIndex {
 }
 
 /// Rotates away the eight bits that selected the shard. The low bits of the result give the start
-/// of the probe, and the rest are the tag.
+/// of the probe, and the remaining bits are the tag.
 #[inline(always)]
 fn rotated(hash: u32) -> usize {
     hash.rotate_right(8) as usize

@@ -196,8 +196,8 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
         result
     }
 
-    /// Sets the lease to expire `lease` from now. An expired lease can be renewed until another
-    /// caller takes over.
+    /// Restarts the lease with the given duration, measured from now. An expired lease can be
+    /// renewed until another caller takes over.
     pub fn renew(&self, lease: Duration) -> Result<(), Error> {
         self.table.renew(self.parts.id, Some(self.table.config.lease_of(lease)))
     }
@@ -261,8 +261,8 @@ impl<K: Key, V: Value> Drop for Lead<'_, K, V> {
 /// Abandons the flight of a dropped lead.
 ///
 /// This function takes the lead's fields by value, like `complete_slow`, so that the compiler can
-/// keep a lead in registers. A lead in memory would be read with wider loads than it was written
-/// with, and that store-forwarding stall costs as much as a lock.
+/// keep a lead in registers. If the lead were in memory, it would be written with narrow stores and
+/// read with wide loads. The resulting store-forwarding stall costs as much as a lock.
 #[inline(never)]
 fn abandon<K: Key, V: Value>(table: &ValueTable<K, V>, lead: LeadId, thread: u32) {
     if table.settle(lead, Settle::Abandon).is_err() {

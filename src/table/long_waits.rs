@@ -24,9 +24,9 @@ pub(super) struct LongWaits {
     /// The duration after which a wait is logged.
     pub after: Nanos,
     timer_key: Mutex<Option<TimerKey>>,
-    /// Whether the timer is set. The flag is cleared before a scan. A follower that joins a shard
-    /// after the scan has passed it is ordered by the shard lock, so that follower sees `false` and
-    /// sets the timer again.
+    /// Whether the timer is set. The flag is cleared before a scan. If a follower joins a shard
+    /// that the scan has already passed, the shard lock guarantees that the follower sees the
+    /// cleared flag, so the follower sets the timer again.
     is_set: AtomicBool,
 }
 
@@ -128,7 +128,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             let callers = extras.followers.0.len() + usize::from(leader.is_none());
             found.push(LongWait { from, callers, leader, attempt });
         }
-        // Checking again lets the wait be logged for the next leader too.
+        // The entry is checked again later, so that a long wait for its next leader is logged too.
         now.saturating_add(self.long_waits.after)
     }
 }

@@ -20,8 +20,8 @@ use crate::platform::sync::Mutex;
 /// The maximum number of dormant flights in a table.
 const CAPACITY: usize = if cfg!(onceflight_shuttle) { 1 } else { 1024 };
 
-/// The table's byte limit is divided by this number to give the limit for the keys, fingerprints
-/// and failure messages of dormant flights.
+/// The keys, fingerprints and failure messages of dormant flights may together use at most the
+/// table's byte limit divided by this number.
 const BYTE_LIMIT_DIVISOR: usize = 16;
 
 /// The dormant flights of a table, oldest first.

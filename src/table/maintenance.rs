@@ -74,7 +74,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.finish(deferred);
     }
 
-    /// Reclaims a lost flight without followers, so that a new flight can start. Returns
+    /// Reclaims a lost flight that has no followers, so that a new flight can start. Returns
     /// `Overloaded` if no flight can be reclaimed.
     #[cold]
     pub(super) fn free_capacity(&self) -> Result<(), Error> {
@@ -91,7 +91,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         if self.threads.has_permits() {
             return Ok(());
         }
-        // This check keeps each rejected begin from scanning every flight.
+        // Without this check, every rejected call to `begin` would scan all flights.
         let now = clock::now();
         if now < self.earliest_loss.load(Ordering::Relaxed) {
             return full();
@@ -144,7 +144,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         now
     }
 
-    /// Evicts responses until one of this weight fits, and reserves its capacity.
+    /// Evicts responses until a new response of this weight fits, and reserves its capacity.
     #[cold]
     pub(super) fn evict_for(&self, weight: usize) -> Reservation<'_, K, R> {
         let mut evicted = Vec::new();

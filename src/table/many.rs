@@ -6,9 +6,9 @@
 //! settles them before the next round.
 //!
 //! A batch therefore never waits while it holds a lead. A batch can be offered the lead only for
-//! the key that it is currently waiting for. Its followers in all other queues are *paused*, which
-//! means that offers skip them. As a result, a batch that is busy with its work delays no other
-//! caller.
+//! the key that it is currently waiting for. Its requests for all other keys are *paused*
+//! followers, which are skipped when a lead is offered. As a result, a batch that is busy with its
+//! work delays no other caller.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -116,8 +116,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 }
 
-/// The requests of a batch that follow other callers of an in-memory table. They stay queued while
-/// the batch works, so they also receive results that are not cached.
+/// A batch's requests that are queued as followers in an in-memory table. They stay queued while
+/// the batch works, so they receive their leader's result even if it is not cached.
 pub(crate) struct Followers<K: StoredKey, R: StoredResponse>(Vec<Following<K, R>>);
 
 pub(crate) struct Following<K: StoredKey, R: StoredResponse> {

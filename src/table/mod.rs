@@ -44,8 +44,8 @@ mod stale;
 mod stats;
 #[allow(clippy::module_inception)] // This module holds the table's core type.
 mod table;
-// Per-thread state uses unsynchronized cells, because a lock would make a begin and complete cycle
-// a third slower.
+// Per-thread state uses unsynchronized cells, because a lock would slow down each cycle of `begin`
+// and `complete` by a third.
 #[allow(unsafe_code, clippy::unnecessary_box_returns)]
 mod per_thread;
 mod try_run;
@@ -402,8 +402,8 @@ impl<K: Key, V: Value, S> DedupTable<K, V, S> {
         self.table.close();
     }
 
-    /// Returns a snapshot of the table's counters. In a table that a child process inherited
-    /// through a fork, all counters are zero.
+    /// Returns a snapshot of the table's counters. If this process inherited the table through a
+    /// fork, all counters are zero.
     pub fn stats(&self) -> Stats {
         self.table.stats()
     }

@@ -46,8 +46,8 @@ struct OwnerOnly<K, R> {
 // `Sync`.
 unsafe impl<K: Send + Sync, R: Send + Sync> Sync for OwnerOnly<K, R> {}
 
-/// The maximum number of reusable entries per thread, which covers the leads that a thread usually
-/// holds at once. One more entry would grow the aligned state by 128 bytes.
+/// The maximum number of reusable entries per thread. A thread seldom holds more leads than this at
+/// once. One more entry would grow the aligned state by 128 bytes.
 const MAX_SPARES: usize = 31;
 
 /// Counters that one thread writes and any thread may read.
@@ -95,9 +95,9 @@ impl Counter {
 impl<K: StoredKey, R> ThreadState<K, R> {
     /// Creates the state for the thread with this number.
     ///
-    /// Permits that one thread retains are unavailable to other threads. Threads therefore acquire
+    /// While one thread retains permits, other threads cannot use them. Threads therefore acquire
     /// permits in batches only if the limit is large. Even then, only the lowest-numbered threads
-    /// do so, which bounds the retained permits to a sixteenth of the limit.
+    /// use batches, so the threads retain at most a sixteenth of the limit.
     fn new(number: u32, limit: usize) -> Self {
         let many = limit >= 1 << 16 && number as usize <= limit >> 10;
         Self {

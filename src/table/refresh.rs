@@ -1,4 +1,4 @@
-//! Refreshes of stale results that run in the background, on a thread or as a tokio task.
+//! Background refreshes of stale results. Each refresh runs on a thread or as a tokio task.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,7 +17,7 @@ pub(crate) struct Refresher {
     running: Arc<AtomicUsize>,
 }
 
-/// Counts one background refresh until it is dropped.
+/// A guard that counts one background refresh for as long as the guard exists.
 struct Running(Arc<AtomicUsize>);
 
 impl Drop for Running {
@@ -39,10 +39,10 @@ impl Refresher {
     }
 
     /// Calls `refresh` on a new thread. If the thread cannot be started, `refresh` is dropped with
-    /// its lead, which counts as a failed refresh.
+    /// its lead, and the refresh counts as failed.
     pub fn spawn_thread(&self, refresh: impl FnOnce() + Send + 'static) {
         let running = self.start();
-        // `signals::spawn` would block all signals, and programs that the user's work starts would
+        // `signals::spawn` would block all signals, and any child process of the user's work would
         // inherit that mask.
         let _ = std::thread::Builder::new().name("onceflight-renew".into()).spawn(move || {
             let _running = running;
@@ -94,7 +94,7 @@ mod runtime {
 
 #[cfg(not(all(feature = "tokio", not(onceflight_shuttle))))]
 mod runtime {
-    /// Without tokio no runtime can be found, so callers refresh in the foreground.
+    /// Without tokio, no runtime can be found, so callers refresh in the foreground.
     pub(crate) enum Runtime {}
 
     impl Runtime {

@@ -18,8 +18,8 @@ use crate::error::Error;
 use crate::platform::clock::{self, FOREVER, NEVER};
 use crate::platform::thread;
 
-/// A request with its own timeout, lease, TTL, fingerprint and flags. Options that are not set
-/// default to those of the table.
+/// A request with its own timeout, lease, TTL, fingerprint and flags. Any option that is not set
+/// takes its value from the table.
 ///
 /// ```
 /// use onceflight::DedupTable;
@@ -74,8 +74,8 @@ where
         }
     }
 
-    /// Sets how long to wait for the leader. With zero the request never waits. By default there is
-    /// no limit.
+    /// Sets how long to wait for the leader. With a zero timeout, the request never waits. By
+    /// default there is no limit.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self

@@ -20,13 +20,14 @@ use super::work::SharedWork;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
 
-/// The ways to end a lead without caching a response, in any table.
+/// The ways to end a lead without caching a response. All kinds of table use this type.
 pub(crate) enum Settle<R> {
     /// The attempt had no effect.
     Cancel,
     /// The attempt had no effect, and followers in this process receive the response.
     CancelWith(R),
-    /// Like `CancelWith`, but with a store, followers in other processes receive the response too.
+    /// Like `CancelWith`, but a store-backed table also gives the response to followers in other
+    /// processes.
     Refuse(R),
     /// The work may have taken effect.
     Abandon,
@@ -324,7 +325,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
     }
 
-    /// Sets the lease to expire `lease` from now. `None` uses the request's lease.
+    /// Restarts the lease with the given duration. `None` uses the duration from the request.
     pub fn renew(&self, lead: LeadId, lease: Option<Nanos>) -> Result<(), Error> {
         self.check_fork()?;
         let mut deferred = Deferred::default();
@@ -375,8 +376,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Ok(Arc::clone(waiters.work()))
     }
 
-    /// Records that the leader is waiting for another process, and that the wait must be logged as
-    /// long at `log_at`. `None` records the end of the wait.
+    /// Records that the leader is waiting for another process, and that a warning must be logged if
+    /// the wait lasts until `log_at`. `None` records the end of the wait.
     pub fn set_remote_wait(&self, lead: LeadId, log_at: Option<Timestamp>) {
         let _ = self.with_extras(lead, |extras, _| {
             if log_at.is_none() {
@@ -421,8 +422,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 
     /// Returns a fencing token that is higher than the token of every earlier leader of the key. A
-    /// lead that may have been superseded gets the lowest token instead. Tokens come from a
-    /// process-wide counter on first use, so they reveal nothing about the key's hash.
+    /// lead that may have been superseded gets the lowest token instead. A lead takes its token
+    /// from a process-wide counter on the first call, so the token reveals nothing about the key's
+    /// hash.
     pub fn fence(&self, lead: LeadId) -> u64 {
         const LOWEST: u64 = 1;
         static LAST: AtomicU64 = AtomicU64::new(LOWEST);

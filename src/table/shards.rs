@@ -2,8 +2,8 @@
 //! responses.
 //!
 //! Flights are few and short-lived, while cached responses are many and long-lived. Storing the two
-//! separately makes the cost of a new key almost independent of the table's size. Of the memory
-//! that grows with the table, a call touches only the following:
+//! separately makes the cost of a new key almost independent of the table's size. A call touches
+//! only these parts of the structures that grow with the table:
 //!
 //! | Call | Reads | Writes |
 //! |-|-|-|

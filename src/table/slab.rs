@@ -48,7 +48,7 @@ impl<K, R> Slab<K, R> {
         &mut self.all[position]
     }
 
-    /// Returns the position and the entry that has this hash and satisfies `is`.
+    /// Finds the entry that has this hash and satisfies `is`, and returns it with its position.
     #[inline(always)]
     pub fn find(
         &self,

@@ -35,8 +35,8 @@ pub struct Stats {
     pub stale: u64,
     /// Values that were evicted before they expired.
     pub evictions: u64,
-    /// Keys in flight now. A key whose leader was lost counts only while it is blocked by
-    /// `at_most_once` or has a checkpoint.
+    /// Keys that are currently in flight. If a key's leader was lost, the key is counted only while
+    /// it has a checkpoint or `at_most_once` blocks it.
     pub in_flight: u64,
     /// Followers that are currently waiting.
     pub waiting: u64,

@@ -262,8 +262,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
     }
 
-    /// Schedules a timer for the end of the lease or offer if the flight has followers, and cancels
-    /// the timer otherwise. This method also publishes the leader's thread for deadlock detection.
+    /// If the flight has followers, schedules a timer for the time at which its lease or offer
+    /// expires. Otherwise, cancels the timer. This method also publishes the leader's thread for
+    /// deadlock detection.
     pub(super) fn update_timer(&self, entry: &mut Entry<K, R>, over: bool) {
         let (hash, thread) = (entry.hash, entry.thread);
         let Entry { flight, extras: Some(extras), .. } = entry else { return };
@@ -378,7 +379,8 @@ fn deliver_to_followers<K: StoredKey, R>(
     rest
 }
 
-/// Saves an entry's allocation for the next flight and drops its contents, which runs user code.
+/// Saves an entry's allocation for the next flight and drops its contents. Dropping them runs user
+/// code.
 pub(super) fn recycle<K: StoredKey, R>(local: LocalGuard<'_, K, R>, mut entry: Box<Entry<K, R>>) {
     let had = (take(&mut entry.key), entry.extras.take());
     local.keep_spare(entry);

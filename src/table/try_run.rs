@@ -19,10 +19,10 @@ where
 {
     /// Like [`run`](Self::run), for work that can fail.
     ///
-    /// If `work` returns an error, every caller of `try_run` or
-    /// [`try_run_async`](Self::try_run_async) that was waiting for that work receives that error in
-    /// an [`Arc`], so `E` need not be `Clone`. The error is never cached, and a
-    /// [stale](crate::Builder::stale_for) value stays in place.
+    /// If `work` returns an error, the followers that called `try_run` or
+    /// [`try_run_async`](Self::try_run_async) receive it too. The error is shared in an [`Arc`], so
+    /// `E` need not be `Clone`. The error is never cached, and a [stale](crate::Builder::stale_for)
+    /// value stays in place.
     ///
     /// The next caller runs the work again. A follower cannot receive the error if it called
     /// another method or expects another error type; such followers are treated as new callers, so

@@ -10,10 +10,10 @@
 //! an inserting thread reads `earliest_expiry` after its insertion. Either the sweep sees the
 //! response, or the thread sees that it must schedule a sweep.
 //!
-//! Threads evict concurrently. Each thread keeps the capacity of the responses that it has evicted,
-//! its *victims*, as a *partial reservation*. A large response may need thousands of evictions, and
-//! the partial reservation prevents small responses from taking the freed capacity without making
-//! them wait. The exception is when nothing remains to be evicted: the competing threads then
+//! Threads evict concurrently. The responses that a thread evicts are its *victims*, and the thread
+//! keeps their capacity as a *partial reservation*. A large response may need thousands of
+//! evictions. Meanwhile, small responses cannot take the capacity in the partial reservation, but
+//! they need not wait either. If nothing remains to be evicted, however, the competing threads
 //! release their partial reservations and proceed one at a time.
 
 use std::mem::take;
@@ -51,7 +51,7 @@ pub(super) struct Window {
     /// One bit for each shard that may have a response, so that eviction can skip empty shards. A
     /// bit changes only under its shard's lock.
     nonempty_shards: [AtomicU64; SHARDS.div_ceil(64)],
-    /// A lower bound on the earliest expiry that no sweep has handled.
+    /// A lower bound on all expiries that have not yet been handled by a sweep.
     earliest_expiry: AtomicU64,
     /// The earliest time of the next sweep.
     earliest_sweep: AtomicU64,
@@ -159,9 +159,9 @@ impl Window {
         (usage.entries as u64, usage.bytes as u64)
     }
 
-    /// Evicts responses until one of this weight fits, and reserves its capacity. `on_evict`
-    /// receives each victim, and must not drop the victim until the reservation is used or
-    /// released.
+    /// Evicts responses until a new response of this weight fits, and reserves its capacity.
+    /// `on_evict` receives each victim, and must not drop the victim until the reservation is used
+    /// or released.
     pub fn free_capacity<K: StoredKey, R: StoredResponse>(
         &self,
         shards: &Shards<K, R>,
@@ -212,8 +212,8 @@ impl Window {
     /// Samples up to 16 responses, and returns the expiry, shard and position of the one that
     /// expires first.
     fn sample<K, R>(&self, shards: &Shards<K, R>) -> Option<(Timestamp, usize, usize)> {
-        /// The distance between the starting shards of successive samples. It is an odd number near
-        /// `SHARDS` divided by the golden ratio, so samples start far apart and concurrent
+        /// The distance between the starting shards of successive samples. It is an odd number
+        /// close to `SHARDS / 1.618` (the golden ratio), so samples start far apart and concurrent
         /// evictions seldom choose the same victim.
         const STRIDE: usize = 159;
         const SAMPLE: usize = 16;
@@ -265,10 +265,10 @@ impl Window {
 
     /// Drops the responses that have expired, and returns a lower bound on the next expiry.
     ///
-    /// The sweep takes one short step per shard in rotation, so a caller waits for at most one
-    /// step. Each step removes at most one response. If that response's destructor is slow, the
-    /// other expired responses are therefore still in their shards, where another sweep can find
-    /// them.
+    /// The sweep visits the shards in rotation and takes one short step in each, so a caller waits
+    /// for at most one step. Each step removes at most one response. If that response's destructor
+    /// is slow, the other expired responses are therefore still in their shards, where another
+    /// sweep can find them.
     pub fn sweep<K: StoredKey, R: StoredResponse>(&self, shards: &Shards<K, R>) -> Timestamp {
         self.earliest_expiry.store(NEVER, Ordering::Relaxed);
         let (began, mut dropping) = (clock::now(), 0);

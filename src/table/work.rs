@@ -33,7 +33,8 @@ pub(crate) struct SharedWork(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The task of the latest leader. A superseded leader polls its own task alone.
+    /// The task of the latest leader. The task of a superseded leader is polled only by that
+    /// leader.
     task: Option<Arc<Task>>,
     callers: BTreeMap<u64, Caller>,
     last_number: u64,
@@ -79,8 +80,8 @@ pub(crate) struct Share {
     within: Option<usize>,
 }
 
-/// The result of a caller's wait. If the work failed, the result is the error. The wait may have
-/// finished at the same time, in which case its output, which may be a lead, accompanies the error.
+/// The result of a caller's wait. If the work failed, the result is the error. If the wait finished
+/// at the same time, the error comes with the wait's output, which may be a lead.
 type Followed<T, E> = Result<T, (Arc<E>, Option<T>)>;
 
 impl Share {
@@ -162,7 +163,7 @@ impl Share {
         }
     }
 
-    /// Polls the work, and then the caller's own wait for the leader.
+    /// Polls the work, and then polls `wait`, the future with which this caller awaits the leader.
     pub fn follow<E: Send + Sync + 'static, F: Future>(
         &self,
         wait: Pin<&mut F>,
@@ -172,7 +173,7 @@ impl Share {
         if let Some(error) = self.take_failure() {
             return Poll::Ready(Err((error, None)));
         }
-        // Another thread may fail the work and settle its lead between the check and the poll.
+        // Between the check and the poll, the work may fail on another thread and settle its lead.
         wait.poll(cx).map(|ended| match self.take_failure() {
             Some(error) => Err((error, Some(ended))),
             None => Ok(ended),

@@ -1,9 +1,10 @@
 //! Starts the library's threads with a scheduling policy that lets them run.
 //!
 //! A thread normally inherits the policy, CPU affinity and niceness of its creator, so `taskset`
-//! and `nice` apply to the whole process. Real-time creators are the exception: a thread with the
-//! same priority and CPU as a busy real-time thread never runs, and leases would expire. Because
-//! the new thread never runs, it cannot change its own settings either, so its creator resets them.
+//! and `nice` apply to the whole process. The exception is a thread whose creator has a real-time
+//! policy. With the same priority and CPU as a busy real-time creator, the new thread would never
+//! run, and leases would expire. It could not even change its own settings, so its creator resets
+//! them.
 
 use std::io;
 use std::sync::Arc;
