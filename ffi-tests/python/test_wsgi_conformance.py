@@ -15,13 +15,13 @@ CASES = "answers checkpoints keys origins outcomes pages payloads progress uniqu
 # The library decides the rules. Without --all these cases are left, in which a middleware has to carry something over.
 CARRIED = """
     test_01_many_clients test_04_what_no_header test_05_several test_07_another_route test_09_another test_10_another_payload
-    test_13_the_query test_13_an_upload test_30_ test_31_ Origins. test_no_client_sees test_a_browser_gets test_18_others
-    test_19_the_work_goes_on test_a_stream_is_kept test_a_stream_is_finished test_events_that_break_off
-    test_an_answer_is_for_the_cookies test_a_failure_leaves_it
+    test_13_the_query test_13_an_upload test_30_ test_31_ Origins. test_clients_never_see test_a_browser_gets test_18_others
+    test_19_the_work_goes_on test_a_stream_is_kept test_a_stream_is_finished test_truncated_event_stream
+    test_response_is_replayed_only_to_the_same_cookies test_a_failure_leaves_it
 """.split()
 # And these, of what the middlewares have in common, for one of them.
 COMMON = """
-    test_01_a_strict test_35_each_status test_a_server_names_more test_19_retry_after test_22_a_lease test_38_ test_49_
+    test_01_a_strict test_35_each_status test_server_can_ignore_more_fields test_19_retry_after test_22_a_lease test_38_ test_49_
     test_a_proxy_in_front
 """.split()
 

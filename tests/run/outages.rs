@@ -121,7 +121,7 @@ fn fallback_to_plain_text_warns_with_the_tls_error() {
     let preferred = Site::over(&url).run("--wait 500ms", "true");
     preferred
         .assert_exit(121, "")
-        .assert_stderr("falls back to plain text: it refused the TLS handshake");
+        .assert_stderr("falls back to plain text: it rejected the TLS handshake");
     assert_eq!(preferred.err.matches("warning:").count(), 1, "{}", preferred.err);
     assert!(plain_logins.try_recv().is_ok());
 }

@@ -132,7 +132,8 @@ fn documented_commands() -> Vec<(String, String)> {
 }
 
 /// A command with a store or with `--once-a` must run the job once in total, and so must a
-/// transcript's command with a `--key`. Any other command must only prevent overlap.
+/// transcript's command with a `--key`. With `--anew`, each start must run the job. Any other
+/// command must only prevent overlap.
 #[test]
 fn every_documented_command_line_runs_its_job_as_often_as_promised() {
     let commands = documented_commands();
@@ -165,10 +166,12 @@ fn every_documented_command_line_runs_its_job_as_often_as_promised() {
         });
         site.open_gate();
         assert!([first, second].map(Started::end).iter().all(|it| it.status.success()), "{line}");
-        assert_eq!(site.runs(), 1, "overlapping starts: {line}");
+        let is_anew = flags.contains("--anew");
+        let runs = 1 + usize::from(is_anew);
+        assert_eq!(site.runs(), runs, "overlapping starts: {line}");
         assert!(start(other).end().status.success(), "{line}");
         let shows_cache = line.contains("$ onceflight") && flags.contains("--key");
-        let runs_again = !has_store && !flags.contains("--once-a") && !shows_cache;
-        assert_eq!(site.runs(), 1 + usize::from(runs_again), "a later start: {line}");
+        let runs_again = is_anew || !has_store && !flags.contains("--once-a") && !shows_cache;
+        assert_eq!(site.runs(), runs + usize::from(runs_again), "a later start: {line}");
     }
 }

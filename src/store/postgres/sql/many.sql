@@ -2,9 +2,10 @@
 -- last parameter of `claim` and `renew` is a deadline, after which a delayed statement has no
 -- effect.
 
--- name: claim Inserts the keys that have no record, and returns the records of the others. A key
--- that another transaction is claiming is omitted, so the statement never waits for one key while
--- it holds the locks of other keys.
+-- name: claim
+-- Inserts the keys that have no record, and returns the records of the others. A key that another
+-- transaction is claiming is omitted, so the statement never waits for one key while it holds the
+-- locks of other keys.
 --
 -- $1 ids  $2 scopes  $3 keys  $4 fingerprints  $5 tokens  $6 leases  $7 keeps: as in `claim.sql`
 WITH requested AS MATERIALIZED (
