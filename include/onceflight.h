@@ -158,9 +158,9 @@ int32_t onceflight_begin(const onceflight_table *table, const uint8_t *key, size
 ///
 /// @retval ONCEFLIGHT_E_STALE Another leader has taken over, so the response was not shared.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled. Complete it with fewer bytes, or
-/// call onceflight_complete_oversized. If the table has a store and you instead abandon or decline
-/// the lead, or leave it unsettled for a minute, the store records that the work was done, without
-/// a response.
+/// call onceflight_complete_oversized. If you instead abandon the lead, decline it, or leave it
+/// unsettled for a minute, a store-backed table records that the work was done, but stores no
+/// response.
 /// @retval ONCEFLIGHT_E_STORE The lead is still unsettled. Complete it again, or abandon it to make
 /// the library retry storing the response in the background.
 int32_t onceflight_complete(const onceflight_table *table, onceflight_lead lead, int32_t status,
@@ -273,7 +273,8 @@ void onceflight_table_free(onceflight_table *table);
 /// The object was created by the parent process, before `fork`.
 #define ONCEFLIGHT_E_FORKED -12
 
-/// The store failed or is unreachable. A begin that returns this has not granted a lead.
+/// The store failed or is unreachable. If a begin function returns this code, it has not granted a
+/// lead.
 #define ONCEFLIGHT_E_STORE -13
 
 /// An earlier attempt may have taken effect, and `at_most_once` has blocked the key.
@@ -350,7 +351,7 @@ void onceflight_options_free(onceflight_options *options);
 /// is 24 hours, or unlimited with `at_most_once`.
 int32_t onceflight_options_set_completed_ttl_ms(onceflight_options *options, uint64_t value);
 
-/// Sets how long after its TTL a response is still served while it is being refreshed.
+/// Sets how long an expired response is still served while it is being refreshed.
 ///
 /// The first caller that finds the response stale becomes the leader. All others receive the stale
 /// response immediately, as ONCEFLIGHT_REPLAYED. If the refresh fails, the stale response remains.
@@ -358,8 +359,8 @@ int32_t onceflight_options_set_completed_ttl_ms(onceflight_options *options, uin
 /// Default: 0.
 int32_t onceflight_options_set_stale_for_ms(onceflight_options *options, uint64_t value);
 
-/// Sets how long before the end of its TTL a response becomes stale, so that it is refreshed early.
-/// See onceflight_options_set_stale_for_ms. Default: 0.
+/// Makes a response stale this many milliseconds before its TTL ends, so that it is refreshed
+/// early. See onceflight_options_set_stale_for_ms. Default: 0.
 int32_t onceflight_options_set_renew_before_ms(onceflight_options *options, uint64_t value);
 
 /// If 1, never repeats work that may have taken effect, such as a payment.
@@ -405,8 +406,8 @@ int32_t onceflight_options_set_max_key_len(onceflight_options *options, uint64_t
 
 /// Limits the length of a response or a checkpoint.
 ///
-/// Default: 16 MiB with a store, and for HTTP responses. Otherwise there is no limit other than
-/// that of the format, which is just under 4 GiB.
+/// Default: 16 MiB if the table has a store or the response is an HTTP response. Otherwise there is
+/// no limit other than that of the format, which is just under 4 GiB.
 int32_t onceflight_options_set_max_response_len(onceflight_options *options, uint64_t value);
 
 /// The first follower becomes the leader. This is the default for `on_cancel`.
@@ -496,12 +497,12 @@ int32_t onceflight_clear(const onceflight_table *table);
 /// Promises that the calling thread will settle the lead, so that the library can detect deadlocks.
 #define ONCEFLIGHT_SAME_THREAD 1
 
-/// Lets this caller lead a key that `at_most_once` has blocked.
+/// Lets this caller become the leader of a key that `at_most_once` has blocked.
 #define ONCEFLIGHT_RECOVER 2
 
-/// Delays further refreshes of a stale response after three consecutive refreshes have failed.
-/// During the delay, which grows from 1 to 30 seconds, this caller receives the stale response
-/// instead of the lead. With a store, each process counts its own failures.
+/// After three consecutive refreshes of a stale response have failed, this flag delays the next
+/// ones. During the delay, which grows from 1 to 30 seconds, this caller receives the stale
+/// response instead of the lead. With a store, each process counts its own failures.
 #define ONCEFLIGHT_BACK_OFF 8
 
 /// This caller receives a stale response, and never leads its refresh. The caller can still become
@@ -530,7 +531,7 @@ typedef struct onceflight_request {
     size_t fingerprint_len;
     /// How long to wait for the leader. It may be 0 or ONCEFLIGHT_FOREVER.
     uint64_t timeout_ms;
-    /// The lease if this caller leads, or ONCEFLIGHT_DEFAULT.
+    /// The lease to use if this caller becomes the leader, or ONCEFLIGHT_DEFAULT.
     uint64_t lease_ms;
     /// The response's TTL if this caller leads, or ONCEFLIGHT_DEFAULT.
     uint64_t ttl_ms;
@@ -538,9 +539,9 @@ typedef struct onceflight_request {
     uint32_t flags;
     /// The result of onceflight_http_identify, which replaces `key` and `fingerprint`; or NULL.
     const struct onceflight_http_name *http_name;
-    /// Overrides onceflight_options_set_stale_for_ms, unless it is ONCEFLIGHT_DEFAULT.
+    /// A value that overrides onceflight_options_set_stale_for_ms, or ONCEFLIGHT_DEFAULT.
     uint64_t stale_for_ms;
-    /// Overrides onceflight_options_set_renew_before_ms, unless it is ONCEFLIGHT_DEFAULT.
+    /// A value that overrides onceflight_options_set_renew_before_ms, or ONCEFLIGHT_DEFAULT.
     uint64_t renew_before_ms;
 } onceflight_request;
 
@@ -619,7 +620,8 @@ int32_t onceflight_complete_counted(const onceflight_table *table, onceflight_le
                                     uint64_t *followers);
 
 /// Settles a lead whose work was done, but whose response is too large or cannot be serialized.
-/// Other callers receive ONCEFLIGHT_E_NOT_KEPT for the TTL, so that the work is not repeated.
+/// Until the TTL expires, other callers receive ONCEFLIGHT_E_NOT_KEPT, so that the work is not
+/// repeated.
 int32_t onceflight_complete_unkept(const onceflight_table *table, onceflight_lead lead,
                                    int32_t status);
 
@@ -644,9 +646,9 @@ int32_t onceflight_abandon_with(const onceflight_table *table, onceflight_lead l
 /// Settles a lead whose work has failed, and gives the followers in this process a response that
 /// describes the failure. The bytes are copied, and the response is not cached.
 ///
-/// An in-memory table then forgets the key, so a retry may have a different fingerprint. This
-/// function behaves like onceflight_abandon_with instead if the table has a store or
-/// `at_most_once`, if the key has a checkpoint, or if an earlier leader was lost.
+/// An in-memory table then forgets the key, so a retry may have a different fingerprint. However,
+/// if the table has a store or `at_most_once`, if the key has a checkpoint, or if an earlier leader
+/// was lost, this function behaves like onceflight_abandon_with.
 int32_t onceflight_fail_with(const onceflight_table *table, onceflight_lead lead, int32_t status,
                              const uint8_t *data, size_t len);
 
@@ -665,8 +667,8 @@ typedef struct onceflight_lead_info {
     /// The size of this struct, which the initializer sets.
     size_t struct_size;
     /// A fencing token. It increases with every leader of a key, so another system can reject a
-    /// superseded leader. Read the token before the work starts. In an in-memory table, a leader
-    /// that first reads its token after it has been superseded receives 1, the lowest token.
+    /// superseded leader. Read the token before the work starts. In an in-memory table, if a leader
+    /// is superseded before it has read its token, it receives 1, the lowest token.
     uint64_t fence;
     /// 1 for the first leader of a flight, and one more for each successor.
     uint32_t attempt;
@@ -685,8 +687,8 @@ int32_t onceflight_lead_details(const onceflight_table *table, onceflight_lead l
 /// ended or `table` is NULL.
 uint64_t onceflight_followers(const onceflight_table *table, onceflight_lead lead);
 
-/// Extends a lease so that it expires `lease_ms` from now. ONCEFLIGHT_DEFAULT selects the lease's
-/// original length.
+/// Extends a lease so that it expires in `lease_ms` milliseconds. ONCEFLIGHT_DEFAULT selects the
+/// lease's original length.
 int32_t onceflight_renew(const onceflight_table *table, onceflight_lead lead, uint64_t lease_ms);
 
 /// Saves progress for the next leader, in case the current leader is lost. The bytes are copied,
@@ -725,10 +727,11 @@ int32_t onceflight_stale(const onceflight_table *table, onceflight_lead lead,
 /// onceflight_response_object.
 ///
 /// Unless `destroy` is NULL, `destroy(object)` is called exactly once, when the last reference to
-/// the response is released. The call may happen on any thread, including a thread of the library
-/// when the TTL expires. onceflight_table_close_wait waits for a destructor that is running on such
-/// a thread. `exit` and the end of `main` also wait for it, for up to 8 seconds. The shared library
-/// (the *plugin*) that contains `destroy` stays loaded; see onceflight_keep_loaded.
+/// the response is released. The call may happen on any thread. When the TTL expires, it may happen
+/// on one of the library's threads. onceflight_table_close_wait waits for a destructor that is
+/// running on such a thread. `exit` and the end of `main` also wait for it, for up to 8 seconds.
+/// The shared library (the *plugin*) that contains `destroy` stays loaded; see
+/// onceflight_keep_loaded.
 ///
 /// After an error, the caller still owns the object. The exception is ONCEFLIGHT_E_PANIC: the
 /// library may then have cached or destroyed the object, so the caller must not destroy it.
@@ -770,8 +773,8 @@ int32_t onceflight_abandon_with_object(const onceflight_table *table, onceflight
                                        void *object, void (*destroy)(void *object),
                                        uint64_t *followers);
 
-/// Keeps the plugin that contains this address loaded until the process exits, even after
-/// `dlclose`.
+/// Finds the plugin that contains this address, and keeps it loaded until the process exits, even
+/// after `dlclose`.
 ///
 /// onceflight_complete_object also keeps the plugin loaded, and needs the dynamic loader's lock to
 /// do so. The loader holds that lock while a plugin's constructor runs. If such a constructor may
@@ -816,8 +819,8 @@ int32_t onceflight_queue_new(onceflight_queue **queue);
 /// its own.
 int32_t onceflight_queue_new_blocking(onceflight_queue **queue);
 
-/// Returns a file descriptor that is readable while the queue has an event, for poll, epoll or
-/// libuv. Returns -1 if the queue has none or is NULL.
+/// Returns a file descriptor for poll, epoll or libuv. The descriptor is readable while the queue
+/// has an event. Returns -1 if the queue has no descriptor or is NULL.
 ///
 /// Do not close the descriptor. If your event loop reads from it, call onceflight_queue_next
 /// afterwards until it returns ONCEFLIGHT_E_TIMEOUT.
@@ -862,8 +865,8 @@ void onceflight_queue_free(onceflight_queue *queue);
 /// @retval ONCEFLIGHT_OK The lead is settled, and no event follows. An in-memory table never
 /// returns ONCEFLIGHT_PENDING.
 /// @retval ONCEFLIGHT_PENDING A thread of the library updates the store, and an event with `tag`
-/// reports the result. The response is stored even if you first free the table or the queue, or
-/// call onceflight_queue_leave.
+/// reports the result. The response is stored even if you free the table or the queue, or call
+/// onceflight_queue_leave, before that event arrives.
 int32_t onceflight_complete_async(const onceflight_table *table, onceflight_lead lead,
                                   int32_t status, const uint8_t *data, size_t len, uint64_t ttl_ms,
                                   const onceflight_queue *queue, uint64_t tag);
@@ -915,7 +918,7 @@ int32_t onceflight_batch_new(const onceflight_table *table, const onceflight_req
 int32_t onceflight_batch_next(onceflight_batch *batch, uint64_t timeout_ms, size_t *places,
                               size_t *count);
 
-/// Completes `count` of the requests that onceflight_batch_next last returned.
+/// Completes `count` requests from among those that onceflight_batch_next last returned.
 ///
 /// Request `places[i]` is completed with `statuses[i]` and `results[i]`. If `statuses` is NULL,
 /// every status is 0. The bytes are copied.
@@ -1016,7 +1019,7 @@ int32_t onceflight_table_stats(const onceflight_table *table, onceflight_stats *
 /// The log contains warnings about events that no call reports as an error: for example, a store
 /// became unavailable or recovered, a lead was taken over, or a caller has waited for a long time.
 /// The log never contains keys, payloads or passwords. Collection starts with the first call of
-/// this function, and the last 256 are retained. `buffer` and `size` are as in
+/// this function, and the last 256 lines are retained. `buffer` and `size` are as in
 /// onceflight_last_error.
 ///
 /// @retval ONCEFLIGHT_E_TIMEOUT No line arrived in time.
@@ -1043,8 +1046,8 @@ const char *onceflight_version_string(void);
 
 // =================================================================================================
 /// @defgroup stores Stores
-/// With a store, processes share their leads and responses, and responses survive a restart. The
-/// options in this section have no effect on an in-memory table.
+/// Processes that use the same store share their leads and responses, and responses survive a
+/// restart. The options in this section have no effect on an in-memory table.
 /// @{
 
 /// Opens a table whose records are in a store, which several processes may share.
@@ -1064,8 +1067,8 @@ int32_t onceflight_table_open(const char *url, const onceflight_options *options
 /// has at most 1024 bytes, which are copied. Default: empty.
 int32_t onceflight_options_set_scope(onceflight_options *options, const uint8_t *scope, size_t len);
 
-/// Sets how long the store may take to respond, including when it is opened. A failed attempt to
-/// settle a lead is retried for up to the same duration. Default: 5 seconds.
+/// Sets how long the store may take to respond. The limit also applies to opening the store. A
+/// failed attempt to settle a lead is retried for up to the same duration. Default: 5 seconds.
 int32_t onceflight_options_set_store_timeout_ms(onceflight_options *options, uint64_t value);
 
 /// Sets how long onceflight_table_open waits for a store that is starting. Default: the value of
@@ -1179,8 +1182,8 @@ typedef struct onceflight_value {
 /// - "claim" must come first in your transaction, and makes other transactions with the same key
 ///   wait. It takes the bytes "key", and optionally "scope" and "fingerprint".
 /// - "settle" takes all results of "claim", with "outcome" changed to "completed". It also takes
-///   "body", and optionally "status" and "ttl" in milliseconds. Without a TTL, the response never
-///   expires. Roll back unless the result "done" is 1.
+///   "body", an optional "status", and an optional "ttl" in milliseconds. Without a TTL, the
+///   response never expires. Roll back unless the result named "done" is 1.
 /// - "purge" deletes some expired records. Run it periodically.
 ///
 /// | "outcome" of "claim" | Meaning |
@@ -1197,9 +1200,9 @@ int32_t onceflight_steps_new(const char *database, const char *verb, onceflight_
 
 /// Passes one value to the steps: `number`, or `len` bytes at `data`, depending on `kind`.
 ///
-/// Before the first onceflight_steps_next, the value is the argument `name`. After that call, pass
-/// the rows of the query's result, one column per call and one row after another. `name` may then
-/// be NULL. A number in a row may be passed as decimal text.
+/// Before the first onceflight_steps_next, the value is an argument of the operation, and `name`
+/// says which one. After that call, pass the rows of the query's result, one column per call and
+/// one row after another. `name` may then be NULL. A number in a row may be passed as decimal text.
 int32_t onceflight_steps_put(onceflight_steps *steps, const char *name, int32_t kind,
                              int64_t number, const uint8_t *data, size_t len);
 
@@ -1239,7 +1242,7 @@ void onceflight_steps_free(onceflight_steps *steps);
 /// Postgres, the statement also adds any missing parts to existing tables. In SQLite, run it only
 /// on a file that does not have these tables yet.
 ///
-/// **Postgres** has "claim", "complete", "release", "abandon" and "purge", which deletes expired
+/// **Postgres** has "claim", "complete", "release", "abandon" and "purge". "purge" deletes expired
 /// records. A comment in each statement explains its parameters and columns. `$1` is the
 /// onceflight_fingerprint of the scope and the key, without a secret. With a full URL, this call
 /// queries the server for the schema name and creates missing tables. With "postgres:" alone it
@@ -1266,8 +1269,8 @@ void onceflight_steps_free(onceflight_steps *steps);
 ///   response. The verdicts "mismatch", "in progress" and "unknown" are errors.
 /// - "lead" (`:id :scope :key :fingerprint :token :attempt :checkpoint :boot :lease_until :ends
 ///   :keep`) takes the lead and returns the epoch, which is the fence.
-/// - "complete" (`:id :token :epoch :status :body :expires`) stores the response. This statement,
-///   "cancel" and "abandon" each change one row, or none if the lead is stale.
+/// - "complete" (`:id :token :epoch :status :body :expires`) stores the response. Like "cancel" and
+///   "abandon", it changes one row, or none if the lead is stale.
 /// - "cancel" (`:id :token :epoch`) ends a lead whose work had no effect.
 /// - "abandon" (`:id :token :epoch`) ends a lead if this or an earlier attempt may have taken
 ///   effect.
@@ -1327,15 +1330,17 @@ typedef struct onceflight_http_options {
     const char *problems;
     /// The URL of your documentation on idempotency keys, or NULL.
     const char *docs;
-    /// Space-separated names of headers not to store, in addition to hop-by-hop headers; or NULL.
+    /// Space-separated names of headers to omit from stored responses, or NULL. Hop-by-hop headers
+    /// are always omitted.
     const char *strip;
     /// The maximum body length of a request with a key. ONCEFLIGHT_DEFAULT selects 16 MiB.
     uint64_t max_request;
     /// The delay for the Retry-After header. ONCEFLIGHT_DEFAULT selects one second.
     uint64_t retry_after_ms;
-    /// Overrides the status of a successful POST or PATCH when it is executed, unless it is 0.
+    /// The status to send when a POST or PATCH is executed successfully. Set both this field and
+    /// `repeated_status`, or leave both at 0 to keep the application's status.
     int32_t first_status;
-    /// Overrides the status of a successful POST or PATCH when it is replayed, unless it is 0.
+    /// The status to send when a successful POST or PATCH is replayed. See `first_status`.
     int32_t repeated_status;
     /// If 1, unquoted keys are rejected.
     uint32_t strict_keys;
@@ -1422,8 +1427,8 @@ typedef struct onceflight_http_request {
     const uint8_t *content_encoding;
     /// The length of `content_encoding`.
     size_t content_encoding_len;
-    /// The principal that this server passed for the same client to earlier releases (see
-    /// `old_names`). Pass NULL if it equals `principal`.
+    /// The principal that this server passed for the same client when it used an earlier release of
+    /// the library (see `old_names`). Pass NULL if it equals `principal`.
     const uint8_t *former_principal;
     /// The length of `former_principal`.
     size_t former_principal_len;
@@ -1510,8 +1515,8 @@ typedef struct onceflight_http_name {
     uint8_t key[288];
     /// The length of `name`.
     size_t name_len;
-    /// The record's name for `onceflight inspect` and `onceflight evict`: the 32 hexadecimal digits
-    /// that encode the record's scope, the client's key and the host. See also `operation`.
+    /// The record's name for `onceflight inspect` and `onceflight evict`: the record's scope as 32
+    /// hexadecimal digits, followed by the client's key and the host. See also `operation`.
     uint8_t name[544];
     /// Private: 1 if `name` has the format that older releases used.
     uint32_t is_old;
@@ -1590,9 +1595,9 @@ int32_t onceflight_http_settle_for(const onceflight_table *table, onceflight_lea
 int32_t onceflight_http_first_status(const onceflight_http *http, const char *method,
                                      int32_t status);
 
-/// Builds the reply for a request whose begin returned the response `kept`. The reply is the
-/// original response, marked as a replay. If the original response was not stored, the reply is a
-/// rejection. Free `*response`.
+/// Builds the reply for a duplicate request from `kept`, the response that the begin call returned.
+/// The reply is the original response, marked as a replay. If the original response was not stored,
+/// the reply is a rejection. Free `*response`.
 int32_t onceflight_http_replay(const onceflight_http *http, const char *method,
                                const onceflight_response *kept, onceflight_response **response);
 
@@ -1626,7 +1631,8 @@ int32_t onceflight_http_replay_stored(const onceflight_http *http,
 
 /// Builds the reply for a request that was not executed. Free `*response`.
 ///
-/// `reason` is the error that the begin returned, ONCEFLIGHT_BYPASS, or one of the reasons above.
+/// `reason` is the error that the begin call returned, ONCEFLIGHT_BYPASS, or one of the reasons
+/// above.
 int32_t onceflight_http_refuse(const onceflight_http *http, int32_t reason,
                                onceflight_response **response);
 
@@ -1652,8 +1658,8 @@ int32_t onceflight_http_refuse_for(const onceflight_http *http,
 /// before sending the headers of a stream.
 #define ONCEFLIGHT_HTTP_HAS_BEGUN 64
 
-/// A signal: the view changes only the database that has the records, so a rollback undoes all of
-/// the view's effects.
+/// A signal: the view changes only the database that stores the records, so a rollback undoes all
+/// of the view's effects.
 #define ONCEFLIGHT_HTTP_ONLY_DATABASE 16
 
 /// A signal: the server never repeats a request that may have taken effect.
@@ -1851,8 +1857,8 @@ int32_t onceflight_sessions_register(onceflight_sessions *sessions, const uint8_
 /// Decides whether to execute a request from the log. After an error, do not execute it.
 ///
 /// - `incarnation` comes from onceflight_sessions_register, or is ONCEFLIGHT_SEQUENTIAL. A client
-///   that does not register passes 0. Its request number 1 then creates the session, and if the
-///   client sends no `ack`, the window advances with `seq`.
+///   that does not register passes 0. Its request with sequence number 1 then creates the session,
+///   and if the client sends no `ack`, the window advances with `seq`.
 /// - `seq` is the client's sequence number, starting at 1. Requests may arrive in any order.
 /// - `ack` is the lowest sequence number for which the client has no reply, and is at most `seq`.
 ///   The responses to lower numbers are discarded. 0 acknowledges nothing.
@@ -1866,7 +1872,7 @@ int32_t onceflight_sessions_register(onceflight_sessions *sessions, const uint8_
 /// @retval ONCEFLIGHT_E_FENCED A newer incarnation has registered.
 /// @retval ONCEFLIGHT_E_SEQ_STALE The client has acknowledged the request.
 /// @retval ONCEFLIGHT_E_WINDOW_FULL The client must acknowledge earlier requests first.
-/// @retval ONCEFLIGHT_E_CONFLICT The number was executed with another digest.
+/// @retval ONCEFLIGHT_E_CONFLICT A request with this number but another digest was executed.
 /// @retval ONCEFLIGHT_E_TOO_LARGE The request was executed, but its response was not stored.
 /// @retval ONCEFLIGHT_E_MALFORMED `seq` is 0 or UINT64_MAX, `ack` is above `seq`, or `client` is
 /// too long.
@@ -1876,8 +1882,8 @@ int32_t onceflight_sessions_begin(onceflight_sessions *sessions, const uint8_t *
                                   uint64_t ack, const uint8_t *digest, uint64_t now_ms,
                                   onceflight_response **response);
 
-/// Records the response of the request that is being executed, for its retries. The bytes are
-/// copied.
+/// Records the response of the current request, so that its retries receive that response. The
+/// bytes are copied.
 ///
 /// @retval ONCEFLIGHT_E_TOO_LARGE The response exceeds a limit. The request has ended, and retries
 /// receive this error. Any other error changes nothing.
@@ -1885,14 +1891,14 @@ int32_t onceflight_sessions_record(onceflight_sessions *sessions, const uint8_t 
                                    size_t client_len, uint64_t incarnation, uint64_t seq,
                                    int32_t status, const uint8_t *data, size_t len);
 
-/// Ends the request that is being executed without a response, because it failed or its outcome is
-/// unknown. It is never executed again, and retries receive ONCEFLIGHT_E_TOO_LARGE.
+/// Ends the current request without recording a response, because it failed or its outcome is
+/// unknown. The request is never executed again, and retries receive ONCEFLIGHT_E_TOO_LARGE.
 ///
 /// @retval ONCEFLIGHT_E_INVALID This request is not being executed. Nothing was changed.
 int32_t onceflight_sessions_abandon(onceflight_sessions *sessions, const uint8_t *client,
                                     size_t client_len, uint64_t incarnation, uint64_t seq);
 
-/// Marks the request that is being executed as failed.
+/// Marks the current request as failed.
 ///
 /// The caller may still record or abandon the request. Otherwise the next change, save or snapshot
 /// abandons the request, so that it does not block the requests of other clients.
@@ -1936,8 +1942,8 @@ int32_t onceflight_sessions_unregister_incarnation(onceflight_sessions *sessions
 
 /// Ends a client's session, whatever its incarnation.
 ///
-/// Prefer onceflight_sessions_unregister_incarnation, because a delayed duplicate of the log entry
-/// for this function also ends the client's next session.
+/// A delayed duplicate of the log entry also ends the client's next session, so prefer
+/// onceflight_sessions_unregister_incarnation.
 ///
 /// @retval ONCEFLIGHT_E_EXPIRED There is no session.
 int32_t onceflight_sessions_unregister(onceflight_sessions *sessions, const uint8_t *client,
@@ -1955,8 +1961,8 @@ int32_t onceflight_sessions_start_clock(const onceflight_sessions *sessions);
 
 /// Returns the timestamp for the next entry that this leader proposes.
 ///
-/// The result is the last timestamp in the log plus the time since onceflight_sessions_start_clock,
-/// so a wrong wall clock cannot expire sessions.
+/// The result is the log's last timestamp plus the time that has elapsed since
+/// onceflight_sessions_start_clock, so a wrong wall clock cannot expire sessions.
 int32_t onceflight_sessions_clock(const onceflight_sessions *sessions, uint64_t *now_ms);
 
 /// Changes each limit whose field in `limits` is not ONCEFLIGHT_DEFAULT. `refuse_when_full` can
@@ -1973,8 +1979,8 @@ int32_t onceflight_sessions_set_limits(onceflight_sessions *sessions,
 
 /// Switches to incarnations that stay unique even after a restore from a backup.
 ///
-/// Until this call, a table whose log may have been started by an older release uses a plain
-/// counter as the incarnation. Call this function while applying a log entry, and only after all
+/// If an older release may have started the table's log, incarnations come from a plain counter
+/// until this function is called. Call this function while applying a log entry, and only after all
 /// replicas have been upgraded, because older releases cannot read the table's snapshots
 /// afterwards.
 int32_t onceflight_sessions_upgrade(onceflight_sessions *sessions);
@@ -2084,8 +2090,8 @@ int32_t onceflight_begin_queued(const onceflight_table *table, const uint8_t *ke
 /// Like onceflight_queue_next, with one out-parameter per field. Each of them may be NULL.
 ///
 /// If `response` is NULL, the response is freed. Pass `lead` if any request was begun on this
-/// queue. Otherwise a lead that arrives can never be settled, and by default its followers wait
-/// forever.
+/// queue. Otherwise, if an event grants a lead, that lead can never be settled, and by default its
+/// followers wait forever.
 int32_t onceflight_queue_take(const onceflight_queue *queue, uint64_t timeout_ms, uint64_t *tag,
                               int32_t *outcome, onceflight_lead *lead,
                               onceflight_response **response);
