@@ -166,7 +166,7 @@ int32_t onceflight_complete_unkept_async(const struct onceflight_table *table, o
 int32_t onceflight_cancel_async(const struct onceflight_table *table, onceflight_lead lead, const struct onceflight_queue *queue, uint64_t tag);
 int32_t onceflight_abandon_async(const struct onceflight_table *table, onceflight_lead lead, const struct onceflight_queue *queue, uint64_t tag);
 int32_t onceflight_sql(const char *url, const char *statement, char *buffer, size_t *size);
-int32_t onceflight_steps_new(const char *database, const char *verb, struct onceflight_steps **steps);
+int32_t onceflight_steps_new(const char *database, const char *operation, struct onceflight_steps **steps);
 int32_t onceflight_steps_put(struct onceflight_steps *steps, const char *name, int32_t kind, int64_t number, const char *data, size_t len);
 int32_t onceflight_steps_next(struct onceflight_steps *steps, int64_t count);
 const char *onceflight_steps_sql(const struct onceflight_steps *steps);

@@ -1171,7 +1171,7 @@ typedef struct onceflight_value {
     size_t len;
 } onceflight_value;
 
-/// Creates the state machine for the operation `verb`. Pass the operation's arguments with
+/// Creates the state machine for the named `operation`. Pass the operation's arguments with
 /// onceflight_steps_put, and then call onceflight_steps_next for as long as it returns
 /// ONCEFLIGHT_PENDING.
 ///
@@ -1196,7 +1196,7 @@ typedef struct onceflight_value {
 ///
 /// @retval ONCEFLIGHT_E_INVALID There is no such operation.
 /// @retval ONCEFLIGHT_E_UNSUPPORTED The library was built without this database.
-int32_t onceflight_steps_new(const char *database, const char *verb, onceflight_steps **steps);
+int32_t onceflight_steps_new(const char *database, const char *operation, onceflight_steps **steps);
 
 /// Passes one value to the steps: `number`, or `len` bytes at `data`, depending on `kind`.
 ///

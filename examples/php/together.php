@@ -24,10 +24,10 @@ function together(FFI $once, PDO $db, string $key, callable $work, ?string $payl
 }
 
 /** Runs the queries of one operation and returns its results. Run 'tables' in a migration. */
-function steps(FFI $once, PDO $db, string $verb, array $given = []): array
+function steps(FFI $once, PDO $db, string $operation, array $given = []): array
 {
     [$steps, $value, $count] = [$once->new('onceflight_steps *'), $once->new('onceflight_value'), 0];
-    check($once, $once->onceflight_steps_new($db->getAttribute(PDO::ATTR_DRIVER_NAME), $verb, FFI::addr($steps)));
+    check($once, $once->onceflight_steps_new($db->getAttribute(PDO::ATTR_DRIVER_NAME), $operation, FFI::addr($steps)));
     while (true) {
         foreach ($given as $name => $item) {
             $item = is_resource($item) ? stream_get_contents($item) : $item;

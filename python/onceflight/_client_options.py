@@ -69,7 +69,7 @@ variable to a user ID or session ID at the start of each incoming request. A sec
 then gets the first response.
 """
 
-_overrides: ContextVar[Mapping[str, Any]] = ContextVar("onceflight_wish", default=MappingProxyType({}))
+_overrides: ContextVar[Mapping[str, Any]] = ContextVar("onceflight_overrides", default=MappingProxyType({}))
 
 
 @contextmanager

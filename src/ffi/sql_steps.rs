@@ -41,7 +41,7 @@ pub struct onceflight_value {
     pub len: usize,
 }
 
-/// Creates the state machine for the operation `verb`. Pass the operation's arguments with
+/// Creates the state machine for the named `operation`. Pass the operation's arguments with
 /// onceflight_steps_put, and then call onceflight_steps_next for as long as it returns
 /// ONCEFLIGHT_PENDING.
 ///
@@ -69,16 +69,16 @@ pub struct onceflight_value {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_steps_new(
     database: *const c_char,
-    verb: *const c_char,
+    operation: *const c_char,
     steps: *mut *mut onceflight_steps,
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's out-parameter and strings are valid during this call.
-        let (out, database, verb) = unsafe {
+        let (out, database, operation) = unsafe {
             let out = Out::reset(steps, ptr::null_mut(), "steps")?;
-            (out, text(database, "database")?, text(verb, "verb")?)
+            (out, text(database, "database")?, text(operation, "operation")?)
         };
-        let steps = Steps::new(&database.to_string_lossy(), &verb.to_string_lossy())?;
+        let steps = Steps::new(&database.to_string_lossy(), &operation.to_string_lossy())?;
         let created =
             onceflight_steps { steps, arguments: Vec::new(), sql: None, values: Vec::new() };
         out.put(Box::into_raw(Box::new(created)));

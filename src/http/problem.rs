@@ -220,9 +220,9 @@ impl Problem {
                  credentials that sent it. If you don't find it among your orders, send it again \
                  with a new key."
             }
-            Self::RequestTooLarge { most, .. } => {
+            Self::RequestTooLarge { most: max_len, .. } => {
                 return format!(
-                    "Nothing was executed. The body of a request with a key is limited to {most} \
+                    "Nothing was executed. The body of a request with a key is limited to {max_len} \
                      bytes. Send a smaller one."
                 );
             }

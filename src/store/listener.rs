@@ -28,13 +28,13 @@ use crate::error::Error;
 /// # Ok::<(), onceflight::Error>(())
 /// ```
 pub trait News: Send {
-    /// Waits until `until` at the latest, and calls `heard` for the records that were settled. A
+    /// Waits until `until` at the latest, and calls `notify` for the records that were settled. A
     /// store may omit a record unless a claim has set [`watch`](super::Claim::watch) for it.
     ///
     /// # Errors
     /// After an error, notifications may have been lost. Recheck all watched records and listen
     /// again.
-    fn wait(&mut self, until: Instant, heard: &mut dyn FnMut(Heard)) -> Result<(), Error>;
+    fn wait(&mut self, until: Instant, notify: &mut dyn FnMut(Heard)) -> Result<(), Error>;
 }
 
 /// A notification that a record was settled.

@@ -62,13 +62,13 @@ impl Problem {
                 "You haven’t been charged a second time.",
                 "If you don’t find it among your orders, send it again as a new order.".into(),
             ),
-            Self::RequestTooLarge { most, .. } => (
+            Self::RequestTooLarge { most: max_len, .. } => (
                 "This form is too large",
                 NOT_CHARGED,
                 format!(
                     "The form and its files are limited to {} in total. Go back, and choose \
                      smaller files.",
-                    size(*most)
+                    size(*max_len)
                 ),
             ),
             Self::RequestIncomplete | Self::LengthRequired => (

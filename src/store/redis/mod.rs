@@ -280,7 +280,7 @@ impl RedisStore {
                 Request {
                     command,
                     replicas,
-                    send_asking: false,
+                    follows_ask_redirect: false,
                     has_deadline: script.has_deadline,
                 },
                 script.migration_timeout,

@@ -21,7 +21,7 @@ pub(super) struct Request<'a> {
     /// The number of replicas that must acknowledge the write.
     pub replicas: u32,
     /// Whether to send ASKING first, because the slot is being migrated to this server.
-    pub send_asking: bool,
+    pub follows_ask_redirect: bool,
     /// Whether the command ends with
     /// [`DEADLINE_PLACEHOLDER`](super::connection::DEADLINE_PLACEHOLDER).
     pub has_deadline: bool,
@@ -29,7 +29,7 @@ pub(super) struct Request<'a> {
 
 impl<'a> Request<'a> {
     pub(super) fn new(command: &'a [u8]) -> Self {
-        Self { command, replicas: 0, send_asking: false, has_deadline: false }
+        Self { command, replicas: 0, follows_ask_redirect: false, has_deadline: false }
     }
 
     /// Sends the request. If the server replies LATE although the deadline has not passed, the
@@ -61,11 +61,11 @@ impl<'a> Request<'a> {
         connection: &mut RedisConnection,
         deadline: Instant,
     ) -> RedisResult<(RedisReply, Option<i64>)> {
-        if !self.send_asking && self.replicas == 0 {
+        if !self.follows_ask_redirect && self.replicas == 0 {
             return Ok((connection.call(self.command, deadline)?, None));
         }
         let mut all = Vec::new();
-        if self.send_asking {
+        if self.follows_ask_redirect {
             redis::cmd("ASKING").write_packed_command(&mut all);
         }
         all.extend_from_slice(self.command);
@@ -77,7 +77,7 @@ impl<'a> Request<'a> {
             redis::cmd("WAIT").arg(self.replicas).arg(timeout).write_packed_command(&mut all);
         }
         connection.send(&all, deadline)?;
-        if self.send_asking {
+        if self.follows_ask_redirect {
             let _ok = connection.receive(deadline)?;
         }
         let reply = connection.receive(deadline)?;

@@ -113,7 +113,7 @@ impl RedisServers {
             {
                 return Ok(Err(server_error));
             }
-            request.send_asking = server_error.kind() == Some(ServerErrorKind::Ask);
+            request.follows_ask_redirect = server_error.kind() == Some(ServerErrorKind::Ask);
             hops += 1;
             let cluster = self.settings.topology == Topology::Cluster;
             let redirect_target = server.redirect_target(&server_error).filter(|_| cluster);
