@@ -39,8 +39,8 @@ def comparison_table(data: Data, subject: str, rows: Iterable[Comparison]) -> st
 
 def machine(data: Data) -> str:
     return paragraph(
-        "All figures come from one build of commit {commit}, measured on {date} on {machine}, with Linux {linux}, "
-        "Rust {rust}, GCC {gcc} and Python {python}. [The raw data](benchmarks/figures.jsonl) has the result of every "
+        "All figures come from one build, measured on {date} on {machine}, with Linux {linux}, Rust {rust}, GCC {gcc} "
+        "and Python {python}. [The raw data](benchmarks/figures.jsonl) names the commit, and has the result of every "
         "round that was used.".format_map(data.run)
     )
 
