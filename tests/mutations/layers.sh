@@ -50,7 +50,7 @@ mutate stream-locked readers::leaving_reader_drops_its_waker_outside_the_lock co
 mutate stream-ended readers::no_reader_depends_on_another coalesce/reader.rs \
     's/let shared_waker = Waker::from\(Arc::clone\(&self\.fetch\)\);(\s+let guard = PanicGuard\(&self\);\s+let polled)/let shared_waker = cx.waker().clone();$1/'
 mutate stream-woken readers::reader_woken_during_another_poll_is_woken_again coalesce/reader.rs 's/if was_woken/if false/'
-mutate stream-unbounded readers::lagging_reader_is_disconnected_without_delaying_others coalesce/buffer.rs 's/while !self\.try_reserve\(len, max_len\.saturating_mul\(MAX_LAG_FACTOR\)\)\s+&& self\.disconnect_slowest\(\)\s+\{\}//'
+mutate stream-unbounded readers::lagging_reader_is_disconnected_without_delaying_others coalesce/buffer.rs 's/while !self\.try_grow\(len, max_len\.saturating_mul\(MAX_LAG_FACTOR\)\)\s+&& self\.disconnect_slowest\(\)\s+\{\}//'
 mutation stream-reset proxy connections::rejected_http_2_upload_receives_its_response \
     src/bin/onceflight/server/upload.rs 's/if !body\.is_end_stream\(\) =>/if false =>/'
 mutation lost-at-the-end proxy backend::unsafe_request_avoids_connections_that_may_be_closing \

@@ -187,14 +187,14 @@ impl Buffer {
     /// size of a cached body.
     pub fn push(&mut self, chunk: Chunk, cursor: usize, max_len: usize) {
         let len = chunk.len();
-        if self.caching.is_some() && !self.try_reserve(len, max_len) {
+        if self.caching.is_some() && !self.try_grow(len, max_len) {
             self.caching = None;
             self.discard_read();
         }
         if self.cursor(cursor).is_prefetcher {
-            self.is_full |= !self.try_reserve(len, max_len.saturating_mul(MAX_LAG_FACTOR));
+            self.is_full |= !self.try_grow(len, max_len.saturating_mul(MAX_LAG_FACTOR));
         } else {
-            while !self.try_reserve(len, max_len.saturating_mul(MAX_LAG_FACTOR))
+            while !self.try_grow(len, max_len.saturating_mul(MAX_LAG_FACTOR))
                 && self.disconnect_slowest()
             {}
         }
@@ -208,7 +208,7 @@ impl Buffer {
         }
     }
 
-    fn try_reserve(&mut self, more: usize, max_len: usize) -> bool {
+    fn try_grow(&mut self, more: usize, max_len: usize) -> bool {
         let bytes = self.bytes + more;
         let is_only_reader = self.reader_count == 1 && self.caching.is_none();
         is_only_reader || (bytes <= max_len && self.reservation.resize(bytes.max(self.reserved)))
