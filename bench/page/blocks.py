@@ -73,7 +73,7 @@ def losses(data: Data) -> str:
 
 
 def cost_name(found: Measurement) -> str:
-    return {"bytes": "memory", "%": "misses"}.get(found.unit, "time")
+    return {"bytes": "memory", "%": "misses", "1/s": "time per request"}.get(found.unit, "time")
 
 
 def rust(data: Data) -> str:
@@ -163,7 +163,11 @@ def headline(data: Data) -> str:
 
     new_key, new_key_peer = comparisons.NEW_KEY.measurements(data)
     replay, expiring_peer = comparisons.REPLAY_EXPIRING.measurements(data)
-    replay_peers = dict.fromkeys(map(named_amount, [expiring_peer, comparisons.REPLAY.measurements(data)[1]]))
+    fastest_peer, quick_cache = (
+        comparisons.REPLAY.measurements(data)[1],
+        data.one("replay-hot", "quick_cache", threads=1),
+    )
+    replay_peers = dict.fromkeys(map(named_amount, [fastest_peer, quick_cache, expiring_peer]))
     rows = [
         [
             "512 threads request one key from a simulated database (8 connections, 20 ms per query)",

@@ -59,17 +59,17 @@ HIT_RATIO = [Comparison("A capacity of {n} results", "hit-ratio", n=n) for n in 
 
 EVICTION = [
     Comparison("Slowest insertion of another key during the eviction", "eviction-longest", peers=("moka",)),
-    Comparison("Insertion of the large result itself", "eviction-large", peers=("moka",)),
+    Comparison("The large insertion itself, whose eviction moka defers", "eviction-large", peers=("moka",)),
 ]
 
 NATIVE = [
     Comparison("C: `onceflight_begin` and `onceflight_complete`", "native-cycle", "onceflight C"),
     Comparison("C++: `Table::run`", "native-cycle", "onceflight C++"),
+    Comparison("C++: `Table::run`, against the standard library", "native-cycle", "onceflight C++", ("shared_future",)),
 ]
 
 # Each row has a label, a benchmark and a contestant, and then the label and the contestant of its baseline.
 NATIVE_BASELINES = [
-    ("C++ `run`, allocating its result", "native-cycle", "onceflight C++", "C, allocating", "onceflight C allocating"),
     ("C++ `run`, allocating its result", "native-cycle", "onceflight C++", "C, not allocating", "onceflight C"),
     ("C++ `run`, with an 8-byte result", "native-cycle", "onceflight C++ short", "C, not allocating", "onceflight C"),
     ("A cached result of 64 KiB in C", "native-replay", "65536 bytes", "64 bytes", "64 bytes"),
@@ -95,6 +95,7 @@ PROXY = [
     Comparison("POST with a key, throughput", "proxy-post-rate"),
     Comparison("POST with a key, CPU time per request", "proxy-post-cpu"),
     Comparison("POST with a key in SQLite, throughput", "proxy-post-rate", "onceflight sqlite"),
+    Comparison("POST with a key in SQLite, CPU time per request", "proxy-post-cpu", "onceflight sqlite"),
 ]
 
 JOB = Comparison("A job with the default store", "job", "sqlite", ("flock",))
