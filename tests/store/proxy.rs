@@ -31,6 +31,8 @@ struct Inner {
     mute: bool,
     /// The number of messages sent to the server.
     messages_sent: u64,
+    /// The number of messages read from clients.
+    messages_received: u64,
     /// The number of oldest streams that no longer forward anything.
     dropped: usize,
     /// The message count at which all existing streams stop forwarding.
@@ -158,6 +160,12 @@ impl Proxy {
         self.state.inner.lock().expect("the state").messages_sent
     }
 
+    /// Returns the number of messages read from clients. Unlike [`Self::messages_sent`], the count
+    /// includes a request before the server can have replied to it.
+    pub fn messages_received(&self) -> u64 {
+        self.state.inner.lock().expect("the state").messages_received
+    }
+
     /// Closes all connections, but accepts new ones.
     pub fn cut(&self) {
         for stream in self.state.inner.lock().expect("the state").streams.drain(..) {
@@ -222,6 +230,7 @@ impl State {
                 && buffer[..len] != COM_QUIT
             {
                 let mut inner = state.inner.lock().expect("the state");
+                inner.messages_received += u64::from(matches!(direction, Direction::ToServer));
                 match direction {
                     Direction::ToServer
                         if inner.drop_at.is_some_and(|at| inner.messages_sent >= at) =>

@@ -9,7 +9,7 @@ use crate::proxy::Proxy;
 /// Returns the number of round trips for a new key and for a replay.
 fn round_trips(world: &World) -> [u64; 2] {
     let line = ProxiedStore::to(world);
-    let sent = || line.proxies.iter().map(Proxy::messages_sent).sum::<u64>();
+    let sent = || line.proxies.iter().map(Proxy::messages_received).sum::<u64>();
     let count = |name: &str| {
         let (key, start) = (world.key(name), sent());
         let held = line.store.lead(&key, &claim()).held;
