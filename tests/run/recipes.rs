@@ -118,6 +118,8 @@ fn documented_commands() -> Vec<(String, String)> {
     let entries = folders.iter().flat_map(|folder| fs::read_dir(folder).unwrap());
     let guides = entries.map(|entry| entry.unwrap().path());
     let guides = guides.filter(|path| path.extension().is_some_and(|it| it == "md"));
+    // The commands on the benchmark page label measurements, and are not recipes.
+    let guides = guides.filter(|path| !path.ends_with("benchmarks.md"));
     let mut commands = Vec::new();
     for page in guides.chain([root.join("README.md")]) {
         for line in fs::read_to_string(page).unwrap().lines() {
