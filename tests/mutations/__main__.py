@@ -19,7 +19,7 @@ import sys
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from mutants import COPY, ROOT, TARGET, Changes, MutationError, build_alone, build_together, patch
 from selection import SUITES, Mutation, select
@@ -85,16 +85,20 @@ def main(arguments: set[str]) -> int:
             changes[mutation] = patch(mutation)
     programs = build_together(changes) if changes else {}
 
-    def run(mutation: Mutation) -> None:
-        with reported(mutation):
-            check(mutation, programs.get(mutation) or build_alone(mutation, changes[mutation]))
+    def is_detected(mutation: Mutation) -> bool:
+        with suppress(MutationError):
+            check(mutation, programs[mutation])
+            return True
+        return False
 
     with ThreadPoolExecutor(CONCURRENCY) as pool:
-        list(pool.map(run, programs))
-    # A separate build overwrites the shared one, so these run last and one at a time.
-    for mutation in changes:
-        if mutation not in programs:
-            run(mutation)
+        detected = dict(zip(programs, pool.map(is_detected, programs)))
+    # Some tests find a race only when the cores are free, so undetected mutations get a second run on their own.
+    # Separate builds come last, because they overwrite the shared one.
+    for mutation in sorted(changes, key=lambda it: it not in programs):
+        if not detected.get(mutation):
+            with reported(mutation):
+                check(mutation, programs.get(mutation) or build_alone(mutation, changes[mutation]))
     print(f"{len(selected) - len(failed)} passed, {len(failed)} failed")
     return 1 if failed else 0
 
