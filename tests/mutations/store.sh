@@ -274,4 +274,4 @@ mutate model-stale-for-nobody model in_memory_table_conforms src/table/flight.rs
 mutate busy-batch-is-offered-the-permit idempotency refresh::free_key_does_not_wait_for_busy_batches src/idempotency/claim/attempt/batch.rs \
     's/self\.set_paused\(true\)/self.set_paused(false)/'
 mutate stale-outlasts-its-tenant store stale::sqlite::evict_scope_deletes_stale_copies src/idempotency/scopes.rs \
-    's/scope_of\(scope\)/scope_of(b"nobody")/'
+    's/StaleCopy\.scope_of\(scope\)/StaleCopy.scope_of(b"other")/'
