@@ -189,19 +189,26 @@ fn run(rounds: usize) -> usize {
     })
 }
 
-/// Reads outcomes of a large batch before its first `next`, which must not search the batch.
+/// Reads the last outcome of a batch before its first `next`, which must not search the batch.
 fn batch_outcome(rounds: usize) -> usize {
+    // The cost of creating the batch depends on the table's random seed. The batch is small so that
+    // this variation doesn't affect the count, but large enough that a scan would exceed the bound.
+    const LEN: usize = 256;
     let (table, keys) = (Table::new(0), keys::<16>());
-    let requests: Vec<_> = keys.iter().map(|key| request(key, 0)).collect();
+    let requests: Vec<_> = keys[..LEN].iter().map(|key| request(key, 0)).collect();
     let (mut batch, mut lead, mut response) = (ptr::null_mut(), 0, ptr::null_mut());
     // SAFETY: the batch is freed last, and all other arguments outlive the calls.
     unsafe {
         let made =
             onceflight_batch_new(table.handle, requests.as_ptr(), requests.len(), &raw mut batch);
         assert_eq!(ONCEFLIGHT_OK, made);
-        let allocated = counted(rounds, |round| {
-            let code =
-                onceflight_batch_outcome(black_box(batch), round, &raw mut lead, &raw mut response);
+        let allocated = counted(rounds, |_| {
+            let code = onceflight_batch_outcome(
+                black_box(batch),
+                LEN - 1,
+                &raw mut lead,
+                &raw mut response,
+            );
             assert_eq!(ONCEFLIGHT_PENDING, code);
         });
         onceflight_batch_free(batch);
