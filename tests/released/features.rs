@@ -5,11 +5,13 @@ use std::process::Command;
 
 use serde_json::Value;
 
-const RELEASED: [(&str, &[&str]); 18] = [
+const RELEASED: [(&str, &[&str]); 20] = [
     ("default", &["tokio"]),
     ("tokio", &[]),
     ("rayon", &[]),
-    ("capi", &["http"]),
+    ("capi", &["capi-core", "http"]),
+    ("capi-core", &[]),
+    ("header", &[]),
     ("store", &[]),
     ("sqlite", &["store"]),
     ("postgres", &["servers"]),

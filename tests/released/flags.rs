@@ -106,6 +106,8 @@ const RUN: &str = "
     --ttl 1h30m
     --retry-failed
     --skip
+    --wait 10m
+    --no-capture
     --anew
     --time-limit 10m
     --at-most-once
@@ -147,7 +149,7 @@ const COMMANDS: [(&str, &str); 8] = [
     ("run", RUN),
     ("check", CHECK),
     ("inspect", OPERATE),
-    ("inspect", "--unknown \n --max 7 => 100 \n --method PUT => POST"),
+    ("inspect", "--json \n --unknown \n --max 7 => 100 \n --method PUT => POST"),
     ("evict", OPERATE),
     ("evict", "--all"),
     ("purge", OPERATE),
@@ -239,6 +241,9 @@ fn proxy_configuration_file_accepts_every_flag() {
 #[test]
 fn help_and_version_are_available() {
     for arguments in [&["--help"][..], &["-h"], &["help"], &["--version"], &["-V"]] {
+        assert!(run(arguments).status.success(), "{arguments:?}");
+    }
+    for arguments in [&["man"][..], &["completions", "bash"], &["completions", "zsh"]] {
         assert!(run(arguments).status.success(), "{arguments:?}");
     }
     for (command, _) in COMMANDS {

@@ -288,3 +288,25 @@ FALLIBLE(fingerprint({"field"}), std::string);
 FALLIBLE(sql("sqlite:", "schema"), std::string);
 FALLIBLE(next_log_line(), std::optional<std::string>);
 FALLIBLE(next_log_line(1s), std::optional<std::string>);
+
+// The rest covers 182a19c.
+
+static_assert(is_copyable<Cached<int>> && std::is_constructible_v<Cached<std::string>, std::in_place_t, int, char>);
+
+void cache(const Table &table, const Cached<int> &number)
+{
+    RETURNS(table.get(), const onceflight_table *);
+    FALLIBLE(table.get("key"), std::optional<Response>);
+    FALLIBLE(table.get<int>("key"), std::shared_ptr<const int>);
+    FALLIBLE(table.get<std::string>("key"), std::shared_ptr<const std::string>);
+    FALLIBLE(table.get<std::shared_ptr<int>>("key"), std::shared_ptr<const std::shared_ptr<int>>);
+    FALLIBLE(table.insert("key", "text"), void);
+    FALLIBLE(table.insert("key", Body{200, "text"}), void);
+    FALLIBLE(table.insert("key", 7, sizeof(int), __FILE__), void);
+    FALLIBLE(table.clear(), void);
+    RETURNS(Cached(7).ttl(1s).weight(4), Cached<int>);
+    RETURNS(number.weight(4).ttl(1s), Cached<int>);
+    const Fallible<Result<int>> object = table.run("key", [] { return Cached(7).ttl(1s); });
+    const Fallible<Result<std::string>> text = table.run("key", [] { return Cached(std::string("text")); });
+    const Fallible<Result<std::shared_ptr<int>>> pointer = table.run("key", [] { return std::make_shared<int>(7); });
+}

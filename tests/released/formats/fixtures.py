@@ -101,8 +101,10 @@ class Sqlite(Store):
         if self.same_boot:
             boot = uuid.UUID(Path("/proc/sys/kernel/random/boot_id").read_text().strip()).bytes
             uptime = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
-        # A negative `lease_until` is the time at which the lead was abandoned.
-        shift = """UPDATE onceflight_records SET boot = :boot, expires = expires + iif(expires < 1 << 53, :wall, 0),
+        # A negative `lease_until` is the time at which the lead was abandoned. In a record that is in progress,
+        # `expires - keep` is the end of the lease on the wall clock, even if the record never expires.
+        shift = """UPDATE onceflight_records SET boot = :boot,
+            expires = expires + iif(expires < 1 << 53 OR state = 1, :wall, 0),
             lease_until = iif(lease_until < 0, -1, lease_until > 0) * max(1, abs(lease_until) + :uptime)"""
         with closing(sqlite3.connect(self.path, isolation_level=None)) as database:
             database.executescript(dump)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import getpass
 import http.client
+import json
 import os
 import re
 import signal
@@ -151,6 +152,11 @@ def write(release: str) -> None:
     if release != "d6d4f8b":  # It had no command `run`.
         with closing(Sqlite()) as store:
             write_jobs(store)
+            if release != "5f91736":
+                assert (
+                    call(store, "run", "--key", "uncaptured", "--no-capture", "--", "sh", "-c", OUTPUT, CODE="5")[0]
+                    == 5
+                )
             store.save(f"{release}/jobs", user=getpass.getuser())
 
 
@@ -194,6 +200,20 @@ class Jobs(Case):
         self.assertEqual(call(self.store, "inspect", "--key", "failed", "--response")[1], b"out \xff\n")
 
 
+class JobsOf182a19c(Jobs):
+    """That release added the command line, the end of the run, and whether the output was captured."""
+
+    fixture = "182a19c/jobs"
+
+    def test_uncaptured_job_replays_its_exit_code(self) -> None:
+        self.assertEqual(self.job("--key", "uncaptured", "--no-capture")[:2], (5, b""))
+
+    def test_jobs_are_listed(self) -> None:
+        jobs = json.loads(call(self.store, "inspect", "--json")[1])
+        exit_codes = {job["key"]: job["exit_code"] for job in jobs}
+        self.assertEqual([exit_codes[key] for key in ("succeeded", "failed", "uncaptured")], [0, 3, 5])
+
+
 class Orders(Case):
     fixture, has_notes = "5f91736/proxy", True
 
@@ -228,6 +248,10 @@ class Orders(Case):
         self.assertEqual("shop.example/orders" in line, self.has_notes, line)
         with proxy(self.store, b"new", "--at-most-once") as new:
             self.assertEqual(new.order(uuid(4), ADA), "409 outcome-unknown")
+
+
+class OrdersOf182a19c(Orders):
+    fixture = "182a19c/proxy"
 
 
 class OrdersOfD6d4f8b(Orders):
