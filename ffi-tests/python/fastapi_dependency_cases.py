@@ -1,7 +1,9 @@
 """Tests how @once interacts with the dependencies of a FastAPI endpoint. test_sqlalchemy.py runs this file."""
 
 import functools
+import threading
 import unittest
+from types import SimpleNamespace
 from typing import Annotated
 from unittest import mock
 
@@ -12,11 +14,13 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 from sqlalchemy.pool import NullPool
 
-from onceflight._once import leases
+from onceflight._once import attempts, leases
 from onceflight._once.work import Work
 from onceflight.fastapi import once, provider_key
 
-from capi import Thread
+from capi import PATIENCE, Thread
+
+STOPPED_CLOCK = SimpleNamespace(time=lambda: 0)
 
 
 class Clinic(Case):
@@ -25,7 +29,7 @@ class Clinic(Case):
     def setUp(self):
         super().setUp()
         self.Database = Annotated[Session, Depends(self.get_session)]
-        self.after_check = self.after_commit = lambda: None
+        self.after_check = lambda: None
 
     def free_slot(self, slot: int):
         if self.orders():
@@ -33,16 +37,16 @@ class Clinic(Case):
         self.after_check()
         return slot
 
-    def serve(self, above=lambda endpoint: endpoint, dependencies=(), **policy):
+    def serve(self, above=lambda endpoint: endpoint, dependencies=(), check=None, **policy):
         router = APIRouter(dependencies=dependencies)
+        Free = Annotated[int, Depends(check or self.free_slot)]
 
         @router.post("/slots/{slot}", status_code=201)
         @above
         @once(**policy)
-        def book(free: Annotated[int, Depends(self.free_slot)], item: Item, session: self.Database, user: User):
+        def book(free: Free, slot: int, item: Item, session: self.Database, user: User):
             session.add(self.charge())
             session.commit()
-            self.after_commit()
             return "booked"
 
         self.app.include_router(router)
@@ -53,30 +57,48 @@ class Clinic(Case):
 
 
 class Replays(Clinic):
-    def check_replay(self):
-        first, retry, other = self.book(), self.book(), self.book(**{"X-User": "bob"})
-        self.assertEqual([(it.status_code, it.json()) for it in (first, retry)], [(201, "booked")] * 2)
-        self.assertEqual((retry.headers["Idempotent-Replayed"], other.status_code), ("true", 409))
+    def setUp(self):
+        super().setUp()
+        self.free_slot = lambda slot: slot
 
-    def test_a_client_key_is_replayed_before_the_endpoints_checks(self):
-        self.serve()
-        self.check_replay()
-        self.assertEqual(self.book("2").json(), {"detail": "taken"})
+    def test_a_dependency_can_reject_the_retry_of_any_kind_of_key(self):
+        for policy in {}, {"key": "slot {slot}"}, {"lock": "slot {slot}", "repeatable": True}:
+            with self.subTest(**policy):
+                super().setUp()
+                self.free_slot = mock.Mock(side_effect=[7, HTTPException(403), 7])
+                self.serve(check=lambda: self.free_slot(), **policy)
+                first, rejected, retry = [self.book() for _ in range(3)]
+                self.assertEqual((first.json(), rejected.status_code, retry.json()), ("booked", 403, "booked"))
+                self.assertEqual(len(self.charged), 1)
 
-    def test_a_routes_key_is_replayed_before_the_endpoints_checks(self):
-        self.serve(key="slot {slot}")
-        self.check_replay()
+    def test_dependencies_run_in_their_declared_order(self):
+        calls = []
 
-    def test_a_request_with_a_lock_is_replayed_before_the_endpoints_checks(self):
-        self.serve(lock="slot {slot}", repeatable=True)
-        self.check_replay()
+        def dependency(name, result=lambda: None):
+            return Depends(lambda: calls.append(name) or result())
 
-    def test_a_retry_of_a_running_request_is_in_progress_rather_than_taken(self):
-        retries = []
-        self.after_commit = lambda: retries.append(Thread(self.book).result())
-        self.serve()
-        self.book()
-        self.assertEqual(retries[0].headers["Onceflight-Problem"], "in-progress")
+        tenant, role = dependency("tenant"), dependency("role")
+        database, customer = dependency("session", lambda: Session(self.engine)), dependency("user", lambda: "ada")
+
+        @self.app.post("/slots/7")
+        @once
+        def book(first=tenant, session=database, second=role, user=customer):
+            return "booked"
+
+        self.assertEqual([self.book().headers.get("Idempotent-Replayed") for _ in range(2)], [None, "true"])
+        self.assertEqual(calls, ["tenant", "session", "role", "user"] * 2)
+
+    def test_a_body_that_a_dependency_streams_is_still_compared(self):
+        async def upload(request: Request):
+            return b"".join([chunk async for chunk in request.stream()]).decode()
+
+        @self.app.post("/")
+        @once
+        def store(text: Annotated[str, Depends(upload)], session: self.Database):
+            return text
+
+        first, other = self.post(content="tea"), self.post(content="rum")
+        self.assertEqual((first.json(), other.status_code), ("tea", 422))
 
     def test_a_response_is_replayed_after_a_crash_that_follows_its_commit(self):
         self.serve(atomic=True)
@@ -105,7 +127,6 @@ class Replays(Clinic):
 
             return checked
 
-        self.free_slot = lambda slot: slot
         self.serve(above=permission)
         self.assertEqual([self.book().status_code for _ in range(2)], [201, 403])
 
@@ -149,6 +170,94 @@ class Locks(Clinic):
         self.after_check = lambda: self.overtake_once(lambda: self.book("2"))
         self.assertEqual([self.book().status_code for _ in range(2)], [503, 409])
         self.assertEqual(len(self.orders()), 1)
+
+    def serve_payment(self, lock):
+        """Serves an endpoint that relies on a dependency to know that its order is unpaid."""
+        with Session(self.engine) as session, session.begin():
+            session.add(Order(id=7, what="unpaid"))
+        self.at_the_bank = lambda: None
+
+        def unpaid_order(slot: int, session: self.Database):
+            found = session.get(Order, slot)
+            if found.what != "unpaid":
+                raise HTTPException(410)
+            self.after_check()
+            return found
+
+        @self.app.post("/slots/{slot}")
+        @once(lock=lock, repeatable=True)
+        def pay(order: Annotated[Order, Depends(unpaid_order)], slot: int, request: Request, session: self.Database):
+            self.charged.append(provider_key(request))
+            self.at_the_bank()
+            order.what = "paid"
+            session.commit()
+
+    def assert_second_tab_is_rejected(self, response):
+        self.assertEqual((response.status_code, response.headers["Retry-After"]), (503, "1"))
+        self.assertEqual((self.book().status_code, len(self.charged)), (410, 1))
+
+    def test_a_tab_that_is_overtaken_after_its_check_does_not_charge(self):
+        for lock in "order {slot}", "order {order.id}", lambda order, **_: order.id:
+            with self.subTest(lock):
+                self.setUp()
+                self.serve_payment(lock)
+                self.after_check = lambda: self.overtake_once(lambda: self.book("2"))
+                self.assert_second_tab_is_rejected(self.book())
+
+    def test_a_tab_that_waits_for_the_lock_does_not_charge_whatever_the_clocks_say(self):
+        self.options = {"wait": PATIENCE}
+        self.setUp()
+        self.serve_payment("order {slot}")
+        tabs, claim, has_waited = [], Work.claim, threading.Event()
+
+        def observed_claim(work):
+            claim(work)
+            if work.has_waited_for_lock:
+                has_waited.set()
+
+        def open_second_tab():
+            self.at_the_bank = lambda: None
+            tabs.append(Thread(self.book))
+            self.assertTrue(has_waited.wait(PATIENCE))
+
+        self.at_the_bank = open_second_tab
+        with mock.patch.object(Work, "claim", observed_claim), mock.patch.object(attempts, "time", STOPPED_CLOCK):
+            self.assertEqual(self.book("2").status_code, 200)
+            response = tabs[0].result()
+        self.assert_second_tab_is_rejected(response)
+
+    def test_a_check_just_before_the_holders_commit_is_not_trusted(self):
+        self.serve_payment("order {slot}")
+        tabs, mark, has_checked, has_paid = [], Work.mark, threading.Event(), threading.Event()
+
+        def mark_and_open_second_tab(work, records):
+            mark(work, records)
+            if not tabs:
+                self.after_check = lambda: (has_checked.set(), has_paid.wait(PATIENCE))
+                tabs.append(Thread(self.book))
+                self.assertTrue(has_checked.wait(PATIENCE))
+
+        with mock.patch.object(Work, "mark", mark_and_open_second_tab):
+            self.assertEqual(self.book("2").status_code, 200)
+        has_paid.set()
+        self.assert_second_tab_is_rejected(tabs[0].result())
+
+    def test_requests_in_sequence_are_not_rejected(self):
+        self.serve(check=lambda: None, lock="slot {slot}", repeatable=True)
+        self.assertEqual([self.book(key).status_code for key in "123"], [201] * 3)
+
+    def test_an_attempt_count_without_a_release_time_keeps_its_provider_key(self):
+        """Release 0.1.1 stores only the count and the version."""
+        self.serve_payment("order {slot}")
+        self.at_the_bank = mock.Mock(side_effect=[HTTPException(402), TimeoutError, None])
+        self.assertEqual([self.book(key).status_code for key in "12"], [402, 500])
+        with self.engine.begin() as connection:
+            update = "UPDATE onceflight_records SET body = ? WHERE scope = ? AND key <> ?"
+            row = b"1 6f1c0a5293be4d07a1c40e5b7d28f936"
+            self.assertEqual(connection.exec_driver_sql(update, (row, attempts.ATTEMPTS, b"salt")).rowcount, 1)
+        self.assertEqual(self.book("3").status_code, 200)
+        declined, lost, paid = self.charged
+        self.assertTrue(declined != lost == paid)
 
     def test_an_async_session_is_reloaded_once_the_lock_is_acquired(self):
         engine = create_async_engine(self.url.replace("sqlite", "sqlite+aiosqlite", 1), poolclass=NullPool)

@@ -22,8 +22,8 @@ from typing_extensions import Annotated
 
 from ._http.pages import Problem
 from ._once.policy import Key, Policy
+from ._once.starlette.dependencies import user_of, with_hook
 from ._once.starlette.endpoint import KEY, decorate, with_parameter
-from ._once.starlette.lookup import user_of, with_lookup
 from .errors import NothingHappened
 from .sqlalchemy import UnknownOutcome, unknown_outcomes
 from .starlette import IdempotencyMiddleware, idempotency_key, provider_key
@@ -96,9 +96,8 @@ def once(
 
     ``user``: the parameter that a dependency fills with the user, if it isn't called ``user`` or ``current_user``.
 
-    FastAPI first runs the route's ``dependencies=`` and the dependencies that provide the user and the session. A
-    replay is then sent before any other dependency runs. Permission checks therefore belong in the route's
-    ``dependencies=`` or in the dependency that finds the user.
+    All dependencies run in their declared order before a replay, and before the lock is held. Let them decide who may
+    call, and let the endpoint decide whether the order is still open.
     """
     policy = Policy(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
 
@@ -108,7 +107,7 @@ def once(
             shown = inspect.Parameter(KEY, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=_KeyHeader)
             signature = with_parameter(signature, shown)
         caller = user or user_of(view)
-        return decorate(view, policy, with_lookup(view, policy, signature, caller), caller)
+        return decorate(view, policy, with_hook(view, policy, signature, caller), caller)
 
     return decorated if view is None else decorated(view)
 

@@ -10,16 +10,21 @@ The scope ``ATTEMPTS`` has two kinds of row:
 | key | body |
 |-|-|
 | ``salt`` | 16 random bytes, so that two databases derive different provider keys from the same order number |
-| the SHA-256 of the lock or key, in hex | the count, a space, and a random *version* that changes with each commit |
+| the SHA-256 of the lock or key, in hex | the count, a *version* and a *release time*, separated by spaces |
+
+The version is random, and changes with each commit. The release time is the Unix time at which the last view gave up
+the lock. Release 0.1.1 neither writes nor reads it.
 """
 
 from __future__ import annotations
 
 import hashlib
 import os
+import time
 from typing import Optional
 from uuid import UUID, uuid4
 
+from . import leases
 from .records import Name, Records, SqlLead
 
 ATTEMPTS = b"onceflight: attempts"
@@ -69,7 +74,34 @@ class Attempts:
     def new_version(self) -> None:
         self._version = uuid4().hex
 
-    def save(self, records: Records, lead: SqlLead, *, is_finished: bool) -> None:
-        """Writes the count. The write is not an increment, so repeating the call doesn't count an attempt twice."""
-        body = f"{self._count + is_finished} {self._version}".encode()
+    def has_same_version(self, row: Optional[bytes]) -> bool:
+        """Returns whether no commit separates ``row`` from the row that ``load`` found."""
+        return _count_and_version(row) == _count_and_version(self.stored)
+
+    def was_released_after(self, instant: float) -> bool:
+        """Returns whether a view gave up the lock after this Unix time.
+
+        A release time far in the future is ignored, so that a wrong clock can't make the lock unusable.
+        """
+        fields = (self.stored or b"").split()
+        return len(fields) > 2 and instant < float(fields[2]) < time.time() + 2 * leases.LEASE
+
+    def save(self, records: Records, lead: SqlLead, *, is_finished: bool, held_for: float = 0) -> None:
+        """Writes the count. The write is not an increment, so repeating the call doesn't count an attempt twice.
+
+        ``held_for`` is the number of seconds until the release time.
+        """
+        self._write(records, lead, f"{self._count + is_finished} {self._version}".encode(), held_for)
+
+    def note_release(self, records: Records, lead: SqlLead) -> None:
+        """Updates only the release time. The row is read again, because the view's last commit may have failed."""
+        if (row := self.read(records)) is not None:
+            self._write(records, lead, _count_and_version(row), 0)
+
+    def _write(self, records: Records, lead: SqlLead, count_and_version: bytes, held_for: float) -> None:
+        body = b"%s %.6f" % (count_and_version, time.time() + held_for)
         records.put_row(self._name, lead._replace(token=SHARED_TOKEN), body, self._ttl)
+
+
+def _count_and_version(row: Optional[bytes]) -> bytes:
+    return b" ".join((row or b"").split()[:2])

@@ -54,9 +54,8 @@ class Blocked(NamedTuple):
     epoch: int
 
 
-Outcome = Union[Granted, StoredResponse, Blocked, int, None]
-"""An ``int`` is the reason for a rejection. None means that a lookup found no record."""
-Step = Callable[[Records], Union[Granted, Claimed, None]]
+Outcome = Union[Granted, StoredResponse, Blocked, int]
+"""An ``int`` is the reason for a rejection."""
 
 
 def lock_note(epoch: int) -> str:
@@ -69,7 +68,7 @@ def lock_of(note: bytes) -> Optional[int]:
 
 
 class Claimant:
-    """Claims and looks up the records of one request. Its methods raise Unavailable and Contention."""
+    """Claims the records of one request. Its methods raise Unavailable and Contention."""
 
     stopped_at_lock = False
     """Whether the latest outcome concerns the lock rather than the request's own key."""
@@ -82,37 +81,18 @@ class Claimant:
         self.token = os.urandom(16)
 
     def claim(self) -> Outcome:
+        """Repeats the claim until its outcome is no longer an expired lead."""
         # If attempts are counted, a claim has several statements. They need a transaction, because a failure between
         # them would leave a claimed record whose lease nobody renews.
-        return self._resolve(self._claim_all, needs_transaction=self._attempts is not None)
-
-    def look_up(self) -> Outcome:
-        """Looks up the key without claiming it. It writes only to recover the record of a crashed request."""
-        return self._resolve(self.find)
-
-    def find(self, records: Records) -> Optional[Claimed]:
-        """Reads the record of the request's key."""
-        self.stopped_at_lock = False
-        return self._try_each_name(lambda name: records.find(name, self.token, self._request.alias))
-
-    def withdraw(self, records: Records) -> None:
-        """Releases any lead that a failed claim may have obtained."""
-        for name in filter(None, (self._request.lock, self._request.name)):
-            records.withdraw(name, self.token)
-
-    def recover(self, expired: ExpiredLead) -> Optional[int]:
-        return self._database.transact(lambda records: records.recover(expired), needs_transaction=True)
-
-    def _resolve(self, step: Step, *, needs_transaction: bool = False) -> Outcome:
-        """Repeats ``step`` until its outcome is no longer an expired lead."""
+        needs_transaction = self._attempts is not None
         while True:
             try:
-                found = self._database.transact(step, needs_transaction=needs_transaction)
+                found = self._database.transact(self._claim_all, needs_transaction=needs_transaction)
             except Contention:
                 # The conflict is usually with a duplicate request. Its record exists by now, so one retry suffices.
-                found = self._database.transact(step, needs_transaction=needs_transaction)
+                found = self._database.transact(self._claim_all, needs_transaction=needs_transaction)
             if not isinstance(found, ExpiredLead):
-                assert not isinstance(found, SqlLead), "steps return their leads as Granted"
+                assert not isinstance(found, SqlLead), "leads are returned as Granted"
                 return found
             if leases.is_locked(self._database.file, found.epoch):
                 return IN_PROGRESS
@@ -123,6 +103,14 @@ class Claimant:
             if reason is not None:
                 return self._blocked(found) if reason == UNKNOWN else reason
 
+    def withdraw(self, records: Records) -> None:
+        """Releases any lead that a failed claim may have obtained."""
+        for name in filter(None, (self._request.lock, self._request.name)):
+            records.withdraw(name, self.token)
+
+    def recover(self, expired: ExpiredLead) -> Optional[int]:
+        return self._database.transact(lambda records: records.recover(expired), needs_transaction=True)
+
     def _blocked(self, expired: ExpiredLead) -> Blocked:
         return Blocked(lock_of(self._database.transact(lambda records: records.note(expired))) or expired.epoch)
 
@@ -132,7 +120,7 @@ class Claimant:
         if request.lock is not None and not request.is_poll:
             # The key is looked up first, because a replay must not depend on the lock. Another request may hold the
             # lock, or may have left it blocked.
-            if (found := self.find(records)) is not None:
+            if (found := self._find(records)) is not None:
                 return found
             claimed = records.claim(request.lock, self.token, lease, request.note, None, self._is_repeatable)
             if not isinstance(claimed, SqlLead):
@@ -151,6 +139,11 @@ class Claimant:
         if self._attempts is not None:
             self._attempts.load(records, granted.leads[0])
         return granted
+
+    def _find(self, records: Records) -> Optional[Claimed]:
+        """Reads the record of the request's key."""
+        self.stopped_at_lock = False
+        return self._try_each_name(lambda name: records.find(name, self.token, self._request.alias))
 
     def _try_each_name(self, operation: Callable[[Name], Optional[Claimed]]) -> Optional[Claimed]:
         request = self._request

@@ -197,24 +197,10 @@ class Work:
             self._withdraw()
             if not isinstance(error, Unavailable):
                 raise
-            return self._reject_unavailable(error)
+            self.database.log.error("%s is rejected because the database is unavailable: %s", self.request.note, error)
+            self.early_response = self.rejection(BUSY)
+            return
         self._handle_outcome(outcome)
-
-    def look_up(self) -> bool:
-        """Like ``claim``, but never takes the lead. Returns False if the key has no record."""
-        try:
-            outcome = self._claimant.look_up()
-        except Contention:
-            outcome = BUSY
-        except Unavailable as error:
-            self._reject_unavailable(error)
-            return True
-        self._handle_outcome(outcome)
-        return outcome is not None
-
-    def _reject_unavailable(self, error: Unavailable) -> None:
-        self.database.log.error("%s is rejected because the database is unavailable: %s", self.request.note, error)
-        self.early_response = self.rejection(BUSY)
 
     def _handle_outcome(self, outcome: Outcome) -> None:
         if isinstance(outcome, Granted):
@@ -227,7 +213,7 @@ class Work:
         elif outcome == IN_PROGRESS or outcome == BUSY:
             self._wait_reason = outcome
             self.has_waited_for_lock = self.has_waited_for_lock or self._claimant.stopped_at_lock
-        elif outcome is not None:
+        else:
             self.early_response = self.rejection(outcome)
 
     def _become_leader(self, granted: Granted) -> None:
@@ -293,7 +279,8 @@ class Work:
         is_finished = self._finishes_attempt(verdict)
         if self.attempts is not None and (is_finished or granted.lock is not None):
             self.attempts.new_version()
-            self.attempts.save(records, granted.leads[0], is_finished=is_finished)
+            # If the process dies after this commit, nothing else records when the lock was given up.
+            self.attempts.save(records, granted.leads[0], is_finished=is_finished, held_for=leases.LEASE)
 
     def _finishes_attempt(self, verdict: Verdict) -> bool:
         """Returns whether the view has seen the provider's result, so that the next request needs a new provider key.
@@ -422,10 +409,11 @@ class Work:
             self._blocked_epoch = granted.leads[0].epoch
             database.log.error("%s: the outcome is unknown", note)
         is_finished = self._finishes_attempt(verdict)
+        has_used_lock = granted.lock is not None and self._has_entered
         # `mark` normally changes the lock's version (see `attempts`). A view that writes without its session never
         # calls `mark`, so the version is changed here.
-        changes_version = granted.lock is not None and self._has_entered and not has_mark
-        attempts = self.attempts if is_finished or changes_version else None
+        changes_version = has_used_lock and not has_mark
+        attempts = self.attempts
 
         def settle(records: Records) -> bool:
             is_still_leader = True
@@ -435,7 +423,10 @@ class Work:
                     records.mark(lead)
                 is_still_leader &= records.settle(lead, lead_verdict, ttl, has_mark=has_mark)
             if is_still_leader and attempts is not None:
-                attempts.save(records, granted.leads[0], is_finished=is_finished)
+                if is_finished or changes_version:
+                    attempts.save(records, granted.leads[0], is_finished=is_finished)
+                elif has_used_lock:
+                    attempts.note_release(records, granted.leads[0])
             return is_still_leader
 
         try:

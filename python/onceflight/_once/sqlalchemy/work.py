@@ -6,28 +6,21 @@ The session may already be in a transaction when the key is claimed, because dep
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import NamedTuple, Optional
+from typing import Optional
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from ..database import Contention, Unavailable, codes_of, is_contention
+from ..database import codes_of, is_contention
 from ..naming import NamedRequest
 from ..policy import Policy
-from ..records import BUSY, MISMATCH, Name, Records, StoredResponse
+from ..records import BUSY
 from ..work import ER_TABLE_DEF_CHANGED, LeaseLost, Work
 from .database import SqlalchemyDatabase, is_unavailable, records_on
 from .drivers import has_write_lock, in_sqlite_transaction
 from .reload import reload_objects
 from .session import ViewSession
-
-
-class LockVersion(NamedTuple):
-    """The state of a lock at some instant. It changes whenever a holder of the lock commits or finishes."""
-
-    lock: Name
-    stored: Optional[bytes]
 
 
 class SessionWork(Work):
@@ -36,10 +29,8 @@ class SessionWork(Work):
     # SQLite's `data_version` before the claim. It is set only if the view's dependencies held the write lock.
     _data_version: Optional[int] = None
 
-    has_early_checks = False
-    """Whether dependencies ran before the lock was acquired, and so may have validated data that has since changed."""
-    lock_version: Optional[LockVersion] = None
-    """The lock's state before those dependencies ran, if ``look_up`` was able to read it."""
+    checked_at: Optional[float] = None
+    """The Unix time at which dependencies began to validate data, if any did so before the lock was acquired."""
 
     def __init__(
         self, request: NamedRequest, policy: Policy, database: SqlalchemyDatabase, session: Optional[Session]
@@ -83,10 +74,14 @@ class SessionWork(Work):
                 reload_objects(self._session)
 
     def _has_outdated_checks(self) -> bool:
-        seen = self.lock_version
-        if seen is not None and seen.lock == self.request.lock and self.attempts is not None:
-            return seen.stored != self.attempts.stored
-        return self.has_early_checks and self.has_waited_for_lock
+        """Returns whether another request has held the lock since the checks began.
+
+        Times are compared instead of the lock's versions, because the database and the lock's name may be unknown until
+        all dependencies have run. A request that had to wait needs no clock to know the answer.
+        """
+        if self.checked_at is None or self.attempts is None:
+            return False
+        return self.has_waited_for_lock or self.attempts.was_released_after(self.checked_at)
 
     def _has_outdated_snapshot(self) -> bool:
         """Returns whether the session's snapshot is older than the lock's latest commit.
@@ -101,42 +96,11 @@ class SessionWork(Work):
         if (connection := self._connection()) is None:
             return False
         try:
-            return attempts.read(records_on(connection), granted.leads[0].place) != attempts.stored
+            return not attempts.has_same_version(attempts.read(records_on(connection), granted.leads[0].place))
         except DBAPIError as error:
             if ER_TABLE_DEF_CHANGED not in codes_of(error.orig):
                 raise
             return True
-
-    def look_up(self) -> bool:
-        if self.database.dialect == "sqlite" and self.database.call(self._look_up_with_write_lock):
-            return False
-        if self.request.name is not None and super().look_up():
-            return True
-        if self.request.lock is not None:
-            with suppress(Unavailable, Contention):  # If the problem persists, the claim reports it.
-                self.database.transact(self._read_lock_version)
-        return False
-
-    def _look_up_with_write_lock(self) -> bool:
-        """Returns whether the session's connection holds SQLite's write lock. If so, looks up the key on that
-        connection.
-
-        A record that is in progress is ignored, because waiting for it while holding the write lock would block its
-        leader.
-        """
-        connection = self._connection()
-        if connection is None or not has_write_lock(connection):
-            _restart_transaction(connection)
-            return False
-        records = records_on(connection)
-        found = self._claimant.find(records) if records.has_tables() else None
-        if isinstance(found, StoredResponse) or found == MISMATCH:
-            self._handle_outcome(found if isinstance(found, StoredResponse) else MISMATCH)
-        return True
-
-    def _read_lock_version(self, records: Records) -> None:
-        if self.request.lock is not None and self.attempts is not None:
-            self.lock_version = LockVersion(self.request.lock, self.attempts.read(records))
 
     def _claim_on_sqlite(self) -> None:
         """Claims the key, and thereby commits the session's earlier writes. That is unavoidable, because SQLite allows

@@ -2,5 +2,5 @@
 
 ``endpoint`` claims the key when the framework calls the endpoint, because the endpoint's dependencies are resolved by
 then. ``middleware`` settles the key after the response is complete and before the response is sent. The two share one
-``exchange`` per request. In FastAPI, ``lookup`` replays a response before the endpoint's own dependencies run.
+``exchange`` per request. In FastAPI, ``dependencies`` finds the user and notes when the endpoint's checks began.
 """

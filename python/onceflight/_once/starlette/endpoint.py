@@ -25,12 +25,10 @@ from .middleware import EXCHANGE
 from .requests import name_request
 
 REQUEST = "onceflight_request"
-KEY, LOOKUP, SESSION = HIDDEN = "onceflight_key", "onceflight_lookup", "onceflight_session"
+KEY, BEFORE_CHECKS = HIDDEN = "onceflight_key", "onceflight_before_checks"
 """The parameters that ``@once`` adds for FastAPI to fill."""
-CHECKS = "onceflight.checks"
-"""A scope entry that exists if dependencies run before the lock is acquired. It holds the `LockVersion` from before
-they ran, or None if that is unknown.
-"""
+CHECKED_AT = "onceflight.checked_at"
+"""The scope entry with the time at which the endpoint's checks began, if it has any (see ``dependencies``)."""
 
 
 def decorate(
@@ -84,7 +82,7 @@ async def _run(
     if exchange is None:
         raise RuntimeError("@once needs the middleware: app.add_middleware(IdempotencyMiddleware)")
     middleware.warn_if_duplicate_name(view, f"{view.__module__}.{view.__qualname__}", policy)
-    bind, session = database_of(request, names, middleware.db)
+    bind, session = _database_of(request, names, middleware.db)
     if bind is None:
         raise RuntimeError(
             "onceflight keeps its records in your database. Give the endpoint its session as an argument, or pass"
@@ -96,7 +94,7 @@ async def _run(
     except Refused as refused:
         return response_of(refused.answer)
     work = SessionWork(named, policy, SqlalchemyDatabase(bind, running_loop()), session)
-    work.has_early_checks, work.lock_version = CHECKS in request.scope, request.scope.get(CHECKS)
+    work.checked_at = request.scope.get(CHECKED_AT)
     try:
         returned = await exchange.run(work, call, is_async=is_async)
     except NothingHappened as error:
@@ -119,7 +117,7 @@ def response_of(answer: Answer) -> Response:
     return response
 
 
-def database_of(
+def _database_of(
     request: Request, names: Mapping[str, Any], db: Any
 ) -> Tuple[Union[Engine, Connection, None], Optional[Session]]:
     candidates = [*names.values(), *getattr(request.state, "_state", {}).values()]

@@ -29,7 +29,7 @@ IDENTITIES = ("id", "pk", "identity", "username", "sub", "email", "name")
 DISPLAY_NAME = "name "
 """An identity with this prefix is only a display name, so several users may have the same identity."""
 BODY = "onceflight.body"  # This scope entry caches the parsed body.
-# This scope entry holds a copy of the session from before the endpoint's dependencies ran.
+# This scope entry holds a copy of the session from before the endpoint's checks ran.
 SESSION = "onceflight.session"
 MAX_BODY_LEN = 16 << 20
 
@@ -40,7 +40,7 @@ async def name_request(
     """Derives the name of the request's record. ``user`` is the result of the user dependency. Raises Refused."""
     scope, header = request.scope, partial(header_of, request.scope)
     key, body = key_of(header), Body()
-    if route is None and (policy.lock is None or key is not None or is_form(header("content-type") or "")):
+    if _needs_body(request, policy):
         body = scope[BODY] = scope.get(BODY) or await _body(request)
         key = key or body.fields.get(KEY_FIELD, key)
         if not options.rules.check(policy.requirement, request.method, key, str(len(body.payload)), header):
@@ -57,7 +57,21 @@ async def name_request(
     return NamedRequest(options, head, body, caller, route or key, None, lock, _session(request))
 
 
-def can_buffer_body(request: Request) -> bool:
+async def capture(request: Request, policy: Policy) -> None:
+    """Saves the session and the body for ``name_request``, because a dependency may change or consume them."""
+    _session(request)
+    if _needs_body(request, policy) and _can_buffer_body(request):
+        request.scope[BODY] = await _body(request)
+
+
+def _needs_body(request: Request, policy: Policy) -> bool:
+    """Returns whether the request may have a client key, which is either in the body or compared together with it."""
+    header = partial(header_of, request.scope)
+    may_have_key = key_of(header) is not None or is_form(header("content-type") or "")
+    return policy.key is None and (policy.lock is None or may_have_key)
+
+
+def _can_buffer_body(request: Request) -> bool:
     """Returns False for a large or chunked body that is still unread, because a dependency may want to stream it."""
     if hasattr(request, "_body") or getattr(request, "_form", None) is not None:
         return True
