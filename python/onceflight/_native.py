@@ -372,7 +372,7 @@ def _find() -> str:
     named = os.environ.get("ONCEFLIGHT_LIBRARY")
     if named:
         return named
-    for name in ("libonceflight.so", "libonceflight.dylib"):
+    for name in ("libonceflight.so", "libonceflight.dylib", "onceflight.dll"):
         packaged = Path(__file__).parent / "_lib" / name
         if packaged.exists():
             return str(packaged)

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Optional, Union
 from . import typed_json
 from ._values.callee import single_use_advice
 from ._values.changes import change_of
+from ._values.names import printable
 from ._objects import Link, Objects, Outcome
 from ._common.warn import warn
 from .errors import CalleeFailed, NotKept
@@ -127,7 +128,7 @@ def read(objects: Objects, name: bytes, response: Response, link: Optional[Link]
             return serializer.loads(response.data)
         except Exception as error:
             unreadable = Unreadable(
-                f"{_name(serializer)} can't read the response of {name[:200]!r}: {error}. Was it completed with "
+                f"{_name(serializer)} can't read the response of {printable(name)!r}: {error}. Was it completed with "
                 "another serializer, by other code, or by begin and complete? After forget, the work is done again"
             )
             # pickle raises the other two for a module or a class that no longer exists.

@@ -91,13 +91,13 @@ class AsyncTable(AsyncMany):
             return await self.run(step.key, partial(to_thread, self._table._drop, step), ttl=0, serializer=typed_json)
         if type(step) is not Renew:
             return await pump.settle(cast(Settle, step))
-        if step.background:
+        if step.refresh.is_background:
             refresh_in_task(step, partial(self._renew, pump, step, fn))
             return None
         try:
             return [await self._renew(pump, step, fn)]
         except Exception as error:
-            if is_time_limit(error):
+            if is_time_limit(error) or not step.refresh.has_fallback:
                 raise
             log_failure(step.name, error)
             return None

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, Callable, Dict, List, Optional, Union, ca
 
 from ._common import streams as _streams
 from ._common.checks import Duration, in_seconds
-from ._dedupe.arguments import default_key
+from ._dedupe.arguments import ArgumentKey, default_key
+from ._dedupe.call import Call
 from ._table.to_thread import to_thread
 from ._values.callee import _flags, is_coroutine_function
 from ._common.loops import run_blocking
@@ -94,7 +95,7 @@ def dedupe(
         if version is not None and version is not False:
             own = f"{own}@{version_of(fn, version)}"
         names = Names(fn, key, own) if key is not None else DefaultNames(fn, table, own)
-        names.check = check
+        names.check, names.fingerprint = check, fingerprint
         if own:
             table._functions[names.prefix] = names
         options: Dict[str, Any] = {"timeout": timeout, "ttl": ttl, "lease": lease, "serializer": serializer, "copy": copy}
@@ -130,6 +131,9 @@ def dedupe(
 
 class Names:
     """What the table calls the calls of one function."""
+
+    arguments: Optional[ArgumentKey] = None
+    fingerprint: Optional[Callable[..., object]] = None
 
     def __init__(self, fn: Callable[..., Any], key: Callable[..., object], scope: str) -> None:
         self.title: str = getattr(fn, "__qualname__", scope or repr(fn))
@@ -169,7 +173,8 @@ class DefaultNames(Names):
     """The keys of a function that is decorated without ``key``."""
 
     def __init__(self, fn: Callable[..., Any], table: Table, scope: str) -> None:
-        self._encode = default_key(fn, table._holds, table._durable).encode
+        self.arguments = default_key(fn, table._holds, table._durable)
+        self._encode = self.arguments.encode
         super().__init__(fn, self._encode, scope)
 
     def of(self, args: Any, kwargs: Any) -> bytes:
@@ -187,7 +192,8 @@ def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Term
         if ttl_ms is not None and len(name) <= KEY_LEN:
             return call(table, name, fn, args, kwargs, ttl_ms)
         names.check_once()
-        return table.run(name, partial(fn, *args, **kwargs), **terms(args, kwargs))
+        with Call(fn, names, name, args, kwargs) as work:
+            return table.run(name, work, **terms(args, kwargs))
 
     def forget(*args: Any, **kwargs: Any) -> None:
         check_receiver(fn, "forget", args)
@@ -195,8 +201,9 @@ def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Term
 
     def renew(*args: Any, **kwargs: Any) -> Any:
         check_receiver(fn, "renew", args)
-        work = partial(fn, *args, **kwargs)
-        return run_blocking(Renewal(table, names.of(args, kwargs), work, terms(args, kwargs), False).run())
+        name = names.of(args, kwargs)
+        with Call(fn, names, name, args, kwargs) as work:
+            return run_blocking(Renewal(table, name, work, terms(args, kwargs), False).run())
 
     return _wrap(fn, once, forget, renew)
 
@@ -204,7 +211,9 @@ def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Term
 def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms) -> Any:
     async def once(*args: Any, **kwargs: Any) -> Any:
         names.check_once()
-        return await table.aio.run(names.of(args, kwargs), partial(fn, *args, **kwargs), **terms(args, kwargs))
+        name = names.of(args, kwargs)
+        with Call(fn, names, name, args, kwargs) as work:
+            return await table.aio.run(name, work, **terms(args, kwargs))
 
     async def forget(*args: Any, **kwargs: Any) -> None:
         check_receiver(fn, "forget", args)
@@ -215,8 +224,9 @@ def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms)
 
     async def renew(*args: Any, **kwargs: Any) -> Any:
         check_receiver(fn, "renew", args)
-        work = partial(fn, *args, **kwargs)
-        return await Renewal(table, names.of(args, kwargs), work, terms(args, kwargs), True).run()
+        name = names.of(args, kwargs)
+        with Call(fn, names, name, args, kwargs) as work:
+            return await Renewal(table, name, work, terms(args, kwargs), True).run()
 
     return _wrap(fn, once, forget, renew)
 
@@ -226,7 +236,8 @@ def _for_generators(table: Table, fn: Callable[..., Any], names: Names, terms: T
 
     def once(*args: Any, **kwargs: Any) -> Any:
         names.check_once()
-        yield from read(table, names.of(args, kwargs), partial(fn, *args, **kwargs), terms(args, kwargs))
+        name = names.of(args, kwargs)
+        yield from read(table, name, Call(fn, names, name, args, kwargs), terms(args, kwargs))
 
     def forget(*args: Any, **kwargs: Any) -> None:
         check_receiver(fn, "forget", args)
@@ -237,11 +248,13 @@ def _for_generators(table: Table, fn: Callable[..., Any], names: Names, terms: T
     def renew(*args: Any, **kwargs: Any) -> Any:
         check_receiver(fn, "renew", args)
         name, options = names.of(args, kwargs), terms(args, kwargs)
-        renewal = Renewal(table, name, lambda: list(fn(*args, **kwargs)), options, False)
+        work = Call(fn, names, name, args, kwargs)
+        renewal = Renewal(table, name, lambda: list(work()), options, False)
         if not run_blocking(renewal.has_old_result()):
             forget(*args, **kwargs)
             return once(*args, **kwargs)
-        items = run_blocking(renewal.run())
+        with work:
+            items = run_blocking(renewal.run())
         _streams.forget(stream_key(table, name, options))
         return (item for item in items)
 
@@ -253,7 +266,8 @@ def _for_async_generators(table: Table, fn: Callable[..., Any], names: Names, te
 
     async def once(*args: Any, **kwargs: Any) -> Any:
         names.check_once()
-        items: Any = read(table, names.of(args, kwargs), partial(fn, *args, **kwargs), terms(args, kwargs))
+        name = names.of(args, kwargs)
+        items: Any = read(table, name, Call(fn, names, name, args, kwargs), terms(args, kwargs))
         try:
             async for item in items:
                 yield item
@@ -268,7 +282,7 @@ def _for_async_generators(table: Table, fn: Callable[..., Any], names: Names, te
 
     async def renew(*args: Any, **kwargs: Any) -> Any:
         async def collect() -> List[Any]:
-            return [item async for item in fn(*args, **kwargs)]
+            return [item async for item in work()]
 
         async def replay(items: List[Any]) -> Any:
             for item in items:
@@ -276,11 +290,13 @@ def _for_async_generators(table: Table, fn: Callable[..., Any], names: Names, te
 
         check_receiver(fn, "renew", args)
         name, options = names.of(args, kwargs), terms(args, kwargs)
+        work = Call(fn, names, name, args, kwargs)
         renewal = Renewal(table, name, collect, options, True)
         if not await renewal.has_old_result():
             await forget(*args, **kwargs)
             return once(*args, **kwargs)
-        items = await renewal.run()
+        with work:
+            items = await renewal.run()
         _streams.forget(stream_key(table, name, options))
         return replay(items)
 

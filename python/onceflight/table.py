@@ -307,13 +307,13 @@ class Table(Cache, Many, Operators):
         return cast(T, result)
 
     def _renew(self, step: Renew, fn: Callable[[], Any]) -> Optional[Reply]:
-        if step.background:
+        if step.refresh.is_background:
             refresh_on_thread(step.name, lambda: self._follow(step.steps(None), fn, step.reply), step.reply[0].let_go)
             return None
         try:
             return [self._follow(step.steps(None), fn, step.reply)]
         except Exception as error:
-            if is_time_limit(error):
+            if is_time_limit(error) or not step.refresh.has_fallback:
                 raise
             log_failure(step.name, error)
             return None

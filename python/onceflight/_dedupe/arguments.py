@@ -11,10 +11,9 @@ import inspect
 from inspect import Parameter
 from typing import Any, Callable
 
-from .._values.names import encode_argument
+from .._values.names import DEFAULT_KEY, encode_argument
 from .owners import number_of, receiver_name
 
-PREFIX = b"\xffargs:"
 DEFAULT = b"\xffdefault"
 """Stands for a default value that has no encoding, such as a sentinel."""
 
@@ -63,6 +62,14 @@ class ArgumentKey:
             fields += len(encoded), encoded
         return template % tuple(fields)
 
+    def compared_by_identity(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[Any]:
+        """Returns the objects whose copies the function could tell from the originals: a method's instance, and the
+        default values that have no encoding.
+        """
+        receiver = args[:1] if args else [kwargs.get(self._receiver)]
+        instance = [value for value in receiver if self._receiver and type(value).__weakrefoffset__]
+        return instance + [value for name, value in self._defaults.items() if self._encode(name, value) == DEFAULT]
+
     def _bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...] | None:
         """Returns the value of each parameter, or None if the arguments do not fit the signature."""
         try:
@@ -98,7 +105,7 @@ class ArgumentKey:
 
 
 def _template(names: tuple[str, ...]) -> bytes:
-    return PREFIX + b"".join(name.encode() + b"=%d:%s" for name in names)
+    return DEFAULT_KEY + b"".join(name.encode() + b"=%d:%s" for name in names)
 
 
 def default_key(fn: Callable[..., Any], at_most_once: bool, has_store: bool) -> ArgumentKey:

@@ -25,6 +25,7 @@ from .generators import RECURSION, RESTART, Interrupted, Producer, Unfinished, f
 
 if TYPE_CHECKING:
     from ..table import Table
+    from .call import Call
 
 REFRESH: Any = object()
 """A producer yields this before it refreshes a stale result. Only the reader that advances the producer waits for the
@@ -37,7 +38,7 @@ happen if two readers joined on the same thread or task.
 """
 
 
-def read(table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, Any]) -> Generator[Any, None, None]:
+def read(table: Table, name: bytes, fn: Call, options: dict[str, Any]) -> Generator[Any, None, None]:
     item, copies = RESTART, options["copy"]
     while item is RESTART:
         reader, producer = _join(table, name, fn, options, get_ident(), ForegroundProducer.produce)
@@ -74,9 +75,7 @@ def read(table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, An
                 producer.steps.close()
 
 
-async def read_async(
-    table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, Any]
-) -> AsyncGenerator[Any, None]:
+async def read_async(table: Table, name: bytes, fn: Call, options: dict[str, Any]) -> AsyncGenerator[Any, None]:
     item, copies = RESTART, options["copy"]
     while item is RESTART:
         reader, producer = _join(table, name, fn, options, asyncio.current_task(), ForegroundProducer.produce_async)
@@ -122,7 +121,7 @@ async def _advance(producer: AsyncGenerator[Any, None]) -> Any:
 
 
 def _join(
-    table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, Any], owner: object, start: Callable[..., Any]
+    table: Table, name: bytes, fn: Call, options: dict[str, Any], owner: object, start: Callable[..., Any]
 ) -> tuple[Reader, ForegroundProducer]:
     reader = join(table, name, options, owner)
     producer = ForegroundProducer(table, name, fn, options, reader.stream)
@@ -134,9 +133,7 @@ def _join(
 
 
 class ForegroundProducer(Producer):
-    def __init__(
-        self, table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, Any], stream: Stream
-    ) -> None:
+    def __init__(self, table: Table, name: bytes, fn: Call, options: dict[str, Any], stream: Stream) -> None:
         super().__init__(table, name, fn, options, stream)
         self.steps: Any = None
         """The generator of ``produce`` or ``produce_async``."""

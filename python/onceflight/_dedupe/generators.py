@@ -15,18 +15,20 @@ from functools import partial
 from math import inf
 from threading import Thread, get_ident
 from time import monotonic
-from typing import TYPE_CHECKING, Any, AsyncIterator, Callable, Dict, Hashable, Iterator, List, Optional, Tuple
+from typing import TYPE_CHECKING, Any, AsyncIterator, Dict, Hashable, Iterator, List, Optional, Tuple
 
 from .._common import loops, streams
 from .._common.checks import Duration
 from .._common.streams import END, TIMED_OUT, Reader, Stream
 from .._native import FOREVER, to_ms
+from .._table.background import current_call
 from .._table.to_thread import to_thread
 from .._values.sizes import ATOMS, size_of
 from ..errors import CalleeFailed, Cancelled, Stale, Timeout, WouldDeadlock
 
 if TYPE_CHECKING:
     from ..table import Table
+    from .call import Call
 
 DEFAULT_MAX_BYTES = 16 << 20  # This is the default size limit of a stream.
 STORE_LEASE_MS = 30_000  # This is the native library's default lease for a table with a store.
@@ -61,7 +63,7 @@ def stream_key(table: Table, name: bytes, options: Dict[str, Any]) -> Hashable:
     return table, name, None if fingerprint is None else table._name(fingerprint), options.get("background")
 
 
-def read(table: Table, name: bytes, fn: Callable[[], Any], options: Dict[str, Any]) -> Iterator[Any]:
+def read(table: Table, name: bytes, fn: Call, options: Dict[str, Any]) -> Iterator[Any]:
     item = RESTART
     while item is RESTART:
         reader, producer = _join(table, name, fn, options)
@@ -82,7 +84,7 @@ def read(table: Table, name: bytes, fn: Callable[[], Any], options: Dict[str, An
             reader.close()
 
 
-async def read_async(table: Table, name: bytes, fn: Callable[[], Any], options: Dict[str, Any]) -> AsyncIterator[Any]:
+async def read_async(table: Table, name: bytes, fn: Call, options: Dict[str, Any]) -> AsyncIterator[Any]:
     # If no event loop is running, this raises before a stream exists. Otherwise other callers could join a stream whose
     # producer never starts.
     asyncio.get_running_loop()
@@ -149,9 +151,7 @@ def _lease(table: Table, lease: Optional[Duration]) -> Optional[float]:
     return None if lease_ms == FOREVER else lease_ms / 1000
 
 
-def _join(
-    table: Table, name: bytes, fn: Callable[[], Any], options: Dict[str, Any]
-) -> Tuple[Reader, Optional[Producer]]:
+def _join(table: Table, name: bytes, fn: Call, options: Dict[str, Any]) -> Tuple[Reader, Optional[Producer]]:
     reader = join(table, name, options)
     if reader.stream in _producing.get():
         reader.close()
@@ -167,9 +167,7 @@ def _copy_if_requested(item: Any, options: Dict[str, Any]) -> Any:
 
 
 class Producer:
-    def __init__(
-        self, table: Table, name: bytes, fn: Callable[[], Any], options: Dict[str, Any], stream: Stream
-    ) -> None:
+    def __init__(self, table: Table, name: bytes, fn: Call, options: Dict[str, Any], stream: Stream) -> None:
         self._table, self._name, self._fn, self._options, self._stream = table, name, fn, options, stream
         self.runner: object = None
         """The producer's thread or task. If the table calls the work on another thread or task, that call is a
@@ -217,6 +215,7 @@ class Producer:
     def _begin(self, runner: object) -> None:
         self.runner = runner
         _producing.set((*_producing.get(), self._stream))
+        current_call.set(self._fn)
 
     def _reraise_unless_unfinished(self, error: Exception) -> None:
         if isinstance(error, CalleeFailed) and (self._has_run or error.kind != f"{Unfinished.__module__}.Unfinished"):
@@ -234,10 +233,18 @@ class Producer:
             self._stream.expires_at = monotonic() + self._stream.lease
         return self._fn()
 
+    def _open_in_background(self) -> Any:
+        """The caller may change its arguments between two items, and the rest of the items must not depend on that if
+        they will be cached.
+        """
+        if self._table._keeps(self._options["ttl"]):
+            self._fn.copy_arguments()
+        return self._open_source()
+
     def _work(self) -> List[Any]:
         if get_ident() != self.runner:
             return list(self._fn())
-        source = self._open_source()
+        source = self._open_in_background()
         try:
             while self._stream.wait_for_demand():
                 if (item := next(source, END)) is END:
@@ -252,7 +259,7 @@ class Producer:
         task, loop = asyncio.current_task(), asyncio.get_running_loop()
         if task is None or task is not self.runner:
             return [item async for item in self._fn()]
-        source, is_reading = self._open_source(), True
+        source, is_reading = self._open_in_background(), True
 
         def interrupt() -> None:
             if is_reading:

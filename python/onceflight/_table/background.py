@@ -6,14 +6,16 @@ import asyncio
 import logging
 import threading
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any, Callable, Coroutine
 
 from .._common import fork, loops
 from .._native import NO_REFRESH, Request
-from ..outcome import STARTED, Grant
+from .._values.names import printable
+from ..outcome import ASKED, STARTED, Grant
 
 if TYPE_CHECKING:
+    from .._dedupe.call import Call
     from .run import Renew
 
 LIMIT = 64
@@ -22,6 +24,43 @@ logger = logging.getLogger("onceflight")
 
 _slots = threading.Semaphore(LIMIT)
 _tasks: dict[asyncio.Task[Any], tuple[Renew, Coroutine[Any, Any, object]]] = {}
+
+current_call: ContextVar[Call | None] = ContextVar("onceflight_current_call", default=None)
+"""The call of a decorated function that is being passed to ``run``. It is not an attribute of the work function,
+because a subclass's ``run`` may wrap that function.
+"""
+
+
+class ArgumentsChanged(Exception):
+    """Ends a background refresh whose result may belong to another key."""
+
+
+class Refresh:
+    """The state of one refresh, which its steps share with their driver."""
+
+    def __init__(self, prefers_background: bool) -> None:
+        call = current_call.get()
+        # A call that has started is an outer one, whose function has called `run` itself.
+        if call is None or call.has_started or not prefers_background:
+            call = None
+        self.is_background = prefers_background and (call is None or call.prepare_for_background())
+        self._call = call if self.is_background else None
+        self.has_fallback = True
+        """Whether the caller gets the old result if the refresh fails."""
+
+    def check_arguments(self, grant: Grant) -> None:
+        """Raises if the caller has changed its arguments. The lead is then cancelled, so no follower gets a result."""
+        if self._call is not None and self._call.has_changed():
+            grant.state = ASKED
+            raise ArgumentsChanged(
+                "its arguments have changed since the call, and now have another key or fingerprint. Pass the "
+                "function copies of them, or give dedupe background=False"
+            )
+
+    def note_failure(self, grant: Grant, request: Request | None) -> None:
+        """Without ``stale_for``, the old result must not be returned if it has expired during the refresh."""
+        if request is not None and not request.stale_for_ms:
+            self.has_fallback = grant.stale() is not None
 
 
 def skip_refresh_if_full(request: Request) -> None:
@@ -98,10 +137,9 @@ def _finish(task: asyncio.Task[Any]) -> None:
 
 
 def log_failure(name: bytes, reason: object) -> None:
-    key = name.decode(errors="backslashreplace")[:100]
     trace = reason if isinstance(reason, BaseException) else None
     logger.warning(
-        "the renewal of %r has failed, and the old result stays until its end: %s", key, reason, exc_info=trace
+        "refreshing %r failed; the stale result is served until it expires: %s", printable(name), reason, exc_info=trace
     )
 
 

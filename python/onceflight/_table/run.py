@@ -68,6 +68,7 @@ from .._values.callee import is_time_limit
 from ..errors import NothingHappened, NotKept, OnceflightError, Stale, TooLarge, Unrecorded
 from ..outcome import ASKED, NOTHING, STARTED, Grant, Response, describe, restore_leader
 from . import open_transaction
+from .background import Refresh
 from .base import Base, is_child
 from .native_cache import LEAD_ID_LEN, RUN, object_id
 from .stale import FRESH, takes_stale
@@ -140,7 +141,7 @@ class Renew(NamedTuple):
     name: bytes
     steps: Callable[[Optional["asyncio.Task[Any]"]], "Steps"]
     reply: "Reply"
-    background: bool
+    refresh: Refresh
 
 
 class _Call:
@@ -232,10 +233,11 @@ def steps(
     valid: Valid = None,
     renews: bool = False,
     background: bool = True,
+    refresh: Optional[Refresh] = None,
 ) -> Steps:
     """Yields the steps of one ``run``. A ``request`` of None means the table's options and no timeout. ``reply`` may
-    hold a grant with the outcome of an earlier begin, and ``renews`` says that this grant leads a refresh. ``fn`` is
-    used only for logging.
+    hold a grant with the outcome of an earlier begin, and ``renews`` says that a new result may replace a stale one.
+    ``refresh`` is set if these are the steps of a ``Renew``. ``fn`` is used only for logging.
     """
     objects, serializer = table._objects, serializer or table._serializer
     link: Optional[Link] = None
@@ -318,11 +320,13 @@ def steps(
                 grant.event.outcome = LEAD
                 # If an earlier refresh was lost, for example because its event loop ended, a new background task would
                 # probably be lost too. A task therefore refreshes in the foreground after the first attempt.
-                background = background and (task is None or _attempt(grant) == 1)
+                refresh = Refresh(background and (task is None or _attempt(grant) == 1))
                 refresh_reply: Reply = [grant]
                 grant = None
-                renewal = partial(steps, table, name, fn, request, serializer, copies, refresh_reply, renews=True)
-                yield Renew(name, renewal, refresh_reply, background)
+                renewal = partial(
+                    steps, table, name, fn, request, serializer, copies, refresh_reply, renews=True, refresh=refresh
+                )
+                yield Renew(name, renewal, refresh_reply, refresh)
                 reply[0] = (reply[0] or stale)[0]
                 return
 
@@ -330,8 +334,10 @@ def steps(
         grant.state = STARTED
         grant.name = name
         grant.leader = core.leading[name] = [get_ident(), task, monotonic(), fn, -1, False]
+        if refresh is not None:
+            refresh.check_arguments(grant)
         if core.durable:
-            yield from _lead_over_store(table, grant, request, serializer, reply, renews)
+            yield from _lead_over_store(table, grant, request, serializer, reply, renews, refresh)
             return
 
         ttl_ms = table._ttl_ms if request is None or request.ttl_ms == DEFAULT else request.ttl_ms
@@ -340,6 +346,10 @@ def steps(
             objects.attach(name, attached)
         yield CALL
         has_failed = type(reply[0]) is Raised
+        if refresh is not None:
+            refresh.check_arguments(grant)
+            if has_failed:
+                refresh.note_failure(grant, request)
         if renews and (has_failed or (name in objects.kept and not objects.can_keep(name, reply[0]))):
             grant.state = ASKED  # The lead is cancelled, because an outcome would replace the old object.
         elif has_failed:
@@ -452,7 +462,13 @@ def _share_error(table: Base, grant: Grant, name: bytes, request: Optional[_nati
 
 
 def _lead_over_store(
-    table: Base, grant: Grant, request: Optional[_native.Request], serializer: Serializer, reply: Reply, renews: bool
+    table: Base,
+    grant: Grant,
+    request: Optional[_native.Request],
+    serializer: Serializer,
+    reply: Reply,
+    renews: bool,
+    refresh: Optional[Refresh],
 ) -> Steps:
     """Calls the function under a lead over a store, and stores the serialized result."""
     name, watch = grant.name, open_transaction.watch()
@@ -462,6 +478,10 @@ def _lead_over_store(
         if watch is not None:
             watch.close()
     returned = reply[0]
+    if refresh is not None:
+        refresh.check_arguments(grant)
+        if type(returned) is Raised:
+            refresh.note_failure(grant, request)
     if watch is not None and type(returned) is not Raised and (fault := watch.fault(table._url)):
         grant.let_go_later()  # Settling now would wait for the transaction's lock.
         raise Unrecorded(fault, returned)

@@ -27,6 +27,7 @@ from typing import Any, Dict, Hashable, Optional, Tuple, Type
 from .. import _native
 from .._common import fork
 from .._native import Core
+from .._values.names import printable
 from ..errors import WouldDeadlock
 from ..outcome import Leader
 
@@ -142,7 +143,7 @@ class Wait:
 
 
 def _describe_key(name: bytes) -> str:
-    return f"the key {name.decode(errors='backslashreplace')[:100]!r}"
+    return f"the key {printable(name)!r}"
 
 
 def _describe_leader(leader: Leader) -> str:

@@ -45,6 +45,7 @@ from .classes import class_name, has_name
 
 KEY_LEN = 64 << 10  # This is the library's default max_key_len.
 READABLE_PREFIX_LEN = 100  # This many bytes of a longer key stay readable in logs and for operators.
+DEFAULT_KEY = b"\xffargs:"  # This separates the scope from the arguments in a default key of ``@dedupe``.
 
 
 def _decimal(value: Decimal) -> str:
@@ -115,6 +116,21 @@ def _top_level(value: Any) -> bytes:
 def shortened(name: bytes) -> bytes:
     """Shortens a key that is longer than ``KEY_LEN``."""
     return name[:READABLE_PREFIX_LEN] + b"\xffsha256:" + hashlib.sha256(name).hexdigest().encode()
+
+
+def is_default_key(name: bytes) -> bool:
+    """Returns whether ``@dedupe`` has derived this key from a call's arguments. No other value is encoded with that
+    tag, and UTF-8 never contains its first byte.
+    """
+    return DEFAULT_KEY in name
+
+
+def printable(name: bytes) -> str:
+    """Returns a key for a log or a message. The arguments in a default key are omitted, because they may be secrets."""
+    scope, is_default, _ = name.partition(DEFAULT_KEY)
+    if is_default:
+        return scope.removesuffix(b"\0").decode(errors="backslashreplace") + "(...)"
+    return name[:READABLE_PREFIX_LEN].decode(errors="backslashreplace")
 
 
 def is_empty(value: object) -> bool:

@@ -1,0 +1,96 @@
+"""Keeps a call's result under the key of its own arguments, although the work may run after the caller has returned.
+
+A caller that has received a stale result may modify its arguments while the background refresh still reads them. With
+the default key, the refresh therefore gets deep copies. With ``key=``, the arguments may be objects that must not be
+copied, such as a connection pool, so the key is computed again, and the result is discarded if the key has changed.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from copy import deepcopy
+from functools import partial
+from typing import TYPE_CHECKING, Any, Callable
+
+from .._table.background import current_call
+from .._values.names import to_name
+
+if TYPE_CHECKING:
+    from ..dedupe import Names
+
+
+class Call(partial):  # type: ignore[type-arg]
+    """One call of a decorated function. Inside a ``with`` block, it is the table's ``current_call``.
+
+    It is a ``partial``, so that the table's checks and log messages find the function's code.
+    """
+
+    def __new__(cls, fn: Callable[..., Any], *_: Any) -> Call:
+        return super().__new__(cls, fn)
+
+    def __init__(
+        self, fn: Callable[..., Any], names: Names, name: bytes, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> None:
+        self._fn = fn  # `func` lacks the arguments of a function that is a `partial` itself.
+        self._names = names
+        self._name = name
+        self._args = args
+        self._kwargs = kwargs
+        self._fingerprint: bytes | None = None
+        self._has_copies = False
+        self.has_started = False
+
+    def __call__(self) -> Any:
+        self.has_started = True
+        return self._fn(*self._args, **self._kwargs)
+
+    def __enter__(self) -> Call:
+        self._token = current_call.set(self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with suppress(ValueError):  # The garbage collector closes an unfinished coroutine in another context.
+            current_call.reset(self._token)
+
+    def prepare_for_background(self) -> bool:
+        """Returns False if the function must run before its caller continues."""
+        if self._names.arguments is not None:
+            return self.copy_arguments()
+        try:
+            self._fingerprint = self._current_fingerprint()
+        except Exception:
+            return False
+        return True
+
+    def copy_arguments(self) -> bool:
+        """Replaces the arguments of a call that has the default key with deep copies, and returns whether it did."""
+        arguments = self._names.arguments
+        if arguments is None:
+            return False
+        uncopied = {id(value): value for value in arguments.compared_by_identity(self._args, self._kwargs)}
+        try:
+            args, kwargs = deepcopy((self._args, self._kwargs), uncopied)
+            # A class can define `__deepcopy__` so that its copy is a different value.
+            if self._names.of(args, kwargs) != self._name:
+                return False
+        except Exception:
+            return False
+        self._args = args
+        self._kwargs = kwargs
+        self._has_copies = True
+        return True
+
+    def has_changed(self) -> bool:
+        """Returns whether the arguments now have another key or fingerprint than when the call was prepared."""
+        if self._has_copies:
+            return False
+        try:
+            name = self._names.of(self._args, self._kwargs)
+            return name != self._name or self._current_fingerprint() != self._fingerprint
+        except Exception:  # The caller may have removed the item that `key` reads.
+            return True
+
+    def _current_fingerprint(self) -> bytes | None:
+        fingerprint = self._names.fingerprint
+        payload = None if fingerprint is None else fingerprint(*self._args, **self._kwargs)
+        return None if payload is None else to_name(payload)
