@@ -5,6 +5,7 @@ import socket
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from functools import wraps
 from unittest import mock, skipIf, skipUnless
 
 import django_site
@@ -20,7 +21,7 @@ from django.core.files.uploadedfile import SimpleUploadedFile
 from django.core.management import call_command
 from django.core.management.sql import emit_post_migrate_signal
 from django.db import OperationalError, connection, connections
-from django.http import HttpResponse, StreamingHttpResponse
+from django.http import HttpResponse, JsonResponse, StreamingHttpResponse
 from django.shortcuts import redirect
 from django.test import Client, RequestFactory, SimpleTestCase, TestCase, TransactionTestCase, override_settings
 from shop.models import Order
@@ -147,6 +148,49 @@ class Payments(once_cases.Payments, Site):
         path = self.serve(view, lock="order {number}")
         self.assertEqual([self.pay(path, key).status for key in "112"], [302] * 3)
         self.assertEqual(self.charged, ["tea"] * 2)
+
+
+class DecoratorsAbove(once_cases.Views, Site):
+    def serve_below(self, decorator, **policy):
+        """Serves a view with ``decorator(call_view)`` above @once."""
+
+        def decorate(endpoint):
+            view = onceflight.django.once(**policy)(endpoint)
+            return wraps(view)(lambda *arguments, **names: decorator(lambda: view(*arguments, **names)))
+
+        return self.serve_plain(self.order, decorate)
+
+    def test_no_kind_of_rejection_is_stored_or_changes_the_record(self):
+        for policy in {}, {"lock": "order {number}"}, {"key": "order {number}"}:
+            with self.subTest(**policy):
+                rejections = [HttpResponse("confirm your address"), redirect("/terms/"), OSError]
+                check = mock.Mock(side_effect=[*rejections, None, *rejections, None])
+                path = self.serve_below(lambda call_view: check() or call_view(), **policy)
+                self.charged.clear()
+                replies = [self.pay(path) for _ in range(8)]
+                self.assertEqual([reply.status for reply in replies], [200, 302, 500, 200] * 2)
+                self.assertEqual([reply.text for reply in replies[3::4]], ["tea 1"] * 2)
+                self.assertEqual([reply.text for reply in replies[::4]], ["confirm your address"] * 2)
+
+    def test_a_replay_is_not_transformed_twice(self):
+        path = self.serve_below(lambda call_view: HttpResponse(b"[%s]" % call_view().content))
+        first, retry = self.pay(path), self.pay(path)
+        self.assertEqual((first.text, retry.text, retry.headers["Idempotent-Replayed"]), ("[tea 1]", "[tea 1]", "true"))
+
+    def test_a_decorator_that_expects_the_views_own_result_does_not_fail_a_replay(self):
+        self.respond = lambda text, status: {"order": text}
+        path = self.serve_below(lambda call_view: JsonResponse(call_view()))
+        self.assertEqual([self.pay(path).text for _ in range(2)], ['{"order": "tea 1"}'] * 2)
+
+    def test_a_check_after_the_view_withholds_a_replay(self):
+        check = mock.Mock(side_effect=[None, HttpResponse(status=403), PermissionDenied, None])
+
+        def checked_afterwards(call_view):
+            response = call_view()
+            return check() or response
+
+        path = self.serve_below(checked_afterwards)
+        self.assertEqual(([self.pay(path).status for _ in range(4)], self.charged), ([200, 403, 403, 200], ["tea"]))
 
 
 class WeakIdentities(once_cases.WeakIdentities, Site):
@@ -552,6 +596,23 @@ class RestFramework(Orders, TestCase):
     def test_invalid_input_releases_the_key(self):
         self.assertEqual(self.order("/api/orders/", "k1", books="none").status_code, 400)
         self.assertEqual(self.order("/api/orders/", "k1").status_code, 201)
+
+    def test_a_replay_checks_permissions_but_no_throttles(self):
+        for style in django_views.GUARDED:
+            with (
+                self.subTest(style),
+                mock.patch.object(django_views.Guard, "has_permission", side_effect=[True, False, True]),
+                mock.patch.object(django_views.Guard, "allow_request", side_effect=[True]) as throttle,
+            ):
+                first, rejected, retry = [self.order(f"/api/guarded/{style}/", "k1") for _ in range(3)]
+                self.assertEqual((first.status_code, rejected.status_code, retry.status_code), (200, 403, 200))
+                self.assertEqual((retry.json(), throttle.call_count), (first.json(), 1))
+                self.assertIn("detail", rejected.json())
+
+    def test_a_first_request_is_still_throttled_after_a_replay(self):
+        with mock.patch.object(django_views.Guard, "allow_request", side_effect=[True, False]):
+            statuses = [self.order("/api/guarded/method/", key).status_code for key in ("k1", "k1", "k2")]
+        self.assertEqual(statuses, [200, 200, 429])
 
     def test_rest_framework_users_have_separate_keys(self):
         for name in ("anna", "bert"):

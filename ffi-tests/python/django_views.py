@@ -266,11 +266,11 @@ urlpatterns = [
 ]
 try:
     from rest_framework.authentication import TokenAuthentication
-    from rest_framework.decorators import api_view, parser_classes
+    from rest_framework.decorators import api_view, parser_classes, permission_classes, throttle_classes
     from rest_framework.parsers import MultiPartParser
     from rest_framework.response import Response
     from rest_framework.serializers import ModelSerializer
-    from rest_framework.viewsets import ModelViewSet
+    from rest_framework.viewsets import ModelViewSet, ViewSet
 except ImportError:
     pass
 else:
@@ -318,7 +318,41 @@ else:
     def photos(request):
         return Response(request.data["BOOKS"])
 
+    class Guard:
+        """A permission and a throttle, which the tests replace."""
+
+        def has_permission(self, request, view):
+            return True
+
+        def allow_request(self, request, view):
+            return True
+
+        def wait(self):
+            return 1
+
+    @api_view(["POST"])
+    @permission_classes([Guard])
+    @throttle_classes([Guard])
+    def guarded(request):
+        return Response(create(request).pk)
+
+    class Guarded(ViewSet):
+        permission_classes = throttle_classes = [Guard]
+
+        def create(self, request):
+            return Response(create(request).pk)
+
+    GUARDED = {
+        "plain": guarded,
+        "function": once(guarded),
+        **{
+            style: method_decorator(once, name=name)(type("Guarded", (Guarded,), {})).as_view({"post": "create"})
+            for style, name in {"dispatch": "dispatch", "method": "create"}.items()
+        },
+    }
+
     urlpatterns += [
+        *(path(f"api/guarded/{style}/", view) for style, view in GUARDED.items()),
         path("api/photos/", photos),
         path("api/", api),
         path("api/orders/", Orders.as_view({"post": "create"})),

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from functools import wraps
+from functools import partial, wraps
 from typing import Any, Callable, Optional, Tuple, TypeVar, overload
 from uuid import uuid4
 
-from asgiref.sync import iscoroutinefunction
+from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest
+from django.http.response import HttpResponseBase
 
 from .._once.attempts import NO_PROVIDER_KEY
 from .._once.policy import DEFAULT_POLICY, POLICY, Key, Policy
+from .replays import REPLAY
 
 View = TypeVar("View", bound=Callable[..., Any])
 
@@ -63,38 +65,45 @@ def once(
     to another form is stored, and the view then never runs again for that value, so prefer ``lock``. The key includes
     the view's name, which ``name`` overrides.
 
-    Put ``@once`` above decorators such as ``api_view``. For a class, use ``@method_decorator(once, name="dispatch")``.
+    Put access checks such as ``login_required`` above ``@once``, where they also run before a replay. Put ``api_view``
+    below it. In a class, decorate the method, as in ``@method_decorator(once, name="post")``.
     """
     policy = Policy(key, only_database=only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorate(view: Callable[..., Any]) -> Callable[..., Any]:
-        def validate_request(arguments: Any) -> None:
+        def enter(arguments: Any) -> Optional[Callable[[], HttpResponseBase]]:
+            """Returns the function that responds instead of the view, if the key has a stored response."""
             # A method's first argument is the view instance. REST framework wraps Django's request in its own class.
-            request = next(argument for argument in arguments if hasattr(argument, "META"))
-            request = getattr(request, "_request", request)
+            argument = next(argument for argument in arguments if hasattr(argument, "META"))
+            request = getattr(argument, "_request", argument)
             # There is no resolver match if a test calls the view directly.
             if request.resolver_match is not None and getattr(request, POLICY, None) != policy:
                 raise ImproperlyConfigured(
                     f"@once has no effect on {view.__qualname__}. Is onceflight.django.IdempotencyMiddleware in"
-                    " MIDDLEWARE? Is @once above all other decorators?"
+                    " MIDDLEWARE? Is @once above api_view, and does each decorator above it use functools.wraps?"
                 )
             if hasattr(request, KEY_ERROR):
                 raise getattr(request, KEY_ERROR)
+            if hasattr(request, REPLAY):
+                return partial(getattr(request, REPLAY).respond, has_checked_permissions=argument is not request)
+            if hasattr(request, WORK):
+                getattr(request, WORK).has_reached_view = True
+            return None
 
         if iscoroutinefunction(view):
 
             @wraps(view)
             async def async_wrapper(*arguments: Any, **names: Any) -> Any:
-                validate_request(arguments)
-                return await view(*arguments, **names)
+                replay = enter(arguments)
+                return await (view(*arguments, **names) if replay is None else sync_to_async(replay)())
 
             decorated: Callable[..., Any] = async_wrapper
         else:
 
             @wraps(view)
             def sync_wrapper(*arguments: Any, **names: Any) -> Any:
-                validate_request(arguments)
-                return view(*arguments, **names)
+                replay = enter(arguments)
+                return view(*arguments, **names) if replay is None else replay()
 
             decorated = sync_wrapper
         setattr(decorated, POLICY, policy)

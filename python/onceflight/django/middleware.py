@@ -10,13 +10,14 @@ from typing import Any, Callable, Dict, List, Optional
 from asgiref.sync import iscoroutinefunction, markcoroutinefunction, sync_to_async
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
+from django.core.handlers.base import BaseHandler
 from django.db import connections
 from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
 from .._http.rules import ATTEMPT, KEEP_HEADER, NO_RESPONSE, NOT_EXECUTED, OFF, Refused, requirement_of, to_request
 from .._once.forms import CDN_CACHE_HEADERS, HAS_KEY, private_cache_control
-from .._once.policy import POLICY, EmptyKey
+from .._once.policy import DEFAULT_POLICY, POLICY, EmptyKey
 from .._once.records import BUSY
 from .._once.work import LeaseLost
 from ..errors import NothingHappened
@@ -25,6 +26,7 @@ from .conf import database, options
 from .database import DjangoDatabase, is_unavailable
 from .decorators import KEY_ERROR, WORK, policy_of
 from .failures import has_error_message
+from .replays import REPLAY, Replay
 from .requests import name_request
 from .work import DjangoWork
 
@@ -97,14 +99,16 @@ class IdempotencyMiddleware:
         self, request: HttpRequest, view: Callable[..., Any], arguments: List[Any], names: Dict[str, Any]
     ) -> Optional[HttpResponseBase]:
         try:
-            return self._begin(request, view, names)
+            return self._begin(request, view, arguments, names)
         except Exception as error:
             if not is_unavailable(error):
                 raise
             log.error("%s %s is rejected because the database is unavailable: %s", request.method, request.path, error)
             return self._reject(request, BUSY)
 
-    def _begin(self, request: HttpRequest, view: Callable[..., Any], names: Any) -> Optional[HttpResponseBase]:
+    def _begin(
+        self, request: HttpRequest, view: Callable[..., Any], arguments: List[Any], names: Dict[str, Any]
+    ) -> Optional[HttpResponseBase]:
         policy = policy_of(view, request.method or "")
         setattr(request, POLICY, policy)
         if requirement_of(request.method or "") == OFF:
@@ -126,17 +130,29 @@ class IdempotencyMiddleware:
         work = DjangoWork(named, policy, DjangoDatabase())
         is_atomic = policy.requires_key or connections[database()].settings_dict["ATOMIC_REQUESTS"]
         work.start(uses_transaction=uses_transaction and is_atomic)
-        if work.early_response is not None:
-            # The first request may have changed the session, so Django must not save this outdated copy.
-            getattr(request, "session", request).__dict__.pop("_session_cache", None)
+        if work.early_response is None:
+            setattr(request, WORK, work)
+            return None
+        if not work.has_stored_response:
+            _discard_session(request)
             return pages.to_response(request, work.early_response)
-        setattr(request, WORK, work)
-        return None
+        replay = Replay(request, work.early_response, view, arguments, names)
+        setattr(request, REPLAY, replay)
+        if policy is not DEFAULT_POLICY:
+            return None
+        # A view without `@once` has no wrapper that could return the response, so calling it would execute it again.
+        # REST framework rolls back the transaction of ATOMIC_REQUESTS when it rejects a request, so that must exist.
+        response: HttpResponseBase = BaseHandler().make_view_atomic(replay.respond)()
+        return response
 
     def process_exception(self, request: HttpRequest, error: Exception) -> Optional[HttpResponseBase]:
         work: Optional[DjangoWork] = getattr(request, WORK, None)
         if work is not None:
             work.error = error
+        replay: Optional[Replay] = getattr(request, REPLAY, None)
+        if replay is not None and replay.is_permitted and isinstance(error, (AttributeError, TypeError)):
+            # A decorator above `@once` expects the view's own kind of result, such as a response with a template.
+            return replay.respond(has_checked_permissions=True)
         if not isinstance(error, NothingHappened):
             return None
         response = error.response
@@ -146,6 +162,10 @@ class IdempotencyMiddleware:
         return pages.to_response(request, options().rules.reject(reason, to_request("", request.headers.get)))
 
     def _finish(self, request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
+        replay: Optional[Replay] = request.__dict__.pop(REPLAY, None)
+        if replay is not None:
+            _discard_session(request)
+            response = replay.finish(response)
         work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
         if work is not None:
             work.has_error_message = work.has_error_message or has_error_message(request)
@@ -175,6 +195,11 @@ class IdempotencyMiddleware:
         work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
         if work is not None:
             work.fail(error)
+
+
+def _discard_session(request: HttpRequest) -> None:
+    """The first request may have changed the session, so Django must not save a duplicate's outdated copy."""
+    getattr(request, "session", request).__dict__.pop("_session_cache", None)
 
 
 def _adjust_headers(request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:

@@ -7,7 +7,9 @@ from typing import Any, Dict, Optional, Tuple
 from django.db import DatabaseError, connections, transaction
 from django.http.response import HttpResponseBase
 
-from .._http.rules import HAS_BEGUN, KEEP, KEEP_HEADER, Answer
+from .._http.rules import HAS_BEGUN, KEEP, KEEP_HEADER, Answer, Verdict
+from .._once.policy import DEFAULT_POLICY
+from .._once.records import RELEASED
 from .._once.work import LeaseLost, Work
 from . import streams
 from .conf import database
@@ -21,6 +23,8 @@ SESSIONS = "django_session"
 
 class DjangoWork(Work):
     relay: Optional[streams.Relay] = None
+    has_reached_view = False
+    """Whether the request has passed the decorators above ``@once``."""
 
     def start(self, *, uses_transaction: bool) -> None:
         """Waits for the lead. Afterwards the view may run, unless ``early_response`` is set."""
@@ -47,6 +51,10 @@ class DjangoWork(Work):
         response.headers.pop(KEEP_HEADER, None)
         if verdict.keep_header:
             response.headers["Onceflight-Keep"] = verdict.keep_header
+
+    def _classify(self) -> Verdict:
+        """Releases the key if a decorator has rejected the request, whatever the status of that rejection."""
+        return super()._classify() if self.has_reached_view or self.policy is DEFAULT_POLICY else RELEASED
 
 
 class ViewTransaction:
