@@ -24,6 +24,8 @@ from django.db import OperationalError, connection, connections
 from django.http import HttpResponse, JsonResponse, StreamingHttpResponse
 from django.shortcuts import redirect
 from django.test import Client, RequestFactory, SimpleTestCase, TestCase, TransactionTestCase, override_settings
+from django.utils.decorators import method_decorator
+from django.views import View
 from shop.models import Order
 
 import onceflight.django
@@ -84,6 +86,21 @@ class Site(Orders, TransactionTestCase):
         name = uuid.uuid4().hex
         django_views.urlpatterns.append(urls.path(f"{name}/<number>", decorator(endpoint)))
         return f"/{name}/7"
+
+    def serve_methods(self, view, methods, **policy):
+        @method_decorator(onceflight.django.once(**policy))
+        def handler(_, request, number):
+            self.request = request
+            return view("tea")
+
+        name = uuid.uuid4().hex
+        view_class = type("Methods", (View,), {method.lower(): handler for method in methods})
+        django_views.urlpatterns.append(urls.path(f"{name}/<number>", view_class.as_view()))
+        return f"/{name}/7"
+
+    def fetch(self, method, path, headers):
+        response = self.client.generic(method, path, headers=headers)
+        return response.status_code, response.headers, response.getvalue().decode()
 
     def browser(self, user):
         client = Client()
@@ -148,6 +165,18 @@ class Payments(once_cases.Payments, Site):
         path = self.serve(view, lock="order {number}")
         self.assertEqual([self.pay(path, key).status for key in "112"], [302] * 3)
         self.assertEqual(self.charged, ["tea"] * 2)
+
+
+class ReturnUrls(once_cases.ReturnUrls, Site):
+    def test_a_function_stays_unlocked_on_get(self):
+        view = onceflight.django.once(lock="order 7")(lambda request: HttpResponse("form"))
+        django_views.urlpatterns.append(urls.path("function/", view))
+        self.block_order()
+        self.assertEqual(self.client.get("/function/").content, b"form")
+
+    async def test_a_get_over_asgi_commits_and_releases_its_lock(self):
+        path = self.serve_methods(self.order, ["GET"], lock="order {number}")
+        self.assertEqual([(await self.async_client.get(path)).content for _ in range(2)], [b"tea 1", b"tea 2"])
 
 
 class DecoratorsAbove(once_cases.Views, Site):

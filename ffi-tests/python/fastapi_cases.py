@@ -15,7 +15,7 @@ import httpx
 import jinja2
 import once_cases
 import wtforms
-from fastapi import BackgroundTasks, Depends, FastAPI, File, Form, HTTPException, Request, UploadFile
+from fastapi import APIRouter, BackgroundTasks, Depends, FastAPI, File, Form, HTTPException, Request, UploadFile
 from fastapi.responses import HTMLResponse, RedirectResponse, StreamingResponse
 from fastapi.testclient import TestClient
 from fastapi_app import Case, Item, User
@@ -23,13 +23,15 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 from starlette.applications import Starlette
 from starlette.authentication import AuthCredentials, AuthenticationBackend, SimpleUser
+from starlette.endpoints import HTTPEndpoint
 from starlette.middleware.authentication import AuthenticationMiddleware
 from starlette.middleware.sessions import SessionMiddleware
 from starlette.responses import PlainTextResponse
-from starlette.routing import Route
+from starlette.routing import Mount, Route
 from starlette.templating import Jinja2Templates
 
 import onceflight.sqlalchemy
+import onceflight.starlette
 from onceflight._once.work import Work
 from onceflight.fastapi import IdempotencyMiddleware, idempotency_key, once, provider_key
 
@@ -70,6 +72,21 @@ class Site(Case):
         self.app.post(f"/{name}/{{number}}")(once(**policy)(endpoint))
         return f"/{name}/7"
 
+    def serve_methods(self, view, methods, **policy):
+        def endpoint(request: Request, number: int, session: Annotated[Session, Depends(self.get_session)]):
+            self.request, self.session = request, session
+            return view("tea")
+
+        name, router, endpoint = uuid.uuid4().hex, APIRouter(), once(**policy)(endpoint)
+        for method in methods:
+            router.add_api_route("/{number}", endpoint, methods=[method])
+        self.app.include_router(router, prefix=f"/{name}")
+        return f"/{name}/7"
+
+    def fetch(self, method, path, headers):
+        response = self.client.request(method, path, headers=headers)
+        return response.status_code, response.headers, response.text
+
     def send(self, path, headers, fields, file):
         response = self.client.post(path, data=fields, files=file and {"file": ("a.txt", file)}, headers=headers)
         return response.status_code, response.headers, response.text
@@ -105,6 +122,30 @@ class Site(Case):
 
 class Shared(once_cases.Keys, once_cases.Commits, once_cases.Payments, Site):
     pass
+
+
+class ReturnUrls(once_cases.ReturnUrls, Site):
+    def test_starlette_routes_reveal_their_methods(self):
+        locked = onceflight.starlette.once(lock="order 7")
+
+        class Returned(HTTPEndpoint):
+            @locked
+            def get(self, request):
+                return PlainTextResponse("")
+
+        class WithForm(Returned):
+            post = Returned.get
+
+        def function():
+            return locked(lambda request: PlainTextResponse(""))
+
+        routes = [Route("/a", function()), Route("/b", Returned)]
+        routes += [Route("/c", function(), methods=["GET", "POST"]), Route("/d", WithForm)]
+        self.app = FastAPI(routes=[Mount("/shop", routes=routes)])
+        self.app.add_middleware(onceflight.starlette.IdempotencyMiddleware, db=self.engine)
+        self.client = TestClient(self.app, raise_server_exceptions=False)
+        self.block_order()
+        self.assertEqual([self.client.get(f"/shop/{name}").status_code for name in "abcd"], [409, 409, 200, 200])
 
 
 class WeakIdentities(once_cases.WeakIdentities, Site):

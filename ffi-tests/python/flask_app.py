@@ -136,6 +136,16 @@ class Site(Case):
         self.app.post(f"/{name}/<number>", endpoint=name)(decorator(endpoint))
         return f"/{name}/7"
 
+    def serve_methods(self, view, methods, **policy):
+        name, endpoint = uuid.uuid4().hex, once(**policy)(lambda number: view("tea"))
+        for method in methods:
+            self.app.add_url_rule(f"/{name}/<number>", name, endpoint, methods=[method])
+        return f"/{name}/7"
+
+    def fetch(self, method, path, headers):
+        response = self.client.open(path, method=method, headers=headers)
+        return response.status_code, response.headers, response.text
+
     def browser(self, user):
         client = self.app.test_client()
         client.get(f"/login/{user}" if user else "/")

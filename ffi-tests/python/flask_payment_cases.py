@@ -17,6 +17,10 @@ class Payments(once_cases.Payments, Site):
     pass
 
 
+class ReturnUrls(once_cases.ReturnUrls, Site):
+    pass
+
+
 class Locks(Case):
     def views(self, app):
         @app.before_request

@@ -7,6 +7,8 @@ they are also run on the servers. A `Site` is configured with `OPTIONS`, and has
 |-|-|
 | `serve(view, **policy)` | routes a new path to `view(what)` with @once, and returns that path for order 7 |
 | `serve_plain(view)` | does the same without @once |
+| `serve_methods(view, methods, **policy)` | routes these methods of a new path to `view("tea")` with @once |
+| `fetch(method, path, headers)` | sends a request without a body, and returns the same as `send` |
 | `browser(user)` | returns a new `client` that has seen a form, and has logged in unless the user is None |
 | `send(path, headers, fields, file)` | posts a form, and returns the status, the headers and the text |
 | `show_form()` | returns the headers and text of a page that has a key and asks to be cached publicly |
@@ -284,6 +286,41 @@ class Payments(Views):
 
     def test_a_view_that_is_not_repeatable_and_has_no_lock_gets_no_provider_key(self):
         self.assertEqual((self.pay(self.shop(), "1", "visa").status, self.sent), (500, []))
+
+
+class ReturnUrls(Views):
+    """Tests `lock=` in a view that accepts GET."""
+
+    def block_order(self):
+        """Leaves the order's lock blocked, so that each request that needs the lock gets 409."""
+        self.pay(self.serve(self.fails, lock="order {number}"))
+
+    def test_a_view_that_accepts_only_get_takes_the_lock(self):
+        path = self.serve_methods(self.order, ["GET"], lock="order {number}")
+        self.block_order()
+        self.assertEqual(self.fetch("GET", path, {})[0], 409)
+        self.assertIn(self.fetch("HEAD", path, {})[0], (405, 409))  # FastAPI doesn't route HEAD.
+
+    def test_a_view_that_also_accepts_post_stays_unlocked_on_get(self):
+        path = self.serve_methods(self.order, ["GET", "POST"], lock="order {number}")
+        self.block_order()
+        self.assertEqual([self.fetch(method, path, {})[0] for method in ("GET", "POST")], [200, 409])
+
+    def test_a_get_has_no_key_and_no_replay(self):
+        policies = {"lock": "order {number}"}, {"key": "order {number}"}, {}
+        for path in [self.serve_methods(self.order, ["GET"], **policy) for policy in policies]:
+            self.charged.clear()
+            replies = [Reply(*self.fetch("GET", path, {"Idempotency-Key": key})) for key in ("1", "1", '"')]
+            self.assertEqual([reply.text for reply in replies], ["tea 1", "tea 2", "tea 3"])
+
+    def test_a_repeatable_get_is_rolled_back_and_keeps_its_provider_key(self):
+        def view(what):
+            self.add(self.provider_key())
+            return self.respond("", 502 if len(self.charged) == 1 else 200)
+
+        path = self.serve_methods(view, ["GET"], lock="order {number}", repeatable=True)
+        self.assertEqual([self.fetch("GET", path, {})[0] for _ in range(2)], [502, 200])
+        self.assertEqual((len(self.orders()), len(set(self.charged))), (1, 1))
 
 
 class WeakIdentities(Views):

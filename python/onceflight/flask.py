@@ -49,7 +49,7 @@ from werkzeug.wsgi import get_input_stream
 from ._common.checks import Duration
 from ._http import cors, rules
 from ._http.pages import Document, Page, Problem
-from ._http.rules import OFF, VIEW_IN_WORKER, Answer, Headers, Refused, key_of, requirement_of
+from ._http.rules import VIEW_IN_WORKER, Answer, Headers, Refused, key_of
 from ._once import bodies
 from ._once.attempts import NO_PROVIDER_KEY
 from ._once.bodies import Body
@@ -57,7 +57,7 @@ from ._once.callers import GUEST, caller_of
 from ._once.forms import FORM, HAS_KEY, KEY_FIELD, UPLOAD, Html, adjust_headers, has_errors, hidden_field, is_form
 from ._once.naming import Head, NamedRequest
 from ._once.options import Options
-from ._once.policy import DECLARED, DEFAULT_POLICY, POLICY, Key, Policy, check_order
+from ._once.policy import DECLARED, DEFAULT_POLICY, POLICY, READS, Key, Policy, check_order
 from ._once.readers import NO_SESSION
 from ._once.readers import Session as CallerSession
 from ._once.sqlalchemy.database import SqlalchemyDatabase
@@ -149,7 +149,11 @@ class Idempotency:
     def run(self, policy: Policy, names: Mapping[str, Any], view: Callable[[], Any]) -> Any:
         """Calls the view if its request obtains the lead. Otherwise returns the replay or the rejection."""
         # A test may call the view directly.
-        if WILL_SETTLE not in request.environ or WORK in request.environ or requirement_of(request.method) == OFF:
+        if (
+            WILL_SETTLE not in request.environ
+            or WORK in request.environ
+            or not policy.protects(request.method, _methods)
+        ):
             return view()
         try:
             named = self._name_request(policy, names)
@@ -199,7 +203,7 @@ class Idempotency:
         if hasattr(current_app.view_functions.get(endpoint), "view_class"):
             endpoint += f".{request.method.lower()}"
         route, lock, key = policy.route(endpoint, names), policy.lock_name(names), None
-        if route is None:
+        if route is None and request.method not in READS:
             key = _key(policy)
             length = "" if is_form(request.mimetype) else str(request.content_length or "")
             if not self._options().rules.check(policy.requirement, request.method, key, length, header):
@@ -257,7 +261,7 @@ def once(
     ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. Names in braces
     refer to the view's arguments. You can also pass a function of those arguments. Every finished request releases the
     lock, so the view must check whether the order is already paid. A client key is optional. If a request has one, a
-    retry with that key still receives the first response.
+    retry with that key still receives the first response. A GET takes the lock only if its view accepts nothing else.
 
     ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
     runs it again. Pass ``provider_key()`` to your payment provider to make that safe. Without this option,
@@ -297,7 +301,7 @@ def provider_key() -> str:
     The key stays the same after a crash, an exception or a 5xx response. It changes once a request that called this
     function has finished, for example with a declined card. Call it only where you call the provider.
     """
-    if WILL_SETTLE not in request.environ and requirement_of(request.method) != OFF:
+    if WILL_SETTLE not in request.environ:
         return str(uuid4())  # A test calls the view directly.
     work: Optional[_FlaskWork] = request.environ.get(WORK)
     if work is None:
@@ -342,6 +346,14 @@ def _has_once(view: Callable[..., Any]) -> bool:
     kind = getattr(view, "view_class", None)
     methods = (getattr(kind, name, None) for name in (request.method.lower(), "dispatch_request"))
     return any(hasattr(it, POLICY) for it in (view, *methods))
+
+
+def _methods() -> List[str]:
+    """Returns the methods that the current view accepts on any of its routes."""
+    views = current_app.view_functions
+    view = views.get(request.endpoint or "")
+    routes = [route for route in current_app.url_map.iter_rules() if views.get(route.endpoint) is view]
+    return [method for route in routes for method in route.methods or ()]
 
 
 # Reading the request
@@ -466,8 +478,6 @@ class _SettlingMiddleware:
     def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
         is_for_proxy = "HTTP_ONCEFLIGHT_ATTEMPT" in environ
         start_response = changed(lambda head: adjust_headers(head, HAS_KEY in environ, is_for_proxy), start_response)
-        if requirement_of(environ["REQUEST_METHOD"]) == OFF:
-            return self._app(environ, start_response)
         environ[WILL_SETTLE] = True
         started: List[Tuple[str, Headers]] = []
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from string import Formatter
-from typing import Any, Callable, Mapping, NamedTuple, Optional, Union
+from typing import Any, Callable, Iterable, Mapping, NamedTuple, Optional, Union
 
-from .._http.rules import OPTIONAL, REQUIRED
+from .._http.rules import OFF, OPTIONAL, REQUIRED, requirement_of
 
 Key = Union[str, Callable[..., Any], None]
 
@@ -14,6 +14,8 @@ DECLARED = "_onceflight_is_declared"
 """The attribute that ``@once`` sets on the original view. Its wrapper has both this attribute and ``POLICY``."""
 POLICY = "_onceflight_policy"
 """The attribute in which the wrapper of ``@once`` stores its `Policy`."""
+READS = ("GET", "HEAD")
+"""The methods that may take a lock, but never have a key. The frameworks call the view of a GET for a HEAD, too."""
 
 
 class Route(NamedTuple):
@@ -52,6 +54,18 @@ class Policy:
     @property
     def requirement(self) -> int:
         return REQUIRED if self.requires_key and self.lock is None else OPTIONAL
+
+    def protects(self, method: str, accepted_methods: Callable[[], Iterable[str]]) -> bool:
+        """Returns whether a request claims anything. ``accepted_methods`` returns the methods of its view.
+
+        A GET has no key, but takes the lock of a view that accepts nothing else, such as a provider's return URL. In a
+        view that also accepts POST, the GET only shows a form, which must not wait for a running payment.
+        """
+        if requirement_of(method) != OFF:
+            return True
+        if self.lock is None or method not in READS:
+            return False
+        return set(accepted_methods()) - {"HEAD", "OPTIONS"} == {"GET"}
 
     def route(self, view: str, names: Mapping[str, Any], module: str = "") -> Optional[Route]:
         """Returns the route key, or None if the client has to supply a key."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial, wraps
-from typing import Any, Callable, Optional, Tuple, TypeVar, overload
+from typing import Any, Callable, List, Optional, Tuple, TypeVar, overload
 from uuid import uuid4
 
 from asgiref.sync import iscoroutinefunction, sync_to_async
@@ -53,7 +53,7 @@ def once(
     ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. The braces
     name the view's arguments; a function of those arguments works too. Every finished request releases the lock, so
     the view must check whether the order is already paid. A client key is optional. If a request has one, a retry with
-    that key still receives the first response.
+    that key still receives the first response. A GET takes the lock only in a class that accepts nothing else.
 
     ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
     runs it again. Pass ``provider_key(request)`` to your payment provider to make that safe. Without this option,
@@ -146,10 +146,23 @@ def name_of(view: Callable[..., Any], method: str) -> Tuple[str, str]:
     return view_class.__module__, f"{name}.{_handler(view, method)}"
 
 
+def methods_of(view: Callable[..., Any]) -> List[str]:
+    """Returns the methods that a view accepts. A function doesn't reveal its methods, so its list is empty."""
+    view_class = _class_of(view)
+    if view_class is None:
+        return []
+    options = getattr(view, "view_initkwargs", None) or getattr(view, "initkwargs", {})
+    allowed = options.get("http_method_names", getattr(view_class, "http_method_names", ()))
+    return [method.upper() for method in allowed if hasattr(view_class, _handler(view, method))]
+
+
 def _class_of(view: Callable[..., Any]) -> Any:
     return getattr(view, "view_class", None) or getattr(view, "cls", None)
 
 
 def _handler(view: Callable[..., Any], method: str) -> str:
     actions = getattr(view, "actions", None) or {}
-    return str(actions.get(method.lower(), method.lower()))
+    name = method.lower()
+    if name == "head" and name not in actions and not hasattr(_class_of(view), name):
+        name = "get"
+    return str(actions.get(name, name))

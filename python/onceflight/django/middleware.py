@@ -14,6 +14,7 @@ from django.core.handlers.base import BaseHandler
 from django.db import connections
 from django.http import HttpRequest
 from django.http.response import HttpResponseBase
+from django.urls import Resolver404, resolve
 
 from .._http.rules import ATTEMPT, KEEP_HEADER, NO_RESPONSE, NOT_EXECUTED, OFF, Refused, requirement_of, to_request
 from .._once.forms import CDN_CACHE_HEADERS, HAS_KEY, private_cache_control
@@ -24,7 +25,7 @@ from ..errors import NothingHappened
 from . import pages
 from .conf import database, options
 from .database import DjangoDatabase, is_unavailable
-from .decorators import KEY_ERROR, WORK, policy_of
+from .decorators import KEY_ERROR, WORK, methods_of, policy_of
 from .failures import has_error_message
 from .replays import REPLAY, Replay
 from .requests import name_request
@@ -60,7 +61,7 @@ class IdempotencyMiddleware:
         return self._finish(request, response)
 
     async def _call_async(self, request: HttpRequest) -> Any:
-        if requirement_of(request.method or "") == OFF:
+        if requirement_of(request.method or "") == OFF and not _takes_lock(request):
             return _adjust_headers(request, await self.get_response(request))
 
         async def respond() -> Any:
@@ -111,7 +112,7 @@ class IdempotencyMiddleware:
     ) -> Optional[HttpResponseBase]:
         policy = policy_of(view, request.method or "")
         setattr(request, POLICY, policy)
-        if requirement_of(request.method or "") == OFF:
+        if not policy.protects(request.method or "", lambda: methods_of(view)):
             return None
         uses_transaction = database() not in getattr(view, "_non_atomic_requests", ())
         if policy.is_repeatable and not uses_transaction:
@@ -195,6 +196,16 @@ class IdempotencyMiddleware:
         work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
         if work is not None:
             work.fail(error)
+
+
+def _takes_lock(request: HttpRequest) -> bool:
+    """Returns whether a GET will take a lock. The URL is resolved here, because Django hasn't chosen the view yet."""
+    method = request.method or ""
+    try:
+        view = resolve(request.path_info, getattr(request, "urlconf", None)).func
+    except Resolver404:
+        return False
+    return policy_of(view, method).protects(method, lambda: methods_of(view))
 
 
 def _discard_session(request: HttpRequest) -> None:

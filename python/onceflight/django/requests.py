@@ -18,7 +18,7 @@ from .._once.bodies import Body
 from .._once.callers import GUEST, Caller, caller_of
 from .._once.forms import FORM, KEY_FIELD, UPLOAD, is_form
 from .._once.naming import Head, NamedRequest
-from .._once.policy import Policy
+from .._once.policy import READS, Policy
 from .._once.readers import Session
 from . import pages
 from .conf import options
@@ -35,7 +35,9 @@ def name_request(request: HttpRequest, view: Callable[..., Any], policy: Policy,
         route = policy.route(name, {**names, "request": request}, module)
     # Django doesn't parse the form of a CSRF-exempt view, which may want to stream the upload.
     view_reads_body = getattr(view, "csrf_exempt", False) and not policy.requires_key and not hasattr(view, "cls")
-    if route is None:
+    if method in READS:
+        body = Body()
+    elif route is None:
         key = key_of(header)
         if not key and _may_have_field(request, policy, view_reads_body):
             body = _body(request, view_reads_body)

@@ -15,14 +15,14 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ..._asgi_response import encoded
-from ..._http.rules import NOT_EXECUTED, OFF, Answer, Refused, requirement_of
+from ..._http.rules import NOT_EXECUTED, Answer, Refused
 from ...errors import NothingHappened
 from ..policy import DECLARED, POLICY, Policy
 from ..sqlalchemy.database import SqlalchemyDatabase
 from ..sqlalchemy.work import SessionWork
 from .exchange import running_loop
 from .middleware import EXCHANGE
-from .requests import name_request
+from .requests import methods_of, name_request
 
 REQUEST = "onceflight_request"
 KEY, BEFORE_CHECKS = HIDDEN = "onceflight_key", "onceflight_before_checks"
@@ -77,7 +77,8 @@ async def _run(
 ) -> Any:
     middleware, exchange = request.scope.get(EXCHANGE, (None, None))
     is_async = inspect.iscoroutinefunction(view)
-    if requirement_of(request.method) == OFF or exchange is not None and exchange.is_active:
+    is_nested = exchange is not None and exchange.is_active
+    if is_nested or not policy.protects(request.method, lambda: methods_of(request)):
         return await (call() if is_async else run_in_threadpool(call))
     if exchange is None:
         raise RuntimeError("@once needs the middleware: app.add_middleware(IdempotencyMiddleware)")

@@ -1,4 +1,4 @@
-"""The ASGI middleware that creates an `Exchange` for each request that may have a key."""
+"""The ASGI middleware that creates an `Exchange` for each request."""
 
 from __future__ import annotations
 
@@ -62,9 +62,7 @@ class IdempotencyMiddleware:
         has_key: List[bool] = scope.setdefault(HAS_KEY, [])  # Copies of the scope share this list.
         is_for_proxy = header_of(scope, ATTEMPT) is not None
         send = changed(lambda head: adjust_headers(head, bool(has_key), is_for_proxy), send)
-        if requirement_of(scope["method"]) == OFF:
-            return await self.app(scope, receive, send)
-        if not self._is_checked:
+        if not self._is_checked and requirement_of(scope["method"]) != OFF:
             for route in getattr(scope.get("app"), "routes", ()):
                 check_order(getattr(route, "endpoint", None))
             self._is_checked = True

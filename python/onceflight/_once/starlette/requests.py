@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from copy import deepcopy
 from functools import partial
-from typing import IO, Any, Optional
+from typing import IO, Any, Iterator, List, Optional
 
 from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import FormData, UploadFile
@@ -20,7 +20,7 @@ from ..callers import GUEST, caller_of
 from ..forms import FORM, KEY_FIELD, is_form
 from ..naming import Head, NamedRequest
 from ..options import Options
-from ..policy import Policy, Route
+from ..policy import READS, Policy, Route
 from ..readers import NO_SESSION, Session
 
 IDENTITIES = ("id", "pk", "identity", "username", "sub", "email", "name")
@@ -32,6 +32,7 @@ BODY = "onceflight.body"  # This scope entry caches the parsed body.
 # This scope entry holds a copy of the session from before the endpoint's checks ran.
 SESSION = "onceflight.session"
 MAX_BODY_LEN = 16 << 20
+METHODS = ("GET", "POST", "PUT", "PATCH", "DELETE")
 
 
 async def name_request(
@@ -39,9 +40,10 @@ async def name_request(
 ) -> NamedRequest:
     """Derives the name of the request's record. ``user`` is the result of the user dependency. Raises Refused."""
     scope, header = request.scope, partial(header_of, request.scope)
-    key, body = key_of(header), Body()
+    key, body = None, Body()
     if _needs_body(request, policy):
         body = scope[BODY] = scope.get(BODY) or await _body(request)
+        key = key_of(header)
         key = key or body.fields.get(KEY_FIELD, key)
         if not options.rules.check(policy.requirement, request.method, key, str(len(body.payload)), header):
             key = None
@@ -57,6 +59,23 @@ async def name_request(
     return NamedRequest(options, head, body, caller, route or key, None, lock, _session(request))
 
 
+def methods_of(request: Request) -> List[str]:
+    """Returns the methods that the request's endpoint accepts on any of its routes."""
+    endpoint = request.scope.get("endpoint")
+    if isinstance(endpoint, type):  # An `HTTPEndpoint` has a method for each HTTP method.
+        return [method for method in METHODS if hasattr(endpoint, method.lower())]
+    routes = [request.scope.get("route"), *_routes(request.scope["app"])]
+    own_routes = [route for route in routes if getattr(route, "endpoint", None) == endpoint]
+    return [method for route in own_routes for method in getattr(route, "methods", None) or ()]
+
+
+def _routes(router: Any) -> Iterator[Any]:
+    # Newer versions of FastAPI keep an included router as a single route.
+    for route in getattr(getattr(router, "original_router", router), "routes", ()):
+        yield route
+        yield from _routes(route)
+
+
 async def capture(request: Request, policy: Policy) -> None:
     """Saves the session and the body for ``name_request``, because a dependency may change or consume them."""
     _session(request)
@@ -68,7 +87,7 @@ def _needs_body(request: Request, policy: Policy) -> bool:
     """Returns whether the request may have a client key, which is either in the body or compared together with it."""
     header = partial(header_of, request.scope)
     may_have_key = key_of(header) is not None or is_form(header("content-type") or "")
-    return policy.key is None and (policy.lock is None or may_have_key)
+    return request.method not in READS and policy.key is None and (policy.lock is None or may_have_key)
 
 
 def _can_buffer_body(request: Request) -> bool:
