@@ -168,7 +168,7 @@ class Locks(Clinic):
     def test_a_check_that_ran_before_the_previous_holder_finished_is_not_trusted(self):
         self.serve(lock="slot {slot}", repeatable=True)
         self.after_check = lambda: self.overtake_once(lambda: self.book("2"))
-        self.assertEqual([self.book().status_code for _ in range(2)], [503, 409])
+        self.assertEqual([self.book().headers.get("Onceflight-Problem") for _ in range(2)], ["in-progress", None])
         self.assertEqual(len(self.orders()), 1)
 
     def serve_payment(self, lock):
@@ -193,7 +193,9 @@ class Locks(Clinic):
             session.commit()
 
     def assert_second_tab_is_rejected(self, response):
-        self.assertEqual((response.status_code, response.headers["Retry-After"]), (503, "1"))
+        self.assertEqual((response.status_code, response.headers["Onceflight-Problem"]), (409, "in-progress"))
+        self.assertIn("Retry-After", response.headers)
+        self.assertIn("another request was working on the same resource", response.json()["detail"])
         self.assertEqual((self.book().status_code, len(self.charged)), (410, 1))
 
     def test_a_tab_that_is_overtaken_after_its_check_does_not_charge(self):

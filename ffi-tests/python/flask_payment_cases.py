@@ -45,7 +45,7 @@ class Locks(Case):
             self.db.session.add(self.Order(id=1, what="unpaid"))
             self.db.session.commit()
             has_snapshot = self.db.session.connection().get_isolation_level() == "REPEATABLE READ"
-        self.assertEqual(self.post("/pay", overtaken=1).status_code, 503 if has_snapshot else 200)
+        self.assertEqual(self.post("/pay", overtaken=1).status_code, 409 if has_snapshot else 200)
         self.assertEqual((self.post("/pay", "2").text, len(self.charged)), ("paid", 1))
 
 

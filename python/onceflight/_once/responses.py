@@ -35,6 +35,12 @@ ROUTE_PROBLEMS = {
 """The problem texts for a view with ``key=`` or ``lock=``. They replace the default advice to use a new key, because
 the client can't choose such a key.
 """
+LOCK_IS_BUSY = {
+    "title": "Another request is in progress",
+    "detail": "This request wasn't executed, because another request was working on the same resource. Send it again"
+    " later.",
+}
+"""The texts of ``in-progress`` for a request that another holder of its lock has kept out. It may have no key."""
 
 
 def rejection(
@@ -52,7 +58,9 @@ def rejection(
     to poll for. ``blocked_epoch`` identifies the blocked request for operators.
     """
     html, overrides = "", dict(ROUTE_PROBLEMS.get(reason, {}) if request.has_route_key or has_lock else {})
-    if reason == IN_PROGRESS and can_poll and request.csrf_field is not None and request.name is not None:
+    if reason == IN_PROGRESS and not can_poll:
+        overrides.update(LOCK_IS_BUSY)
+    elif reason == IN_PROGRESS and request.csrf_field is not None and request.name is not None:
         html = polling_form(request.csrf_field, request.key, request.name.fingerprint or b"")
     if blocked_epoch is not None:
         overrides["reference"] = code = reference(blocked_epoch)

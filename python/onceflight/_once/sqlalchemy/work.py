@@ -12,10 +12,13 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
+from ..._http.rules import Answer
+from ...errors import Overloaded
+from .. import responses
 from ..database import codes_of, is_contention
 from ..naming import NamedRequest
 from ..policy import Policy
-from ..records import BUSY
+from ..records import BUSY, IN_PROGRESS
 from ..work import ER_TABLE_DEF_CHANGED, LeaseLost, Work
 from .database import SqlalchemyDatabase, is_unavailable, records_on
 from .drivers import has_write_lock, in_sqlite_transaction
@@ -56,11 +59,21 @@ class SessionWork(Work):
         except BaseException as error:
             with suppress(Exception):  # The first error is the one to report.
                 self.fail(error)
-            if not (
-                isinstance(error, LeaseLost) or is_unavailable(error) or is_contention(getattr(error, "orig", None))
-            ):
+            if isinstance(error, LeaseLost):
+                self.early_response = self._outdated_rejection()
+            elif is_unavailable(error) or is_contention(getattr(error, "orig", None)):
+                self.early_response = self.rejection(BUSY)
+            else:
                 raise
-            self.early_response = self.rejection(BUSY)
+
+    def _outdated_rejection(self) -> Answer:
+        """Rejects a request that has read data which another request may have changed since. The database is working,
+        so the client is told that its order or the server is busy.
+        """
+        has_lock = self.request.lock is not None
+        return responses.rejection(
+            self.request, IN_PROGRESS if has_lock else Overloaded.code, has_lock=has_lock, can_poll=False
+        )
 
     def _start(self) -> None:
         """Raises LeaseLost if the request has read data that the previous holder of its lock may have changed."""
@@ -122,7 +135,7 @@ class SessionWork(Work):
             if locked is None or database.call(lambda: _data_version_of(locked)) != self._data_version:
                 database.call(lambda: _restart_transaction(self._connection()))
                 self.fail(LeaseLost())
-                self.early_response = self.rejection(BUSY)
+                self.early_response = self._outdated_rejection()
 
     def _prepare_for_claim(self) -> None:
         connection = self._connection()
