@@ -3,11 +3,13 @@
 import asyncio
 import contextlib
 import functools
+import threading
 import unittest
 
-from onceflight import Stale, Table, Timeout
+from onceflight import Stale, Table, Timeout, WouldDeadlock
 
 from stores import Sqlite, Thread, on_every_store
+from support import PATIENCE
 
 
 class Cases:
@@ -35,6 +37,47 @@ class Cases:
         with self.assertRaises(Stale), table.one_at_a_time(key) as lead:
             Thread(take_over).result()
             self.assertRaises(Stale, lead.renew)
+
+    def test_threads_and_tasks_share_one_lock_object(self):
+        table, key, steps = self.table(), self.key(), []
+        lock, async_lock = table.one_at_a_time(key), table.aio.one_at_a_time(key)
+
+        def on_thread(number):
+            with lock:
+                steps.append(number)
+                self.assertRaises(WouldDeadlock, lock.__enter__)
+                steps.append(number)
+
+        async def in_task(number):
+            async with async_lock:
+                steps.append(number)
+                await asyncio.sleep(0)
+                steps.append(number)
+
+        async def main():
+            await asyncio.gather(*map(in_task, range(3, 6)))
+
+        threads = [Thread(on_thread, number) for number in range(3)]
+        asyncio.run(main())
+        for thread in threads:
+            thread.result()
+        self.assertEqual((sorted(steps[::2]), steps[::2]), (list(range(6)), steps[1::2]))
+
+    def test_holder_that_lost_a_shared_lock_object_does_not_release_its_successor(self):
+        lock = self.table(lease=0.05, heartbeat=False).one_at_a_time(self.key())
+        has_entered, may_leave = threading.Event(), threading.Event()
+
+        def hold():
+            with self.assertRaises(Stale), lock:
+                has_entered.set()
+                may_leave.wait(PATIENCE)
+
+        first = Thread(hold)
+        has_entered.wait(PATIENCE)
+        with lock as lead:
+            may_leave.set()
+            first.result()
+            lead.renew(60)
 
     def test_decorated_coroutines_do_not_overlap(self):
         table, key = self.table(), self.key()

@@ -85,39 +85,73 @@ def _reject_lazy(result: Any, fn: Callable[..., Any], title: str) -> Any:
     return result
 
 
+class _Blocks:
+    """The open ``with`` blocks of one lock object. There are several if a holder's lease has ended."""
+
+    def __init__(self) -> None:
+        self._entered: list[tuple[object, Any]] = []
+
+    def add(self, owner: object, block: Any) -> None:
+        self._entered.append((owner, block))
+
+    def take(self, owner: object) -> Any:
+        """Removes the block of this thread or task. A framework may leave a block on another thread than the one that
+        entered it, and then gets the oldest block.
+        """
+        entered = self._entered.copy()
+        if not entered:
+            raise RuntimeError("this lock from one_at_a_time is not held")
+        entry = next((entry for entry in entered if entry[0] == owner), entered[0])
+        self._entered.remove(entry)
+        return entry[1]
+
+
 class Lock(_Decorator):
-    """A context manager for one ``with`` block, or a decorator."""
+    """A context manager that any number of threads may share, or a decorator."""
 
     def __init__(self, table: Table, key: object, timeout: Duration | None) -> None:
         super().__init__(table, key, timeout)
-        self._block = _hold(table, key, timeout)
+        self._blocks = _Blocks()
 
     def __enter__(self) -> Lead:
-        return self._block.__enter__()
+        block = _hold(*self._arguments)
+        lead = block.__enter__()
+        self._blocks.add(get_ident(), block)
+        return lead
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._block.__exit__(kind, error, trace)
+        self._blocks.take(get_ident()).__exit__(kind, error, trace)
 
 
 class AsyncLock(_Decorator):
-    """A context manager for one ``async with`` block, or a decorator."""
+    """An asynchronous context manager that any number of tasks may share, or a decorator."""
 
     def __init__(self, table: Table, key: object, timeout: Duration | None) -> None:
         super().__init__(table, key, timeout)
-        self._block = _hold_async(table, key, timeout)
+        self._blocks = _Blocks()
 
     async def __aenter__(self) -> Lead:
-        return await self._block.__aenter__()
+        block = _hold_async(*self._arguments)
+        lead = await block.__aenter__()
+        self._blocks.add(_current_task(), block)
+        return lead
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._block.__aexit__(kind, error, trace)
+        await self._blocks.take(_current_task()).__aexit__(kind, error, trace)
 
     def _awaits(self, fn: Callable[..., Any]) -> bool:
         return True
+
+
+def _current_task() -> asyncio.Task[Any] | None:
+    try:
+        return asyncio.current_task()
+    except RuntimeError:  # The garbage collector closes an unfinished coroutine outside its loop.
+        return None
 
 
 @contextmanager
