@@ -70,6 +70,24 @@ class Keys(unittest.TestCase):
                 self.assertEqual(table.run(key, self.fail), number, key)
 
 
+class Batches(unittest.TestCase):
+    def results(self, keys, series):
+        return Table().run_many(keys, lambda _: series)
+
+    def test_series_is_read_by_label_or_by_position(self):
+        prices = pandas.Series({"tea": 3, "jam": 5})
+        self.assertEqual(self.results(["jam", "tea"], prices), [5, 3])
+        self.assertEqual(self.results(["jam", "tea"], pandas.Series([5, 3])), [5, 3])
+        self.assertEqual(self.results([[7], [8]], pandas.Series([5, 3])), [5, 3])
+        self.assertEqual(self.results([1, 0], pandas.Series([3, 5]).loc[[1, 0]]), [5, 3])
+        self.assertIs(type(self.results(["jam", "tea"], prices)[0]), int)
+
+    def test_series_that_could_give_a_key_the_wrong_result_is_rejected(self):
+        self.assertRaisesRegex(TypeError, "tolist", self.results, ["jam", "tea"], pandas.Series([5, 3], index=[9, 4]))
+        self.assertRaisesRegex(ValueError, "tolist.*to_dict", self.results, [1, 0], pandas.Series([5, 3]))
+        self.assertRaisesRegex(ValueError, "1 results for 2", self.results, ["jam", "tea"], pandas.Series({"tea": 3}))
+
+
 class Results(Sqlite, unittest.TestCase):
     def test_followers_get_numpy_numbers(self):
         counts = numpy.array([3, 4])

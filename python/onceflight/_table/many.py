@@ -101,11 +101,12 @@ class Many(Base):
         """``run`` for many keys. Calls fn with a list of the keys that are neither cached nor in flight, and then waits
         for the remaining keys. Returns all results in the order of ``keys``.
 
-        ``fn`` returns one result per key, as a sequence in the same order or as a dict. Its list never contains a key
-        twice. ``fn`` is called again for keys whose leaders have given up. If ``fn`` raises, the exception is the
-        outcome of all keys in its list, and is raised here. A wrong number of results counts as a ValueError from
-        ``fn``. With ``at_most_once``, even NothingHappened blocks the keys if ``fn`` got several keys, because ``fn``
-        may have finished the work for some of them.
+        ``fn`` returns one result per key, as a sequence in the same order, as a dict, or as a pandas Series that has
+        the keys as its labels or a default index. Its list never contains a key twice. ``fn`` is called again for keys
+        whose leaders have given up. If ``fn`` raises, the exception is the outcome of all keys in its list, and is
+        raised here. A wrong number of results counts as a ValueError from ``fn``. With ``at_most_once``, even
+        NothingHappened blocks the keys if ``fn`` got several keys, because ``fn`` may have finished the work for some
+        of them.
 
         If ``run`` would raise an error such as Mismatch or Unknown for one key, the other keys are still processed, and
         the first such error is raised afterwards. With ``return_exceptions``, each error is returned in the list
@@ -172,6 +173,8 @@ class AsyncMany:
 
 
 def _result_per_key(keys: list[Any], returned: Any) -> list[Any]:
+    if hasattr(returned, "keys") and any(base.__name__ == "Series" for base in type(returned).__mro__):
+        returned = _series_in_order(keys, returned)
     if isinstance(returned, Mapping):
         for key in keys:
             if key not in returned:
@@ -188,6 +191,34 @@ def _result_per_key(keys: list[Any], returned: Any) -> list[Any]:
             "return one for each key, in their order"
         )
     return results
+
+
+def _series_in_order(keys: list[Any], series: Any) -> list[Any]:
+    """Returns the values of a pandas Series by label if its labels are the keys, or by position if it has no labels."""
+    index = series.keys()
+    labels = list(index)
+    values = list(series)
+    if labels == keys or len(labels) != len(keys):
+        return values
+    has_default_index = labels == list(range(len(labels)))
+    by_label = dict(zip(labels, values))
+    try:
+        has_keys_as_labels = len(by_label) == len(keys) and by_label.keys() == set(keys)
+    except TypeError:  # A key such as a list cannot be a label.
+        has_keys_as_labels = False
+    if has_keys_as_labels and has_default_index and type(index).__name__ == "RangeIndex":
+        raise ValueError(
+            "the function returned a Series whose default index also consists of the keys, in another order: return "
+            "series.tolist() if it is in the order of the keys, or series.to_dict() if its labels are the keys"
+        )
+    if has_keys_as_labels:
+        return [by_label[key] for key in keys]
+    if has_default_index:
+        return values
+    raise TypeError(
+        "the function returned a Series whose labels are not the keys: return series.tolist() if it has one result "
+        "for each key, in their order"
+    )
 
 
 def _is_sequence(value: Any) -> bool:
