@@ -15,7 +15,7 @@ import pydantic
 from openai.types.chat import ChatCompletion
 from pydantic import BaseModel, ConfigDict, Field, HttpUrl, RootModel, SecretStr
 
-from onceflight import typed_json
+from onceflight import dedupe, typed_json
 
 from stores import Sqlite
 
@@ -106,6 +106,15 @@ class Stored(Sqlite, unittest.TestCase):
             self.assertEqual(typed_json.loads(text), Line())
         with mock.patch.dict(globals(), Line=changed(cents=(int, ...), currency=(str, ...))):
             self.assertRaisesRegex(typed_json.Outdated, "has no currency", typed_json.loads, text)
+
+    def test_renamed_field_is_computed_again_only_with_the_default_key(self):
+        model = functools.partial(pydantic.create_model, "Line", __module__=__name__)
+        for options, expected in (({}, "Rome"), ({"key": str}, None)):
+            load = dedupe(self.table(), scope=self.key(), **options)(lambda day: [Line(town="Rome", city="Rome")])
+            with mock.patch.dict(globals(), Line=model(town=(str, None))):
+                load("May")
+            with mock.patch.dict(globals(), Line=model(city=(str, None))):
+                self.assertEqual(load("May")[0].city, expected)
 
     def test_arrays_keep_items_type_and_shape(self):
         ragged = numpy.empty(2, object)

@@ -204,6 +204,21 @@ class OverAStore(Sqlite, unittest.TestCase):
         asyncio.run(main())
         self.assertEqual(len(calls), 1)
 
+    def test_advice_of_not_kept_cures_it(self):
+        table, scope = self.table(), self.key()
+        load = dedupe(table, scope=scope)(lambda day: range(day))
+        with self.assertWarnsRegex(RuntimeWarning, "pickle.*version=.*forget"):
+            load(3)
+        self.assertRaisesRegex(NotKept, "pickle.*version=.*forget", load, 3)
+        cured = dedupe(table, scope=scope, serializer=pickle, version=2)(load.__wrapped__)
+        self.assertEqual([cured(3), cured(3)], [range(3)] * 2)
+
+    def test_not_kept_record_of_an_older_release_gets_the_advice(self):
+        table, key = self.table(), self.key()
+        record = b'{"note": "00", "kind": "onceflight.errors.NotKept", "text": "use pickle"}'
+        table.begin(key).complete(record, status=_records.FAILED)
+        self.assertRaisesRegex(NotKept, "use pickle.*version=", table.run, key, self.fail)
+
     def test_older_release_does_not_repeat_unkept_work(self):
         """An older release reads the record as an exception of the work."""
         table, key = self.table(), self.key()
@@ -284,6 +299,13 @@ class ChangedClasses(Sqlite, unittest.TestCase):
             with define(new), self.assertLogs("onceflight"):
                 self.assertEqual(table.run(key, lambda: new(2, day), fingerprint="May"), new(2, day))
             table.forget(key)
+
+    def test_renamed_dataclass_field_is_recomputed_with_the_default_key(self):
+        load = dedupe(self.table(), scope=self.key())(lambda: globals()["Report"]("Rome"))
+        with define(report(("town", str, None))):
+            load()
+        with define(report(("city", str, None))), self.assertLogs("onceflight"):
+            self.assertEqual(load().city, "Rome")
 
     def test_result_of_a_removed_class_is_recomputed(self):
         for serializer in (typed_json, pickle):

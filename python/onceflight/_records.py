@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Optional, Union
 from . import typed_json
 from ._values.callee import single_use_advice
 from ._values.changes import change_of
-from ._values.names import printable
+from ._values.names import is_default_key, printable
 from ._objects import Link, Objects, Outcome
 from ._common.warn import warn
 from .errors import CalleeFailed, NotKept
@@ -42,6 +42,10 @@ VALUE = 0
 FAILED = int.from_bytes(b"fail", "big")  # a status that nobody else has
 NOT_KEPT = f"{NotKept.__module__}.{NotKept.__qualname__}"
 LOST = "the work was done, and mustn't be done again, but its result wasn't kept"
+CURE = (
+    ". The store remembers that for the TTL, even after you have changed the function or its serializer. If the work "
+    "may be repeated, also give dedupe a new version=, or call forget for this key"
+)
 LONGEST_MESSAGE = 4096  # characters of an exception's text
 
 _MARK = os.urandom(8).hex()  # tells this process's leads from those of others with the same numbers
@@ -74,7 +78,7 @@ class Result:
         if self.spare is not None:
             warn(f"others get the result as typed_json writes it: {self.lost}")
         elif self.lost:
-            warn(f"only this caller gets the result, and all others NotKept: {self.lost}")
+            warn(f"only this caller gets the result, and all others NotKept: {self.lost}{CURE}")
         elif self.change:
             warn(
                 f"a result in a store isn't quite what the function returned: {self.change}. Return it like that, or give "
@@ -125,6 +129,8 @@ def read(objects: Objects, name: bytes, response: Response, link: Optional[Link]
     """What a run gives who did not lead it: a value, or an outcome of this process. What isn't a run's is a Response."""
     if response.status == VALUE:
         try:
+            if serializer in (typed_json, typed_json.exact) and is_default_key(name):
+                return typed_json._loads_current(response.data)
             return serializer.loads(response.data)
         except Exception as error:
             unreadable = Unreadable(
@@ -147,7 +153,7 @@ def read(objects: Objects, name: bytes, response: Response, link: Optional[Link]
         if outcome is not None:
             return outcome
     if told["kind"] == NOT_KEPT:
-        raise NotKept(told["text"])
+        raise NotKept(told["text"].removesuffix(CURE) + CURE)  # earlier releases stored no such advice
     raise CalleeFailed(told["text"], told["kind"])
 
 

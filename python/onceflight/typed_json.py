@@ -61,6 +61,13 @@ def loads(data: Union[str, bytes]) -> Any:
     return json.loads(data)
 
 
+def _loads_current(data: bytes) -> Any:
+    """Like ``loads``, but a value that would lose a field is ``Outdated``. This suits work that may be repeated."""
+    if data[:1] == MARK.encode():
+        return json.loads(data[1:], object_hook=_unpack_current)
+    return json.loads(data)
+
+
 class Exact:
     """``serializer=typed_json.exact``"""
 
@@ -161,6 +168,21 @@ def _pack(value: Any) -> Any:
 def _unpack(members: Dict[str, Any]) -> Any:
     tag = next(iter(members), "")
     return _READERS[tag](members[tag]) if tag.startswith(MARK) else members
+
+
+def _unpack_current(members: Dict[str, Any]) -> Any:
+    if "!pydantic" in members:
+        (name, *_), state = members["!pydantic"]
+        if removed := third_party.removed_fields(_find(name, third_party.model_classes()), state):
+            raise Outdated(f"a {name} has no field {removed[0]} any more")
+    elif "!dataclass" in members:
+        name, state = members["!dataclass"]
+        kind = _find(name, object)
+        fields = {field.name for field in dataclasses.fields(kind)} if dataclasses.is_dataclass(kind) else set()
+        # An attribute that is no field may come from `__post_init__`. Only beside a new field does it suggest a rename.
+        if (removed := list(state.keys() - fields)) and fields - state.keys():
+            raise Outdated(f"a {name} has no field {removed[0]} any more")
+    return _unpack(members)
 
 
 def _pack_tuple(value: Tuple[Any, ...], pack: Callable[[Any], Any] = _pack) -> List[Any]:

@@ -24,10 +24,11 @@ Over a store, ``_lead_over_store`` settles as follows. The leader always gets it
 | returns an unstorable value | completed, for the ttl | get ``NotKept`` (1) | get ``NotKept`` (1) |
 | is interrupted, as by Ctrl-C | abandoned | one becomes the leader (2) | one becomes the leader (2) |
 | raises, and ``_abandons`` is true | abandoned | get the exception | one becomes the leader (2) |
-| raises otherwise | completed, and not cached | get the exception | get ``CalleeFailed`` |
+| raises otherwise | completed, and not cached | get the exception | get ``CalleeFailed`` (3) |
 
 (1) The followers still get the value if it is None, a bool or a number; see ``Result.spare``.
 (2) With ``at_most_once``, the followers get ``Unknown`` instead.
+(3) With the default key of ``@dedupe``, they begin again instead, so that each process raises the real exception.
 
 If the store rejects a result, the leader gets ``Unrecorded``. A leader that has been superseded gets ``Stale``. Both
 errors carry the value. In memory, ``_share`` and ``_share_error`` settle in the same way, but share the object itself.
@@ -50,6 +51,7 @@ from .._native import (
     DEFAULT,
     E_STALE,
     E_TIMEOUT,
+    FOREVER,
     LEAD,
     REPLAYED,
     LeadInfo,
@@ -62,10 +64,11 @@ from .._native import (
     raw_complete_event,
 )
 from .._objects import Link, Objects, Outcome
-from .._records import FAILED, LOST, VALUE, Result, Unreadable, described, read, write
+from .._records import CURE, FAILED, LOST, VALUE, Result, Unreadable, described, read, write
 from .._request import make_request
 from .._values.callee import is_time_limit
-from ..errors import NothingHappened, NotKept, OnceflightError, Stale, TooLarge, Unrecorded
+from .._values.names import is_default_key
+from ..errors import CalleeFailed, NothingHappened, NotKept, OnceflightError, Stale, TooLarge, Unrecorded
 from ..outcome import ASKED, NOTHING, STARTED, Grant, Response, describe, restore_leader
 from . import open_transaction
 from .background import Refresh
@@ -268,6 +271,8 @@ def steps(
                         table._probed()
                     request = make_request(name, None, None, None, None, 0)
                 link = link or objects.enter(name)
+                timeout_ms = request.timeout_ms
+                waiting_since = monotonic()
                 yield Begin(request, grant, name)
                 grant = cast(Grant, reply[0])
                 code = grant.event.outcome
@@ -287,6 +292,12 @@ def steps(
                 is_valid = None
                 try:
                     reply[0] = read(objects, name, response, link, serializer)
+                except CalleeFailed:
+                    if replayed or not is_default_key(name):
+                        raise
+                    if request is not None and timeout_ms != FOREVER:
+                        request.timeout_ms = max(timeout_ms - int((monotonic() - waiting_since) * 1000), 0)
+                    continue
                 except Unreadable as error:
                     if not (drops_left and error.is_outdated):
                         raise
@@ -522,7 +533,7 @@ def _settle_unkept(table: Base, grant: Grant, name: bytes, result: Result, reply
     These records are tried in order until one fits the size limit: ``NotKept`` with the fallback value, ``NotKept``
     alone, or a record without a response.
     """
-    not_kept = NotKept(f"{LOST}: {result.lost}")
+    not_kept = NotKept(f"{LOST}: {result.lost}{CURE}")
     if result.spare is not None:
         yield Settle(grant, FAILED, described(0, not_kept, result.spare))
     if result.spare is None or isinstance(reply[0], TooLarge):

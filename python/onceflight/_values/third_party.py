@@ -69,6 +69,10 @@ def missing_fields(kind: Any, state: dict[str, Any]) -> list[str]:
     return [name for name, field in kind.model_fields.items() if name not in state["fields"] and field.is_required()]
 
 
+def removed_fields(kind: Any, state: dict[str, Any]) -> list[str]:
+    return [name for name in state["fields"] if name not in kind.model_fields and not name.startswith("_")]
+
+
 def restore_model(kind: Any, state: dict[str, Any]) -> Any:
     """Rebuilds a model without running validators. Fields that have been added to the class since the model was stored
     get their defaults, and fields that have been removed are dropped.
