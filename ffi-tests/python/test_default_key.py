@@ -5,18 +5,25 @@ import dataclasses
 import functools
 import inspect
 import itertools
+import json
 import random
+import re
+import time
 import unittest
 from array import array
-from datetime import date, datetime, timezone
+from datetime import date, datetime, timedelta, timezone, tzinfo
 from http import HTTPStatus
 from typing import NamedTuple
+from unittest import mock
 from zoneinfo import ZoneInfo
 
-from onceflight import Table, dedupe
+from onceflight import CalleeFailed, Table, dedupe
 from onceflight._dedupe.arguments import ArgumentKey
+from onceflight._table import run
+from onceflight._values.names import encode_argument
 
 from stores import Sqlite
+from support import PATIENCE, Thread
 
 MISSING = object()
 
@@ -24,6 +31,51 @@ MISSING = object()
 @dataclasses.dataclass
 class Filter:
     ward: object
+
+
+class Offset(tzinfo):
+    """A time zone without ``==``, like those of pytz."""
+
+    def __init__(self, hours=0):
+        self.hours = hours
+
+    def utcoffset(self, _):
+        return timedelta(hours=self.hours)
+
+
+def reference_encoding(value):
+    """States the format of containers in the simplest way."""
+
+    def tagged(tag, items):
+        return b"\xff%s:%s" % (tag, b"".join(b"%d:%s" % (len(item), item) for item in items))
+
+    if type(value) is dict:
+        return tagged(b"dict", sorted(map(reference_encoding, value.items())))
+    if type(value) in (list, tuple):
+        return tagged(type(value).__name__.encode(), map(reference_encoding, value))
+    return encode_argument(value)
+
+
+def random_maker(rng, depth):
+    """Returns a function that makes values of a similar shape, so that lists of them are often uniform."""
+    scalars = [
+        lambda: rng.randrange(-20, 10 ** rng.choice((1, 9, 130))),
+        lambda: rng.choice((0.0, -0.0, 1e300, float("nan"), rng.random())),
+        lambda: "x" * rng.choice((0, 1, 2, 127, 128)),
+        lambda: rng.choice((None, True, 1, 1.0, "1", "é", "\ud800", b"1", date(2026, 5, 1), HTTPStatus.OK)),
+        lambda: rng.choice(("é", "e")),
+    ]
+    if not depth:
+        return rng.choice(scalars)
+    makers = [random_maker(rng, rng.randrange(depth)) for _ in range(rng.choice((1, 1, 2)))]
+    lengths, kind = rng.sample((0, 1, 2, 3, 9, 12), rng.choice((1, 1, 2))), rng.choice((list, tuple, dict))
+    key = rng.choice((lambda index: "key" * index, lambda index: rng.choice((index, float(index), str(index)))))
+
+    def make():
+        items = [makers[index % len(makers)]() for index in range(rng.choice(lengths))]
+        return {key(index): item for index, item in enumerate(items)} if kind is dict else kind(items)
+
+    return make
 
 
 def counting(table, fn):
@@ -57,6 +109,56 @@ class Functions(Sqlite, unittest.TestCase):
         values += [memoryview(array(code, [1])) for code in "iI"]
         load = counting(Table(completed_ttl=60), lambda value: None)
         self.assertEqual([load(value) for value in values * 2], list(range(1, len(values) + 1)) * 2)
+
+    def test_classes_functions_time_zones_and_patterns_are_arguments(self):
+        values = [Filter, Stock, int, len, json.loads, str.lower, str.upper, counting, [Filter], Filter(Stock)]
+        values += [
+            ZoneInfo("UTC"),
+            ZoneInfo("Europe/Rome"),
+            timezone.utc,
+            Offset(1),
+            Offset(2),
+            Filter(ZoneInfo("UTC")),
+        ]
+        values += [re.compile("a"), re.compile(b"a"), re.compile("a", re.I), "a"]
+        for table, options in itertools.product((Table(completed_ttl=60), self.table()), ({}, {"key": lambda it: it})):
+            numbers = itertools.count(1)
+            load = dedupe(table, scope="load", **options)(lambda value: next(numbers))
+            self.assertEqual([load(value) for value in values * 2], list(range(1, len(values) + 1)) * 2)
+
+    def test_objects_that_their_names_do_not_identify_are_rejected(self):
+        class Local:
+            pass
+
+        load = counting(Table(), lambda value: None)
+        impostor = functools.wraps(counting)(lambda: None)
+        for value in (Local, lambda: None, impostor, Stock(), self.fail, [].append, functools.partial(len)):
+            self.assertRaisesRegex(TypeError, "argument 'value'.*key=", load, value)
+
+    def test_function_that_is_defined_again_has_new_keys(self):
+        load = counting(Table(completed_ttl=60), lambda value: None)
+        for expected in (1, 2):
+            with mock.patch.dict(globals()):
+                exec("def score(): pass", globals())
+                self.assertEqual([load(globals()["score"]) for _ in range(2)], [expected] * 2)
+
+    def test_default_values_that_had_no_encoding_keep_their_keys(self):
+        key = ArgumentKey(lambda zone=ZoneInfo("UTC"), parse=len, kinds=(int,), offset=Offset(): None)  # noqa: B008
+        self.assertEqual(
+            key.encode((), {}), b"\xffargs:zone=8:\xffdefaultparse=8:\xffdefaultkinds=8:\xffdefaultoffset=8:\xffdefault"
+        )
+
+    def test_containers_agree_with_the_reference_encoding(self):
+        rng = random.Random(1)
+        for _ in range(600):
+            value = random_maker(rng, 3)()
+            self.assertEqual(encode_argument(value), reference_encoding(value))
+
+    def test_list_that_contains_itself_many_times_is_rejected(self):
+        for extra in ([], [[]]):
+            itself = []
+            itself += [itself] * 10 + extra
+            self.assertRaisesRegex(TypeError, "contains itself", encode_argument, itself)
 
     def test_order_counts_only_for_variadic_keywords(self):
         load = counting(Table(completed_ttl=60), lambda a, b, **more: None)
@@ -120,6 +222,44 @@ class Functions(Sqlite, unittest.TestCase):
 
     def test_bare_decorator_asks_for_a_table(self):
         self.assertRaisesRegex(TypeError, r"@dedupe\(table\)", dedupe, lambda: None)
+
+
+class FailureInAnotherProcess(Sqlite, unittest.TestCase):
+    """Each table stands for another process."""
+
+    def follow(self, call, **options):
+        """Returns the exception of a call that has received the failure of another table's leader."""
+
+        def fail(item):
+            raise LookupError("in the follower")
+
+        def lead(item):
+            followers.append(Thread(call, dedupe(self.table(), scope=scope, **options), fail))
+            time.sleep(head_start)
+            raise LookupError("in the leader")
+
+        # No event shows that another process waits, so this repeats until the follower has read the leader's record.
+        for head_start in (0.02 * 2**attempt for attempt in range(10)):
+            scope, followers = self.key(), []
+            with mock.patch.object(run, "read", wraps=run.read) as read:
+                self.assertRaises(LookupError, dedupe(self.table(), scope=scope, **options)(lead), "tea")
+                with self.assertRaises(Exception) as raised:
+                    followers[0].result()
+            if read.called:
+                return raised.exception
+
+    def test_follower_with_the_default_key_raises_the_real_exception(self):
+        def in_task(decorate, fn):
+            async def load(item):
+                return fn(item)
+
+            return asyncio.run(decorate(load)("tea"))
+
+        for call, timeout in ((lambda decorate, fn: decorate(fn)("tea"), None), (in_task, PATIENCE)):
+            self.assertEqual(repr(self.follow(call, timeout=timeout)), "LookupError('in the follower')")
+
+    def test_follower_with_an_explicit_key_does_not_run_the_function(self):
+        self.assertIsInstance(self.follow(lambda decorate, fn: decorate(fn)("tea"), key=str), CalleeFailed)
 
 
 class Stock:

@@ -115,7 +115,16 @@ class Keys(TestCase):
         itself = []
         itself.append(itself)
         with Table() as table:
-            for key in (None, ("a", None), object(), int, [object()], itself, self.fail, SimpleNamespace(a=lambda: 1)):
+            for key in (
+                None,
+                ("a", None),
+                object(),
+                lambda: 1,
+                [object()],
+                itself,
+                self.fail,
+                SimpleNamespace(a=lambda: 1),
+            ):
                 calls = [
                     lambda: table.run(key, self.fail),
                     lambda: table.begin(key),

@@ -11,7 +11,7 @@ import inspect
 from inspect import Parameter
 from typing import Any, Callable
 
-from .._values.names import DEFAULT_KEY, encode_argument
+from .._values.names import DEFAULT_KEY, REFERENCE, encode_argument
 from .owners import number_of, receiver_name
 
 DEFAULT = b"\xffdefault"
@@ -92,16 +92,19 @@ class ArgumentKey:
     def _encode(self, name: str, value: Any) -> bytes:
         if name == self._receiver and type(value).__weakrefoffset__:
             return b"\xffinstance:%d" % number_of(value, self._title)
+        is_default = name in self._defaults and value is self._defaults[name]
         try:
-            return encode_argument(value)
+            encoded = encode_argument(value)
         except TypeError as error:
-            if name in self._defaults and value is self._defaults[name]:
+            if is_default:
                 return DEFAULT
             raise TypeError(
                 f"argument {name!r} of {self._title} (a {type(value).__name__}) cannot be part of the default key. "
                 "Pass key= to dedupe: a function that takes the same arguments and returns the values that the "
                 "result depends on, such as IDs"
             ) from error
+        # Stored keys date from a version in which a class, a function or a time zone had no encoding.
+        return DEFAULT if is_default and REFERENCE in encoded else encoded
 
 
 def _template(names: tuple[str, ...]) -> bytes:

@@ -14,7 +14,8 @@ is rejected if that name does not identify its class.
 | a dataclass | its class and its attributes, without fields that it doesn't compare |
 | a subclass of these that has attributes | also its class and its attributes |
 | an array of numpy; a frame or a series of pandas | types, shape or labels, and items |
-| another object that has its own ``==`` | the state that ``pickle`` would save |
+| a class or a function whose name resolves to it; a ``ZoneInfo``; a pattern | its name; its key; its text and flags |
+| another time zone, or another object that has its own ``==`` | the state that ``pickle`` would save |
 
 The values of cached properties are never included.
 
@@ -30,22 +31,26 @@ import hashlib
 import sys
 from collections import OrderedDict
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta
+from datetime import date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
 from numbers import Integral
 from pathlib import PurePath
+from pickle import PicklingError
 from types import BuiltinFunctionType, FunctionType, MemberDescriptorType
 from typing import Any, Callable, Dict, Iterable, Optional, Tuple
 from uuid import UUID
 
 from .._common.keys import join, to_key
 from .classes import class_name, has_name
+from .containers import encode_container
+from .references import identity_of
 
 KEY_LEN = 64 << 10  # This is the library's default max_key_len.
 READABLE_PREFIX_LEN = 100  # This many bytes of a longer key stay readable in logs and for operators.
 DEFAULT_KEY = b"\xffargs:"  # This separates the scope from the arguments in a default key of ``@dedupe``.
+REFERENCE = b"\xffreference:"  # This is the tag of the values that version 0.1.1 rejected.
 
 
 def _decimal(value: Decimal) -> str:
@@ -148,13 +153,15 @@ def _bytes(value: Any, is_state: bool = False, is_exact: bool = False) -> bytes:
     def each(tag: str, *items: Any) -> bytes:
         return _tagged(tag, [_bytes(item, is_state, is_exact) for item in items])
 
+    kind = type(value)
+    if kind is list or kind is dict or kind is tuple:
+        return encode_container(value, lambda item: _bytes(item, is_state, is_exact))
     if value is None or isinstance(value, bool):
         return b"\xff" + repr(value).encode()
     numpy, pandas = sys.modules.get("numpy"), sys.modules.get("pandas")
     # A timedelta64 is also an Integral.
     if numpy is not None and isinstance(value, (numpy.datetime64, numpy.timedelta64)):
         return each("numpy", str(value))
-    kind = type(value)
 
     def with_attributes(base: type, content: bytes) -> bytes:
         if kind is base:
@@ -183,7 +190,7 @@ def _bytes(value: Any, is_state: bool = False, is_exact: bool = False) -> bytes:
         base = tuple if isinstance(value, tuple) else list
         return with_attributes(base, each(base.__name__, *value))
     if isinstance(value, dict):
-        if kind is not dict and (lists := _lists(value)):
+        if lists := _lists(value):
             return each("lists", lists)
         if hasattr(kind, "lists"):  # The attributes of form data only describe how it was parsed, so they are omitted.
             return _bytes(dict(value.items()), is_state, is_exact)
@@ -211,7 +218,10 @@ def _bytes(value: Any, is_state: bool = False, is_exact: bool = False) -> bytes:
         return each("class", _class(value))
     if is_state and _is_named(value):
         return each("name", value.__module__, value.__qualname__)
-    return _tagged("object", [_bytes(_state(value), True, is_exact)])
+    if identity := identity_of(value, is_exact):
+        return REFERENCE + _bytes(identity, False, is_exact)
+    encoded = _tagged("object", [_bytes(_state(value), True, is_exact)])
+    return encoded if has_value(kind) else REFERENCE + encoded
 
 
 def _class(kind: type) -> str:
@@ -309,10 +319,10 @@ def _is_named(value: Any) -> bool:
 
 def _state(value: Any) -> Any:
     """Returns the pickled state. Objects that are compared by identity are rejected, because no other process can
-    identify them.
+    identify them. Time zones are the exception, because they are immutable.
     """
     try:
-        if has_value(type(value)) and not callable(value):
+        if (has_value(type(value)) or isinstance(value, tzinfo)) and not callable(value):
             reduced = value.__reduce_ex__(2)
             if isinstance(reduced, str):  # Pickle saves this object as the name of a global.
                 return [type(value), reduced]
@@ -320,7 +330,7 @@ def _state(value: Any) -> Any:
                 (_without_caches(type(value), each) or None) if type(each) is dict else each for each in reduced[2:3]
             ]
             return [*reduced[:2], *state, *(list(items or ()) for items in reduced[3:5])]
-    except TypeError:  # The object cannot be pickled.
+    except (TypeError, PicklingError):  # The object cannot be pickled.
         pass
     raise TypeError(
         f"a value of type {type(value).__name__} can't identify a request, because it is compared by identity: "
