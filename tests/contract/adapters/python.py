@@ -1,0 +1,168 @@
+"""The adapter for Python: `python.py threads` or `python.py asyncio`.
+
+The adapter executes the driver's commands, which ../README.md describes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from typing import Any, Callable
+
+import onceflight
+from onceflight import Lead, Response, Table, dedupe
+
+DURATIONS = {"ttl", "stale_for", "renew_before", "timeout", "lease"}
+FLAGS = {"at_most_once", "heartbeat", "background", "recover"}
+
+output = threading.Lock()
+
+
+class Failure(Exception):
+    """An ordinary failure of the work."""
+
+
+class Interrupt(BaseException):
+    """Ends the work as Ctrl-C does."""
+
+
+class Command:
+    def __init__(self, line: str) -> None:
+        self.id, self.verb, *words = line.split()
+        fields = dict(word.split("=", 1) for word in words)
+        self.key = fields.pop("key", "")
+        self.value = fields.pop("value", "")
+        self.options = {name: convert(name, text) for name, text in fields.items()}
+        self.ending: Future[Command] = Future()
+
+    def report(self, text: str) -> None:
+        with output:
+            print(self.id, text, flush=True)
+
+    @contextmanager
+    def reporting_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except Failure as failure:
+            self.report(f"failure {failure}")
+        except Interrupt:
+            self.report("panic")
+        except Exception as error:
+            self.report(f"error {type(error).__name__}")
+
+
+def convert(name: str, text: str) -> Any:
+    if name in DURATIONS:
+        return int(text) / 1000
+    if name in FLAGS:
+        return text == "1"
+    return int(text) if name.startswith("max_") else text
+
+
+def open_table(options: dict[str, Any]) -> Table:
+    on_cancel = "fail_all" if options.pop("fail_all", None) else None
+    return Table(completed_ttl=options.pop("ttl", None), on_cancel=on_cancel, **options)
+
+
+def result_of(ending: Command) -> str:
+    if ending.verb == "fail":
+        raise Failure(ending.value)
+    if ending.verb == "panic":
+        raise Interrupt
+    return ending.value
+
+
+def text_of(result: object) -> str:
+    if result is onceflight.BYPASS:
+        return "bypass"
+    return result.data.decode() if isinstance(result, Response) else str(result)
+
+
+def settlement(lead: Lead, ending: Command) -> Callable[[], object]:
+    if ending.verb != "return":
+        return getattr(lead, ending.verb)
+    if "ttl" in ending.options:
+        return lambda: lead.complete_for(ending.options["ttl"], ending.value.encode())
+    return lambda: lead.complete(ending.value.encode())
+
+
+def call(table: Table, command: Command) -> None:
+    def work() -> str:
+        command.report("works")
+        return result_of(command.ending.result())
+
+    with command.reporting_errors():
+        if command.verb == "run":
+            result = table.run(command.key, work, **{"background": False, **command.options})
+        elif command.verb == "renew":
+            result = dedupe(table, key=lambda: command.key, scope="", **command.options)(work).renew()
+        else:
+            result = table.begin(command.key, **command.options)
+        if isinstance(result, Lead):
+            command.report(f"attempt {result.details().attempt}")
+            settlement(result, command.ending.result())()
+            result = "ok"
+        command.report(text_of(result))
+
+
+async def call_async(table: Table, command: Command) -> None:
+    async def work() -> str:
+        command.report("works")
+        return result_of(await asyncio.wrap_future(command.ending))
+
+    with command.reporting_errors():
+        if command.verb == "run":
+            result = await table.aio.run(command.key, work, **{"background": False, **command.options})
+        elif command.verb == "renew":
+            result = await dedupe(table, key=lambda: command.key, scope="", **command.options)(work).renew()
+        else:
+            result = await table.aio.begin(command.key, **command.options)
+        if isinstance(result, Lead):
+            command.report(f"attempt {result.details().attempt}")
+            await table.aio.settle(settlement(result, await asyncio.wrap_future(command.ending)))
+            result = "ok"
+        command.report(text_of(result))
+
+
+def execute(table: Table, command: Command) -> str:
+    if command.verb == "stats":
+        stats = table.stats()
+        return f"{stats.in_flight} {stats.waiting}"
+    if command.verb == "get":
+        return text_of(table.get(command.key, "nothing"))
+    arguments = [argument for argument in (command.key, command.value) if argument]
+    getattr(table, command.verb)(*arguments)
+    return "ok"
+
+
+def main() -> None:
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever).start()
+    table = Table()
+    calls: dict[str, Command] = {}
+    for line in sys.stdin:
+        command = Command(line)
+        if command.verb in ("run", "begin", "renew"):
+            calls[command.id] = command
+            if sys.argv[1] == "asyncio":
+                asyncio.run_coroutine_threadsafe(call_async(table, command), loop)
+            else:
+                threading.Thread(target=call, args=(table, command)).start()
+        elif command.id in calls:
+            calls.pop(command.id).ending.set_result(command)
+        else:
+            with command.reporting_errors():
+                if command.verb == "open":
+                    table.close()
+                    table = open_table(command.options)
+                command.report("ok" if command.verb == "open" else execute(table, command))
+    os._exit(0)  # After a failed scenario, other threads may still be waiting.
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,241 @@
+"""Plays scenarios on adapter processes, and compares the replies with the expected results."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import queue
+import subprocess
+import tempfile
+import threading
+import time
+import uuid
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+
+from scenario import CALLS, ENDINGS, Action, Scenario, Step
+
+# A step fails if its event takes this many seconds. Only a failing scenario waits that long.
+TIMEOUT = float(os.environ.get("ONCEFLIGHT_STEP_TIMEOUT", "60"))
+
+# This value replaces the word `oversized`, and exceeds the `max_response_len` of every scenario that sets one.
+OVERSIZED = "x" * 2000
+
+
+class Failed(Exception):
+    """The adapter did not behave as the scenario says."""
+
+
+@dataclass
+class Target:
+    """An adapter together with the store that it runs on."""
+
+    name: str
+    command: list[str]
+    environment: dict[str, str]
+    url: str
+    tags: set[str]  # Its language, its kind of table and its capabilities.
+
+
+class Process:
+    """A running adapter, and the events that it has reported."""
+
+    def __init__(self, target: Target, folder: str) -> None:
+        self.log = tempfile.TemporaryFile("w+", errors="replace")
+        self._child = subprocess.Popen(
+            target.command,
+            cwd=folder,
+            env={**os.environ, **target.environment},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=self.log,
+            text=True,
+            bufsize=1,
+        )
+        self._ids = itertools.count(1)
+        self._lines: queue.Queue[str] = queue.Queue()
+        self.events: dict[int, list[str]] = defaultdict(list)
+        threading.Thread(target=self._read, daemon=True).start()
+
+    def _read(self) -> None:
+        for line in self._child.stdout:
+            self._lines.put(line)
+        self._lines.put("")
+
+    def send(self, action: Action, id: int | None = None) -> int:
+        id = id or next(self._ids)
+        fields = [f"{name}={OVERSIZED if value == 'oversized' else value}" for name, value in action.fields.items()]
+        with suppress(BrokenPipeError):  # `receive` reports that the adapter has exited.
+            self._child.stdin.write(" ".join([str(id), action.verb, *fields]) + "\n")
+        return id
+
+    def receive(self, id: int, accepts: Callable[[str], bool] = lambda event: True) -> str:
+        """Waits for an event of the command `id`, and removes it from `events`."""
+        while (event := next(filter(accepts, self.events[id]), None)) is None:
+            try:
+                line = self._lines.get(timeout=TIMEOUT)
+            except queue.Empty:
+                raise Failed("nothing happened") from None
+            if not line:
+                raise Failed(f"the adapter exited with status {self._child.wait()}")
+            sender, text = line.strip().split(" ", 1)
+            self.events[int(sender)].append(normalize(text))
+        self.events[id].remove(event)
+        return event
+
+    def ask(self, action: Action) -> str:
+        return self.receive(self.send(action))
+
+    def stats(self) -> tuple[int, int]:
+        """Returns the numbers of keys in flight and of waiting callers."""
+        in_flight, waiting = self.ask(Action("stats", {})).split()
+        return int(in_flight), int(waiting)
+
+    def stop(self) -> None:
+        with suppress(BrokenPipeError):
+            self._child.stdin.close()
+        try:
+            self._child.wait(TIMEOUT)
+        except subprocess.TimeoutExpired:
+            self._child.kill()
+            self._child.wait()
+
+
+def normalize(event: str) -> str:
+    """Gives each error the name that docs/errors.md uses, and abbreviates the oversized value."""
+    if event.startswith("error ONCEFLIGHT_E_"):
+        return "error " + event.removeprefix("error ONCEFLIGHT_E_").title().replace("_", "")
+    return {"error InvalidArgument": "error Invalid", OVERSIZED: "oversized"}.get(event, event)
+
+
+def starts_work(event: str) -> bool:
+    return event == "works" or event.startswith("attempt ")
+
+
+def poll(is_done: Callable[[], object], failure: str) -> None:
+    deadline = time.monotonic() + TIMEOUT
+    while not is_done():
+        if time.monotonic() > deadline:
+            raise Failed(failure)
+        time.sleep(0.001)
+
+
+@dataclass
+class Call:
+    process: Process
+    id: int
+    is_background: bool
+    is_working: bool = False
+    has_returned: bool = False
+
+
+class Player:
+    """Plays one scenario after another on a target. The scenarios share its processes until one of them fails."""
+
+    def __init__(self, target: Target, folder: str) -> None:
+        self._target = target
+        self._folder = folder
+        self._processes: dict[bool, Process] = {}  # The key says whether this is the process for `elsewhere`.
+
+    def play(self, scenario: Scenario) -> list[str]:
+        """Returns the result of each step, or raises Failed."""
+        self._calls: dict[str, Call] = {}
+        self._executions = 0
+        self._prefix = uuid.uuid4().hex  # Scenarios share a store, so each has its own keys.
+        results: list[str] = []
+        try:
+            for is_elsewhere in {step.is_elsewhere for step in scenario.steps}:
+                self._open(is_elsewhere, scenario)
+            for step in scenario.steps:
+                expected = step.expected_on(self._target.tags)
+                results.append(self._take(step, expected))
+                if expected not in (None, results[-1]):
+                    raise Failed(f"expected `{expected}`, but got `{results.pop()}`")
+            if unfinished := list(self._unfinished()):
+                raise Failed(", ".join(unfinished))
+        except Failed as failure:
+            places = [f"step {number}, `{step.text}`" for number, step in enumerate(scenario.steps, 1)] + ["the end"]
+            raise Failed(f"at {places[len(results)]}: {failure}\n{self.stop()}".strip()) from None
+        return results
+
+    def stop(self) -> str:
+        """Stops the processes, and returns the end of their standard error."""
+        logs = ""
+        while self._processes:
+            _, process = self._processes.popitem()
+            process.stop()
+            with process.log:
+                process.log.seek(0)
+                logs += "".join(process.log.readlines()[-5:])
+        return logs
+
+    def _open(self, is_elsewhere: bool, scenario: Scenario) -> None:
+        if is_elsewhere not in self._processes:
+            self._processes[is_elsewhere] = Process(self._target, self._folder)
+        reply = self._processes[is_elsewhere].ask(Action("open", {"url": self._target.url, **scenario.options}))
+        if reply != "ok":
+            raise Failed(f"opening the table gave `{reply}`")
+
+    def _take(self, step: Step, expected: str | None) -> str:
+        verb, fields = step.action.verb, dict(step.action.fields)
+        if "key" in fields:
+            fields["key"] = f"{self._prefix}:{fields['key']}"
+        if verb == "sleep":
+            time.sleep(int(fields["time"]) / 1000)
+            return ""
+        if verb == "executions":
+            return str(self._executions)
+        if verb in CALLS:
+            return self._start(step, Action(verb, fields), expected)
+        if verb in ENDINGS:
+            return self._end(self._calls[step.caller], step.action)
+        if step.caller:
+            return self._next_event(self._calls[step.caller], expected)
+        return self._processes[step.is_elsewhere].ask(Action(verb, fields))
+
+    def _start(self, step: Step, action: Action, expected: str | None) -> str:
+        process = self._processes[step.is_elsewhere]
+        waiting = process.stats()[1] if expected == "waits" else 0
+        call = Call(process, process.send(action), "background" in action.fields)
+        self._calls[step.caller or f"call {len(self._calls) + 1}"] = call
+        if step.caller and expected is None:
+            return ""
+        if expected == "waits":
+            poll(lambda: process.stats()[1] > waiting or process.events[call.id], "the caller does not wait")
+            if not process.events[call.id]:
+                return "waits"
+        event = self._next_event(call, expected)
+        return self._end(call, step.ending) if step.ending and call.is_working else event
+
+    def _next_event(self, call: Call, expected: str | None) -> str:
+        # A background refresh may start before or after its caller returns, so the expectation selects the event.
+        def accepts(event: str) -> bool:
+            return not call.is_background or expected is None or starts_work(event) == starts_work(expected)
+
+        event = call.process.receive(call.id, accepts)
+        if starts_work(event):
+            call.is_working = True
+            self._executions += 1
+        else:
+            call.has_returned = True
+        return event
+
+    def _end(self, call: Call, ending: Action) -> str:
+        call.is_working = False
+        if not call.has_returned:
+            call.process.send(ending, call.id)
+            return self._next_event(call, None)
+        # No caller waits for a background refresh, so only the table's statistics show when it has been settled.
+        in_flight = call.process.stats()[0]
+        call.process.send(ending, call.id)
+        poll(lambda: call.process.stats()[0] < in_flight, "the refresh is still in flight")
+        return ""
+
+    def _unfinished(self) -> Iterator[str]:
+        for name, call in self._calls.items():
+            if call.is_working or not call.has_returned:
+                yield f"{name} has not finished"
+            for event in call.process.events[call.id]:
+                yield f"{name} also reported `{event}`"
