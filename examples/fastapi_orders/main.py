@@ -12,6 +12,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from onceflight.fastapi import IdempotencyMiddleware, once, provider_key
 
+PRICE = 2500
+
 engine = create_engine(os.environ.get("DATABASE_URL", "sqlite:///orders.db"))
 app = FastAPI()
 app.add_middleware(IdempotencyMiddleware)
@@ -27,6 +29,15 @@ class Order(Base):
     customer: Mapped[str]
     article: Mapped[str]
     receipt: Mapped[Optional[str]]
+
+    @property
+    def amount(self) -> int:
+        return PRICE
+
+    def record(self, charge: bank.Charge) -> None:
+        if charge.amount != self.amount:
+            raise ValueError(f"{charge.receipt} has the wrong amount. Refund it")
+        self.receipt = charge.receipt
 
 
 Base.metadata.create_all(engine)
@@ -64,6 +75,18 @@ def create(new_order: NewOrder, user: CurrentUser, session: SessionDep) -> dict[
     return {"order": order.id}
 
 
+def charge_once(request: Request, order: Order, card: str) -> bank.Charge:
+    """Returns the order's charge. An earlier attempt whose response was lost may already have made it."""
+    reference, key = f"order {order.id}", provider_key(request)
+    try:
+        return bank.find(reference) or bank.charge(reference, order.amount, card, idempotency_key=key)
+    except (bank.KeyReused, bank.Failed) as error:
+        # The bank has finished with this key, possibly just after the first look-up.
+        if charge := bank.find(reference):
+            return charge
+        raise bank.Declined("You have not been charged. Please try again.") from error
+
+
 @app.post("/orders/{order}/pay")
 @once(lock="order {order}", repeatable=True)
 def pay(order: int, payment: Payment, request: Request, user: CurrentUser, session: SessionDep) -> dict[str, str]:
@@ -72,8 +95,10 @@ def pay(order: int, payment: Payment, request: Request, user: CurrentUser, sessi
         raise HTTPException(404)
     if found.receipt is None:
         try:
-            found.receipt = bank.charge(payment.card, f"order {order}", idempotency_key=provider_key(request))
+            found.record(charge_once(request, found, payment.card))
         except bank.Declined as error:
             raise HTTPException(402, str(error)) from error
+        except bank.KeyInUse as error:
+            raise HTTPException(503, "The payment is still being processed.", {"Retry-After": "1"}) from error
         session.commit()
     return {"receipt": found.receipt}

@@ -8,6 +8,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from onceflight.flask import Idempotency, once, provider_key
 
+PRICE = 2500
+
 
 class Base(DeclarativeBase):
     pass
@@ -25,6 +27,15 @@ class Order(db.Model):
     id: Mapped[int] = mapped_column(primary_key=True)
     tickets: Mapped[int]
     receipt: Mapped[str | None]
+
+    @property
+    def amount(self) -> int:
+        return self.tickets * PRICE
+
+    def record(self, charge: bank.Charge) -> None:
+        if charge.amount != self.amount:
+            raise ValueError(f"{charge.receipt} has the wrong amount. Refund it")
+        self.receipt = charge.receipt
 
 
 with app.app_context():
@@ -50,14 +61,28 @@ def show(order: int) -> ResponseReturnValue:
     return render_template("order.html", order=db.get_or_404(Order, order))
 
 
+def charge_once(order: Order, card: str) -> bank.Charge:
+    """Returns the order's charge. An earlier attempt whose response was lost may already have made it."""
+    reference, key = f"order {order.id}", provider_key()
+    try:
+        return bank.find(reference) or bank.charge(reference, order.amount, card, idempotency_key=key)
+    except (bank.KeyReused, bank.Failed) as error:
+        # The bank has finished with this key, possibly just after the first look-up.
+        if charge := bank.find(reference):
+            return charge
+        raise bank.Declined("You have not been charged. Please try again.") from error
+
+
 @app.post("/orders/<int:order>/pay")
 @once(lock="order {order}", repeatable=True)
 def pay(order: int) -> ResponseReturnValue:
     found = db.get_or_404(Order, order)
     if found.receipt is None:
         try:
-            found.receipt = bank.charge(request.form["card"], f"order {order}", idempotency_key=provider_key())
+            found.record(charge_once(found, request.form["card"]))
             db.session.commit()
         except bank.Declined as error:
             flash(str(error), "error")
+        except bank.KeyInUse:  # A redirect would change the provider key.
+            return "Your payment is still being processed. Please reload this page.", 503
     return redirect(url_for("show", order=order))

@@ -54,40 +54,68 @@ def choose_bank(bank):
     kind, charge = os.environ.get("SHOP_BANK", ""), bank.charge
     if kind == "without keys":  # Payments then aren't repeatable, so a crash blocks the order.
         Policy.__post_init__ = without_repetition
-        bank.charge = lambda card, what, idempotency_key: charge(card, what, idempotency_key=str(uuid.uuid4()))
+        bank.charge = lambda *details, idempotency_key: charge(*details, idempotency_key=str(uuid.uuid4()))
     elif kind.startswith("unreliable"):
         leases.LEASE = 2
-        bank.charge = Unreliable(bank, honours_keys=kind == "unreliable").charge
+        bank.charge = Unreliable(bank).charge
+    if kind in ("without keys", "unreliable, without look-up"):
+        bank.find = lambda reference: None
 
 
 class Unreliable:
-    """A bank that replays its first result for each key, including a decline, and loses 5% of its responses.
+    """Adds faults to an example's bank, and loses 10% of its responses.
 
-    The first charge for every tenth order also kills the worker, including its other threads.
+    The last digit of the order number chooses what happens to the order's first call with a good card:
+
+    | Digit | Fault |
+    |-|-|
+    | 3 | The card is charged, and the worker is killed together with its other threads. |
+    | 4 | The bank responds with 500 without a charge, and repeats that response for the key. |
+    | 7 | The same, but after a charge. |
+    | 8 | The call times out, and its key is in use during the next call. It charges just before the call after that. |
     """
 
-    def __init__(self, bank, honours_keys):
-        self.bank, self.inner, self.honours_keys = bank, bank.charge, honours_keys
-        self.folder = bank.CHARGES.parent
+    def __init__(self, bank):
+        self.bank, self.inner, self.folder = bank, bank.charge, bank.CHARGES.parent
 
-    def charge(self, card, what, *, idempotency_key):
-        key = idempotency_key if self.honours_keys else str(uuid.uuid4())
-        with contextlib.suppress(FileExistsError):
-            os.symlink(card, self.folder / key)  # A link and its target are created atomically.
-        if os.readlink(self.folder / key) != card:
-            raise AssertionError(f"the key of {what} was sent again with another card")
+    def charge(self, what, amount, card, *, idempotency_key):
+        with (self.folder / f"calls for {what}").open("a") as calls:
+            calls.write(".")
+            is_lost = random.Random(f"{SEED} {what} {calls.tell()}").random() < 0.1
         try:
-            receipt = self.inner(card, what, idempotency_key=key)
+            return self.respond(what, amount, card, idempotency_key)
         finally:
-            with (self.folder / f"calls for {what}").open("a") as calls:
-                calls.write(".")
-                is_lost = random.Random(f"{SEED} {what} {calls.tell()}").random() < 0.05
             if is_lost:
                 raise TimeoutError("the bank's response was lost")
-        if what.endswith("3") and not (died := self.folder / f"killed at {what}").exists():
-            died.touch()
+
+    def respond(self, what, amount, card, key):
+        failed, running = self.folder / f"failed {key}", self.folder / f"running for {what}"
+        if running.is_symlink():
+            first_card, first_key = os.readlink(running).split()
+            if key == first_key and self.is_first(f"key in use for {what}"):
+                raise self.bank.KeyInUse
+            self.inner(what, amount, first_card, idempotency_key=first_key)
+            running.unlink()
+        if failed.is_symlink():
+            raise self.bank.Failed if os.readlink(failed) == card else self.bank.KeyReused
+        fault = what[-1] if not card.startswith("0") and self.is_first(f"good card for {what}") else None
+        if fault == "8":
+            running.symlink_to(f"{card} {key}")  # A link and its target are created atomically.
+            raise TimeoutError("the bank is still working")
+        charge = None if fault == "4" else self.inner(what, amount, card, idempotency_key=key)
+        if fault in ("4", "7"):
+            failed.symlink_to(card)
+            raise self.bank.Failed
+        if what.endswith("3") and self.is_first(f"killed at {what}"):
             os.kill(os.getpid(), signal.SIGKILL)
-        return receipt
+        return charge
+
+    def is_first(self, event):
+        try:
+            (self.folder / event).touch(exist_ok=False)
+        except FileExistsError:
+            return False
+        return True
 
 
 def django_shop():
@@ -158,4 +186,4 @@ def order_while_killing_workers(server, charges, order):
     finally:
         done.set()
         killer.result()
-    return statuses, Counter(line.rsplit(" ", 1)[0] for line in charges.read_text().splitlines())
+    return statuses, Counter(line.rsplit(" ", 2)[0] for line in charges.read_text().splitlines())

@@ -2,10 +2,13 @@
 
 import re
 import socket
+import tempfile
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import wraps
+from pathlib import Path
 from unittest import mock, skipIf, skipUnless
 
 import django_site
@@ -26,6 +29,7 @@ from django.shortcuts import redirect
 from django.test import Client, RequestFactory, SimpleTestCase, TestCase, TransactionTestCase, override_settings
 from django.utils.decorators import method_decorator
 from django.views import View
+from shop import bank
 from shop.models import Order
 
 import onceflight.django
@@ -452,23 +456,29 @@ class Shop(Orders, TestCase):
 
     def setUp(self):
         super().setUp()
-        from shop import bank
-
-        self.charges = []
-        charge = bank.charge
-        self.addCleanup(setattr, bank, "charge", charge)
-
-        def charged(card, what, idempotency_key):
-            if card.startswith("0"):
-                raise bank.Declined("declined")
-            self.charges.append(what)
-            return "receipt"
-
-        bank.charge = charged
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        files = {"CHARGES": Path(folder.name, "charges"), "KEYS": Path(folder.name, "keys")}
+        patch = mock.patch.multiple(bank, time=mock.Mock(), **files)
+        patch.start()
+        self.addCleanup(patch.stop)
         self.page = self.post("/", new_key(), books=2, email="a@example.com").url
 
     def pay(self, card, client=None, **options):
         return self.post(f"{self.page}pay/", client=client, card=card, **options)
+
+    @property
+    def charges(self):
+        return bank.CHARGES.read_text().splitlines()
+
+    def pay_and_lose_response(self, card):
+        def lost(*arguments, charge=bank.charge, **names):
+            with suppress(bank.Declined):
+                charge(*arguments, **names)
+            raise TimeoutError
+
+        with mock.patch.object(bank, "charge", lost):
+            self.assertEqual(self.pay(card).status_code, 500)
 
     def test_repeated_payments_charge_once(self):
         for card in ("4242", "4242", "5555"):
@@ -482,11 +492,25 @@ class Shop(Orders, TestCase):
         self.assertEqual(self.pay("4242").url, self.page)
         self.assertEqual(len(self.charges), 1)
 
-    def test_a_retry_after_a_lost_response_sends_the_same_provider_key(self):
-        with mock.patch("shop.bank.charge", side_effect=[TimeoutError, "receipt"]) as charge:
-            self.assertEqual([self.pay("4242").status_code for _ in range(3)], [500, 302, 302])
-        first, second = charge.call_args_list
-        self.assertEqual(first, second)
+    def test_a_retry_after_a_timeout_or_a_key_in_use_sends_the_same_provider_key(self):
+        results = [TimeoutError, bank.KeyInUse, bank.Charge("receipt", 5000)]
+        with mock.patch.object(bank, "charge", side_effect=results) as charge:
+            self.assertEqual([self.pay("4242").status_code for _ in range(4)], [500, 503, 302, 302])
+        self.assertEqual(charge.call_args_list, [charge.call_args] * 3)
+
+    def test_another_card_after_a_lost_charge_is_not_charged(self):
+        self.pay_and_lose_response("4242")
+        self.assertEqual((self.pay("5555").url, len(self.charges)), (self.page, 1))
+
+    def test_another_card_after_a_lost_decline_gets_a_new_provider_key(self):
+        self.pay_and_lose_response("0000")
+        self.assertContains(self.pay("5555"), "You have not been charged")
+        self.assertEqual((self.pay("5555").url, len(self.charges)), (self.page, 1))
+
+    def test_a_lost_charge_does_not_pay_for_a_larger_order(self):
+        self.pay_and_lose_response("4242")
+        Order.objects.update(books=3)
+        self.assertEqual((self.pay("4242").status_code, Order.objects.get().payments.count()), (500, 0))
 
     def test_a_second_person_doesnt_pay_again(self):
         for client in self.client, Client():

@@ -51,10 +51,10 @@ class Crashes:
         self.get_response, charge, mark, settle = get_response, bank.charge, _work.Work.mark, _work.Work._settle
         broken = os.environ.get("DJANGO_SITE_BROKEN")
 
-        def crashing_charge(card, what, **key):
+        def crashing_charge(what, *details, **key):
             self.order = int(what.split()[1])
             crash_at(self.order, "before the charge")
-            receipt = charge(card, what, **key)
+            receipt = charge(what, *details, **key)
             crash_at(self.order, "after the charge")
             return receipt
 
@@ -69,6 +69,7 @@ class Crashes:
 
         bank.charge, _work.Work.mark, _work.Work._settle = crashing_charge, crashing_mark, crashing_settle
         if broken == "once":
+            bank.find = lambda reference: None
             middleware.name_request = lambda *_, **__: None
             views.provider_key = lambda request: str(uuid.uuid4())
 

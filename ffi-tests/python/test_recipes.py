@@ -9,6 +9,7 @@ import tempfile
 import threading
 import unittest
 from datetime import datetime, timedelta, timezone
+from types import SimpleNamespace
 from unittest import mock
 
 from support import PATIENCE, ROOT, Thread, onceflight
@@ -55,6 +56,15 @@ class Events(unittest.TestCase):
         release.set()
         self.assertEqual([thread.result() for thread in slow] + [deliver(1), deliver(3)], [200] * 4)
 
+    def test_a_webhook_with_an_unknown_outcome_is_delivered_again(self):
+        recipe = self.recipe("webhooks.md")
+        recipe["table"], recipe["handle"] = (
+            onceflight.Table("memory:", at_most_once=True),
+            mock.Mock(side_effect=OSError),
+        )
+        self.assertRaises(OSError, recipe["receive"], {"id": 1})
+        self.assertEqual((recipe["receive"]({"id": 1}), recipe["handle"].call_count), (503, 1))
+
     def test_a_message_is_acknowledged_only_when_it_is_handled(self):
         recipe = self.recipe("messages.md")
         recipe["time"] = recipe["logging"] = mock.Mock()
@@ -69,14 +79,24 @@ class Events(unittest.TestCase):
 
 
 class ExampleBanks(unittest.TestCase):
-    def test_a_charged_key_returns_its_receipt_even_with_a_bad_card(self):
+    def test_each_bank_follows_stripes_rules_for_keys(self):
         for example in "django_shop/shop", "fastapi_orders", "flask_site":
             with self.subTest(example), tempfile.TemporaryDirectory() as folder:
                 with mock.patch.dict("os.environ", SHOP_CHARGES=f"{folder}/charges", SHOP_BANK_SECONDS="0"):
-                    bank = runpy.run_path(str(ROOT / "examples" / example / "bank.py"))
-                    receipt = bank["charge"]("4242", "order 1", idempotency_key="first")
-                    self.assertEqual(bank["charge"]("0000", "order 1", idempotency_key="first"), receipt)
-                    self.assertRaises(bank["Declined"], bank["charge"], "0000", "order 2", idempotency_key="second")
+                    self.check(SimpleNamespace(**runpy.run_path(str(ROOT / "examples" / example / "bank.py"))))
+
+    def check(self, bank):
+        def charge(card, key):
+            return bank.charge("order 1", 100, card, idempotency_key=key)
+
+        for card, error in [("0000", bank.Declined), ("9999", bank.Failed)] * 2:
+            self.assertRaises(error, charge, card, card)
+            self.assertRaises(bank.KeyReused, charge, "4242", card)
+        self.assertIsNone(bank.find("order 1"))
+        with mock.patch("time.sleep", lambda _: self.assertRaises(bank.KeyInUse, charge, "5555", "good")):
+            first = charge("4242", "good")
+        self.assertEqual((charge("4242", "good"), bank.find("order 1"), bank.find("order 10")), (first, first, None))
+        self.assertEqual(len(bank.CHARGES.read_text().splitlines()), 1)
 
 
 class NightlyJob(unittest.TestCase):

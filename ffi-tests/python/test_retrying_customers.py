@@ -1,11 +1,13 @@
 """200 retrying customers pay in each example application, while workers are killed and the bank loses responses.
 
-`pytest --all` runs this file. `crash_harness.Unreliable` is the bank.
+After a lost response, a third of them resend the request, a third reload the form, and a third also change their
+card. `pytest --all` runs this file. `crash_harness.Unreliable` is the bank.
 """
 
 import base64
 import http.client
 import http.cookiejar
+import itertools
 import json
 import re
 import sqlite3
@@ -30,6 +32,9 @@ from stores import ALL, PATIENCE
 
 CONCURRENCY = 8
 DECLINED, GOOD = "0000", "4242"
+MAX_FINAL_RESPONSES = 10
+"""An order counts as stuck if it is still unpaid after this many final responses."""
+NOT_CHARGED = re.compile("has declined|have not been charged")
 
 
 class Client:
@@ -76,16 +81,31 @@ class Shop(ProcessCase):
         )
         self.serve(SHOP_CHARGES=str(charges), SHOP_BANK=bank, SHOP_BANK_SECONDS="0.02")
 
-        def customer(number):
+        charges.touch()
+        self.misinformed = []
+
+        def charged():
+            return Counter(int(line.split()[1]) for line in charges.read_text().splitlines())
+
+        def customer(_):
             client = Client(self.port)
             order = self.order(client)
-            for card in [DECLINED] * (number % 5 == 0) + [GOOD]:
-                last = self.pay(client, order, card, is_new_each_time=number % 2 == 0)
-            return last
+            if order % 5 == 0:
+                self.pay(client, order, lambda: DECLINED, is_new_each_time=False)
+            tokens = (f"{GOOD}-{number}" for number in itertools.count())
+            card = (lambda: next(tokens)) if order % 3 == 0 else (lambda: GOOD)
+            for _ in range(MAX_FINAL_RESPONSES):
+                page = self.pay(client, order, card, is_new_each_time=order % 3 != 1)
+                if "R-" in page:
+                    break
+                # A customer who gave up here would have a charge without an order.
+                if NOT_CHARGED.search(page) and charged()[order]:
+                    self.misinformed.append(order)
+            return page
 
         with ThreadPoolExecutor(CONCURRENCY) as pool:
             self.last_pages = list(pool.map(customer, range(count)))
-        return Counter(int(line.split()[1]) for line in charges.read_text().splitlines())
+        return charged()
 
     def gunicorn(self, app, **settings):
         command = (
@@ -97,6 +117,7 @@ class Shop(ProcessCase):
         charged, orders = self.run_customers(200, "unreliable"), list(range(1, 201))
         self.assertEqual(charged, dict.fromkeys(orders, 1))
         self.assertEqual([page for page in self.last_pages if "R-" not in page], [], "everybody sees a receipt")
+        self.assertEqual(self.misinformed, [], "nobody who was charged is told otherwise")
         self.assertEqual(len(list(self.folder.glob("killed at *"))), 20)
         with closing(sqlite3.connect(self.database)) as connection:
             self.assertEqual(connection.execute(self.PAYMENTS).fetchall(), [(order, 1) for order in orders])
@@ -117,7 +138,7 @@ class Django(Shop):
 
     def pay(self, client, order, card, **options):
         # The hidden fields come from the front page, because the page of an order loses its form once it is paid.
-        return client.post(f"/orders/{order}/pay/", lambda: client.form("/", card=card), **options)
+        return client.post(f"/orders/{order}/pay/", lambda: client.form("/", card=card()), **options)
 
 
 class Flask(Shop):
@@ -131,11 +152,12 @@ class Flask(Shop):
         return int(re.search(r"Order (\d+)", page)[1])
 
     def pay(self, client, order, card, **options):
-        return client.post(f"/orders/{order}/pay", lambda: client.form(f"/orders/{order}", card=card), **options)
+        return client.post(f"/orders/{order}/pay", lambda: client.form(f"/orders/{order}", card=card()), **options)
 
-    def test_a_bank_that_ignores_keys_charges_twice(self):
+    def test_without_the_look_up_another_card_is_charged_too(self):
         """Shows that the faults of these tests can cause a double charge."""
-        self.assertGreater(self.run_customers(5, "unreliable, ignores keys")[3], 1)
+        self.assertGreater(self.run_customers(5, "unreliable, without look-up")[3], 1)
+        self.assertIn(3, self.misinformed)
 
 
 class FastApi(Shop):
@@ -157,7 +179,7 @@ class FastApi(Shop):
         return json.loads(client.post("/orders", lambda: self.request(article="lamp"), is_new_each_time=False))["order"]
 
     def pay(self, client, order, card, **options):
-        return client.post(f"/orders/{order}/pay", lambda: self.request(card=card), **options)
+        return client.post(f"/orders/{order}/pay", lambda: self.request(card=card()), **options)
 
 
 del Shop

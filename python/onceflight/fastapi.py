@@ -7,7 +7,7 @@ app.add_middleware(IdempotencyMiddleware)
 @app.post("/orders/{order}/pay")
 @once(lock="order {order}", repeatable=True)
 def pay(order: int, request: Request, user: CurrentUser, session: SessionDep):
-    ...  # Unless the order is paid, call bank.charge(card, idempotency_key=provider_key(request)).
+    ...  # Unless the order is paid, call bank.find(order) or bank.charge(..., idempotency_key=provider_key(request)).
 
 The route's dependencies provide the user and the session before the key is claimed. See docs/guides/fastapi.md.
 """

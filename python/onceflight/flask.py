@@ -8,7 +8,7 @@ Idempotency(app)
 @app.post("/orders/<int:order>/pay")
 @once(lock="order {order}", repeatable=True)
 def pay(order):
-    ...  # Unless the order is paid, call bank.charge(card, idempotency_key=provider_key()).
+    ...  # Unless the order is paid, call bank.find(order) or bank.charge(..., idempotency_key=provider_key()).
 
 See docs/pay-once.md for the guide. Views without ``@once`` also honour a key if their request has one.
 

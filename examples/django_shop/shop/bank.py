@@ -1,25 +1,70 @@
-"""A mock payment provider that accepts idempotency keys. It records its charges in a file."""
+"""A mock payment provider with Stripe's rules for idempotency keys. It records its charges in a file.
+
+The card number chooses the result, so a repeated call repeats a decline or a failure, too.
+"""
 
 import fcntl
 import os
 import time
 from pathlib import Path
+from typing import NamedTuple, Optional
 
 CHARGES = Path(os.environ.get("SHOP_CHARGES", "charges.txt"))
+KEYS = CHARGES.with_suffix(".keys")
+
+
+class Charge(NamedTuple):
+    receipt: str
+    amount: int
 
 
 class Declined(Exception):
     pass
 
 
-def charge(card: str, description: str, *, idempotency_key: str) -> str:
-    """Charges the card unless this key has been charged before, and returns the receipt."""
-    with CHARGES.open("a+") as charges:
-        fcntl.flock(charges, fcntl.LOCK_EX)
-        charges.seek(0)
-        if idempotency_key not in charges.read():
-            if card.startswith("0"):
-                raise Declined("Your bank has declined this card.")
-            charges.write(f"{description} {idempotency_key}\n")
-    time.sleep(float(os.environ.get("SHOP_BANK_SECONDS", "1")))
-    return f"R-{idempotency_key[:8]}"
+class Failed(Exception):
+    """The provider has responded with 500, and repeats that response for this key."""
+
+
+class KeyReused(Exception):
+    """A finished call has used this key with other parameters."""
+
+
+class KeyInUse(Exception):
+    """A call with this key is still running."""
+
+
+def find(reference: str) -> Optional[Charge]:
+    """Returns the successful charge for an order, if there is one."""
+    for line in CHARGES.read_text().splitlines() if CHARGES.exists() else ():
+        charged_reference, amount, receipt = line.rsplit(" ", 2)
+        if charged_reference == reference:
+            return Charge(receipt, int(amount))
+    return None
+
+
+def charge(reference: str, amount: int, card: str, *, idempotency_key: str) -> Charge:
+    """Charges the card, unless this key has been used before."""
+    KEYS.mkdir(exist_ok=True)
+    parameters, receipt = f"{reference} {amount} {card}", f"R-{idempotency_key[:8]}"
+    with (KEYS / idempotency_key).open("a+") as first_call:
+        try:
+            fcntl.flock(first_call, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise KeyInUse from None
+        first_call.seek(0)
+        first_parameters = first_call.read()
+        if not first_parameters:
+            print(parameters, end="", file=first_call, flush=True)
+        elif first_parameters != parameters:
+            raise KeyReused
+        if card.startswith("0"):
+            raise Declined("Your bank has declined this card.")
+        if card.startswith("9"):
+            raise Failed
+        with CHARGES.open("a+") as charges:
+            charges.seek(0)
+            if receipt not in charges.read():
+                charges.write(f"{reference} {amount} {receipt}\n")
+        time.sleep(float(os.environ.get("SHOP_BANK_SECONDS", "1")))
+    return Charge(receipt, amount)

@@ -20,6 +20,18 @@ def show(request: HttpRequest, order: int) -> HttpResponse:
     return render(request, "order.html", {"order": get_object_or_404(Order, pk=order), "form": CardForm()})
 
 
+def charge_once(request: HttpRequest, order: Order, card: str) -> bank.Charge:
+    """Returns the order's charge. An earlier attempt whose response was lost may already have made it."""
+    reference, key = f"order {order.pk}", provider_key(request)
+    try:
+        return bank.find(reference) or bank.charge(reference, order.amount, card, idempotency_key=key)
+    except (bank.KeyReused, bank.Failed) as error:
+        # The bank has finished with this key, possibly just after the first look-up.
+        if charge := bank.find(reference):
+            return charge
+        raise bank.Declined("You have not been charged. Please try again.") from error
+
+
 @once(lock="order {order}", repeatable=True)
 def pay(request: HttpRequest, order: int) -> HttpResponse:
     found = get_object_or_404(Order, pk=order)
@@ -28,10 +40,10 @@ def pay(request: HttpRequest, order: int) -> HttpResponse:
     form = CardForm(request.POST)
     if form.is_valid():
         try:
-            receipt = bank.charge(form.cleaned_data["card"], f"order {order}", idempotency_key=provider_key(request))
+            found.record(charge_once(request, found, form.cleaned_data["card"]))
+            return redirect("order", order)
         except bank.Declined as error:
             form.add_error("card", str(error))
-        else:
-            found.payments.create(receipt=receipt)
-            return redirect("order", order)
+        except bank.KeyInUse:  # A form with an error would change the provider key.
+            return HttpResponse("Your payment is still being processed. Please reload this page.", status=503)
     return render(request, "order.html", {"order": found, "form": form})

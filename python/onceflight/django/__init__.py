@@ -9,7 +9,7 @@ from onceflight.django import once, provider_key
 
 @once(lock="order {order}", repeatable=True)
 def pay(request, order):
-    ...  # Unless the order is paid, call bank.charge(card, idempotency_key=provider_key(request)).
+    ...  # Unless the order is paid, call bank.find(order) or bank.charge(..., idempotency_key=provider_key(request)).
 
 See docs/guides/django.md. This package is Django's adapter for ``_once``, whose docstring explains the steps.
 """
