@@ -77,6 +77,7 @@ int32_t onceflight_renew(const struct onceflight_table *table, onceflight_lead l
 int32_t onceflight_checkpoint(const struct onceflight_table *table, onceflight_lead lead, const char *data, size_t len);
 int32_t onceflight_set_failure(const struct onceflight_table *table, onceflight_lead lead, const char *text, size_t len);
 int32_t onceflight_last_failure(const struct onceflight_table *table, onceflight_lead lead, struct onceflight_response **text);
+int32_t onceflight_fallback(const struct onceflight_table *table, onceflight_lead lead, struct onceflight_response **response);
 int32_t onceflight_log_next(uint64_t timeout_ms, char *buffer, size_t *size);
 int32_t onceflight_complete_object(const struct onceflight_table *table, onceflight_lead lead, void *object, void (*destroy)(void *object), uint64_t *followers);
 int32_t onceflight_complete_object_for(const struct onceflight_table *table, onceflight_lead lead, void *object, void (*destroy)(void *object), uint64_t ttl_ms, size_t weight, uint64_t *followers);
@@ -99,6 +100,7 @@ int32_t onceflight_options_set_max_in_flight(struct onceflight_options *options,
 int32_t onceflight_options_set_max_waiters(struct onceflight_options *options, uint64_t value);
 int32_t onceflight_options_set_max_completed(struct onceflight_options *options, uint64_t value);
 int32_t onceflight_options_set_max_completed_bytes(struct onceflight_options *options, uint64_t value);
+int32_t onceflight_options_set_evict_by_popularity(struct onceflight_options *options, uint64_t value);
 int32_t onceflight_options_set_max_key_len(struct onceflight_options *options, uint64_t value);
 int32_t onceflight_options_set_max_response_len(struct onceflight_options *options, uint64_t value);
 int32_t onceflight_options_set_on_cancel(struct onceflight_options *options, uint64_t value);
@@ -116,6 +118,7 @@ int32_t onceflight_queue_take(const struct onceflight_queue *queue, uint64_t tim
 int32_t onceflight_stored(const struct onceflight_table *table, const char *key, size_t key_len);
 int32_t onceflight_forget(const struct onceflight_table *table, const char *key, size_t key_len);
 int32_t onceflight_forget_response(const struct onceflight_table *table, const char *key, size_t key_len, const struct onceflight_response *response);
+int32_t onceflight_forget_if(const struct onceflight_table *table, const char *key, size_t key_len, int32_t status, const char *data, size_t len);
 int32_t onceflight_response_status(const struct onceflight_response *response);
 const uint8_t *onceflight_response_data(const struct onceflight_response *response);
 size_t onceflight_response_len(const struct onceflight_response *response);

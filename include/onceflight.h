@@ -370,8 +370,9 @@ int32_t onceflight_options_set_renew_before_ms(onceflight_options *options, uint
 /// a request with ONCEFLIGHT_RECOVER completes it. You can also release the key with
 /// onceflight_evict, or with onceflight_forget in an in-memory table.
 ///
-/// An in-memory table remembers a success only for `completed_ttl_ms`, so set that too. This option
-/// is the same as setting `on_lease_expired` to ONCEFLIGHT_HOLD.
+/// An in-memory table remembers a success only for `completed_ttl_ms`, so set that too. A full
+/// table also forgets successes, because it evicts them early; the first such eviction logs a
+/// warning. This option is the same as setting `on_lease_expired` to ONCEFLIGHT_HOLD.
 int32_t onceflight_options_set_at_most_once(onceflight_options *options, uint64_t value);
 
 /// Sets how long a leader may take before another caller may take over.
@@ -394,7 +395,7 @@ int32_t onceflight_options_set_max_in_flight(onceflight_options *options, uint64
 int32_t onceflight_options_set_max_waiters(onceflight_options *options, uint64_t value);
 
 /// Limits the number of responses that an in-memory table caches. A full table evicts a response
-/// that would expire soon. Default: 1048576.
+/// that would expire soon, unless `evict_by_popularity` is set. Default: 1048576.
 int32_t onceflight_options_set_max_completed(onceflight_options *options, uint64_t value);
 
 /// Limits the total size of an in-memory table's cached responses, including their keys and
@@ -409,6 +410,14 @@ int32_t onceflight_options_set_max_key_len(onceflight_options *options, uint64_t
 /// Default: 16 MiB if the table has a store or the response is an HTTP response. Otherwise there is
 /// no limit other than that of the format, which is just under 4 GiB.
 int32_t onceflight_options_set_max_response_len(onceflight_options *options, uint64_t value);
+
+/// If 1, a full in-memory table evicts the responses that are requested least, instead of those
+/// that expire soonest. This raises the hit ratio of a cache whose data does not fit.
+///
+/// A response that nobody has requested again is evicted sooner than by default, so do not use this
+/// option to recognize retries. With `at_most_once` or a store, creating the table fails with
+/// ONCEFLIGHT_E_INVALID. Default: 0.
+int32_t onceflight_options_set_evict_by_popularity(onceflight_options *options, uint64_t value);
 
 /// The first follower becomes the leader. This is the default for `on_cancel`.
 #define ONCEFLIGHT_PROMOTE 0
@@ -480,6 +489,15 @@ int32_t onceflight_forget(const onceflight_table *table, const uint8_t *key, siz
 /// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store.
 int32_t onceflight_forget_response(const onceflight_table *table, const uint8_t *key,
                                    size_t key_len, const onceflight_response *response);
+
+/// Like onceflight_forget_response, but identifies the response by its status and bytes, so the
+/// caller need not have requested it. A stale response is removed too.
+///
+/// Returns 1 if the response was removed, and 0 if the key has another response or none.
+///
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store.
+int32_t onceflight_forget_if(const onceflight_table *table, const uint8_t *key, size_t key_len,
+                             int32_t status, const uint8_t *data, size_t len);
 
 /// Forgets every key, as onceflight_forget does, including keys that `at_most_once` has blocked.
 ///
@@ -716,11 +734,51 @@ int32_t onceflight_last_failure(const onceflight_table *table, onceflight_lead l
 int32_t onceflight_stale(const onceflight_table *table, onceflight_lead lead,
                          onceflight_response **response);
 
+/// Returns the response to use instead of an error after a lead's work has failed, or NULL. Free
+/// the response.
+///
+/// There is such a response if the lead is an early refresh, with `renew_before_ms` and no
+/// `stale_for_ms`, and the TTL of the old response has not ended. Call this function after the
+/// failure and before you settle the lead. It never blocks.
+int32_t onceflight_fallback(const onceflight_table *table, onceflight_lead lead,
+                            onceflight_response **response);
+
 /// @}
 
 // =================================================================================================
 /// @defgroup objects Sharing objects
 /// An in-memory table can share a pointer instead of copying bytes.
+///
+/// Completing a lead transfers the leader's reference to the table, which may destroy the object at
+/// once. A leader that goes on using the object therefore needs a reference count:
+///
+/// @code
+/// struct file {
+///     atomic_int references;
+///     int fd;
+/// };
+///
+/// static void release(void *object) {
+///     struct file *file = object;
+///     if (atomic_fetch_sub(&file->references, 1) == 1) {
+///         close(file->fd);
+///         free(file);
+///     }
+/// }
+///
+/// static void share_and_send(onceflight_table *table, onceflight_lead lead, struct file *file) {
+///     uint64_t followers;
+///     atomic_init(&file->references, 2); // one for the table, and one for this thread
+///     if (onceflight_complete_object(table, lead, file, release, &followers) != ONCEFLIGHT_OK) {
+///         release(file); // after an error, the table has taken no reference
+///         onceflight_cancel(table, lead);
+///     }
+///     send_file(file->fd);
+///     release(file);
+/// }
+/// @endcode
+///
+/// Other callers need no count, because their response keeps the object alive until they free it.
 /// @{
 
 /// Completes a lead with an object instead of bytes. Other callers read it with
@@ -732,6 +790,10 @@ int32_t onceflight_stale(const onceflight_table *table, onceflight_lead lead,
 /// running on such a thread. `exit` and the end of `main` also wait for it, for up to 8 seconds.
 /// The shared library (the *plugin*) that contains `destroy` stays loaded; see
 /// onceflight_keep_loaded.
+///
+/// @warning The object may be destroyed before this function returns, for example if nothing is
+/// cached or another thread evicts it. A leader that still uses the object, or a file descriptor in
+/// it, must take its own reference before the call; see @ref objects.
 ///
 /// After an error, the caller still owns the object. The exception is ONCEFLIGHT_E_PANIC: the
 /// library may then have cached or destroyed the object, so the caller must not destroy it.
@@ -747,6 +809,9 @@ int32_t onceflight_complete_object(const onceflight_table *table, onceflight_lea
 /// `ttl_ms` may be ONCEFLIGHT_DEFAULT. `weight` is the number of bytes that the object counts
 /// towards `max_completed_bytes`. An object whose weight exceeds that limit is shared with the
 /// followers, but not cached.
+///
+/// @warning The object may be destroyed before this function returns, whatever its TTL; see
+/// @ref objects.
 int32_t onceflight_complete_object_for(const onceflight_table *table, onceflight_lead lead,
                                        void *object, void (*destroy)(void *object), uint64_t ttl_ms,
                                        size_t weight, uint64_t *followers);

@@ -58,6 +58,8 @@
 //! tokio worker thread. Before such a call waits, it uses `block_in_place` to move the worker's
 //! other tasks to another thread. This technique has limits:
 //!
+//! - It needs tokio 1.54 or newer. With an older version, the call blocks the worker together with
+//!   its other tasks.
 //! - Each waiting caller occupies one of the runtime's blocking threads (512 by default), and a
 //!   current-thread runtime cannot move its tasks at all. If the leader is a task and no thread is
 //!   available to run that task, the waiting callers get

@@ -38,7 +38,7 @@ impl Client {
     /// Removes `old` from the table. If another caller has already replaced `old` or started a new
     /// request, the newer entry stays in the table.
     pub fn invalidate(&self, key: &Vec<u8>, old: &Arc<TableEntry>) -> Result<(), Error> {
-        self.table.forget_if(key, |cached| Arc::ptr_eq(cached, old)).map(drop)
+        self.table.forget_matching(key, |cached| Arc::ptr_eq(cached, old)).map(drop)
     }
 }
 
@@ -110,7 +110,7 @@ impl Call {
                 _ => false,
             };
             let _exclusive = body.is_some().then(|| client.begin_lock.write());
-            let removed = client.table.forget_if(&key, is_this) == Ok(true);
+            let removed = client.table.forget_matching(&key, is_this) == Ok(true);
             let Some(body) = body.filter(|_| removed) else { return };
             let request =
                 client.table.request(&key).stale_for(stale_for).renew_before(renew_before);

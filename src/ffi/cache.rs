@@ -72,6 +72,8 @@ pub unsafe extern "C" fn onceflight_insert(
             let key = key_bytes(table.lengths(), key, key_len, "key")?;
             (key, limited_bytes(table, data, len, "data")?)
         };
+        // The size is checked before the copy, whose allocation could fail and abort the process.
+        memory.table.check_insert(key.len() + data.len(), &memory.table.defaults)?;
         memory.insert(key, Response::new(status, data), 0)?;
         Ok(ONCEFLIGHT_OK)
     })

@@ -144,3 +144,27 @@ pub unsafe extern "C" fn onceflight_last_failure(
         Ok(ONCEFLIGHT_OK)
     })
 }
+
+/// Returns the response to use instead of an error after a lead's work has failed, or NULL. Free
+/// the response.
+///
+/// There is such a response if the lead is an early refresh, with `renew_before_ms` and no
+/// `stale_for_ms`, and the TTL of the old response has not ended. Call this function after the
+/// failure and before you settle the lead. It never blocks.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_fallback(
+    table: *const onceflight_table,
+    lead: onceflight_lead,
+    response: *mut *mut onceflight_response,
+) -> i32 {
+    entry(|| {
+        // SAFETY: the caller's pointers are valid during this call.
+        let (out, table) =
+            unsafe { (Out::reset(response, std::ptr::null_mut(), "response")?, table_ref(table)?) };
+        table.check_fork()?;
+        if let Some(old) = table.backend().fallback(lead) {
+            out.put(into_handle(old));
+        }
+        Ok(ONCEFLIGHT_OK)
+    })
+}

@@ -21,6 +21,10 @@ use crate::response::{Object, Response};
 /// The shared library (the *plugin*) that contains `destroy` stays loaded; see
 /// onceflight_keep_loaded.
 ///
+/// @warning The object may be destroyed before this function returns, for example if nothing is
+/// cached or another thread evicts it. A leader that still uses the object, or a file descriptor in
+/// it, must take its own reference before the call; see @ref objects.
+///
 /// After an error, the caller still owns the object. The exception is ONCEFLIGHT_E_PANIC: the
 /// library may then have cached or destroyed the object, so the caller must not destroy it.
 /// `*followers` is as in onceflight_complete_counted.
@@ -44,6 +48,9 @@ pub unsafe extern "C" fn onceflight_complete_object(
 /// `ttl_ms` may be ONCEFLIGHT_DEFAULT. `weight` is the number of bytes that the object counts
 /// towards `max_completed_bytes`. An object whose weight exceeds that limit is shared with the
 /// followers, but not cached.
+///
+/// @warning The object may be destroyed before this function returns, whatever its TTL; see
+/// @ref objects.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete_object_for(
     table: *const onceflight_table,

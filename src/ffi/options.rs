@@ -108,6 +108,7 @@ fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFai
         "max_waiters" => config.max_waiters = count,
         "max_completed" => config.max_completed = count,
         "max_completed_bytes" => config.max_bytes = count,
+        "evict_by_popularity" => config.evicts_by_popularity = choose("1 or 0")?,
         "max_key_len" => config.max_key_len = count.min(MAX_LEN),
         "max_response_len" => config.max_response_len = count.min(MAX_LEN),
         "on_cancel" => {
@@ -334,7 +335,7 @@ pub unsafe extern "C" fn onceflight_options_set_max_waiters(
 }
 
 /// Limits the number of responses that an in-memory table caches. A full table evicts a response
-/// that would expire soon. Default: 1048576.
+/// that would expire soon, unless `evict_by_popularity` is set. Default: 1048576.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_max_completed(
     options: *mut onceflight_options,
@@ -353,6 +354,21 @@ pub unsafe extern "C" fn onceflight_options_set_max_completed_bytes(
 ) -> i32 {
     // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "max_completed_bytes", value) }
+}
+
+/// If 1, a full in-memory table evicts the responses that are requested least, instead of those
+/// that expire soonest. This raises the hit ratio of a cache whose data does not fit.
+///
+/// A response that nobody has requested again is evicted sooner than by default, so do not use this
+/// option to recognize retries. With `at_most_once` or a store, creating the table fails with
+/// ONCEFLIGHT_E_INVALID. Default: 0.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_options_set_evict_by_popularity(
+    options: *mut onceflight_options,
+    value: u64,
+) -> i32 {
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
+    unsafe { set(options, "evict_by_popularity", value) }
 }
 
 /// Limits the length of a key or a fingerprint. Default: 64 KiB.
@@ -406,8 +422,9 @@ pub unsafe extern "C" fn onceflight_options_set_on_lease_expired(
 /// a request with ONCEFLIGHT_RECOVER completes it. You can also release the key with
 /// onceflight_evict, or with onceflight_forget in an in-memory table.
 ///
-/// An in-memory table remembers a success only for `completed_ttl_ms`, so set that too. This option
-/// is the same as setting `on_lease_expired` to ONCEFLIGHT_HOLD.
+/// An in-memory table remembers a success only for `completed_ttl_ms`, so set that too. A full
+/// table also forgets successes, because it evicts them early; the first such eviction logs a
+/// warning. This option is the same as setting `on_lease_expired` to ONCEFLIGHT_HOLD.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_at_most_once(
     options: *mut onceflight_options,

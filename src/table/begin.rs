@@ -168,6 +168,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let shard = self.shards.lock(hash);
         if let Some((_, cached)) = shard.find_cached(hash, query) {
             let response = cached.replay_plain()?.clone();
+            self.window.record_hit(cached);
             drop(shard);
             local.counters.replayed.increment();
             return Some(BeginOutcome::Replayed(response));
@@ -240,15 +241,19 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 return Err(ErrorKind::Closed.into());
             }
             let cached = shard.find_cached(hash, query);
-            if let Some((position, cached)) =
-                cached.filter(|(_, cached)| cached.freshness().is_none())
-            {
+            if let Some((_, cached)) = cached {
+                // A stale result counts as a hit too, even for the caller that refreshes it.
+                self.window.record_hit(cached);
                 if let Some(response) = cached.replay(request.fingerprint) {
                     let response = response.clone();
                     drop(shard);
                     local.counters.replayed.increment();
                     return Ok(MemoryBegin::Replayed(response));
                 }
+            }
+            if let Some((position, cached)) =
+                cached.filter(|(_, cached)| cached.freshness().is_none())
+            {
                 if cached.is_valid() {
                     let same_fingerprint = cached.fingerprint() == request.fingerprint;
                     return Err(if same_fingerprint {

@@ -16,6 +16,7 @@ use crate::hash::RandomState;
 /// | Option | Default |
 /// |-|-|
 /// | [`completed_ttl`](Self::completed_ttl) | 0: only concurrent callers share a value |
+/// | [`ttl_from`](Self::ttl_from) | none: all values have the same TTL |
 /// | [`stale_for`](Self::stale_for), [`renew_before`](Self::renew_before) | 0 |
 /// | [`lease`](Self::lease) | none |
 /// | [`heartbeat`](Self::heartbeat), [`max_lead`](Self::max_lead) | off, no limit |
@@ -26,6 +27,7 @@ use crate::hash::RandomState;
 /// | [`max_completed`](Self::max_completed) | 1,048,576 values |
 /// | [`max_bytes`](Self::max_bytes) | 256 MiB, as measured by the weigher |
 /// | [`max_weight`](Self::max_weight) | none |
+/// | [`evict_by_popularity`](Self::evict_by_popularity) | off: a full table evicts by expiry |
 /// | [`on_cancel`](Self::on_cancel) | [`OnCancel::Promote`] |
 /// | [`on_lease_expired`](Self::on_lease_expired), [`at_most_once`](Self::at_most_once) | [`OnLeaseExpired::TakeOver`] |
 ///
@@ -46,11 +48,17 @@ pub struct Builder<K, V, S = RandomState> {
     config: TableConfig,
     hooks: Hooks<K, V>,
     hasher: S,
+    is_max_bytes_set: bool,
 }
 
 impl<K, V> Builder<K, V> {
     pub(crate) fn new() -> Self {
-        Self { config: TableConfig::default(), hooks: Hooks::default(), hasher: RandomState::new() }
+        Self {
+            config: TableConfig::default(),
+            hooks: Hooks::default(),
+            hasher: RandomState::new(),
+            is_max_bytes_set: false,
+        }
     }
 }
 
@@ -87,17 +95,10 @@ impl<K, V, S> Builder<K, V, S> {
         /// [`Overloaded`](crate::ErrorKind::Overloaded).
         max_waiters(max: usize) = max_waiters;
 
-        /// Sets the maximum number of cached values. At capacity, the table samples 16 values and
-        /// evicts the one that expires soonest.
+        /// Sets the maximum number of cached values. At capacity, the table evicts one of the
+        /// values that expire soonest, unless
+        /// [`evict_by_popularity`](Self::evict_by_popularity) is set.
         max_completed(max: usize) = max_completed;
-
-        /// Sets the maximum total weight of the cached values: the results of the
-        /// [`weigher`](Self::weigher) plus the sizes of the fingerprints.
-        ///
-        /// A single value that exceeds the limit is shared with the waiting followers but not
-        /// cached. With [`at_most_once`](Self::at_most_once), later callers then get
-        /// [`NotKept`](crate::ErrorKind::NotKept).
-        max_bytes(max: usize) = max_bytes;
 
         /// Sets the maximum weight of a single value.
         ///
@@ -125,6 +126,62 @@ impl<K, V, S> Builder<K, V, S> {
         self
     }
 
+    /// Sets the maximum total weight of the cached values: the results of the
+    /// [`weigher`](Self::weigher) plus the sizes of the fingerprints. Without a weigher, values
+    /// weigh nothing, and [`build`](Self::build) logs a warning.
+    ///
+    /// A single value that exceeds the limit is shared with the waiting followers but not cached.
+    /// With [`at_most_once`](Self::at_most_once), later callers then get
+    /// [`NotKept`](crate::ErrorKind::NotKept).
+    pub fn max_bytes(mut self, max: usize) -> Self {
+        self.config.max_bytes = max;
+        self.is_max_bytes_set = max != usize::MAX;
+        self
+    }
+
+    /// Makes a full table evict the values that are requested least, instead of those that expire
+    /// soonest. This raises the hit ratio of a cache whose data does not fit. A value that is
+    /// refreshed or overwritten keeps its key's popularity.
+    ///
+    /// A value that nobody has requested again is evicted sooner than by default, so do not use
+    /// this option to recognize retries. It cannot be combined with
+    /// [`at_most_once`](Self::at_most_once).
+    pub fn evict_by_popularity(mut self) -> Self {
+        self.config.evicts_by_popularity = true;
+        self
+    }
+
+    /// Sets a function that derives the TTL of each value, in place of
+    /// [`completed_ttl`](Self::completed_ttl). With zero, the value is not cached.
+    ///
+    /// The function applies to every way of running or completing a key, and to
+    /// [`insert`](DedupTable::insert). It runs on the leader's thread with no lock held. It is not
+    /// called for a value that has a TTL from [`complete_for`](crate::Lead::complete_for) or from
+    /// its [request](super::Request::ttl), or that [`retain`](Self::retain) has rejected.
+    ///
+    /// ```
+    /// use onceflight::DedupTable;
+    /// use std::time::Duration;
+    ///
+    /// #[derive(Clone)]
+    /// struct Token {
+    ///     expires_in: Duration,
+    /// }
+    ///
+    /// let tokens = DedupTable::<String, Token>::builder()
+    ///     .ttl_from(|_audience, token| token.expires_in)
+    ///     .renew_before(Duration::from_secs(60))
+    ///     .build();
+    /// tokens.run("billing", || Token { expires_in: Duration::from_secs(3600) })?;
+    /// assert!(tokens.get("billing")?.is_some());
+    /// # Ok::<(), onceflight::Error>(())
+    /// ```
+    pub fn ttl_from(mut self, ttl: impl Fn(&K, &V) -> Duration + Send + Sync + 'static) -> Self {
+        self.hooks.ttl = Some(Arc::new(ttl));
+        self.config.has_ttl_hook = true;
+        self
+    }
+
     /// Sets the function that weighs values for [`max_bytes`](Self::max_bytes) and
     /// [`max_weight`](Self::max_weight). It runs on the leader's thread with no lock held.
     pub fn weigher(mut self, weigh: impl Fn(&K, &V) -> usize + Send + Sync + 'static) -> Self {
@@ -149,7 +206,8 @@ impl<K, V, S> Builder<K, V, S> {
     ///
     /// Set [`completed_ttl`](Self::completed_ttl) too. Without a TTL, the table forgets a success
     /// immediately, so the next call repeats the work. [`build`](Self::build) logs a warning in
-    /// that case.
+    /// that case. A full table also forgets successes, because it evicts them before their TTL has
+    /// ended. The first such eviction logs a warning.
     pub fn at_most_once(self) -> Self {
         self.on_lease_expired(OnLeaseExpired::Hold)
     }
@@ -157,15 +215,20 @@ impl<K, V, S> Builder<K, V, S> {
     /// Sets the hasher for keys. The default, [`RandomState`](crate::RandomState), is safe for keys
     /// that an attacker controls; a faster hasher may be vulnerable to hash flooding.
     pub fn hasher<T>(self, hasher: T) -> Builder<K, V, T> {
-        Builder { config: self.config, hooks: self.hooks, hasher }
+        Builder {
+            config: self.config,
+            hooks: self.hooks,
+            hasher,
+            is_max_bytes_set: self.is_max_bytes_set,
+        }
     }
 
     /// Creates the table.
     ///
     /// # Panics
     ///
-    /// Panics if [`at_most_once`](Self::at_most_once) is combined with `stale_for` or
-    /// `renew_before`.
+    /// Panics if [`at_most_once`](Self::at_most_once) is combined with `stale_for`,
+    /// `renew_before` or `evict_by_popularity`.
     pub fn build(self) -> DedupTable<K, V, S>
     where
         K: Hash + Key,
@@ -173,6 +236,13 @@ impl<K, V, S> Builder<K, V, S> {
         S: BuildHasher,
     {
         self.config.check().unwrap_or_else(|error| panic!("{error}"));
+        if self.is_max_bytes_set && self.hooks.weigher.is_none() {
+            log::warn!(
+                target: "onceflight",
+                "this table has max_bytes but no weigher, so its values weigh nothing and only \
+                max_completed limits their memory; set a weigher"
+            );
+        }
         DedupTable { table: ValueTable::new(self.config), hooks: self.hooks, hasher: self.hasher }
     }
 }

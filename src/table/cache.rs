@@ -1,4 +1,4 @@
-//! Direct access to cached results: `get`, `insert` and `clear`.
+//! Direct access to cached results: `get`, `insert`, `forget_if` and `clear`.
 //!
 //! Each operation changes a key in one critical section. A write detaches the key from its running
 //! flight, exactly as `forget` does, so that the flight's older result cannot overwrite the write.
@@ -15,8 +15,10 @@ use super::shards::{SHARDS, Shard, folded};
 use super::shared::SharedValue;
 use super::table::{Deferred, MemoryTable};
 use super::values::TypedKey;
+use super::window::Admission;
 use super::{DedupTable, Key, Value};
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock;
 
 impl<K, V, S> DedupTable<K, V, S>
 where
@@ -50,6 +52,7 @@ where
     /// If the key is in flight, its followers still receive their leader's value, but that value is
     /// not cached. Callers that arrive after this method has returned receive the inserted value.
     /// [`retain`](super::Builder::retain) is not consulted, and the value has no fingerprint.
+    /// If [`ttl_from`](super::Builder::ttl_from) returns zero, the key is only forgotten.
     ///
     /// ```
     /// use onceflight::DedupTable;
@@ -80,9 +83,58 @@ where
         let key: TypedKey<K> = query.to_key();
         let weigher = self.hooks.weigher.as_ref();
         let weight = weigher.zip(key.get()).map_or(0, |(weigh, key)| weigh(key, &value));
+        let mut options = self.table.defaults;
+        if let Some((ttl_of, key)) = self.hooks.ttl.as_ref().zip(key.get()) {
+            options.ttl = clock::span(ttl_of(key, &value));
+            options.staleness = options.staleness.for_own_ttl(options.ttl);
+            if options.ttl == 0 {
+                self.table.check_open()?;
+                return self.table.forget(query).map(drop);
+            }
+        }
         self.table
-            .insert(query, key, SharedValue::new(value), weight, &self.table.defaults, None)
+            .insert(query, key, SharedValue::new(value), weight, &options, None)
             .map_err(|(error, _)| error)
+    }
+
+    /// Removes the cached value of a key if it still equals `seen`, and returns whether it did.
+    ///
+    /// Use this method when a value turns out to be invalid, such as a token that a server has
+    /// rejected. Unlike [`forget`](Self::forget), it affects neither a newer value nor a running
+    /// flight, so any number of callers that reject the same value cause only one execution. The
+    /// values are compared with no lock held.
+    ///
+    /// ```
+    /// use onceflight::DedupTable;
+    /// use std::time::Duration;
+    ///
+    /// let tokens = DedupTable::<String, u32>::builder().completed_ttl(Duration::from_secs(60)).build();
+    /// let rejected = tokens.run("billing", || 1)?.value;
+    /// assert!(tokens.forget_if("billing", &rejected)?);
+    /// assert_eq!(tokens.run("billing", || 2)?.value, 2);
+    ///
+    /// // A slower caller reports the same token, and the new one stays.
+    /// assert!(!tokens.forget_if("billing", &rejected)?);
+    /// # Ok::<(), onceflight::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Forked`](ErrorKind::Forked).
+    pub fn forget_if<Q>(&self, key: &Q, seen: &V) -> Result<bool, Error>
+    where
+        K: Borrow<Q>,
+        V: PartialEq,
+        Q: Hash + Eq + ToOwned + ?Sized,
+        Q::Owned: Into<K>,
+    {
+        let query = self.query(key);
+        // The value may be replaced during the comparison, in which case the new value is compared.
+        while let Some(compared) = self.table.peek(query)?.filter(|cached| **cached == *seen) {
+            if self.table.forget_if(query, |cached| cached.is_same(&compared))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// [Forgets](Self::forget) every key, including those that `at_most_once` has blocked.
@@ -112,8 +164,23 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             shard.find_cached(hash, query).filter(|(_, it)| it.age(takes_stale) != Age::Gone);
         let Some((_, cached)) = cached else { return Ok(None) };
         let response = cached.response().ok_or(ErrorKind::NotKept)?.clone();
+        self.window.record_hit(cached);
         local.counters.replayed.increment();
         Ok(Some(response))
+    }
+
+    /// Returns the unexpired response of a key, without counting a hit.
+    fn peek<Q: Query<K>>(&self, query: Q) -> Result<Option<R>, Error> {
+        self.check_fork()?;
+        let hash = folded(query.hash());
+        let shard = self.shards.lock(hash);
+        let cached = shard.find_cached(hash, query).filter(|(_, cached)| cached.is_valid());
+        Ok(cached.and_then(|(_, cached)| cached.response().cloned()))
+    }
+
+    fn check_open(&self) -> Result<(), Error> {
+        self.check_fork()?;
+        if self.is_closed() { Err(ErrorKind::Closed.into()) } else { Ok(()) }
     }
 
     /// Caches a response with the TTL and staleness of `options`, and detaches any running flight
@@ -142,26 +209,14 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 return Err((ErrorKind::Closed.into(), response));
             }
             // Both lookups precede every change, because the key's `Eq` may panic.
-            let old =
-                shard.find_cached(hash, query).map(|(position, old)| (position, old.weight()));
+            let old = shard.find_cached(hash, query).map(|(position, _)| position);
             let flight = shard.find_flight(hash, query);
-            let replaced = match (&mut reservation, old) {
-                // The new value reuses the old value's capacity, so that an overwrite evicts
-                // nothing.
-                (None, Some((position, old))) if self.window.exchange(old, weight) => {
-                    Some(shard.cached.remove(position))
-                }
-                (None, None) if self.window.reserve(weight) => None,
-                (None, _) => {
-                    drop((shard, local));
-                    reservation = Some(self.evict_for(weight));
-                    continue;
-                }
-                (Some(reservation), _) => {
-                    reservation.settle(true);
-                    old.map(|(position, _)| self.window.remove(&mut shard.cached, position))
-                }
-            };
+            let admission = self.admit(&mut shard.cached, hash, old, weight, reservation.as_mut());
+            if matches!(admission, Admission::Full) {
+                drop((shard, local));
+                reservation = Some(self.evict_for(weight));
+                continue;
+            }
             let mut deferred = Deferred::default();
             if let Some(slot) = flight {
                 self.apply(
@@ -182,18 +237,20 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 freshness,
             };
             let expires = expiry(ttl);
-            self.window.insert(&mut shard.cached, CachedEntry::new(key, hash, expires, details));
+            let cached = CachedEntry::new(key, hash, expires, details);
+            self.window.insert(&mut shard.cached, cached, &admission);
             drop((shard, local));
             if self.window.needs_earlier_sweep(expires) {
                 self.schedule_sweep(expires);
             }
             self.finish(deferred);
-            drop(replaced);
+            self.discard(admission);
             return Ok(());
         }
     }
 
-    fn check_insert(&self, weight: usize, options: &LeadOptions) -> Result<(), Error> {
+    /// Returns the error with which `insert` would reject a response of this total weight.
+    pub fn check_insert(&self, weight: usize, options: &LeadOptions) -> Result<(), Error> {
         self.check_fork()?;
         if options.staleness.is_set() {
             self.enable_stale(options.staleness)?;
@@ -203,6 +260,11 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 set completed_ttl and max_completed above zero";
             return Err(Error::new(ErrorKind::Invalid, detail));
         }
+        self.check_weight(weight)
+    }
+
+    /// Rejects the insertion of a key and a response that together have this weight.
+    pub fn check_weight(&self, weight: usize) -> Result<(), Error> {
         let limit = self.config.max_weight.min(self.config.max_bytes);
         if weight > limit {
             let detail = format!(

@@ -3,6 +3,7 @@
 use super::backoff::Backoff;
 use super::entry::{StoredKey, StoredResponse};
 use super::flight::{LeadId, Staleness};
+use super::popularity::Popularity;
 use crate::platform::clock::{self, Nanos, Timestamp};
 
 const CENTURY: Nanos = 100 * 365 * 24 * 60 * 60 * 1_000_000_000;
@@ -17,10 +18,11 @@ pub(super) struct CachedEntry<K, R> {
     body: Body<R>,
 }
 
-/// The hash is stored in both variants so that it shares a word with the enum's tag.
+/// The hash and the popularity are stored in both variants so that they share a word with the
+/// enum's tag.
 enum Body<R> {
-    Plain { hash: u32, response: R },
-    Detailed { hash: u32, details: Box<Details<R>> },
+    Plain { popularity: Popularity, hash: u32, response: R },
+    Detailed { popularity: Popularity, hash: u32, details: Box<Details<R>> },
 }
 
 /// The full form of a cached entry. Most entries need only the response.
@@ -33,10 +35,18 @@ pub(super) struct Details<R> {
     pub freshness: Option<Freshness>,
 }
 
+impl<R> Default for Details<R> {
+    fn default() -> Self {
+        Self { response: None, weight: 0, fingerprint: None, freshness: None }
+    }
+}
+
 /// The state of a response that becomes stale before it expires. See `stale.rs`.
 #[derive(Clone, Copy)]
 pub(super) struct Freshness {
     pub fresh_until: Timestamp,
+    /// The end of the TTL. The response stays cached for `stale_for` after this time.
+    pub valid_until: Timestamp,
     /// The lead that produced the response. A refresh finds the response by this ID, without
     /// calling the key's `Eq`.
     pub made_by: LeadId,
@@ -48,8 +58,12 @@ impl Freshness {
     /// returns its `Freshness`.
     pub fn new(staleness: Staleness, ttl: Nanos, made_by: LeadId) -> (Nanos, Option<Self>) {
         let (fresh, lasts) = staleness.lifetime(ttl);
-        let freshness =
-            || Self { fresh_until: expiry(fresh), made_by, backoff: Backoff::default() };
+        let freshness = || Self {
+            fresh_until: expiry(fresh),
+            valid_until: expiry(ttl),
+            made_by,
+            backoff: Backoff::default(),
+        };
         (lasts, staleness.is_set().then(freshness))
     }
 }
@@ -57,11 +71,12 @@ impl Freshness {
 impl<K, R> CachedEntry<K, R> {
     #[inline(always)]
     pub fn new(key: K, hash: u32, expires: Timestamp, details: Details<R>) -> Self {
+        let popularity = Popularity::default();
         let body = match details {
             Details { response: Some(response), weight: 0, fingerprint: None, freshness: None } => {
-                Body::Plain { hash, response }
+                Body::Plain { popularity, hash, response }
             }
-            details => Body::Detailed { hash, details: Box::new(details) },
+            details => Body::Detailed { popularity, hash, details: Box::new(details) },
         };
         Self { key, expires, body }
     }
@@ -72,12 +87,17 @@ impl<K, R> CachedEntry<K, R> {
         hash
     }
 
-    /// Returns the response if the fingerprint matches and the response has not expired. A response
-    /// that can become stale is never returned, because `stale.rs` decides who receives it.
+    #[inline(always)]
+    pub fn popularity(&self) -> &Popularity {
+        let (Body::Plain { popularity, .. } | Body::Detailed { popularity, .. }) = &self.body;
+        popularity
+    }
+
+    /// Returns the response if the fingerprint matches and the response is fresh. `stale.rs`
+    /// decides who receives a stale response.
     #[inline(always)]
     pub fn replay(&self, fingerprint: Option<&[u8]>) -> Option<&R> {
-        let same_fingerprint = self.fingerprint() == fingerprint && self.freshness().is_none();
-        self.response().filter(|_| same_fingerprint && self.is_valid())
+        self.response().filter(|_| self.fingerprint() == fingerprint && self.is_fresh())
     }
 
     /// `replay` for a caller without a fingerprint.
@@ -89,11 +109,21 @@ impl<K, R> CachedEntry<K, R> {
         }
     }
 
-    /// Returns whether the response has not expired. A response with the maximum TTL of a century
-    /// is valid without reading the clock, since no machine runs that long.
+    /// Returns whether the response has not expired.
     #[inline(always)]
     pub fn is_valid(&self) -> bool {
-        self.expires >= CENTURY || clock::is_in_future(self.expires)
+        is_in_future(self.expires)
+    }
+
+    /// Returns whether the response is neither stale nor expired.
+    #[inline(always)]
+    fn is_fresh(&self) -> bool {
+        is_in_future(self.fresh_until())
+    }
+
+    #[inline(always)]
+    pub fn fresh_until(&self) -> Timestamp {
+        self.freshness().map_or(self.expires, |freshness| freshness.fresh_until)
     }
 
     #[inline(always)]
@@ -148,4 +178,11 @@ pub(super) fn weight(
 /// Returns the expiry of a response that completes now. The TTL is capped at a century.
 pub(super) fn expiry(ttl: Nanos) -> Timestamp {
     clock::after(ttl.min(CENTURY))
+}
+
+/// Returns whether an expiry is still ahead. The maximum TTL of a century needs no reading of the
+/// clock, since no machine runs that long.
+#[inline(always)]
+fn is_in_future(expiry: Timestamp) -> bool {
+    expiry >= CENTURY || clock::is_in_future(expiry)
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::flight::Staleness;
 use super::policy::{OnCancel, OnLeaseExpired};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, FOREVER, Nanos};
 
 /// Defines builder methods that each set one field of `config`: `method(argument: Type) = field`.
@@ -38,6 +38,11 @@ macro_rules! stale_options {
 
         /// Sets how long before the end of its TTL a result becomes [stale](Self::stale_for). A
         /// frequently requested result is then refreshed before it expires.
+        ///
+        /// Without `stale_for`, a caller whose refresh returns an error receives the old result if
+        /// that is still valid, and a warning is logged. If a result has its own TTL, as from
+        /// `complete_for`, and that TTL is at most `time`, the result is refreshed after half of
+        /// its TTL.
         pub fn renew_before(mut $this, time: std::time::Duration) -> Self {
             $staleness.renew_before = $crate::platform::clock::span(time);
             $this
@@ -47,11 +52,14 @@ macro_rules! stale_options {
 pub(crate) use stale_options;
 
 #[derive(Clone, Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "the options are independent")]
 pub(crate) struct TableConfig {
     /// How long a response is cached.
     pub ttl: Duration,
     /// Whether `ttl` was set explicitly. If not, `at_most_once` stores responses without expiry.
     pub is_ttl_set: bool,
+    /// Whether a hook derives each value's TTL, in which case `ttl` does not apply.
+    pub has_ttl_hook: bool,
     pub staleness: Staleness,
     pub lease: Duration,
     pub heartbeat: bool,
@@ -65,10 +73,11 @@ pub(crate) struct TableConfig {
     /// This limit and the next apply to tables whose keys and responses are bytes.
     pub max_key_len: usize,
     pub max_response_len: usize,
-    /// This limit and the next two apply to in-memory tables.
+    /// This option and the next three apply to in-memory tables.
     pub max_completed: usize,
     pub max_bytes: usize,
     pub max_weight: usize,
+    pub evicts_by_popularity: bool,
     /// This option and the remaining ones apply to store-backed tables.
     pub scope: Box<[u8]>,
     pub store_timeout: Duration,
@@ -81,6 +90,7 @@ impl Default for TableConfig {
         Self {
             ttl: Duration::ZERO,
             is_ttl_set: false,
+            has_ttl_hook: false,
             staleness: Staleness::default(),
             lease: FOREVER,
             heartbeat: false,
@@ -96,6 +106,7 @@ impl Default for TableConfig {
             max_completed: 1 << 20,
             max_bytes: 256 << 20,
             max_weight: usize::MAX,
+            evicts_by_popularity: false,
             scope: Box::default(),
             store_timeout: Duration::from_secs(5),
             open_timeout: None,
@@ -117,7 +128,18 @@ impl TableConfig {
 
     /// Rejects contradictory options.
     pub fn check(&self) -> Result<(), Error> {
-        self.staleness.check(self.on_lease_expired == OnLeaseExpired::Hold)
+        let at_most_once = self.on_lease_expired == OnLeaseExpired::Hold;
+        if at_most_once && self.evicts_by_popularity {
+            let detail = "evict_by_popularity evicts a result early unless it is requested again, \
+                so a retry would repeat work that at_most_once protects; remove one of the options";
+            return Err(Error::new(ErrorKind::Invalid, detail));
+        }
+        self.staleness.check(at_most_once)
+    }
+
+    /// Returns whether the table caches results for requests that have no TTL of their own.
+    pub fn has_ttl(&self) -> bool {
+        !self.ttl.is_zero() || self.has_ttl_hook
     }
 
     /// Returns the effective length of a requested lease. A heartbeat renews a lease while the

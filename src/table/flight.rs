@@ -485,6 +485,19 @@ impl Staleness {
         (ttl.saturating_sub(self.renew_before), ttl.saturating_add(self.stale_for))
     }
 
+    /// Returns the staleness for a result that brings its own TTL, such as a token. If
+    /// `renew_before` covers that whole TTL, the result is refreshed after half of it, because
+    /// otherwise every call would refresh it.
+    pub fn for_own_ttl(self, ttl: Nanos) -> Self {
+        if ttl > self.renew_before { self } else { Self { renew_before: ttl.div_ceil(2), ..self } }
+    }
+
+    /// Returns whether a caller whose refresh fails receives the old result, if that is still
+    /// valid. Without this rule, `renew_before` alone would fail calls that succeed without it.
+    pub fn hides_failure(self) -> bool {
+        self.renew_before > 0 && self.stale_for == 0
+    }
+
     pub fn check(self, at_most_once: bool) -> Result<(), Error> {
         if !(at_most_once && self.is_set()) {
             return Ok(());

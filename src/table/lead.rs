@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::begin::Granted;
+use super::complete::Completion;
 use super::deadlock;
 use super::flight::LeadId;
-use super::settle::{Completion, Settle};
+use super::settle::Settle;
 use super::shared::SharedValue;
 use super::values::{Hooks, ValueTable};
 use super::work::SharedWork;
 use super::{DedupTable, Key, Role, Value};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, RunError};
 use crate::platform::clock::{self, Nanos};
 
 /// The handle of the caller that must do the work for a key.
@@ -75,6 +76,7 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
     }
 
     /// Shares `value` with all followers, and caches it for the TTL of the request or the table.
+    /// The table's TTL may be [derived from the value](crate::Builder::ttl_from).
     ///
     /// # Errors
     ///
@@ -164,21 +166,38 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
     }
 
     /// Shares the error of failed work with the followers. If another leader has taken over, the
-    /// followers do not receive the error.
-    pub(super) fn fail<E: Send + Sync + 'static>(self, error: &Arc<E>) {
-        let result = self.table.fail(self.parts.id, Arc::clone(error) as _);
+    /// followers do not receive the error. Returns the leader's own result, which is the old value
+    /// if that hides the failure.
+    pub(super) fn fail<E: Send + Sync + 'static>(self, error: E) -> Result<(V, Role), RunError<E>>
+    where
+        V: Clone,
+    {
+        let error = Arc::new(error);
+        let fallback = self.fallback();
+        let result = self.table.fail(self.parts.id, Arc::clone(&error) as _);
         let _ = self.consume(result.map(drop));
+        fallback.map(|old| (old, Role::Replayed)).ok_or(RunError::Work(error))
+    }
+
+    /// Returns the old value if it hides a failure of this lead's work.
+    pub(super) fn fallback(&self) -> Option<V>
+    where
+        V: Clone,
+    {
+        self.table.fallback(self.parts.id).map(SharedValue::into_value)
     }
 
     /// Ends a lead whose value is too large to share. Followers repeat the work, unless the table
     /// is `at_most_once`. In that case, the followers and later callers get `NotKept`.
-    pub(super) fn settle_oversized(self) -> Result<Role, Error> {
+    pub(super) fn settle_oversized(self, value: &V) -> Result<Role, Error> {
         if !self.table.is_at_most_once() {
             return self.decline().map(|()| Role::Led);
         }
-        let completion = Completion { response: None, weight: 0, keep: true, ttl: None };
-        let result = self.table.complete(self.parts.id, completion);
-        self.consume(result.map(drop).map_err(|(error, _)| error)).map(|()| Role::NotKept)
+        let result = self.table.derive_ttl(self.hooks, self.parts.id, value).and_then(|ttl| {
+            let completion = Completion { response: None, weight: 0, keep: true, ttl };
+            self.table.complete(self.parts.id, completion).map(drop).map_err(|(error, _)| error)
+        });
+        self.consume(result).map(|()| Role::NotKept)
     }
 
     fn settle(self, how: Settle<SharedValue<V>>) -> Result<(), Error> {

@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::cached::CachedEntry;
 use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::{FlightEvent, LeadId};
-use super::shards::{SHARDS, Shards, shard_of};
+use super::shards::{SHARDS, shard_of};
+use super::slab::Slab;
 use super::table::{Deferred, MemoryTable, ScanCursor};
-use super::window::{CONSOLIDATION_BATCH, Window, consolidate_arena};
+use super::window::{Admission, CONSOLIDATION_BATCH, consolidate_arena};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, NEVER, Nanos, Timestamp};
 use crate::platform::timer::{TimerEvent, TimerHandler};
@@ -144,6 +145,24 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         now
     }
 
+    /// Like `Window::admit`, but uses `reservation` if the caller has already evicted.
+    #[inline(always)]
+    pub(super) fn admit(
+        &self,
+        slab: &mut Slab<K, R>,
+        hash: u32,
+        old: Option<usize>,
+        weight: usize,
+        reservation: Option<&mut Reservation<'_, K, R>>,
+    ) -> Admission<K, R> {
+        let Some(reservation) = reservation else {
+            return self.window.admit(slab, hash, old, weight);
+        };
+        reservation.settle(true);
+        let replace = |position| Admission::Replaced(self.window.remove(slab, position));
+        old.map_or(Admission::Reserved, replace)
+    }
+
     /// Evicts responses until a new response of this weight fits, and reserves its capacity.
     #[cold]
     pub(super) fn evict_for(&self, weight: usize) -> Reservation<'_, K, R> {
@@ -153,8 +172,46 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             unexpired += u64::from(victim.is_valid());
             evicted.push(victim);
         });
+        let reservation = Reservation {
+            table: self,
+            counted: Some(weight),
+            evicted,
+            has_unexpired: unexpired > 0,
+        };
         self.threads.local().counters.evictions.add(unexpired);
-        Reservation { window: &self.window, shards: &self.shards, counted: Some(weight), evicted }
+        reservation
+    }
+
+    /// Drops the entry that `Window::admit` has removed, if any. No lock may be held.
+    #[inline(always)]
+    pub(super) fn discard(&self, admission: Admission<K, R>) {
+        match admission {
+            Admission::Evicted(victim) if victim.is_valid() => {
+                self.threads.local().counters.evictions.increment();
+                self.warn_of_eviction();
+            }
+            Admission::Evicted(_)
+            | Admission::Replaced(_)
+            | Admission::Reserved
+            | Admission::Full => {}
+        }
+    }
+
+    /// Warns once if the table relies on its cached results to prevent repeated work. The logger is
+    /// user code, so no lock or reservation may be held.
+    #[inline]
+    fn warn_of_eviction(&self) {
+        let has_warned = &self.has_warned_of_eviction;
+        if self.is_at_most_once()
+            && !has_warned.load(Ordering::Relaxed)
+            && !has_warned.swap(true, Ordering::Relaxed)
+        {
+            log::warn!(
+                target: "onceflight",
+                "this in-memory table has at_most_once and is full, so it evicts results before their TTL \
+                has ended and a retry repeats their work; raise its limits, or use a store"
+            );
+        }
     }
 
     /// Schedules a sweep shortly after `expires`. Sweeps only free memory; lookups check expiry
@@ -208,31 +265,34 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 ///
 /// Those entries are dropped only after the capacity is used or released, because a user's
 /// destructor may panic, or may complete another key and so need capacity itself.
-pub(super) struct Reservation<'a, K, R> {
-    window: &'a Window,
-    shards: &'a Shards<K, R>,
+pub(super) struct Reservation<'a, K: StoredKey, R: StoredResponse> {
+    table: &'a MemoryTable<K, R>,
     /// The reserved weight, until it is used or released.
     counted: Option<usize>,
     evicted: Vec<CachedEntry<K, R>>,
+    has_unexpired: bool,
 }
 
-impl<K, R> Reservation<'_, K, R> {
+impl<K: StoredKey, R: StoredResponse> Reservation<'_, K, R> {
     /// Commits the reservation if the response is being cached, and otherwise releases it.
     pub fn settle(&mut self, cached: bool) {
         if let Some(weight) = self.counted.take().filter(|_| !cached) {
-            self.window.release(weight);
+            self.table.window.release(weight);
         }
     }
 }
 
-impl<K, R> Drop for Reservation<'_, K, R> {
+impl<K: StoredKey, R: StoredResponse> Drop for Reservation<'_, K, R> {
     fn drop(&mut self) {
         self.settle(false);
+        if self.has_unexpired {
+            self.table.warn_of_eviction();
+        }
         for (count, victim) in (1..).zip(self.evicted.drain(..)) {
             let shard = shard_of(victim.hash());
             drop(victim);
             if count % CONSOLIDATION_BATCH == 0 {
-                consolidate_arena(self.shards, shard);
+                consolidate_arena(&self.table.shards, shard);
             }
         }
     }

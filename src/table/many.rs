@@ -40,6 +40,11 @@ pub(crate) trait Batch {
     fn publish(&mut self, indices: &[usize], values: &[Self::Value]) -> Vec<Role>;
 
     fn abandon(&mut self);
+
+    /// Returns the old value of a request if that value hides a failure of the request's work.
+    fn fallback(&self, _index: usize) -> Option<Self::Value> {
+        None
+    }
 }
 
 /// Maps each request to the index of the first equal request. Only that first request is executed,
@@ -73,7 +78,18 @@ pub(crate) fn run<B: Batch, E>(
             continue;
         }
         missing.sort_unstable();
-        let values = work(&missing)?;
+        let values = match work(&missing) {
+            Ok(values) => values,
+            Err(error) => {
+                let old_values = missing.iter().map(|index| batch.fallback(*index));
+                let old_values = old_values.collect::<Option<Vec<_>>>().ok_or(error)?;
+                batch.abandon();
+                for (index, value) in missing.into_iter().zip(old_values) {
+                    outcomes[index] = Some(Ok(Outcome { value, role: Role::Replayed }));
+                }
+                continue;
+            }
+        };
         if values.len() == missing.len() {
             let roles = batch.publish(&missing, &values);
             for ((index, value), role) in missing.into_iter().zip(values).zip(roles) {

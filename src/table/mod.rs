@@ -13,12 +13,14 @@ mod builder;
 mod bytes;
 mod cache;
 mod cached;
+mod complete;
 mod config;
 mod deadlock;
 #[allow(clippy::unnecessary_box_returns)]
 mod entries;
 #[allow(clippy::unnecessary_box_returns)]
 mod entry;
+mod eviction;
 mod expiry_tree;
 mod flight;
 mod follower;
@@ -31,7 +33,9 @@ mod lost;
 mod maintenance;
 pub(crate) mod many;
 mod policy;
+mod popularity;
 mod refresh;
+mod refresh_driver;
 mod request;
 mod run_async;
 mod settle;
@@ -82,13 +86,14 @@ pub(crate) mod internal {
         BeginOutcome, Follow, Granted, MemoryBegin, MemoryRequest, Query,
     };
     pub(crate) use super::bytes::{BytesKey, BytesQuery};
+    pub(crate) use super::complete::Completion;
     pub(crate) use super::config::{TableConfig, config_options, stale_options};
     pub(crate) use super::entries::lead_id;
     pub(crate) use super::entry::{LeadOptions, Refresh, StoredResponse};
     pub(crate) use super::flight::Staleness;
     pub(crate) use super::follower::Waiter;
     pub(crate) use super::refresh::{Refresher, Runtime};
-    pub(crate) use super::settle::{Completion, Settle};
+    pub(crate) use super::settle::Settle;
     pub(crate) use super::shared::SharedValue;
     pub(crate) use super::stale::log_failed_renewal;
     pub(crate) use super::table::MemoryTable;
@@ -363,7 +368,8 @@ where
     /// Removes the cached value of `key`. Returns whether the key was cached or in flight.
     ///
     /// If the key is in flight, its current followers still receive the leader's value, but that
-    /// value is not cached and the next caller starts a new flight.
+    /// value is not cached and the next caller starts a new flight. If many callers may find the
+    /// same value invalid, use [`forget_if`](Self::forget_if).
     pub fn forget<Q>(&self, key: &Q) -> Result<bool, Error>
     where
         K: Borrow<Q>,
@@ -376,7 +382,7 @@ where
     /// Removes the cached value of `key` if `predicate` returns `true` for that value. A running
     /// flight is not affected. `predicate` runs under the shard lock, so it must not call user
     /// code.
-    pub(crate) fn forget_if<Q>(
+    pub(crate) fn forget_matching<Q>(
         &self,
         key: &Q,
         predicate: impl FnOnce(&V) -> bool,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::entry::Refresh;
+use super::refresh_driver::RefreshDriver;
 use super::work::Share;
 
 /// The limit on background refreshes in one table. At the limit, callers receive the stale result
@@ -15,10 +16,19 @@ const MAX_RUNNING: usize = 64;
 #[derive(Default)]
 pub(crate) struct Refresher {
     running: Arc<AtomicUsize>,
+    /// The number of running refreshes that were spawned on a current-thread runtime.
+    assisted: Arc<AtomicUsize>,
 }
 
 /// A guard that counts one background refresh for as long as the guard exists.
 struct Running(Arc<AtomicUsize>);
+
+impl Running {
+    fn count(counter: &Arc<AtomicUsize>) -> Self {
+        counter.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(counter))
+    }
+}
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -33,15 +43,16 @@ impl Refresher {
         if has_capacity { Refresh::BackOff } else { Refresh::Never }
     }
 
-    fn start(&self) -> Running {
-        self.running.fetch_add(1, Ordering::Relaxed);
-        Running(Arc::clone(&self.running))
+    /// Returns whether any refresh needs help from callers. If none does, a cache hit need not look
+    /// for the refresh of its key.
+    pub fn needs_assistance(&self) -> bool {
+        self.assisted.load(Ordering::Relaxed) > 0
     }
 
     /// Calls `refresh` on a new thread. If the thread cannot be started, `refresh` is dropped with
     /// its lead, and the refresh counts as failed.
     pub fn spawn_thread(&self, refresh: impl FnOnce() + Send + 'static) {
-        let running = self.start();
+        let running = Running::count(&self.running);
         // `signals::spawn` would block all signals, and any child process of the user's work would
         // inherit that mask.
         let _ = std::thread::Builder::new().name("onceflight-renew".into()).spawn(move || {
@@ -52,8 +63,8 @@ impl Refresher {
 
     /// Makes `refresh` the shared work of its key, and spawns a task that polls it.
     ///
-    /// Callers that later wait for the key poll the work too, so the work finishes even if
-    /// `runtime` is idle. `guard` is dropped when the task ends.
+    /// Later callers of the key poll the work too, because `runtime` may be idle (see
+    /// `refresh_driver.rs`). `guard` is dropped when the task ends.
     pub fn spawn_task<T: Send + 'static>(
         &self,
         runtime: &Runtime,
@@ -61,11 +72,14 @@ impl Refresher {
         refresh: impl Future<Output = T> + Send + 'static,
         guard: impl Send + 'static,
     ) {
-        let running = self.start();
-        let task = share.start(async move {
-            let _running = running;
+        let running = Running::count(&self.running);
+        let driver = runtime.is_current_thread().then(|| RefreshDriver::new(runtime.clone()));
+        let assisted = driver.is_some().then(|| Running::count(&self.assisted));
+        let refresh = async move {
+            let _running = (running, assisted);
             refresh.await;
-        });
+        };
+        let task = share.start(refresh, driver);
         share.work().wake_all();
         runtime.spawn(async move {
             let _guard = guard;
@@ -79,6 +93,7 @@ pub(crate) use runtime::Runtime;
 #[cfg(all(feature = "tokio", not(onceflight_shuttle)))]
 mod runtime {
     /// The async runtime of the calling task.
+    #[derive(Clone)]
     pub(crate) struct Runtime(tokio::runtime::Handle);
 
     impl Runtime {
@@ -86,8 +101,22 @@ mod runtime {
             tokio::runtime::Handle::try_current().ok().map(Self)
         }
 
-        pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        pub fn is_current_thread(&self) -> bool {
+            self.0.runtime_flavor() == tokio::runtime::RuntimeFlavor::CurrentThread
+        }
+
+        pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
             drop(self.0.spawn(task));
+        }
+
+        pub fn enter<T>(&self, call: impl FnOnce() -> T) -> T {
+            let _entered = self.0.enter();
+            call()
+        }
+
+        /// Lets the current runtime run its other tasks, its timers and its I/O once.
+        pub fn yield_now() -> impl Future<Output = ()> {
+            tokio::task::yield_now()
         }
     }
 }
@@ -95,6 +124,7 @@ mod runtime {
 #[cfg(not(all(feature = "tokio", not(onceflight_shuttle))))]
 mod runtime {
     /// Without tokio, no runtime can be found, so callers refresh in the foreground.
+    #[derive(Clone)]
     pub(crate) enum Runtime {}
 
     impl Runtime {
@@ -102,8 +132,20 @@ mod runtime {
             None
         }
 
-        pub(super) fn spawn(&self, _: impl Future<Output = ()> + Send + 'static) {
+        pub fn is_current_thread(&self) -> bool {
             match *self {}
+        }
+
+        pub fn spawn(&self, _: impl Future<Output = ()> + Send + 'static) {
+            match *self {}
+        }
+
+        pub fn enter<T>(&self, _: impl FnOnce() -> T) -> T {
+            match *self {}
+        }
+
+        pub fn yield_now() -> impl Future<Output = ()> {
+            std::future::ready(())
         }
     }
 }

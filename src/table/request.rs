@@ -304,6 +304,7 @@ where
         let options = LeadOptions {
             lease: self.lease.map_or(lease, |lease| table.config.lease_of(lease)),
             ttl: self.ttl.map_or(ttl, clock::span),
+            overrides_ttl_hook: self.ttl.is_some() && table.config.has_ttl_hook,
             staleness: self.staleness.unwrap_or(staleness),
             thread: if self.same_thread { thread::serial() } else { 0 },
             recovers: self.recover,
@@ -334,7 +335,9 @@ where
 {
     match lead.complete(value) {
         Ok(()) => Role::Led,
-        Err(Refused { lead: Some(lead), .. }) => lead.settle_oversized().unwrap_or(Role::Overtaken),
+        Err(Refused { lead: Some(lead), value, .. }) => {
+            lead.settle_oversized(&value).unwrap_or(Role::Overtaken)
+        }
         Err(_) => Role::Overtaken,
     }
 }

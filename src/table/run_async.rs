@@ -122,9 +122,17 @@ where
             Refresh::Never if Runtime::current().is_none() => Refresh::BackOff,
             policy => policy,
         };
+        let key = self.key;
         let begun = match self.begin_for_task()? {
             TryBegin::Lead(lead) => Begin::Lead(lead),
-            TryBegin::Replayed(value) => Begin::Replayed(value),
+            TryBegin::Replayed(value) => {
+                if table.table.refresher.needs_assistance()
+                    && let Some(refresh) = table.table.work_of(table.query(key))
+                {
+                    refresh.assist().await;
+                }
+                Begin::Replayed(value)
+            }
             TryBegin::Follower(follower) => follow(follower, timeout).await?,
         };
         let (value, role) = match begun {
@@ -158,11 +166,7 @@ async fn attempt<K: Key, V: Clone + Value, E: Send + Sync + 'static>(
             let shared = value.clone();
             Ok((value, publish(lead.take(), shared)))
         }
-        Err(error) => {
-            let error = Arc::new(error);
-            lead.take().fail(&error);
-            Err(RunError::Work(error))
-        }
+        Err(error) => lead.take().fail(error),
     }
 }
 

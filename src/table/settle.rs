@@ -1,17 +1,15 @@
 //! The operations of a leader, such as settling and renewing a lead. This file also implements
-//! `forget`.
+//! `forget`. Completions are in `complete.rs`.
 
-use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::begin::Query;
-use super::cached::{self, CachedEntry, Details, Freshness, expiry};
 use super::deadlock;
 use super::entries::{Slot, hash_bits};
-use super::entry::{Entry, Extras, StoredKey, StoredResponse};
+use super::entry::{Entry, Extras, LeadOptions, StoredKey, StoredResponse};
 use super::flight::{FlightEvent, LeadId, ToFollowers};
-use super::per_thread::{Counters, LocalGuard, ThreadState};
+use super::per_thread::{Counters, ThreadState};
 use super::shards::{Guard, Shard, folded};
 use super::stale::log_failed_renewal;
 use super::table::{Deferred, MemoryTable};
@@ -68,18 +66,6 @@ impl<K, R: Clone> FollowerOutcome<K, R> {
     }
 }
 
-/// The parameters of a completion.
-pub(crate) struct Completion<R> {
-    /// `None` records only that the work was executed.
-    pub response: Option<R>,
-    /// The weigher's result.
-    pub weight: usize,
-    /// Whether the response may be cached.
-    pub keep: bool,
-    /// The TTL, or `None` to use the request's TTL.
-    pub ttl: Option<Nanos>,
-}
-
 /// The information about a flight that its leader can read.
 #[derive(Clone, Debug)]
 pub(crate) struct FlightDetails {
@@ -101,7 +87,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Some((shard, slot))
     }
 
-    fn require_lead(
+    pub(super) fn require_lead(
         &self,
         local: &ThreadState<K, R>,
         lead: LeadId,
@@ -178,153 +164,6 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Ok(seen)
     }
 
-    /// Completes a flight that has no followers and caches nothing. On this fast path, the response
-    /// need not be built. For any other flight, returns `false` without changing anything.
-    #[inline(always)]
-    pub fn complete_fast(&self, lead: LeadId, ttl: Option<Nanos>) -> bool {
-        if ttl.unwrap_or(self.defaults.ttl) != 0 || self.is_forked() {
-            return false;
-        }
-        let local = self.threads.local();
-        let Some((mut shard, slot)) = self.find_lead(lead) else { return false };
-        if shard.entries.at(slot).extras.is_some() {
-            return false;
-        }
-        let mut entry = shard.entries.remove(slot);
-        drop(shard);
-        self.threads.release_permit(&local);
-        let thread = entry.thread;
-        // A flight without extras has nothing to drop except its key, and most keys need no drop.
-        let key = (!entry.key.owns_nothing()).then(|| take(&mut entry.key));
-        local.keep_spare(entry);
-        drop(local);
-        drop(key);
-        deadlock::lead_settled(thread);
-        true
-    }
-
-    /// Shares a response with the followers and caches it for its TTL. Returns the number of
-    /// followers.
-    pub fn complete(
-        &self,
-        lead: LeadId,
-        completion: Completion<R>,
-    ) -> Result<usize, (Error, Option<R>)> {
-        let Completion { response, weight: user_weight, keep, ttl } = completion;
-        if let Err(error) = self.check_fork() {
-            return Err((error, response));
-        }
-        let mut reservation = None;
-        loop {
-            let local = self.threads.local();
-            let (mut shard, slot) = match self.require_lead(&local, lead) {
-                Ok(found) => found,
-                Err(error) => return Err((error, response)),
-            };
-            let Shard { cached, entries } = &mut *shard;
-            let entry = entries.at(slot);
-            let weight = cached::weight(&entry.key, response.as_ref(), user_weight);
-            let max = self.config.max_weight;
-            if weight > max && response.is_some() {
-                let detail = format!("the response weighs {weight}; max_weight is {max}");
-                return Err((Error::new(ErrorKind::TooLarge, detail), response));
-            }
-            let ttl = ttl.unwrap_or(entry.options(&self.defaults).ttl);
-            let fingerprint = entry.fingerprint().map_or(0, <[u8]>::len);
-            let mut weight = weight.saturating_add(fingerprint);
-            // With `at_most_once`, a result that is too large for the cache is replaced by a
-            // marker, so that the work is not repeated.
-            let only_records = !self.window.admits(weight) && self.is_at_most_once();
-            if only_records {
-                weight = entry.key.weight() + fingerprint;
-            }
-            // A refresh without a response leaves the stale result in place.
-            let keeps = keep
-                && ttl != 0
-                && entry.is_visible()
-                && self.window.admits(weight)
-                && !self.is_closed()
-                && (response.is_some() || entry.old_result(cached).is_none());
-            if keeps && reservation.is_none() && !self.window.reserve(weight) {
-                drop((shard, local));
-                reservation = Some(self.evict_for(weight));
-                continue;
-            }
-            if let Some(reservation) = &mut reservation {
-                reservation.settle(keeps);
-            }
-            let followers = entry.followers();
-            let (cached, uncached, weight) = if only_records {
-                (None, response, fingerprint)
-            } else {
-                (response, None, user_weight.saturating_add(fingerprint))
-            };
-            let details = Details { response: cached, weight, fingerprint: None, freshness: None };
-            self.end_with(local, shard, (slot, lead), details, uncached, keeps.then_some(ttl));
-            return Ok(followers);
-        }
-    }
-
-    /// Ends a flight. The followers get `uncached` if it is set, and otherwise the response in
-    /// `details`. If `ttl` is set, `details` is cached and replaces any stale result; the caller
-    /// must already have reserved its capacity.
-    fn end_with(
-        &self,
-        local: LocalGuard<'_, K, R>,
-        mut shard: Guard<'_, K, R>,
-        (slot, id): (Slot, LeadId),
-        mut details: Details<R>,
-        uncached: Option<R>,
-        ttl: Option<Nanos>,
-    ) {
-        let mut deferred = Deferred::default();
-        let entry = shard.entries.at(slot);
-        let (hash, thread) = (entry.hash, entry.thread);
-        if entry.followers() == 0 {
-            // Without followers, the state machine has nothing to decide.
-            deferred.removed = Some(shard.entries.remove(slot));
-            self.threads.release_permit(&local);
-        } else {
-            let outcome =
-                Some(FollowerOutcome::of(uncached.as_ref().or(details.response.as_ref())));
-            self.apply(
-                &local,
-                &mut shard.entries,
-                slot,
-                FlightEvent::Complete,
-                outcome,
-                &mut deferred,
-            );
-        }
-        let entry = deferred.removed.as_deref_mut().expect("a completion ends its flight");
-        let old = entry.old_result(&shard.cached);
-        let (mut replaced, mut expires) = (None, NEVER);
-        if let Some(mut ttl) = ttl {
-            replaced = old.map(|position| self.window.remove(&mut shard.cached, position));
-            if self.has_stale() && details.response.is_some() {
-                (ttl, details.freshness) =
-                    Freshness::new(entry.options(&self.defaults).staleness, ttl, id);
-            }
-            details.fingerprint = entry.extras.as_mut().and_then(|it| it.fingerprint.take());
-            expires = expiry(ttl);
-            let cached = CachedEntry::new(take(&mut entry.key), hash, expires, details);
-            self.window.insert(&mut shard.cached, cached);
-        } else if let Some(position) = old {
-            shard.cached.record_failed_refresh(position);
-        }
-        drop((shard, local));
-        deadlock::lead_settled(thread);
-        // The sweep is scheduled before any user destructor runs, because a destructor may panic.
-        if self.window.needs_earlier_sweep(expires) {
-            self.schedule_sweep(expires);
-        }
-        self.finish(deferred);
-        drop(uncached);
-        if old.is_some() && replaced.is_none() {
-            log_failed_renewal();
-        }
-    }
-
     /// Restarts the lease with the given duration. `None` uses the duration from the request.
     pub fn renew(&self, lead: LeadId, lease: Option<Nanos>) -> Result<(), Error> {
         self.check_fork()?;
@@ -374,6 +213,16 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let waiters =
             self.with_extras(lead, |extras, _| Arc::clone(extras.waiters.get_or_insert_default()))?;
         Ok(Arc::clone(waiters.work()))
+    }
+
+    /// Returns the shared asynchronous work of a key's flight, if the flight has any.
+    pub(super) fn work_of<Q: Query<K>>(&self, query: Q) -> Option<Arc<SharedWork>> {
+        let hash = folded(query.hash());
+        let mut shard = self.shards.lock(hash);
+        let slot = shard.find_flight(hash, query)?;
+        let waiters = Arc::clone(shard.entries.at(slot).extras()?.waiters.as_ref()?);
+        drop(shard);
+        Some(Arc::clone(waiters.work()))
     }
 
     /// Records that the leader is waiting for another process, and that a warning must be logged if
@@ -438,12 +287,13 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         extras.fence
     }
 
-    /// Returns a shared reference to the flight's key.
-    pub fn key(&self, lead: LeadId) -> Result<K, Error> {
+    /// Returns a shared reference to the flight's key, and the options of its leader.
+    pub fn key_and_options(&self, lead: LeadId) -> Result<(K, LeadOptions), Error> {
         self.check_fork()?;
         let local = self.threads.local();
         let (mut shard, slot) = self.require_lead(&local, lead)?;
-        Ok(shard.entries.at(slot).key.share())
+        let entry = shard.entries.at(slot);
+        Ok((entry.key.share(), *entry.options(&self.defaults)))
     }
 
     /// Returns the number of waiting followers, or zero if the lead is superseded.

@@ -102,6 +102,18 @@ impl<V: 'static> SharedValue<V> {
         self.into_inner().unwrap_or_else(|arc| V::clone(&arc))
     }
 
+    /// Returns whether both are clones of one shared value, or equal inline values. This runs no
+    /// user code, because inline types have the standard library's `PartialEq`.
+    pub fn is_same(&self, other: &Self) -> bool
+    where
+        V: PartialEq,
+    {
+        match (self.get(), other.get()) {
+            (Err(own), Err(other)) => OwnArc::ptr_eq(own, other),
+            _ => **self == **other,
+        }
+    }
+
     /// Returns the value, or `None` if its `Arc` has other references.
     pub fn try_unwrap(self) -> Option<V> {
         self.into_inner().or_else(OwnArc::try_unwrap).ok()

@@ -6,7 +6,8 @@
 
 use std::sync::atomic::Ordering;
 
-use super::cached::CachedEntry;
+use super::backoff::Backoff;
+use super::cached::{CachedEntry, Freshness};
 use super::entry::{Entry, LeadOptions, StoredKey, StoredResponse};
 use super::flight::{Age, LeadId, Staleness};
 use super::shards::Shard;
@@ -55,8 +56,7 @@ impl<R: Clone> CacheLookup<R> {
 
 impl<K, R> CachedEntry<K, R> {
     pub fn age(&self, takes_stale: bool) -> Age {
-        let fresh_until = self.freshness().map_or(self.expires, |freshness| freshness.fresh_until);
-        Age::at(clock::now(), fresh_until, self.expires, takes_stale)
+        Age::at(clock::now(), self.fresh_until(), self.expires, takes_stale)
     }
 
     fn made_by(&self) -> Option<LeadId> {
@@ -84,6 +84,15 @@ impl<K, R> Slab<K, R> {
             freshness.backoff.record_failure(clock::now());
         }
     }
+
+    /// Ends the series of failed refreshes of the result at `position`, because a refresh has
+    /// succeeded without replacing that result.
+    #[cold]
+    pub fn reset_backoff(&mut self, position: usize) {
+        if let Some(freshness) = self.at_mut(position).freshness_mut() {
+            freshness.backoff = Backoff::default();
+        }
+    }
 }
 
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
@@ -107,6 +116,24 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 
     /// Returns the stale result that `lead` is refreshing.
     pub fn stale(&self, lead: LeadId) -> Option<R> {
+        self.old_result_if(lead, |old, staleness| old.age(staleness.is_set()) == Age::Stale)
+    }
+
+    /// Returns the result that the caller of `lead` receives instead of an error if its work fails.
+    pub fn fallback(&self, lead: LeadId) -> Option<R> {
+        self.old_result_if(lead, |old, staleness| {
+            let is_within_ttl = |freshness: Freshness| !clock::passed(freshness.valid_until);
+            staleness.hides_failure() && old.freshness().is_some_and(is_within_ttl)
+        })
+    }
+
+    /// Returns the result that `lead` is refreshing, if it has the lead's fingerprint and
+    /// `predicate` accepts it for the lead's staleness.
+    fn old_result_if(
+        &self,
+        lead: LeadId,
+        predicate: impl FnOnce(&CachedEntry<K, R>, Staleness) -> bool,
+    ) -> Option<R> {
         if !self.has_stale() || self.is_forked() {
             return None;
         }
@@ -114,8 +141,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let Shard { cached, entries } = &mut *shard;
         let entry = entries.at(slot);
         let old = &cached.all()[entry.old_result(cached)?];
-        let is_stale = old.age(entry.options(&self.defaults).staleness.is_set()) == Age::Stale;
-        old.response().filter(|_| is_stale && old.fingerprint() == entry.fingerprint()).cloned()
+        let is_accepted = predicate(old, entry.options(&self.defaults).staleness);
+        old.response().filter(|_| is_accepted && old.fingerprint() == entry.fingerprint()).cloned()
     }
 }
 

@@ -62,6 +62,8 @@ pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
     pub(super) closed: AtomicBool,
     /// Whether stale results were ever enabled (see `stale.rs`). The flag is never reset.
     pub(super) has_stale: std::sync::atomic::AtomicBool,
+    /// Whether the table has warned that it evicts results in spite of `at_most_once`.
+    pub(super) has_warned_of_eviction: std::sync::atomic::AtomicBool,
     generation: u64,
     pub(super) weak_self: Weak<Self>,
     pub(super) timer: Arc<Timer>,
@@ -111,7 +113,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         /// another table.
         static TABLES: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
         let first_id = (TABLES.fetch_add(1, Ordering::Relaxed) % 1024) << 32;
-        if config.on_lease_expired == OnLeaseExpired::Hold && config.ttl.is_zero() {
+        if config.on_lease_expired == OnLeaseExpired::Hold && !config.has_ttl() {
             log::warn!(
                 target: "onceflight",
                 "this in-memory table has at_most_once but no TTL, so it forgets a success immediately \
@@ -130,6 +132,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             defaults: LeadOptions {
                 lease: config.lease_of(config.lease),
                 ttl: clock::span(config.ttl),
+                overrides_ttl_hook: false,
                 staleness: config.staleness,
                 thread: 0,
                 recovers: false,
@@ -137,7 +140,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             },
             shards: Shards::new(first_id),
             threads: PerThread::new(config.max_in_flight),
-            window: Window::new(config.max_completed, config.max_bytes, K::ENTRY_OVERHEAD),
+            window: Window::new(&config, K::ENTRY_OVERHEAD),
             long_waits: LongWaits::new(config.log_wait_after),
             dormant: DormantFlights::default(),
             refresher: Refresher::default(),
@@ -146,6 +149,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             reclaiming: Mutex::default(),
             closed: AtomicBool::new(false),
             has_stale: config.staleness.is_set().into(),
+            has_warned_of_eviction: false.into(),
             generation,
             weak_self: Weak::clone(weak_self),
             timer: Timer::shared(TimerKind::Transition),

@@ -2,7 +2,6 @@
 
 use std::borrow::Borrow;
 use std::hash::{BuildHasher, Hash};
-use std::sync::Arc;
 
 use super::begin::{BeginOutcome, MemoryBegin};
 use super::follower::Waiter;
@@ -20,9 +19,11 @@ where
     /// Like [`run`](Self::run), for work that can fail.
     ///
     /// If `work` returns an error, the followers that called `try_run` or
-    /// [`try_run_async`](Self::try_run_async) receive it too. The error is shared in an [`Arc`], so
+    /// [`try_run_async`](Self::try_run_async) receive it too. The error is shared in an `Arc`, so
     /// `E` need not be `Clone`. The error is never cached, and a [stale](crate::Builder::stale_for)
-    /// value stays in place.
+    /// value stays in place. With [`renew_before`](crate::Builder::renew_before) and no
+    /// `stale_for`, the caller receives the old value instead of the error, as long as that value
+    /// is valid.
     ///
     /// The next caller runs the work again. A follower cannot receive the error if it called
     /// another method or expects another error type; such followers are treated as new callers, so
@@ -73,11 +74,7 @@ where
         let (value, role) = match self.for_run().same_thread().begin_fallible()? {
             Begin::Lead(lead) => match work() {
                 Ok(value) => (V::clone(&value), publish(lead, value)),
-                Err(error) => {
-                    let error = Arc::new(error);
-                    lead.fail(&error);
-                    return Err(RunError::Work(error));
-                }
+                Err(error) => lead.fail(error)?,
             },
             Begin::Shared(value) => (value, Role::Shared),
             Begin::Replayed(value) => (value, Role::Replayed),

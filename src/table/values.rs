@@ -3,15 +3,16 @@
 use std::borrow::Borrow;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::begin::{BeginOutcome, Query};
-use super::entry::StoredKey;
+use super::complete::Completion;
+use super::entry::{LeadOptions, StoredKey};
 use super::flight::LeadId;
-use super::settle::Completion;
 use super::shared::SharedValue;
 use super::table::MemoryTable;
 use crate::error::Error;
-use crate::platform::clock::Nanos;
+use crate::platform::clock::{self, Nanos};
 
 /// The bound for keys, implemented for every owned, thread-safe type that has `Eq`.
 ///
@@ -49,7 +50,7 @@ pub trait Value: Send + Sync + 'static {}
 impl<T: Send + Sync + 'static> Value for T {}
 
 /// A stored key. The key is moved into an `Arc` only when it is needed outside the shard lock,
-/// either by a weigher or by followers that must restart their request.
+/// either by a hook or by followers that must restart their request.
 #[derive(Default)]
 pub(crate) enum TypedKey<K> {
     #[default]
@@ -158,30 +159,32 @@ where
 
 type UserWeigher<K, V> = Arc<dyn Fn(&K, &V) -> usize + Send + Sync>;
 type UserRetain<V> = Arc<dyn Fn(&V) -> bool + Send + Sync>;
+type UserTtl<K, V> = Arc<dyn Fn(&K, &V) -> Duration + Send + Sync>;
 
-/// The user's callbacks for weighing and filtering values.
+/// The user's callbacks, which decide how a value is cached.
 pub(crate) struct Hooks<K, V> {
     /// Without a weigher, values weigh nothing and only their number is limited.
     pub weigher: Option<UserWeigher<K, V>>,
     pub retain: Option<UserRetain<V>>,
+    pub ttl: Option<UserTtl<K, V>>,
 }
 
 impl<K, V> Default for Hooks<K, V> {
     fn default() -> Self {
-        Self { weigher: None, retain: None }
+        Self { weigher: None, retain: None, ttl: None }
     }
 }
 
 impl<K, V> Clone for Hooks<K, V> {
     fn clone(&self) -> Self {
-        Self { weigher: self.weigher.clone(), retain: self.retain.clone() }
+        Self { weigher: self.weigher.clone(), retain: self.retain.clone(), ttl: self.ttl.clone() }
     }
 }
 
 impl<K, V> Hooks<K, V> {
     #[inline(always)]
     pub fn are_unset(&self) -> bool {
-        self.weigher.is_none() && self.retain.is_none()
+        self.weigher.is_none() && self.retain.is_none() && self.ttl.is_none()
     }
 }
 
@@ -209,22 +212,58 @@ impl<K: Key, V: Value> ValueTable<K, V> {
         value: V,
         ttl: Option<Nanos>,
     ) -> Result<(), (Error, V)> {
-        // Both hooks are user code, so they run with no lock held.
-        let keep = hooks.retain.as_ref().is_none_or(|retain| retain(&value));
-        let weight = match &hooks.weigher {
-            None => 0,
-            Some(weigher) => match self.key(lead) {
-                Ok(TypedKey::Shared(key)) => weigher(&key, &value),
-                Ok(_) => unreachable!("`share` returns a key in an `Arc`"),
-                Err(error) => return Err((error, value)),
-            },
-        };
-        let response = Some(SharedValue::new(value));
-        let completed = self.complete(lead, Completion { response, weight, keep, ttl });
+        let mut completion = Completion { response: None, weight: 0, keep: true, ttl };
+        if !hooks.are_unset()
+            && let Err(error) = self.apply_hooks(hooks, lead, &value, &mut completion)
+        {
+            return Err((error, value));
+        }
+        completion.response = Some(SharedValue::new(value));
+        let completed = self.complete(lead, completion);
         completed.map(drop).map_err(|(error, response)| {
             let value = response.and_then(SharedValue::try_unwrap);
             (error, value.expect("a rejected value is not shared"))
         })
+    }
+
+    /// Lets the hooks decide how a lead's value is cached. They are user code, so no lock may be
+    /// held.
+    fn apply_hooks(
+        &self,
+        hooks: &Hooks<K, V>,
+        lead: LeadId,
+        value: &V,
+        completion: &mut Completion<SharedValue<V>>,
+    ) -> Result<(), Error> {
+        completion.keep = hooks.retain.as_ref().is_none_or(|retain| retain(value));
+        if let Some(weigher) = &hooks.weigher {
+            let (key, _) = self.shared_key(lead)?;
+            completion.weight = weigher(&key, value);
+        }
+        if completion.keep && completion.ttl.is_none() {
+            completion.ttl = self.derive_ttl(hooks, lead, value)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the TTL that the hook derives for a lead's value. Returns `None` if there is no
+    /// hook, or if the lead's request has its own TTL.
+    pub fn derive_ttl(
+        &self,
+        hooks: &Hooks<K, V>,
+        lead: LeadId,
+        value: &V,
+    ) -> Result<Option<Nanos>, Error> {
+        let Some(ttl_of) = &hooks.ttl else { return Ok(None) };
+        let (key, options) = self.shared_key(lead)?;
+        Ok((!options.overrides_ttl_hook).then(|| clock::span(ttl_of(&key, value))))
+    }
+
+    fn shared_key(&self, lead: LeadId) -> Result<(Arc<K>, LeadOptions), Error> {
+        let (TypedKey::Shared(key), options) = self.key_and_options(lead)? else {
+            unreachable!("`share` returns a key in an `Arc`")
+        };
+        Ok((key, options))
     }
 }
 

@@ -1,5 +1,5 @@
-//! Capacity accounting, eviction and expiry for the deduplication *window*, which is the set of
-//! responses that a table has cached.
+//! Capacity accounting and expiry for the deduplication *window*, which is the set of responses
+//! that a table has cached. `eviction.rs` chooses the responses that a full window evicts.
 //!
 //! A response's capacity is reserved before the response is inserted and released after it is
 //! removed, so the limits hold at every instant. A *sweep* is a background pass that drops expired
@@ -20,12 +20,14 @@ use std::mem::take;
 use std::sync::atomic::Ordering;
 
 use super::cached::CachedEntry;
+use super::config::TableConfig;
 use super::entry::{StoredKey, StoredResponse};
-use super::shards::{SHARDS, Shards, folded, shard_of};
+use super::eviction::{Evictor, Schedule};
+use super::shards::{SHARDS, Shards, shard_of};
 use super::slab::Slab;
 use crate::platform::clock::{self, NEVER, Timestamp};
 use crate::platform::signals::catch_panic;
-use crate::platform::sync::{AtomicU64, AtomicUsize, Mutex, yield_now};
+use crate::platform::sync::{AtomicU64, Mutex, yield_now};
 
 const MILLISECOND: u64 = 1_000_000;
 
@@ -46,11 +48,7 @@ pub(super) struct Window {
     /// Serializes threads that need capacity when there is nothing to evict. Only the holder of
     /// this lock may keep a partial reservation while it waits.
     eviction_lock: Mutex<()>,
-    /// Selects the shard at which the next sample for an eviction starts.
-    cursor: AtomicUsize,
-    /// One bit for each shard that may have a response, so that eviction can skip empty shards. A
-    /// bit changes only under its shard's lock.
-    nonempty_shards: [AtomicU64; SHARDS.div_ceil(64)],
+    evictor: Evictor,
     /// A lower bound on all expiries that have not yet been handled by a sweep.
     earliest_expiry: AtomicU64,
     /// The earliest time of the next sweep.
@@ -61,18 +59,31 @@ pub(super) struct Window {
 struct Usage {
     entries: usize,
     bytes: usize,
+    schedule: Schedule,
+}
+
+/// The result of an attempt to reserve capacity while one shard is locked. Dropping an entry runs
+/// user code.
+pub(super) enum Admission<K, R> {
+    /// The capacity was free.
+    Reserved,
+    /// The capacity comes from the key's old response.
+    Replaced(CachedEntry<K, R>),
+    /// The capacity comes from the response of another key.
+    Evicted(CachedEntry<K, R>),
+    /// Nothing is reserved. The caller must unlock the shard, and evict from the whole table.
+    Full,
 }
 
 impl Window {
-    pub fn new(max_entries: usize, max_bytes: usize, entry_overhead: usize) -> Self {
+    pub fn new(config: &TableConfig, entry_overhead: usize) -> Self {
         Self {
-            max_entries,
-            max_bytes,
+            max_entries: config.max_completed,
+            max_bytes: config.max_bytes,
             entry_overhead,
             usage: Mutex::default(),
             eviction_lock: Mutex::default(),
-            cursor: AtomicUsize::new(0),
-            nonempty_shards: std::array::from_fn(|_| AtomicU64::new(0)),
+            evictor: Evictor::new(config.evicts_by_popularity),
             earliest_expiry: AtomicU64::new(NEVER),
             earliest_sweep: AtomicU64::new(0),
         }
@@ -83,9 +94,54 @@ impl Window {
         self.max_entries > 0 && weight <= self.max_bytes
     }
 
+    /// Reserves capacity for a response with this hash, whose locked shard has `slab`. `old` is the
+    /// position of the key's current response, whose capacity is reused so that an overwrite evicts
+    /// nothing.
+    #[inline(always)]
+    pub fn admit<K: StoredKey, R: StoredResponse>(
+        &self,
+        slab: &mut Slab<K, R>,
+        hash: u32,
+        old: Option<usize>,
+        weight: usize,
+    ) -> Admission<K, R> {
+        if let Some(position) = old {
+            return self
+                .displace(slab, position, weight)
+                .map_or(Admission::Full, Admission::Replaced);
+        }
+        {
+            let mut usage = self.usage.lock();
+            if self.try_add(&mut usage, weight) {
+                return Admission::Reserved;
+            }
+            let entries = usage.entries;
+            self.evictor.count_eviction(&mut usage.schedule, entries);
+            if usage.schedule.is_estimate_due() {
+                return Admission::Full;
+            }
+        }
+        let victim = self.evictor.search(slab, shard_of(hash));
+        let victim = victim.and_then(|position| self.displace(slab, position, weight));
+        victim.map_or(Admission::Full, Admission::Evicted)
+    }
+
+    /// Removes a response, and keeps its capacity for a response of this weight. Returns `None` and
+    /// changes nothing if the new response would not fit.
+    #[inline]
+    fn displace<K: StoredKey, R: StoredResponse>(
+        &self,
+        slab: &mut Slab<K, R>,
+        position: usize,
+        weight: usize,
+    ) -> Option<CachedEntry<K, R>> {
+        let old_weight = slab.all()[position].weight();
+        (old_weight == weight || self.exchange(old_weight, weight)).then(|| slab.remove(position))
+    }
+
     /// Reserves capacity for a response. Returns `false` if the response does not fit without an
     /// eviction.
-    pub fn reserve(&self, weight: usize) -> bool {
+    fn reserve(&self, weight: usize) -> bool {
         self.try_add(&mut self.usage.lock(), weight)
     }
 
@@ -118,9 +174,9 @@ impl Window {
     /// Replaces reserved capacity of weight `old` with capacity of weight `new`. Returns `false`
     /// and changes nothing if `new` does not fit. `old` is the weight of a cached response or of a
     /// partial reservation.
-    pub fn exchange(&self, old: usize, new: usize) -> bool {
+    fn exchange(&self, old: usize, new: usize) -> bool {
         let mut usage = self.usage.lock();
-        let mut next = Usage { entries: usage.entries - 1, bytes: usage.bytes - old };
+        let mut next = Usage { entries: usage.entries - 1, bytes: usage.bytes - old, ..*usage };
         let fits = self.try_add(&mut next, new);
         if fits {
             *usage = next;
@@ -128,14 +184,25 @@ impl Window {
         fits
     }
 
-    /// Inserts a response whose capacity has been reserved.
-    #[inline]
-    pub fn insert<K, R>(&self, slab: &mut Slab<K, R>, cached: CachedEntry<K, R>) {
-        let (marks, bit) = self.shard_bit(shard_of(cached.hash()));
-        if marks.load(Ordering::Relaxed) & bit == 0 {
-            marks.fetch_or(bit, Ordering::Relaxed);
+    /// Inserts a response whose capacity has been reserved by `admission`.
+    #[inline(always)]
+    pub fn insert<K, R>(
+        &self,
+        slab: &mut Slab<K, R>,
+        cached: CachedEntry<K, R>,
+        admission: &Admission<K, R>,
+    ) {
+        if let Admission::Replaced(old) = admission {
+            cached.popularity().inherit(old.popularity());
         }
+        self.evictor.record_insertion(&cached);
         slab.insert(cached);
+    }
+
+    /// Records that a caller has received a response. Its shard must be locked.
+    #[inline(always)]
+    pub fn record_hit<K, R>(&self, cached: &CachedEntry<K, R>) {
+        self.evictor.record_hit(cached);
     }
 
     /// Removes a response and releases its capacity. Dropping the result runs user code.
@@ -147,10 +214,6 @@ impl Window {
         let cached = slab.remove(position);
         self.release(cached.weight());
         cached
-    }
-
-    fn shard_bit(&self, shard: usize) -> (&AtomicU64, u64) {
-        (&self.nonempty_shards[shard / 64], 1 << (shard % 64))
     }
 
     /// Returns the number of responses and their total weight.
@@ -172,7 +235,7 @@ impl Window {
         let mut partial = None;
         let mut guard = None;
         while !partial.map_or_else(|| self.reserve(weight), |old| self.exchange(old, weight)) {
-            if let Some(victim) = self.evict(shards) {
+            if let Some(victim) = self.evict(shards, partial.is_none()) {
                 if partial.is_some() {
                     // The victim and the partial reservation each count as one entry. Merging them
                     // releases one entry but no weight.
@@ -193,60 +256,20 @@ impl Window {
         }
     }
 
-    /// Removes a response that expires soon, without releasing its capacity. Returns `None` if the
-    /// shards have no response.
-    fn evict<K, R>(&self, shards: &Shards<K, R>) -> Option<CachedEntry<K, R>> {
-        loop {
-            let (expires, number, position) = self.sample(shards)?;
-            let mut shard = shards.lock_number(number);
-            // Another thread may have removed the candidate since it was sampled.
-            if shard.cached.all().get(position).is_some_and(|cached| cached.expires <= expires) {
-                let victim = shard.cached.remove(position);
-                let unused = shard.cached.trim_fully();
-                drop((shard, unused));
-                return Some(victim);
-            }
+    /// Removes a victim, without releasing its capacity. Returns `None` if the shards have no
+    /// response. `admit` has already counted the first eviction for a new response.
+    fn evict<K, R>(&self, shards: &Shards<K, R>, is_first: bool) -> Option<CachedEntry<K, R>> {
+        let mut usage = self.usage.lock();
+        let entries = usage.entries;
+        if !is_first {
+            self.evictor.count_eviction(&mut usage.schedule, entries);
         }
-    }
-
-    /// Samples up to 16 responses, and returns the expiry, shard and position of the one that
-    /// expires first.
-    fn sample<K, R>(&self, shards: &Shards<K, R>) -> Option<(Timestamp, usize, usize)> {
-        /// The distance between the starting shards of successive samples. It is an odd number
-        /// close to `SHARDS / 1.618` (the golden ratio), so samples start far apart and concurrent
-        /// evictions seldom choose the same victim.
-        const STRIDE: usize = 159;
-        const SAMPLE: usize = 16;
-        // The sample spans several shards, because all responses in a small shard may be recent.
-        let each = if self.usage.lock().entries > SAMPLE { 2 } else { SAMPLE };
-        let start = self.cursor.fetch_add(STRIDE, Ordering::Relaxed);
-        let (mut cursor, mut seen) = (start, 0);
-        let mut first: Option<(Timestamp, usize, usize)> = None;
-        while seen < SAMPLE && cursor.wrapping_sub(start) < SHARDS {
-            let number = cursor % SHARDS;
-            let (marks, bit) = self.shard_bit(number);
-            let ahead = marks.load(Ordering::Relaxed) >> (number % 64);
-            if ahead & 1 == 0 {
-                let in_word = (64 - number % 64).min(SHARDS - number);
-                cursor = cursor.wrapping_add(in_word.min(ahead.trailing_zeros() as usize));
-                continue;
-            }
-            cursor = cursor.wrapping_add(1);
-            let shard = shards.lock_number(number);
-            let all = shard.cached.all();
-            if all.is_empty() {
-                marks.fetch_and(!bit, Ordering::Relaxed);
-            }
-            // Adjacent entries have similar ages, so the positions are spread out and vary by
-            // shard.
-            let (count, from) = (each.min(all.len()), folded(cursor as u64) as usize >> 1);
-            for position in (0..count).map(|nth| (from + nth * all.len() / count) % all.len()) {
-                let candidate = (all[position].expires, number, position);
-                first = Some(first.map_or(candidate, |first| first.min(candidate)));
-                seen += 1;
-            }
+        let is_estimate_due = usage.schedule.take_estimate(entries);
+        drop(usage);
+        if is_estimate_due {
+            self.evictor.estimate_threshold(shards, entries);
         }
-        first
+        self.evictor.evict(shards, entries)
     }
 
     /// Returns whether a response with this expiry needs an earlier sweep than the scheduled one.

@@ -22,6 +22,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use std::{mem, thread};
 
+use super::refresh_driver::RefreshDriver;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::FOREVER;
 use crate::platform::signals::catch_panic;
@@ -64,6 +65,16 @@ impl SharedWork {
         for waker in wakers {
             catch_panic(|| waker.wake());
         }
+    }
+
+    /// Returns the number of the newest caller.
+    pub(super) fn last_caller(&self) -> u64 {
+        self.0.lock().last_number
+    }
+
+    /// Returns the current task if it needs help from its callers.
+    pub(super) fn task_with_driver(&self) -> Option<Arc<Task>> {
+        self.0.lock().task.as_ref().filter(|task| task.driver.is_some()).cloned()
     }
 
     fn address(&self) -> usize {
@@ -123,20 +134,23 @@ impl Share {
         &self,
         future: impl Future<Output = T> + Send + 'static,
     ) -> T {
-        self.join(self.start(future)).await
+        self.join(self.start(future, None)).await
     }
 
-    /// Makes `future` the work of all callers, without polling it.
+    /// Makes `future` the work of all callers, without polling it. A task with a `driver` may be
+    /// cancelled, so its output must be `()`.
     pub(super) fn start<T: Send + 'static>(
         &self,
         future: impl Future<Output = T> + Send + 'static,
+        driver: Option<RefreshDriver>,
     ) -> Arc<Task> {
         let future = Box::pin(async move { Box::new(future.await) as Output });
         let task_waker =
             TaskWaker { is_woken: AtomicBool::new(true), work: Arc::downgrade(&self.work) };
         let task = Arc::new(Task {
             stage: Mutex::new(Stage::Idle(future)),
-            task_waker: Arc::new(task_waker),
+            waker: Arc::new(task_waker),
+            driver,
         });
         let overtaken = self.work.0.lock().task.replace(Arc::clone(&task));
         drop(overtaken);
@@ -160,6 +174,9 @@ impl Share {
     pub fn poll_work(&self, cx: &Context<'_>) {
         if let Some(task) = self.watch(cx) {
             task.poll(&self.work, true);
+            if task.driver.as_ref().is_some_and(|driver| driver.is_idle(&self.work, self.number)) {
+                task.cancel(&self.work);
+            }
         }
     }
 
@@ -217,7 +234,8 @@ type Output = Box<dyn Any + Send>;
 /// The future of one leader.
 pub(super) struct Task {
     stage: Mutex<Stage>,
-    task_waker: Arc<TaskWaker>,
+    waker: Arc<TaskWaker>,
+    driver: Option<RefreshDriver>,
 }
 
 enum Stage {
@@ -229,20 +247,21 @@ enum Stage {
 
 impl Task {
     /// Polls the future, unless it hasn't been woken or another caller is polling it.
-    fn poll(&self, work: &SharedWork, is_latest: bool) {
+    pub fn poll(&self, work: &SharedWork, is_latest: bool) {
         let mut future = {
             let mut stage = self.stage.lock();
             match mem::replace(&mut *stage, Stage::Taken) {
-                Stage::Idle(future) if self.task_waker.is_woken.swap(false, Ordering::AcqRel) => {
-                    future
-                }
+                Stage::Idle(future) if self.waker.is_woken.swap(false, Ordering::AcqRel) => future,
                 other => return *stage = other,
             }
         };
-        let waker = Waker::from(Arc::clone(&self.task_waker));
+        let waker = Waker::from(Arc::clone(&self.waker));
         let outer = POLLED.with(|polled| polled.replace(is_latest.then(|| work.address())));
-        let poll = || future.as_mut().poll(&mut Context::from_waker(&waker));
-        let polled = catch_unwind(AssertUnwindSafe(poll));
+        let mut poll = || future.as_mut().poll(&mut Context::from_waker(&waker));
+        let polled = catch_unwind(AssertUnwindSafe(|| match &self.driver {
+            Some(driver) => driver.enter(poll),
+            None => poll(),
+        }));
         POLLED.with(|polled| polled.set(outer));
         let stage = match polled {
             Ok(Poll::Pending) => Stage::Idle(future),
@@ -253,7 +272,22 @@ impl Task {
         *self.stage.lock() = stage;
         // A caller that was woken during this poll could not poll the future, and went back to
         // sleep. All callers are woken again, because the current caller may never poll again.
-        if has_ended || self.task_waker.is_woken.load(Ordering::Acquire) {
+        if has_ended || self.waker.is_woken.load(Ordering::Acquire) {
+            work.wake_all();
+        }
+    }
+
+    pub fn is_woken(&self) -> bool {
+        self.waker.is_woken.load(Ordering::Acquire)
+    }
+
+    /// Drops the future of a background refresh, which abandons its lead.
+    fn cancel(&self, work: &SharedWork) {
+        let mut stage = self.stage.lock();
+        if matches!(*stage, Stage::Idle(_)) {
+            let future = mem::replace(&mut *stage, Stage::Ended(Ok(Box::new(()))));
+            drop(stage);
+            catch_panic(|| drop(future));
             work.wake_all();
         }
     }

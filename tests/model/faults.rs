@@ -24,6 +24,8 @@ enum Fault {
     /// A replay returns the first value that was ever replayed for the key.
     ReplaysFirstValue,
     FenceIsConstant,
+    ForgetIfKeepsValue,
+    ForgetIfDropsAnyValue,
 }
 
 struct Faulty {
@@ -37,6 +39,12 @@ impl Table for Faulty {
         let (mut requests, mut worker) = (requests.to_vec(), Arc::clone(worker));
         match self.fault {
             Fault::Ignores(ignored) if ignored == operation => return vec![Reply::Done],
+            Fault::ForgetIfKeepsValue if matches!(operation, Operation::ForgetIf(_)) => {
+                return vec![Reply::Done];
+            }
+            Fault::ForgetIfDropsAnyValue if matches!(operation, Operation::ForgetIf(_)) => {
+                return self.table.call(Operation::Forget, &requests, &worker);
+            }
             Fault::Changes(change) => requests.iter_mut().for_each(change),
             Fault::BatchIsReversed => requests.reverse(),
             Fault::BatchSkipsTable if operation == Operation::RunMany => {
@@ -86,8 +94,15 @@ const FAULTS: [(Fault, Rule); 11] = [
     (Fault::FenceIsConstant, Rule::FencesIncrease),
 ];
 
-fn assert_faults_are_found(subject: fn(u64) -> Subject) {
-    for (fault, rule) in FAULTS {
+/// The faults in features that only the in-memory table has.
+const MEMORY_FAULTS: [(Fault, Rule); 3] = [
+    (Fault::ForgetIfKeepsValue, Rule::InvalidationIsFinal),
+    (Fault::ForgetIfDropsAnyValue, Rule::FreshValueIsServed),
+    (Fault::Changes(|request| request.uses_ttl_hook = true), Rule::OptionsAreHonoured),
+];
+
+fn assert_faults_are_found(subject: fn(u64) -> Subject, faults: &[(Fault, Rule)]) {
+    for &(fault, rule) in faults {
         let is_found = (0..1000).any(|seed| {
             let mut subject = subject(seed);
             let plant =
@@ -101,11 +116,12 @@ fn assert_faults_are_found(subject: fn(u64) -> Subject) {
 
 #[test]
 fn planted_faults_are_found_in_memory() {
-    assert_faults_are_found(Subject::in_memory);
+    assert_faults_are_found(Subject::in_memory, &FAULTS);
+    assert_faults_are_found(Subject::in_memory, &MEMORY_FAULTS);
 }
 
 #[cfg(feature = "store")]
 #[test]
 fn planted_faults_are_found_over_memory_store() {
-    assert_faults_are_found(Subject::over_memory_store);
+    assert_faults_are_found(Subject::over_memory_store, &FAULTS);
 }

@@ -32,6 +32,8 @@ pub enum Operation {
     Get,
     Insert,
     Forget,
+    /// `forget_if`, with the last value that the thread has received for the key.
+    ForgetIf(Id),
     Clear,
     Close,
 }
@@ -43,6 +45,8 @@ pub struct Request {
     pub key: &'static str,
     pub fingerprint: Option<&'static [u8]>,
     pub ttl: Duration,
+    /// Whether the request leaves its TTL to the table's hook, whose result `ttl` then holds.
+    pub uses_ttl_hook: bool,
     pub stale_for: Duration,
     pub renew_before: Duration,
     pub lease: Duration,
@@ -54,6 +58,11 @@ pub struct Request {
 impl Request {
     pub fn accepts_stale(&self) -> bool {
         !(self.stale_for.is_zero() && self.renew_before.is_zero())
+    }
+
+    /// Returns whether the old value replaces the error of a failed refresh.
+    pub fn hides_failure(&self) -> bool {
+        self.stale_for.is_zero() && !self.renew_before.is_zero()
     }
 
     pub fn stays_fresh(&self) -> bool {
@@ -99,6 +108,16 @@ pub struct Call {
 pub struct History {
     pub calls: Vec<Call>,
     pub is_over_store: bool,
+    pub may_evict: bool,
+}
+
+/// Returns the TTL that a table's hook derives for a value.
+pub fn ttl_of(id: Id) -> Duration {
+    match id % 5 {
+        0 => Duration::ZERO,
+        1 => SHORT,
+        _ => LONG,
+    }
 }
 
 pub fn overlap(one: &Span, other: &Span) -> bool {

@@ -17,7 +17,7 @@ pub enum Rule {
     OptionsAreHonoured,
     /// No work overlaps other work for its key, unless a lead has ended early.
     WorkIsExclusive,
-    /// No value outlives a `forget`, `insert` or `clear`.
+    /// No value outlives a `forget`, `forget_if`, `insert` or `clear`.
     InvalidationIsFinal,
     /// Once a caller has seen a cached value, no later caller gets an earlier one.
     ValuesMoveForward,
@@ -51,7 +51,12 @@ pub fn check(history: &History) -> Vec<Violation> {
     for call in history.calls.iter().filter(|call| call.reads()) {
         let related = history.calls.iter().filter(|it| it.affects(call.request.key));
         let related = related.collect();
-        let case = Case { call, related, is_over_store: history.is_over_store };
+        let case = Case {
+            call,
+            related,
+            is_over_store: history.is_over_store,
+            may_evict: history.may_evict,
+        };
         let results = [
             (Rule::ValueHasSource, case.value_has_source()),
             (Rule::OptionsAreHonoured, case.options_are_honoured()),
@@ -74,8 +79,8 @@ pub fn check(history: &History) -> Vec<Violation> {
 
 impl Call {
     fn reads(&self) -> bool {
-        use Operation::{Clear, Close, Forget, Insert};
-        !matches!(self.operation, Insert | Forget | Clear | Close)
+        use Operation::{Clear, Close, Forget, ForgetIf, Insert};
+        !matches!(self.operation, Insert | Forget | ForgetIf(_) | Clear | Close)
     }
 
     fn affects(&self, key: &str) -> bool {
@@ -85,6 +90,11 @@ impl Call {
     fn invalidates(&self) -> bool {
         use Operation::{Clear, Forget, Insert};
         matches!(self.operation, Insert | Forget | Clear) && self.reply == Reply::Done
+    }
+
+    /// Returns whether it has removed the value of `source`, and no other value.
+    fn rejects(&self, source: &Self) -> bool {
+        self.operation == Operation::ForgetIf(source.request.id) && self.reply == Reply::Done
     }
 
     fn has_inserted(&self) -> bool {
@@ -103,7 +113,7 @@ impl Call {
     /// Returns whether its own value was cached when it returned, unless that was invalidated.
     fn has_cached_value(&self) -> bool {
         let has_led = self.reply == Reply::Value(self.request.id, Role::Led);
-        self.has_inserted() || has_led && !self.request.ttl.is_zero()
+        (self.has_inserted() || has_led) && !self.request.ttl.is_zero()
     }
 
     fn may_work_in_background(&self) -> bool {
@@ -127,6 +137,7 @@ struct Case<'a> {
     /// All calls that affect the same key, including `call`.
     related: Vec<&'a Call>,
     is_over_store: bool,
+    may_evict: bool,
 }
 
 impl Case<'_> {
@@ -164,6 +175,7 @@ impl Case<'_> {
     /// Returns the calls whose values were cached before this one began, and weren't invalidated.
     fn cached(&self) -> impl Iterator<Item = &Call> {
         let is_readable = !self.may_be_closed()
+            && !self.may_evict
             && !self.call.is_in_failed_batch()
             && self.call.reply != Reply::Error(ErrorKind::Unsupported);
         self.others().filter(move |source| {
@@ -175,7 +187,7 @@ impl Case<'_> {
             is_readable
                 && source.has_cached_value()
                 && source.span.end < self.call.span.start
-                && !self.earlier().any(invalidates)
+                && !self.earlier().any(|call| invalidates(call) || call.rejects(source))
         })
     }
 
@@ -191,7 +203,10 @@ impl Case<'_> {
             Role::Led | Role::Overtaken => id == request.id && work.len() == 1,
             Role::Bypassed => id == request.id && work.len() == 1 && self.may_bypass(self.call),
             _ => self.source().is_some_and(|(source, _)| {
-                let may_refresh = self.call.may_work_in_background() && role == Role::Replayed;
+                // The work of a batch also fails if the work for another key fails.
+                let may_fail = request.fails || self.call.operation == Operation::RunMany;
+                let may_refresh = role == Role::Replayed
+                    && (self.call.may_work_in_background() || may_fail && request.hides_failure());
                 source.has_produced_value()
                     && source.span.start < self.call.span.end
                     && self.has_same_fingerprint(source)
@@ -230,7 +245,7 @@ impl Case<'_> {
         !self.others().any(|it| {
             // Followers don't query the store, so they can't notice a `forget` in another process.
             let is_visible = role != Role::Shared || it.table == self.call.table;
-            it.invalidates()
+            (it.invalidates() || it.rejects(source))
                 && is_visible
                 && source.led_by() < it.span.start
                 && it.span.end < self.call.span.start

@@ -9,7 +9,7 @@ use std::time::Duration;
 use onceflight::{DedupTable, Error, ErrorKind, Outcome, Response, Role, RunError, Stats};
 use tokio::runtime::{self, Runtime};
 
-use crate::history::{Id, LONG, LeadDetails, Operation, Reply, Request};
+use crate::history::{Id, LONG, LeadDetails, Operation, Reply, Request, ttl_of};
 
 /// Executes and records the work of a request.
 pub type Worker = Arc<dyn Fn(&Request, Option<LeadDetails>) -> Result<Response, Id> + Send + Sync>;
@@ -27,14 +27,29 @@ pub struct Subject {
     pub is_over_store: bool,
     /// The tables' own `stale_for`, which applies to `get` and `insert`.
     pub stale_for: Duration,
+    pub has_ttl_hook: bool,
+    /// Whether the capacity is below the number of keys.
+    pub may_evict: bool,
 }
 
 impl Subject {
     pub fn in_memory(seed: u64) -> Self {
         let stale_for = default_stale_for(seed);
-        let table = DedupTable::<String, Response>::builder().completed_ttl(LONG);
-        let tables: Vec<Box<dyn Table>> = vec![Box::new(table.stale_for(stale_for).build())];
-        Self { tables, is_over_store: false, stale_for }
+        let has_ttl_hook = seed % 3 == 1;
+        let may_evict = seed % 5 == 4;
+        let mut builder = DedupTable::<String, Response>::builder();
+        builder = builder.completed_ttl(LONG).stale_for(stale_for);
+        if has_ttl_hook {
+            builder = builder.ttl_from(|_, response| ttl_of(response.status()));
+        }
+        if may_evict {
+            builder = builder.max_completed(2);
+        }
+        if seed % 7 < 4 {
+            builder = builder.evict_by_popularity();
+        }
+        let tables: Vec<Box<dyn Table>> = vec![Box::new(builder.build())];
+        Self { tables, is_over_store: false, stale_for, has_ttl_hook, may_evict }
     }
 
     #[cfg(feature = "store")]
@@ -48,7 +63,8 @@ impl Subject {
         let builder = onceflight::IdempotencyTable::builder().ttl(LONG).stale_for(stale_for);
         let builder = builder.heartbeat(false).store_timeout(crate::polling::MAX_WAIT);
         let table = |_| Box::new(builder.clone().over(Arc::clone(store)).unwrap()) as _;
-        Self { tables: (0..2).map(table).collect(), is_over_store: true, stale_for }
+        let tables = (0..2).map(table).collect();
+        Self { tables, is_over_store: true, stale_for, has_ttl_hook: false, may_evict: false }
     }
 }
 
@@ -61,13 +77,13 @@ static RUNTIME: LazyLock<Runtime> =
 
 /// Implements [`Table`]. The two APIs have the same names, but share no trait.
 macro_rules! implement_table {
-    ($table:ty, $begin:ty) => {
+    ($table:ty, $begin:ty, $forget_if:expr) => {
         impl Table for $table {
             fn call(&self, operation: Operation, all: &[Request], worker: &Worker) -> Vec<Reply> {
                 let build = |it: &Request| {
                     let request = self.request(it.key).timeout(it.timeout).lease(it.lease);
-                    let request = request.ttl(it.ttl).stale_for(it.stale_for);
-                    let request = request.renew_before(it.renew_before);
+                    let request = if it.uses_ttl_hook { request } else { request.ttl(it.ttl) };
+                    let request = request.stale_for(it.stale_for).renew_before(it.renew_before);
                     match it.fingerprint {
                         Some(fingerprint) => request.fingerprint(fingerprint),
                         None => request,
@@ -131,6 +147,9 @@ macro_rules! implement_table {
                     },
                     Operation::Insert => done(self.insert(first.key, Response::new(first.id, b""))),
                     Operation::Forget => done(self.forget(first.key)),
+                    Operation::ForgetIf(id) => {
+                        done($forget_if(self, first.key, &Response::new(id, b"")))
+                    }
                     Operation::Clear => done(self.clear()),
                     Operation::Close => {
                         self.close();
@@ -146,9 +165,11 @@ macro_rules! implement_table {
     };
 }
 
-implement_table!(DedupTable<String, Response>, onceflight::Begin);
+implement_table!(DedupTable<String, Response>, onceflight::Begin, Self::forget_if);
 #[cfg(feature = "store")]
-implement_table!(onceflight::IdempotencyTable, onceflight::idempotency::Begin);
+implement_table!(onceflight::IdempotencyTable, onceflight::idempotency::Begin, |_, _, _| {
+    Err::<(), Error>(ErrorKind::Unsupported.into())
+});
 
 fn value(result: Result<Outcome<Response>, Error>) -> Reply {
     result.map_or_else(|it| Reply::Error(it.kind()), |it| Reply::Value(it.value.status(), it.role))

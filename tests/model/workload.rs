@@ -9,7 +9,9 @@ use std::time::Duration;
 use onceflight::Response;
 use parking_lot::Mutex;
 
-use crate::history::{Call, History, Id, LONG, LeadDetails, Operation, Request, SHORT, Work};
+use crate::history::{
+    Call, History, Id, LONG, LeadDetails, Operation, Reply, Request, SHORT, Work, ttl_of,
+};
 use crate::polling::{MAX_WAIT, wait_until, within};
 use crate::random::Random;
 use crate::tables::{Subject, Worker};
@@ -66,7 +68,7 @@ pub fn run(subject: Subject, seed: u64) -> History {
         for call in &mut calls {
             call.work = recorder.work.lock().remove(&call.request.id).unwrap_or_default();
         }
-        History { calls, is_over_store: subject.is_over_store }
+        History { calls, is_over_store: subject.is_over_store, may_evict: subject.may_evict }
     })
 }
 
@@ -77,8 +79,10 @@ fn run_thread(subject: &Subject, recorder: &Arc<Recorder>, seed: u64, number: Id
     let mut calls = Vec::new();
     for step in 0..STEPS {
         let closes = seed % 4 == 3 && (number, step) == (0, STEPS * 3 / 4);
-        let operation = if closes { Operation::Close } else { draw_operation(&mut random) };
         let (table, first_key) = (random.index(subject.tables.len()), random.index(KEYS.len()));
+        let received = last_value(&calls, KEYS[first_key]);
+        let operation =
+            if closes { Operation::Close } else { draw_operation(&mut random, received) };
         let len = if operation == Operation::RunMany { 2 + random.index(2) } else { 1 };
         let requests = (0..len).zip((number * STEPS + step) * 3..).map(|(at, id)| {
             let key = KEYS[(first_key + at) % KEYS.len()];
@@ -96,8 +100,15 @@ fn run_thread(subject: &Subject, recorder: &Arc<Recorder>, seed: u64, number: Id
     calls
 }
 
-fn draw_operation(random: &mut Random) -> Operation {
-    match random.below(100) {
+fn last_value(calls: &[Call], key: &str) -> Option<Id> {
+    calls.iter().rev().find_map(|call| match call.reply {
+        Reply::Value(id, _) if call.request.key == key => Some(id),
+        _ => None,
+    })
+}
+
+fn draw_operation(random: &mut Random, seen: Option<Id>) -> Operation {
+    match random.below(105) {
         0..12 => Operation::Run,
         12..24 => Operation::TryRun,
         24..32 => Operation::RunDetached,
@@ -109,6 +120,7 @@ fn draw_operation(random: &mut Random) -> Operation {
         80..86 => Operation::Get,
         86..88 => Operation::Insert,
         88..98 => Operation::Forget,
+        98..103 => Operation::ForgetIf(seen.unwrap_or(Id::MAX)),
         _ => Operation::Clear,
     }
 }
@@ -126,12 +138,16 @@ fn draw_request(
         key,
         fingerprint: None,
         ttl: LONG,
+        uses_ttl_hook: false,
         stale_for: subject.stale_for,
         renew_before: ZERO,
         lease: LONG,
         timeout: Duration::MAX,
         fails: false,
     };
+    if subject.has_ttl_hook && (operation == Operation::Insert || random.one_in(3)) {
+        return Request { ttl: ttl_of(id), uses_ttl_hook: true, ..defaults };
+    }
     if matches!(operation, Operation::Get | Operation::Insert) {
         return defaults;
     }

@@ -57,7 +57,7 @@ mutate error-not-shared work::work_fails_while_others_poll src/table/run_async.r
 # `forget` and `close`.
 mutate forgotten-flight-visible forget::forgotten_flight_completes_uncached src/table/entry.rs \
     's/!self\.flight\.is_forgotten\(\)/true/'
-mutate retained-after-close close::close_wakes_followers_and_leads_still_settle src/table/settle.rs \
+mutate retained-after-close close::close_wakes_followers_and_leads_still_settle src/table/complete.rs \
     's/(admits\(weight\)\s*)&& !self\.is_closed\(\)/$1/'
 mutate closed-asked-before-the-shard-is-locked close::joining_follower_gets_closed src/table/begin.rs \
     's/(let mut shard = self\.shards\.lock\(hash\);\s*if )self\.is_closed\(\)/let closed = self.is_closed();\n$1closed/'
@@ -75,8 +75,8 @@ mutate bound-checked-then-taken window::concurrent_completions_respect_capacity 
 mutate partial-reservations-deadlock window::large_responses_compete_for_capacity src/table/window.rs \
     's/if let Some\(partial\) = partial\.take\(\)/if let Some(partial) = partial.filter(|_| false)/'
 
-mutate room-held-while-destructors-run window::destructor_of_evicted_value_needs_capacity src/table/settle.rs \
-    's/reservation\.settle\(keeps\);/if keeps {\n reservation.settle(true);\n }/' src/table/maintenance.rs \
+mutate room-held-while-destructors-run window::destructor_of_evicted_value_needs_capacity src/table/complete.rs \
+    's/Reservation::settle\(reservation, false\);//' src/table/maintenance.rs \
     's/self\.settle\(false\);/self.evicted.clear();\n self.settle(false);/'
 
 # Cached results.
@@ -90,7 +90,7 @@ mutate sweep-ends-after-a-step shard::response_moved_during_sweep_expires src/ta
     's/!is_done\n/false\n/'
 mutate moved-expiry-not-recorded shard::response_moved_to_later_block_expires src/table/slab.rs \
     's/self\.expiries\.insert\(position, moved\.expires\);//'
-mutate shard-with-a-response-unmarked window::concurrent_completions_respect_capacity src/table/window.rs \
+mutate shard-with-a-response-unmarked window::concurrent_completions_respect_capacity src/table/eviction.rs \
     's/marks\.fetch_or\(bit, Ordering::Relaxed\);//'
 
 # Keys that share a shard.

@@ -1,41 +1,15 @@
 //! Logging of long waits. Tests identify their own log messages by thread name.
 #![cfg(target_os = "linux")]
 
-use std::sync::{Barrier, Once};
+use std::sync::Barrier;
 use std::thread;
 
-use log::{LevelFilter, Log, Metadata, Record};
-use parking_lot::Mutex; // ThreadSanitizer does not instrument `std`'s mutex.
-
+use crate::logs::{self, lines_with};
 use crate::support::*;
 
-struct Logger;
-
-static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
-
-impl Log for Logger {
-    fn enabled(&self, _: &Metadata<'_>) -> bool {
-        true
-    }
-
-    fn log(&self, record: &Record<'_>) {
-        LINES.lock().push(format!("{}: {}", record.target(), record.args()));
-    }
-
-    fn flush(&self) {}
-}
-
 fn table() -> Table {
-    static STARTED: Once = Once::new();
-    STARTED.call_once(|| {
-        log::set_logger(&Logger).unwrap();
-        log::set_max_level(LevelFilter::Warn);
-    });
+    logs::start();
     Table::builder().log_wait_after(SHORT).build()
-}
-
-fn lines_with(text: &str) -> Vec<String> {
-    LINES.lock().iter().filter(|line| line.contains(text)).cloned().collect()
 }
 
 fn wait_for_lines(count: usize, text: &str) {

@@ -11,14 +11,18 @@ mod alloc;
 mod cache;
 mod close;
 mod deadlock;
+mod eviction;
 mod fingerprints;
 mod followers;
 mod forget;
 mod hold;
+#[cfg(feature = "tokio")]
+mod idle_runtime;
 #[cfg(feature = "rayon")]
 mod isolate;
 mod leases;
 mod limits;
+mod logs;
 mod long_waits;
 mod lost;
 mod many;
@@ -36,6 +40,7 @@ mod states;
 mod stats;
 mod stress;
 mod support;
+mod tokens;
 mod traits;
 mod try_run;
 mod user_code;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use onceflight::{Begin, ErrorKind, Outcome, Role};
 
+use crate::logs;
 use crate::support::*;
 
 const MIN_TTL: Duration = Duration::from_nanos(1);
@@ -145,16 +146,99 @@ fn at_most_once_rejects_stale_options() {
 #[test]
 fn run_backs_off_after_three_failed_refreshes_and_begin_does_not() {
     for table in stale_tables() {
-        let refresh = || table.try_run("k", || Err("source is down")).map(|it| it.value);
-        assert!((0..3).all(|_| refresh().is_err()));
+        assert!((0..3).all(|_| tries_refresh(&table)));
         // Further failures raise the delay to its maximum, which even a slow test does not outlast.
         (0..10).for_each(|_| drop(table.begin("k").lead()));
-        assert_eq!(refresh(), Ok(1));
+        assert!(!tries_refresh(&table));
 
         table.begin("k").lead().complete(2).unwrap();
         pass(MIN_TTL);
-        assert!(refresh().is_err(), "a success resets the backoff");
+        assert!(tries_refresh(&table), "a success resets the backoff");
     }
+}
+
+/// Calls `try_run` with work that fails, and returns whether the work was called.
+fn tries_refresh(table: &Table) -> bool {
+    let mut has_run = false;
+    _ = table.try_run("k", || {
+        has_run = true;
+        Err("the source is down")
+    });
+    has_run
+}
+
+#[test]
+fn uncached_result_is_not_a_failed_refresh() {
+    let builder = Table::builder().completed_ttl(LONG).renew_before(LONG);
+    let table = builder.retain(|value| *value != 0).build();
+    table.insert("k", 1).unwrap();
+    for _ in 0..20 {
+        assert_eq!(table.run("k", || 0).unwrap().value, 0);
+    }
+    for _ in 0..20 {
+        assert_eq!(table.request("k").ttl(Duration::ZERO).run(|| 2).unwrap().value, 2);
+    }
+
+    (0..10).for_each(|_| drop(table.begin("k").lead()));
+    table.begin("k").lead().complete(0).unwrap();
+    assert!(tries_refresh(&table), "an uncached success resets the backoff");
+}
+
+#[test]
+fn oversized_result_is_a_failed_refresh() {
+    let builder = Table::builder().completed_ttl(LONG).renew_before(LONG).max_bytes(10);
+    let table = builder.weigher(|_, value| usize::try_from(*value).unwrap()).build();
+    table.insert("k", 1).unwrap();
+    (0..10).for_each(|_| table.begin("k").lead().complete(11).unwrap());
+    assert!(!tries_refresh(&table));
+}
+
+#[test]
+fn failed_early_refresh_returns_the_valid_value() {
+    type FailingCall = fn(&Table) -> Option<Outcome<u64>>;
+    let old = Outcome { value: 1, role: Role::Replayed };
+    let ways: [FailingCall; 3] = [
+        |table| table.try_run("k", || Err("down")).ok(),
+        |table| pollster::block_on(table.try_run_async("k", async { Err("down") })).ok(),
+        |table| table.try_run_many([table.request("k")], |_| Err("down")).ok()?.pop()?.ok(),
+    ];
+    for refresh in ways {
+        let [with_stale_for, with_renew_before] = stale_tables();
+        assert_eq!(refresh(&with_stale_for), None);
+        let call = || assert_eq!(refresh(&with_renew_before), Some(old));
+        assert_eq!(logs::count_during("the old result stays", call), 1);
+
+        let builder = Table::builder().completed_ttl(LONG).renew_before(LONG);
+        let with_both = builder.stale_for(LONG).build();
+        with_both.insert("k", 1).unwrap();
+        assert_eq!(refresh(&with_both), None);
+    }
+}
+
+#[test]
+fn failed_early_refresh_returns_the_error_once_the_value_is_invalid() {
+    let fails_after = |table: &Table, event: &dyn Fn()| {
+        let work = || {
+            event();
+            Err("down")
+        };
+        table.request("k").stale_for(Duration::ZERO).try_run(work).is_err()
+    };
+    let table = Table::builder().completed_ttl(LONG).renew_before(LONG).build();
+    table.insert("k", 1).unwrap();
+    assert!(fails_after(&table, &|| _ = table.forget_if("k", &1)));
+
+    for stale_for in [Duration::ZERO, LONG] {
+        table.request("k").ttl(SHORT).stale_for(stale_for).run(|| 1).unwrap();
+        assert!(fails_after(&table, &|| pass(SHORT)));
+    }
+}
+
+#[test]
+fn batch_fails_unless_every_key_has_a_valid_value() {
+    let [_, table] = stale_tables();
+    let requests = ["k", "new"].map(|key| table.request(key));
+    assert_eq!(table.try_run_many(requests, |_| Err("down")), Err("down"));
 }
 
 #[test]

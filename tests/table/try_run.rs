@@ -97,7 +97,7 @@ fn failed_work_frees_the_key_for_another_payload() {
 
 #[test]
 fn stale_value_survives_an_error() {
-    let table = Table::builder().completed_ttl(LONG).renew_before(LONG).build();
+    let table = Table::builder().completed_ttl(LONG).renew_before(LONG).stale_for(LONG).build();
     table.run("k", || 1).unwrap();
     assert_eq!(*work_error(table.try_run("k", || Err("backend is down"))), "backend is down");
     assert_eq!(table.begin("k").lead().stale(), Some(1));

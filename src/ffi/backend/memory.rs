@@ -134,6 +134,7 @@ impl MemoryBackend {
         LeadOptions {
             lease: request.lease.map_or(defaults.lease, |lease| config.lease_of(lease)),
             ttl: request.ttl.map_or(defaults.ttl, clock::span),
+            overrides_ttl_hook: false,
             staleness: request.staleness(config).unwrap_or(defaults.staleness),
             thread: if request.same_thread { thread::serial() } else { 0 },
             recovers: request.recover,
@@ -265,6 +266,10 @@ impl Backend for MemoryBackend {
 
     fn stale(&self, lead: u64) -> Option<Response> {
         self.table.stale(lead_id(lead))
+    }
+
+    fn fallback(&self, lead: u64) -> Option<Response> {
+        self.table.fallback(lead_id(lead))
     }
 
     fn replace(

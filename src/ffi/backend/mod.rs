@@ -104,6 +104,11 @@ pub(super) trait Backend: Any + Send + Sync {
     /// Returns the outdated response that a lead is refreshing.
     fn stale(&self, lead: u64) -> Option<Response>;
 
+    /// Returns the response that the lead's caller receives instead of an error if its work fails.
+    fn fallback(&self, _lead: u64) -> Option<Response> {
+        None
+    }
+
     /// Replaces the key's cached response. If `guard` is the ID of a lead that has ended, the call
     /// fails and stores nothing.
     fn replace(
@@ -177,6 +182,11 @@ impl Table {
         };
         let config = options.apply_to(defaults);
         config.check()?;
+        if url.is_some() && config.evicts_by_popularity {
+            let detail = "evict_by_popularity applies only to in-memory tables, because a store \
+                manages its own capacity; remove the option";
+            return Err(Error::new(ErrorKind::Invalid, detail));
+        }
         let lengths = LengthLimits::new(&config, options);
         let kind = match url {
             None => Kind::Memory(MemoryBackend::new(config)),

@@ -147,6 +147,7 @@ extern "C" {
 %items onceflight_options_set_completed_ttl_ms onceflight_options_set_stale_for_ms
 %items onceflight_options_set_renew_before_ms onceflight_options_set_at_most_once
 %items onceflight_options_set_lease_ms onceflight_options_set_heartbeat onceflight_options_set_max_*
+%items onceflight_options_set_evict_by_popularity
 %items ONCEFLIGHT_PROMOTE ONCEFLIGHT_FAIL_ALL onceflight_options_set_on_cancel
 %items ONCEFLIGHT_TAKE_OVER ONCEFLIGHT_HOLD onceflight_options_set_on_lease_expired
 %items onceflight_options_set_log_wait_after_ms
@@ -157,6 +158,7 @@ extern "C" {
 /// @{
 
 %items onceflight_get onceflight_insert onceflight_forget onceflight_forget_response
+%items onceflight_forget_if
 %items onceflight_clear
 /// @}
 
@@ -196,12 +198,43 @@ struct onceflight_http_name;
 #define ONCEFLIGHT_LEAD_INFO_INIT { sizeof(onceflight_lead_info), 0, 0, NULL }
 
 %items onceflight_lead_details onceflight_followers onceflight_renew onceflight_checkpoint
-%items onceflight_set_failure onceflight_last_failure onceflight_stale
+%items onceflight_set_failure onceflight_last_failure onceflight_stale onceflight_fallback
 /// @}
 
 // =================================================================================================
 /// @defgroup objects Sharing objects
 /// An in-memory table can share a pointer instead of copying bytes.
+///
+/// Completing a lead transfers the leader's reference to the table, which may destroy the object at
+/// once. A leader that goes on using the object therefore needs a reference count:
+///
+/// @code
+/// struct file {
+///     atomic_int references;
+///     int fd;
+/// };
+///
+/// static void release(void *object) {
+///     struct file *file = object;
+///     if (atomic_fetch_sub(&file->references, 1) == 1) {
+///         close(file->fd);
+///         free(file);
+///     }
+/// }
+///
+/// static void share_and_send(onceflight_table *table, onceflight_lead lead, struct file *file) {
+///     uint64_t followers;
+///     atomic_init(&file->references, 2); // one for the table, and one for this thread
+///     if (onceflight_complete_object(table, lead, file, release, &followers) != ONCEFLIGHT_OK) {
+///         release(file); // after an error, the table has taken no reference
+///         onceflight_cancel(table, lead);
+///     }
+///     send_file(file->fd);
+///     release(file);
+/// }
+/// @endcode
+///
+/// Other callers need no count, because their response keeps the object alive until they free it.
 /// @{
 
 %items onceflight_complete_object onceflight_complete_object_for onceflight_response_object

@@ -122,7 +122,7 @@ impl Registry {
 
     /// Removes a fetch from the table, unless another one has replaced it.
     pub fn forget(&self, key: &FetchKey, fetch: &Arc<Fetch>) {
-        let _ = self.table.forget_if(key, |cached| Arc::ptr_eq(cached, fetch));
+        let _ = self.table.forget_matching(key, |cached| Arc::ptr_eq(cached, fetch));
     }
 
     /// Caches a complete response.

@@ -67,7 +67,9 @@ where
     /// # Errors
     ///
     /// Returns the error if `work` fails. The keys that were passed to that call of `work` are
-    /// abandoned, and this method returns without waiting for the remaining keys.
+    /// abandoned, and this method returns without waiting for the remaining keys. If all those keys
+    /// were only being [refreshed early](crate::Builder::renew_before) and their old values are
+    /// still valid, this method returns the old values instead of the error.
     pub fn try_run_many<'t, 'r, Q, E>(
         &'t self,
         requests: impl IntoIterator<Item = Request<'t, 'r, K, V, S, Q>>,
@@ -150,5 +152,9 @@ impl<K: Key, V: Clone + Value, S> Batch for MemoryBatch<'_, K, V, S> {
 
     fn abandon(&mut self) {
         self.leads.clear();
+    }
+
+    fn fallback(&self, index: usize) -> Option<V> {
+        self.leads.get(&index)?.fallback()
     }
 }
