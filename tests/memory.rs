@@ -13,10 +13,7 @@ use std::time::{Duration, Instant};
 use onceflight::session::{MAX_NAME, Node, SessionRequest};
 use onceflight::{Begin, DedupTable, ErrorKind, SessionTable, TryBegin};
 
-#[path = "support/polling.rs"]
-#[allow(dead_code, reason = "shared")]
-mod polling;
-use polling::wait_until;
+use test_support::polling::wait_until;
 
 /// Wraps the system allocator, and counts the live bytes and allocations of all threads.
 struct Counting;

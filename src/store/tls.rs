@@ -328,10 +328,6 @@ fn invalid(detail: &dyn ToString) -> Error {
 }
 
 #[cfg(test)]
-#[path = "../../tests/support/authority.rs"]
-mod authority;
-
-#[cfg(test)]
 mod tests {
     use std::process::Command;
 
@@ -340,8 +336,8 @@ mod tests {
     use rustls::version::{TLS12, TLS13};
     use rustls::{ClientConnection, ServerConfig, ServerConnection};
 
-    use super::authority::Authority;
     use super::*;
+    use test_support::authority::Authority;
 
     type Files = (PathBuf, PathBuf);
 

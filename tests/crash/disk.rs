@@ -21,7 +21,7 @@ pub enum User {
 /// In a worker, returns a file system of the given size. In the test process, runs that worker to
 /// success and returns `None`. If mounting is not permitted, prints a notice and skips the worker.
 pub fn small(fixture: &Fixture, size: &str, user: User) -> Option<PathBuf> {
-    let disk = fixture.dir.path.join("disk");
+    let disk = fixture.dir.join("disk");
     if worker::task::<()>().is_some() {
         return Some(disk);
     }

@@ -4,23 +4,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
-use std::{env, fs, process};
+use std::{env, process};
 
 use onceflight::idempotency::{Begin, Builder, Lead};
 use onceflight::store::{MemoryStore, Response};
 use onceflight::{Error, IdempotencyTable};
+use test_support::{TempDir, temp_dir};
 
 use crate::worker::{self, Address};
 
-#[path = "../support/polling.rs"]
-#[allow(dead_code, reason = "shared")]
-mod polling;
-#[path = "../support/random.rs"]
-#[allow(dead_code, reason = "shared")]
-mod random;
-use polling::within;
-pub use polling::{MAX_WAIT, eventually};
-pub use random::Random;
+use test_support::polling::within;
+pub use test_support::polling::{MAX_WAIT, eventually};
+pub use test_support::random::Random;
 
 /// Generates one `#[test]` for each case and store: `on_every_store!(case, …)`.
 macro_rules! on_every_store {
@@ -91,7 +86,9 @@ pub struct Fixture {
     pub url: String,
     pub scope: String,
     /// A directory for the test's files.
-    pub dir: Directory,
+    pub dir: PathBuf,
+    /// Only the process that created the directory deletes it.
+    _owned_dir: Option<TempDir>,
 }
 
 impl Fixture {
@@ -99,12 +96,13 @@ impl Fixture {
     fn new(store: &'static str, test: &'static str) -> Self {
         let test = test.strip_prefix("crash::").expect("a test of this crate");
         if let Some(Address { url, scope, dir }) = worker::address() {
-            return Self { store, test, url, scope, dir: Directory { path: dir, is_owned: false } };
+            return Self { store, test, url, scope, dir, _owned_dir: None };
         }
-        let dir = Directory::new();
+        let owned_dir = temp_dir();
+        let dir = owned_dir.path().to_owned();
         let url = match store {
             "memory" => String::new(),
-            "sqlite" => format!("sqlite:{}", dir.path.join("records.db").display()),
+            "sqlite" => format!("sqlite:{}", dir.join("records.db").display()),
             server => {
                 let variable = format!("ONCEFLIGHT_TEST_{}", server.to_uppercase());
                 env::var(&variable).unwrap_or_else(|_| {
@@ -112,18 +110,20 @@ impl Fixture {
                 })
             }
         };
-        Self { store, test, url, scope: unique(), dir }
+        Self { store, test, url, scope: unique(), dir, _owned_dir: Some(owned_dir) }
     }
 
     pub fn address(&self) -> Address {
         let (url, scope) = (self.url.clone(), self.scope.clone());
-        Address { url, scope, dir: self.dir.path.clone() }
+        Address { url, scope, dir: self.dir.clone() }
     }
 
     /// Returns a fixture for the same test on another server.
     #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
     pub fn at(&self, url: String) -> Self {
-        Self { url, scope: unique(), dir: Directory::new(), ..*self }
+        let owned_dir = temp_dir();
+        let dir = owned_dir.path().to_owned();
+        Self { url, scope: unique(), dir, _owned_dir: Some(owned_dir), ..*self }
     }
 
     /// Opens a table that shares only the records with other tables, like one in another process.
@@ -210,26 +210,4 @@ fn nanos() -> u64 {
 fn unique() -> String {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     format!("crash-{}-{}-{}", process::id(), nanos(), COUNT.fetch_add(1, Ordering::Relaxed))
-}
-
-/// A temporary directory, which the process that created it deletes on drop.
-pub struct Directory {
-    pub path: PathBuf,
-    is_owned: bool,
-}
-
-impl Directory {
-    pub fn new() -> Self {
-        let path = env::temp_dir().join(format!("onceflight-{}", unique()));
-        fs::create_dir(&path).expect("a temporary directory");
-        Self { path, is_owned: true }
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        if self.is_owned {
-            let _ = fs::remove_dir_all(&self.path);
-        }
-    }
 }

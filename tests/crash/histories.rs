@@ -13,20 +13,21 @@ use std::{env, thread};
 use onceflight::IdempotencyTable;
 
 use self::combined::Log;
+use test_support::proxy::Proxy;
+use test_support::servers::Servers;
+
 use crate::caller::{self, Caller, Counters};
 use crate::faulty_store::Point;
 use crate::harness::{Fixture, Random, env_number, eventually, on_every_store, seed};
 use crate::kills::Task;
 use crate::ledger::{self, Ledger};
-use crate::proxy::Proxy;
-use crate::servers::Servers;
 use crate::wall_clock::WallClock;
 use crate::worker::{self, CrashPlan, Worker};
 
 on_every_store!(invariants_hold_under_random_faults);
 
 fn invariants_hold_under_random_faults(fixture: &Fixture) {
-    let path = fixture.dir.path.join("ledger");
+    let path = fixture.dir.join("ledger");
     let ledger = Ledger::open(&path);
     if let Some((url, task)) = worker::task::<(String, Task<Point>)>() {
         return work(fixture, &url, &task, &ledger);
@@ -78,7 +79,7 @@ fn invariants_hold_under_random_faults(fixture: &Fixture) {
     };
     println!("{}: {:?}", fixture.store, caller::check_invariants(caller, &path, reached() + 1));
     let is_sharded = matches!(fixture.store, "memcached" | "redis_cluster");
-    Log::open(&fixture.dir.path).check_invariants(&table, is_sharded);
+    Log::open(&fixture.dir).check_invariants(&table, is_sharded);
 }
 
 /// The worker's main loop.
@@ -86,7 +87,7 @@ fn work(fixture: &Fixture, url: &str, task: &Task<Point>, ledger: &Ledger) {
     let table = caller::configure(IdempotencyTable::builder()).scope(&fixture.scope);
     let table = eventually("a table", || table.clone().open(url).ok());
     let (crash_plan, counters) = (CrashPlan::none(), Counters::default());
-    let log = Log::open(&fixture.dir.path);
+    let log = Log::open(&fixture.dir);
     thread::scope(|threads| {
         threads.spawn(|| log.work(&table, Random(!task.seed)));
         for thread in 0..2 {

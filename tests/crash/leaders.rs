@@ -20,7 +20,7 @@ use crate::worker::{self, CrashPlan};
 on_every_store!(killed_leaders_are_taken_over);
 
 fn killed_leaders_are_taken_over(fixture: &Fixture) {
-    let path = fixture.dir.path.join("ledger");
+    let path = fixture.dir.join("ledger");
     let ledger = Ledger::open(&path);
     if let Some(task) = worker::task() {
         return lead(fixture, &task, &ledger);

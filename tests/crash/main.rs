@@ -35,8 +35,6 @@ mod corrupt;
 mod disk;
 mod faulty_store;
 mod files;
-#[path = "../support/grace.rs"]
-mod grace;
 mod harness;
 #[cfg(feature = "stores")]
 mod histories;
@@ -46,17 +44,11 @@ mod ledger;
 mod many;
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
 mod outages;
-#[cfg(feature = "stores")]
-#[path = "../store/proxy.rs"]
-#[allow(dead_code, reason = "shared")]
-mod proxy;
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
 #[cfg_attr(not(feature = "stores"), allow(dead_code))] // not every store has every case
 mod server_clocks;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod server_disk;
-#[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
-mod servers;
 mod sessions;
 mod superseded;
 mod suspend;

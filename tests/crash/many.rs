@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use std::{mem, thread};
 
 use onceflight::IdempotencyTable;
+use test_support::grace;
 
-use crate::grace;
 use crate::harness::{
     BeginExt, Fixture, MAX_WAIT, SetOnDrop, env_number, on_every_store, response,
 };

@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use onceflight::idempotency::Begin;
 use onceflight::{Error, ErrorKind};
+use test_support::servers::Servers;
 
 use crate::caller::{self, Caller, Counters, STORE_TIMEOUT};
 use crate::harness::{
     BeginExt, Fixture, MAX_WAIT, Random, SetOnDrop, eventually, on_every_server, response, seed,
 };
 use crate::ledger::Ledger;
-use crate::servers::Servers;
 use crate::worker::CrashPlan;
 
 on_every_server!(tables_recover_from_outages);
@@ -48,7 +48,7 @@ fn outage(fixture: &Fixture, servers: &Servers, down: &str, up: &str, loses_reco
     let tables = [(); 2].map(|()| {
         fixture.table(|table| caller::configure(table).scope(format!("{} {down}", fixture.scope)))
     });
-    let path = fixture.dir.path.join(down);
+    let path = fixture.dir.join(down);
     let (ledger, counters, crash_plan) =
         (Ledger::open(&path), Counters::default(), CrashPlan::none());
     let (is_done, next, seed) = (AtomicBool::new(false), AtomicU64::new(0), seed());

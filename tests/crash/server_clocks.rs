@@ -11,9 +11,9 @@ use std::fs;
 use std::time::Duration;
 
 use onceflight::{ErrorKind, IdempotencyTable};
+use test_support::servers::Servers;
 
 use crate::harness::{BeginExt, Fixture, on_every_store, response};
-use crate::servers::Servers;
 use crate::wall_clock::WallClock;
 
 on_every_store!(@postgres, "postgres": backward_jump_expires_nothing forward_jump_expires_leases_and_fences_increase);

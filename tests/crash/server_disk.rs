@@ -11,7 +11,7 @@ use crate::disk::{self, User};
 use crate::harness::{BeginExt, Fixture, on_every_store, response};
 #[cfg(feature = "postgres")]
 use crate::harness::{Random, seed};
-use crate::servers::Servers;
+use test_support::servers::Servers;
 
 on_every_store!(@postgres, "postgres": full_disk_loses_nothing);
 on_every_store!(@mysql, "mysql": full_disk_is_an_error);

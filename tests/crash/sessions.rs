@@ -32,7 +32,7 @@ fn open(fixture: &Fixture) -> DurableSessions {
 }
 
 fn ledger(fixture: &Fixture) -> std::path::PathBuf {
-    fixture.dir.path.join("ledger")
+    fixture.dir.join("ledger")
 }
 
 fn requests_execute_once_under_kills(fixture: &Fixture) {

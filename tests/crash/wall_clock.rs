@@ -4,13 +4,13 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::harness::Directory;
+use test_support::{TempDir, temp_dir};
 
-pub struct WallClock(Directory);
+pub struct WallClock(TempDir);
 
 impl WallClock {
     pub fn new() -> Self {
-        let clock = Self(Directory::new());
+        let clock = Self(temp_dir());
         clock.write(0, 0);
         let mut gcc = Command::new("gcc");
         gcc.args(["-O1", "-shared", "-fPIC", "-o"]).arg(clock.library());
@@ -22,7 +22,7 @@ impl WallClock {
 
     /// Returns the path to put in `LD_PRELOAD`.
     pub fn library(&self) -> PathBuf {
-        self.0.path.join("wall_clock.so")
+        self.0.path().join("wall_clock.so")
     }
 
     /// Sets the offset of the wall clock.
@@ -44,6 +44,6 @@ impl WallClock {
     }
 
     fn offset(&self) -> PathBuf {
-        self.0.path.join("offset")
+        self.0.path().join("offset")
     }
 }

@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 use onceflight::SessionTable;
 use onceflight::session::SessionRequest;
 use serde_json::{Value, json};
+use test_support::example;
 
-use crate::example;
 use crate::process::Node;
 
 const SAMPLE: &str = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}
@@ -20,7 +20,7 @@ const ANSWERS: [&str; 2] = [
 
 /// Returns the node after it has processed the printed sample, which has no final newline.
 fn started() -> Node {
-    static NODE: LazyLock<PathBuf> = LazyLock::new(|| example::build("maelstrom_kv"));
+    static NODE: LazyLock<PathBuf> = LazyLock::new(|| example!("maelstrom_kv"));
     let mut node = Node::start(&NODE, &[]);
     node.stdin().write_all(SAMPLE.as_bytes()).unwrap();
     assert_eq!([node.line(), node.line()], ANSWERS);

@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 
 use hyper::Request;
 use serde_json::json;
+use test_support::example;
 
-use crate::example;
 use crate::harness::{Backend, Proxy, Reply, get, join_all, roles, send_request, spawn_clients};
 use crate::process::Node;
 
@@ -29,7 +29,7 @@ const ANSWER: &str =
 const COALESCE: [&str; 2] = ["--coalesce", "get,head,post"];
 
 fn started() -> Node {
-    static NODE: LazyLock<PathBuf> = LazyLock::new(|| example::build("maelstrom_dedup"));
+    static NODE: LazyLock<PathBuf> = LazyLock::new(|| example!("maelstrom_dedup"));
     let mut node = Node::start(&NODE, &[]);
     node.stdin().write_all(SAMPLE.as_bytes()).unwrap();
     assert_eq!(node.line(), ANSWER);

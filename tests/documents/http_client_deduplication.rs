@@ -43,7 +43,7 @@ fn at_once(backend: &Backend, coalesce: &Coalesce, count: u64, send: impl Fn() -
 
 /// The first request is sent, the others wait, and all get its response.
 #[test]
-fn s1_identical_requests_in_flight_are_sent_once() {
+fn identical_requests_in_flight_are_sent_once() {
     let backend = Backend::held();
     let (agent, coalesce) = agent(|it| it);
     let send = || charge(&agent, &backend.url, "100", Wish::new());
@@ -51,7 +51,7 @@ fn s1_identical_requests_in_flight_are_sent_once() {
 }
 
 #[test]
-fn s2_method_url_and_body_say_which_requests_are_identical() {
+fn method_url_and_body_say_which_requests_are_identical() {
     let backend = Backend::held();
     backend.release();
     let (agent, _) = agent(|it| it.ttl(LIMIT));
@@ -67,7 +67,7 @@ fn s2_method_url_and_body_say_which_requests_are_identical() {
 
 /// A request's entry is removed when it expires.
 #[test]
-fn s3_what_was_tracked_is_removed() {
+fn what_was_tracked_is_removed() {
     let backend = Backend::held();
     backend.release();
     let (agent, coalesce) = agent(|it| it.mutation_ttl(Duration::from_millis(1)));
@@ -82,7 +82,7 @@ fn s3_what_was_tracked_is_removed() {
 /// The second click of a double click arrives after the first response. For the same visitor, it
 /// gets that response for up to 500 ms. The test retries if the machine was slower.
 #[test]
-fn s4_the_second_click_of_a_double_click_finds_the_response() {
+fn the_second_click_of_a_double_click_finds_the_response() {
     let backend = Backend::held();
     backend.release();
     let (agent, _) = agent(|it| it);
@@ -100,7 +100,7 @@ fn s4_the_second_click_of_a_double_click_finds_the_response() {
 
 /// Without a visitor, equal requests may be distinct operations, such as three taps on "+1".
 #[test]
-fn s4_without_a_visitor_only_requests_in_flight_are_joined() {
+fn without_a_visitor_only_requests_in_flight_are_joined() {
     let backend = Backend::held();
     backend.release();
     let (agent, _) = agent(|it| it);
@@ -112,7 +112,7 @@ fn s4_without_a_visitor_only_requests_in_flight_are_joined() {
 
 /// Deduplication can be configured globally, per request, and with a custom key.
 #[test]
-fn s5_it_is_configured_globally_and_by_request() {
+fn it_is_configured_globally_and_by_request() {
     let backend = Backend::held();
     backend.release();
     let (agent, _) = agent(|it| it.enabled(false).mutation_ttl(LIMIT));
@@ -127,7 +127,7 @@ fn s5_it_is_configured_globally_and_by_request() {
 /// The underlying table offers hashing, deduplication with four outcomes, completion and
 /// cancellation.
 #[test]
-fn s6_each_function_has_its_counterpart() {
+fn each_function_has_its_counterpart() {
     let hash = |body: &str| {
         RequestKey::new("POST", "https://api.com/charge").body(body).finish().to_string()
     };

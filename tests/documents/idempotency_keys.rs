@@ -34,7 +34,7 @@ fn send(method: &str, url: &str, key: Option<&str>) -> Reply {
 
 /// Repeated execution has one effect, and parallel callers share it.
 #[test]
-fn s1_a_repeated_operation_has_one_effect() {
+fn a_repeated_operation_has_one_effect() {
     let (backend, scratch) = (shop(), Scratch::new());
     let proxy = proxy(&backend, &scratch.store());
     for _ in 0..3 {
@@ -44,7 +44,7 @@ fn s1_a_repeated_operation_has_one_effect() {
 }
 
 #[test]
-fn s2_get_put_and_delete_need_no_key_and_post_does() {
+fn get_put_and_delete_need_no_key_and_post_does() {
     let (backend, scratch) = (shop(), Scratch::new());
     let proxy = proxy(&backend, &scratch.store());
     for method in ["GET", "PUT", "DELETE"] {
@@ -57,7 +57,7 @@ fn s2_get_put_and_delete_need_no_key_and_post_does() {
 /// A retry after a timeout, a double click, and parallel requests to different instances of the
 /// server.
 #[test]
-fn s3_whatever_causes_a_duplicate_it_is_executed_once() {
+fn whatever_causes_a_duplicate_it_is_executed_once() {
     let (backend, scratch) = (shop(), Scratch::new());
     let store = scratch.store();
     let instances = [proxy(&backend, &store), proxy(&backend, &store)];
@@ -71,7 +71,7 @@ fn s3_whatever_causes_a_duplicate_it_is_executed_once() {
 
 /// The steps of the pattern: no key, an unknown key, a pending one, a completed one.
 #[test]
-fn s4_and_s7_each_step_has_its_status() {
+fn each_step_has_its_status() {
     let (backend, scratch) = (shop(), Scratch::new());
     let proxy = proxy(&backend, &scratch.store());
     let url = proxy.url("/cart");
@@ -115,7 +115,7 @@ fn add_item_to_cart(
 }
 
 #[test]
-fn s5_an_item_is_added_to_a_cart_once() {
+fn an_item_is_added_to_a_cart_once() {
     let scratch = Scratch::new();
     let table = IdempotencyTable::open(&scratch.store()).unwrap();
     let added = AtomicUsize::new(0);
@@ -145,7 +145,7 @@ fn s5_an_item_is_added_to_a_cart_once() {
 
 /// Locks are per key, so a request with another key does not wait.
 #[test]
-fn s6_requests_with_other_keys_are_not_held_up() {
+fn requests_with_other_keys_are_not_held_up() {
     let (backend, scratch) = (shop(), Scratch::new());
     let proxy = proxy(&backend, &scratch.store());
     let url = proxy.url("/cart");
@@ -163,7 +163,7 @@ fn s6_requests_with_other_keys_are_not_held_up() {
 
 /// Runs over every available store. `scripts/servers.sh run` provides Redis and Memcached.
 #[test]
-fn s8_all_instances_over_one_store_know_a_key() {
+fn all_instances_over_one_store_know_a_key() {
     let scratch = Scratch::new();
     let servers = ["ONCEFLIGHT_TEST_REDIS", "ONCEFLIGHT_TEST_MEMCACHED"];
     let stores = servers.iter().filter_map(|name| env::var(name).ok());
@@ -180,7 +180,7 @@ fn s8_all_instances_over_one_store_know_a_key() {
 }
 
 #[test]
-fn s9_a_key_is_for_one_operation_whose_result_is_persisted() {
+fn a_key_is_for_one_operation_whose_result_is_persisted() {
     let (backend, scratch) = (shop(), Scratch::new());
     let store = scratch.store();
     let first = proxy(&backend, &store);
@@ -200,7 +200,7 @@ fn s9_a_key_is_for_one_operation_whose_result_is_persisted() {
 
 /// Duplicates and parallel requests are simulated by a command.
 #[test]
-fn s9_duplicates_can_be_simulated() {
+fn duplicates_can_be_simulated() {
     let (backend, scratch) = (shop(), Scratch::new());
     let proxy = proxy(&backend, &scratch.store());
     assert_eq!(run(&["check", &proxy.url("/cart")]).status.code(), Some(0));
@@ -209,7 +209,7 @@ fn s9_duplicates_can_be_simulated() {
 
 /// A UUID is attached to a POST as it is, or in quotes.
 #[test]
-fn s10_a_key_is_a_uuid_with_or_without_quotes() {
+fn a_key_is_a_uuid_with_or_without_quotes() {
     let (backend, scratch) = (shop(), Scratch::new());
     let proxy = proxy(&backend, &scratch.store());
     assert_eq!(send("POST", &proxy.url("/cart"), Some(UUID)).status, 201);

@@ -1,8 +1,6 @@
 //! Tests the documented default behaviour from a user's point of view. Each module runs its sample
 //! exactly as printed, and then checks each statement.
 
-#[path = "../support/example.rs"]
-mod example;
 #[path = "../proxy/harness.rs"]
 #[allow(dead_code, reason = "shared with the tests of the proxy")]
 mod harness;

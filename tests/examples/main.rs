@@ -4,19 +4,14 @@
 //! file runs the examples that check their own results.
 
 mod cluster;
-#[path = "../support/example.rs"]
-mod example;
 mod maelstrom;
 mod nodes;
-#[path = "../support/random.rs"]
-#[allow(dead_code, reason = "shared")]
-mod random;
 
 use std::process::Command;
 
 /// Runs an example to completion and returns its stdout.
 fn output_of(name: &str) -> String {
-    let output = Command::new(example::build(name)).output().expect("the example runs");
+    let output = Command::new(test_support::example!(name)).output().expect("the example runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("text")
 }

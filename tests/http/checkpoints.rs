@@ -28,7 +28,7 @@ fn pay(idempotency: &Idempotency, key: &str) -> (u32, Option<Vec<u8>>) {
 /// ones are stale.
 #[test]
 fn checkpoint_after_the_response_is_rejected() {
-    over_stores("checkpoints-late", |store| {
+    over_stores(|store| {
         for status in [201, 500, 503] {
             let idempotency = idempotency(store);
             let key = status.to_string();
@@ -58,7 +58,7 @@ fn checkpoint_after_the_response_is_rejected() {
 
 #[test]
 fn oversized_checkpoint_is_rejected() {
-    over_stores("checkpoints-large", |store| {
+    over_stores(|store| {
         let table =
             IdempotencyTable::builder().max_response_len(10).over(Arc::clone(store)).unwrap();
         let idempotency = Idempotency::new(table);

@@ -9,8 +9,9 @@ use http::{Request, Response};
 use onceflight::http::{Builder, Idempotency};
 use onceflight::store::Undecided;
 use onceflight::{Fingerprint, IdempotencyTable};
+use test_support::{TempDir, temp_dir};
 
-use crate::support::{Dir, response_with};
+use crate::support::response_with;
 use crate::unique::order;
 
 const MAX_WAIT: Duration = Duration::from_secs(60);
@@ -189,8 +190,8 @@ fn assert_notes(url: &str, kinds: &[&str]) {
     }
 }
 
-fn file(dir: &Dir) -> String {
-    format!("sqlite:{}", dir.0.join("records.db").display())
+fn file(dir: &TempDir) -> String {
+    format!("sqlite:{}", dir.path().join("records.db").display())
 }
 
 #[test]
@@ -198,7 +199,7 @@ fn every_server_kind_leaves_a_note_in_sqlite() {
     let mut kinds = vec!["handle", "token"];
     kinds.extend(cfg!(feature = "tower").then_some("layer"));
     kinds.extend(cfg!(feature = "capi").then_some("c"));
-    assert_notes(&file(&Dir::new("killed")), &kinds);
+    assert_notes(&file(&temp_dir()), &kinds);
 }
 
 #[test]
@@ -219,7 +220,7 @@ fn inspect_shows_the_note_of_a_killed_proxy() {
     use std::io::Write;
     use std::net::{TcpListener, TcpStream};
 
-    let (dir, backend) = (Dir::new("killed-proxy"), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (dir, backend) = (temp_dir(), TcpListener::bind("127.0.0.1:0").unwrap());
     let command = |subcommand| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_onceflight"));
         command.args([subcommand, "--store", &file(&dir)]);
@@ -249,11 +250,11 @@ fn inspect_shows_the_note_of_a_killed_proxy() {
 /// need it.
 #[test]
 fn note_exists_only_while_the_outcome_may_be_unknown() {
-    let dir = Dir::new("killed-notes");
+    let dir = temp_dir();
     let url = file(&dir);
     let open = || IdempotencyTable::open(&url).unwrap();
     let _makes_the_file = open();
-    let file = rusqlite::Connection::open(dir.0.join("records.db")).unwrap();
+    let file = rusqlite::Connection::open(dir.path().join("records.db")).unwrap();
     let count = "SELECT count(*) FROM onceflight_records WHERE instr(scope, CAST('onceflight: notes' AS BLOB))";
     let notes = || file.query_row(count, [], |row| row.get::<_, i64>(0)).unwrap();
     for (at_most_once, status, during, after) in
@@ -273,7 +274,7 @@ fn note_exists_only_while_the_outcome_may_be_unknown() {
 fn next_leader_replaces_the_note() {
     use onceflight::idempotency::Begin;
 
-    let dir = Dir::new("killed-again");
+    let dir = temp_dir();
     for user in ["ada", "bob"] {
         let rules = Idempotency::builder().at_most_once(true);
         let rules = rules.verified_principal(move |_| user.into());

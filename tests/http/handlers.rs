@@ -15,9 +15,9 @@ use onceflight::http::{Builder, Execution, Idempotency, Requirement};
 use onceflight::store::{MemoryStore, RecordKey};
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 
-#[cfg(feature = "sqlite")]
-use crate::support::Dir;
 use crate::support::{execution, problem, request, response_with};
+#[cfg(feature = "sqlite")]
+use test_support::temp_dir;
 
 fn over_memory(rules: Builder) -> Idempotency {
     rules.over(IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap())
@@ -175,8 +175,8 @@ fn disabled_keys_use_the_first_response_status() {
 #[test]
 #[cfg(feature = "sqlite")]
 fn handler_panic_propagates_if_the_release_fails() {
-    let dir = Dir::new("handlers-panic");
-    let path = dir.0.join("records.db");
+    let dir = temp_dir();
+    let path = dir.path().join("records.db");
     // The timeout is long enough for an unlocked file on a busy machine.
     let table = IdempotencyTable::builder().store_timeout(Duration::from_secs(2));
     let table = table.open(&format!("sqlite:{}", path.display())).unwrap();
@@ -207,8 +207,8 @@ fn handler_panic_propagates_if_the_release_fails() {
 #[cfg(feature = "sqlite")]
 #[test]
 fn rejection_is_shared_with_followers_at_other_servers() {
-    let dir = Dir::new("refusals");
-    let url = format!("sqlite:{}", dir.0.join("keys.db").display());
+    let dir = temp_dir();
+    let url = format!("sqlite:{}", dir.path().join("keys.db").display());
     let servers = [(); 2].map(|()| Idempotency::new(IdempotencyTable::open(&url).unwrap()));
     let was_shared = (0..60).any(|tries| {
         let (key, executions) = (format!("k{tries}"), AtomicU32::new(0));

@@ -26,8 +26,6 @@
 mod checkpoints;
 #[cfg(feature = "sqlite")]
 mod crash_notes;
-#[path = "../support/example.rs"]
-mod example;
 mod handlers;
 #[cfg(feature = "sqlite")]
 mod operators;
@@ -55,7 +53,7 @@ fn conforms_with(flags: &[&str], lacks: &str, command: &mut Command) {
         .args(flags)
         .args(["--lacks", lacks])
         .arg("--")
-        .arg(example::build("http_target"))
+        .arg(test_support::example!("http_target"))
         .output()
         .expect("Python");
     print!("{}", String::from_utf8_lossy(&output.stdout));

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::LazyLock;
 use std::sync::mpsc::{self, Receiver};
+use std::thread;
 use std::time::Duration;
-use std::{env, fs, process, thread};
 
 use serde_json::{Value, json};
 
-use crate::example;
+use test_support::example;
 
 /// Long enough for a busy machine, so that only a hang can reach it.
 const MAX_WAIT: Duration = Duration::from_secs(60);
@@ -22,7 +22,7 @@ const ORDER: &str = r#"{"from":"ada","to":"bob","cents":100}"#;
 
 #[test]
 fn a_double_click_is_one_payment() {
-    let bank = Bank::new("double");
+    let bank = Bank::new();
     let server = bank.open("100");
     let first = server.pay_later("k", ORDER);
     server.wait_for_line("k: booked, not yet committed");
@@ -36,7 +36,7 @@ fn a_double_click_is_one_payment() {
 
 #[test]
 fn retry_is_replayed_after_a_restart_and_other_payments() {
-    let bank = Bank::new("retry");
+    let bank = Bank::new();
     let first = bank.open("0").pay("k", ORDER);
     assert_eq!(first.body["id"], 1);
     let server = bank.open("0");
@@ -48,7 +48,7 @@ fn retry_is_replayed_after_a_restart_and_other_payments() {
 
 #[test]
 fn ledger_rejection_releases_the_key() {
-    let bank = Bank::new("refusal");
+    let bank = Bank::new();
     let server = bank.open("0");
     // The funds or the account may exist by the time of a retry.
     for (order, status) in [
@@ -68,7 +68,7 @@ fn ledger_rejection_releases_the_key() {
 
 #[test]
 fn reused_or_missing_key_is_rejected() {
-    let bank = Bank::new("mismatch");
+    let bank = Bank::new();
     let server = bank.open("0");
     assert_eq!(server.pay("k", ORDER).status, 201);
     let other = server.pay("k", r#"{"from":"ada","to":"bob","cents":999}"#);
@@ -82,7 +82,7 @@ fn reused_or_missing_key_is_rejected() {
 /// The server is killed between the bookings and their commit, so the retry makes the payment.
 #[test]
 fn a_crash_leaves_neither_payment_nor_key() {
-    let bank = Bank::new("crash");
+    let bank = Bank::new();
     let mut server = bank.open(LONG_PAUSE);
     let lost = server.pay_later("k", ORDER);
     server.wait_for_line("k: booked, not yet committed");
@@ -105,7 +105,7 @@ fn a_crash_leaves_neither_payment_nor_key() {
 #[test]
 fn crash_at_any_point_pays_each_key_once() {
     const KEYS: usize = 10;
-    let bank = Bank::new("crashes");
+    let bank = Bank::new();
     let mut server = bank.open("1");
     let mut ids = Vec::new();
     for key in 0..KEYS {
@@ -133,10 +133,10 @@ fn crash_at_any_point_pays_each_key_once() {
 /// `examples/pay.rs` retries while the server is killed and restarted.
 #[test]
 fn a_client_retries_until_it_has_paid_once() {
-    let bank = Bank::new("client");
+    let bank = Bank::new();
     let mut server = bank.open(LONG_PAUSE);
     let address = server.address.clone();
-    let client = Command::new(example::build("pay"))
+    let client = Command::new(example!("pay"))
         .args([&format!("http://{address}/payments"), "order-7", ORDER])
         .stdout(Stdio::piped())
         .spawn()
@@ -144,7 +144,7 @@ fn a_client_retries_until_it_has_paid_once() {
     for next in [LONG_PAUSE, LONG_PAUSE, "0"] {
         server.wait_for_line("order-7: booked, not yet committed");
         server.kill();
-        server = Server::start(&address, &bank.0.join("payments.db"), next);
+        server = Server::start(&address, &bank.0.path().join("payments.db"), next);
     }
     let output = client.wait_with_output().expect("its end");
     let stdout = String::from_utf8(output.stdout).expect("text");
@@ -154,7 +154,7 @@ fn a_client_retries_until_it_has_paid_once() {
 
 #[test]
 fn server_survives_running_out_of_file_descriptors() {
-    let bank = Bank::new("descriptors");
+    let bank = Bank::new();
     let server = bank.open("0");
     let limit = format!("--nofile={}", 40);
     let limited =
@@ -168,23 +168,15 @@ fn server_survives_running_out_of_file_descriptors() {
 }
 
 /// A ledger in a temporary directory, which is removed on drop.
-struct Bank(PathBuf);
+struct Bank(test_support::TempDir);
 
 impl Bank {
-    fn new(name: &str) -> Self {
-        let path = env::temp_dir().join(format!("onceflight-payments-{name}-{}", process::id()));
-        fs::create_dir(&path).expect("a directory");
-        Self(path)
+    fn new() -> Self {
+        Self(test_support::temp_dir())
     }
 
     fn open(&self, pause_ms: &str) -> Server {
-        Server::start("127.0.0.1:0", &self.0.join("payments.db"), pause_ms)
-    }
-}
-
-impl Drop for Bank {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
+        Server::start("127.0.0.1:0", &self.0.path().join("payments.db"), pause_ms)
     }
 }
 
@@ -206,7 +198,7 @@ struct Reply {
 
 impl Server {
     fn start(listen: &str, db: &Path, pause_ms: &str) -> Self {
-        static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| example::build("payments"));
+        static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| example!("payments"));
         let mut child = Command::new(&*PROGRAM)
             .args(["--listen", listen, "--pause-ms", pause_ms, "--db"])
             .arg(db)

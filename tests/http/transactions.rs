@@ -9,8 +9,9 @@ use http::{Request, Response};
 use onceflight::http::{Builder, Idempotency};
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 use rusqlite::{Connection, Transaction, TransactionBehavior};
+use test_support::{TempDir, temp_dir};
 
-use crate::support::{Dir, execution, problem, request, response_with};
+use crate::support::{execution, problem, request, response_with};
 
 /// The foreign key is deferred, so a payment to an unknown account fails at the commit.
 const SCHEMA: &str = "
@@ -20,13 +21,13 @@ const SCHEMA: &str = "
 
 struct Bank {
     idempotency: Idempotency,
-    dir: Dir,
+    dir: TempDir,
 }
 
 impl Bank {
-    fn new(name: &str, rules: Builder) -> Self {
-        let dir = Dir::new(&format!("transactions-{name}"));
-        let url = format!("sqlite:{}", dir.0.join("bank.db").display());
+    fn new(rules: Builder) -> Self {
+        let dir = temp_dir();
+        let url = format!("sqlite:{}", dir.path().join("bank.db").display());
         let table = IdempotencyTable::builder().max_response_len(100).open(&url).unwrap();
         let bank = Self { idempotency: rules.over(table), dir };
         bank.connect().execute_batch(SCHEMA).unwrap();
@@ -34,7 +35,7 @@ impl Bank {
     }
 
     fn connect(&self) -> Connection {
-        let connection = Connection::open(self.dir.0.join("bank.db")).unwrap();
+        let connection = Connection::open(self.dir.path().join("bank.db")).unwrap();
         connection.busy_timeout(Duration::from_secs(60)).unwrap();
         connection.pragma_update(None, "foreign_keys", true).unwrap();
         connection
@@ -69,7 +70,7 @@ fn replayed(response: &Response<Vec<u8>>) -> bool {
 
 #[test]
 fn payment_and_response_commit_together() {
-    let bank = Bank::new("both", Idempotency::builder());
+    let bank = Bank::new(Idempotency::builder());
     let pay = || bank.pay(request("k", "100"), "ada", 201);
     let (first, again) = (pay(), pay());
     assert_eq!((first.status().as_u16(), replayed(&first)), (201, false));
@@ -82,7 +83,7 @@ fn payment_and_response_commit_together() {
 
 #[test]
 fn concurrent_requests_pay_once() {
-    let bank = Bank::new("many", Idempotency::builder().wait(Duration::from_secs(60)));
+    let bank = Bank::new(Idempotency::builder().wait(Duration::from_secs(60)));
     let barrier = Barrier::new(16);
     let firsts = thread::scope(|scope| {
         let pay = || {
@@ -100,7 +101,7 @@ fn concurrent_requests_pay_once() {
 /// The rollback leaves the key unused, so it also accepts another payload.
 #[test]
 fn unstored_response_rolls_back() {
-    let bank = Bank::new("status", Idempotency::builder());
+    let bank = Bank::new(Idempotency::builder());
     for status in [401, 429, 500, 502, 503] {
         let key = status.to_string();
         for payload in ["100", "900"] {
@@ -120,7 +121,7 @@ fn unstored_response_rolls_back() {
 /// The ledger must record a declined card, and the key must still accept another card.
 #[test]
 fn declined_payment_commits_and_releases_the_key() {
-    let bank = Bank::new("refusal", Idempotency::builder());
+    let bank = Bank::new(Idempotency::builder());
     for paid in 1..=2 {
         let rejected = bank.pay(request("k", "100"), "ada", 402);
         assert_eq!(
@@ -136,7 +137,7 @@ fn declined_payment_commits_and_releases_the_key() {
 
 #[test]
 fn panic_rolls_back() {
-    let bank = Bank::new("panic", Idempotency::builder());
+    let bank = Bank::new(Idempotency::builder());
     let panicked = catch_unwind(AssertUnwindSafe(|| {
         bank.handle(request("k", "100"), |_, tx| {
             tx.execute("INSERT INTO paid VALUES ('ada')", []).unwrap();
@@ -152,7 +153,7 @@ fn panic_rolls_back() {
 /// The client must not see a success for a payment that wasn't committed.
 #[test]
 fn failed_commit_gets_503() {
-    let bank = Bank::new("commit", Idempotency::builder());
+    let bank = Bank::new(Idempotency::builder());
     let rejected = bank.pay(request("k", "100"), "eve", 201);
     assert_eq!((rejected.status().as_u16(), &*problem(&rejected)), (503, "commit-failed"));
     assert!(rejected.headers().contains_key("retry-after"));
@@ -172,7 +173,7 @@ fn failed_commit_gets_503() {
 
 #[test]
 fn oversized_response_commits_and_its_retry_gets_409() {
-    let bank = Bank::new("large", Idempotency::builder());
+    let bank = Bank::new(Idempotency::builder());
     let pay = || {
         bank.handle(request("k", "100"), |_, tx| {
             tx.execute("INSERT INTO paid VALUES ('ada')", []).unwrap();
@@ -187,14 +188,14 @@ fn oversized_response_commits_and_its_retry_gets_409() {
 
 #[test]
 fn created_then_ok_applies_in_a_transaction() {
-    let bank = Bank::new("created", Idempotency::builder().created_then_ok());
+    let bank = Bank::new(Idempotency::builder().created_then_ok());
     let pay = || bank.pay(request("k", "100"), "ada", 202).status().as_u16();
     assert_eq!((pay(), pay()), (201, 200));
 }
 
 #[test]
 fn request_without_a_key_also_runs_in_the_transaction() {
-    let bank = Bank::new("unkeyed", Idempotency::builder());
+    let bank = Bank::new(Idempotency::builder());
     let put = || Request::put("/pay").body("100").unwrap();
     assert_eq!(bank.pay(put(), "ada", 500).status(), 500);
     assert_eq!(bank.paid(), 0);
@@ -206,7 +207,7 @@ fn request_without_a_key_also_runs_in_the_transaction() {
 
 #[test]
 fn disabled_keys_still_commit_and_roll_back() {
-    let bank = Bank::new("disabled", Idempotency::builder().disabled(true));
+    let bank = Bank::new(Idempotency::builder().disabled(true));
     for status in [201, 201, 500] {
         let response = bank.handle(request("k", "100"), |request, tx| {
             assert_eq!(execution(&request).attempt, 1);
@@ -221,7 +222,7 @@ fn disabled_keys_still_commit_and_roll_back() {
 /// A lost transaction is rolled back, so no later execution could read its checkpoint.
 #[test]
 fn checkpoint_in_a_transaction_is_rejected() {
-    let bank = Bank::new("checkpoint", Idempotency::builder());
+    let bank = Bank::new(Idempotency::builder());
     let response = bank.handle(request("k", "100"), |request, _| {
         let error = execution(&request).set_checkpoint(b"charged").unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Invalid);
@@ -232,7 +233,7 @@ fn checkpoint_in_a_transaction_is_rejected() {
 
 #[test]
 fn nested_request_with_the_same_key_reports_a_deadlock() {
-    let bank = Bank::new("itself", Idempotency::builder());
+    let bank = Bank::new(Idempotency::builder());
     bank.handle(request("k", "100"), |_, _| {
         let inner = bank.pay(request("k", "100"), "ada", 201);
         assert_eq!((inner.status().as_u16(), &*problem(&inner)), (409, "in-progress"));
@@ -246,7 +247,7 @@ fn nested_request_with_the_same_key_reports_a_deadlock() {
 /// without waiting.
 #[test]
 fn error_after_a_read_suggests_begin_immediate() {
-    let bank = Bank::new("read", Idempotency::builder());
+    let bank = Bank::new(Idempotency::builder());
     let (mut ours, other) = (bank.connect(), bank.connect());
     let tx = ours.transaction().unwrap();
     tx.query_row("SELECT count(*) FROM paid", [], |row| row.get::<_, u32>(0)).unwrap();
@@ -261,7 +262,7 @@ fn error_after_a_read_suggests_begin_immediate() {
 /// transaction's lock.
 #[test]
 fn immediate_transaction_does_not_block_its_own_request() {
-    let bank = Bank::new("immediate", Idempotency::builder());
+    let bank = Bank::new(Idempotency::builder());
     let mut connection = bank.connect();
     let tx = connection.transaction_with_behavior(TransactionBehavior::Immediate).unwrap();
     let mut request = request("k", "100");
@@ -273,7 +274,7 @@ fn immediate_transaction_does_not_block_its_own_request() {
 fn unique_key_pays_once_across_callers() {
     use crate::unique::{KEY, order, outcome};
 
-    let bank = Bank::new("unique", Idempotency::builder());
+    let bank = Bank::new(Idempotency::builder());
     let outcomes =
         [("expired", 401), ("declined", 402), ("ada", 201), ("renewed", 201), ("ada", 201)]
             .map(|(caller, status)| outcome(&bank.pay(order(KEY, caller), "ada", status)));

@@ -51,7 +51,7 @@ fn by_users() -> Builder {
 
 #[test]
 fn each_verified_user_has_a_separate_operation() {
-    over_stores("unique-users", |store| {
+    over_stores(|store| {
         let server = server(store, by_users());
         let outcomes = ["ada", "bob", "", "ada", "bob"].map(|caller| send(&server, caller, 201));
         assert_eq!(outcomes, ["executed", "executed", "carried-out", "replayed", "replayed"]);
@@ -60,7 +60,7 @@ fn each_verified_user_has_a_separate_operation() {
 
 #[test]
 fn guest_order_is_not_repeated_after_a_login() {
-    over_stores("unique-login", |store| {
+    over_stores(|store| {
         let server = server(store, by_users());
         let outcomes = ["", "ada", ""].map(|caller| send(&server, caller, 201));
         assert_eq!(outcomes, ["executed", "carried-out", "replayed"]);
@@ -69,7 +69,7 @@ fn guest_order_is_not_repeated_after_a_login() {
 
 #[test]
 fn unique_keys_option_applies_to_any_key() {
-    over_stores("unique-all", |store| {
+    over_stores(|store| {
         let server = server(store, Idempotency::builder().unique_keys(true));
         let send =
             |key, caller| outcome(&server.handle(order(key, caller), |_| response_with(201)));
@@ -83,7 +83,7 @@ fn unique_keys_option_applies_to_any_key() {
 #[test]
 fn another_caller_waits_for_the_first_one() {
     for (status, expected) in [(201, "carried-out"), (401, "executed")] {
-        over_stores(&format!("unique-waits-{status}"), |store| {
+        over_stores(|store| {
             let server = &server(store, Idempotency::builder().wait(Duration::from_secs(60)));
             let impatient = self::server(store, Idempotency::builder().wait(Duration::ZERO));
             thread::scope(|scope| {
@@ -102,7 +102,7 @@ fn another_caller_waits_for_the_first_one() {
 /// After another caller has repeated the request, the first caller must not read that response.
 #[test]
 fn repeated_request_belongs_to_its_new_caller() {
-    over_stores("unique-repeated", |store| {
+    over_stores(|store| {
         let server = server(store, Idempotency::builder());
         send(&server, "ada", 500);
         let attempt = Cell::new(0);
@@ -120,7 +120,7 @@ fn repeated_request_belongs_to_its_new_caller() {
 #[test]
 fn checkpoint_is_private_to_its_caller() {
     for (first, status) in [("ada", 500), ("ada", 402), ("eve", 500), ("eve", 402)] {
-        over_stores(&format!("unique-checkpoint-{first}-{status}"), |store| {
+        over_stores(|store| {
             let server = server(store, Idempotency::builder());
             send(&server, first, 500);
             server.handle(order(KEY, "ada"), |request| {
@@ -140,7 +140,7 @@ fn checkpoint_is_private_to_its_caller() {
 
 #[test]
 fn the_second_users_order_outlasts_the_first_ones_record() {
-    over_stores("unique-second-user", |store| {
+    over_stores(|store| {
         let server = server(store, by_users());
         server.handle(order(KEY, "ada"), |_| {
             assert_eq!(send(&server, "bob", 201), "executed");
@@ -159,8 +159,8 @@ fn copy_is_recognised_regardless_of_its_remaining_lease() {
     use onceflight::store::{Claim, Token};
 
     for (is_copy, days, expected) in [(true, 1, "executed"), (false, 20, "in-progress")] {
-        let dir = crate::support::Dir::new(&format!("unique-lease-{days}"));
-        let url = format!("sqlite:{}", dir.0.join("records.db").display());
+        let dir = test_support::temp_dir();
+        let url = format!("sqlite:{}", dir.path().join("records.db").display());
         let store = onceflight::store::open(&url).unwrap();
         let server = server(&store, Idempotency::builder().wait(Duration::ZERO));
         let by = |client_id: u8, earlier: &[[u8; 16]]| {
@@ -196,7 +196,7 @@ fn copy_is_recognised_regardless_of_its_remaining_lease() {
 fn copy_of_a_failed_attempt_is_ignored() {
     use onceflight::layers::internal::Caller;
 
-    over_stores("unique-failed-copy", |store| {
+    over_stores(|store| {
         let server = server(store, Idempotency::builder());
         let send = |cookie: u8, earlier: &[[u8; 16]], status| {
             let mut order = order(KEY, "");
@@ -220,7 +220,7 @@ fn response_not_kept_does_not_blame_the_size() {
 
 #[test]
 fn unknown_outcome_blocks_all_callers_until_eviction() {
-    over_stores("unique-held", |store| {
+    over_stores(|store| {
         let server = server(store, Idempotency::builder().at_most_once(true));
         let evict = || {
             let name = &server.records_of(KEY, &order(KEY, ""))[0];
@@ -240,8 +240,8 @@ fn unknown_outcome_blocks_all_callers_until_eviction() {
 #[test]
 #[cfg(feature = "sqlite")]
 fn copy_has_the_state_of_its_record() {
-    let dir = crate::support::Dir::new("unique-copy");
-    let url = format!("sqlite:{}", dir.0.join("records.db").display());
+    let dir = test_support::temp_dir();
+    let url = format!("sqlite:{}", dir.path().join("records.db").display());
     let store = onceflight::store::open(&url).unwrap();
     let server = server(&store, Idempotency::builder());
     let name = &server.records_of(KEY, &order(KEY, "ada"))[1];
@@ -266,8 +266,8 @@ fn copy_has_the_state_of_its_record() {
 fn request_lost_by_an_earlier_release_runs_under_the_shared_name() {
     use onceflight::idempotency::Begin;
 
-    let dir = crate::support::Dir::new("unique-given-up");
-    let url = format!("sqlite:{}", dir.0.join("records.db").display());
+    let dir = test_support::temp_dir();
+    let url = format!("sqlite:{}", dir.path().join("records.db").display());
     let store = onceflight::store::open(&url).unwrap();
     let server = server(&store, Idempotency::builder().wait(Duration::from_secs(60)));
     let soon = || Instant::now() + Duration::from_secs(60);

@@ -5,7 +5,8 @@ use std::sync::Once;
 use log::{LevelFilter, Log, Metadata, Record};
 use parking_lot::Mutex; // ThreadSanitizer doesn't instrument std's locks.
 
-use crate::polled::Task;
+use test_support::polled::Task;
+
 use crate::support::*;
 
 struct Logger;

@@ -21,8 +21,6 @@ mod flaky;
 mod forget;
 #[cfg(unix)]
 mod fork;
-#[path = "../support/grace.rs"]
-mod grace;
 mod leases;
 mod limits;
 mod logs;
@@ -32,12 +30,6 @@ mod notifications;
 #[cfg(all(feature = "postgres", feature = "redis"))]
 mod opening;
 mod operators;
-#[path = "../support/polled.rs"]
-#[allow(dead_code, reason = "shared")]
-mod polled;
-#[path = "../support/random.rs"]
-#[allow(dead_code, reason = "shared")]
-mod random;
 mod refresh;
 mod regressions;
 mod round_trips;

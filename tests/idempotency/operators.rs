@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use onceflight::ErrorKind;
 use onceflight::store::RecordState;
+use test_support::grace;
 
-use crate::grace;
 use crate::support::*;
 
 #[test]

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use onceflight::{ErrorKind, Outcome, Response, Role, RunError};
 use pollster::block_on;
+use test_support::polled::{Remote, Task, unused, work};
 
-use crate::polled::{Remote, Task, unused, work};
 use crate::support::*;
 
 /// Polls a caller until its work has begun.

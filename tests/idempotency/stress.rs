@@ -13,7 +13,8 @@ use onceflight::store::{MemoryStore, RecordState};
 use onceflight::{Error, ErrorKind, Stats};
 use parking_lot::{Mutex, RwLock}; // ThreadSanitizer doesn't instrument std's locks.
 
-use crate::random::Random;
+use test_support::random::Random;
+
 use crate::support::*;
 
 const THREADS: u64 = 16;

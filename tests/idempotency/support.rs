@@ -11,10 +11,7 @@ use onceflight::{Error, ErrorKind, IdempotencyTable};
 
 pub use crate::flaky::{Fault, Flaky, ListenerMode, Operation};
 
-#[path = "../support/polling.rs"]
-#[allow(dead_code, reason = "shared")]
-mod polling;
-pub use polling::{MAX_WAIT, eventually, pass, wait_until, within};
+pub use test_support::polling::{MAX_WAIT, eventually, pass, wait_until, within};
 
 /// A lease or TTL that never expires during a test.
 pub const LONG: Duration = Duration::from_secs(3600);

@@ -1,6 +1,7 @@
 //! A record commits or rolls back together with the caller's own rows.
 
 use rusqlite::{Connection, TransactionBehavior};
+use test_support::{TempDir, temp_dir};
 
 use onceflight::idempotency::BeginIn;
 use onceflight::store::Response;
@@ -8,23 +9,14 @@ use onceflight::{ErrorKind, IdempotencyTable};
 
 struct Ledger {
     path: std::path::PathBuf,
-    _dir: Dir,
-}
-
-struct Dir(std::path::PathBuf);
-
-impl Drop for Dir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
+    _dir: TempDir,
 }
 
 impl Ledger {
-    fn new(name: &str) -> Self {
-        let dir = std::env::temp_dir().join(format!("onceflight-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).unwrap();
-        let path = dir.join("ledger.db");
-        let ledger = Self { path, _dir: Dir(dir) };
+    fn new() -> Self {
+        let dir = temp_dir();
+        let path = dir.path().join("ledger.db");
+        let ledger = Self { path, _dir: dir };
         ledger.connect().execute_batch("CREATE TABLE paid (cents INTEGER)").unwrap();
         ledger
     }
@@ -66,7 +58,7 @@ fn pay(ledger: &Ledger, table: &IdempotencyTable, key: &str) -> bool {
 
 #[test]
 fn one_of_many_concurrent_transactions_leads() {
-    let ledger = Ledger::new("many");
+    let ledger = Ledger::new();
     let tables = [ledger.table(), ledger.table()];
     let led: usize = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..16)
@@ -82,7 +74,7 @@ fn one_of_many_concurrent_transactions_leads() {
 
 #[test]
 fn rollback_leaves_neither_record_nor_row() {
-    let ledger = Ledger::new("rollback");
+    let ledger = Ledger::new();
     let table = ledger.table();
     let mut connection = ledger.connect();
     let mut tx = connection.transaction().unwrap();
@@ -100,7 +92,7 @@ fn rollback_leaves_neither_record_nor_row() {
 
 #[test]
 fn transaction_cannot_claim_a_leased_key() {
-    let ledger = Ledger::new("mixed");
+    let ledger = Ledger::new();
     let table = ledger.table();
     let other = ledger.table();
     let lead = table.begin("k").unwrap();
@@ -113,7 +105,7 @@ fn transaction_cannot_claim_a_leased_key() {
 
 #[test]
 fn transaction_of_another_store_is_rejected() {
-    let ledger = Ledger::new("other");
+    let ledger = Ledger::new();
     let store = std::sync::Arc::new(onceflight::store::MemoryStore::new());
     let table = IdempotencyTable::over(store).unwrap();
     let mut connection = ledger.connect();

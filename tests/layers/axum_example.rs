@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use std::{env, fs, process, thread};
 
 use postgres::{Client, NoTls};
+use test_support::example;
 
-use crate::example;
 use crate::support::MAX_WAIT;
 
 /// A Postgres schema for one test, which is dropped with this value.
@@ -64,7 +64,7 @@ impl Drop for Shop {
 impl Shop {
     /// Starts the example with `cores` worker threads.
     fn open(schema: &Schema, address: &str, cores: usize) -> Self {
-        let mut program = Command::new(example::build("axum"));
+        let mut program = Command::new(example!("axum"));
         program.env("DATABASE_URL", schema.url()).env("ADDRESS", address).stdout(Stdio::piped());
         program.env("TOKIO_WORKER_THREADS", cores.to_string());
         let mut process = program.spawn().unwrap();

@@ -8,9 +8,6 @@ mod asynchronous;
 #[cfg(feature = "postgres")]
 mod axum_example;
 mod coalesce;
-#[cfg(feature = "postgres")]
-#[path = "../support/example.rs"]
-mod example;
 #[path = "../idempotency/flaky.rs"]
 #[allow(dead_code, reason = "shared")]
 mod flaky;

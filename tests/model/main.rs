@@ -13,12 +13,6 @@
 
 mod faults;
 mod history;
-#[path = "../support/polling.rs"]
-#[allow(dead_code, reason = "shared")]
-mod polling;
-#[path = "../support/random.rs"]
-#[allow(dead_code, reason = "shared")]
-mod random;
 mod rules;
 mod tables;
 mod workload;

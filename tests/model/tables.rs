@@ -61,7 +61,7 @@ impl Subject {
     pub fn over(store: &Arc<dyn onceflight::store::Store>, seed: u64) -> Self {
         let stale_for = default_stale_for(seed);
         let builder = onceflight::IdempotencyTable::builder().ttl(LONG).stale_for(stale_for);
-        let builder = builder.heartbeat(false).store_timeout(crate::polling::MAX_WAIT);
+        let builder = builder.heartbeat(false).store_timeout(test_support::polling::MAX_WAIT);
         let table = |_| Box::new(builder.clone().over(Arc::clone(store)).unwrap()) as _;
         let tables = (0..2).map(table).collect();
         Self { tables, is_over_store: true, stale_for, has_ttl_hook: false, may_evict: false }

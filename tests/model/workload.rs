@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use onceflight::Response;
 use parking_lot::Mutex;
+use test_support::polling::{MAX_WAIT, wait_until, within};
+use test_support::random::Random;
 
 use crate::history::{
     Call, History, Id, LONG, LeadDetails, Operation, Reply, Request, SHORT, Work, ttl_of,
 };
-use crate::polling::{MAX_WAIT, wait_until, within};
-use crate::random::Random;
 use crate::tables::{Subject, Worker};
 
 const KEYS: [&str; 3] = ["a", "b", "c"];

@@ -17,12 +17,12 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
+use test_support::authority::Authority;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::authority::Authority;
 use crate::harness::{
     DeadBackend, LIMIT, Proxy, Scratch, get, join_all, read_head, scripted, send_request,
     spawn_clients,

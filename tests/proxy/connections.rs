@@ -9,9 +9,9 @@ use std::thread;
 use std::time::Duration;
 
 use hyper::StatusCode;
+use test_support::authority::Authority;
 
 use crate::admin::metric;
-use crate::authority::Authority;
 use crate::harness::{Backend, LIMIT, Proxy, Scratch, get, read_head, scripted};
 use crate::idempotency::pay;
 use crate::raw::Client;

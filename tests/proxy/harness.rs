@@ -2,10 +2,8 @@
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -14,6 +12,7 @@ use hyper::body::Bytes;
 use hyper::{HeaderMap, Request, Response, StatusCode};
 use parking_lot::{Condvar, Mutex};
 use socket2::{Domain, Socket, Type};
+use test_support::{TempDir, temp_dir};
 
 use crate::server::{serve, text};
 
@@ -324,17 +323,12 @@ impl Drop for Proxy {
     }
 }
 
-/// A temporary directory that is removed on drop.
-pub struct Scratch(PathBuf);
+/// An SQLite store in a temporary directory.
+pub struct Scratch(TempDir);
 
 impl Scratch {
     pub fn new() -> Self {
-        static COUNT: AtomicUsize = AtomicUsize::new(0);
-        let number = COUNT.fetch_add(1, Relaxed);
-        let name = format!("onceflight-proxy-{}-{number}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&path).unwrap();
-        Self(path)
+        Self(temp_dir())
     }
 
     /// Returns the URL of an SQLite store in the directory.
@@ -343,13 +337,7 @@ impl Scratch {
     }
 
     pub fn file(&self) -> String {
-        self.0.join("keys.db").to_str().unwrap().into()
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
+        self.0.path().join("keys.db").to_str().unwrap().into()
     }
 }
 

@@ -8,9 +8,6 @@
 
 mod admin;
 mod advice;
-#[path = "../support/authority.rs"]
-#[allow(dead_code, reason = "shared")]
-mod authority;
 mod backend;
 mod backend_connections;
 mod backend_kinds;
@@ -33,9 +30,6 @@ mod memory;
 mod operate;
 mod outcomes;
 mod process;
-#[path = "../support/random.rs"]
-#[allow(dead_code, reason = "shared")]
-mod random;
 mod raw;
 mod reload;
 mod server;

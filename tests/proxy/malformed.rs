@@ -4,9 +4,9 @@
 use std::thread;
 
 use hyper::StatusCode;
+use test_support::random::Random;
 
 use crate::harness::{Backend, Proxy, get};
-use crate::random::Random;
 use crate::raw::Client;
 use crate::server::text;
 

@@ -14,11 +14,11 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use socket2::{Domain, Socket, Type};
+use test_support::authority::Authority;
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
-use crate::authority::Authority;
 use crate::harness::{Backend, LIMIT, Proxy};
 use crate::server::text;
 

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::thread;
 
 use hyper::StatusCode;
+use test_support::authority::Authority;
 
-use crate::authority::Authority;
 use crate::harness::{Backend, Proxy, Scratch, get, piped, wait_until};
 use crate::raw::Client;
 use crate::server::text;

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use hyper::StatusCode;
+use test_support::authority::Authority;
 
 use crate::admin::metric;
-use crate::authority::Authority;
 use crate::harness::{Backend, Proxy, get, wait_until};
 use crate::raw::Client;
 use crate::server::text;

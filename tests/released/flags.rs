@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Command, Output, Stdio};
 
-use crate::stored::Directory;
+use test_support::temp_dir;
 
 /// Each line is one accepted use of a flag. `FILE` stands for an existing, empty file. A default
 /// follows `=>`, with the equivalent spellings that the help may use separated by `|`.
@@ -183,8 +183,8 @@ fn rejection(command: &str, arguments: &[&str]) -> Option<String> {
 
 #[test]
 fn every_flag_is_accepted() {
-    let directory = Directory::new("flags");
-    let file = directory.0.join("empty");
+    let directory = temp_dir();
+    let file = directory.path().join("empty");
     fs::write(&file, "").expect("a file");
     let file = file.to_str().expect("text");
     let mut rejected = Vec::new();
@@ -213,8 +213,8 @@ fn unknown_flag_is_rejected_before_help() {
 
 #[test]
 fn proxy_configuration_file_accepts_every_flag() {
-    let directory = Directory::new("config");
-    let (empty, config) = (directory.0.join("empty"), directory.0.join("proxy.conf"));
+    let directory = temp_dir();
+    let (empty, config) = (directory.path().join("empty"), directory.path().join("proxy.conf"));
     fs::write(&empty, "").expect("a file");
     let mut rejected = Vec::new();
     // Flags that exclude or require each other are left to the command line test.

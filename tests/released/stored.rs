@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
-use std::{env, fs, process};
+use std::{env, process};
 
 use onceflight::IdempotencyTable;
 use onceflight::http::Idempotency;
 use onceflight::store::{
     self, Claim, Claimed, Held, Record, RecordKey, RecordState, Response, Settled, Store, Token,
 };
+use test_support::{TempDir, temp_dir};
 
 use crate::dump::{self, unhex};
 use crate::languages::run;
@@ -20,29 +21,12 @@ macro_rules! stored {
     };
 }
 
-/// A temporary directory for one test.
-pub struct Directory(pub PathBuf);
-
-impl Directory {
-    pub fn new(test: &str) -> Self {
-        let path = env::temp_dir().join(format!("onceflight-released-{test}-{}", process::id()));
-        fs::create_dir_all(&path).expect("a directory");
-        Self(path)
-    }
-
-    /// Creates a SQLite database from a dump.
-    fn database(&self, dump: &str) -> PathBuf {
-        let path = self.0.join("stored.db");
-        let database = rusqlite::Connection::open(&path).expect("a file");
-        database.execute_batch(dump).expect("the dump is read");
-        path
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+/// Creates a SQLite database from a dump.
+fn database_in(directory: &TempDir, dump: &str) -> PathBuf {
+    let path = directory.path().join("stored.db");
+    let database = rusqlite::Connection::open(&path).expect("a file");
+    database.execute_batch(dump).expect("the dump is read");
+    path
 }
 
 fn soon() -> Instant {
@@ -112,8 +96,8 @@ fn check_next_claim(store: &dyn Store, record: &Record) {
 
 #[test]
 fn sqlite_records_are_read() {
-    let directory = Directory::new("sqlite");
-    let path = directory.database(stored!("records.sql"));
+    let directory = temp_dir();
+    let path = database_in(&directory, stored!("records.sql"));
     let store = store::open(&format!("sqlite:{}", path.display())).expect("it opens");
     check(&*store, stored!("sqlite.records"));
     // Opening the file must add the view that later releases use to detect dropped tables.
@@ -123,8 +107,8 @@ fn sqlite_records_are_read() {
 
 #[test]
 fn middleware_responses_are_replayed() {
-    let directory = Directory::new("http");
-    let path = directory.database(stored!("records.sql"));
+    let directory = temp_dir();
+    let path = database_in(&directory, stored!("records.sql"));
     let table = IdempotencyTable::open(&format!("sqlite:{}", path.display())).expect("it opens");
     let idempotency = Idempotency::new(table);
     let [(key, body), (too_large, _)] = dump::PAYMENTS;
@@ -140,8 +124,8 @@ fn middleware_responses_are_replayed() {
 /// The proxy must replay these responses without contacting its backend.
 #[test]
 fn proxy_responses_are_replayed() {
-    let directory = Directory::new("proxy");
-    let path = directory.database(stored!("records.sql"));
+    let directory = temp_dir();
+    let path = database_in(&directory, stored!("records.sql"));
     let script = ["tests/released/middlewares.py", "read", path.to_str().expect("text")];
     run("python3", &[&script[..], &[env!("CARGO_BIN_EXE_onceflight")]].concat());
 }
@@ -183,8 +167,8 @@ mod sessions {
     fn file_is_opened() {
         use onceflight::session::{DurableSessions, SessionRequest};
 
-        let directory = super::Directory::new("sessions");
-        let path = directory.database(stored!("sessions.sql"));
+        let directory = super::temp_dir();
+        let path = super::database_in(&directory, stored!("sessions.sql"));
         let mut sessions = DurableSessions::open(path, dump::limits()).expect("it opens");
         assert_eq!(EXPECTED, dump::sessions(sessions.sessions().expect("they are read")));
         let request = SessionRequest::implicit(b"implicit", 1);

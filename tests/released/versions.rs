@@ -9,9 +9,10 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::{env, process};
 
 use onceflight::http::Idempotency;
+use test_support::temp_dir;
 
 use crate::languages::run;
-use crate::stored::{Directory, server};
+use crate::stored::server;
 use crate::worker;
 
 const WORKER_VARIABLE: &str = "ONCEFLIGHT_RELEASED_WORKER";
@@ -157,10 +158,10 @@ fn check_rolling_upgrade(url: &str) {
 
 #[test]
 fn on_sqlite() {
-    let directory = Directory::new("versions");
+    let directory = temp_dir();
     // Each version must open a file that the other has created.
     for by_today in [false, true] {
-        let url = format!("sqlite:{}", directory.0.join(format!("{by_today}.db")).display());
+        let url = format!("sqlite:{}", directory.path().join(format!("{by_today}.db")).display());
         if by_today {
             drop(onceflight::store::open(&url).expect("a new file"));
         }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 use std::{env, process, thread};
 
-use crate::polling::MAX_WAIT;
+use test_support::polling::MAX_WAIT;
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_onceflight");
 pub const FAKETIME: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/faketime.sh");

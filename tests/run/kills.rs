@@ -3,10 +3,11 @@
 use std::time::Duration;
 use std::{env, thread};
 
+use test_support::polling::pass;
+use test_support::random::Random;
+use test_support::servers::Servers;
+
 use crate::harness::{GATED, Site, Started};
-use crate::polling::pass;
-use crate::random::Random;
-use crate::servers::Servers;
 
 #[test]
 fn follower_takes_over_after_a_lost_machine() {

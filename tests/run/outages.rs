@@ -5,8 +5,9 @@ use std::net::TcpListener;
 use std::sync::mpsc;
 use std::thread;
 
+use test_support::servers::Servers;
+
 use crate::harness::{GATED, Site, wait_until};
-use crate::servers::Servers;
 
 #[test]
 fn first_connection_is_retried_unless_anyway_is_set() {

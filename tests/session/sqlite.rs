@@ -1,31 +1,30 @@
 //! `DurableSessions`: a request's effects and its response are committed atomically.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::{env, fs, process};
+use std::path::{Path, PathBuf};
 
 use onceflight::ErrorKind::{self, Expired, Invalid, SeqStale, Store, TooLarge, WindowFull};
 use onceflight::session::{Applied, Builder, DurableSessions, SessionRequest};
 use onceflight::{Error, SessionTable};
 use rusqlite::{Connection, Transaction};
+use test_support::{TempDir, temp_dir};
 
 use crate::support::{A, B, Calls, Random, kind, seed};
 
 /// A temporary directory for a database and its auxiliary files.
-pub struct TempDatabase(pub PathBuf);
+pub struct TempDatabase(TempDir);
 
 impl TempDatabase {
     pub fn new() -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("onceflight-sessions-{}-{}", process::id(), COUNT.fetch_add(1, Relaxed));
-        let directory = env::temp_dir().join(name);
-        fs::create_dir(&directory).expect("a directory");
-        Self(directory)
+        Self(temp_dir())
+    }
+
+    pub fn directory(&self) -> &Path {
+        self.0.path()
     }
 
     pub fn file(&self) -> PathBuf {
-        self.0.join("sessions.db")
+        self.directory().join("sessions.db")
     }
 
     pub fn open(&self) -> DurableSessions {
@@ -42,12 +41,6 @@ impl TempDatabase {
     /// Opens an independent connection, as another program would.
     pub fn other(&self) -> Connection {
         Connection::open(self.file()).expect("a file")
-    }
-}
-
-impl Drop for TempDatabase {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 

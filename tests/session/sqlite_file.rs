@@ -89,7 +89,8 @@ fn invalid_database_file_is_reported() {
     let database = TempDatabase::new();
     fs::write(database.file(), "no database\n".repeat(1000)).unwrap();
     assert!(database.error().to_string().contains("no SQLite database"));
-    let nowhere = DurableSessions::open(database.0.join("no/such.db"), limits()).unwrap_err();
+    let nowhere =
+        DurableSessions::open(database.directory().join("no/such.db"), limits()).unwrap_err();
     assert_eq!(Store, nowhere.kind());
 }
 
@@ -99,10 +100,10 @@ fn replaced_file_is_not_written() {
     let database = TempDatabase::new();
     let mut sessions = database.open();
     sessions.add(1).unwrap();
-    fs::rename(database.file(), database.0.join("moved.db")).unwrap();
+    fs::rename(database.file(), database.directory().join("moved.db")).unwrap();
     assert!(matches!(sessions.add(2), Err(Failed::Sessions(Store))));
     assert_eq!(Store, kind(sessions.sessions()));
-    fs::rename(database.0.join("moved.db"), database.file()).unwrap();
+    fs::rename(database.directory().join("moved.db"), database.file()).unwrap();
     assert_eq!(b"2", sessions.add(2).unwrap().response.data());
 }
 
@@ -236,7 +237,7 @@ fn forks() {
             assert_eq!(ErrorKind::Forked, database.error().kind());
             drop(sessions.take());
             // The child can use a file that the parent does not have open.
-            let own = database.0.join("own.db");
+            let own = database.directory().join("own.db");
             DurableSessions::open(own, limits()).unwrap().register(B, "n", 0).unwrap();
         }));
         // SAFETY: This ends the child without running the parent's destructors.

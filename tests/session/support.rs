@@ -5,10 +5,7 @@ use onceflight::{Error, ErrorKind, Response, SessionTable};
 
 use crate::forged::with_checksum;
 
-#[path = "../support/random.rs"]
-#[allow(dead_code, reason = "shared")]
-mod random;
-pub use random::Random;
+pub use test_support::random::Random;
 
 /// The client names used by most tests.
 pub const A: &[u8] = b"a";

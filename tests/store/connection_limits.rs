@@ -6,9 +6,9 @@ use std::thread;
 use onceflight::idempotency::{Begin, Builder};
 use onceflight::store::{self, Response};
 use onceflight::{IdempotencyTable, Role};
+use test_support::proxy::Proxy;
 
 use crate::harness::*;
-use crate::proxy::Proxy;
 
 suite!(proxied: alone: tables_of_one_url_share_their_connections);
 
@@ -114,7 +114,9 @@ fn mysql_user_with_few_connections_serves_all() {
 #[test]
 fn mysql_server_with_few_connections_serves_all() {
     let fewest = std::ffi::OsStr::new("--max-connections=10");
-    assert_all_served(&crate::servers::Servers::start("mysql", &[("MARIADB_OPTIONS", fewest)]).url);
+    assert_all_served(
+        &test_support::servers::Servers::start("mysql", &[("MARIADB_OPTIONS", fewest)]).url,
+    );
 }
 
 #[cfg(feature = "redis")]

@@ -8,9 +8,9 @@ use onceflight::Error;
 use onceflight::store::{
     self, Claim, Claimed, Heard, RecordKey, Release, Response, Settled, Token,
 };
+use test_support::proxy::Proxy;
 
 use crate::harness::*;
-use crate::proxy::Proxy;
 
 suite!(proxied:
     every_call_to_a_frozen_server_ends,

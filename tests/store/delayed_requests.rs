@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use onceflight::store::Settled;
+use test_support::proxy::Proxy;
 
 use crate::deadlines::ProxiedStore;
 use crate::harness::*;
-use crate::proxy::Proxy;
 
 suite!(proxied: alone:
     late_claim_does_not_lead,

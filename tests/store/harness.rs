@@ -1,21 +1,18 @@
 //! The stores under test, and helpers for calling them.
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Barrier, Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
-use std::{env, fs, panic, process, thread};
+use std::{env, panic, process, thread};
 
 use onceflight::ErrorKind;
 use onceflight::store::{
     self, Claim, Claimed, Grant, Held, MemoryStore, News, Record, RecordKey, Release, Response,
     Settled, Store, Token,
 };
+use test_support::{TempDir, temp_dir};
 
-#[path = "../support/polling.rs"]
-#[allow(dead_code, reason = "shared")]
-mod polling;
-pub use polling::{MAX_WAIT, eventually, within};
+pub use test_support::polling::{MAX_WAIT, eventually, within};
 
 /// A lease or TTL that never expires during a test.
 pub const LONG: Duration = Duration::from_secs(3600);
@@ -74,7 +71,7 @@ pub const MEMCACHED: Backend = Backend {
 /// or is named by a mutation test.
 ///
 /// The prefix `proxied:` restricts the cases to stores that can be reached through a
-/// [`Proxy`](crate::proxy::Proxy).
+/// [`Proxy`](test_support::proxy::Proxy).
 macro_rules! suite {
     (proxied: $($cases:tt)+) => {
         suite!(@postgres, POSTGRES, "postgres": $($cases)+);
@@ -149,7 +146,7 @@ pub struct World {
     /// Handles that earlier cases opened. `taken` counts those that this case has reused.
     kept: Option<Arc<Mutex<Vec<Client>>>>,
     taken: AtomicUsize,
-    files: Option<Directory>,
+    files: Option<TempDir>,
 }
 
 impl World {
@@ -158,8 +155,8 @@ impl World {
         match backend.at {
             Location::Memory => at(String::new()),
             Location::TemporaryFile => {
-                let files = Directory::new();
-                let mut world = at(format!("sqlite:{}", files.0.join("records.db").display()));
+                let files = temp_dir();
+                let mut world = at(format!("sqlite:{}", files.path().join("records.db").display()));
                 world.files = Some(files);
                 world.store(); // This creates the file.
                 world
@@ -225,23 +222,6 @@ pub fn unique() -> String {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let since = SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_nanos();
     format!("test-{}-{since}-{}", process::id(), COUNT.fetch_add(1, Ordering::Relaxed))
-}
-
-/// A temporary directory that is deleted on drop.
-struct Directory(PathBuf);
-
-impl Directory {
-    fn new() -> Self {
-        let path = env::temp_dir().join(format!("onceflight-{}", unique()));
-        fs::create_dir(&path).expect("a temporary directory");
-        Self(path)
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
 }
 
 /// A store wrapper that uses generous deadlines and panics on errors.

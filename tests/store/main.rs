@@ -34,24 +34,12 @@ mod delayed_requests;
 #[path = "../idempotency/flaky.rs"]
 #[allow(dead_code, reason = "shared")]
 mod flaky;
-#[path = "../support/grace.rs"]
-mod grace;
 #[cfg_attr(not(feature = "stores"), allow(dead_code))]
 mod harness;
 #[cfg(feature = "sqlite")]
 mod processes;
-#[cfg_attr(not(feature = "stores"), allow(dead_code))]
-mod proxy;
 #[cfg(feature = "stores")]
 mod slow_network;
-
-#[cfg(feature = "tls")]
-#[path = "../support/authority.rs"]
-mod authority;
-#[cfg(any(feature = "mysql", feature = "tls"))]
-#[path = "../crash/servers.rs"]
-#[allow(dead_code, reason = "shared")]
-mod servers;
 
 #[cfg(all(feature = "memcached", feature = "redis"))]
 mod full_servers;

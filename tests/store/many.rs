@@ -334,7 +334,7 @@ fn batch_completion_notifies_a_remote_watcher(world: &World) {
 
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 fn batch_claim_past_its_deadline_is_not_granted(world: &World) {
-    let (proxies, url) = crate::proxy::Proxy::for_url(&world.url);
+    let (proxies, url) = test_support::proxy::Proxy::for_url(&world.url);
     let store = onceflight::store::open(&url).unwrap();
     let keys = ["a", "b", "c", "d"].map(|name| world.key(name));
     let claims = keys.each_ref().map(|key| (key, claim()));

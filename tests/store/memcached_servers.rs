@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use onceflight::ErrorKind;
 use onceflight::store::{self, Claim, Claimed, RecordKey, Release, Response, Settled};
+use test_support::proxy::listen;
 
 use crate::harness::*;
-use crate::proxy::listen;
 
 /// A memcached process that is killed on drop.
 pub struct Server {

@@ -15,10 +15,10 @@ use onceflight::store::{
     Claim, Claimed, MysqlStatement, MysqlStore, RecordKey, Release, Response, Settled, Store,
 };
 use onceflight::{Error, ErrorKind, IdempotencyTable};
+use test_support::proxy::listen;
+use test_support::servers::Servers;
 
 use crate::harness::*;
-use crate::proxy::listen;
-use crate::servers::Servers;
 
 /// A dedicated database that is dropped with the test.
 pub struct Database {

@@ -5,8 +5,8 @@ use mysql::{Conn, Opts};
 use onceflight::ErrorKind;
 use onceflight::store::MysqlStore;
 
-use crate::authority::Authority;
-use crate::servers::Servers;
+use test_support::authority::Authority;
+use test_support::servers::Servers;
 
 #[track_caller]
 fn assert_rejected(url: &str, why: &str) {

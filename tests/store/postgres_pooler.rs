@@ -11,10 +11,10 @@ use onceflight::IdempotencyTable;
 use onceflight::idempotency::Begin;
 use onceflight::store::Response;
 use postgres::{Client as Sql, Config, NoTls};
+use test_support::proxy::listen;
 
 use crate::harness::*;
 use crate::postgres_server::Schema;
-use crate::proxy::listen;
 
 /// The number of server sessions that all clients share.
 const SESSIONS: usize = 2;

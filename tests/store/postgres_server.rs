@@ -12,10 +12,10 @@ use onceflight::store::{
 };
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 use postgres::{Client as Sql, NoTls};
+use test_support::proxy::listen;
 use tokio::runtime::Builder;
 
 use crate::harness::*;
-use crate::proxy::listen;
 
 /// A dedicated schema that is dropped with the test.
 pub struct Schema {

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use onceflight::store::PostgresStore;
 use onceflight::{Error, ErrorKind};
 use postgres::{Client as Sql, NoTls};
+use test_support::authority::Authority;
+use test_support::proxy::listen;
+use test_support::servers::Servers;
 
-use crate::authority::Authority;
 use crate::harness::*;
-use crate::proxy::listen;
-use crate::servers::Servers;
 
 /// A dedicated Postgres server.
 struct Server(Servers);

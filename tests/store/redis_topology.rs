@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use onceflight::idempotency::Begin;
 use onceflight::store::{self, Claim, RecordKey, Release, Settled};
 use onceflight::{ErrorKind, IdempotencyTable};
+use test_support::proxy::listen;
 
 use crate::harness::*;
-use crate::proxy::listen;
 use crate::redis_servers::{Server, cluster, free_port};
 
 fn open(url: &str) -> Client {

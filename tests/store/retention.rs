@@ -4,8 +4,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use onceflight::store::{Claim, Claimed, RecordKey, Release, Settled};
+use test_support::grace;
 
-use crate::grace;
 use crate::harness::*;
 
 suite!(

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use onceflight::IdempotencyTable;
 use onceflight::store::{Response, Settled};
+use test_support::proxy::Proxy;
 
 use crate::deadlines::ProxiedStore;
 use crate::harness::*;
-use crate::proxy::Proxy;
 
 suite!(proxied: alone:
     progress_extends_the_deadline,

@@ -1,10 +1,10 @@
 //! SQL claims: their round trips, and the notes that listings show.
 
 use onceflight::store::{Claim, RecordKey, Release, Settled};
+use test_support::proxy::Proxy;
 
 use crate::deadlines::ProxiedStore;
 use crate::harness::*;
-use crate::proxy::Proxy;
 
 /// Returns the number of round trips for a new key and for a replay.
 fn round_trips(world: &World) -> [u64; 2] {

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use onceflight::IdempotencyTable;
 use onceflight::store::{self, RecordKey, Settled};
+use test_support::authority::Authority;
+use test_support::proxy::Proxy;
 
-use crate::authority::Authority;
 use crate::harness::*;
-use crate::proxy::Proxy;
 use crate::{memcached_servers, redis_servers};
 
 /// A certificate and its key.

@@ -27,9 +27,6 @@ mod long_waits;
 mod lost;
 mod many;
 mod optimizations;
-#[path = "../support/polled.rs"]
-#[allow(dead_code, reason = "shared")]
-mod polled;
 mod queue;
 mod regressions;
 mod request_keys;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use onceflight::{Error, ErrorKind, OnCancel, Outcome, Role, RunError};
 use pollster::block_on;
+use test_support::polled::{Task, unused, work};
 
-use crate::polled::{Task, unused, work};
 use crate::support::*;
 
 #[track_caller]

@@ -12,11 +12,7 @@ use std::time::{Duration, Instant};
 
 use onceflight::{Begin, DedupTable, Error, ErrorKind, Follower, Lead, Role, TryBegin};
 
-#[path = "../support/random.rs"]
-#[allow(dead_code, reason = "shared")]
-mod random;
-
-use random::Random;
+use test_support::random::Random;
 
 const THREADS: u64 = 64;
 const OPERATIONS: u64 = 400;

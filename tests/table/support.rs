@@ -8,10 +8,7 @@ use std::time::Duration;
 
 use onceflight::{Begin, DedupTable, Error, ErrorKind, Follower, Lead, TryBegin};
 
-#[path = "../support/polling.rs"]
-#[allow(dead_code, reason = "shared")]
-mod polling;
-pub use polling::{MAX_WAIT, pass, wait_until, within};
+pub use test_support::polling::{MAX_WAIT, pass, wait_until, within};
 
 /// A lease or TTL that never expires during a test.
 pub const LONG: Duration = Duration::from_secs(3600);

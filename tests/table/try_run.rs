@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::{io, thread};
 
 use onceflight::{ErrorKind, Role, RunError};
+use test_support::polled::{Task, unused, work};
 
-use crate::polled::{Task, unused, work};
 use crate::support::*;
 
 #[track_caller]

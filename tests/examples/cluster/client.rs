@@ -5,9 +5,9 @@ use super::history::{History, LIST_END, Observed, Operation};
 use super::kv::{Command, Op, Reply, Update, status};
 use super::node::Outcome;
 use super::plan::Plan;
-use crate::random::Random;
 use onceflight::{Error, ErrorKind, Response};
 use std::collections::BTreeMap;
+use test_support::random::Random;
 
 /// A request to a node. The network may duplicate it.
 #[derive(Clone, Debug)]

@@ -1,6 +1,6 @@
 //! The parameters of a run, derived from its seed.
 
-use crate::random::Random;
+use test_support::random::Random;
 
 /// The cluster size, workload and network faults of one run.
 #[derive(Clone, Debug)]

@@ -1,10 +1,10 @@
 //! An in-memory disk that survives a node's crash and can tear the write in progress.
 
 use super::disk::Disk;
-use crate::random::Random;
 use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
+use test_support::random::Random;
 
 /// Clones share the same contents.
 #[derive(Clone, Default)]

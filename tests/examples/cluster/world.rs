@@ -9,13 +9,13 @@ use super::packet::{Body, Packet};
 use super::plan::Plan;
 use super::replica_checker::{Clock, Ledger, Table, Watched};
 use super::sim_disk::SimDisk;
-use crate::random::Random;
 use onceflight::session::Applied;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::rc::Rc;
 use std::{fmt, io};
+use test_support::random::Random;
 
 type Node<T> = Replica<Watched<T>, SimDisk>;
 

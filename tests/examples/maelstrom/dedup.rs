@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
+use test_support::example;
 
 use super::process::{INIT, LIMIT, Node};
-use crate::example;
 
 #[test]
 fn init_reply_is_exact() {
@@ -188,7 +188,7 @@ fn service_requests_fail_after_eof() {
 }
 
 fn start(arguments: &[&str]) -> Node {
-    static NODE: LazyLock<PathBuf> = LazyLock::new(|| example::build("maelstrom_dedup"));
+    static NODE: LazyLock<PathBuf> = LazyLock::new(|| example!("maelstrom_dedup"));
     Node::start(&NODE, arguments)
 }
 

@@ -3,8 +3,9 @@
 
 use std::io::Write;
 
+use test_support::example;
+
 use super::process::{LIMIT, Node};
-use crate::example;
 
 const INIT: &str = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}"#;
 
@@ -12,7 +13,7 @@ const INIT: &str = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"
 /// error reply with its message ID.
 fn for_each_node(test: impl Fn(Node)) {
     for name in ["maelstrom_dedup", "maelstrom_kv"] {
-        let mut node = Node::start(&example::build(name), &[]);
+        let mut node = Node::start(&example!(name), &[]);
         node.write(INIT);
         assert_eq!(node.message()["body"]["type"], "init_ok");
         test(node);

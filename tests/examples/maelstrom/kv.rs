@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
+use test_support::example;
 
 use super::process::{INIT, Node};
-use crate::example;
 
 const WRITE: &str = r#"{"src":"c1","dest":"n1","body":{"type":"write","msg_id":2,"key":"x","value":1,"client_id":"c1","seq":1}}"#;
 
@@ -259,7 +259,7 @@ fn delayed_duplicate_is_not_executed_at_capacity() {
 }
 
 fn start(arguments: &[&str]) -> Node {
-    static NODE: LazyLock<PathBuf> = LazyLock::new(|| example::build("maelstrom_kv"));
+    static NODE: LazyLock<PathBuf> = LazyLock::new(|| example!("maelstrom_kv"));
     Node::start(&NODE, arguments)
 }
 

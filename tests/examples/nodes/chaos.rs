@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::{env, thread};
 
 use parking_lot::Mutex;
+use test_support::random::Random;
 
 use super::client::{Client, Lost, Nodes};
 use super::client_proxy::ClientFaults;
@@ -14,7 +15,6 @@ use super::history::{History, LIST_END, Observed, Operation};
 use super::op::{Op, status};
 use super::protocol::{Answer, Refusal};
 use super::router::NetworkFaults;
-use crate::random::Random;
 
 const CLIENTS: u64 = 5;
 

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use parking_lot::Mutex;
+use test_support::random::Random;
 
 use super::router::Addresses;
-use crate::random::Random;
 
 /// The probability of each fault, in percent.
 #[derive(Clone, Copy, Debug, Default)]

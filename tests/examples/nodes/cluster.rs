@@ -11,11 +11,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
+use test_support::example;
+
 use super::client::{Client, Nodes};
 use super::client_proxy::ClientProxy;
 use super::protocol::{Answer, Ask, Status};
 use super::router::{Addresses, Router};
-use crate::example;
 
 pub const NODES: [u64; 3] = [1, 2, 3];
 
@@ -79,7 +80,7 @@ impl Cluster {
     }
 
     pub fn program() -> Command {
-        static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| example::build("replicated_kv"));
+        static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| example!("replicated_kv"));
         Command::new(&*PROGRAM)
     }
 

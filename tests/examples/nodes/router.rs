@@ -15,9 +15,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use test_support::random::Random;
 
 use super::net::{HELLO, read_frame, write_frame};
-use crate::random::Random;
 
 /// The probability of each fault in percent, and the maximum delay.
 #[derive(Clone, Copy, Debug, Default)]

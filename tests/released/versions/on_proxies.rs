@@ -9,8 +9,10 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, SystemTime};
 use std::{env, thread};
 
+use test_support::temp_dir;
+
 use crate::languages::run;
-use crate::stored::{Directory, server};
+use crate::stored::server;
 
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
@@ -158,8 +160,8 @@ fn old_proxy_finds_order_by_client_id_after_cookie_change() {
             let _ = write!(stream, "HTTP/1.0 201 \r\nset-cookie: sid=a\r\n\r\n");
         }
     });
-    let directory = Directory::new("badges");
-    let store = format!("sqlite:{}", directory.0.join("keys.db").display());
+    let directory = temp_dir();
+    let store = format!("sqlite:{}", directory.path().join("keys.db").display());
     let tests = env::current_exe().expect("this program");
     let target = tests.ancestors().nth(3).expect("target/debug/deps");
     let released = target.join("released-d6d4f8b/target/debug/onceflight");
@@ -178,8 +180,8 @@ fn old_proxy_finds_order_by_client_id_after_cookie_change() {
 
 #[test]
 fn sqlite() {
-    let directory = Directory::new("proxies");
-    side_by_side(&format!("sqlite:{}", directory.0.join("keys.db").display()));
+    let directory = temp_dir();
+    side_by_side(&format!("sqlite:{}", directory.path().join("keys.db").display()));
 }
 
 #[test]

@@ -10,10 +10,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use super::{HeadError, Reader};
 
-#[path = "../../../../tests/support/random.rs"]
-#[allow(dead_code, reason = "shared")]
-mod random;
-use random::Random;
+use test_support::random::Random;
 
 /// The maximum head size, which corrupted heads sometimes exceed.
 const MAX_HEAD: usize = 300;

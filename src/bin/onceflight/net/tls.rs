@@ -151,16 +151,11 @@ pub fn with_advice(error: io::Error) -> io::Error {
 }
 
 #[cfg(test)]
-#[path = "../../../../tests/support/authority.rs"]
-#[allow(dead_code)] // These tests use only part of the shared helper.
-mod authority;
-
-#[cfg(test)]
 mod tests {
     use std::fs;
 
     use super::Certificate;
-    use super::authority::Authority;
+    use test_support::authority::Authority;
 
     #[test]
     fn pem_files_tolerate_bom_and_crlf() {

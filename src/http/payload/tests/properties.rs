@@ -5,11 +5,7 @@ use std::collections::BTreeMap;
 use super::super::json;
 use super::{FORM, JSON, of};
 
-#[path = "../../../../tests/support/random.rs"]
-// These tests use only part of the shared helper.
-#[allow(dead_code)]
-mod random;
-use random::Random;
+use test_support::random::Random;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Value {

@@ -57,7 +57,6 @@ impl Proxy {
     fn to_server(server: String) -> Self {
         let listener = listen();
         // A real network buffers little, whereas loopback would accept megabytes at once.
-        #[cfg(feature = "servers")]
         socket2::SockRef::from(&listener).set_recv_buffer_size(32 << 10).expect("a socket");
         let address = listener.local_addr().expect("its address");
         let state = Arc::<State>::default();

@@ -1,31 +1,30 @@
 //! A temporary certificate authority for tests, which uses the `openssl` program.
 
+use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{env, fs};
 
-const FAKETIME: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/faketime.sh");
+use crate::{TempDir, temp_dir};
+
+const FAKETIME: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/faketime.sh");
 
 /// A certificate authority whose files are deleted when it is dropped.
 pub struct Authority {
-    directory: PathBuf,
+    directory: TempDir,
 }
 
 impl Authority {
     pub fn new() -> Self {
-        let unique = RandomState::new().hash_one(0);
-        let directory = env::temp_dir().join(format!("onceflight-authority-{unique:x}"));
-        fs::create_dir(&directory).expect("a temporary directory");
-        let this = Self { directory };
+        let this = Self { directory: temp_dir() };
         this.run("openssl", "ca", &["-subj", "/CN=Authority", "-addext", "keyUsage=keyCertSign"]);
         this
     }
 
     /// Returns the path of the CA certificate.
     pub fn certificate(&self) -> PathBuf {
-        self.directory.join("ca.crt")
+        self.directory.path().join("ca.crt")
     }
 
     /// Issues a certificate for `names`, such as `DNS:localhost,IP:127.0.0.1`. Returns the paths of
@@ -51,7 +50,7 @@ impl Authority {
 
     /// Generates a key and a certificate that is valid for two days.
     fn run(&self, program: &str, name: &str, args: &[&str]) -> (PathBuf, PathBuf) {
-        let certificate = self.directory.join(format!("{name}.crt"));
+        let certificate = self.directory.path().join(format!("{name}.crt"));
         let key = certificate.with_extension("key");
         let mut command = Command::new(program);
         if program == FAKETIME {
@@ -70,9 +69,9 @@ impl Authority {
     }
 }
 
-impl Drop for Authority {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.directory);
+impl Default for Authority {
+    fn default() -> Self {
+        Self::new()
     }
 }
 
